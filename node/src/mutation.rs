@@ -24,6 +24,8 @@ pub enum Mutation {
     RevealUnpublished,
     /// R7: an entry node sends a forwarded write again after its answer was lost.
     SecondTry,
+    /// R7: an entry node sends a write on while an earlier one of its connection may have to be repeated.
+    Overtake,
     /// R8: a primary stops waiting for a replica with a broken session before a committed entry removes it.
     OwnSuspension,
     /// R9: the holder of a lease counts it from the arrival of the grant.
@@ -81,7 +83,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// Every planted bug.
-    pub const ALL: [Self; 34] = [
+    pub const ALL: [Self; 35] = [
         Self::OldTermAfterRestart,
         Self::Gaps,
         Self::AcknowledgePastFailure,
@@ -90,6 +92,7 @@ impl Mutation {
         Self::NoTail,
         Self::RevealUnpublished,
         Self::SecondTry,
+        Self::Overtake,
         Self::OwnSuspension,
         Self::LeaseFromAnswer,
         Self::ForgetfulVoter,

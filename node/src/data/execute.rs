@@ -11,7 +11,7 @@ use super::ask::damaged;
 use super::cells::{Cells, PrimaryState, Reply, Role};
 use super::shared::{Lease, Shared, full};
 use crate::id::Partition;
-use crate::kv::{Action, Failure, Newest, Operation, Outcome};
+use crate::kv::{Action, Failure, Newest, Operation, Outcome, Step};
 use crate::mutation::{Mutation, planted};
 use crate::partition::{self, Conditions, Primary, Surroundings, Unfinished, Unknown, entry};
 
@@ -89,11 +89,23 @@ impl Cells {
         operation: &Operation,
         reply: Reply,
     ) -> Executed {
-        if !matches!(operation.action, Action::TwoPhase(..)) {
-            self.shared.heat.note(partition, &operation.key, &self.shared.host);
-        }
+        self.note_heat(partition, operation);
         let (here, now) = self.surroundings(partition);
         primary.execute(&here, &now, operation, reply)
+    }
+
+    /// Counts an operation on its key; of a transaction, each step.
+    fn note_heat(&self, partition: Partition, operation: &Operation) {
+        let note = |key: &Bytes| self.shared.heat.note(partition, key, &self.shared.host);
+        match &operation.action {
+            Action::TwoPhase(..) => {}
+            Action::Transaction(transaction) if !transaction.steps.is_empty() => {
+                for step in &transaction.steps {
+                    note(if let Step::One(step) = step { &step.key } else { &operation.key });
+                }
+            }
+            _ => note(&operation.key),
+        }
     }
 
     /// Returns the newest states of keys, published or pending, if all are of one partition that this node

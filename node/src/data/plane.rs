@@ -177,7 +177,7 @@ impl Plane {
 
     /// Returns the newest states of keys, published or pending; `None`: read them by [`Plane::submit`].
     pub fn newest(&self, keys: &[Bytes]) -> Option<Newest> {
-        self.cells.newest(keys)
+        self.router.newest(keys)
     }
 
     /// Returns the number of keys that this node, as their primary, found expired and removed or replaced

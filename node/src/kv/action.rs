@@ -209,6 +209,26 @@ impl Action {
         }
     }
 
+    /// Returns whether one record may have the effects of this write and of others. Not where the client uses
+    /// the version of the record later: as a fencing token, or for a compare-and-set.
+    pub(crate) fn shares_record(&self) -> bool {
+        matches!(
+            self,
+            Self::Set { condition: Condition::Always, .. }
+                | Self::Add(_)
+                | Self::AddFloat(_)
+                | Self::Delete
+                | Self::DeleteIf(_)
+                | Self::Expire(..)
+                | Self::Fields(_)
+                | Self::Increase(_)
+                | Self::Persist
+                | Self::SetBit(..)
+                | Self::SetRange { .. }
+                | Self::Take
+        )
+    }
+
     /// Returns whether a reading action writes all the same if it finds the key in this state.
     pub(crate) fn marks(&self, entry: &Entry) -> bool {
         matches!(self, Self::Fetch(_)) && Fetch::wins_stale(entry)

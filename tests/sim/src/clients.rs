@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use caskade_engine::slots::partition_of;
 use caskade_node::kv::{
-    Action, Comparison, Condition, Deadline, ExpireCondition, ExpiryPolicy, Failure, Operation, Outcome,
-    Step, Ticket, Transaction,
+    Action, Answer, Comparison, Condition, Deadline, ExpireCondition, ExpiryPolicy, Failure, Operation,
+    Outcome, Step, Ticket, Transaction,
 };
 use caskade_node::runtime::Node;
 use parking_lot::Mutex;
@@ -31,6 +31,8 @@ const COUNTERS: u64 = 3;
 /// Numbers of keys that expire, and of pairs of keys that are written together.
 const EXPIRING: u64 = 5;
 const PAIRS: u64 = 2;
+/// Maximum number of writes that a client sends without waiting for a reply.
+const PIPELINE_MAX: usize = 6;
 /// Runs of a script before its client gives up.
 const SCRIPT_TRIES: usize = 5;
 const PAIR: &str = "pair";
@@ -61,6 +63,7 @@ pub struct Clients {
     history: Mutex<History>,
     stopped: AtomicBool,
     values: AtomicU64,
+    pipelines: AtomicU64,
     stamp: AtomicU64,
     /// Operations in flight.
     open: AtomicU64,
@@ -80,6 +83,7 @@ impl Clients {
             history: Mutex::default(),
             stopped: AtomicBool::new(false),
             values: AtomicU64::new(0),
+            pipelines: AtomicU64::new(0),
             stamp: AtomicU64::new(0),
             open: AtomicU64::new(0),
             acknowledged: AtomicU64::new(0),
@@ -123,7 +127,11 @@ impl Clients {
                 let running = self.world.lock().running();
                 running.choose(&mut rng).copied()
             };
-            if let Some(node) = node {
+            if let Some(node) = node
+                && rng.random_ratio(1, 8)
+            {
+                self.write_in_pipeline(&mut rng, node).await;
+            } else if let Some(node) = node {
                 let ask = if self.world.lock().leaves_alone(node, &key) { Ask::Read } else { ask };
                 let patience = if ask == Ask::Read { READ_PATIENCE_MS } else { WRITE_PATIENCE_MS };
                 let patience = patience.choose(&mut rng).copied().unwrap_or_default();
@@ -167,6 +175,22 @@ impl Clients {
         if let (false, Some(node)) = (self.stopped.load(Ordering::SeqCst), running.choose(rng)) {
             self.ask(*node, key, ask, FOLLOW_PATIENCE).await;
         }
+    }
+
+    /// Sends several writes of one key to a node without waiting for the replies.
+    async fn write_in_pipeline(&self, rng: &mut StdRng, node: usize) {
+        let key = key("key", if rng.random() { 0 } else { rng.random_range(0..REGISTERS) });
+        if self.world.lock().leaves_alone(node, &key) {
+            return;
+        }
+        let ask = |rng: &mut StdRng| match rng.random_range(0..8) {
+            0 => Ask::Delete,
+            1 => Ask::Set(self.value(1), When::Absent),
+            _ => Ask::Set(self.value(1), When::Always),
+        };
+        let asks = (0..rng.random_range(2..=PIPELINE_MAX)).map(|_| ask(rng)).collect();
+        let patience = WRITE_PATIENCE_MS.choose(rng).copied().unwrap_or_default();
+        self.ask_in_order(node, key, asks, Duration::from_millis(patience)).await;
     }
 
     fn choose(&self, rng: &mut StdRng) -> (Bytes, Ask) {
@@ -261,42 +285,57 @@ impl Clients {
     /// Asks a node, and records its reply or the time-out.
     pub async fn ask(&self, number: usize, key: Bytes, ask: Ask, patience: Duration) -> Reply {
         let number = self.node_for(number, &key, &ask);
+        self.ask_in_order(number, key, vec![ask], patience).await.pop().unwrap_or(Reply::Refused)
+    }
+
+    /// Sends requests for one key to a node without waiting for replies, and records these or the time-out.
+    async fn ask_in_order(
+        &self,
+        number: usize,
+        key: Bytes,
+        asks: Vec<Ask>,
+        patience: Duration,
+    ) -> Vec<Reply> {
         let process = {
             let world = self.world.lock();
             let of = &world.nodes[number];
             let process = of.process.as_ref();
             process.map(|process| (process.node.clone(), process.host.clone(), of.id, of.log.generation()))
         };
-        let Some((node, host, id, generation)) = process else { return Reply::Refused };
+        let Some((node, host, id, generation)) = process else { return Vec::new() };
         let partition = partition_of(&halves(&key).0);
         let sends_on = || node.plane.state().primary(partition) != Some(id);
         let sent_on = sends_on();
         self.open.fetch_add(1, Ordering::SeqCst);
-        let called = self.stamp();
-        let (sender, answer) = oneshot::channel();
-        let (asked, of) = (ask.clone(), key.clone());
-        let asks = node.clone();
-        host.spawn(async move {
-            let answer = match asked {
-                Ask::AddByScript(n) => add_by_script(&asks, &of, n).await,
-                asked => submit(&asks, &of, &asked).wait().await,
+        let pipeline = if asks.len() > 1 { self.pipelines.fetch_add(1, Ordering::SeqCst) + 1 } else { 0 };
+        let (requests, calls): (Vec<_>, Vec<_>) = asks
+            .into_iter()
+            .map(|ask| {
+                let (sender, answer) = oneshot::channel();
+                ((ask.clone(), sender), (ask, self.stamp(), answer))
+            })
+            .unzip();
+        host.spawn(submit_in_order(node.clone(), key.clone(), requests));
+        let (until, mut replies) = (Instant::now() + patience, Vec::new());
+        for (ask, called, answer) in calls {
+            let reply = match tokio::time::timeout_at(until, answer).await {
+                Ok(Ok(Ok(outcome))) => reply(&ask, outcome),
+                Ok(Ok(Err(Failure::Refused(_) | Failure::Action(_) | Failure::NoRoom(_)))) => Reply::Refused,
+                _ => Reply::Unknown,
             };
-            drop(sender.send(answer));
-        });
-        let reply = match tokio::time::timeout(patience, answer).await {
-            Ok(Ok(Ok(outcome))) => reply(&ask, outcome),
-            Ok(Ok(Err(Failure::Refused(_) | Failure::Action(_) | Failure::NoRoom(_)))) => Reply::Refused,
-            _ => Reply::Unknown,
-        };
-        if !matches!(reply, Reply::Refused | Reply::Unknown) && !ask.reads() {
-            self.acknowledged.fetch_add(1, Ordering::SeqCst);
+            if !matches!(reply, Reply::Refused | Reply::Unknown) && !ask.reads() {
+                self.acknowledged.fetch_add(1, Ordering::SeqCst);
+            }
+            tracing::info!("client: node {number} {key:?} {ask:?} -> {reply:?}");
+            replies.push(reply.clone());
+            let side = Side { generation, sent_on: sent_on || sends_on(), lost: false };
+            let answered = self.stamp();
+            self.history
+                .lock()
+                .add(key.clone(), Event { ask, called, answered, reply, node: number, pipeline, side });
         }
-        tracing::info!("client: node {number} {:?} {ask:?} -> {reply:?}", key);
-        let side = Side { generation, sent_on: sent_on || sends_on(), lost: false };
-        let event = Event { ask, called, answered: self.stamp(), reply: reply.clone(), node: number, side };
-        self.history.lock().add(key, event);
         self.open.fetch_sub(1, Ordering::SeqCst);
-        reply
+        replies
     }
 
     /// Adds a value to the history that was found on a node, as if a client had read it now.
@@ -304,7 +343,8 @@ impl Clients {
         let generation = self.world.lock().nodes[node].log.generation();
         let side = Side { generation, sent_on: false, lost: false };
         let (called, answered) = (self.stamp(), self.stamp());
-        let event = Event { ask, called, answered, reply: Reply::Value(Some(value)), node, side };
+        let event =
+            Event { ask, called, answered, reply: Reply::Value(Some(value)), node, pipeline: 0, side };
         self.history.lock().add(key, event);
     }
 
@@ -384,6 +424,25 @@ fn submit(node: &Node, key: &[u8], ask: &Ask) -> Ticket {
         Ask::Set(value, when) => (one, set(value, ExpiryPolicy::Clear, condition(*when))),
     };
     node.plane.submit(Operation { key, action })
+}
+
+/// Starts operations on one key as a connection does: the next one at once if the one before has its place in
+/// the key's order, else after its answer.
+async fn submit_in_order(node: Arc<Node>, key: Bytes, requests: Vec<(Ask, oneshot::Sender<Answer>)>) {
+    let mut waiting = Vec::new();
+    for (ask, sender) in requests {
+        let ticket = match ask {
+            Ask::AddByScript(n) => Ticket::Ready(add_by_script(&node, &key, n).await),
+            ask => submit(&node, &key, &ask),
+        };
+        match ticket {
+            Ticket::Waiting { ordered: true, .. } => waiting.push((ticket, sender)),
+            ticket => drop(sender.send(ticket.wait().await)),
+        }
+    }
+    for (ticket, sender) in waiting {
+        drop(sender.send(ticket.wait().await));
+    }
 }
 
 /// Adds to a sum as the node runs a script: it reads the key, where possible with a pending write, and its

@@ -96,6 +96,9 @@ pub struct Event {
     pub reply: Reply,
     /// Node that was asked, for the trace.
     pub node: usize,
+    /// Number of the pipeline that it is a write of; 0: none. A client sends the writes of a pipeline without
+    /// waiting for replies, and they take effect in the order of their calls.
+    pub pipeline: u64,
     /// Side of a takeover.
     pub side: Side,
 }
@@ -137,11 +140,13 @@ impl fmt::Display for NotLinearizable {
         writeln!(f, "no order of the operations on {:?} explains the replies:", self.key)?;
         for (i, event) in self.events.iter().enumerate() {
             let mark = if self.stuck.contains(&i) { ">" } else { " " };
-            let Event { ask, called, answered, reply, node, side } = event;
+            let Event { ask, called, answered, reply, node, pipeline, side } = event;
             let until =
                 if *reply == Reply::Unknown { "...".to_owned() } else { (answered / 1000).to_string() };
             let side = if *side == Side::default() { String::new() } else { format!(" ({side:?})") };
-            writeln!(f, "{mark} {:>9}..{until:<9} node {node}: {ask:?} -> {reply:?}{side}", called / 1000)?;
+            let called = called / 1000;
+            let pipeline = if *pipeline == 0 { String::new() } else { format!(" (pipeline {pipeline})") };
+            writeln!(f, "{mark} {called:>9}..{until:<9} node {node}: {ask:?} -> {reply:?}{pipeline}{side}")?;
         }
         Ok(())
     }
@@ -361,8 +366,8 @@ fn forget_unseen(events: &mut [Event]) {
 }
 
 /// Returns the operations that can come next: begun before the reply of every other operation that is left
-/// and certain. Operations of a side that was given up keep their own order, and end once the newer
-/// generation has written.
+/// and certain, and not behind one of these in a pipeline. Operations of a side that was given up keep their
+/// own order, and end once the newer generation has written.
 fn candidates(events: &[Event], done: &Bits) -> Vec<usize> {
     let left = |lost: bool| (0..events.len()).filter(move |i| !done.has(*i) && events[*i].side.lost == lost);
     let first_answer = |lost| left(lost).map(|i| events[i].answered).min().unwrap_or(u64::MAX);
@@ -371,10 +376,14 @@ fn candidates(events: &[Event], done: &Bits) -> Vec<usize> {
         let newer = |event: &Event| event.side.generation > lost.side.generation && writes(event);
         (0..events.len()).any(|i| done.has(i) && newer(&events[i]))
     };
+    let overtakes = |event: &Event| {
+        let precedes = |other: &Event| other.pipeline == event.pipeline && other.called < event.called;
+        event.pipeline != 0 && left(false).any(|i| is_certain(&events[i]) && precedes(&events[i]))
+    };
     let due = |i: &usize| {
         let event = &events[*i];
         let in_order = !event.side.lost || (event.called <= first_lost && !written_since(event));
-        event.called <= first && in_order
+        event.called <= first && in_order && !overtakes(event)
     };
     (0..events.len()).filter(|i| !done.has(*i)).filter(due).collect()
 }
@@ -413,6 +422,7 @@ mod tests {
             answered,
             reply,
             node: 0,
+            pipeline: 0,
             side: Side::default(),
         }
     }
@@ -424,6 +434,7 @@ mod tests {
             answered,
             reply: Reply::Value(value.map(Bytes::from)),
             node: 0,
+            pipeline: 0,
             side: Side::default(),
         }
     }
@@ -454,11 +465,27 @@ mod tests {
             answered,
             reply: Reply::Sum(sum),
             node: 0,
+            pipeline: 0,
             side: Side::default(),
         };
         assert!(check(&[add(1, 10, 2), add(2, 9, 1)]).is_ok());
         assert!(check(&[add(1, 3, 2), add(4, 9, 1)]).is_err());
         assert!(check(&[add(1, 3, 1), add(4, 9, 1)]).is_err());
+    }
+
+    #[test]
+    fn writes_of_a_pipeline_take_effect_in_their_order() {
+        let in_pipeline = |value, called, reply| Event { pipeline: 1, ..set(value, called, 10, reply) };
+        let history = |reply, last| {
+            check(&[
+                in_pipeline("a", 1, reply),
+                in_pipeline("b", 2, Reply::Set(true)),
+                read(Some(last), 11, 12),
+            ])
+        };
+        assert!(history(Reply::Set(true), "b").is_ok());
+        assert!(history(Reply::Set(true), "a").is_err(), "the first write overtook the second");
+        assert!(history(Reply::Unknown, "a").is_ok(), "an unknown one may take effect late");
     }
 
     #[test]
@@ -475,6 +502,7 @@ mod tests {
             answered: 4,
             reply,
             node: 0,
+            pipeline: 0,
             side: Side::default(),
         };
         assert!(check(&[set("a", 1, 2, Reply::Set(true)), nx(Reply::Set(false))]).is_ok());
@@ -491,6 +519,7 @@ mod tests {
             answered: 2 * ms,
             reply: Reply::Set(true),
             node: 0,
+            pipeline: 0,
             side: Side::default(),
         }];
         events.extend(others.iter().map(|(at, value)| read(*value, at * ms, (at + 1) * ms)));
@@ -513,6 +542,7 @@ mod tests {
             answered: (at_ms + 1) * ms,
             reply: Reply::Set(granted),
             node: 0,
+            pipeline: 0,
             side: Side::default(),
         };
         assert!(check(&[lock("a", 1, true), lock("b", 1_000, false), lock("c", 2_500, true)]).is_ok());
@@ -535,6 +565,7 @@ mod tests {
             answered: called + 1,
             reply,
             node: 0,
+            pipeline: 0,
             side: Side::default(),
         };
         let other = |value, called| Event { ask: Ask::ReadOther, ..read(Some(value), called, called + 1) };

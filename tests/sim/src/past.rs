@@ -142,6 +142,7 @@ mod tests {
             answered: answered_ms * ms,
             reply,
             node: 0,
+            pipeline: 0,
             side: Side::default(),
         };
         let events = [

@@ -153,7 +153,7 @@ mod tests {
 
     fn event(generation: u32, at_us: u64, ask: Ask, reply: Reply) -> Event {
         let side = Side { generation, ..Side::default() };
-        Event { ask, called: stamp(at_us), answered: stamp(at_us + 1), reply, node: 0, side }
+        Event { ask, called: stamp(at_us), answered: stamp(at_us + 1), reply, node: 0, pipeline: 0, side }
     }
 
     fn set(generation: u32, at_us: u64, value: &'static str) -> Event {

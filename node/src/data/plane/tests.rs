@@ -1,6 +1,9 @@
-//! A single node: its answers when its lease ends during an operation, and the effects of a full disk.
+//! A single node: its answers when its lease ends during an operation, the effects of a full disk, and the
+//! order of the writes that it sends to another node.
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_engine::Options;
@@ -8,16 +11,19 @@ use caskade_engine::replicated::Store;
 use caskade_engine::slots::partition_of;
 use caskade_engine::testing::FaultyFileSystem;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::*;
 use crate::cluster::samples::{announcement, node};
 use crate::cluster::state::{Change, ClusterState};
+use crate::data::message::{Answer, MESSAGE_BYTES_MAX, Request};
+use crate::data::route::RUN_BYTES_MAX;
 use crate::data::{DataLimits, Parts, Proposals};
 use crate::host::{Host, Machine};
 use crate::id::{ClusterId, NodeId};
-use crate::kv::{Action, Failure, Outcome};
-use crate::net::{CallError, Class, Done, NetStats, Peers, Refusals, Transport};
+use crate::kv::{self, Action, Condition, ExpiryPolicy, Failure, Outcome, Step, Transaction};
+use crate::net::{CallError, Class, Done, NetStats, Peers, Refusals, Transport, wire};
 
 /// A machine that pauses for `stands_still_ms` after `readings_left` readings of its monotonic clock.
 struct Stopping {
@@ -84,13 +90,67 @@ impl Transport for Nobody {
     }
 }
 
+/// Peers whose calls the test answers.
+#[derive(Default)]
+struct Asked(Mutex<VecDeque<(Action, Done)>>);
+
+impl Asked {
+    /// Returns the oldest unanswered call.
+    async fn next(&self) -> (Action, Done) {
+        loop {
+            let next = self.0.lock().pop_front();
+            match next {
+                Some(call) => return call,
+                None => tokio::time::sleep(Duration::from_millis(1)).await,
+            }
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.lock().is_empty()
+    }
+}
+
+impl Transport for Asked {
+    fn push_call(&self, _: NodeId, _: Class, body: Bytes, done: Done) {
+        match wire::decode::<Request, MESSAGE_BYTES_MAX>(&body).unwrap() {
+            Request::Execute(operation) => self.0.lock().push_back((operation.action, done)),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn set_peers(&self, _: std::collections::HashMap<NodeId, Vec<String>>) {}
+
+    fn publish(&self, _: Vec<u8>) -> bool {
+        false
+    }
+
+    fn disconnect(&self, _: NodeId) {}
+
+    fn stats(&self) -> NetStats {
+        NetStats::default()
+    }
+
+    fn refusals(&self) -> Arc<Refusals> {
+        Arc::default()
+    }
+
+    fn shutdown(&self) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::ready(()))
+    }
+}
+
+fn answer(done: Done, answer: &Answer) {
+    done.finish(Ok(wire::encode(answer).into()));
+}
+
 fn limits() -> DataLimits {
     DataLimits {
         request_timeout_ms: 50,
         replica_timeout_ms: 3_000,
         pending_max: 10,
         waiting_max: 10,
-        in_flight_bytes_max: 1 << 20,
+        in_flight_bytes_max: 4 << 20,
         value_bytes_max: 1 << 20,
         migration_bytes_per_s: 0,
         scrub_bytes_per_s: 0,
@@ -110,15 +170,25 @@ fn alone(readings: u64, stands_still_ms: u64) -> Arc<Plane> {
 
 /// Creates node 1 on this file system and machine, without a reserve.
 fn alone_on(file_system: &FaultyFileSystem, machine: &Arc<Stopping>) -> Arc<Plane> {
+    plane_of(1, Arc::new(Nobody), file_system, machine)
+}
+
+/// Creates the node with this number in the cluster that node 1 has founded.
+fn plane_of(
+    number: u8,
+    peers: Arc<dyn Transport>,
+    file_system: &FaultyFileSystem,
+    machine: &Arc<Stopping>,
+) -> Arc<Plane> {
     let mut options = Options::new("/store");
     (options.background, options.map_files) = (false, false);
     options.reserve_bytes = 0;
     let (engine, _) = Store::open_on(Arc::new(file_system.clone()), options).unwrap();
     let plane = Plane::new(Parts {
-        node: node(1),
+        node: node(number),
         engine,
         damage: None,
-        peers: Peers::new(Arc::new(Nobody)),
+        peers: Peers::new(peers),
         proposals: Proposals { urgent: mpsc::channel(1024).0, patient: mpsc::channel(1024).0 },
         limits: limits(),
         host: Host::simulated(machine.clone()),
@@ -129,13 +199,17 @@ fn alone_on(file_system: &FaultyFileSystem, machine: &Arc<Stopping>) -> Arc<Plan
 }
 
 fn founded() -> ClusterState {
+    founded_by(1)
+}
+
+fn founded_by(number: u8) -> ClusterState {
     let mut state = ClusterState::default();
     state.apply(&[Change::Found {
         cluster_id: ClusterId::default(),
         replication_factor: 2,
         lease_ms: 2000,
         rebuild_delay_ms: 1000,
-        founder: announcement(1, 1),
+        founder: announcement(number, 1),
     }]);
     state
 }
@@ -207,4 +281,196 @@ async fn assignment_without_disk_space_stops_no_other_partition_and_loses_no_dat
     assert_eq!(plane.engine().partition_stats(other).live_keys, 1, "the last copy was dropped");
     plane.follow(state, 1);
     assert!(is_served(&plane, "one") && is_served(&plane, "other") && !plane.follows_again());
+}
+
+/// Creates node 2, which sends every operation to node 1, and the calls that arrive there.
+fn entry_node() -> (Arc<Plane>, Arc<Asked>) {
+    let asked = Arc::<Asked>::default();
+    (plane_of(2, asked.clone(), &FaultyFileSystem::new(), &Stopping::after(u64::MAX, 0)), asked)
+}
+
+/// Starts the addition of a number as the next write of a connection.
+fn add(plane: &Arc<Plane>, number: i64) -> tokio::sync::oneshot::Receiver<kv::Answer> {
+    let add = Operation { key: Bytes::from_static(b"sum"), action: Action::Add(number) };
+    match plane.submit(add) {
+        Ticket::Waiting { answer, ordered: true } => answer,
+        other => panic!("the connection has to wait: {other:?}"),
+    }
+}
+
+fn sum(of: i64) -> Result<Outcome, Failure> {
+    Ok(Outcome::Integer(of))
+}
+
+/// Returns the numbers that a call adds, and whether it is a transaction.
+fn added(action: &Action) -> (Vec<i64>, bool) {
+    match action {
+        Action::Add(number) => (vec![*number], false),
+        Action::Transaction(Transaction { watched, steps }) if watched.is_empty() => {
+            let number = |step: &Step| match step {
+                Step::One(Operation { action: Action::Add(number), .. }) => *number,
+                other => panic!("{other:?}"),
+            };
+            (steps.iter().map(number).collect(), true)
+        }
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_of_a_key_wait_for_the_one_in_flight_and_follow_together() {
+    let (plane, asked) = entry_node();
+    let answers: Vec<_> = (1..=4).map(|number| add(&plane, number)).collect();
+    let other = plane.submit(read_of("other"));
+    let (first, done) = asked.next().await;
+    assert_eq!(added(&first), (vec![1], false));
+    assert_eq!(asked.next().await.0, Action::Read, "other keys wait for nothing");
+    assert!(asked.is_empty());
+    answer(done, &Answer::Outcome(Outcome::Integer(1)));
+    let (rest, done) = asked.next().await;
+    assert_eq!(added(&rest), (vec![2, 3, 4], true));
+    let sums = [3, 6, 10].map(|sum| Ok(Outcome::Integer(sum))).to_vec();
+    answer(done, &Answer::Outcome(Outcome::Transaction(Some(sums))));
+    for (answer, expected) in answers.into_iter().zip([1, 3, 6, 10]) {
+        assert_eq!(answer.await.unwrap(), sum(expected));
+    }
+    drop(other);
+    drop(add(&plane, 5));
+    assert_eq!(added(&asked.next().await.0), (vec![5], false), "nothing was in flight");
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_write_overtakes_one_that_is_repeated() {
+    let (plane, asked) = entry_node();
+    let answers = [add(&plane, 1), add(&plane, 2)];
+    for _ in 0..2 {
+        let (first, done) = asked.next().await;
+        assert_eq!(added(&first), (vec![1], false));
+        answer(done, &Answer::NotPrimary { epoch: 0 });
+    }
+    let (_, done) = asked.next().await;
+    assert!(asked.is_empty());
+    // The outcome of the first write is unknown: nobody repeats it, and the next one follows.
+    drop(done);
+    let (next, done) = asked.next().await;
+    assert_eq!(added(&next), (vec![2], false));
+    answer(done, &Answer::Outcome(Outcome::Integer(2)));
+    let [first, second] = answers;
+    assert!(matches!(first.await.unwrap(), Err(Failure::Unknown(_))));
+    assert_eq!(second.await.unwrap(), sum(2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_that_fail_together_are_tried_one_by_one() {
+    let (plane, asked) = entry_node();
+    let answers: Vec<_> = (1..=4).map(|number| add(&plane, number)).collect();
+    answer(asked.next().await.1, &Answer::Outcome(Outcome::Integer(1)));
+    let full = || Failure::NoRoom("the disk is full".to_owned());
+    answer(asked.next().await.1, &Answer::Failed(full()));
+    for number in 2..=4 {
+        let (alone, done) = asked.next().await;
+        assert_eq!(added(&alone), (vec![number], false));
+        let refused = number == 3;
+        answer(
+            done,
+            &if refused { Answer::Failed(full()) } else { Answer::Outcome(Outcome::Integer(number)) },
+        );
+    }
+    for (answer, expected) in answers.into_iter().zip([sum(1), sum(2), Err(full()), sum(4)]) {
+        assert_eq!(answer.await.unwrap(), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn transaction_waits_for_the_writes_of_its_keys() {
+    let (plane, asked) = entry_node();
+    let before = [add(&plane, 1), add(&plane, 2)];
+    let step = Step::One(Operation { key: Bytes::from_static(b"sum"), action: Action::Add(3) });
+    let action = Action::Transaction(Transaction::of(step));
+    let transaction = plane.submit(Operation { key: Bytes::from_static(b"sum"), action });
+    assert!(matches!(transaction, Ticket::Waiting { ordered: false, .. }));
+    for number in 1..=2 {
+        let (write, done) = asked.next().await;
+        assert_eq!(added(&write), (vec![number], false));
+        assert!(asked.is_empty());
+        answer(done, &Answer::Outcome(Outcome::Integer(number)));
+    }
+    assert_eq!(added(&asked.next().await.0), (vec![3], true));
+    drop(before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_write_is_sent_alone_and_late_ones_are_refused() {
+    let (plane, asked) = entry_node();
+    let write = |bytes| {
+        let action = Action::SetRange { offset: 0, value: Bytes::from(vec![0; bytes]) };
+        plane.submit(Operation { key: Bytes::from_static(b"sum"), action })
+    };
+    let [first, large, later] = [1, RUN_BYTES_MAX as usize, 1].map(write);
+    answer(asked.next().await.1, &Answer::Outcome(Outcome::Integer(1)));
+    assert!(first.wait().await.is_ok());
+    let (alone, done) = asked.next().await;
+    assert!(matches!(alone, Action::SetRange { value, .. } if value.len() == RUN_BYTES_MAX as usize));
+    tokio::time::sleep(Duration::from_millis(2 * limits().request_timeout_ms)).await;
+    assert!(matches!(large.wait().await, Err(Failure::Unknown(_))), "it was sent");
+    assert!(matches!(later.wait().await, Err(Failure::Refused(_))), "it was not");
+    drop(done);
+    assert!(asked.is_empty());
+    drop(add(&plane, 1));
+    assert_eq!(added(&asked.next().await.0), (vec![1], false), "the key has no run any more");
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_primary_executes_what_it_sent_to_the_former_one_before_scripts_read() {
+    let (plane, asked) = entry_node();
+    let first = add(&plane, 1);
+    let (_, done) = asked.next().await;
+    let mut state = founded_by(2);
+    state.epoch += 1;
+    plane.follow(Arc::new(state), 1);
+    let key = [Bytes::from_static(b"sum")];
+    assert!(plane.newest(&key).is_none(), "a script would not see the write before it");
+    answer(done, &Answer::NotPrimary { epoch: 0 });
+    assert_eq!(first.await.unwrap(), sum(1));
+    assert!(plane.newest(&key).is_some());
+    assert_eq!(add(&plane, 2).await.unwrap(), sum(3));
+    assert!(asked.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_whose_version_is_a_fencing_token_has_a_record_of_its_own() {
+    let (plane, asked) = entry_node();
+    let first = add(&plane, 1);
+    let (_, sent) = asked.next().await;
+    let (condition, expiry) = (Condition::Always, ExpiryPolicy::Clear);
+    let value = Bytes::from_static(b"owner");
+    let set = Action::Set { value, user_flags: 0, expiry, condition, return_old: false };
+    let action = Action::IfVersion(0, Box::new(set));
+    let locks =
+        [(); 2].map(|()| plane.submit(Operation { key: Bytes::from_static(b"sum"), action: action.clone() }));
+    answer(sent, &Answer::Outcome(Outcome::Integer(1)));
+    assert_eq!(first.await.unwrap(), sum(1));
+    for (lock, version) in locks.into_iter().zip([50, 51]) {
+        let (alone, sent) = asked.next().await;
+        assert_eq!(alone, action);
+        let set = Outcome::Set { version: Some(version), old: None };
+        answer(sent, &Answer::Outcome(set.clone()));
+        assert_eq!(lock.wait().await, Ok(set));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_last_write_of_a_run_learns_the_version_of_the_record() {
+    let (plane, asked) = entry_node();
+    let first = add(&plane, 1);
+    let (_, sent) = asked.next().await;
+    let answers = [add(&plane, 2), add(&plane, 3)];
+    answer(sent, &Answer::Outcome(Outcome::Integer(1)));
+    assert_eq!(first.await.unwrap(), sum(1));
+    let set = |version| Outcome::Set { version: Some(version), old: None };
+    let outcomes = vec![Ok(set(50)), Ok(set(50))];
+    answer(asked.next().await.1, &Answer::Outcome(Outcome::Transaction(Some(outcomes))));
+    for (answer, version) in answers.into_iter().zip([49, 50]) {
+        assert_eq!(answer.await.unwrap(), Ok(set(version)));
+    }
 }

@@ -12,48 +12,53 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::exchange::AnswerSender;
 use crate::host::Host;
-use crate::kv::Failure;
+use crate::kv::{Answer, Failure};
 
 /// Parts of the table, each under a lock of its own.
 const SHARDS: u64 = 16;
 /// Interval of the checks for time-outs, and so the upper bound of their delay.
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
 
+/// Receiver of the result of a request.
+pub(super) trait Receive: Send + 'static {
+    /// Takes the result; returns quickly.
+    fn send(self, result: Answer);
+}
+
 /// A request that waits for its answer.
-struct Forwarded {
+struct Forwarded<R> {
     deadline: Instant,
     writes: bool,
-    sender: AnswerSender,
+    receiver: R,
 }
 
 /// The table of waiting requests.
-pub(super) struct Forwards {
+pub(super) struct Forwards<R> {
     host: Host,
     request_timeout_ms: u64,
     next: AtomicU64,
-    shards: [Mutex<BTreeMap<u64, Forwarded>>; SHARDS as usize],
+    shards: [Mutex<BTreeMap<u64, Forwarded<R>>>; SHARDS as usize],
     /// Whether a task checks for time-outs.
     watched: Mutex<bool>,
 }
 
-impl Forwards {
+impl<R: Receive> Forwards<R> {
     /// Creates an empty table.
     pub(super) fn new(host: &Host, request_timeout_ms: u64) -> Arc<Self> {
         Arc::new(Self {
             host: host.clone(),
             request_timeout_ms,
             next: AtomicU64::default(),
-            shards: Default::default(),
+            shards: std::array::from_fn(|_| Mutex::default()),
             watched: Mutex::default(),
         })
     }
 
-    /// Registers a request that was sent to another node, and returns its number. `sender` gets an error if
+    /// Registers a request that was sent to another node, and returns its number. `receiver` gets an error if
     /// no answer arrives within the request time-out.
-    pub(super) fn begin(self: &Arc<Self>, writes: bool, sender: AnswerSender) -> u64 {
-        let id = self.insert(self.deadline(), writes, sender);
+    pub(super) fn begin(self: &Arc<Self>, writes: bool, receiver: R) -> u64 {
+        let id = self.insert(self.deadline(), writes, receiver);
         let mut watched = self.watched.lock();
         if !*watched {
             *watched = true;
@@ -71,8 +76,8 @@ impl Forwards {
     async fn watch(self: Arc<Self>) {
         loop {
             tokio::time::sleep(LOOK_PAUSE).await;
-            for Forwarded { writes, sender, .. } in self.take_due(Instant::now()) {
-                sender.send(Err(unanswered(writes, self.request_timeout_ms)));
+            for Forwarded { writes, receiver, .. } in self.take_due(Instant::now()) {
+                receiver.send(Err(unanswered(writes, self.request_timeout_ms)));
             }
             let mut watched = self.watched.lock();
             if self.is_empty() {
@@ -82,27 +87,27 @@ impl Forwards {
         }
     }
 
-    fn shard(&self, id: u64) -> &Mutex<BTreeMap<u64, Forwarded>> {
+    fn shard(&self, id: u64) -> &Mutex<BTreeMap<u64, Forwarded<R>>> {
         &self.shards[(id % SHARDS) as usize]
     }
 
     /// Adds a request, and returns the number by which [`Forwards::take`] removes it.
-    fn insert(&self, deadline: Instant, writes: bool, sender: AnswerSender) -> u64 {
+    fn insert(&self, deadline: Instant, writes: bool, receiver: R) -> u64 {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
-        self.shard(id).lock().insert(id, Forwarded { deadline, writes, sender });
+        self.shard(id).lock().insert(id, Forwarded { deadline, writes, receiver });
         id
     }
 
-    /// Removes a request, and returns its sender and deadline. Returns `None` if it has timed out.
-    pub(super) fn take(&self, id: u64) -> Option<(AnswerSender, Instant)> {
+    /// Removes a request, and returns its receiver and deadline. Returns `None` if it has timed out.
+    pub(super) fn take(&self, id: u64) -> Option<(R, Instant)> {
         let forwarded = self.shard(id).lock().remove(&id)?;
-        Some((forwarded.sender, forwarded.deadline))
+        Some((forwarded.receiver, forwarded.deadline))
     }
 
     /// Removes all requests whose deadline has passed. Numbers ascend nearly in the order of deadlines. So
     /// the search stops at the first request that is not due: a later one that is due is removed by the next
     /// call.
-    fn take_due(&self, now: Instant) -> Vec<Forwarded> {
+    fn take_due(&self, now: Instant) -> Vec<Forwarded<R>> {
         let mut due = Vec::new();
         for shard in &self.shards {
             let mut shard = shard.lock();
@@ -135,7 +140,14 @@ pub(super) fn unanswered(writes: bool, waited_ms: u64) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::exchange::AnswerSender;
     use crate::supervise::Supervisor;
+
+    impl Receive for AnswerSender {
+        fn send(self, result: Answer) {
+            AnswerSender::send(self, result);
+        }
+    }
 
     #[tokio::test]
     async fn late_answer_is_ignored_and_an_answer_in_time_prevents_the_time_out() {
@@ -149,7 +161,7 @@ mod tests {
         let due = forwards.take_due(now);
         assert_eq!(due.len(), 1);
         for forwarded in due {
-            forwarded.sender.send(Err(unanswered(forwarded.writes, 5000)));
+            forwarded.receiver.send(Err(unanswered(forwarded.writes, 5000)));
         }
         assert!(forwards.take(slow).is_none(), "the late answer is ignored");
         assert!(forwards.is_empty());

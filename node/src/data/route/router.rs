@@ -12,7 +12,8 @@ use bytes::Bytes;
 use caskade_engine::slots::partition_of;
 use tokio::time::Instant;
 
-use super::forwards::{Forwards, unanswered};
+use super::forwards::{Forwards, Receive, unanswered};
+use super::runs::{Receiver, Runs};
 use super::two_phase::spans_partitions;
 use crate::data::ask::damaged;
 use crate::data::cells::{Cells, Reply};
@@ -21,7 +22,7 @@ use crate::data::heal::Healer;
 use crate::data::message::{Answer, MESSAGE_BYTES_MAX, Request};
 use crate::data::shared::{Shared, Waiting, full};
 use crate::exchange::AnswerSender;
-use crate::id::{Epoch, NodeId, Partition};
+use crate::id::{Epoch, Partition};
 use crate::kv::{Action, Failure, Operation, Outcome, Ticket};
 use crate::mutation::{Mutation, planted};
 use crate::net::{CallError, Class, Responder, wire};
@@ -55,7 +56,9 @@ pub(crate) struct Router {
     pub(super) cells: Arc<Cells>,
     healer: Arc<Healer>,
     /// Requests that wait for another node's answer.
-    pub(super) forwards: Arc<Forwards>,
+    pub(super) forwards: Arc<Forwards<Receiver>>,
+    /// Writes that are in flight to other nodes, by key.
+    pub(super) runs: Runs,
     /// Number of attempts to execute transactions over several partitions.
     pub(super) transactions: AtomicU64,
 }
@@ -69,25 +72,35 @@ impl Router {
             shared,
             cells: Arc::clone(cells),
             healer: Arc::clone(healer),
+            runs: Runs::default(),
             transactions: AtomicU64::default(),
         })
     }
 
     /// Starts an operation; never blocks.
     pub(crate) fn submit(self: &Arc<Self>, operation: Operation) -> Ticket {
-        let Operation { key, action } = self.as_entered(operation);
-        let operation = match action {
-            Action::Transaction(transaction) if spans_partitions(&transaction) => {
-                return self.begin_over_partitions(transaction);
-            }
-            action => Operation { key, action },
-        };
+        let operation = self.as_entered(operation);
+        self.submit_after_runs(&operation).unwrap_or_else(|| self.submit_now(operation))
+    }
+
+    /// Starts an operation that waits for no run, unless it is a write of one key.
+    pub(super) fn submit_now(self: &Arc<Self>, operation: Operation) -> Ticket {
         let partition = partition_of(&operation.key);
         let primary = self.shared.view.load().primaries[usize::from(partition)];
-        if let Some(node) = primary
-            && node != self.shared.node
-        {
-            return self.forward(node, operation);
+        let elsewhere = primary.is_some_and(|node| node != self.shared.node);
+        let operation = match operation {
+            Operation { action: Action::Transaction(transaction), .. } if spans_partitions(&transaction) => {
+                return self.begin_over_partitions(transaction);
+            }
+            operation if self.needs_run(&operation, elsewhere) && !planted(Mutation::Overtake) => {
+                return self.submit_in_run(operation);
+            }
+            operation => operation,
+        };
+        if elsewhere {
+            let (sender, answer) = AnswerSender::new();
+            self.send_on(operation, Receiver::Client(sender));
+            return Ticket::Waiting { answer, ordered: planted(Mutation::Overtake) };
         }
         let (sender, answer) = AnswerSender::new();
         match self.cells.execute_once(partition, &operation, Reply::Local(sender)) {
@@ -99,9 +112,7 @@ impl Router {
             }
             Executed::Ordered => Ticket::Waiting { answer, ordered: true },
             Executed::NotPrimary(reply) | Executed::Locked(reply) => {
-                if let Reply::Local(sender) = reply {
-                    self.route_later(operation, sender, self.forwards.deadline());
-                }
+                self.route_elsewhere(operation, reply, &Answer::Locked);
                 Ticket::Waiting { answer, ordered: false }
             }
             Executed::Damaged(key, _, reply) => {
@@ -164,34 +175,42 @@ impl Router {
         });
     }
 
-    fn forward(self: &Arc<Self>, node: NodeId, operation: Operation) -> Ticket {
-        let (sender, answer) = AnswerSender::new();
+    /// Sends an operation to its primary. If that is this node by now, or none is known, retries later.
+    pub(super) fn send_on(self: &Arc<Self>, operation: Operation, receiver: Receiver) {
+        let primary = self.shared.view.load().primaries[usize::from(partition_of(&operation.key))];
+        let Some(node) = primary.filter(|node| *node != self.shared.node) else {
+            return self.route_later(operation, receiver, self.forwards.deadline());
+        };
         let (router, writes) = (Arc::clone(self), operation.action.writes());
         let body = wire::encode(&Request::Execute(operation.clone())).into();
-        let waiting = self.forwards.begin(writes, sender);
+        let waiting = self.forwards.begin(writes, receiver);
         self.shared.peers.call_with(node, Class::Requests, body, move |answer| {
             // After the time-out the request is gone from the table, and its client has got an error.
-            let Some((sender, deadline)) = router.forwards.take(waiting) else { return };
+            let Some((receiver, deadline)) = router.forwards.take(waiting) else { return };
             match read_answer(answer, writes, router.shared.view.epoch()) {
-                Attempt::Final(result) => sender.send(result),
+                Attempt::Final(result) => receiver.send(result),
                 Attempt::Again | Attempt::AgainSoon | Attempt::Locked => {
-                    router.route_later(operation, sender, deadline);
+                    router.route_later(operation, receiver, deadline);
                 }
             }
         });
-        Ticket::Waiting { answer, ordered: false }
     }
 
     /// Starts a task that retries the operation until a primary serves it or the deadline passes.
-    fn route_later(self: &Arc<Self>, operation: Operation, sender: AnswerSender, deadline: Instant) {
-        let Some(waiting) = self.begin_waiting(&operation) else {
-            return sender.send(Err(full()));
+    fn route_later(self: &Arc<Self>, operation: Operation, receiver: Receiver, deadline: Instant) {
+        let waiting = match &receiver {
+            // Its writes are counted already.
+            Receiver::Run(_) => None,
+            Receiver::Client(_) => match self.begin_waiting(&operation) {
+                None => return receiver.send(Err(full())),
+                waiting => waiting,
+            },
         };
         let router = Arc::clone(self);
         self.shared.host.spawn(async move {
             let result = router.route_until_answered(operation, deadline).await;
             drop(waiting);
-            sender.send(result);
+            receiver.send(result);
         });
     }
 
@@ -208,14 +227,16 @@ impl Router {
     }
 
     /// Counts a request as waiting until the guard is dropped. Returns `None` if a limit is reached.
-    fn begin_waiting(&self, operation: &Operation) -> Option<Waiting> {
+    pub(super) fn begin_waiting(&self, operation: &Operation) -> Option<Waiting> {
         self.shared.in_flight.begin_waiting(operation.key.len() as u64 + operation.action.bytes())
     }
 
     /// Retries a client's request that this node cannot execute now. Sends `answer` to a peer, which retries.
     fn route_elsewhere(self: &Arc<Self>, operation: Operation, reply: Reply, answer: &Answer) {
         match reply {
-            Reply::Local(sender) => self.route_later(operation, sender, self.forwards.deadline()),
+            Reply::Local(sender) => {
+                self.route_later(operation, Receiver::Client(sender), self.forwards.deadline());
+            }
             Reply::Remote(responder) => responder.send(wire::encode(answer).into()),
         }
     }

@@ -1,0 +1,293 @@
+//! Writes of one key that this node sends to another one leave in the order of their arrival, in *runs*.
+//!
+//! While a run is in flight, later writes of its key wait here; together they are the next run, sent as one
+//! transaction. So no write overtakes an earlier one of its connection that may still have to be repeated,
+//! and a key that many clients write costs its primary one record a run, not one a write. Invariant: the end
+//! of a run, whatever its result, starts the next one. Refuses writes that waited for the request time-out.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::forwards::Receive;
+use super::router::Router;
+use crate::data::shared::{Waiting, full};
+use crate::exchange::AnswerSender;
+use crate::kv::{Action, Answer, Failure, Newest, Operation, Outcome, Step, Ticket, Transaction};
+
+/// Maximum number of writes of one run.
+const RUN_WRITES_MAX: usize = 1024;
+/// Maximum bytes of the keys and values of one run. A larger write is a run of its own.
+pub(crate) const RUN_BYTES_MAX: u64 = 1 << 20;
+/// Parts of the table of runs, each under a lock of its own.
+const SHARDS: usize = 16;
+
+/// Receiver of the answer to an operation that this node sends on.
+pub(super) enum Receiver {
+    /// The client of one operation.
+    Client(AnswerSender),
+    /// The clients of all writes of a run.
+    Run(Run),
+}
+
+impl Receive for Receiver {
+    fn send(self, result: Answer) {
+        match self {
+            Self::Client(sender) => sender.send(result),
+            Self::Run(run) => run.end(result),
+        }
+    }
+}
+
+/// A write of one key.
+struct Write {
+    operation: Operation,
+    sender: AnswerSender,
+    /// Time after which the write is refused if it was not sent.
+    deadline: Instant,
+    /// Whether it must be the only write of its run.
+    alone: bool,
+    /// Counts the write until it is answered.
+    _waiting: Waiting,
+}
+
+impl Write {
+    /// Returns whether it can be in one run with `writes` earlier ones that have `bytes`.
+    fn joins(&self, writes: usize, bytes: u64) -> bool {
+        !self.alone && writes < RUN_WRITES_MAX && bytes + bytes_of(&self.operation) <= RUN_BYTES_MAX
+    }
+}
+
+/// An operation that waits for the end of a run.
+#[expect(clippy::large_enum_variant, reason = "nearly all are writes, and a box for each would cost more")]
+enum Queued {
+    /// A write of the next run.
+    Write(Write),
+    /// An operation on several keys. It starts when its sender is dropped.
+    Several { _starts: oneshot::Sender<()> },
+}
+
+/// Keys that have a run in flight, each with the operations that wait for its end.
+type Queues = BTreeMap<Bytes, VecDeque<Queued>>;
+
+/// All keys that have a run in flight.
+#[derive(Default)]
+pub(super) struct Runs {
+    /// The keys by their hash: threads of clients and links seldom wait for each other.
+    shards: [Mutex<Queues>; SHARDS],
+    /// Number of the keys: without any, an operation takes no lock.
+    count: AtomicUsize,
+}
+
+impl Runs {
+    fn shard(&self, key: &[u8]) -> &Mutex<Queues> {
+        &self.shards[xxh3_64(key) as usize % SHARDS]
+    }
+
+    /// Returns whether writes of one of these keys are in flight.
+    fn has_any<'a>(&self, mut keys: impl Iterator<Item = &'a Bytes>) -> bool {
+        self.count.load(Ordering::Acquire) > 0 && keys.any(|key| self.shard(key).lock().contains_key(key))
+    }
+
+    /// Adds an operation on several keys to the queue of each that has a run in flight. Returns what it has
+    /// to wait for.
+    fn queue_several<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) -> Vec<oneshot::Receiver<()>> {
+        let queue = |key: &Bytes| {
+            let (starts, started) = oneshot::channel();
+            self.shard(key).lock().get_mut(key)?.push_back(Queued::Several { _starts: starts });
+            Some(started)
+        };
+        keys.filter_map(queue).collect()
+    }
+
+    /// Removes the writes of the next run from the queue of a key whose run has ended, and, apart from them,
+    /// writes whose deadline has passed. If no write is left, the key has no run.
+    fn take_next(&self, key: &Bytes) -> (Vec<Write>, Vec<Write>) {
+        let (now, mut runs) = (Instant::now(), self.shard(key).lock());
+        let (mut next, mut late, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let Some(queue) = runs.get_mut(key) else { return (next, late) };
+        while let Some(queued) = queue.pop_front() {
+            match queued {
+                Queued::Write(write) if write.deadline <= now => late.push(write),
+                Queued::Write(write) if next.is_empty() || write.joins(next.len(), bytes) => {
+                    bytes += if write.alone { RUN_BYTES_MAX } else { bytes_of(&write.operation) };
+                    next.push(write);
+                }
+                Queued::Several { .. } if next.is_empty() => {}
+                other => {
+                    queue.push_front(other);
+                    break;
+                }
+            }
+        }
+        if next.is_empty() {
+            runs.remove(key);
+            self.count.fetch_sub(1, Ordering::Release);
+        }
+        (next, late)
+    }
+
+    /// Puts writes back to the begin of their key's queue, each to be sent alone.
+    fn put_back(&self, key: &Bytes, writes: Vec<Write>) {
+        if let Some(queue) = self.shard(key).lock().get_mut(key) {
+            for write in writes.into_iter().rev() {
+                queue.push_front(Queued::Write(Write { alone: true, ..write }));
+            }
+        }
+    }
+}
+
+/// A run in flight.
+pub(super) struct Run {
+    /// Not a strong reference: the router has the table of runs in flight.
+    router: Weak<Router>,
+    key: Bytes,
+    writes: Vec<Write>,
+}
+
+impl Run {
+    /// Gives each write its answer.
+    fn end(mut self, answer: Answer) {
+        let writes = std::mem::take(&mut self.writes);
+        match answer {
+            Ok(Outcome::Transaction(Some(outcomes))) if writes.len() > 1 => {
+                let last = writes.len() - 1;
+                for (place, (write, mut outcome)) in writes.into_iter().zip(outcomes).enumerate() {
+                    if let Ok(outcome) = &mut outcome
+                        && place < last
+                    {
+                        // The record has the value of a later write: a client must not take it for its own.
+                        // From now on, no record of the key has the version before. Writes whose clients need
+                        // more of a version are alone in their run.
+                        outcome.renumber(&|version| version.saturating_sub(1));
+                    }
+                    write.sender.send(outcome.map_err(Failure::Action));
+                }
+            }
+            // Nothing was done. Alone, some of the writes may be possible: a full disk takes deletions, and a
+            // damaged record can be replaced but not changed.
+            Err(failure) if writes.len() > 1 && !matches!(failure, Failure::Unknown(_)) => {
+                let now = Instant::now();
+                let (late, again) = writes.into_iter().partition(|write| write.deadline <= now);
+                refuse(late, &failure);
+                if let Some(router) = self.router.upgrade() {
+                    router.runs.put_back(&self.key, again);
+                }
+            }
+            answer => writes.into_iter().for_each(|write| write.sender.send(answer.clone())),
+        }
+    }
+}
+
+impl Drop for Run {
+    fn drop(&mut self) {
+        let Some(router) = self.router.upgrade() else { return };
+        let (next, late) = router.runs.take_next(&self.key);
+        refuse(late, &waited(router.shared.limits.request_timeout_ms));
+        if !next.is_empty() {
+            router.start_run(next);
+        }
+    }
+}
+
+impl Router {
+    /// Returns whether a write of one key has to go in a run: another node orders it (`elsewhere`), or it
+    /// follows such a write in flight.
+    pub(super) fn needs_run(&self, operation: &Operation, elsewhere: bool) -> bool {
+        let writes_one_key = operation.action.writes()
+            && !matches!(operation.action, Action::Transaction(_) | Action::TwoPhase(..));
+        writes_one_key && (elsewhere || self.runs.has_any([&operation.key].into_iter()))
+    }
+
+    /// Starts a write of one key in its present or next run.
+    pub(super) fn submit_in_run(self: &Arc<Self>, operation: Operation) -> Ticket {
+        let Some(waiting) = self.begin_waiting(&operation) else {
+            return Ticket::Ready(Err(full()));
+        };
+        let (sender, answer) = AnswerSender::new();
+        let deadline = self.forwards.deadline();
+        let alone = !operation.action.shares_record();
+        let write = Write { operation, sender, deadline, alone, _waiting: waiting };
+        let mut queues = self.runs.shard(&write.operation.key).lock();
+        match queues.entry(write.operation.key.clone()) {
+            Entry::Occupied(mut queue) => queue.get_mut().push_back(Queued::Write(write)),
+            Entry::Vacant(place) => {
+                place.insert(VecDeque::new());
+                drop(queues);
+                self.runs.count.fetch_add(1, Ordering::Release);
+                self.start_run(vec![write]);
+            }
+        }
+        Ticket::Waiting { answer, ordered: true }
+    }
+
+    /// Returns the newest states of keys, published or pending, if this node has them at hand. Returns `None`
+    /// while writes of these keys are in flight to another node: their connection must see them.
+    pub(crate) fn newest(&self, keys: &[Bytes]) -> Option<Newest> {
+        if self.runs.has_any(keys.iter()) { None } else { self.cells.newest(keys) }
+    }
+
+    /// Sends a run, which has at least one write, to the primary of its key.
+    fn start_run(self: &Arc<Self>, writes: Vec<Write>) {
+        let operation = as_one(&writes);
+        let run = Run { router: Arc::downgrade(self), key: operation.key.clone(), writes };
+        self.send_on(operation, Receiver::Run(run));
+    }
+
+    /// Starts a transaction when the runs of its keys that are in flight have ended. Returns `None` if there
+    /// are none: it can start now.
+    pub(super) fn submit_after_runs(self: &Arc<Self>, operation: &Operation) -> Option<Ticket> {
+        let Action::Transaction(transaction) = &operation.action else { return None };
+        if !self.runs.has_any(transaction.keys()) {
+            return None;
+        }
+        let Some(waiting) = self.begin_waiting(operation) else {
+            return Some(Ticket::Ready(Err(full())));
+        };
+        let runs = self.runs.queue_several(transaction.keys());
+        let (sender, answer) = AnswerSender::new();
+        let (router, operation) = (Arc::clone(self), operation.clone());
+        self.shared.host.spawn(async move {
+            for run in runs {
+                // The sender is dropped without a message.
+                let _ = run.await;
+            }
+            drop(waiting);
+            sender.send(router.submit_now(operation).wait().await);
+        });
+        Some(Ticket::Waiting { answer, ordered: false })
+    }
+}
+
+/// Answers writes of which nothing was done.
+fn refuse(writes: Vec<Write>, failure: &Failure) {
+    writes.into_iter().for_each(|write| write.sender.send(Err(failure.clone())));
+}
+
+/// Returns writes of one key as one operation.
+fn as_one(writes: &[Write]) -> Operation {
+    if let [write] = writes {
+        return write.operation.clone();
+    }
+    let key = writes.first().map(|write| write.operation.key.clone()).unwrap_or_default();
+    let steps = writes.iter().map(|write| Step::One(write.operation.clone())).collect();
+    Operation { key, action: Action::Transaction(Transaction { watched: Vec::new(), steps }) }
+}
+
+fn bytes_of(operation: &Operation) -> u64 {
+    operation.key.len() as u64 + operation.action.bytes()
+}
+
+fn waited(waited_ms: u64) -> Failure {
+    Failure::Refused(format!(
+        "earlier writes of this key took {waited_ms} ms; nothing was done; retry; `caskctl status` shows \
+         which nodes are down"
+    ))
+}
