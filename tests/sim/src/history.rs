@@ -10,7 +10,7 @@
 //! between call and reply of the operation that set the expiry. Cluster time may be wrong by [`WRONG_MS`], so
 //! an operation near the end may find either. A key that was found absent stays absent until it is written.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 
 use bytes::Bytes;
@@ -274,6 +274,10 @@ const STATES_MAX: usize = 4_000_000;
 struct Bits(Vec<u64>);
 
 impl Bits {
+    fn none_of(events: &[Event]) -> Self {
+        Self(vec![0; events.len() / 64 + 1])
+    }
+
     fn has(&self, i: usize) -> bool {
         self.0[i / 64] & (1 << (i % 64)) != 0
     }
@@ -281,11 +285,52 @@ impl Bits {
     fn flip(&mut self, i: usize) {
         self.0[i / 64] ^= 1 << (i % 64);
     }
+
+    fn without(&self, other: &Self) -> Self {
+        Self(self.0.iter().zip(&other.0).map(|(own, other)| own & !other).collect())
+    }
+
+    fn is_subset_of(&self, other: &Self) -> bool {
+        self.0.iter().zip(&other.0).all(|(own, other)| own & !other == 0)
+    }
 }
 
-/// Searches for an order. Returns the operations that count, and those at which the longest explanation ends.
+/// The states that the search has reached.
+///
+/// An optional operation constrains no other one. So a state explains nothing new if the search has reached
+/// the same value with the same required operations and a subset of its optional ones. Without this rule, n
+/// writes of unknown outcome multiply the states by 2^n.
+struct Visited {
+    optional: Bits,
+    /// Sets of operations done, by the required ones among them and the value after them.
+    states: HashMap<(Bits, Value), Vec<Bits>>,
+    count: usize,
+}
+
+impl Visited {
+    fn new(events: &[Event]) -> Self {
+        let mut optional = Bits::none_of(events);
+        (0..events.len()).filter(|i| is_optional(&events[*i])).for_each(|i| optional.flip(i));
+        Self { optional, states: HashMap::new(), count: 0 }
+    }
+
+    /// Adds a state. Returns whether it can explain more than the former ones.
+    fn insert(&mut self, done: &Bits, value: &Value) -> bool {
+        let former = self.states.entry((done.without(&self.optional), value.clone())).or_default();
+        if former.iter().any(|former| former.is_subset_of(done)) {
+            return false;
+        }
+        former.retain(|former| !done.is_subset_of(former));
+        former.push(done.clone());
+        self.count += 1;
+        true
+    }
+}
+
+/// The operations that count, and those at which the longest explanation ends.
 pub(crate) type Stuck = (Vec<Event>, Vec<usize>);
 
+/// Searches for an order of one key's operations that explains their replies.
 pub(crate) fn check(events: &[Event]) -> Result<(), Stuck> {
     // A read of unknown outcome constrains nothing; a refused operation did nothing.
     let counts = |event: &&Event| {
@@ -294,15 +339,15 @@ pub(crate) fn check(events: &[Event]) -> Result<(), Stuck> {
     let mut events: Vec<Event> = events.iter().filter(counts).cloned().collect();
     forget_unseen(&mut events);
     for event in &mut events {
-        if event.reply == Reply::Unknown && !event.side.lost {
+        if is_optional(event) {
             event.answered = u64::MAX;
         }
     }
     // Certain operations are tried first: uncertain ones may be left out.
     events.sort_by_key(|event| (!is_certain(event), event.called));
     let certain = events.iter().filter(|event| is_certain(event)).count();
-    let mut done = Bits(vec![0; events.len() / 64 + 1]);
-    let mut seen: HashSet<(Bits, Value)> = HashSet::new();
+    let mut done = Bits::none_of(&events);
+    let mut visited = Visited::new(&events);
     let mut value: Value = None;
     // Operation taken, value before it, and the place to continue from if it leads nowhere.
     let mut path: Vec<(usize, Value)> = Vec::new();
@@ -312,11 +357,16 @@ pub(crate) fn check(events: &[Event]) -> Result<(), Stuck> {
             return Ok(());
         }
         match next(&events, &done, from, &value) {
-            Some(_) if seen.len() >= STATES_MAX => return Err((events, Vec::new())),
+            Some(_) if visited.count >= STATES_MAX => return Err((events, Vec::new())),
             Some((way, after)) => {
                 let i = way / 2;
                 done.flip(i);
-                if seen.insert((done.clone(), after.clone())) {
+                // An optional operation that changes nothing for the next one can be left out.
+                let is_detour = path.last().is_some_and(|(last, before)| {
+                    is_optional(&events[last / 2])
+                        && apply(before, &events[i], way % 2 == 1).as_ref() == Some(&after)
+                });
+                if !is_detour && visited.insert(&done, &after) {
                     path.push((way, std::mem::replace(&mut value, after)));
                     taken_certain += usize::from(is_certain(&events[i]));
                     from = 0;
@@ -344,6 +394,11 @@ pub(crate) fn check(events: &[Event]) -> Result<(), Stuck> {
 /// Returns whether an operation took effect for certain.
 fn is_certain(event: &Event) -> bool {
     event.reply != Reply::Unknown && !event.side.lost
+}
+
+/// Returns whether an operation may take effect at any time after its call, or never.
+fn is_optional(event: &Event) -> bool {
+    event.reply == Reply::Unknown && !event.side.lost
 }
 
 /// Replaces values that no reply named by one value, so that operations that differ only in them are equal.
@@ -401,9 +456,8 @@ fn next(events: &[Event], done: &Bits, from: usize, value: &Value) -> Option<(us
     // Of equal operations with an unknown outcome the first asked can stand for any.
     let stands_for_itself = |i: usize| {
         let event = &events[i];
-        let is_free = |event: &Event| event.reply == Reply::Unknown && !event.side.lost;
-        let equal = |other: &Event| is_free(other) && other.ask == event.ask;
-        !is_free(event) || !left().take_while(|j| *j < i).any(|j| equal(&events[j]))
+        let equal = |other: &Event| is_optional(other) && other.ask == event.ask;
+        !is_optional(event) || !left().take_while(|j| *j < i).any(|j| equal(&events[j]))
     };
     let fits = |way: usize| apply(value, &events[way / 2], way % 2 == 1).map(|after| (way, after));
     let due = candidates(events, done).into_iter().skip_while(|i| *i < from / 2);
@@ -486,6 +540,26 @@ mod tests {
         assert!(history(Reply::Set(true), "b").is_ok());
         assert!(history(Reply::Set(true), "a").is_err(), "the first write overtook the second");
         assert!(history(Reply::Unknown, "a").is_ok(), "an unknown one may take effect late");
+    }
+
+    #[test]
+    fn many_writes_of_unknown_outcome_leave_the_search_short() {
+        let value = |number: u64| Bytes::from(number.to_string());
+        let history = |last| {
+            let unknown =
+                |n| Event { ask: Ask::Set(value(n), When::Always), ..set("", n, 50, Reply::Unknown) };
+            let seen =
+                |n| Event { reply: Reply::Value(Some(value(n))), ..read(None, 200 + 2 * n, 201 + 2 * n) };
+            // The search tries "a" before "b" first, and has to exhaust that order.
+            let certain = [
+                set("a", 100, 110, Reply::Set(true)),
+                set("b", 101, 110, Reply::Set(true)),
+                read(last, 120, 121),
+            ];
+            check(&(0..30).map(unknown).chain(certain).chain((0..30).map(seen)).collect::<Vec<_>>())
+        };
+        assert!(history(Some("a")).is_ok());
+        assert!(history(None).is_err_and(|(_, stuck)| !stuck.is_empty()), "refuted, not given up");
     }
 
     #[test]
