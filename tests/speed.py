@@ -1,0 +1,190 @@
+#!/usr/bin/env python3
+"""Compares the speed of caskd with that of redis-server, and prints the tables of docs/performance.md.
+
+Starts all servers on loopback, loads them in turn with redis-benchmark (50 connections), and reports medians of
+the rounds: the servers' processor time per operation, and the throughput. Both sides sync each write. Needs
+Debian's redis-server and redis-tools. Example: tests/speed.py --caskd target/release/caskd one scripts
+"""
+
+import argparse
+import contextlib
+import os
+import socket
+import statistics
+import subprocess
+import tempfile
+import time
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+KEYS = 400_000
+VALUE = "x" * 64
+UNLOCK = "if redis.call('get',KEYS[1]) == ARGV[1] then return redis.call('del',KEYS[1]) else return 0 end"
+START_S_MAX = 60
+RUN_S_MAX = 60
+
+
+@dataclass(frozen=True)
+class Servers:
+    """Running servers. The load goes to the first port or, with `routed`, to the primary of each key."""
+
+    ports: list
+    pids: list
+    routed: bool = False
+
+    def cpu_s(self):
+        fields = (Path(f"/proc/{pid}/stat").read_text().rsplit(") ", 1)[1].split() for pid in self.pids)
+        return sum(int(field[11]) + int(field[12]) for field in fields) / os.sysconf("SC_CLK_TCK")
+
+
+def free_port():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return listener.getsockname()[1]
+
+
+def run(*command, **options):
+    command = [str(word) for word in command]
+    return subprocess.run(command, capture_output=True, text=True, timeout=RUN_S_MAX, **options).stdout
+
+
+def wait_for(text, *command):
+    end = time.monotonic() + START_S_MAX
+    while text not in run(*command):
+        if time.monotonic() > end:
+            raise SystemExit(f"{command} did not print {text!r} within {START_S_MAX} s")
+        time.sleep(0.2)
+
+
+def start(stack, command):
+    """Starts a server in a temporary directory; `stack` removes both."""
+    folder = stack.enter_context(tempfile.TemporaryDirectory())
+    server = subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    stack.enter_context(server)
+    stack.callback(server.kill)
+    return server.pid
+
+
+def caskade(stack, nodes, program=None):
+    program = (program or ARGS.caskd).resolve()
+    ports, pids, founder = [], [], None
+    for _ in range(nodes):
+        port, peer = free_port(), f"127.0.0.1:{free_port()}"
+        flags = f"--data-dir data --listen 127.0.0.1:{port} --peer-listen {peer} --http-listen 127.0.0.1:0"
+        pids.append(start(stack, [program, *flags.split(), *(["--bootstrap", founder] if founder else [])]))
+        ports.append(port)
+        founder = founder or peer
+        wait_for("OK", "redis-cli", "-p", port, "set", "started", 1)
+    for goal in ("plan", "healthy") if nodes > 1 else ():
+        run(ARGS.caskd.with_name("caskctl"), "--addr", f"127.0.0.1:{ports[0]}", "wait", goal, check=True)
+    return Servers(ports, pids, routed=nodes > 1)
+
+
+def peer(stack, nodes):
+    """Starts redis-server, as a cluster with one replica for each of several nodes; or the former caskd."""
+    if ARGS.before:
+        return caskade(stack, nodes, ARGS.before)
+    ports, pids = [], []
+    for _ in range(1 if nodes == 1 else 2 * nodes):
+        ports.append(free_port())
+        flags = f"--bind 127.0.0.1 --port {ports[-1]} --appendonly yes --appendfsync always"
+        flags += f" --cluster-enabled yes --cluster-port {free_port()}" if nodes > 1 else ""
+        pids.append(start(stack, ["redis-server", *flags.split(), "--save", ""]))
+        wait_for("PONG", "redis-cli", "-p", ports[-1], "ping")
+    if nodes > 1:
+        addresses = [f"127.0.0.1:{port}" for port in ports]
+        run("redis-cli", "--cluster", "create", *addresses, "--cluster-replicas", 1, "--cluster-yes")
+        for port in ports[nodes:]:
+            wait_for("master_link_status:up", "redis-cli", "-p", port, "info", "replication")
+    return Servers(ports, pids, routed=nodes > 1)
+
+
+def fill(servers):
+    commands = "".join(f"SET key:{key:012} {VALUE}\r\n" for key in range(KEYS))
+    run("redis-cli", "-p", servers.ports[0], "--pipe", input=commands, check=True)
+
+
+def measure(servers, requests, load):
+    """Returns microseconds of the servers' processor time per operation, and operations per second."""
+    flags = ["-p", servers.ports[0], "-n", requests, "--csv", *(["--cluster"] if servers.routed else [])]
+    before_s = servers.cpu_s()
+    figures = run("redis-benchmark", *flags, *load, check=True).splitlines()[-1].split('","')
+    return (servers.cpu_s() - before_s) / requests * 1e6, float(figures[1])
+
+
+def compare(name, pair, requests, *load, prepare=lambda servers: None):
+    """Prints one row: both sides, and the medians of the rounds' ratios."""
+    rounds = []
+    for _ in range(ARGS.rounds):
+        figures = []
+        for servers in pair:
+            prepare(servers)
+            figures += measure(servers, requests, load)
+        rounds.append([*figures, figures[2] / figures[0], figures[3] / figures[1]])
+    row = "| {} | {:.1f} µs, {:,.0f}/s | {:.1f} µs, {:,.0f}/s | **{:.2f}** | **{:.2f}** |"
+    print(row.format(name, *map(statistics.median, zip(*rounds))), flush=True)
+
+
+def sets_and_gets(pair, requests_by_pipeline):
+    for pipeline, requests in requests_by_pipeline.items():
+        for command in ("SET", "GET"):
+            load = ["-t", command, "-P", pipeline, "-d", len(VALUE), "-r", KEYS]
+            compare(f"{command}, pipeline {pipeline}", pair, requests * (2 if command == "GET" else 1), *load)
+
+
+def one(stack):
+    """One node, small values."""
+    pair = peer(stack, 1), caskade(stack, 1)
+    for servers in pair:
+        fill(servers)
+    sets_and_gets(pair, {1: 60_000, 16: 400_000})
+
+
+def three(stack):
+    """Three nodes with two copies, and a client that knows the primaries."""
+    sets_and_gets((peer(stack, 3), caskade(stack, 3)), {1: 50_000, 16: 400_000})
+
+
+def forwarded(stack):
+    """Three nodes through one of them, against the same nodes with a client that knows the primaries."""
+    nodes = caskade(stack, 3)
+    sets_and_gets((nodes, replace(nodes, routed=False)), {16: 300_000})
+
+
+def counter(stack):
+    """One counter through a node of three that is not its primary, against one server."""
+    nodes = caskade(stack, 3)
+    copies = run(ARGS.caskd.with_name("caskctl"), "--addr", f"127.0.0.1:{nodes.ports[0]}", "key", "where", "n")
+    pair = peer(stack, 1), Servers([port for port in nodes.ports if f":{port}" not in copies], nodes.pids)
+    for pipeline, requests in {1: 40_000, 16: 400_000}.items():
+        compare(f"INCR, pipeline {pipeline}", pair, requests, "-P", pipeline, "incr", "n")
+
+
+def large(stack):
+    """Values of 1 MiB, 10 connections: one node against the peer, then three nodes against that node."""
+    node = caskade(stack, 1)
+    for name, pair in {"one node": (peer(stack, 1), node), "three nodes": (node, caskade(stack, 3))}.items():
+        for command, requests in {"SET": 400, "GET": 1500}.items():
+            compare(f"{command}, {name}", pair, requests, "-t", command, "-c", 10, "-d", 1 << 20, "-r", 20)
+
+
+def scripts(stack):
+    """A compare-and-delete by EVAL on one node. About nine of ten calls find their key and delete it."""
+    pair = peer(stack, 1), caskade(stack, 1)
+    for pipeline, requests in {1: 50_000, 16: 100_000}.items():
+        load = ["-P", pipeline, "-r", KEYS, "eval", UNLOCK, 1, "key:__rand_int__", VALUE]
+        compare(f"EVAL, pipeline {pipeline}", pair, requests, *load, prepare=fill)
+
+
+CASES = {case.__name__: case for case in (one, three, forwarded, counter, large, scripts)}
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("cases", nargs="+", choices=CASES)
+    parser.add_argument("--caskd", type=Path, default=Path("target/release/caskd"), help="caskctl is beside it")
+    parser.add_argument("--before", type=Path, help="another build of caskd, in place of redis-server")
+    parser.add_argument("--rounds", type=int, default=5)
+    ARGS = parser.parse_args()
+    for case in map(CASES.get, ARGS.cases):
+        print(f"\n{case.__doc__}\n\n| | peer | caskd | CPU | throughput |\n|---|--:|--:|--:|--:|")
+        with contextlib.ExitStack() as stack:
+            case(stack)
