@@ -2,7 +2,8 @@
 //!
 //! A reader that applies page after page, and begins each after the end of the last one, has the same live
 //! keys and versions as the partition at the end of the last page. This holds as long as no merge has dropped
-//! a tombstone that the reader had not received yet; the digests of both sides show it.
+//! a tombstone that the reader had not received yet; see
+//! [`Store::collected`](crate::replicated::Store::collected).
 
 use std::convert::Infallible;
 
@@ -58,7 +59,8 @@ fn page<E>(
     bytes_min: u64,
     mut on_unreadable: impl FnMut(ReadError) -> Result<(), E>,
 ) -> Result<Changes, E> {
-    let mut entries = core.inventory(partition);
+    let has_newer = core.keydir.stats(partition).highest_version > after;
+    let mut entries = if has_newer { core.inventory(partition) } else { Vec::new() };
     entries.retain(|entry| entry.version > after);
     entries.sort_unstable_by_key(|entry| entry.version);
     let mut changes = Changes { up_to: after, ..Changes::default() };

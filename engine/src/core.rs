@@ -243,6 +243,9 @@ impl Core {
             if let Some(slot) = raised.eras.get_mut(usize::from(partition)) {
                 *slot = era;
             }
+            if let Some(collected) = raised.collected.get_mut(usize::from(partition)) {
+                *collected = 0;
+            }
         }
         if let Err(failed) = self.directory.store_eras(&raised) {
             // Either eras file may be the one on disk, so no later append could be guaranteed to survive.
@@ -250,6 +253,7 @@ impl Core {
             return Err(if settled { failed.error.into() } else { self.log.poison(failed.error) });
         }
         *eras = raised;
+        self.merges.set_collected(&eras.collected);
         for &partition in &dropped {
             if let Some(&era) = eras.eras.get(usize::from(partition)) {
                 self.keydir.clear(partition, era);

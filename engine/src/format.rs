@@ -26,7 +26,10 @@
 //!       bits 2 to 7  the highest bits of the user flags
 //!
 //! eras file
-//! | magic 8 | format version 4 | file id floor 8 | version floor 8 | era 4 x 1024 | removed file id 8 x n | crc 4 |
+//! | magic 8 | format version 4 | file id floor 8 | version floor 8 | era 4 x 1024 | removed file id 8 x n |
+//! | separator 8 | newest collected tombstone 8 x 1024 | crc 4 |
+//!
+//!   the separator (all bits set) and the versions after it are absent while all these versions are 0
 //!
 //! ids file
 //! | magic 8 | file id ceiling 8 | crc 4 |
@@ -112,9 +115,11 @@ const ERAS_AT: usize = ERAS_VERSION_FLOOR_AT + size_of::<u64>();
 const ERAS_REMOVED_AT: usize = ERAS_AT + PARTITIONS as usize * size_of::<Era>();
 /// Limit of the files that one eras file lists as removed.
 pub(crate) const ERAS_REMOVED_MAX: usize = 1024;
+/// End of the list of removed files, if versions follow; no file has this id.
+const ERAS_SEPARATOR: u64 = u64::MAX;
 /// Bytes of the longest eras file.
 pub(crate) const ERAS_LEN_MAX: usize =
-    ERAS_REMOVED_AT + ERAS_REMOVED_MAX * size_of::<u64>() + size_of::<u32>();
+    ERAS_REMOVED_AT + (ERAS_REMOVED_MAX + 1 + PARTITIONS as usize) * size_of::<u64>() + size_of::<u32>();
 
 /// First bytes of an ids file.
 const IDS_MAGIC: [u8; 8] = *b"CASKIDS1";
@@ -537,12 +542,20 @@ pub(crate) struct Eras {
     /// Files that a merge has replaced, all at once. A start does not read those that still exist, but
     /// removes them.
     pub(crate) removed: Vec<u64>,
+    /// Version of the newest tombstone that merges have dropped, by partition; 0: none.
+    pub(crate) collected: Vec<u64>,
 }
 
 impl Eras {
     /// Creates the eras of an empty store.
     pub(crate) fn new() -> Self {
-        Self { file_id_floor: 0, version_floor: 0, eras: vec![0; PARTITIONS.into()], removed: Vec::new() }
+        Self {
+            file_id_floor: 0,
+            version_floor: 0,
+            eras: vec![0; PARTITIONS.into()],
+            removed: Vec::new(),
+            collected: vec![0; PARTITIONS.into()],
+        }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -557,6 +570,10 @@ impl Eras {
         }
         for id in &self.removed {
             bytes.extend_from_slice(&id.to_le_bytes());
+        }
+        if self.collected.iter().any(|version| *version > 0) {
+            bytes.extend_from_slice(&ERAS_SEPARATOR.to_le_bytes());
+            bytes.extend(self.collected.iter().flat_map(|version| version.to_le_bytes()));
         }
         let crc = crc32fast::hash(&bytes);
         bytes.extend_from_slice(&crc.to_le_bytes());
@@ -581,15 +598,22 @@ impl Eras {
         let file_id_floor = u64_at(body, ERAS_FLOOR_AT).ok_or(Bad::Short)?;
         let version_floor = u64_at(body, ERAS_VERSION_FLOOR_AT).ok_or(Bad::Short)?;
         let (eras, _) = body.get(ERAS_AT..ERAS_REMOVED_AT).ok_or(Bad::Short)?.as_chunks();
-        let (removed, rest) = body.get(ERAS_REMOVED_AT..).ok_or(Bad::Short)?.as_chunks();
-        if !rest.is_empty() || file_id_floor > FILE_ID_MAX {
+        let (numbers, rest) = body.get(ERAS_REMOVED_AT..).ok_or(Bad::Short)?.as_chunks();
+        let mut after_eras = numbers.iter().map(|number| u64::from_le_bytes(*number));
+        let removed: Vec<u64> = after_eras.by_ref().take_while(|id| *id != ERAS_SEPARATOR).collect();
+        let mut collected: Vec<u64> = after_eras.collect();
+        let is_whole = removed.len() == numbers.len()
+            || collected.len() == usize::from(PARTITIONS) && collected.iter().any(|version| *version > 0);
+        collected.resize(PARTITIONS.into(), 0);
+        if !rest.is_empty() || !is_whole || removed.len() > ERAS_REMOVED_MAX || file_id_floor > FILE_ID_MAX {
             return Err(Bad::Fields);
         }
         Ok(Self {
             file_id_floor,
             version_floor,
             eras: eras.iter().map(|era| Era::from_le_bytes(*era)).collect(),
-            removed: removed.iter().map(|id| u64::from_le_bytes(*id)).collect(),
+            removed,
+            collected,
         })
     }
 }

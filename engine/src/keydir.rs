@@ -31,7 +31,7 @@ pub(crate) fn position_of(key: &[u8]) -> u64 {
 }
 
 /// Returns the term that one record adds to its partition's digest.
-fn digest_of(position: u64, version: u64) -> u64 {
+pub(crate) fn digest_of(position: u64, version: u64) -> u64 {
     let mut bytes = [0; 16];
     let (left, right) = bytes.split_at_mut(8);
     left.copy_from_slice(&position.to_le_bytes());

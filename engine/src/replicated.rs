@@ -17,7 +17,7 @@ use crate::conflict::find_conflict;
 use crate::error::{AppendError, IoError, MergeError, OpenError, ReadError, ScanError, SnapshotError};
 use crate::file_system::{FileSystem, RealFileSystem, Space};
 use crate::history::{HistoryLimits, HistoryStatus};
-use crate::keydir::position_of;
+use crate::keydir::{self, position_of};
 pub use crate::log::TakenGroup;
 pub use crate::log::record::Appended;
 use crate::open::{self, OpenStore};
@@ -33,6 +33,12 @@ use crate::snapshot::{self, Snapshot};
 use crate::stats::{DataFileStats, Durations, EngineStats, PartitionStats};
 use crate::task::{Merged, TaskStatus};
 use crate::{merge, metadata, scrub};
+
+/// Returns the digest of a partition whose live records are these, as [`Store::partition_stats`] reports it.
+pub fn digest_of<'a>(live: impl IntoIterator<Item = &'a Record>) -> u64 {
+    let terms = live.into_iter().map(|record| keydir::digest_of(position_of(&record.key), record.version));
+    terms.fold(0, u64::wrapping_add)
+}
 
 /// An open store whose versions its owner assigns. Clones share it; dropping the last clone closes it.
 #[derive(Clone)]
@@ -212,6 +218,13 @@ impl Store {
     /// Dropping the partition revokes the declaration.
     pub fn mark_clean(&self, partition: Partition, up_to: Version) {
         self.0.merges.mark_clean(partition, up_to);
+    }
+
+    /// Returns the version of the newest tombstone of a partition that a merge has dropped; 0: none.
+    /// [`Store::changes`] after this version or a newer one has every deletion. The version survives a
+    /// restart; dropping the partition resets it.
+    pub fn collected(&self, partition: Partition) -> Version {
+        self.0.merges.collected(partition)
     }
 
     /// Returns the ids of the complete data files, ascending.

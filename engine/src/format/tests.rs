@@ -107,6 +107,8 @@ fn eras_read_back_and_any_flipped_byte_is_refused() {
     eras.file_id_floor = 12;
     eras.version_floor = 13;
     eras.removed = vec![3, 9];
+    assert_eq!(Eras::decode(&eras.encode()).as_ref(), Ok(&eras));
+    eras.collected[1023] = 11;
     let bytes = eras.encode();
     assert_eq!(Eras::decode(&bytes), Ok(eras));
     for at in 0..bytes.len() {

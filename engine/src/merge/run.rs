@@ -311,9 +311,14 @@ pub(crate) fn remove_files(core: &Core, ids: Vec<u64>, gone: impl FnOnce()) -> R
     let highest = next.removed.iter().max().copied().unwrap_or(0);
     next.file_id_floor = next.file_id_floor.max(highest);
     next.version_floor = next.version_floor.max(core.highest_version());
+    if core.replicated {
+        note_collected(core, &next.removed, &mut next.collected);
+    }
     // Either eras file may be on disk after a failure: no current record is in these files any more.
     core.directory.store_eras(&next).map_err(|failed| failed.error)?;
     *eras = next;
+    // Before the tombstones leave the keydir: a reader of changes that misses one finds its version here.
+    core.merges.set_collected(&eras.collected);
     gone();
     match core.directory.remove_files(&eras.removed) {
         Ok(()) => eras.removed.clear(),
@@ -322,4 +327,19 @@ pub(crate) fn remove_files(core: &Core, ids: Vec<u64>, gone: impl FnOnce()) -> R
         }
     }
     Ok(())
+}
+
+/// Raises the version of each partition to that of its newest tombstone in the files with these ids.
+fn note_collected(core: &Core, ids: &[u64], collected: &mut [Version]) {
+    let files = core.files.all();
+    let slots = files.iter().filter(|file| ids.contains(&file.id)).map(|file| file.slot);
+    let slots: Vec<FileSlot> =
+        slots.filter(|slot| core.keydir.figures().of(*slot).tombstone_bytes > 0).collect();
+    if slots.is_empty() {
+        return;
+    }
+    for (partition, newest) in all_partitions().zip(collected) {
+        let tombstones = core.keydir.tombstones_in(partition, |slot| slots.contains(&slot));
+        *newest = tombstones.iter().map(|tombstone| tombstone.version).fold(*newest, Version::max);
+    }
 }

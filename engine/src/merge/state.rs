@@ -32,6 +32,8 @@ pub(crate) struct Merges {
     space_low: AtomicBool,
     /// The version up to which each partition is clean, as its owner declared; by partition.
     clean: Vec<AtomicU64>,
+    /// Copy of the eras file's versions of collected tombstones, for readers that must not wait for the disk.
+    collected: Mutex<Vec<Version>>,
     pub(super) status: Mutex<Option<TaskStatus>>,
     pub(crate) restores: Restores,
     /// Ids of files that could not be read at the start: their records are unknown.
@@ -39,7 +41,7 @@ pub(crate) struct Merges {
 }
 
 impl Merges {
-    pub(crate) fn new(unreadable: Vec<u64>) -> Self {
+    pub(crate) fn new(unreadable: Vec<u64>, collected: Vec<Version>) -> Self {
         Self {
             running: Mutex::new(()),
             stop: AtomicBool::new(false),
@@ -47,6 +49,7 @@ impl Merges {
             space_low: AtomicBool::new(false),
             copied_max: AtomicU64::new(u64::MAX),
             clean: all_partitions().map(|_| AtomicU64::new(0)).collect(),
+            collected: Mutex::new(collected),
             status: Mutex::new(None),
             restores: Restores::default(),
             unreadable: Mutex::new(unreadable),
@@ -83,6 +86,16 @@ impl Merges {
             return Version::MAX;
         }
         self.clean.get(usize::from(partition)).map_or(0, |clean| clean.load(Ordering::Acquire))
+    }
+
+    /// Returns the version of the newest tombstone of a partition that a merge has dropped; 0: none.
+    pub(crate) fn collected(&self, partition: Partition) -> Version {
+        self.collected.lock().get(usize::from(partition)).copied().unwrap_or(0)
+    }
+
+    /// Sets these versions for all partitions, once the eras file has them.
+    pub(crate) fn set_collected(&self, collected: &[Version]) {
+        collected.clone_into(&mut self.collected.lock());
     }
 
     /// Sets whether space is low.
