@@ -37,6 +37,8 @@ pub(crate) struct Page {
     pub(crate) up_to: Version,
     /// Digest of the partition at that version, if this is the last page.
     pub(crate) digest: Option<u64>,
+    /// Version after which the node knows every change.
+    pub(crate) horizon: Version,
 }
 
 /// The copy of a partition that is read.
@@ -105,7 +107,7 @@ impl Source {
         after: impl ToRedisArgs,
     ) -> Result<Page, ClientError> {
         let mut command = redis::cmd("CASK.CHANGES");
-        command.arg(partition).arg(after);
+        command.arg(partition).arg("FROM").arg(after);
         let page = self.ask(role, partition, &command, read_page).await?;
         tokio::time::sleep(self.budget.take(cost(&page.records))).await;
         Ok(page)
@@ -119,7 +121,7 @@ impl Source {
         let (mut sum, mut after) = (ContentSum::default(), 0);
         loop {
             let mut command = redis::cmd("CASK.CHANGES");
-            command.arg(partition).arg(after).arg("SUM");
+            command.arg(partition).arg("FROM").arg(after).arg("SUM");
             let page = self.ask(Role::Primary, partition, &command, read_sum).await?;
             (sum, after) = (sum.plus(page.sum), page.up_to);
             tokio::time::sleep(self.budget.take(page.bytes + page.sum.keys * RECORD_COST)).await;
@@ -197,13 +199,13 @@ impl Source {
 }
 
 fn read_page(answer: Value) -> Option<Page> {
-    let [up_to, digest, records] = <[Value; 3]>::try_from(array(answer)?).ok()?;
+    let [up_to, digest, horizon, records] = <[Value; 4]>::try_from(array(answer)?).ok()?;
     let digest = match digest {
         Value::Nil => None,
         digest => Some(hexadecimal(digest)?),
     };
     let records = array(records)?.into_iter().map(read_record).collect::<Option<_>>()?;
-    Some(Page { records, up_to: number(&up_to)?, digest })
+    Some(Page { records, up_to: number(&up_to)?, digest, horizon: number(&horizon)? })
 }
 
 /// A page of [`Source::sum`].
@@ -218,7 +220,7 @@ struct SumPage {
 }
 
 fn read_sum(answer: Value) -> Option<SumPage> {
-    let [up_to, digest, sum] = <[Value; 3]>::try_from(array(answer)?).ok()?;
+    let [up_to, digest, _horizon, sum] = <[Value; 4]>::try_from(array(answer)?).ok()?;
     let [keys, hash, bytes] = <[Value; 3]>::try_from(array(sum)?).ok()?;
     let sum = ContentSum { keys: number(&keys)?, hash: hexadecimal(hash)? };
     Some(SumPage { sum, bytes: number(&bytes)?, up_to: number(&up_to)?, is_last: digest != Value::Nil })
@@ -265,7 +267,9 @@ mod tests {
         let bulk = |text: &str| Value::BulkString(text.as_bytes().to_vec());
         let record =
             |value| Value::Array(vec![bulk("k"), value, Value::Int(5), Value::Int(0), Value::Int(9)]);
-        let page = |digest, record| Value::Array(vec![Value::Int(7), digest, Value::Array(vec![record])]);
+        let page = |digest, record| {
+            Value::Array(vec![Value::Int(7), digest, Value::Int(2), Value::Array(vec![record])])
+        };
         let found = read_page(page(bulk("00000000000000ff"), record(bulk("v")))).unwrap();
         assert_eq!((found.up_to, found.digest, found.records[0].user_flags), (7, Some(255), 9));
         assert_eq!(found.records[0].value.as_deref(), Some(&b"v"[..]));
@@ -276,7 +280,7 @@ mod tests {
         }
         let sum = |hash| {
             let sum = Value::Array(vec![Value::Int(3), hash, Value::Int(9)]);
-            read_sum(Value::Array(vec![Value::Int(7), Value::Nil, sum]))
+            read_sum(Value::Array(vec![Value::Int(7), Value::Nil, Value::Int(2), sum]))
         };
         let expected = SumPage { sum: ContentSum { keys: 3, hash: 16 }, bytes: 9, up_to: 7, is_last: false };
         assert_eq!((sum(bulk("10")), sum(Value::Int(1))), (Some(expected), None));

@@ -79,11 +79,13 @@ pub enum Mutation {
     ForgetEarly,
     /// R14: a decider answers "not committed" without a write that supersedes an unpublished decision.
     ResolveInMemory,
+    /// A primary hides from readers of changes that its merges have collected tombstones.
+    HideGap,
 }
 
 impl Mutation {
     /// Every planted bug.
-    pub const ALL: [Self; 35] = [
+    pub const ALL: [Self; 36] = [
         Self::OldTermAfterRestart,
         Self::Gaps,
         Self::AcknowledgePastFailure,
@@ -119,6 +121,7 @@ impl Mutation {
         Self::CommitUnlocked,
         Self::ForgetEarly,
         Self::ResolveInMemory,
+        Self::HideGap,
     ];
 }
 

@@ -35,6 +35,7 @@ async fn start(dir: &Path, bootstrap: Option<String>, adjust: fn(&mut Settings))
     std::fs::set_permissions(&secret, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
     let mut settings = Settings::default();
     settings.data_dir = dir.to_owned();
+    settings.tombstone_keep_s = 0;
     settings.peer_listen = "127.0.0.1:0".parse().unwrap();
     settings.cluster_secret_file = Some(secret);
     settings.bootstrap = bootstrap.into_iter().collect();

@@ -11,8 +11,9 @@ use crate::cluster::Cluster;
 use crate::eventually;
 use crate::node::Node;
 
-/// A copy of one partition as its node reports it by `CASK.DIGESTS`: role, number of live keys, digest.
-pub type Digest = (String, u64, String);
+/// A copy of one partition as its node reports it by `CASK.DIGESTS`: role, number of live keys, digest,
+/// newest version.
+pub type Digest = (String, u64, String, u64);
 
 const PARTITIONS: usize = 1024;
 const SLOTS_PER_PARTITION: usize = 16;
@@ -247,7 +248,7 @@ fn equal_copies(
         let held: Vec<Option<(u64, &str)>> = holders
             .iter()
             .map(|&id| digests.get(id)?.get(partition)?.as_ref())
-            .map(|copy| copy.map(|(_, keys, digest)| (*keys, digest.as_str())))
+            .map(|copy| copy.map(|(_, keys, digest, _)| (*keys, digest.as_str())))
             .collect();
         match held.first() {
             Some(&Some(first)) if held.len() == copies && held.iter().all(|&copy| copy == Some(first)) => {

@@ -22,8 +22,8 @@ use crate::router::Router;
 const COMPARISONS: u32 = 10;
 const PAUSE: Duration = Duration::from_millis(300);
 
-/// A copy of a partition: role, number of keys, digest.
-pub(crate) type Copy = (String, u64, String);
+/// A copy of a partition: role, number of keys, digest, newest version.
+pub(crate) type Copy = (String, u64, String, u64);
 
 /// Runs `key where`.
 pub(crate) async fn key(addr: &Addr, key: &OsStr, out: &mut Output) -> anyhow::Result<Exit> {
@@ -95,7 +95,7 @@ pub(crate) async fn verify(addr: &Addr, out: &mut Output) -> anyhow::Result<Exit
         out.line(&format!("all copies of {} partitions are equal", count(compared as u64)))?;
     } else {
         let rows = unequal.iter().flat_map(|(partition, copies)| {
-            copies.iter().map(|(node, (role, keys, digest))| {
+            copies.iter().map(|(node, (role, keys, digest, _))| {
                 vec![
                     partition.to_string(),
                     short(node).to_owned(),
@@ -142,7 +142,7 @@ async fn read_copies(addr: &Addr) -> anyhow::Result<BTreeMap<usize, Vec<(String,
 }
 
 fn differ(copies: &[(String, Copy)]) -> bool {
-    let mut digests = copies.iter().map(|(_, (_, keys, digest))| (keys, digest));
+    let mut digests = copies.iter().map(|(_, (_, keys, digest, _))| (keys, digest));
     let first = digests.next();
     digests.any(|digest| Some(digest) != first)
 }
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn copies_are_equal_if_keys_and_digests_are() {
-        let copy = |keys, digest: &str| ("n".to_owned(), ("in-sync".to_owned(), keys, digest.to_owned()));
+        let copy = |keys, digest: &str| ("n".to_owned(), ("in-sync".to_owned(), keys, digest.to_owned(), 0));
         assert!(!differ(&[]) && !differ(&[copy(1, "a")]) && !differ(&[copy(1, "a"), copy(1, "a")]));
         assert!(differ(&[copy(1, "a"), copy(1, "b")]) && differ(&[copy(1, "a"), copy(2, "a")]));
     }

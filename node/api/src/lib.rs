@@ -9,6 +9,7 @@
 mod answers;
 pub mod doctor;
 pub mod dump;
+pub mod feed;
 pub mod glob;
 mod health;
 #[cfg(feature = "machine")]

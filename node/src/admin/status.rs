@@ -204,12 +204,17 @@ impl Admin {
         Ok(SnapshotMade { path, data_files: made.data_files as u64, data_bytes: made.data_bytes })
     }
 
-    /// `CASK.DIGESTS`: for every partition of which this node has a copy, the node's role, the keys and the
-    /// digest.
-    pub(crate) fn digests(&self) -> Vec<Option<(String, u64, String)>> {
+    /// `CASK.DIGESTS`: for every partition of which this node has a copy, the node's role, the keys, the
+    /// digest, and the newest version.
+    pub(crate) fn digests(&self) -> Vec<Option<(String, u64, String, u64)>> {
         let copy = |partition| {
             let (role, keys, digest) = self.plane.copy_of(partition)?;
-            Some((role.to_owned(), keys, format!("{digest:016x}")))
+            Some((
+                role.to_owned(),
+                keys,
+                format!("{digest:016x}"),
+                self.plane.walker().newest_version(partition),
+            ))
         };
         all_partitions().map(copy).collect()
     }

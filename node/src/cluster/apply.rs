@@ -69,7 +69,15 @@ impl ClusterState {
             }
             Change::Register(announcement) => self.register(announcement, epoch),
             Change::DeclareDown { node, incarnation } => self.declare_down(*node, *incarnation, epoch),
-            Change::CaughtUp { primary, replica, source_digest, target_digest, sent_keys, sent_bytes } => {
+            Change::CaughtUp {
+                primary,
+                replica,
+                source_digest,
+                target_digest,
+                sent_keys,
+                sent_bytes,
+                collected,
+            } => {
                 self.check_primary(primary)?;
                 let promotion = Promotion {
                     epoch,
@@ -78,7 +86,7 @@ impl ClusterState {
                     target_digest: *target_digest,
                 };
                 let planned = self.is_planned_copy(primary.partition, replica.node);
-                self.promote_copy(primary.partition, replica, promotion)?;
+                self.promote_copy(primary.partition, replica, promotion, *collected)?;
                 if let Some(plan) = self.plans.running.as_mut().filter(|_| planned) {
                     plan.moved_keys = plan.moved_keys.saturating_add(*sent_keys);
                     plan.moved_bytes = plan.moved_bytes.saturating_add(*sent_bytes);
@@ -160,7 +168,12 @@ impl ClusterState {
         Arc::make_mut(&mut self.members).insert(founder.node, admitted(founder, epoch));
         self.ring = Ring::compute(&Ring::default(), &self.ring_members(), replication_factor);
         let only = Replica::assigned(founder.node, ReplicaRole::InSync, epoch);
-        let partition = Arc::new(PartitionState { term: 1, settled: true, replicas: vec![only] });
+        let partition = Arc::new(PartitionState {
+            term: 1,
+            settled: true,
+            replicas: vec![only],
+            ..PartitionState::default()
+        });
         self.partitions = vec![partition; all_partitions().len()];
         Ok(())
     }
@@ -262,6 +275,7 @@ impl ClusterState {
         partition: Partition,
         named: &ReplicaRef,
         promotion: Promotion,
+        collected: u64,
     ) -> Result<(), Rejected> {
         if promotion.source_digest != promotion.target_digest {
             return Err(format!(
@@ -272,6 +286,8 @@ impl ClusterState {
             ));
         }
         self.caught_up(partition, named)?;
+        let state = self.partition_mut(partition)?;
+        state.collected = state.collected.max(collected);
         Arc::make_mut(&mut self.promotions).insert(partition, promotion);
         Ok(())
     }
@@ -485,16 +501,20 @@ impl PartitionState {
         members: &BTreeMap<NodeId, Member>,
         epoch: Epoch,
     ) {
+        let is_whole = stores == (StoreCondition::Whole, StoreCondition::Whole);
         let replaced = stores.1 == StoreCondition::Damaged && self.replace_damaged(node, members);
         if self.is_last_in_sync(node) && !replaced {
             if planted(Mutation::OldTermAfterRestart) {
                 return;
             }
-            return self.begin_term(false);
+            self.begin_term(false);
+            if !is_whole {
+                self.lossy_term = self.term;
+            }
+            return;
         }
         let held_all = |replica: &Replica| replica.role == ReplicaRole::InSync || replica.complete;
-        let complete = stores == (StoreCondition::Whole, StoreCondition::Whole)
-            && self.replica(node).is_some_and(held_all);
+        let complete = is_whole && self.replica(node).is_some_and(held_all);
         self.demote(node, ReplicaRole::Syncing);
         if let Some(replica) = self.replicas.iter_mut().find(|replica| replica.node == node) {
             (replica.syncing_since, replica.complete) = (epoch, complete);

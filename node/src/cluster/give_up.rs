@@ -178,6 +178,7 @@ impl PartitionState {
         (self.replicas[best].syncing_since, self.replicas[best].unmerged) = (epoch, None);
         self.replicas[..=best].rotate_right(1);
         self.begin_term(false);
+        self.lossy_term = self.term;
         let unmerged = OlderGeneration { first_term: self.term, seen: None };
         let others = self.replicas.iter_mut().skip(1).filter(|replica| replica.assigned != epoch);
         others.filter(|replica| up(replica.node)).for_each(|replica| replica.mark_unmerged(unmerged));

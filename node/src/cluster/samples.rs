@@ -64,6 +64,7 @@ pub(super) fn caught_up(state: &ClusterState, partition: Partition, replica: &Re
         target_digest: 0,
         sent_keys: 0,
         sent_bytes: 0,
+        collected: 0,
     }
 }
 

@@ -133,6 +133,11 @@ pub struct PartitionState {
     pub settled: bool,
     /// The copies; the first in-sync one is the primary.
     pub replicas: Vec<Replica>,
+    /// Version up to which an in-sync copy may lack tombstones, because its source had collected them.
+    pub collected: u64,
+    /// The newest term that may have begun without some of the published writes; 0: none. Only a takeover, a
+    /// give-up, and the restart of a last copy that is damaged or not synced begin such a term.
+    pub lossy_term: Term,
 }
 
 impl fmt::Display for PartitionState {
@@ -273,6 +278,9 @@ pub enum Change {
         sent_keys: u64,
         /// Bytes of these records, as they are stored.
         sent_bytes: u64,
+        /// Version of the newest tombstone that the primary's store has collected: the replica has all newer
+        /// ones.
+        collected: u64,
     },
     /// The primary has stopped serving and settled all pending writes. The partition passes to the replicas
     /// that the ring names, under a new term (rule R3). If that is no longer possible, the same primary gets

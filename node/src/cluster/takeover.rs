@@ -169,7 +169,7 @@ impl PartitionState {
         if !planted(Mutation::TermsOfTheLostSide) {
             self.term += TERMS_PER_TAKEOVER;
         }
-        self.settled = false;
+        (self.settled, self.lossy_term) = (false, self.term);
         let Some(base) = self.base(by, reachable) else { return };
         let unmerged = OlderGeneration { first_term: self.term, seen: seen.filter(|_| base == by) };
         self.replicas.retain(|replica| replica.node == base || replica.stand_in.is_none());

@@ -257,6 +257,9 @@ settings! {
     merge_window: MergeWindow, Window, MergeWindow::Always;
     /// Rate limit of merges, for reading and writing. 0: no limit.
     merge_bytes_per_s: u64, Size(0..=64 << 30, "bytes a second"), 0;
+    /// Time for which deletions stay known to `caskctl watch` and to incremental backups. A reader that
+    /// pauses for longer may have to read partitions again. 0: merges drop tombstones as soon as they can.
+    tombstone_keep_s: u64, Int(0..=2_592_000, "seconds"), 3600;
     /// Time in seconds for which overwritten and deleted keys can be restored; 0: they cannot.
     history_keep_s: u64, Int(0..=HISTORY_KEEP_S_MAX, "seconds"), 0;
     /// Disk space for overwritten and deleted keys. The node removes the oldest beyond it, and where space is

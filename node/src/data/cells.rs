@@ -12,7 +12,7 @@ use caskade_engine::AppendError;
 use caskade_engine::replicated::{Appended, Store};
 use caskade_engine::slots::all_partitions;
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 use super::message::Answer;
 use super::shared::Shared;
@@ -95,6 +95,8 @@ pub(super) struct Cell {
     pub(super) receiving: AtomicUsize,
     /// Bulk messages whose appends are pending.
     pub(super) storing: AtomicUsize,
+    /// Wakes the readers of changes when the primary has published a write.
+    pub(super) published: Notify,
 }
 
 /// Guard of a partition's lock. If a panic drops it, the node ends, because the partition's state may be
@@ -143,6 +145,7 @@ impl Cells {
             inbox: Mutex::default(),
             receiving: AtomicUsize::new(0),
             storing: AtomicUsize::new(0),
+            published: Notify::new(),
         };
         Arc::new(Self {
             log: Arc::new(StoreLog(shared.engine.clone())),

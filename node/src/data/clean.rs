@@ -17,6 +17,9 @@ use crate::cluster::state::{ClusterState, ReplicaRole};
 use crate::id::{NodeId, Partition};
 use crate::mutation::{Mutation, planted};
 
+/// Number of tombstones of one partition above which they are not kept for readers: each takes memory.
+const TOMBSTONES_KEPT_MAX: u64 = 4096;
+
 impl Maintenance {
     /// Marks every partition that is clean and whose primary this node is.
     pub(super) fn mark_clean_partitions(&self) {
@@ -24,6 +27,11 @@ impl Maintenance {
             return;
         }
         let state = self.shared.state();
+        let (keep_ms, mut retention) = (self.shared.limits.tombstone_keep_ms, self.retention.lock());
+        let stats = |partition| self.shared.engine.partition_stats(partition);
+        let versions = all_partitions().map(|partition| stats(partition).highest_version);
+        retention.advance(self.shared.host.monotonic_ms(), keep_ms, versions);
+        let keeps = keep_ms > 0 && self.shared.disks.all_have_room();
         for partition in all_partitions() {
             if planted(Mutation::AgedTombstones) {
                 self.shared.engine.mark_clean(partition, u64::MAX);
@@ -35,7 +43,9 @@ impl Maintenance {
             };
             self.cells.with_role(partition, |role| {
                 if let Role::Primary(primary) = role {
-                    primary.mark_clean(copies, self.cells.appends(partition).transferred);
+                    let keeps = keeps && stats(partition).tombstones <= TOMBSTONES_KEPT_MAX;
+                    let limit = if keeps { retention.aged(partition) } else { u64::MAX };
+                    primary.mark_clean(copies, self.cells.appends(partition).transferred, limit);
                 }
             });
         }

@@ -7,6 +7,7 @@ use caskade_engine::slots::all_partitions;
 use parking_lot::Mutex;
 
 use super::cells::{Cells, Role};
+use super::retention::Retention;
 use super::shared::Shared;
 use crate::cluster::state::{Change, PrimaryRef};
 use crate::id::Partition;
@@ -21,12 +22,19 @@ pub(super) struct Maintenance {
     pub(super) cells: Arc<Cells>,
     /// Partition and position at which the next search for expired keys begins.
     pub(super) expiring_from: Mutex<(Partition, u64)>,
+    /// Ages of versions, by which tombstones are kept.
+    pub(super) retention: Mutex<Retention>,
 }
 
 impl Maintenance {
     /// Creates the periodic work of a node.
     pub(super) fn new(cells: &Arc<Cells>) -> Self {
-        Self { shared: Arc::clone(&cells.shared), cells: Arc::clone(cells), expiring_from: Mutex::default() }
+        Self {
+            shared: Arc::clone(&cells.shared),
+            cells: Arc::clone(cells),
+            expiring_from: Mutex::default(),
+            retention: Mutex::default(),
+        }
     }
 
     /// Does one round of it. `cleans`: also marks the clean partitions.

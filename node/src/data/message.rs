@@ -15,6 +15,8 @@
 //! Integers are little-endian. From the first release on, every change of the layout adds a version to
 //! [`crate::cluster::protocol`]; nodes send the old form while the old version is in use.
 
+use std::num::NonZeroU32;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use caskade_engine::slots::all_partitions;
 use caskade_engine::{Record, USER_FLAGS_MAX};
@@ -266,8 +268,8 @@ pub(super) enum Request {
     /// Deletes the keys of these damaged records (partition, position, version), in partitions that the
     /// receiver is primary of.
     RemoveDamaged { records: Vec<DamagedRecord> },
-    /// Returns records of a partition that are newer than this version.
-    Changes { partition: Partition, after: u64 },
+    /// Returns records of a partition that are newer than a version.
+    Changes(ChangesQuery),
     /// Gives a message to the subscribers on the receiver, and counts them.
     Publish(Message),
     /// Waits for a change of keys that the receiver is primary of: those of the sender's
@@ -303,13 +305,8 @@ pub(crate) enum Answer {
     KeysInOrder { keys: Vec<Bytes>, next: Option<Bytes> },
     /// Of `Damage`: partitions that are damaged, and those that were named; places in data files, in words.
     Damage { partitions: Vec<DamagedPartition>, places: Vec<String> },
-    /// To `Changes`: see [`NewRecords`](super::NewRecords).
-    Changes {
-        #[serde(with = "record_bytes")]
-        records: Vec<Record>,
-        up_to: u64,
-        digest: Option<u64>,
-    },
+    /// To `Changes`.
+    Changes(NewRecords),
     /// To `Listen`.
     Invalidated(Invalidation),
     /// To `Execute`: a transaction over several partitions has locked the keys: nothing was done.
@@ -357,6 +354,33 @@ pub(super) enum BulkAnswer {
         records: Vec<Record>,
         positions: u32,
     },
+}
+
+/// A reader's request for the changes of one partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangesQuery {
+    /// The partition.
+    pub partition: Partition,
+    /// Version up to which the reader has all changes; `None`: the newest one.
+    pub after: Option<u64>,
+    /// Upper bound of the records of the page.
+    pub count: NonZeroU32,
+    /// Time to wait for a change if there is none, in milliseconds.
+    pub wait_ms: u64,
+}
+
+/// Records of a partition in the order of their versions, tombstones included.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewRecords {
+    /// The records.
+    #[serde(with = "record_bytes")]
+    pub records: Vec<Record>,
+    /// Version up to which these are all new records: the next page begins after it.
+    pub up_to: u64,
+    /// Digest of the live keys at that version, if it is the newest; `None`: there are newer records.
+    pub digest: Option<u64>,
+    /// Version after which the node knows every change: see [`crate::api::feed`].
+    pub horizon: u64,
 }
 
 /// Serde form of records in bincode messages: one byte string with their layout in replication frames.

@@ -34,6 +34,7 @@ mod perform;
 mod plane;
 mod publish;
 mod receive;
+mod retention;
 mod roles;
 mod route;
 mod serve;
@@ -45,8 +46,9 @@ mod walk;
 
 pub use key_range::KeyRange;
 pub use look_back::LookBack;
+pub use message::{ChangesQuery, NewRecords};
 pub use message::{DamagedPartition, DamagedRecord};
 pub use notify::Notifications;
 pub use plane::Plane;
 pub use shared::{DamageFound, DataLimits, DiskFigures, Notice, Parts, Proposals};
-pub use walk::{KeysInOrder, NewRecords};
+pub use walk::KeysInOrder;

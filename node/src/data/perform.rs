@@ -43,6 +43,7 @@ impl Cells {
                 PrimaryAction::Publish(appended) => {
                     self.shared.report_change(partition, &appended);
                     self.shared.engine.publish(appended);
+                    self.cell(partition).published.notify_waiters();
                 }
                 PrimaryAction::Answer(Waiter { result, reply, events }) => {
                     self.shared.notify(events);

@@ -15,6 +15,7 @@ use super::heal::Healer;
 use super::listen::Listener;
 use super::look_back::LookBack;
 use super::maintenance::Maintenance;
+use super::message::{ChangesQuery, NewRecords};
 use super::notify::Notifications;
 use super::roles::Roles;
 use super::route::Router;
@@ -26,7 +27,7 @@ use crate::channels::Channels;
 use crate::cluster::state::ClusterState;
 use crate::cluster::time::TimeReport;
 use crate::id::{Incarnation, Partition};
-use crate::kv::{Newest, Operation, Ticket};
+use crate::kv::{Failure, Newest, Operation, Ticket};
 use crate::net::Refusals;
 use crate::tracking::Tracking;
 
@@ -273,6 +274,14 @@ impl Plane {
     /// Returns the part that answers requests about many keys.
     pub(crate) fn walker(&self) -> &Walker {
         &self.walker
+    }
+
+    /// Returns the records of a partition that are newer than a version, from its primary.
+    ///
+    /// # Errors
+    /// No node serves the partition, or a record is damaged.
+    pub async fn changes(&self, query: ChangesQuery) -> Result<NewRecords, Failure> {
+        self.walker.changes(query).await
     }
 
     /// Returns the SCAN cursors for a partition: the first one, and the one after the last.

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use caskade_engine::slots::all_partitions;
 
-use super::message::{Answer, MESSAGE_BYTES_MAX, Request};
+use super::message::{Answer, ChangesQuery, MESSAGE_BYTES_MAX, Request};
 use super::plane::Plane;
+use super::shared::full;
 use crate::id::NodeId;
 use crate::net::{Class, Refused, Responder, wire};
 
@@ -40,8 +41,8 @@ impl Plane {
             Ok(Request::KeysInOrder { partitions, range, limit }) => {
                 self.walker.local_keys_in_order(&partitions, &range, limit)
             }
-            Ok(Request::Changes { partition, after }) if all_partitions().contains(&partition) => {
-                self.walker.local_changes(partition, after)
+            Ok(Request::Changes(query)) if all_partitions().contains(&query.partition) => {
+                return self.answer_changes(query, reply);
             }
             Ok(Request::Count) => Answer::Count(self.walker.local_count()),
             Ok(Request::CountExpiring) => Answer::Count(self.walker.local_count_expiring()),
@@ -59,10 +60,23 @@ impl Plane {
             }
             Ok(Request::Damage { partitions }) => return self.healer.answer_damage(partitions, reply),
             Ok(Request::RemoveDamaged { records }) => return self.healer.answer_removal(records, reply),
-            Ok(Request::KeysPage { .. } | Request::Fetch { .. } | Request::Changes { .. }) | Err(_) => {
+            Ok(Request::KeysPage { .. } | Request::Fetch { .. } | Request::Changes(_)) | Err(_) => {
                 self.shared.not_primary()
             }
         };
         reply.send(wire::encode(&answer).into());
+    }
+
+    /// Answers a reader of changes in a task of its own, because the reader may wait for a change.
+    fn answer_changes(self: &Arc<Self>, query: ChangesQuery, reply: Responder) {
+        let Some(waiting) = self.shared.in_flight.begin_waiting(0) else {
+            return reply.send(wire::encode(&Answer::Failed(full())).into());
+        };
+        let plane = Arc::clone(self);
+        self.shared.host.spawn(async move {
+            plane.walker.wait_for_change(query).await;
+            drop(waiting);
+            reply.send(wire::encode(&plane.walker.local_changes(query)).into());
+        });
     }
 }

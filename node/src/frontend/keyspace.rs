@@ -15,9 +15,9 @@ use futures::future::BoxFuture;
 
 use crate::api::{HealStats, NodeRow, Nodes, PeerStats, Status, Task, TaskOrder};
 use crate::channels::{Channels, Message};
-use crate::data::{KeyRange, KeysInOrder, LookBack, NewRecords, Notifications};
+use crate::data::{ChangesQuery, KeyRange, KeysInOrder, LookBack, NewRecords, Notifications};
 use crate::documents::{Document, DocumentName};
-use crate::id::{Epoch, Incarnation, NodeId, Partition};
+use crate::id::{Epoch, Incarnation, NodeId};
 use crate::kv::{Failure, Newest, Operation, ScanPage, Ticket};
 use crate::tracking::Tracking;
 
@@ -269,17 +269,12 @@ pub trait Keyspace: Send + Sync + 'static {
     /// A node has no ordered index, or a part of the keyspace cannot be read now.
     fn keys_in_order(&self, range: KeyRange, limit: usize) -> BoxFuture<'_, Result<KeysInOrder, Failure>>;
 
-    /// Returns records of a partition that are newer than the version `after`, from its primary. `readonly`:
+    /// Returns records of a partition that are newer than a version, from its primary. `readonly`:
     /// from this node's own copy, if that is in-sync.
     ///
     /// # Errors
     /// No node serves the partition, or a record is damaged.
-    fn changes(
-        &self,
-        partition: Partition,
-        after: u64,
-        readonly: bool,
-    ) -> BoxFuture<'_, Result<NewRecords, Failure>>;
+    fn changes(&self, query: ChangesQuery, readonly: bool) -> BoxFuture<'_, Result<NewRecords, Failure>>;
 
     /// Returns the subscribers on this node.
     fn channels(&self) -> &Arc<Channels>;

@@ -23,9 +23,9 @@ use super::threads::ClientThreads;
 use crate::channels::{Channels, Message};
 use crate::clock::wall_ms;
 use crate::config::Settings;
-use crate::data::{KeyRange, KeysInOrder, NewRecords, Notifications};
+use crate::data::{ChangesQuery, KeyRange, KeysInOrder, NewRecords, Notifications};
 use crate::documents::{Document, DocumentName, Documents};
-use crate::id::{Epoch, NodeId, Partition};
+use crate::id::{Epoch, NodeId};
 use crate::kv::{
     Action, At, Concluded, Effect, Entry, Failure, Newest, Operation, Outcome, ScanPage, Ticket, conclude,
     evaluate,
@@ -143,13 +143,10 @@ impl Keyspace for Memory {
         Box::pin(async move { Ok(KeysInOrder { keys, next }) })
     }
 
-    fn changes(
-        &self,
-        _: Partition,
-        after: u64,
-        _readonly: bool,
-    ) -> BoxFuture<'_, Result<NewRecords, Failure>> {
-        Box::pin(async move { Ok(NewRecords { records: Vec::new(), up_to: after, digest: Some(0) }) })
+    fn changes(&self, query: ChangesQuery, _readonly: bool) -> BoxFuture<'_, Result<NewRecords, Failure>> {
+        Box::pin(async move {
+            Ok(NewRecords { up_to: query.after.unwrap_or(0), digest: Some(0), ..NewRecords::default() })
+        })
     }
 
     fn channels(&self) -> &Arc<Channels> {

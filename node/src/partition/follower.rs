@@ -102,7 +102,7 @@ impl Follower {
 
     /// Returns whether the follower has marked its store as clean up to this version.
     pub(super) fn is_clean_up_to(&self, version: u64) -> bool {
-        self.clean == Some(version)
+        self.clean >= Some(version)
     }
 
     /// Returns whether a new session is due.

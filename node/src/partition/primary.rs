@@ -423,17 +423,17 @@ impl<A, W, D> Primary<A, W, D> {
         self.pending.iter().filter_map(|pending| pending.failed_ms).min()
     }
 
-    /// Marks the partition as clean up to the newest published write, if all `copies` of the committed
-    /// state are in-sync and their sessions whole (R12). `storing`: records of a transfer are being
-    /// appended here.
-    pub(crate) fn mark_clean(&mut self, copies: usize, storing: bool) {
+    /// Marks the partition as clean up to the newest published write, and at most up to the version `limit`,
+    /// if all `copies` of the committed state are in-sync and their sessions whole (R12). `storing`: records
+    /// of a transfer are being appended here.
+    pub(crate) fn mark_clean(&mut self, copies: usize, storing: bool, limit: u64) {
         let whole = |follower: &Follower| follower.is_in_sync() && !follower.is_broken();
         // The role may be of a newer state than `copies`: both must have the same number.
         let all = self.followers.len() + 1 == copies && self.followers.iter().all(whole);
         if !(all || planted(Mutation::CleanWhileAway)) || self.phase != Phase::Serving || storing {
             return;
         }
-        let (up_to, last) = (version(self.term, self.published), self.last());
+        let (up_to, last) = (version(self.term, self.published).min(limit), self.last());
         self.actions.push(PrimaryAction::MarkClean { up_to });
         for follower in self.followers.iter().filter(|follower| !follower.is_clean_up_to(up_to)) {
             self.sessions += 1;

@@ -18,7 +18,7 @@ use crate::channels::{Channels, Message};
 use crate::cluster::state::{ClusterState, Member};
 use crate::cluster::view;
 use crate::config::{self, Redirect};
-use crate::data::{KeyRange, KeysInOrder, LookBack, NewRecords, Notifications, Plane};
+use crate::data::{ChangesQuery, KeyRange, KeysInOrder, LookBack, NewRecords, Notifications, Plane};
 use crate::documents::{Document, DocumentName};
 use crate::frontend::context::FrontEndContext;
 use crate::frontend::keyspace::{
@@ -198,18 +198,13 @@ impl Keyspace for NodeKeyspace {
         Box::pin(async move { self.0.plane.walker().keys_in_order(&range, limit).await })
     }
 
-    fn changes(
-        &self,
-        partition: Partition,
-        after: u64,
-        readonly: bool,
-    ) -> BoxFuture<'_, Result<NewRecords, Failure>> {
+    fn changes(&self, query: ChangesQuery, readonly: bool) -> BoxFuture<'_, Result<NewRecords, Failure>> {
         Box::pin(async move {
-            let walker = self.0.plane.walker();
-            let copy = if readonly { walker.changes_of_copy(partition, after)? } else { None };
+            let plane = &self.0.plane;
+            let copy = if readonly { plane.walker().changes_of_copy(query)? } else { None };
             match copy {
                 Some(found) => Ok(found),
-                None => walker.changes(partition, after).await,
+                None => plane.changes(query).await,
             }
         })
     }

@@ -62,6 +62,7 @@ pub(super) fn limits(settings: &Settings) -> DataLimits {
         request_timeout_ms: settings.request_timeout_ms,
         replica_timeout_ms: REPLICA_TIMEOUT_MS,
         pending_max: PENDING_MAX,
+        tombstone_keep_ms: settings.tombstone_keep_s * 1000,
         waiting_max: WAITING_MAX,
         in_flight_bytes_max: BYTES_UNDER_WAY_MAX,
         value_bytes_max: settings.max_value_bytes,

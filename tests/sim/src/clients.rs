@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use caskade_engine::slots::partition_of;
+use caskade_engine::slots::{Partition, partition_of};
 use caskade_node::kv::{
     Action, Answer, Comparison, Condition, Deadline, ExpireCondition, ExpiryPolicy, Failure, Operation,
     Outcome, Step, Ticket, Transaction,
@@ -355,6 +355,11 @@ impl Clients {
         self.stamp.store(now.max(last + 1), Ordering::SeqCst);
         now.max(last + 1)
     }
+}
+
+/// Returns the partitions of the clients' keys.
+pub(crate) fn partitions() -> impl Iterator<Item = Partition> {
+    (0..PARTITIONS).map(|number| partition_of(&key("key", number)))
 }
 
 /// Returns the name of a key: its tag determines its slot.

@@ -8,6 +8,7 @@
 pub mod agreement;
 pub mod clients;
 pub mod faults;
+mod feed;
 pub mod history;
 pub mod invariants;
 pub mod machine;

@@ -59,7 +59,7 @@ impl Args {
         let planted = self.plant.as_deref();
         let shows = match planted {
             Some("TrustDamage") => Profile::Damage,
-            Some("NoTail" | "CleanWhileAway" | "AgedTombstones") => Profile::Weak,
+            Some("NoTail" | "CleanWhileAway" | "AgedTombstones" | "HideGap") => Profile::Weak,
             Some("AnyAssignment") => Profile::Membership,
             Some(
                 "ReconcileOlderGeneration" | "OverwriteUnmerged" | "TermsOfTheLostSide" | "ServeUncompared",
@@ -225,6 +225,8 @@ impl Totals {
         self.sum.elections += report.elections;
         self.sum.takeovers += report.takeovers;
         self.sum.former += report.former;
+        self.sum.changes += report.changes;
+        self.sum.gaps += report.gaps;
     }
 }
 
@@ -234,7 +236,8 @@ impl std::fmt::Display for Totals {
         write!(
             f,
             "{seeds} seeds clean: {} faults, {} operations ({} of unknown outcome), {} writes acknowledged, \
-             {} elections, {} takeovers, {} former values compared, {:.2} hours simulated",
+             {} elections, {} takeovers, {} former values compared, {} changes followed with {} gaps, \
+             {:.2} hours simulated",
             sum.faults,
             sum.operations,
             sum.unknown,
@@ -242,6 +245,8 @@ impl std::fmt::Display for Totals {
             sum.elections,
             sum.takeovers,
             sum.former,
+            sum.changes,
+            sum.gaps,
             sum.simulated_ms as f64 / 3_600_000.0,
         )
     }

@@ -15,8 +15,9 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
-use crate::clients::{Clients, halves, is_pair};
+use crate::clients::{Clients, halves, is_pair, partitions};
 use crate::faults::{Attack, Fault, Profile};
+use crate::feed::{Followed, Readers};
 use crate::history::{Ask, Reply};
 use crate::invariants::{self, Watch};
 use crate::past;
@@ -70,6 +71,10 @@ pub struct Report {
     pub takeovers: u64,
     /// Former values of keys that were compared with the operations of the clients.
     pub former: u64,
+    /// Records that the readers of the feed received.
+    pub changes: u64,
+    /// Gaps that nodes reported to these readers.
+    pub gaps: u64,
 }
 
 impl fmt::Display for Report {
@@ -84,12 +89,14 @@ impl fmt::Display for Report {
             elections,
             takeovers,
             former,
+            changes,
+            gaps,
         } = self;
         write!(
             f,
             "clean operations={operations} unknown={unknown} acknowledged={acknowledged} faults={faults} \
              simulated_ms={simulated_ms} epoch={epoch} elections={elections} takeovers={takeovers} \
-             former={former}"
+             former={former} changes={changes} gaps={gaps}"
         )
     }
 }
@@ -112,6 +119,8 @@ impl Report {
             elections: figure("elections")?,
             takeovers: figure("takeovers")?,
             former: figure("former")?,
+            changes: figure("changes")?,
+            gaps: figure("gaps")?,
         })
     }
 }
@@ -205,6 +214,7 @@ async fn phases(
     world.lock().note("the cluster is formed");
     let clients = Clients::new(world.clone(), !shape.takeovers);
     clients.start(rng.random(), rng.random_range(3..=8));
+    let readers = Readers::start(world, rng.random(), partitions());
     let length_ms = rng.random_range(4_000..20_000) + if shape.takeovers { 10_000 } else { 0 };
     let schedule = draw(rng, attack, shape.nodes, length_ms);
     apply_faults(world, &mut watched, &schedule, length_ms).await?;
@@ -224,6 +234,10 @@ async fn phases(
         .map_err(|why| format!("it did not stay healed: {why}"))?;
     wait_equal(world).await?;
     check_absent(&clients, world, &absent)?;
+    let Followed { changes, gaps } = readers.finish().await?;
+    if gaps > 0 && attack.profile == Profile::Membership && world.lock().keeps_tombstones() {
+        return Err(format!("readers of the feed had {gaps} gaps, although the nodes keep all tombstones"));
+    }
     let history = clients.history();
     let world = world.lock();
     let former = past::check(rng, &world, &history)?;
@@ -242,6 +256,8 @@ async fn phases(
         elections: world.log.elections(),
         takeovers: u64::from(world.taken_over.is_some()),
         former,
+        changes,
+        gaps,
     })
 }
 

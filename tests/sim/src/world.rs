@@ -44,6 +44,8 @@ pub const DISK_MINIMUM: u64 = 96 << 10;
 /// during a run.
 const HISTORY_KEEP_S: [u64; 4] = [0, 8, 0, 3600];
 const HISTORY_BYTES_MAX: u64 = 1 << 20;
+/// Times for which the nodes keep tombstones, by seed, in seconds. The longest one outlasts every run.
+const TOMBSTONE_KEEP_S: [u64; 5] = [0, 0, 0, 3, 3600];
 /// Pause between two merges and checks for hint files.
 const MAINTENANCE_PAUSE: Duration = Duration::from_secs(3);
 
@@ -198,6 +200,7 @@ impl World {
         settings.rebuild_delay_ms = shape.rebuild_delay_ms;
         (settings.disk_low, settings.disk_minimum) = (Mark::Bytes(DISK_LOW), Mark::Bytes(DISK_MINIMUM));
         settings.history_keep_s = HISTORY_KEEP_S[(seed % HISTORY_KEEP_S.len() as u64) as usize];
+        settings.tombstone_keep_s = TOMBSTONE_KEEP_S[(seed % TOMBSTONE_KEEP_S.len() as u64) as usize];
         let mut world = Self {
             began: Instant::now(),
             rng,
@@ -379,6 +382,11 @@ impl World {
         }
     }
 
+    /// Returns whether every tombstone is younger than the time for which the nodes keep it.
+    pub fn keeps_tombstones(&self) -> bool {
+        self.began.elapsed().as_secs() < self.settings.tombstone_keep_s
+    }
+
     /// Returns the part of a node that has ended unexpectedly, if one has.
     pub fn ended_part(&self) -> Option<String> {
         let mut processes =
@@ -501,6 +509,7 @@ fn settling(state: &ClusterState) -> Vec<Change> {
             target_digest: 0,
             sent_keys: 0,
             sent_bytes: 0,
+            collected: 0,
         }));
         if state.hand_over_due(partition) {
             changes.push(Change::HandOver(primary));

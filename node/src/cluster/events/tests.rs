@@ -254,6 +254,7 @@ fn promoted(state: &ClusterState, count: usize, digest: u64) -> ClusterState {
         target_digest: digest,
         sent_keys: 0,
         sent_bytes: 0,
+        collected: 0,
     });
     after(state, changes)
 }

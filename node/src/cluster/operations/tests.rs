@@ -385,6 +385,7 @@ fn replica_becomes_in_sync_only_with_equal_digests() {
         target_digest,
         sent_keys: 3,
         sent_bytes: 700,
+        collected: 0,
     };
     assert!(refusal(&running, equal(7, 8)).contains("0000000000000007 on the primary"));
     let flipped = after(&running, [equal(7, 7)]);

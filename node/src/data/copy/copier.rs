@@ -184,6 +184,7 @@ impl Copier {
             target_digest,
             sent_keys: sent.keys,
             sent_bytes: sent.bytes,
+            collected: self.shared.engine.collected(partition),
         });
         self.shared.progress.wait_until(COMMIT_TIMEOUT, || !self.is_due(copy)).await;
     }

@@ -62,12 +62,16 @@ impl Reconciler {
         }
         let transfer = self.transfers.begin(partition, term, node)?;
         self.rejoiner.merge(transfer).await?;
-        for _ in 0..ROUNDS_MAX {
+        for round in 0..ROUNDS_MAX {
             let compared = self.transfers.compare_digests(partition, term, node).await?;
             if planted(Mutation::BlindFlip) {
                 return Ok(Compared { mine: compared.mine, theirs: compared.mine });
             }
-            if compared.mine == compared.theirs {
+            // Digests cover live keys only, and readers of changes need the tombstones, too.
+            let may_lack_tombstones = round == 0
+                && self.shared.engine.partition_stats(partition).tombstones > 0
+                && !self.is_in_sync(transfer);
+            if compared.mine == compared.theirs && !may_lack_tombstones {
                 return Ok(compared);
             }
             self.send_differences(transfer, sent).await?;
@@ -75,19 +79,22 @@ impl Reconciler {
         Err(CopyError::Differ)
     }
 
+    fn is_in_sync(&self, Transfer { partition, term, node, .. }: Transfer) -> bool {
+        let found = self.cells.with_primary(partition, term, |p| p.follower(node).map(Follower::is_in_sync));
+        found.flatten().unwrap_or(false)
+    }
+
     async fn send_differences(
         self: &Arc<Self>,
         transfer: Transfer,
         sent: &mut Sent,
     ) -> Result<(), CopyError> {
-        let Transfer { partition, term, node, .. } = transfer;
+        let Transfer { partition, term, .. } = transfer;
         let settled = self.cells.with_primary(partition, term, |primary| version(term, primary.published()));
         let settled = settled.ok_or(CopyError::Void)?;
         let theirs = self.transfers.inventory_of(transfer).await?;
         let differences = compare(&self.shared.engine.inventory(partition), &theirs, settled);
-        if self.cells.with_primary(partition, term, |p| p.follower(node).is_some_and(Follower::is_in_sync))
-            == Some(true)
-        {
+        if self.is_in_sync(transfer) {
             return self.settle_differences(transfer, &differences).await;
         }
         self.send_records(transfer, &differences.send, sent).await?;

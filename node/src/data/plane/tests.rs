@@ -146,6 +146,7 @@ fn answer(done: Done, answer: &Answer) {
 
 fn limits() -> DataLimits {
     DataLimits {
+        tombstone_keep_ms: 0,
         request_timeout_ms: 50,
         replica_timeout_ms: 3_000,
         pending_max: 10,

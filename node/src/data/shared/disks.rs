@@ -127,6 +127,11 @@ impl Disks {
         DiskState::from_byte(self.state.load(Ordering::Acquire)).unwrap_or_default()
     }
 
+    /// Returns whether no disk is known to be below its low mark.
+    pub(crate) fn all_have_room(&self) -> bool {
+        self.own_state() == DiskState::Ok && self.others.load().values().all(|state| *state == DiskState::Ok)
+    }
+
     /// Returns the last received state of a node's disk.
     fn of(&self, node: NodeId) -> DiskState {
         self.others.load().get(&node).copied().unwrap_or_default()

@@ -24,6 +24,8 @@ pub struct DataLimits {
     pub scrub_bytes_per_s: u64,
     /// Interval in which each partition's copies are compared once, in milliseconds.
     pub repair_interval_ms: u64,
+    /// Time for which tombstones are kept for readers of changes, in milliseconds.
+    pub tombstone_keep_ms: u64,
     /// Free space of the data directory below which the node warns.
     pub disk_low: Mark,
     /// Free space of the data directory below which the node refuses writes that add data.

@@ -4,40 +4,56 @@
 //! A reader asks with the version up to which it has everything, until it receives a digest. Then it has the
 //! partition as it was at one moment: every acknowledged write up to there, and nothing else. Invariant: a
 //! page with a digest is of one moment: no write was published while it was read, or it was read under the
-//! partition's lock.
+//! partition's lock. Each page names the *horizon*, by which a reader detects that it has missed deletions
+//! (docs/decisions/0018-horizon-of-the-feed.md).
 
-use caskade_engine::{ReadError, Record};
+use std::time::Duration;
+
+use caskade_engine::ReadError;
+use tokio::time::Instant;
 
 use super::walker::Walker;
 use crate::data::ask::damaged;
-use crate::data::message::{Answer, Request};
+use crate::data::message::{Answer, ChangesQuery, NewRecords, Request};
 use crate::id::Partition;
 use crate::kv::Failure;
+use crate::mutation::{Mutation, planted};
+use crate::partition::version;
 
 /// Bytes of records after which a page ends.
 const PAGE_BYTES: u64 = 256 << 10;
-
-/// Records of a partition in the order of their versions, tombstones included.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NewRecords {
-    /// The records.
-    pub records: Vec<Record>,
-    /// Version up to which these are all new records: the next page begins after it.
-    pub up_to: u64,
-    /// Digest of the live keys at that version, if it is the newest; `None`: there are newer records.
-    pub digest: Option<u64>,
-}
+/// Longest wait for a change at one primary. The entry node then asks again, because the primary may have
+/// changed.
+const WAIT_STEP_MS: u64 = 500;
 
 impl Walker {
-    /// Returns records of a partition that are newer than `after`.
+    /// Returns new records of a partition, from its primary.
     ///
     /// # Errors
     /// No node serves the partition, or a record is damaged.
-    pub(crate) async fn changes(&self, partition: Partition, after: u64) -> Result<NewRecords, Failure> {
-        let request = Request::Changes { partition, after };
-        match self.ask_primary(partition, &request, || self.local_changes(partition, after)).await? {
-            Answer::Changes { records, up_to, digest } => Ok(NewRecords { records, up_to, digest }),
-            _ => Err(self.shared.no_primary(partition, 0)),
+    pub(crate) async fn changes(&self, mut query: ChangesQuery) -> Result<NewRecords, Failure> {
+        let (partition, deadline) = (query.partition, Instant::now() + Duration::from_millis(query.wait_ms));
+        loop {
+            let left_ms = deadline.saturating_duration_since(Instant::now()).as_micros().div_ceil(1000);
+            query.wait_ms = (left_ms as u64).min(self.shared.limits.request_timeout_ms / 2);
+            self.wait_for_change(query).await;
+            let answer =
+                self.ask_primary(partition, &Request::Changes(query), || self.local_changes(query)).await?;
+            let Answer::Changes(page) = answer else { return Err(self.shared.no_primary(partition, 0)) };
+            if query.after.is_some_and(|after| page.up_to > after) || Instant::now() >= deadline {
+                return Ok(page);
+            }
+            query.after = Some(page.up_to);
+        }
+    }
+
+    /// Waits until the partition has something new for the reader, at most for [`WAIT_STEP_MS`]. Returns at
+    /// once unless this node serves the partition.
+    pub(crate) async fn wait_for_change(&self, ChangesQuery { partition, after, wait_ms, .. }: ChangesQuery) {
+        // Created before the check, so that it receives a publication that follows the check.
+        let published = self.cells.cell(partition).published.notified();
+        if wait_ms > 0 && Some(self.newest_version(partition)) <= after && self.cells.serves(partition) {
+            let _ = tokio::time::timeout(Duration::from_millis(wait_ms.min(WAIT_STEP_MS)), published).await;
         }
     }
 
@@ -46,54 +62,85 @@ impl Walker {
     ///
     /// # Errors
     /// A record is damaged.
-    pub(crate) fn changes_of_copy(
-        &self,
-        partition: Partition,
-        after: u64,
-    ) -> Result<Option<NewRecords>, Failure> {
-        let shared = &self.shared;
+    pub(crate) fn changes_of_copy(&self, query: ChangesQuery) -> Result<Option<NewRecords>, Failure> {
+        let (shared, partition) = (&self.shared, query.partition);
         let is_in_sync =
             shared.state().partition(partition).is_some_and(|entry| entry.is_in_sync(shared.node));
         if !is_in_sync || shared.damage.is_in(partition) {
             return Ok(None);
         }
-        self.page(partition, after).map(Some).map_err(|error| damaged(&error))
+        self.page(query).map(Some).map_err(|error| damaged(&error))
     }
 
-    /// Returns records that are newer than `after`, if this node serves the partition.
-    pub(crate) fn local_changes(&self, partition: Partition, after: u64) -> Answer {
-        if !self.cells.serves(partition) {
+    /// Returns new records, if this node serves the partition.
+    pub(crate) fn local_changes(&self, query: ChangesQuery) -> Answer {
+        let partition = query.partition;
+        // A role begins a moment before its committed state is visible, and the horizon is of that state.
+        let term = self.shared.state().partition(partition).map_or(0, |entry| entry.term);
+        let serves = || self.cells.serves(partition) && self.cells.is_primary_in(partition, term);
+        if !serves() {
             return self.shared.not_primary();
         }
         if self.shared.damage.is_in(partition) {
             return Answer::Failed(self.shared.damage.lost(partition));
         }
-        let page = match self.page(partition, after) {
-            Ok(NewRecords { records, up_to, digest }) => Answer::Changes { records, up_to, digest },
-            Err(error) => return Answer::Failed(damaged(&error)),
-        };
-        // The partition may have moved, and its data been dropped, during the read.
-        if self.cells.serves(partition) { page } else { self.shared.not_primary() }
+        match self.page(query) {
+            // The partition may have moved, and its data been dropped, during the read.
+            Ok(page) if serves() => Answer::Changes(page),
+            Ok(_) => self.shared.not_primary(),
+            Err(error) => Answer::Failed(damaged(&error)),
+        }
     }
 
-    fn page(&self, partition: Partition, after: u64) -> Result<NewRecords, ReadError> {
-        let engine = &self.shared.engine;
+    /// Returns the version that a reader of this node's copy reaches when it has read all changes.
+    pub(crate) fn newest_version(&self, partition: Partition) -> u64 {
+        self.shared.engine.partition_stats(partition).highest_version.max(self.horizon(partition))
+    }
+
+    /// Returns the version after which this node's copy has every change.
+    fn horizon(&self, partition: Partition) -> u64 {
+        let state = self.shared.state();
+        let committed =
+            state.partition(partition).map(|entry| entry.collected.max(version(entry.lossy_term, 0)));
+        let own = if planted(Mutation::HideGap) { 0 } else { self.shared.engine.collected(partition) };
+        own.max(committed.unwrap_or(0))
+    }
+
+    fn page(
+        &self,
+        ChangesQuery { partition, after, count, .. }: ChangesQuery,
+    ) -> Result<NewRecords, ReadError> {
+        let mut page = self.read(partition, after)?;
+        while page.horizon != self.horizon(partition) {
+            // A merge has collected tombstones during the read.
+            page = self.read(partition, after)?;
+        }
+        if page.records.len() > count.get() as usize {
+            page.records.truncate(count.get() as usize);
+            (page.up_to, page.digest) = (page.records.last().map_or(0, |last| last.version), None);
+        }
+        Ok(page)
+    }
+
+    fn read(&self, partition: Partition, after: Option<u64>) -> Result<NewRecords, ReadError> {
+        let (engine, horizon) = (&self.shared.engine, self.horizon(partition));
         let before = engine.partition_stats(partition);
-        let mut page = engine.changes(partition, after, PAGE_BYTES)?;
+        let changes = || engine.changes(partition, after.unwrap_or(u64::MAX), PAGE_BYTES);
+        let mut page = changes()?;
         if page.more {
-            return Ok(NewRecords { records: page.records, up_to: page.up_to, digest: None });
+            return Ok(NewRecords { records: page.records, up_to: page.up_to, digest: None, horizon });
         }
         self.cells.with_role(partition, |_| {
             let mut stats = engine.partition_stats(partition);
             if (stats.digest, stats.highest_version) != (before.digest, before.highest_version) {
                 // Something was published meanwhile. The records are in memory now, so this read takes little
                 // time.
-                page = engine.changes(partition, after, PAGE_BYTES)?;
+                page = changes()?;
                 stats = engine.partition_stats(partition);
             }
             let digest = (!page.more).then_some(stats.digest);
-            let up_to = if page.more { page.up_to } else { stats.highest_version };
-            Ok(NewRecords { records: page.records, up_to, digest })
+            let up_to = if page.more { page.up_to } else { stats.highest_version.max(horizon) };
+            Ok(NewRecords { records: page.records, up_to, digest, horizon })
         })
     }
 }

@@ -8,6 +8,5 @@ mod scan;
 mod sums;
 mod walker;
 
-pub use changes::NewRecords;
 pub use range::KeysInOrder;
 pub(crate) use walker::Walker;

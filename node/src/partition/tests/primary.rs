@@ -72,7 +72,7 @@ impl Runner for Trace {
             }
             "mark-clean" => {
                 let (copies, storing) = (number(&mut args, "copies")?, args.next_pos() == Some("storing"));
-                self.primary.mark_clean(copies.try_into()?, storing);
+                self.primary.mark_clean(copies.try_into()?, storing, u64::MAX);
             }
             name => {
                 let event = event(name, &mut args)?;

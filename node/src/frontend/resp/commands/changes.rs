@@ -1,47 +1,76 @@
-//! `CASK.CHANGES partition after [SUM]`: the records of a partition that are newer than a version.
+//! `CASK.CHANGES partition FROM version [COUNT n] [BLOCK ms] [SUM]`: the records of a partition that are
+//! newer than a version. `$` stands for the newest version.
 //!
 //! The reply has the version up to which these are all new records, the digest of the partition at that
-//! version (null: there are newer records), and the records in the order of their versions: key, value (null:
-//! the key was removed), version, expiry in milliseconds since 1970 (0: none), flags. A reader repeats the
-//! command with the returned version until it receives a digest. `$` stands for the newest version.
+//! version (null: there are newer records), the horizon (see [`crate::api::feed`]), and the records in the
+//! order of their versions: key, value (null: the key was removed), version, expiry in milliseconds since
+//! 1970 (0: none), flags. A reader repeats the command with the returned version.
 //!
-//! To a client that has sent READONLY, a node replies from its own copy, if that is in-sync. The digest is
-//! then that of the copy.
+//! To a client that has sent READONLY and does not block, a node replies from its own copy, if that is
+//! in-sync. The digest is then that of the copy.
 //!
 //! With SUM, the reply has three numbers in place of the records: how many live keys these are, the sum of
 //! the hashes of their contents (hexadecimal), and the bytes of all these records. So a reader that has the
 //! same keys compares without receiving them.
 
+use std::num::NonZeroU32;
+
 use caskade_engine::slots::{all_partitions, is_reserved};
 use caskade_engine::{ContentSum, Record};
 
 use super::context::{Context, Handled, later};
-use super::errors::{integer, syntax_error};
-use crate::data::NewRecords;
+use super::errors::{integer, syntax_error, timeout};
+use crate::data::{ChangesQuery, NewRecords};
 use crate::frontend::resp::encoder::Encoder;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
 use crate::id::Partition;
 
-/// `CASK.CHANGES partition after [SUM]`
-pub(super) fn changes(context: &mut Context<'_>, args: Args<'_>) -> Handled {
+/// Longest wait for a change, in milliseconds. BLOCK 0 waits this long, too.
+const BLOCK_MS_MAX: u64 = 60_000;
+
+/// Parses the arguments. Returns the query, and whether the client wants sums.
+fn parse(args: Args<'_>) -> Result<(ChangesQuery, bool), Refusal> {
     let partition = partition(args.get(1))?;
-    let after = match args.get(2) {
-        b"$" => u64::MAX,
-        version => u64::try_from(integer(version)?).map_err(|_| {
+    let after = match args.get(3) {
+        _ if !args.get(2).eq_ignore_ascii_case(b"from") => return Err(syntax_error()),
+        b"$" => None,
+        version => Some(u64::try_from(integer(version)?).map_err(|_| {
             Refusal::from("ERR a version is 0 or a positive integer, as CASK.CHANGES returns it, or $")
-        })?,
+        })?),
     };
-    let sums = match args.len() {
-        3 => false,
-        4 if args.get(3).eq_ignore_ascii_case(b"sum") => true,
-        _ => return Err(syntax_error()),
-    };
-    let readonly = context.client.readonly;
+    let mut query = ChangesQuery { partition, after, count: NonZeroU32::MAX, wait_ms: 0 };
+    let (mut options, mut sums) = (args.from(4), false);
+    while let Some(option) = options.next() {
+        let mut value = || options.next().ok_or_else(syntax_error);
+        match &option.to_ascii_lowercase()[..] {
+            b"sum" => sums = true,
+            b"count" => {
+                let count = integer(value()?)?.clamp(0, u32::MAX.into()) as u32;
+                query.count = NonZeroU32::new(count).ok_or("ERR COUNT must be > 0")?;
+            }
+            b"block" => {
+                let wait_ms = timeout(value()?)?.as_millis() as u64;
+                query.wait_ms = if wait_ms == 0 { BLOCK_MS_MAX } else { wait_ms.min(BLOCK_MS_MAX) };
+            }
+            _ => return Err(syntax_error()),
+        }
+    }
+    Ok((query, sums))
+}
+
+/// `CASK.CHANGES partition FROM version [COUNT n] [BLOCK ms] [SUM]`
+pub(super) fn changes(context: &mut Context<'_>, args: Args<'_>) -> Handled {
+    let (mut query, sums) = parse(args)?;
+    if context.within.is_some() {
+        // As in Redis, no command blocks within a transaction.
+        query.wait_ms = 0;
+    }
+    let readonly = context.client.readonly && query.wait_ms == 0;
     let (keyspace, mut room) = (context.server.keyspace.clone(), context.room());
     if sums {
         let found = async move {
-            let found = keyspace.changes(partition, after, readonly).await.map_err(Refusal::from)?;
+            let found = keyspace.changes(query, readonly).await.map_err(Refusal::from)?;
             Ok((sum(&found, keyspace.cluster_ms()), found))
         };
         return later(context, found, |(sum, found), to| {
@@ -53,7 +82,7 @@ pub(super) fn changes(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         });
     }
     let found = async move {
-        let found = keyspace.changes(partition, after, readonly).await.map_err(Refusal::from)?;
+        let found = keyspace.changes(query, readonly).await.map_err(Refusal::from)?;
         room.take(found.records.iter().map(|record| record.stored_bytes() as usize).sum())?;
         Ok(found)
     };
@@ -89,12 +118,13 @@ pub(super) fn write_record(record: &Record, to: &mut Encoder<'_>) {
     to.integer(positive(record.user_flags));
 }
 
-/// Writes the version and the digest.
+/// Writes the version, the digest and the horizon.
 fn write_begin(found: &NewRecords, to: &mut Encoder<'_>) {
-    to.array(3);
+    to.array(4);
     to.integer(positive(found.up_to));
     let digest = found.digest.map(|digest| format!("{digest:016x}"));
     to.value_or_null(digest.as_deref().map(str::as_bytes));
+    to.integer(positive(found.horizon));
 }
 
 fn positive(number: u64) -> i64 {

@@ -52,7 +52,7 @@ static COMMANDS: &[Command] = &[
     row("cask.backup", -1, Barrier, K::NONE, OWN,
         (backup::backup, "Returns the time of the last backup in milliseconds, or records it.")),
     row("cask.cas", -4, Write, K::FIRST, OWN, (values::cas, "Writes a value if the key has the given version, and returns the new version.")),
-    row("cask.changes", -3, Barrier, K::NONE, OWN,
+    row("cask.changes", -4, Barrier, K::NONE, OWN,
         (changes::changes, "Returns the records of a partition that are newer than a version.")),
     row("cask.commit", -3, Barrier, K::NONE, OWN, (cask::commit, "Executes the plan with the given token, and returns the plan as JSON.")),
     row("cask.config", -2, Barrier, K::NONE, OWN,
