@@ -500,8 +500,8 @@ pub(super) enum What {
     Task(oneshot::Receiver<Later>),
     /// A reply that a future computes while the connection waits for it.
     Soon(BoxFuture<'static, Later>),
-    /// The result of that task or future.
-    Computed(Later),
+    /// The result of that task or future. Boxed, because its counts would double the size of every reply.
+    Computed(Box<Later>),
 }
 
 impl Waiting {
@@ -515,7 +515,8 @@ impl Waiting {
         let reply = match &self.what {
             What::One(ticket, _) => ticket.bytes(),
             What::Many(tickets, _) => tickets.iter().map(Ticket::bytes).sum(),
-            What::Encoded(bytes) | What::Computed((bytes, _)) => bytes.capacity(),
+            What::Encoded(bytes) => bytes.capacity(),
+            What::Computed(computed) => computed.0.capacity(),
             What::Task(_) | What::Soon(_) => 0,
         };
         self.args_bytes + reply
@@ -531,14 +532,14 @@ impl PendingReply for Waiting {
             What::Task(task) => match task.try_recv() {
                 Err(TryRecvError::Empty) => false,
                 computed => {
-                    self.what = What::Computed(computed.unwrap_or_else(|_| abandoned_task()));
+                    self.what = What::Computed(computed.unwrap_or_else(|_| abandoned_task()).into());
                     true
                 }
             },
             // The connection polls again with its own waker before it sleeps.
             What::Soon(future) => match future.now_or_never() {
                 Some(computed) => {
-                    self.what = What::Computed(computed);
+                    self.what = What::Computed(computed.into());
                     true
                 }
                 None => false,
@@ -560,11 +561,11 @@ impl What {
             Self::Encoded(_) | Self::Computed(_) => return Poll::Ready(()),
             Self::Task(task) => {
                 let computed = ready!(Pin::new(task).poll(cx));
-                *self = Self::Computed(computed.unwrap_or_else(|_| abandoned_task()));
+                *self = Self::Computed(computed.unwrap_or_else(|_| abandoned_task()).into());
                 return Poll::Ready(());
             }
             Self::Soon(future) => {
-                *self = Self::Computed(ready!(future.poll_unpin(cx)));
+                *self = Self::Computed(ready!(future.poll_unpin(cx)).into());
                 return Poll::Ready(());
             }
         };
@@ -580,7 +581,8 @@ impl What {
             Self::One(ticket, shape) => encode_one(answer_of(ticket), shape, to, tally),
             Self::Many(tickets, gather) => encode_many(tickets.into_iter().map(answer_of), gather, to, tally),
             Self::Encoded(bytes) => to.out.extend_from_slice(&bytes),
-            Self::Computed((bytes, counted)) => {
+            Self::Computed(computed) => {
+                let (bytes, counted) = *computed;
                 to.out.extend_from_slice(&bytes);
                 tally.merge(counted);
             }
