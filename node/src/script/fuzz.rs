@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::{Commands, Interpreter, Program, Reply, Script, Void, Watch};
+use super::{Argument, Commands, Interpreter, Program, Reply, Script, Void, Watch};
 
 /// Time after which a run ends.
 const RUN_MAX: Duration = Duration::from_millis(50);
@@ -33,7 +33,8 @@ const SCRIPTS: [&str; 14] = [
 struct Echo;
 
 impl Commands for Echo {
-    fn run(&mut self, args: Vec<Bytes>, resp3: bool) -> Reply {
+    fn run(&mut self, args: &[Argument], resp3: bool) -> Reply {
+        let args: Vec<Bytes> = args.iter().map(|arg| Bytes::copy_from_slice(arg.bytes())).collect();
         let texts: Vec<Reply> = args.iter().cloned().map(Reply::Bulk).collect();
         match args.first().map_or(0, Bytes::len) % 6 {
             0 => Reply::Array(texts),

@@ -7,16 +7,14 @@ use bytes::Bytes;
 use mlua::chunk::ChunkMode;
 use mlua::{Function, HookTriggers, IntoLuaMulti, Lua, LuaOptions, StdLib, Table, Value, VmState};
 
-use super::run::{LIBRARY, Run, SCRIPT, Watch, raise_reply};
-use super::values::from_lua;
+use super::run::{LIBRARY, MEMORY_MAX, Run, SCRIPT, Watch, ended, raise_reply};
+use super::values::{from_lua, sequence};
 use super::{Commands, Reply, Void, native};
 
-/// Maximum memory of one interpreter, in bytes.
-const MEMORY_MAX: usize = 128 << 20;
 /// Memory with which an interpreter is kept for further scripts, in bytes.
 const MEMORY_KEPT_MAX: usize = 8 << 20;
-/// Instructions between two checks of the time.
-const CHECK_INSTRUCTIONS: u32 = 10_000;
+/// Instructions between two checks of the time: few, because one instruction may compare or copy megabytes.
+const CHECK_INSTRUCTIONS: u32 = 200;
 /// Compiled scripts, and loaded libraries, that an interpreter keeps.
 const COMPILED_MAX: usize = 500;
 
@@ -76,6 +74,8 @@ pub(crate) struct Interpreter {
     run: Function,
     load: Function,
     call: Function,
+    /// The global variables of scripts.
+    globals: Table,
     compiled: HashMap<Arc<str>, Function>,
     /// The functions of libraries by digest.
     libraries: HashMap<Arc<str>, Table>,
@@ -92,8 +92,8 @@ impl Interpreter {
         lua.set_memory_limit(MEMORY_MAX)?;
         let native = native::table(&lua, version)?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=prelude");
-        let (run, load, call) = prelude.call(native)?;
-        Ok(Self { lua, run, load, call, compiled: HashMap::new(), libraries: HashMap::new() })
+        let (run, load, call, globals) = prelude.call(native)?;
+        Ok(Self { lua, run, load, call, globals, compiled: HashMap::new(), libraries: HashMap::new() })
     }
 
     /// Compiles a script, unless it has been compiled before.
@@ -107,6 +107,7 @@ impl Interpreter {
         let compiled = self
             .parse(script, SCRIPT)
             .map_err(|text| Void(format!("ERR Error compiling script (new function): {text}")))?;
+        compiled.set_environment(self.globals.clone()).map_err(|error| failed(&error))?;
         if self.compiled.len() >= COMPILED_MAX {
             self.compiled.clear();
         }
@@ -156,7 +157,7 @@ impl Interpreter {
         let code = self
             .parse(library, LIBRARY)
             .map_err(|text| Void(format!("ERR Error compiling function: {text}")))?;
-        let loaded = self.attempt(&self.load, code, watch)?;
+        let loaded = self.attempt(&self.load, code, None, watch, Ok)?;
         let functions = match loaded.map_err(|(text, _)| text) {
             Ok(Value::Table(functions)) => functions,
             Ok(other) => return Err(Void(format!("ERR cannot load the library: {}", other.type_name()))),
@@ -195,22 +196,19 @@ impl Interpreter {
             Ok(arguments)
         });
         let arguments = arguments.map_err(|error| failed(&error))?;
-        let run = Run { commands, watch: Arc::clone(watch), resp3: false };
-        self.lua.set_app_data(run);
-        let result = self.attempt(how, arguments, watch);
-        let resp3 = self.lua.remove_app_data::<Run>().is_some_and(|run| run.resp3);
-        Ok(match result? {
-            Ok(value) => from_lua(&value, resp3, 0),
-            Err((text, place)) => {
-                let place = place.map(|place| format!(" script: {name}, on @{place}."));
-                Reply::error(text + &place.unwrap_or_default())
-            }
-        })
+        Ok(
+            match self.attempt(how, arguments, Some(commands), watch, |value| from_lua(&self.lua, &value))? {
+                Ok(reply) => reply,
+                Err((text, place)) => {
+                    let place = place.map(|place| format!(" script: {name}, on @{place}."));
+                    Reply::error(text + &place.unwrap_or_default())
+                }
+            },
+        )
     }
 
     fn list(&self, texts: &[Bytes]) -> mlua::Result<Table> {
-        let texts = texts.iter().map(|text| self.lua.create_string(text));
-        self.lua.create_sequence_from(texts.collect::<mlua::Result<Vec<_>>>()?)
+        sequence(&self.lua, texts.iter().map(|text| self.lua.create_string(text).map(Value::String)))
     }
 
     /// Returns whether the interpreter holds much memory: a new one costs less than to keep it.
@@ -218,35 +216,38 @@ impl Interpreter {
         self.lua.used_memory() > MEMORY_KEPT_MAX
     }
 
-    /// Calls a function of the prelude. Returns what the client's code returned, or the error that it raised.
+    /// Calls a function of the prelude. Returns the converted result of the client's code, or the error that
+    /// it raised.
     ///
     /// # Errors
     /// There was not enough memory, or `watch` ended the call.
-    fn attempt(
+    fn attempt<T>(
         &self,
         function: &Function,
         arguments: impl IntoLuaMulti,
+        commands: Option<Box<dyn Commands>>,
         watch: &Arc<Watch>,
-    ) -> Result<Result<Value, Problem>, Void> {
-        let result = set_hook(&self.lua, Arc::clone(watch), CHECK_INSTRUCTIONS)
-            .and_then(|()| function.call::<(bool, Value)>(arguments));
-        self.lua.remove_global_hook();
-        if let Some(why) = watch.ended() {
-            return Err(Void(why.to_owned()));
-        }
-        let raised = |value: Value| match value {
-            Value::Table(problem) => {
-                let text: mlua::LuaString = problem.get("err")?;
-                Ok((text.to_string_lossy(), problem.get("place")?))
-            }
-            // Without memory Lua cannot describe the error.
-            other => Ok((format!("ERR {}", other.to_string()?), None)),
-        };
-        match result {
-            Ok((true, value)) => Ok(Ok(value)),
-            Ok((false, value)) => raised(value).map(Err).map_err(|error: mlua::Error| failed(&error)),
+        convert: impl FnOnce(Value) -> Result<T, Void>,
+    ) -> Result<Result<T, Problem>, Void> {
+        self.lua.set_app_data(Run::new(commands, watch));
+        let result = match set_hook(&self.lua, CHECK_INSTRUCTIONS).and_then(|()| function.call(arguments)) {
+            Ok((true, value)) => convert(value).map(Ok),
+            Ok((false, value)) => problem(value).map(Err).map_err(|error| failed(&error)),
             Err(error) => Err(failed(&error)),
+        };
+        self.lua.remove_app_data::<Run>();
+        watch.ended().map_or(result, |why| Err(Void(why.to_owned())))
+    }
+}
+
+fn problem(raised: Value) -> mlua::Result<Problem> {
+    match raised {
+        Value::Table(problem) => {
+            let text: mlua::LuaString = problem.get("err")?;
+            Ok((text.to_string_lossy(), problem.get("place")?))
         }
+        // Without memory Lua cannot describe the error.
+        other => Ok((format!("ERR {}", other.to_string()?), None)),
     }
 }
 
@@ -255,13 +256,12 @@ fn failed(error: &mlua::Error) -> Void {
 }
 
 /// Checks the time at intervals of so many instructions. Once it has passed, every instruction fails, so that
-/// no script can catch the error and go on.
-fn set_hook(lua: &Lua, watch: Arc<Watch>, instructions: u32) -> mlua::Result<()> {
-    lua.set_global_hook(HookTriggers::new().every_nth_instruction(instructions), move |lua, _| {
-        let Some(why) = watch.check() else { return Ok(VmState::Continue) };
-        if instructions > 1 {
-            set_hook(lua, Arc::clone(&watch), 1)?;
-        }
+/// no script can catch the error and continue.
+fn set_hook(lua: &Lua, instructions: u32) -> mlua::Result<()> {
+    lua.set_global_hook(HookTriggers::new().every_nth_instruction(instructions), |lua, _| {
+        let Some(why) = ended(lua) else { return Ok(VmState::Continue) };
+        // Each time, because each coroutine has an interval of its own.
+        set_hook(lua, 1)?;
         Err(raise_reply(why))
     })
 }

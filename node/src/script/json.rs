@@ -4,7 +4,8 @@ use mlua::{Lua, LuaString, Table, Value, Variadic};
 use serde_json::Value as Json;
 
 use super::number::general;
-use super::run::raise;
+use super::run::{raise, step};
+use super::values::sequence;
 
 /// Depth of nested tables, as in lua-cjson.
 const DEPTH_MAX: usize = 1000;
@@ -21,14 +22,17 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     library.set("null", Value::NULL)?;
     let encode = |lua: &Lua, values: Variadic<Value>| {
         let [value] = &values[..] else {
-            return Err(raise(lua, "bad argument #1 to 'encode' (expected 1 argument)".to_owned()));
+            return Err(raise(lua, "bad argument #1 to 'encode' (expected 1 argument)"));
         };
         let mut out = Vec::new();
-        write(value, 1, &mut out).map_err(|why| raise(lua, why))?;
+        write(lua, value, 1, &mut out).map_err(|why| raise(lua, why))?;
         lua.create_string(&out)
     };
     library.set("encode", lua.create_function(encode)?)?;
     let decode = |lua: &Lua, text: LuaString| {
+        // The parsed document is outside of Lua's memory, and larger than its text.
+        let values = text.as_bytes().iter().filter(|byte| b",[{".contains(byte)).count();
+        step(lua, values * size_of::<Json>()).map_err(|why| raise(lua, why))?;
         let parsed: Json = serde_json::from_slice(&text.as_bytes())
             .map_err(|error| raise(lua, format!("cannot decode JSON: {error}")))?;
         read(lua, &parsed)
@@ -44,8 +48,7 @@ fn read(lua: &Lua, json: &Json) -> mlua::Result<Value> {
         Json::Number(number) => Value::Number(number.as_f64().unwrap_or(f64::NAN)),
         Json::String(text) => Value::String(lua.create_string(text)?),
         Json::Array(elements) => {
-            let elements = elements.iter().map(|element| read(lua, element));
-            Value::Table(lua.create_sequence_from(elements.collect::<mlua::Result<Vec<_>>>()?)?)
+            Value::Table(sequence(lua, elements.iter().map(|element| read(lua, element)))?)
         }
         Json::Object(fields) => {
             let table = lua.create_table()?;
@@ -57,7 +60,8 @@ fn read(lua: &Lua, json: &Json) -> mlua::Result<Value> {
     })
 }
 
-fn write(value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<(), String> {
+fn write(lua: &Lua, value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<(), String> {
+    step(lua, out.len())?;
     match value {
         Value::Nil => out.extend_from_slice(b"null"),
         value if value.is_null() => out.extend_from_slice(b"null"),
@@ -72,8 +76,8 @@ fn write(value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<(), String> {
             return Err(format!("Cannot serialise, excessive nesting ({depth})"));
         }
         Value::Table(table) => match array_length(table)? {
-            Some(length) => write_array(table, length, depth, out)?,
-            None => write_object(table, depth, out)?,
+            Some(length) => write_array(lua, table, length, depth, out)?,
+            None => write_object(lua, table, depth, out)?,
         },
         other => return Err(format!("Cannot serialise {}: type not supported", other.type_name())),
     }
@@ -99,20 +103,20 @@ fn array_length(table: &Table) -> Result<Option<i64>, String> {
     Ok((last > 0).then_some(last))
 }
 
-fn write_array(table: &Table, length: i64, depth: usize, out: &mut Vec<u8>) -> Result<(), String> {
+fn write_array(lua: &Lua, table: &Table, length: i64, depth: usize, out: &mut Vec<u8>) -> Result<(), String> {
     out.push(b'[');
     for index in 1..=length {
         if index > 1 {
             out.push(b',');
         }
         let value = table.raw_get(index).map_err(|error| error.to_string())?;
-        write(&value, depth + 1, out)?;
+        write(lua, &value, depth + 1, out)?;
     }
     out.push(b']');
     Ok(())
 }
 
-fn write_object(table: &Table, depth: usize, out: &mut Vec<u8>) -> Result<(), String> {
+fn write_object(lua: &Lua, table: &Table, depth: usize, out: &mut Vec<u8>) -> Result<(), String> {
     out.push(b'{');
     let begin = out.len();
     for (name, value) in table.pairs::<Value, Value>().flatten() {
@@ -126,7 +130,7 @@ fn write_object(table: &Table, depth: usize, out: &mut Vec<u8>) -> Result<(), St
             _ => return Err("Cannot serialise table: table key must be a number or string".to_owned()),
         }
         out.push(b':');
-        write(&value, depth + 1, out)?;
+        write(lua, &value, depth + 1, out)?;
     }
     out.push(b'}');
     Ok(())

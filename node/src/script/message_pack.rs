@@ -3,7 +3,8 @@
 use mlua::{Lua, LuaString, MultiValue, Table, Value, Variadic};
 use rmp::{Marker, encode};
 
-use super::run::raise;
+use super::arguments::{number, text};
+use super::run::{raise, step};
 
 /// Tables within tables that are written; deeper ones are written as nil, as in lua-cmsgpack.
 const WRITTEN_DEPTH_MAX: usize = 16;
@@ -42,40 +43,21 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     Ok(library)
 }
 
-fn wrong(lua: &Lua, function: &str, index: usize, expected: &str, found: Option<&Value>) -> mlua::Error {
-    let found = found.map_or("no value", Value::type_name);
-    raise(lua, format!("bad argument #{index} to '{function}' ({expected} expected, got {found})"))
-}
-
-fn text(lua: &Lua, function: &str, args: &[Value]) -> mlua::Result<LuaString> {
-    let text = args.first().and_then(|value| lua.coerce_string(value.clone()).ok().flatten());
-    text.ok_or_else(|| wrong(lua, function, 1, "string", args.first()))
-}
-
-/// Returns an argument that must be a whole number; `usual` if it is missing. `index` counts from 1.
-fn number(lua: &Lua, function: &str, args: &[Value], index: usize, usual: Option<i64>) -> mlua::Result<i64> {
-    let value = args.get(index - 1);
-    if let (None, Some(usual)) = (value, usual) {
-        return Ok(usual);
-    }
-    let number = value.and_then(|value| lua.coerce_number(value.clone()).ok().flatten());
-    number.map(|number| number as i64).ok_or_else(|| wrong(lua, function, index, "number", value))
-}
-
 fn pack(lua: &Lua, values: &[Value]) -> mlua::Result<LuaString> {
     if values.is_empty() {
-        return Err(raise(lua, "bad argument #0 to 'pack' (MessagePack pack needs input.)".to_owned()));
+        return Err(raise(lua, "bad argument #0 to 'pack' (MessagePack pack needs input.)"));
     }
     let mut out = Vec::new();
     for value in values {
-        write(value, 0, &mut out).map_err(|why| raise(lua, why))?;
+        write(lua, value, 0, &mut out).map_err(|why| raise(lua, why))?;
     }
     lua.create_string(&out)
 }
 
-fn write(value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<(), String> {
+fn write(lua: &Lua, value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<(), String> {
+    step(lua, out.len())?;
     match value {
-        Value::Table(table) if depth < WRITTEN_DEPTH_MAX => write_table(table, depth + 1, out),
+        Value::Table(table) if depth < WRITTEN_DEPTH_MAX => write_table(lua, table, depth + 1, out),
         Value::String(text) => {
             let text = text.as_bytes();
             done(encode::write_str_len(out, length(text.len())?))?;
@@ -108,25 +90,24 @@ fn length(length: usize) -> Result<u32, String> {
     u32::try_from(length).map_err(|_| "the value is too long for MessagePack".to_owned())
 }
 
-fn write_table(table: &Table, depth: usize, out: &mut Vec<u8>) -> Result<(), String> {
-    let pairs: Vec<(Value, Value)> = table.pairs().flatten().collect();
-    let count = length(pairs.len())?;
+fn write_table(lua: &Lua, table: &Table, depth: usize, out: &mut Vec<u8>) -> Result<(), String> {
+    let pairs = || table.pairs::<Value, Value>().flatten();
+    let count = length(pairs().count())?;
     let index = |name: &Value| name.as_number().or(name.as_integer().map(|name| name as f64)).and_then(whole);
     // An array has the indices from 1 to the number of its elements.
-    let is_array = pairs
-        .iter()
-        .all(|(name, _)| index(name).is_some_and(|index| (1..=i64::from(count)).contains(&index)));
+    let is_array =
+        pairs().all(|(name, _)| index(&name).is_some_and(|index| (1..=i64::from(count)).contains(&index)));
     if !is_array {
         done(encode::write_map_len(out, count))?;
-        return pairs.iter().try_for_each(|(name, value)| {
-            write(name, depth, out)?;
-            write(value, depth, out)
+        return pairs().try_for_each(|(name, value)| {
+            write(lua, &name, depth, out)?;
+            write(lua, &value, depth, out)
         });
     }
     done(encode::write_array_len(out, count))?;
     (1..=count).try_for_each(|index| {
         let value: Value = table.raw_get(index).map_err(|error| error.to_string())?;
-        write(&value, depth, out)
+        write(lua, &value, depth, out)
     })
 }
 
@@ -145,7 +126,7 @@ fn decode(lua: &Lua, data: &[u8], limit: i64, offset: i64) -> mlua::Result<Multi
     let mut values = Vec::new();
     while !rest.is_empty() && (all || values.len() < most) {
         if values.len() >= VALUES_MAX {
-            return Err(raise(lua, "too many return values for unpack at once.".to_owned()));
+            return Err(raise(lua, "too many return values for unpack at once."));
         }
         values.push(read(lua, &mut rest, 0).map_err(|why| raise(lua, why))?);
     }
@@ -163,6 +144,7 @@ fn chunk<const N: usize>(data: &mut &[u8]) -> Result<[u8; N], String> {
 }
 
 fn read(lua: &Lua, data: &mut &[u8], depth: usize) -> Result<Value, String> {
+    step(lua, 0)?;
     let [first] = chunk(data)?;
     let size_8 = |data: &mut &[u8]| chunk(data).map(|bytes| u32::from(u8::from_be_bytes(bytes)));
     let size_16 = |data: &mut &[u8]| chunk(data).map(|bytes| u32::from(u16::from_be_bytes(bytes)));

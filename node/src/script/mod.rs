@@ -4,6 +4,7 @@
 //! Scripts change nothing by themselves: [`Commands`] decides what a command does. Each run has an end of its
 //! time, a maximum of memory, and an environment that no other run sees.
 
+mod arguments;
 #[cfg(any(test, feature = "internals"))]
 #[allow(clippy::expect_used, reason = "a promise that does not hold is to panic")]
 pub(crate) mod fuzz;
@@ -22,6 +23,7 @@ use bytes::Bytes;
 
 pub(crate) use self::interpreter::{Interpreter, Program, Registered, Script};
 pub(crate) use self::run::Watch;
+pub(crate) use self::values::Argument;
 
 /// A reply to a command, or of a script.
 #[derive(Clone, Debug, PartialEq)]
@@ -59,5 +61,5 @@ impl Reply {
 /// The commands that a script can call.
 pub(crate) trait Commands: Send + 'static {
     /// Runs a command with its arguments, the name first. `resp3`: the script wants replies of RESP3.
-    fn run(&mut self, args: Vec<Bytes>, resp3: bool) -> Reply;
+    fn run(&mut self, args: &[Argument], resp3: bool) -> Reply;
 }

@@ -1,11 +1,13 @@
 //! Functions in Rust from which the prelude builds the environment of scripts.
 
-use bytes::Bytes;
 use mlua::{Lua, MultiValue, Table, Value, Variadic};
 
 use super::run::{Run, describe, place, raise_reply};
-use super::values::{argument, to_lua};
+use super::values::{Argument, to_lua};
 use super::{Reply, json, message_pack, strings, structs};
+
+/// Bytes of a line that a script logs, as in Redis; the rest is cut off.
+const LOGGED_BYTES_MAX: usize = 1024;
 
 /// Creates the table of functions. `version` is the version of Redis that scripts see.
 pub(super) fn table(lua: &Lua, version: &str) -> mlua::Result<Table> {
@@ -36,27 +38,22 @@ pub(super) fn table(lua: &Lua, version: &str) -> mlua::Result<Table> {
 }
 
 /// Runs a command. Returns its reply, and whether the script wants replies of RESP3.
-fn run(lua: &Lua, args: &MultiValue) -> (Reply, bool) {
-    let Some(mut run) = lua.app_data_mut::<Run>() else {
+fn run(lua: &Lua, args: MultiValue) -> (Reply, bool) {
+    let mut run = lua.app_data_mut::<Run>();
+    let Some(Run { commands: Some(commands), resp3, .. }) = run.as_deref_mut() else {
         return (Reply::error("ERR redis.call can only be used while a script runs"), false);
     };
-    if args.is_empty() {
-        let reply = Reply::error("ERR Please specify at least one argument for this redis lib call");
-        return (reply, run.resp3);
-    }
-    let reply = match args.iter().map(argument).collect::<Option<Vec<Bytes>>>() {
-        Some(args) => {
-            let resp3 = run.resp3;
-            run.commands.run(args, resp3)
-        }
+    let reply = match args.into_iter().map(Argument::of).collect::<Option<Vec<_>>>().as_deref() {
+        Some([]) => Reply::error("ERR Please specify at least one argument for this redis lib call"),
+        Some(args) => commands.run(args, *resp3),
         None => Reply::error("ERR Lua redis lib command arguments must be strings or integers"),
     };
-    (reply, run.resp3)
+    (reply, *resp3)
 }
 
 /// `redis.call`: an error ends the script.
 fn call(lua: &Lua, args: MultiValue) -> mlua::Result<Value> {
-    match run(lua, &args) {
+    match run(lua, args) {
         (Reply::Error(text), _) => Err(raise_reply(String::from_utf8_lossy(&text))),
         (reply, resp3) => to_lua(lua, &reply, resp3),
     }
@@ -64,7 +61,7 @@ fn call(lua: &Lua, args: MultiValue) -> mlua::Result<Value> {
 
 /// `redis.pcall`: an error is a table with the field `err`.
 fn pcall(lua: &Lua, args: MultiValue) -> mlua::Result<Value> {
-    let (reply, resp3) = run(lua, &args);
+    let (reply, resp3) = run(lua, args);
     to_lua(lua, &reply, resp3)
 }
 
@@ -93,7 +90,11 @@ fn log(lua: &Lua, args: MultiValue) -> mlua::Result<()> {
     };
     let level = level.map_err(raise_reply)?;
     let words = args.filter_map(|word| lua.coerce_string(word).ok().flatten());
-    let text = words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ");
+    let mut text = Vec::new();
+    for word in words {
+        text.extend(word.as_bytes().iter().chain(b" ").take(LOGGED_BYTES_MAX - text.len()));
+    }
+    let text = &*String::from_utf8_lossy(text.trim_ascii_end());
     match level as u8 {
         0 | 1 => tracing::debug!(text, "a script logs"),
         2 => tracing::info!(text, "a script logs"),

@@ -1,5 +1,5 @@
 -- The environment of scripts. Runs once in each interpreter; returns the functions that run a script, load a
--- library, and call a function of one.
+-- library, and call a function of one, and the global variables of scripts.
 --
 -- `native` has the functions that are written in Rust. Scripts get copies of tables that they cannot change:
 -- nothing that a script does is there for the next one.
@@ -101,15 +101,18 @@ function globals.load(read, name)
   return load_text(table.concat(parts), name or '=(load)')
 end
 
-local environment = {__newindex = reject, __metatable = false}
-
-function environment.__index(_, name)
-  local value = globals[name]
-  if value == nil then
-    error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
-  end
-  return value
+-- The interpreter checks the time only between instructions, and Lua's own comparison of a sort has none.
+local sort = table.sort
+local function less(a, b) return a < b end
+function table.sort(list, order)
+  return sort(list, order or (type(list) == 'table' and #list > 16 and less or nil))
 end
+
+setmetatable(globals, {
+  __index = function(_, name)
+    error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
+  end,
+})
 
 local function located(problem)
   local text, is_reply = problem, false
@@ -121,22 +124,14 @@ local function located(problem)
   return {err = (is_reply and '' or 'ERR ') .. tostring(text), place = native.place()}
 end
 
--- Returns a table of global variables that has those of all code, and to which code cannot add others.
-local function enclosed()
-  local own = setmetatable({}, environment)
-  protected[own] = true
-  return own
-end
-
-local of_scripts = enclosed()
+-- Scripts have the global variables of all code, and these.
+local variables = setmetatable({}, {__index = globals})
+local of_scripts = readonly(variables)
+variables._G = of_scripts
 
 local function run(chunk, keys, arguments)
-  present = of_scripts
-  -- A script can change only these.
-  rawset(present, 'KEYS', keys)
-  rawset(present, 'ARGV', arguments)
-  rawset(present, '_G', present)
-  return xpcall(setfenv(chunk, present), located)
+  present, variables.KEYS, variables.ARGV = of_scripts, keys, arguments
+  return xpcall(chunk, located)
 end
 
 local function refuse(text)
@@ -210,7 +205,7 @@ local homes = setmetatable({}, {__mode = 'k'})
 -- Runs the code of a library. Returns the functions that it registers: their properties by number, and each
 -- function by its name.
 local function load_library(chunk)
-  local functions, own = {}, enclosed()
+  local functions, own = {}, readonly(globals)
   local api = setmetatable({}, {__index = redis})
   function api.register_function(...)
     local properties = declared(...)
@@ -239,4 +234,4 @@ local function call(callback, keys, arguments)
   return xpcall(function() return callback(keys, arguments) end, located)
 end
 
-return run, load_library, call
+return run, load_library, call, of_scripts

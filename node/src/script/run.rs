@@ -1,7 +1,6 @@
 //! The run of a script, as the functions that it calls see it: its commands, its end, its errors.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use mlua::{Lua, Value};
@@ -16,27 +15,30 @@ pub(super) const LIBRARY: &str = "user_function";
 /// Calls between a function of the environment and the script that called it.
 const LEVELS_MAX: usize = 16;
 
+/// Maximum memory of one interpreter, and of a value that a function in Rust builds for it, in bytes.
+pub(super) const MEMORY_MAX: usize = 128 << 20;
+/// Steps of functions in Rust between two checks of the time.
+const CHECK_STEPS: u32 = 64;
+
+const CROWDED: &str = "ERR Error running script: too many long scripts run; nothing was changed; retry later";
+const KILLED: &str = "ERR Error running script: it was killed by SCRIPT KILL; nothing was changed";
+const LATE: &str = "ERR Error running script: it ran for longer than a script may; nothing was changed";
+
 /// Called once by a run that takes long, on its thread. May block; `false` ends the run.
 type OnLong = Box<dyn FnOnce(&Watch) -> bool + Send>;
 
 /// The end of a run: at its latest time, or when it is stopped.
 pub(crate) struct Watch {
     until: Instant,
-    stopped: AtomicBool,
-    /// Whether it was stopped because too many long runs wait.
-    crowded: AtomicBool,
+    /// The error with which the run has to end.
+    ended: OnceLock<&'static str>,
     /// Time from which the run counts as long, and what happens then.
     on_long: Mutex<Option<(Instant, OnLong)>>,
 }
 
 impl Watch {
     pub(crate) fn new(until: Instant) -> Self {
-        Self {
-            until,
-            stopped: AtomicBool::new(false),
-            crowded: AtomicBool::new(false),
-            on_long: Mutex::new(None),
-        }
+        Self { until, ended: OnceLock::new(), on_long: Mutex::new(None) }
     }
 
     /// Calls `on_long` if the run has not ended at the time `from`.
@@ -47,52 +49,65 @@ impl Watch {
 
     /// Ends the run at its next check.
     pub(crate) fn stop(&self) {
-        self.stopped.store(true, Ordering::Relaxed);
+        self.ended.get_or_init(|| KILLED);
     }
 
     /// Returns whether the run was stopped, or has reached its latest time.
     pub(crate) fn is_over(&self) -> bool {
-        self.stopped.load(Ordering::Relaxed) || Instant::now() >= self.until
+        self.ended().is_some() || Instant::now() >= self.until
     }
 
     /// Returns why the run has to end, if it has to. A run asks at intervals of its work.
-    pub(super) fn check(&self) -> Option<&'static str> {
+    fn check(&self) -> Option<&'static str> {
         let due = self.on_long.lock().take_if(|(from, _)| Instant::now() >= *from);
         if let Some((_, on_long)) = due
             && !on_long(self)
         {
-            self.crowded.store(true, Ordering::Relaxed);
-            self.stop();
+            self.ended.get_or_init(|| CROWDED);
         }
-        self.ended()
+        self.is_over().then(|| *self.ended.get_or_init(|| LATE))
     }
 
     /// Returns why the run was ended, if it was.
-    pub(super) fn ended(&self) -> Option<&'static str> {
-        if !self.is_over() {
-            return None;
-        }
-        Some(if self.crowded.load(Ordering::Relaxed) {
-            "ERR Error running script: too many long scripts run; nothing was changed; retry later"
-        } else if self.stopped.load(Ordering::Relaxed) {
-            "ERR Error running script: it was killed by SCRIPT KILL; nothing was changed"
-        } else {
-            "ERR Error running script: it ran for longer than a script may; nothing was changed"
-        })
+    pub(crate) fn ended(&self) -> Option<&'static str> {
+        self.ended.get().copied()
     }
 }
 
 /// State of the run, which the Lua state holds meanwhile.
 pub(super) struct Run {
-    pub(super) commands: Box<dyn Commands>,
-    pub(super) watch: Arc<Watch>,
+    /// `None` while the code of a library is loaded.
+    pub(super) commands: Option<Box<dyn Commands>>,
+    watch: Arc<Watch>,
     /// Whether the script wants replies of RESP3.
     pub(super) resp3: bool,
+    /// Calls of [`step`].
+    steps: u32,
+}
+
+impl Run {
+    pub(super) fn new(commands: Option<Box<dyn Commands>>, watch: &Arc<Watch>) -> Self {
+        Self { commands, watch: Arc::clone(watch), resp3: false, steps: 0 }
+    }
 }
 
 /// Returns why the run has to end, if it has to.
 pub(super) fn ended(lua: &Lua) -> Option<&'static str> {
     lua.app_data_ref::<Run>().and_then(|run| run.watch.check())
+}
+
+/// Counts a step of a function in Rust whose result has `bytes` so far. Lua's limits do not cover such a
+/// function, and its result can be far larger than its arguments: a table may contain another one many times.
+///
+/// # Errors
+/// The result exceeds [`MEMORY_MAX`], or the run has to end.
+pub(super) fn step(lua: &Lua, bytes: usize) -> Result<(), &'static str> {
+    if bytes > MEMORY_MAX {
+        return Err("not enough memory");
+    }
+    let Some(mut run) = lua.app_data_mut::<Run>() else { return Ok(()) };
+    run.steps = run.steps.wrapping_add(1);
+    if run.steps.is_multiple_of(CHECK_STEPS) { run.watch.check().map_or(Ok(()), Err) } else { Ok(()) }
 }
 
 /// Error of a function that a script called.
@@ -105,9 +120,9 @@ struct Raised {
 }
 
 /// Returns an error with its place in its text, as Lua's own functions raise it.
-pub(super) fn raise(lua: &Lua, text: String) -> mlua::Error {
+pub(super) fn raise(lua: &Lua, text: impl AsRef<str>) -> mlua::Error {
     let place = place(lua).map(|place| place + ": ").unwrap_or_default();
-    mlua::Error::external(Raised { text: place + &text, is_reply: false })
+    mlua::Error::external(Raised { text: place + text.as_ref(), is_reply: false })
 }
 
 /// Returns an error reply as an error.

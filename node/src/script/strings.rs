@@ -1,9 +1,10 @@
-//! The functions of the library `string` that take patterns.
+//! The functions of the library `string` whose time Lua does not bound: those with patterns, and `rep`.
 
-use mlua::{Lua, LuaString, MultiValue, Table, Value};
+use mlua::{Lua, LuaString, MultiValue, Table, Value, Variadic};
 
+use super::arguments;
 use super::patterns::{Capture, Search};
-use super::run::{ended, raise};
+use super::run::{ended, raise, step};
 
 /// Characters that make a text more than itself as a pattern.
 const SPECIAL: &[u8] = b"^$*+?.([%-";
@@ -14,7 +15,15 @@ pub(super) fn replace(lua: &Lua, library: &Table) -> mlua::Result<()> {
     library.set("find", lua.create_function(find)?)?;
     library.set("match", lua.create_function(matched)?)?;
     library.set("gmatch", lua.create_function(gmatch)?)?;
+    library.set("rep", lua.create_function(rep)?)?;
     library.set("gsub", lua.create_function(gsub)?)
+}
+
+fn rep(lua: &Lua, args: Variadic<Value>) -> mlua::Result<LuaString> {
+    let text = arguments::text(lua, "rep", &args)?.as_bytes();
+    let times = usize::try_from(arguments::number(lua, "rep", &args, 2, None)?).unwrap_or(0);
+    step(lua, text.len().saturating_mul(times)).map_err(|why| raise(lua, why))?;
+    lua.create_string(text.repeat(times))
 }
 
 /// Returns the offset of a position, which counts from 1, or from the end if it is negative.
@@ -82,7 +91,7 @@ fn gsub(
         by,
         Value::String(_) | Value::Number(_) | Value::Integer(_) | Value::Table(_) | Value::Function(_)
     ) {
-        return Err(raise(lua, "bad argument #3 to 'gsub' (string/function/table expected)".to_owned()));
+        return Err(raise(lua, "bad argument #3 to 'gsub' (string/function/table expected)"));
     }
     let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
     let most = most.unwrap_or(f64::INFINITY);
@@ -91,6 +100,7 @@ fn gsub(
         let found =
             Search::new(&text, &pattern, &|| ended(lua)).first(from).map_err(|why| raise(lua, why))?;
         let Some((range, captures)) = found else { break };
+        step(lua, out.len()).map_err(|why| raise(lua, why))?;
         count += 1.0;
         out.extend_from_slice(text.get(from..range.start).unwrap_or_default());
         let part = text.get(range.clone()).unwrap_or_default();
@@ -146,12 +156,13 @@ fn expand(
     append(lua, template, &mut bytes)?;
     let mut rest = bytes.iter();
     while let Some(&byte) = rest.next() {
+        step(lua, out.len()).map_err(|why| raise(lua, why))?;
         match (byte == b'%').then(|| rest.next().copied().unwrap_or(0)) {
             None => out.push(byte),
             Some(b'0') => out.extend_from_slice(part),
             Some(digit @ b'1'..=b'9') => {
                 let capture = captures.get(usize::from(digit - b'1'));
-                let capture = capture.ok_or_else(|| raise(lua, "invalid capture index".to_owned()))?;
+                let capture = capture.ok_or_else(|| raise(lua, "invalid capture index"))?;
                 append(lua, &value(lua, text, *capture)?, out)?;
             }
             Some(other) => out.push(other),
@@ -183,6 +194,6 @@ fn value(lua: &Lua, text: &[u8], capture: Capture) -> mlua::Result<Value> {
             lua.create_string(text.get(start..end).unwrap_or_default()).map(Value::String)
         }
         Capture::Position(place) => Ok(Value::Number(place as f64 + 1.0)),
-        Capture::Open(_) => Err(raise(lua, "unfinished capture".to_owned())),
+        Capture::Open(_) => Err(raise(lua, "unfinished capture")),
     }
 }

@@ -2,7 +2,7 @@
 
 use mlua::{Lua, LuaString, MultiValue, Table, Value, Variadic};
 
-use super::run::raise;
+use super::run::{raise, step};
 
 /// Size of an integer in a layout, in bytes.
 const INTEGER_BYTES_MAX: usize = 32;
@@ -157,6 +157,7 @@ fn pack(lua: &Lua, args: &[Value]) -> Result<LuaString, String> {
     let (format, mut out, mut next) = (format.as_bytes(), Vec::new(), 2..);
     let mut layout = Layout::new("pack", &format);
     while let Some((item, size, padding)) = layout.next(out.len())? {
+        step(lua, out.len())?;
         out.resize(out.len() + padding, 0);
         let mut index = || next.next().unwrap_or_default();
         match item {

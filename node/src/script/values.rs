@@ -1,25 +1,58 @@
 //! Conversion of replies to Lua values and back, by Redis's rules.
 
 use bytes::Bytes;
-use mlua::{Lua, Table, Value};
+use mlua::{BorrowedBytes, Lua, Table, Value};
 
-use super::Reply;
 use super::number::general;
+use super::run::{Run, step};
+use super::{Reply, Void};
 
 /// Depth of nested tables that a reply may have, as in Redis.
 const DEPTH_MAX: usize = 1000;
 
-/// Returns an argument of a command; `None` if the value is neither a string nor a number.
-pub(super) fn argument(value: &Value) -> Option<Bytes> {
-    match value {
-        Value::String(text) => Some(Bytes::copy_from_slice(&text.as_bytes())),
-        // mlua returns a number without a fraction as an integer. Redis writes those from 10^17 on with an
-        // exponent.
-        Value::Integer(number) if number.unsigned_abs() < 10_u64.pow(17) => Some(number.to_string().into()),
-        Value::Integer(number) => Some(general(*number as f64, 17).into()),
-        Value::Number(number) => Some(general(*number, 17).into()),
-        _ => None,
+/// An argument of a command that a script calls.
+pub(crate) enum Argument {
+    /// A string of the script; not a copy of it.
+    Text(BorrowedBytes),
+    /// A number, as Redis writes it.
+    Number(String),
+}
+
+impl Argument {
+    /// Converts a value; `None` if it is neither a string nor a number.
+    pub(super) fn of(value: Value) -> Option<Self> {
+        Some(match value {
+            Value::String(text) => Self::Text(text.as_bytes()),
+            // mlua returns a number without a fraction as an integer. Redis writes those from 10^17 on with
+            // an exponent.
+            Value::Integer(number) if number.unsigned_abs() < 10_u64.pow(17) => {
+                Self::Number(number.to_string())
+            }
+            Value::Integer(number) => Self::Number(general(number as f64, 17)),
+            Value::Number(number) => Self::Number(general(number, 17)),
+            _ => return None,
+        })
     }
+
+    /// Returns the bytes that the command receives.
+    pub(crate) fn bytes(&self) -> &[u8] {
+        match self {
+            Self::Text(text) => text,
+            Self::Number(number) => number.as_bytes(),
+        }
+    }
+}
+
+/// Creates an array. Takes the values one by one, because Rust can hold only 8,000 Lua values at a time.
+pub(super) fn sequence(
+    lua: &Lua,
+    values: impl ExactSizeIterator<Item = mlua::Result<Value>>,
+) -> mlua::Result<Table> {
+    let table = lua.create_table_with_capacity(values.len(), 0)?;
+    for (index, value) in values.enumerate() {
+        table.raw_seti(index + 1, value?)?;
+    }
+    Ok(table)
 }
 
 /// Converts the reply to a command. In RESP2 null is `false`.
@@ -37,9 +70,7 @@ pub(super) fn to_lua(lua: &Lua, reply: &Reply, resp3: bool) -> mlua::Result<Valu
         Reply::Bulk(bytes) => text(bytes),
         Reply::Null => Ok(if resp3 { Value::Nil } else { Value::Boolean(false) }),
         Reply::Array(replies) => {
-            let values = replies.iter().map(|reply| to_lua(lua, reply, resp3));
-            let values = values.collect::<mlua::Result<Vec<_>>>()?;
-            lua.create_sequence_from(values).map(Value::Table)
+            sequence(lua, replies.iter().map(|reply| to_lua(lua, reply, resp3))).map(Value::Table)
         }
         Reply::Boolean(is) => Ok(Value::Boolean(*is)),
         Reply::Double(number) => field("double", Value::Number(*number)),
@@ -68,66 +99,100 @@ pub(super) fn to_lua(lua: &Lua, reply: &Reply, resp3: bool) -> mlua::Result<Valu
 }
 
 /// Converts the value that a script returned. In RESP2 `true` is 1 and `false` is null.
-pub(super) fn from_lua(value: &Value, resp3: bool, depth: usize) -> Reply {
-    match value {
-        Value::String(text) => Reply::Bulk(Bytes::copy_from_slice(&text.as_bytes())),
-        Value::Integer(number) => Reply::Integer(*number),
-        // Redis converts by a C cast. For a number out of range, x86-64 processors return the least integer.
-        Value::Number(number) => Reply::Integer(match *number as i64 {
-            i64::MAX => i64::MIN,
-            0 if number.is_nan() => i64::MIN,
-            whole => whole,
-        }),
-        Value::Boolean(is) if resp3 => Reply::Boolean(*is),
-        Value::Boolean(true) => Reply::Integer(1),
-        Value::Table(_) if depth >= DEPTH_MAX => Reply::error("ERR reached lua stack limit"),
-        Value::Table(table) => special(table, resp3, depth).unwrap_or_else(|| array(table, resp3, depth)),
-        _ => Reply::Null,
-    }
+///
+/// # Errors
+/// The reply needs more memory or time than the run has.
+pub(super) fn from_lua(lua: &Lua, value: &Value) -> Result<Reply, Void> {
+    let resp3 = lua.app_data_ref::<Run>().is_some_and(|run| run.resp3);
+    let converted = Conversion { lua, resp3, bytes: 0 }.reply(value, 0);
+    converted
+        .map_err(|why| Void(format!("ERR Error running script: {why} for its reply; nothing was changed")))
 }
 
-/// Converts a table with one of the fields that name a type.
-fn special(table: &Table, resp3: bool, depth: usize) -> Option<Reply> {
-    let field = |name: &str| table.raw_get::<Value>(name).ok().filter(|value| !value.is_nil());
-    let text = |name: &str| match field(name) {
-        Some(Value::String(text)) => Some(Bytes::copy_from_slice(&text.as_bytes())),
-        _ => None,
-    };
-    if let Some(error) = text("err") {
-        return Some(Reply::Error(error));
+type Converted<T> = Result<T, &'static str>;
+
+/// The conversion of one result.
+struct Conversion<'a> {
+    lua: &'a Lua,
+    resp3: bool,
+    /// Memory of the reply so far.
+    bytes: usize,
+}
+
+impl Conversion<'_> {
+    fn reply(&mut self, value: &Value, depth: usize) -> Converted<Reply> {
+        self.bytes += size_of::<Reply>();
+        step(self.lua, self.bytes)?;
+        Ok(match value {
+            Value::String(text) => Reply::Bulk(self.copy(text)),
+            Value::Integer(number) => Reply::Integer(*number),
+            // Redis converts by a C cast. For a number out of range, x86-64 processors return the least
+            // integer.
+            Value::Number(number) => Reply::Integer(match *number as i64 {
+                i64::MAX => i64::MIN,
+                0 if number.is_nan() => i64::MIN,
+                whole => whole,
+            }),
+            Value::Boolean(is) if self.resp3 => Reply::Boolean(*is),
+            Value::Boolean(true) => Reply::Integer(1),
+            Value::Table(_) if depth >= DEPTH_MAX => Reply::Error(Bytes::from("ERR reached lua stack limit")),
+            Value::Table(table) => match self.named(table) {
+                Some(reply) => reply,
+                None => self.collection(table, depth + 1)?,
+            },
+            _ => Reply::Null,
+        })
     }
-    if let Some(status) = text("ok") {
-        return Some(Reply::Status(status));
+
+    fn copy(&mut self, text: &mlua::LuaString) -> Bytes {
+        let copy = Bytes::copy_from_slice(&text.as_bytes());
+        self.bytes += copy.len();
+        copy
     }
-    if let Some(Value::Number(number)) = field("double") {
-        return Some(Reply::Double(number));
-    }
-    if let Some(digits) = text("big_number") {
-        return Some(Reply::BigNumber(digits));
-    }
-    if let Some(Value::Table(verbatim)) = field("verbatim_string") {
-        let part = |name: &str| verbatim.raw_get::<mlua::LuaString>(name).ok();
-        let bytes = |text: mlua::LuaString| Bytes::copy_from_slice(&text.as_bytes());
-        return part("format").zip(part("string")).map(|(f, s)| Reply::Verbatim(bytes(f), bytes(s)));
-    }
-    let pairs = |table: Table| -> Vec<(Reply, Reply)> {
-        let pairs = table.pairs::<Value, Value>().flatten();
-        pairs
-            .map(|(name, value)| (from_lua(&name, resp3, depth + 1), from_lua(&value, resp3, depth + 1)))
-            .collect()
-    };
-    match (field("map"), field("set")) {
-        (Some(Value::Table(map)), _) => Some(Reply::Map(pairs(map))),
-        (_, Some(Value::Table(set))) => {
-            Some(Reply::Set(pairs(set).into_iter().map(|(name, _)| name).collect()))
+
+    /// Converts a table with one of the fields that name a type without elements.
+    fn named(&mut self, table: &Table) -> Option<Reply> {
+        if let Value::String(error) = field(table, "err") {
+            return Some(Reply::Error(self.copy(&error)));
         }
-        _ => None,
+        if let Value::String(status) = field(table, "ok") {
+            return Some(Reply::Status(self.copy(&status)));
+        }
+        if let Value::Number(number) = field(table, "double") {
+            return Some(Reply::Double(number));
+        }
+        if let Value::String(digits) = field(table, "big_number") {
+            return Some(Reply::BigNumber(self.copy(&digits)));
+        }
+        let Value::Table(verbatim) = field(table, "verbatim_string") else { return None };
+        let (format, text) = (verbatim.raw_get("format").ok()?, verbatim.raw_get("string").ok()?);
+        Some(Reply::Verbatim(self.copy(&format), self.copy(&text)))
+    }
+
+    /// Converts a map, a set, or the elements of an array up to the first that is missing.
+    fn collection(&mut self, table: &Table, depth: usize) -> Converted<Reply> {
+        if let Value::Table(map) = field(table, "map") {
+            return self.pairs(&map, depth).map(Reply::Map);
+        }
+        if let Value::Table(set) = field(table, "set") {
+            return Ok(Reply::Set(self.pairs(&set, depth)?.into_iter().map(|(name, _)| name).collect()));
+        }
+        let mut elements = Vec::new();
+        for value in table.sequence_values::<Value>().map_while(Result::ok) {
+            elements.push(self.reply(&value, depth)?);
+        }
+        Ok(Reply::Array(elements))
+    }
+
+    fn pairs(&mut self, table: &Table, depth: usize) -> Converted<Vec<(Reply, Reply)>> {
+        let mut pairs = Vec::new();
+        for (name, value) in table.pairs::<Value, Value>().flatten() {
+            pairs.push((self.reply(&name, depth)?, self.reply(&value, depth)?));
+        }
+        Ok(pairs)
     }
 }
 
-/// Converts the elements of a table, up to the first that is missing.
-fn array(table: &Table, resp3: bool, depth: usize) -> Reply {
-    let elements =
-        (1..).map_while(|place: i64| table.raw_get::<Value>(place).ok().filter(|value| !value.is_nil()));
-    Reply::Array(elements.map(|value| from_lua(&value, resp3, depth + 1)).collect())
+fn field(table: &Table, name: &str) -> Value {
+    table.raw_get(name).unwrap_or_default()
 }

@@ -100,6 +100,12 @@ const SCRIPTS: &[&str] = &[
     "return redis.setresp(4)",
     "return redis.replicate_commands()",
     // Libraries.
+    "local t = {} for i = 1, 2e4 do t[i] = 'a' .. i end return #cjson.decode(cjson.encode(t))",
+    "local t = {} for i = 1, 2e4 do t[i] = 'a' .. i end return #cmsgpack.unpack(cmsgpack.pack(t))",
+    "local t = {} for i = 1, 40 do t[i] = i * 7 % 41 end table.sort(t) return t",
+    "return {string.rep('ab', 2.5), string.rep(7, '2'), string.rep('a', -1)}",
+    "return string.rep('a')",
+    "KEYS = {}",
     "return cjson.encode({1, 2.5, {a = 'x/y\"\\127\\n'}, cjson.null, 1e15, 0.1})",
     "return cjson.encode({})",
     "return cjson.encode({[1] = 1, [3] = 3})",
@@ -370,6 +376,17 @@ const HOSTILE: &[&str] = &[
     "return string.rep('a', 50000):find(string.rep('a-', 40) .. 'b')",
     "return cjson.decode(string.rep('[', 1e6))",
     "while true do redis.pcall('SET', KEYS[1], 'never') end",
+    // Results that are far larger than the memory of the script.
+    "redis.call('SET', KEYS[1], 'never') local t = {} t[1] = t t[2] = t return t",
+    "local t = {} t.map = {a = t, b = t} return t",
+    "local t = {1} for i = 1, 60 do t = {t, t} end return cjson.encode(t)",
+    "local t = {} for i = 1, 99 do t[i] = t end return cmsgpack.pack(t)",
+    "local s = string.rep('x', 1e6) return s:gsub('x', s)",
+    "local s, t = ('x'):rep(2e7), {} for i = 1, 7e3 do t[i] = s end return redis.call('ECHO', unpack(t))",
+    "local s, t = ('x'):rep(2e7), {} for i = 1, 7e3 do t[i] = s end struct.pack(('s'):rep(7e3), unpack(t))",
+    // Long work within single instructions.
+    "while true do string.rep('', 2e9) end",
+    "local s, t = ('x'):rep(1e6), {} for i = 1, 1e6 do t[i] = s end table.sort(t)",
 ];
 
 #[test]

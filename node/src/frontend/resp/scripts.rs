@@ -1,9 +1,10 @@
 //! The scripts that this node knows, and the interpreters that run them.
 //!
-//! A script first runs on its client's thread. If it executes many instructions there, the node runs it again
+//! A script first runs on its client's thread. If it takes [`SHORT_RUN`] there, the node runs it again
 //! on a thread of its own, because a script has no effect before it has ended. After [`LONG_RUN`] a script
 //! waits until no other long script runs. So hostile scripts use one processor at most.
 
+use std::cell::Cell;
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -12,7 +13,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use caskade_engine::slots::slot_of;
 use parking_lot::Mutex;
-use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError};
 
 use super::REDIS_VERSION;
@@ -22,6 +22,11 @@ use crate::script::{Commands, Interpreter, Program, Registered, Reply, Script, V
 const RUN_MAX: Duration = Duration::from_secs(5);
 /// Upper bound of the scripts that the node remembers as slow.
 const SLOW_MAX: usize = 1024;
+/// Slow runs in a row after which a script no longer runs on clients' threads. A single one may only have
+/// waited for a processor.
+const SLOW_RUNS: u32 = 8;
+/// Longest time of a run on a client's thread.
+const SHORT_RUN: Duration = Duration::from_micros(250);
 /// Time after which a run counts as long.
 const LONG_RUN: Duration = Duration::from_millis(20);
 /// Upper bound of the long runs that wait. The node ends further ones.
@@ -38,7 +43,7 @@ const QUEUES: usize = 256;
 struct Known {
     scripts: HashMap<Arc<str>, Script>,
     /// Spares the computation of the digest for a script that clients send again.
-    digests: HashMap<Bytes, Arc<str>>,
+    by_source: HashMap<Bytes, Script>,
     order: VecDeque<Arc<str>>,
     bytes: usize,
 }
@@ -87,10 +92,8 @@ impl LongRuns {
 /// The scripts that this node knows, and the interpreters that run them.
 pub(super) struct Scripts {
     known: Mutex<Known>,
-    idle: Mutex<Vec<Interpreter>>,
-    /// Digests of the programs that took long on a client's thread. `true`: they no longer run there.
-    /// `false`: the thread may only have waited for a processor, so that the next run is measured.
-    slow: Mutex<HashMap<Arc<str>, bool>>,
+    /// Digests of the programs that took long on a client's thread, each with the number of such runs in a row.
+    slow: Mutex<HashMap<Arc<str>, u32>>,
     running: Arc<Mutex<Vec<Running>>>,
     /// Permits to run: as many as the machine has processors.
     places: Arc<Semaphore>,
@@ -104,7 +107,6 @@ impl Default for Scripts {
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
         Self {
             known: Mutex::default(),
-            idle: Mutex::default(),
             slow: Mutex::default(),
             running: Arc::default(),
             places: Arc::new(Semaphore::new(processors)),
@@ -114,28 +116,44 @@ impl Default for Scripts {
     }
 }
 
-/// Returns the processor time that this thread has used.
-fn thread_time() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
+thread_local! {
+    /// The interpreter of this thread, between two runs. One that stays on its thread needs no locks.
+    static INTERPRETER: Cell<Option<Box<Interpreter>>> = const { Cell::new(None) };
+}
+
+/// Calls `f` with the interpreter of this thread.
+fn with_interpreter<T>(f: impl FnOnce(&mut Interpreter) -> T) -> Result<T, Void> {
+    let mut interpreter = match INTERPRETER.take() {
+        Some(interpreter) => interpreter,
+        None => Box::new(Interpreter::new(REDIS_VERSION).map_err(cannot_run)?),
+    };
+    let result = f(&mut interpreter);
+    INTERPRETER.set((!interpreter.is_large()).then_some(interpreter));
+    Ok(result)
+}
+
+fn cannot_run(why: impl std::fmt::Display) -> Void {
+    Void(format!("ERR cannot run scripts: {why}"))
 }
 
 impl Scripts {
     /// Adds a script, unless it is known.
-    pub(super) fn add(&self, source: Bytes) -> Script {
+    pub(super) fn add(&self, source: &[u8]) -> Script {
         let mut known = self.known.lock();
-        if let Some(script) = known.digests.get(&source).and_then(|sha| known.scripts.get(sha)) {
+        if let Some(script) = known.by_source.get(source) {
             return script.clone();
         }
-        let script = Script::new(source);
+        // A copy, so that the script does not keep its client's whole read buffer in memory.
+        let script = Script::new(Bytes::copy_from_slice(source));
         known.bytes += script.source.len();
         known.order.push_back(Arc::clone(&script.sha));
-        known.digests.insert(script.source.clone(), Arc::clone(&script.sha));
+        known.by_source.insert(script.source.clone(), script.clone());
         known.scripts.insert(Arc::clone(&script.sha), script.clone());
         while known.bytes > KNOWN_BYTES_MAX
             && let Some(oldest) = known.order.pop_front()
         {
             if let Some(forgotten) = known.scripts.remove(&oldest) {
-                known.digests.remove(&forgotten.source);
+                known.by_source.remove(&forgotten.source);
                 known.bytes -= forgotten.source.len();
             }
         }
@@ -196,31 +214,24 @@ impl Scripts {
     /// Runs a program on this thread. Returns `None` if it takes long; the caller then discards its commands.
     pub(super) fn run_here(&self, call: &Call, commands: Box<dyn Commands>) -> Option<Result<Reply, Void>> {
         let code = call.program.code();
-        let known_slow = self.slow.lock().get(&code.sha).copied();
-        if known_slow == Some(true) {
+        let slow_runs = self.slow.lock().get(&code.sha).copied().unwrap_or(0);
+        if slow_runs >= SLOW_RUNS {
             return None;
         }
-        let mut interpreter = self.idle.lock().pop()?;
-        let (begin, busy) = (Instant::now(), known_slow.map(|_| thread_time()));
-        // Ends at the first check of the interpreter.
-        let watch = Arc::new(Watch::new(begin + RUN_MAX).with(begin, Box::new(|_| false)));
-        let result = interpreter.run(&call.program, (&call.keys, &call.arguments), commands, &watch);
-        let is_over = watch.is_over();
-        // A native function may take long between two checks.
-        let took = busy.map_or_else(|| begin.elapsed(), |busy| thread_time().saturating_sub(busy));
-        if !interpreter.is_large() {
-            self.idle.lock().push(interpreter);
-        }
-        if is_over || took > LONG_RUN {
+        let watch = Arc::new(Watch::new(Instant::now() + SHORT_RUN));
+        let texts = (&call.keys[..], &call.arguments[..]);
+        let result = with_interpreter(|lua| lua.run(&call.program, texts, commands, &watch)).flatten();
+        // A run can also take long between two checks, without being ended.
+        if watch.is_over() {
             let mut slow = self.slow.lock();
             if slow.len() >= SLOW_MAX {
                 slow.clear();
             }
-            slow.insert(Arc::clone(&code.sha), is_over || busy.is_some());
-        } else if busy.is_some() {
+            slow.insert(Arc::clone(&code.sha), slow_runs + 1);
+        } else if slow_runs > 0 {
             self.slow.lock().remove(&code.sha);
         }
-        (!is_over).then_some(result)
+        watch.ended().is_none().then_some(result)
     }
 
     /// Runs a program on a thread of its own.
@@ -260,21 +271,8 @@ impl Scripts {
         &self,
         f: impl FnOnce(&mut Interpreter, OwnedSemaphorePermit) -> T + Send + 'static,
     ) -> Result<T, Void> {
-        let failed = |why: &dyn std::fmt::Display| Void(format!("ERR cannot run scripts: {why}"));
-        let place = Arc::clone(&self.places).acquire_owned().await.map_err(|error| failed(&error))?;
-        let interpreter = match self.idle.lock().pop() {
-            Some(interpreter) => interpreter,
-            None => Interpreter::new(REDIS_VERSION).map_err(|error| failed(&error))?,
-        };
-        let task = tokio::task::spawn_blocking(move || {
-            let mut interpreter = interpreter;
-            let result = f(&mut interpreter, place);
-            (interpreter, result)
-        });
-        let (interpreter, result) = task.await.map_err(|error| failed(&error))?;
-        if !interpreter.is_large() {
-            self.idle.lock().push(interpreter);
-        }
-        Ok(result)
+        let place = Arc::clone(&self.places).acquire_owned().await.map_err(cannot_run)?;
+        let task = tokio::task::spawn_blocking(|| with_interpreter(|interpreter| f(interpreter, place)));
+        task.await.map_err(cannot_run)?
     }
 }

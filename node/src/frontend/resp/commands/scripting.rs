@@ -29,7 +29,7 @@ use crate::frontend::resp::scripts::Call;
 use crate::frontend::resp::state::ServerState;
 use crate::frontend::stats::Tally;
 use crate::kv::{Action, Entry, Newest, Operation, Outcome, STEPS_MAX, Step, Ticket, Transaction};
-use crate::script::{Commands, Program, Reply, Script};
+use crate::script::{Argument, Commands, Program, Reply, Script};
 
 /// Longest time for which a script is repeated because other clients change its keys.
 const REPEAT_MAX: Duration = Duration::from_secs(5);
@@ -39,13 +39,13 @@ const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
 /// `EVAL script numkeys [key ...] [arg ...]`
 pub(super) fn eval(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    let script = context.server.scripts.add(args.bytes(1));
+    let script = context.server.scripts.add(args.get(1));
     start(context, args, false, ready(of_script(script)))
 }
 
 /// `EVAL_RO script numkeys [key ...] [arg ...]`
 pub(super) fn eval_ro(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    let script = context.server.scripts.add(args.bytes(1));
+    let script = context.server.scripts.add(args.get(1));
     start(context, args, true, ready(of_script(script)))
 }
 
@@ -68,7 +68,7 @@ pub(super) fn load(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         read_only(&source)?;
         let script = Script::new(source);
         server.scripts.compile(script.clone()).await.map_err(Refusal::from)?;
-        server.scripts.add(script.source);
+        server.scripts.add(&script.source);
         Ok(script.sha)
     };
     later(context, loaded, |sha, to| to.bulk(sha.as_bytes()))
@@ -419,10 +419,6 @@ impl Calls {
         if command.keys.of(args).any(|index| !copies.has(args.get(index))) {
             return Err("ERR Script attempted to access a key that is not among its KEYS".into());
         }
-        self.bytes += args.bytes_all();
-        if copies.steps.len() >= STEPS_MAX || self.bytes > self.server.front_end.limits.message_bytes_max() {
-            return Err("ERR the commands of the script are too many or too long for one transaction".into());
-        }
         Ok(command)
     }
 
@@ -454,8 +450,17 @@ impl Calls {
 }
 
 impl Commands for Arc<Mutex<Calls>> {
-    fn run(&mut self, args: Vec<Bytes>, resp3: bool) -> Reply {
-        let (owned, mut calls) = (OwnedArgs::of(args.iter().map(|arg| &arg[..])), self.lock());
+    fn run(&mut self, args: &[Argument], resp3: bool) -> Reply {
+        let (args, mut calls) = (args.iter().map(Argument::bytes), self.lock());
+        // Before the arguments are copied: a script can pass one long string thousands of times.
+        calls.bytes += args.clone().map(<[u8]>::len).sum::<usize>();
+        let bytes_max = calls.server.front_end.limits.message_bytes_max();
+        if calls.bytes > bytes_max || calls.copies.get_mut().steps.len() >= STEPS_MAX {
+            return Reply::error(
+                "ERR the commands of the script are too many or too long for one transaction",
+            );
+        }
+        let owned = OwnedArgs::of(args);
         let args = owned.as_args();
         let protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
         match calls.check(args).and_then(|command| calls.call(command, args, protocol)) {
