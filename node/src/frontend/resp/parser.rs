@@ -171,7 +171,7 @@ impl<'a> Args<'a> {
     }
 
     /// Returns the arguments from `index` on.
-    pub(super) fn from(self, index: usize) -> impl Iterator<Item = &'a [u8]> {
+    pub(super) fn from(self, index: usize) -> impl Iterator<Item = &'a [u8]> + Clone {
         (index..self.len()).map(move |index| self.get(index))
     }
 }
@@ -192,15 +192,15 @@ pub(super) struct OwnedArgs {
 
 impl OwnedArgs {
     /// Creates a command from its arguments, the name first.
-    pub(super) fn of<'a>(args: impl Iterator<Item = &'a [u8]>) -> Self {
-        let mut block = BytesMut::new();
+    pub(super) fn of<'a>(args: impl Iterator<Item = &'a [u8]> + Clone) -> Self {
+        let mut block = Vec::with_capacity(args.clone().map(<[u8]>::len).sum());
         let spans = args.map(|arg| {
             let start = block.len();
             block.extend_from_slice(arg);
             Span::new(start, block.len())
         });
         let spans = spans.collect();
-        Self { block: block.freeze(), spans }
+        Self { block: block.into(), spans }
     }
 
     pub(super) fn as_args(&self) -> Args<'_> {

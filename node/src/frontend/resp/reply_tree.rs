@@ -13,7 +13,7 @@ pub(super) fn parse(mut bytes: &[u8]) -> Reply {
 }
 
 fn next(bytes: &mut &[u8]) -> Option<Reply> {
-    let end = memchr::memmem::find(bytes, b"\r\n")?;
+    let end = bytes.windows(2).position(|pair| pair == b"\r\n")?;
     let (kind, line) = bytes.get(..end)?.split_first()?;
     *bytes = bytes.get(end + 2..)?;
     let number = || crate::kv::parse_integer(line);

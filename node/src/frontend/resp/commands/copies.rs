@@ -1,17 +1,17 @@
 //! The keys of a script, as its commands change them: copies, until all of its effects are written together.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 
 use bytes::Bytes;
 
 use crate::kv::{
-    Answer, At, Concluded, Effect, Entry, Failure, Newest, Outcome, Step, Transaction, conclude,
+    Answer, At, Concluded, Effect, Entry, Failure, Newest, Outcome, Step, Transaction, conclude, evaluate,
 };
 
 /// Copies of the keys of a script.
 pub(in crate::frontend::resp) struct Copies {
-    entries: BTreeMap<Bytes, Option<Entry>>,
+    /// Sorted by key. A list, so that the next run reuses its memory.
+    entries: Vec<(Bytes, Option<Entry>)>,
     /// The steps that changed something.
     pub(super) steps: Vec<Step>,
     at: At,
@@ -21,44 +21,79 @@ impl Copies {
     /// Creates copies of no key. `value_bytes_max`: upper bound of a value.
     pub(super) fn new(value_bytes_max: u64) -> Self {
         let at = At { now_ms: 0, version: 0, value_bytes_max };
-        Self { entries: BTreeMap::new(), steps: Vec::new(), at }
+        Self { entries: Vec::new(), steps: Vec::new(), at }
     }
 
     /// Begins a run of a script with these keys.
     pub(super) fn begin(&mut self, newest: &Newest, now_ms: u64) {
-        self.entries = newest.entries.iter().cloned().collect();
+        self.entries.clone_from(&newest.entries);
+        self.entries.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
+        self.entries.dedup_by(|(a, _), (b, _)| a == b);
         self.steps.clear();
         self.at.now_ms = now_ms;
     }
 
     /// Returns whether the script has declared the key.
     pub(super) fn has(&self, key: &[u8]) -> bool {
-        self.entries.contains_key(key)
+        self.place(key).is_some()
+    }
+
+    fn place(&self, key: &[u8]) -> Option<usize> {
+        self.entries.binary_search_by(|(known, _)| known[..].cmp(key)).ok()
+    }
+
+    /// Returns the present state of a key.
+    pub(super) fn get(&self, key: &[u8]) -> Option<&Entry> {
+        self.entries.get(self.place(key)?)?.1.as_ref()
+    }
+
+    /// Ends a run: frees the copies, and returns the steps that changed something.
+    pub(super) fn end(&mut self) -> Vec<Step> {
+        self.entries.clear();
+        std::mem::take(&mut self.steps)
     }
 
     /// Executes a step, and keeps it if it changed something.
     pub(super) fn execute(&mut self, step: Step) -> Answer {
+        let has_expired = |entry: &Entry| entry.expiry_ms != 0 && entry.expiry_ms <= self.at.now_ms;
+        let operation = match &step {
+            // Even a read of an expired key is a change: it needs a tombstone (R13).
+            Step::One(operation) if !self.get(&operation.key).is_some_and(has_expired) => operation,
+            _ => return self.execute_as_transaction(step),
+        };
+        let evaluated = evaluate(&operation.action, self.get(&operation.key), &self.at);
+        let (effect, outcome) = evaluated.map_err(Failure::Action)?;
+        if effect != Effect::Nothing {
+            self.apply(&operation.key, effect);
+            self.steps.push(step);
+        }
+        Ok(outcome)
+    }
+
+    fn execute_as_transaction(&mut self, step: Step) -> Answer {
         let mut transaction = Transaction::of(step);
-        let read = |key: &Bytes| Ok::<_, Infallible>(self.entries.get(key).cloned().flatten());
+        let read = |key: &Bytes| Ok::<_, Infallible>(self.get(key).cloned());
         let Ok(Concluded { effects, outcome, .. }) = conclude(&transaction, &self.at, read);
         if !effects.is_empty() {
             self.steps.append(&mut transaction.steps);
         }
-        for (key, effect) in effects {
-            let entry = match effect {
-                Effect::Nothing => continue,
-                Effect::Write { value, user_flags, expiry_ms } => {
-                    Some(Entry { value, user_flags, expiry_ms, version: self.at.version })
-                }
-                Effect::Remove => None,
-            };
-            self.entries.insert(key, entry);
-        }
+        effects.into_iter().for_each(|(key, effect)| self.apply(&key, effect));
         match outcome {
             Outcome::Transaction(Some(outcomes)) => {
                 outcomes.into_iter().next().unwrap_or(Ok(Outcome::Absent)).map_err(Failure::Action)
             }
             other => Ok(other),
+        }
+    }
+
+    fn apply(&mut self, key: &[u8], effect: Effect) {
+        let Some((_, entry)) = self.place(key).and_then(|place| self.entries.get_mut(place)) else { return };
+        match effect {
+            Effect::Nothing => {}
+            Effect::Write { value, user_flags, expiry_ms } => {
+                *entry = Some(Entry { value, user_flags, expiry_ms, version: self.at.version });
+            }
+            Effect::Remove => *entry = None,
         }
     }
 }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 
-use super::command::{Command, CommandTable};
+use super::command::{Command, CommandTable, Kind};
 use super::context::{Context, Handled, Later, Reply as Handle, Within, later};
 use super::copies::Copies;
 use super::errors::{integer, syntax_error};
@@ -33,6 +33,9 @@ use crate::script::{Argument, Commands, Program, Reply, Script};
 
 /// Longest time for which a script is repeated because other clients change its keys.
 const REPEAT_MAX: Duration = Duration::from_secs(5);
+
+/// Room for the encoded reply to a command of a script; most replies fit.
+const REPLY_BYTES: usize = 128;
 
 const BARRED: &str = "ERR This Redis command is not allowed from script";
 const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
@@ -191,13 +194,13 @@ pub(super) fn start(
         reply_tree::encode(&reply, &mut context.to, context.tally);
         return Ok(Handle::Written);
     };
-    let done = encode(Ok((reply, Tally::default())), protocol);
     Ok(Handle::Soon(Box::pin(async move {
-        match written.wait().await {
-            Ok(true) => done,
-            Ok(false) => encode(Box::pin(job.again().run()).await, protocol),
-            Err(refusal) => encode(Err(refusal), protocol),
-        }
+        let done = match written.wait().await {
+            Ok(true) => Ok((reply, Tally::default())),
+            Ok(false) => Box::pin(job.again().run()).await,
+            Err(refusal) => Err(refusal),
+        };
+        encode(done, protocol)
     })))
 }
 
@@ -237,7 +240,9 @@ impl Written {
     /// Waits for the end of the write. Returns `false` if a key had changed: the program has to run again.
     async fn wait(self) -> Result<bool, Refusal> {
         match self.ticket.wait().await {
-            Ok(outcome) => Ok(matches!(outcome, Outcome::Transaction(Some(_)))),
+            Ok(outcome) => {
+                Ok(!matches!(outcome, Outcome::Transaction(None) | Outcome::Unmet | Outcome::Absent))
+            }
             Err(failure) if self.changes => Err(Refusal::of_write(&failure)),
             Err(failure) => Err(failure.into()),
         }
@@ -323,18 +328,35 @@ impl Job {
     fn write(&self, newest: Newest, reply: Reply) -> Ran {
         let (steps, tally) = {
             let mut calls = self.calls.lock();
-            (std::mem::take(&mut calls.copies.get_mut().steps), std::mem::take(&mut calls.tally))
+            (calls.copies.get_mut().end(), std::mem::take(&mut calls.tally))
         };
         let changes = !steps.is_empty();
         let key = self.call.keys.first().filter(|_| changes || newest.is_pending);
         let written = key.map(|key| {
-            let version = |entry: Option<Entry>| entry.map_or(0, |entry| entry.version);
-            let watched = newest.entries.into_iter().map(|(key, entry)| (key, version(entry))).collect();
-            let action = Action::Transaction(Transaction { watched, steps });
+            let action = if_unchanged(newest, steps);
             Written { ticket: self.server.keyspace.submit(Operation { key: key.clone(), action }), changes }
         });
         Ran { reply, tally, written }
     }
+}
+
+/// Returns an action that executes the steps unless a key has changed since it was read.
+fn if_unchanged(read: Newest, mut steps: Vec<Step>) -> Action {
+    // One command on one present key, as in the release of a lock, costs less without a transaction.
+    if let ([(_, Some(entry))], [Step::One(operation)]) = (&read.entries[..], &mut steps[..])
+        && operation.action.writes()
+    {
+        return Action::IfVersion(
+            entry.version,
+            Box::new(std::mem::replace(&mut operation.action, Action::Read)),
+        );
+    }
+    Action::Transaction(Transaction { watched: versions(read).collect(), steps })
+}
+
+/// Returns each key with its version; 0 for an absent one.
+fn versions(read: Newest) -> impl Iterator<Item = (Bytes, u64)> {
+    read.entries.into_iter().map(|(key, entry)| (key, entry.map_or(0, |entry| entry.version)))
 }
 
 /// Reads keys at one moment, wherever they are.
@@ -409,7 +431,8 @@ impl Calls {
         if !command.arity_fits(args) || sub.is_some_and(|sub| !sub.arity_fits(args.len())) {
             return Err("ERR Wrong number of args calling Redis command from script".into());
         }
-        if properties::of(self.table.name_of(command, args)).is_barred_from_scripts() {
+        let is_on_keys = command.writes() || command.kind == Kind::Read;
+        if !is_on_keys && properties::of(self.table.name_of(command, args)).is_barred_from_scripts() {
             return Err(BARRED.into());
         }
         if self.read_only && command.writes() {
@@ -441,6 +464,7 @@ impl Calls {
         match transactions::part(&mut context, command, args, Within::Script(&self.copies)) {
             Part::Written(bytes) => Ok(bytes),
             Part::Waits(what) => {
+                out.reserve(REPLY_BYTES);
                 what.encode(&mut Encoder::new(&mut out, protocol), &mut self.tally);
                 Ok(out)
             }
