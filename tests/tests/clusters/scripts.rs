@@ -287,6 +287,59 @@ fn scripts_are_answered_as_by_redis() {
 }
 
 #[test]
+fn scripts_within_multi_are_answered_as_by_redis() {
+    with_cluster(Builder::new(1), LIMIT, async |cluster| {
+        let redis = Reference::start().await?;
+        let mut wires = [Wire::connect(redis.addr())?, Wire::connect(&cluster.node(0)?.addr())?];
+        let mut both = |words: &[&str]| {
+            let (theirs, ours) = (wires[0].ask(words)?, wires[1].ask(words)?);
+            ensure!(theirs == ours, "{words:?}\nredis:\t{theirs:?}\ncaskade:\t{ours:?}");
+            Ok(())
+        };
+        both(&["FUNCTION", "LOAD", LIBRARY])?;
+        for (number, pair) in SCRIPTS.chunks(2).enumerate() {
+            both(&["WATCH", "{k}3"])?;
+            if number % 10 == 9 {
+                both(&["INCR", "{k}3"])?;
+            }
+            both(&["MULTI"])?;
+            for script in pair {
+                both(&["EVAL", script, "2", "{k}1", "{k}2", "a", "5"])?;
+                both(&["MGET", "{k}1", "{k}2"])?;
+                both(&["APPEND", "{k}1", "1"])?;
+            }
+            both(&["EVALSHA", &"0".repeat(40), "0"])?;
+            both(&["FCALL", "get", "1", "{k}1"])?;
+            both(&["EXEC"]).with_context(|| format!("{pair:?}"))?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn transaction_with_a_script_is_atomic_over_partitions_through_any_node() {
+    const ROUNDS: i64 = 40;
+    const ADD: &str =
+        "local n = (redis.call('GET', KEYS[1]) or 0) + 1 redis.call('SET', KEYS[1], n) return n";
+    with_cluster(Builder::new(3), LIMIT, async |cluster| {
+        let mut both = redis::pipe();
+        both.atomic().incr("plain", 1).cmd("EVAL").arg(ADD).arg(1).arg("scripted");
+        let count = cluster.nodes().iter().map(async |node| {
+            let mut client = node.client().await?;
+            for _ in 0..ROUNDS {
+                let (plain, scripted): (i64, i64) = client.pipeline(&both).await?;
+                ensure!(plain == scripted, "the counters are {plain} and {scripted}");
+            }
+            Ok(())
+        });
+        futures::future::try_join_all(count).await?;
+        let sum = cluster.node(0)?.client().await?.get("scripted").await?;
+        ensure!(sum == Some((3 * ROUNDS).to_string()), "{sum:?}");
+        Ok(())
+    });
+}
+
+#[test]
 fn functions_are_answered_as_by_redis_and_dumps_are_exchanged() {
     with_cluster(Builder::new(1), LIMIT, async |cluster| {
         let redis = Reference::start().await?;

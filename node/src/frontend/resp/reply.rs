@@ -484,7 +484,7 @@ pub(super) struct Waiting {
 pub(super) type Later = (Vec<u8>, Tally);
 
 /// Returns the reply of a task that has ended without one.
-fn abandoned_task() -> Later {
+pub(super) fn abandoned_task() -> Later {
     let (mut out, mut tally) = Later::default();
     encode_one(Err(abandoned()), Shape::Stored, &mut Encoder::new(&mut out, Protocol::Resp2), &mut tally);
     (out, tally)

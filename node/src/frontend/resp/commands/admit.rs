@@ -84,10 +84,9 @@ fn admit(
     }
 }
 
-/// Returns whether a transaction cannot contain the command: it runs a script, which is a transaction of its
-/// own, or changes the form of the connection.
+/// Returns whether a transaction cannot contain the command, because it changes the form of the connection.
 fn is_barred(command: &Command) -> bool {
-    command.name.ends_with("subscribe") || command.runs_script()
+    command.name.ends_with("subscribe")
 }
 
 /// Checks the subcommand before the command is run or queued.

@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 
 use super::command::CommandTable;
 use super::copies::Copies;
+use super::optimistic::QueuedScript;
 use crate::frontend::keyspace::Keyspace;
 use crate::frontend::resp::client::Client;
 use crate::frontend::resp::encoder::Encoder;
@@ -138,10 +139,12 @@ pub(super) fn later<T: Send + 'static>(
 }
 
 /// The steps of a transaction, while EXEC collects them.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(in crate::frontend::resp) struct Collected {
     pub(super) steps: Vec<Step>,
     pub(super) answers: Vec<oneshot::Sender<Answer>>,
+    /// The scripts between the steps.
+    pub(super) scripts: Vec<QueuedScript>,
     /// The keys of all its commands, if one of them concerns all keys.
     pub(super) keys: Vec<Bytes>,
     /// Whether FLUSHALL removes all other keys after the transaction.

@@ -78,3 +78,12 @@ pub(super) fn timeout(text: &[u8]) -> Result<Duration, Refusal> {
     }
     Ok(Duration::from_millis(ms))
 }
+
+/// Logs an outcome that does not fit its operation, and returns the error reply.
+pub(super) fn unfitting(outcome: &crate::kv::Outcome) -> Refusal {
+    tracing::error!(?outcome, "the outcome is of another kind than its operation");
+    Refusal::from(
+        "ERR internal error: the node's answer does not fit the command; please report it with the node's \
+         log",
+    )
+}

@@ -8,31 +8,30 @@
 
 use std::future::ready;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use futures::FutureExt as _;
 use parking_lot::Mutex;
+use tokio::sync::oneshot;
 
 use super::command::{Command, CommandTable, Kind};
-use super::context::{Context, Handled, Later, Reply as Handle, Within, later};
+use super::context::{Collected, Context, Handled, Later, Reply as Handle, Within, later};
 use super::copies::Copies;
 use super::errors::{integer, syntax_error};
+use super::optimistic::{CONTENDED, QueuedScript, REPEAT_MAX, read, versions};
 use super::properties;
 use super::transactions::{self, Part};
 use crate::frontend::resp::client::Client;
 use crate::frontend::resp::encoder::{Encoder, Protocol};
 use crate::frontend::resp::parser::{Args, OwnedArgs};
-use crate::frontend::resp::reply::{Refusal, write_error};
+use crate::frontend::resp::reply::{Refusal, abandoned_task, write_error};
 use crate::frontend::resp::reply_tree;
 use crate::frontend::resp::scripts::Call;
 use crate::frontend::resp::state::ServerState;
 use crate::frontend::stats::Tally;
-use crate::kv::{Action, Entry, Newest, Operation, Outcome, STEPS_MAX, Step, Ticket, Transaction};
+use crate::kv::{Action, Newest, Operation, Outcome, STEPS_MAX, Step, Ticket, Transaction};
 use crate::script::{Argument, Commands, Program, Reply, Script};
-
-/// Longest time for which a script is repeated because other clients change its keys.
-const REPEAT_MAX: Duration = Duration::from_secs(5);
 
 /// Room for the encoded reply to a command of a script; most replies fit.
 const REPLY_BYTES: usize = 128;
@@ -178,6 +177,10 @@ pub(super) fn start(
         calls.lock().read_only = only_reads || program_reads;
         Job { server, call: Arc::new(Call { program, keys, arguments }), calls }
     };
+    if let Some(Within::Transaction(collected)) = context.within {
+        let job = async move { Ok(job(find.await?)) };
+        return Ok(queue(&mut collected.lock(), texts(3, 3 + count), job, protocol));
+    }
     // Only the functions of a library may have to be loaded first.
     let Some(found) = (&mut find).now_or_never() else {
         let done = async move { job(find.await?).run().await };
@@ -202,6 +205,29 @@ pub(super) fn start(
         };
         encode(done, protocol)
     })))
+}
+
+/// Adds a program to the transaction that EXEC collects. One that is not found, or is ended, adds no step.
+fn queue(
+    collected: &mut Collected,
+    keys: Vec<Bytes>,
+    job: impl Future<Output = Result<Job, Refusal>> + Send + 'static,
+    protocol: Protocol,
+) -> Handle {
+    let job = job.shared();
+    let run = move |newest: Newest| {
+        let job = job.clone();
+        let ran = async move {
+            let job = job.await?;
+            let reply = job.run_on(&newest).await?;
+            let (steps, tally) = job.calls.lock().end();
+            Ok((encode(Ok((reply, tally)), protocol), steps))
+        };
+        ran.map(move |ran| ran.unwrap_or_else(|refusal| (encode(Err(refusal), protocol), Vec::new()))).boxed()
+    };
+    let (reply, replied) = oneshot::channel();
+    collected.scripts.push(QueuedScript { place: collected.steps.len(), keys, run: Box::new(run), reply });
+    Handle::Later(replied.map(|reply| reply.unwrap_or_else(|_| abandoned_task())).boxed())
 }
 
 /// The reply of a program, and the counts of its commands.
@@ -250,6 +276,7 @@ impl Written {
 }
 
 /// A program that was called, and its commands.
+#[derive(Clone)]
 struct Job {
     server: Arc<ServerState>,
     call: Arc<Call>,
@@ -290,13 +317,7 @@ impl Job {
                 Some(newest) => newest,
                 None => read(&self.server, &self.call.keys).await?,
             };
-            let reply = match self.run_here(&newest) {
-                Some(reply) => reply?,
-                None => {
-                    self.calls.lock().begin(&newest);
-                    scripts.run(Arc::clone(&self.call), Box::new(Arc::clone(&self.calls))).await?
-                }
-            };
+            let reply = self.run_on(&newest).await?;
             let Ran { reply, tally, written } = self.write(newest, reply);
             if is_at_hand {
                 // The next script sees what this one has written, although it is not published yet.
@@ -310,11 +331,18 @@ impl Job {
                 return Ok((reply, tally));
             }
             if Instant::now() >= end {
-                return Err(
-                    "TRYAGAIN other clients keep changing the keys of the script; nothing was changed".into(),
-                );
+                return Err(CONTENDED.into());
             }
         }
+    }
+
+    /// Runs the program once, on these states of its keys.
+    async fn run_on(&self, newest: &Newest) -> Result<Reply, Refusal> {
+        if let Some(reply) = self.run_here(newest) {
+            return reply;
+        }
+        self.calls.lock().begin(newest);
+        Ok(self.server.scripts.run(Arc::clone(&self.call), Box::new(Arc::clone(&self.calls))).await?)
     }
 
     /// Runs the program on this thread; `None` if it takes long.
@@ -326,10 +354,7 @@ impl Job {
 
     /// Starts the write of the effects of a run that saw these states.
     fn write(&self, newest: Newest, reply: Reply) -> Ran {
-        let (steps, tally) = {
-            let mut calls = self.calls.lock();
-            (calls.copies.get_mut().end(), std::mem::take(&mut calls.tally))
-        };
+        let (steps, tally) = self.calls.lock().end();
         let changes = !steps.is_empty();
         let key = self.call.keys.first().filter(|_| changes || newest.is_pending);
         let written = key.map(|key| {
@@ -352,28 +377,6 @@ fn if_unchanged(read: Newest, mut steps: Vec<Step>) -> Action {
         );
     }
     Action::Transaction(Transaction { watched: versions(read).collect(), steps })
-}
-
-/// Returns each key with its version; 0 for an absent one.
-fn versions(read: Newest) -> impl Iterator<Item = (Bytes, u64)> {
-    read.entries.into_iter().map(|(key, entry)| (key, entry.map_or(0, |entry| entry.version)))
-}
-
-/// Reads keys at one moment, wherever they are.
-async fn read(server: &ServerState, keys: &[Bytes]) -> Result<Newest, Refusal> {
-    let Some(first) = keys.first() else { return Ok(Newest::default()) };
-    let step = |key: &Bytes| Step::One(Operation { key: key.clone(), action: Action::Read });
-    let transaction = Transaction { watched: Vec::new(), steps: keys.iter().map(step).collect() };
-    let read = Operation { key: first.clone(), action: Action::Transaction(transaction) };
-    let Outcome::Transaction(Some(outcomes)) = server.keyspace.submit(read).wait().await? else {
-        return Err("ERR internal error: the keys of the script were not read".into());
-    };
-    let entry = |outcome| match outcome {
-        Ok(Outcome::Entry(entry)) => entry,
-        _ => None,
-    };
-    let entries = keys.iter().cloned().zip(outcomes.into_iter().map(entry)).collect();
-    Ok(Newest { entries, is_pending: false })
 }
 
 /// The commands that a script calls. They work on copies of its keys.
@@ -415,6 +418,11 @@ impl Calls {
     fn begin(&mut self, newest: &Newest) {
         (self.bytes, self.tally) = (0, Tally::default());
         self.copies.get_mut().begin(newest, self.server.keyspace.cluster_ms());
+    }
+
+    /// Ends a run. Returns the steps that changed something, and the counts of its commands.
+    fn end(&mut self) -> (Vec<Step>, Tally) {
+        (self.copies.get_mut().end(), std::mem::take(&mut self.tally))
     }
 
     /// Checks a command of the script.

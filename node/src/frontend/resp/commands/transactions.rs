@@ -5,7 +5,7 @@
 //! logs in does so at its place, so that the following ones run as its user.
 //!
 //! Commands without keys are not part of the transaction: EXEC runs them after it, and only if no watched key
-//! had changed. Those on all keys are in `all_keys`.
+//! had changed. Those on all keys are in `all_keys`, transactions with scripts in `optimistic`.
 
 use bytes::Bytes;
 use caskade_engine::slots::slot_of;
@@ -14,8 +14,8 @@ use parking_lot::Mutex;
 
 use super::command::Command;
 use super::context::{Collected, Context, GoOn, Handled, Later, Reply, Within, later};
-use super::errors::cross_slot;
-use super::{all_keys, audit, auth};
+use super::errors::{cross_slot, unfitting};
+use super::{all_keys, audit, auth, optimistic};
 use crate::access::Session;
 use crate::frontend::resp::client::{Executed, Queue, Watched};
 use crate::frontend::resp::encoder::{Encoder, Protocol};
@@ -126,14 +126,6 @@ pub(super) fn watch(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     later(context, versions, |(), to| to.ok())
 }
 
-fn unfitting(outcome: &Outcome) -> Refusal {
-    tracing::error!(?outcome, "the outcome of a transaction is of another kind than its operation");
-    Refusal::from(
-        "ERR internal error: the node's answer does not fit the command; please report it with the node's \
-         log",
-    )
-}
-
 fn without_multi(name: &str) -> Refusal {
     format!("ERR {name} without MULTI").into()
 }
@@ -218,6 +210,7 @@ impl Execution {
         while let Some((command, args)) = self.waiting.next() {
             let is_now = command.keys.of(args.as_args()).next().is_some()
                 || matches!(command.name, "auth" | "hello")
+                || command.runs_script()
                 || all_keys::concerns(command);
             let part =
                 is_now.then(|| part(context, command, args.as_args(), Within::Transaction(&self.collected)));
@@ -263,14 +256,14 @@ impl Execution {
 
     fn submit(self, context: &Context<'_>) -> Reply {
         let Self { begun, collected, watched, before, .. } = self;
-        let Collected { steps, answers, .. } = collected.into_inner();
+        let Collected { steps, answers, scripts, .. } = collected.into_inner();
         let transaction = Transaction { watched, steps };
-        let first = transaction.keys().next().cloned();
-        let keyspace = &context.server.keyspace;
-        let ticket =
-            first.map(|key| keyspace.submit(Operation { key, action: Action::Transaction(transaction) }));
+        let server = context.server.clone();
         Reply::Then(Box::pin(async move {
-            let outcomes = outcomes(ticket).await;
+            let outcomes = match scripts.is_empty() {
+                true => optimistic::commit(&server, transaction).await,
+                false => optimistic::execute(&server, transaction, scripts).await,
+            };
             let go_on: Box<GoOn> = Box::new(move |context: &mut Context<'_>| {
                 if let Ok(Some(outcomes)) = outcomes {
                     for (sender, outcome) in answers.into_iter().zip(outcomes) {
@@ -374,18 +367,6 @@ fn apart(
             write_error(&refusal.0, &mut Encoder::new(&mut out, protocol), context.tally);
             Part::Written(out)
         }
-    }
-}
-
-/// Waits for the outcomes of the steps; `None` if a watched key had changed.
-async fn outcomes(
-    ticket: Option<Ticket>,
-) -> Result<Option<Vec<Result<Outcome, crate::kv::ActionError>>>, Refusal> {
-    let Some(ticket) = ticket else { return Ok(Some(Vec::new())) };
-    match ticket.wait().await {
-        Ok(Outcome::Transaction(outcomes)) => Ok(outcomes),
-        Ok(outcome) => Err(unfitting(&outcome)),
-        Err(failure) => Err(Refusal::of_write(&failure)),
     }
 }
 
