@@ -294,6 +294,7 @@ pub const APART: &[Apart] = &[
               that watches a key of another slot",
         tests: "`conformance` (in transactions), `redis_clients`",
     },
+    Apart { commands: &["MIGRATE"], why: "it needs a second server", tests: "`migrate`" },
     Apart {
         commands: &["AUTH"],
         why: "after wrong passwords a node rejects logins for a while",

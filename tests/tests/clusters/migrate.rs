@@ -293,6 +293,34 @@ fn dumps_are_exchanged_with_redis() {
     });
 }
 
+#[test]
+fn migrate_moves_keys_to_redis_and_keeps_those_that_redis_rejects() {
+    if !Reference::available().unwrap() {
+        return;
+    }
+    with_cluster(Builder::new(1), LIMIT, async |cluster| {
+        let keys: Keys = draw(&mut StdRng::seed_from_u64(5)).into_iter().take(BATCH).collect();
+        let (redis, addr) = (Reference::start().await?, cluster.node(0)?.addr());
+        let (mut here, mut there) = (Client::connect(&addr).await?, Client::connect(redis.addr()).await?);
+        let (host, port) = redis.addr().split_once(':').context("an address")?;
+        let migrate = |options: &[&str]| {
+            let names: Vec<_> = keys.keys().collect();
+            cmd("MIGRATE").arg(&[host, port, "", "0", "5000"]).arg(options).arg("KEYS").arg(names).to_owned()
+        };
+        write(&mut here, &keys).await?;
+        there.ask::<()>(cmd("ACL").arg(&["SETUSER", "keys", "on", ">keys", "~*", "+@all"])).await?;
+        ensure!(here.ask::<String>(&migrate(&["COPY", "AUTH2", "keys", "keys"])).await? == "OK");
+        for (options, error) in [(&[][..], "BUSYKEY"), (&["REPLACE", "AUTH2", "keys", "x"], "WRONGPASS")] {
+            let refused = here.ask::<String>(&migrate(options)).await;
+            ensure!(format!("{refused:?}").contains(error), "{refused:?}");
+        }
+        check(&addr, &keys).await?;
+        ensure!(here.ask::<String>(&migrate(&["REPLACE"])).await? == "OK");
+        ensure!(here.ask::<String>(&migrate(&[])).await? == "NOKEY");
+        check(redis.addr(), &keys).await
+    });
+}
+
 /// Applies the lines of `caskctl watch`; returns the keys that are left.
 fn applied(lines: &str) -> Result<BTreeMap<String, String>> {
     let mut left = BTreeMap::new();

@@ -34,6 +34,8 @@ pub(in crate::frontend::resp) struct Keys {
     pub(in crate::frontend::resp) counted: bool,
     /// Whether these arguments are channels, which only COMMAND lists like keys.
     channels: bool,
+    /// Whether the option KEYS may name the keys instead (MIGRATE).
+    listed: bool,
 }
 
 impl Keys {
@@ -49,9 +51,10 @@ impl Keys {
     pub(in crate::frontend::resp) const CHANNEL: Self = Self { channels: true, ..Self::FIRST };
     pub(in crate::frontend::resp) const CHANNELS: Self = Self { channels: true, ..Self::ALL };
     pub(in crate::frontend::resp) const COUNTED: Self = Self { counted: true, ..Self::NONE };
+    pub(in crate::frontend::resp) const MIGRATED: Self = Self { listed: true, ..Self::at(3, 3, 1) };
 
     const fn at(first: i32, last: i32, step: i32) -> Self {
-        Self { first, last, step, counted: false, channels: false }
+        Self { first, last, step, counted: false, channels: false, listed: false }
     }
 
     /// Returns the positions of a command's keys among its arguments.
@@ -71,6 +74,11 @@ impl Keys {
         let range = if self.counted && any {
             let keys = parse_integer(args.get(2)).and_then(|keys| i32::try_from(keys).ok());
             3..3 + keys.filter(|keys| *keys <= count - 3).unwrap_or(0)
+        } else if self.listed
+            && any
+            && let Some(option) = keys_option(args)
+        {
+            option as i32 + 1..count
         } else if self.first > 0 && any {
             self.first..last.min(count - 1) + 1
         } else {
@@ -78,6 +86,20 @@ impl Keys {
         };
         range.step_by(self.step.max(1) as usize).map(|index| index as usize)
     }
+}
+
+/// Returns the position of MIGRATE's option KEYS. A user or password of that name is not the option.
+fn keys_option(args: Args<'_>) -> Option<usize> {
+    let mut index = 6;
+    while index < args.len() {
+        index += match &args.get(index).to_ascii_lowercase()[..] {
+            b"keys" => return Some(index),
+            b"auth" => 2,
+            b"auth2" => 3,
+            _ => 1,
+        };
+    }
+    None
 }
 
 /// Function that runs a command.

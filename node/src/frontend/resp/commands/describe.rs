@@ -177,6 +177,12 @@ fn write_key_spec(to: &mut Encoder<'_>, keys: &KeySpec) {
             let find = [("keynumidx", 0), ("firstkey", 1), ("keystep", 1)];
             write_spec_part(to, "find_keys", "keynum", &find);
         }
+        KeyPlace::Listed => {
+            begin_spec_part(to, "begin_search", "keyword", 2);
+            ["keyword", "KEYS", "startfrom"].into_iter().for_each(|word| to.name(word));
+            to.integer(-2);
+            write_spec_part(to, "find_keys", "range", &[("lastkey", -1), ("keystep", 1), ("limit", 0)]);
+        }
         KeyPlace::Unknown => {
             write_spec_part(to, "begin_search", known, &[]);
             write_spec_part(to, "find_keys", known, &[]);
@@ -184,13 +190,17 @@ fn write_key_spec(to: &mut Encoder<'_>, keys: &KeySpec) {
     }
 }
 
-fn write_spec_part(to: &mut Encoder<'_>, name: &str, kind: &str, spec: &[(&str, i64)]) {
+fn begin_spec_part(to: &mut Encoder<'_>, name: &str, kind: &str, fields: usize) {
     to.name(name);
     to.map(2);
     to.name("type");
     to.name(kind);
     to.name("spec");
-    to.map(spec.len());
+    to.map(fields);
+}
+
+fn write_spec_part(to: &mut Encoder<'_>, name: &str, kind: &str, spec: &[(&str, i64)]) {
+    begin_spec_part(to, name, kind, spec.len());
     for (name, value) in spec {
         to.name(name);
         to.integer(*value);

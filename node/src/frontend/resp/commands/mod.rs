@@ -29,6 +29,7 @@ mod info;
 mod keys;
 mod latency;
 mod memory;
+mod migrate;
 mod optimistic;
 mod properties;
 mod pubsub;

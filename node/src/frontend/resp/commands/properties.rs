@@ -43,8 +43,19 @@ const LISTENS: u16 = PUBSUB | NOSCRIPT | LOADING | STALE;
 const RUNS_SCRIPT: u16 = NOSCRIPT | STALE | SKIP_MONITOR | NO_MANDATORY_KEYS | MOVABLEKEYS;
 
 /// Flags of key specifications, in the order in which Redis lists them.
-const KEY_FLAGS: [&str; 10] =
-    ["RO", "RW", "OW", "RM", "access", "update", "insert", "delete", "not_key", "variable_flags"];
+const KEY_FLAGS: [&str; 11] = [
+    "RO",
+    "RW",
+    "OW",
+    "RM",
+    "access",
+    "update",
+    "insert",
+    "delete",
+    "not_key",
+    "incomplete",
+    "variable_flags",
+];
 const RO: u16 = 1 << 0;
 const RW: u16 = 1 << 1;
 const OW: u16 = 1 << 2;
@@ -54,7 +65,8 @@ const UPDATE: u16 = 1 << 5;
 const INSERT: u16 = 1 << 6;
 const DELETE: u16 = 1 << 7;
 const NOT_KEY: u16 = 1 << 8;
-const VARIABLE: u16 = 1 << 9;
+const INCOMPLETE: u16 = 1 << 9;
+const VARIABLE: u16 = 1 << 10;
 
 const VARYING: &str = "nondeterministic_output";
 const UNORDERED: &str = "nondeterministic_output_order";
@@ -90,6 +102,8 @@ pub(super) enum KeyPlace {
     Range { begin: i64, last: i64, step: i64 },
     /// As many as argument `begin` says, behind it.
     Counted { begin: i64 },
+    /// All arguments after the option KEYS.
+    Listed,
     /// The arguments alone do not determine it.
     Unknown,
 }
@@ -119,6 +133,10 @@ const fn many(begin: i64, last: i64, step: i64, flags: u16) -> KeySpec {
 
 const fn one(begin: i64, flags: u16) -> KeySpec {
     many(begin, 0, 1, flags)
+}
+
+const fn listed(flags: u16) -> KeySpec {
+    KeySpec { flags: flags | INCOMPLETE, place: KeyPlace::Listed, note: None }
 }
 
 const fn unknown(flags: u16) -> KeySpec {
@@ -335,6 +353,8 @@ static PROPERTIES: &[Properties] = &[
     row("memory|stats", 0, &[], &[VARYING, ALL_SHARDS, SPECIAL]),
     row("memory|usage", READONLY, &[one(2, RO)], &[]),
     row("mget", READONLY | FAST, &[many(1, -1, 1, RO | ACCESS)], &[MULTI_SHARD]),
+    row("migrate", WRITE | MOVABLEKEYS, &[one(3, RW | ACCESS | DELETE), listed(RW | ACCESS | DELETE)],
+        &[VARYING]),
     row("module", 0, &[], &[]),
     row("module|help", LOADING | STALE, &[], &[]),
     row("module|list", ADMIN | NOSCRIPT, &[], &[UNORDERED]),

@@ -4,7 +4,7 @@ use super::command::{Command, CommandTable, Handler, Keys, Kind, run_subcommand}
 use super::subcommands::SUBCOMMANDS;
 use super::{
     all_keys, auth, backup, bits, cask, changes, client, describe, expiry, functions, history, increase,
-    info, keys, memory, pubsub, range, scripting, strings, transactions, tuning, values, wait,
+    info, keys, memory, migrate, pubsub, range, scripting, strings, transactions, tuning, values, wait,
 };
 
 /// All commands and subcommands.
@@ -144,6 +144,7 @@ static COMMANDS: &[Command] = &[
     row("lolwut", -1, Other, K::NONE, SERVER, (memory::lolwut, "Shows a cask and the version.")),
     row("memory", -2, Barrier, K::SECOND, SERVER, (run_subcommand, "Returns the memory use of keys and of the node.")),
     row("mget", -2, Read, K::ALL, STRING, (strings::mget, "Returns the values of keys, each read separately.")),
+    row("migrate", -6, Write, K::MIGRATED, GENERIC, (migrate::migrate, "Moves keys to another server.")),
     row("module", -2, Barrier, K::NONE, SERVER, (run_subcommand, "Returns the loaded modules: none.")),
     row("move", 3, Other, K::FIRST, GENERIC, (values::move_key, "Rejected: there is only one database.")),
     row("mset", -3, Write, K::PAIRS, STRING, (strings::mset, "Writes the values of keys, each separately.")),
