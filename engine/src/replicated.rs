@@ -89,7 +89,7 @@ impl Store {
         self.0.append(records, Box::new(done));
     }
 
-    /// Queues records like [`Store::append`], but the log's thread may sleep on until somebody calls
+    /// Queues records like [`Store::append`], but the log's thread leaves them until somebody calls
     /// [`Store::begin_commit`], which the caller must. So appends that follow each other closely share a
     /// sync, and wake the thread once.
     pub fn enqueue<F>(&self, records: Vec<Record>, done: F)

@@ -64,6 +64,8 @@ pub(super) struct Group {
     buffer: Vec<u8>,
     appends: Vec<Waiting>,
     charged: usize,
+    /// Whether a caller has ended its batch of appends. Until then a sync would cover only a part of it.
+    is_due: bool,
 }
 
 /// Receiver of the result of an append.
@@ -102,10 +104,11 @@ impl Queue {
         Ok(())
     }
 
-    /// Wakes the log's thread if appends wait for it.
+    /// Lets the log's thread commit the appends that wait.
     pub(super) fn begin_commit(&self) {
         let mut state = self.state.lock();
         if !state.is_empty() {
+            state.filling.is_due = true;
             self.wake_thread(&mut state);
         }
     }
@@ -121,6 +124,9 @@ impl Queue {
     ) -> Result<Place, AppendError> {
         let mut state = self.state.lock();
         while wait_for_room && state.is_open() && state.charged + charge > self.charged_max {
+            // The appends that take the room may be of this thread's own batch.
+            state.filling.is_due = !state.is_empty();
+            self.wake_thread(&mut state);
             self.room.wait(&mut state);
         }
         self.admit(&state, charge)?;
@@ -136,6 +142,7 @@ impl Queue {
         }
         let ticket = Ticket::own();
         state.filling.appends.push(Waiting::Caller(ticket.caller()));
+        state.filling.is_due = true;
         self.wake_thread(&mut state);
         drop(state);
         ticket.wait()
@@ -234,7 +241,7 @@ impl Queue {
         let mut state = self.state.lock();
         loop {
             if !state.committing {
-                if !state.is_empty() {
+                if state.filling.is_due || state.closed && !state.is_empty() {
                     return Some(state.take_group());
                 }
                 if state.closed {
@@ -253,7 +260,7 @@ impl Queue {
         if let Err(AppendError::Poisoned(error)) = outcome {
             state.poisoned = Some(error.clone());
         }
-        if !state.is_empty() || state.closed {
+        if state.filling.is_due || state.closed {
             self.wake_thread(&mut state);
         }
         drop(state);
@@ -298,7 +305,7 @@ impl State {
         self.charged -= group.charged;
         group.appends.clear();
         group.buffer.clear();
-        group.charged = 0;
+        (group.charged, group.is_due) = (0, false);
         group.buffer = reusable(group.buffer);
         self.spare = Some(group);
     }
