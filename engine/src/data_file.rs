@@ -371,6 +371,15 @@ impl FileTable {
         file.content.store(None);
     }
 
+    /// Begins to load the record at this place into the processor's cache, if its file is mapped.
+    pub(crate) fn prefetch(&self, at: Location) {
+        if let Some(Some(file)) = self.files.load().get(usize::from(at.file))
+            && let Some(Content { mapping: Some(mapping), .. }) = file.content.load().as_deref()
+        {
+            mapping.prefetch(at.offset);
+        }
+    }
+
     /// Reads and verifies the record at this place.
     pub(crate) fn read(&self, at: Location) -> Result<Stored, ReadError> {
         self.with_file(at, |file| {

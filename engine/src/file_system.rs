@@ -17,6 +17,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub use self::faulty::{Fault, FaultyFileSystem, FileCall, Moment};
+pub(crate) use self::mapping::prefetch;
 pub use self::mapping::{Mapping, WritableMapping};
 pub use self::real::RealFileSystem;
 

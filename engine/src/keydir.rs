@@ -171,6 +171,11 @@ impl Keydir {
         totals
     }
 
+    /// Begins to load the entries of this position into the processor's cache.
+    pub(crate) fn prefetch(&self, partition: Partition, position: u64) {
+        self.slice(partition).lock().table.prefetch(position);
+    }
+
     /// Returns the entries of this position: at most one, unless several keys share it.
     pub(crate) fn entries_at(&self, partition: Partition, position: u64) -> Found {
         let slice = self.slice(partition).lock();

@@ -130,6 +130,21 @@ impl Store {
         find_conflict(&self.0, records)
     }
 
+    /// Begins to load the entries and records of these keys into the processor's cache, so that the cache
+    /// misses of the following reads overlap ("group prefetching", Chen et al. 2004). Reads no disk.
+    pub fn prefetch(&self, keys: &[&[u8]]) {
+        let places: Vec<_> =
+            keys.iter().map(|key| (crate::slots::partition_of(key), position_of(key))).collect();
+        for &(partition, position) in &places {
+            self.0.keydir.prefetch(partition, position);
+        }
+        for (partition, position) in places {
+            for entry in self.0.keydir.entries_at(partition, position).as_slice() {
+                self.0.files.prefetch(entry.location());
+            }
+        }
+    }
+
     /// Returns an entry for every published record of a partition, tombstones included, ordered by position.
     pub fn inventory(&self, partition: Partition) -> Vec<InventoryEntry> {
         self.0.inventory(partition)

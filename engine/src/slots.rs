@@ -84,19 +84,27 @@ fn hash_tag(key: &[u8]) -> &[u8] {
     }
 }
 
+/// Returns the checksum. Takes four bytes a step, whose look-ups do not wait for each other ("slicing",
+/// Kounavis and Berry 2005).
 fn crc16(bytes: &[u8]) -> u16 {
-    bytes.iter().fold(0, |crc: u16, &byte| (crc << 8) ^ TABLE[usize::from((crc >> 8) as u8 ^ byte)])
+    let (chunks, rest) = bytes.as_chunks();
+    let of = |zeros: usize, byte: u8| TABLES[zeros][usize::from(byte)];
+    let crc = chunks.iter().fold(0, |crc: u16, &[a, b, c, d]| {
+        of(3, (crc >> 8) as u8 ^ a) ^ of(2, crc as u8 ^ b) ^ of(1, c) ^ of(0, d)
+    });
+    rest.iter().fold(crc, |crc, &byte| (crc << 8) ^ of(0, (crc >> 8) as u8 ^ byte))
 }
 
-static TABLE: [u16; 256] = table();
+static TABLES: [[u16; 256]; 4] = [table(0), table(1), table(2), table(3)];
 
-const fn table() -> [u16; 256] {
+/// Returns the checksum of each byte followed by this many zero bytes.
+const fn table(zeros: usize) -> [u16; 256] {
     let mut table = [0; 256];
     let mut byte = 0;
     while byte < 256 {
         let mut crc = (byte as u16) << 8;
         let mut bit = 0;
-        while bit < 8 {
+        while bit < 8 * (1 + zeros) {
             crc = if crc & 0x8000 == 0 { crc << 1 } else { (crc << 1) ^ 0x1021 };
             bit += 1;
         }

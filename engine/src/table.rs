@@ -10,6 +10,7 @@
 //! and a freed block fits the next allocation: a thousand tables that grow alike do not fragment memory.
 
 use crate::data_file::{FileSlot, Location};
+use crate::file_system::prefetch;
 use crate::format::{RECORD_HEADER_LEN, TOMBSTONE_VALUE_LEN};
 use crate::length;
 use crate::record::InventoryEntry;
@@ -129,6 +130,14 @@ impl Table {
 
     pub(crate) fn len(&self) -> usize {
         self.len
+    }
+
+    /// Begins to load the slots of this position into the processor's cache.
+    pub(crate) fn prefetch(&self, position: u64) {
+        let home = self.home(position);
+        if let Some(block) = self.blocks.get(home / BLOCK_SLOTS) {
+            prefetch(&raw const block[home % BLOCK_SLOTS]);
+        }
     }
 
     /// Returns the entries of this position.

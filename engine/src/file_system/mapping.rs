@@ -95,6 +95,19 @@ impl Drop for Region {
     }
 }
 
+/// Asks the processor to load the three cache lines from this address on, without waiting for them. Does
+/// nothing on processors for which stable Rust has no such instruction.
+pub(crate) fn prefetch<T>(address: *const T) {
+    #[cfg(target_arch = "x86_64")]
+    for line in 0..3 {
+        use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
+        // SAFETY: every x86-64 processor has the instruction, and it faults at no address.
+        unsafe { _mm_prefetch::<_MM_HINT_T0>(address.cast::<i8>().wrapping_add(64 * line)) };
+    }
+    #[cfg(not(target_arch = "x86_64"))]
+    let _ = address;
+}
+
 /// The first bytes of a file as memory.
 pub struct Mapping(Region);
 
@@ -112,6 +125,11 @@ impl Mapping {
         // SAFETY: the range was just mapped; a refusal changes nothing.
         unsafe { libc::madvise(region.start.cast(), region.len, libc::MADV_RANDOM) };
         Ok(Self(region))
+    }
+
+    /// Begins to load the bytes at `offset` into the processor's cache, if they are in memory.
+    pub(crate) fn prefetch(&self, offset: u32) {
+        prefetch(self.0.start.wrapping_add(offset as usize));
     }
 
     /// Appends `len` bytes from `offset` on to `buffer`. Fails, and appends nothing, if not all are mapped or

@@ -235,6 +235,9 @@ pub trait Keyspace: Send + Sync + 'static {
         self.submit(operation)
     }
 
+    /// Announces that these keys are read next. Changes only the time that the reads take.
+    fn prefetch(&self, _keys: &[&[u8]]) {}
+
     /// Returns the newest states of keys, if this node has them at hand. `None`: read them by
     /// [`Keyspace::submit`].
     fn newest(&self, _keys: &[Bytes]) -> Option<Newest> {

@@ -174,6 +174,10 @@ impl Keyspace for NodeKeyspace {
         self.0.plane.newest(keys)
     }
 
+    fn prefetch(&self, keys: &[&[u8]]) {
+        self.0.plane.engine().prefetch(keys);
+    }
+
     fn redirects(&self) -> bool {
         self.0.settings.redirect == Redirect::Moved
     }

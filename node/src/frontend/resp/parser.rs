@@ -86,8 +86,18 @@ pub(super) struct Batch {
 impl Batch {
     /// Returns the next command.
     pub(super) fn current(&self) -> Option<Args<'_>> {
-        let end = *self.ends.get(self.next)? as usize;
-        let start = match self.next.checked_sub(1) {
+        self.at(self.next)
+    }
+
+    /// Returns the next `size` commands if a group of that size begins here, else none.
+    pub(super) fn group(&self, size: usize) -> impl Iterator<Item = Args<'_>> {
+        let count = if self.next.is_multiple_of(size) { size } else { 0 };
+        (self.next..self.next + count).map_while(|index| self.at(index))
+    }
+
+    fn at(&self, index: usize) -> Option<Args<'_>> {
+        let end = *self.ends.get(index)? as usize;
+        let start = match index.checked_sub(1) {
             Some(before) => *self.ends.get(before)? as usize,
             None => 0,
         };

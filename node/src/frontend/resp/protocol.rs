@@ -32,6 +32,9 @@ use crate::kv::Ticket;
 
 type Pipeline = crate::frontend::pipeline::Pipeline<Waiting>;
 
+/// Commands of a pipeline whose keys are loaded into the processor's cache together.
+const PREFETCHED: usize = 16;
+
 /// Redis's text, with the names of Caskade's settings.
 const PROTECTED: &str = "-DENIED Caskade is running in protected mode because protected mode is enabled and \
     no password is set for the default user. In this mode connections are only accepted from the loopback \
@@ -235,6 +238,9 @@ impl ClientProtocol for Resp {
         } else if command.is_some_and(|command| is_barred(pipeline, command, args)) {
             return ControlFlow::Break(Halt::MustWait);
         }
+        if let Some(command) = command.filter(|command| !command.writes()) {
+            self.prefetch(command);
+        }
         self.start_next(command, pipeline);
         ControlFlow::Continue(())
     }
@@ -367,6 +373,15 @@ impl ClientProtocol for Resp {
 }
 
 impl Resp {
+    /// Announces the keys of a group of commands, assuming that they are like its first one.
+    fn prefetch(&self, command: &Command) {
+        let mut group = self.batch.group(PREFETCHED).skip(1).peekable();
+        let Some(index) = group.peek().and_then(|args| command.keys.of(*args).next()) else { return };
+        let mut keys = Vec::with_capacity(PREFETCHED);
+        keys.extend(group.map(|args| args.get(index)));
+        self.server.keyspace.prefetch(&keys);
+    }
+
     /// Starts the current command of the batch.
     fn start_next(&mut self, command: Option<&'static Command>, pipeline: &mut Pipeline) {
         let Some(args) = self.batch.current() else { return };
