@@ -14,6 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::watch;
 
@@ -66,6 +68,11 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
     }
 
     async fn serve(&mut self, stopping: &mut watch::Receiver<bool>) -> io::Result<()> {
+        // These signals are rare, and all connections share their locks. The set keeps them registered from
+        // request to request, and polls one only after it has fired.
+        let mut signals = FuturesUnordered::new();
+        signals.push(stopped(stopping).map(|()| Signal::Stop).left_future());
+        signals.push(users_changed(self.users.clone()).right_future());
         loop {
             let halt = self.advance().await?;
             let all_started = halt == Halt::OutOfInput;
@@ -105,7 +112,13 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
                         self.pipeline.tally.bytes_in += count as u64;
                     }
                 },
-                () = stopped(stopping), if !self.stopping => self.stopping = true,
+                Some(signal) = signals.next() => match signal {
+                    Signal::Stop => self.stopping = true,
+                    Signal::UsersChanged(users) => {
+                        self.pipeline.closing |= self.protocol.has_ended();
+                        signals.push(users_changed(users).right_future());
+                    }
+                },
                 silence = self.memory.silence() => match silence {
                     Silence::Rest => self.release(),
                     Silence::TooLong
@@ -117,9 +130,6 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
                     // The client waits for a reply, so its silence does not count.
                     Silence::TooLong => self.memory.note_activity(0),
                 },
-                _ = self.users.changed(), if !self.pipeline.closing => {
-                    self.pipeline.closing |= self.protocol.has_ended();
-                }
             }
         }
     }
@@ -220,6 +230,21 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         }
         self.pipeline.clear_output();
         Ok(())
+    }
+}
+
+/// An event that concerns all connections.
+enum Signal {
+    /// The node stops.
+    Stop,
+    /// Users were deleted or reloaded; the receiver reports the next such change.
+    UsersChanged(watch::Receiver<u64>),
+}
+
+async fn users_changed(mut users: watch::Receiver<u64>) -> Signal {
+    match users.changed().await {
+        Ok(()) => Signal::UsersChanged(users),
+        Err(_) => std::future::pending().await,
     }
 }
 
