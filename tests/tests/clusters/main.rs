@@ -19,6 +19,7 @@ mod disk_full;
 mod doctor;
 mod drain;
 mod failover;
+mod feed;
 mod frameworks;
 mod give_up;
 mod guides;

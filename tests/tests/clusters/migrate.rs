@@ -10,7 +10,7 @@ use caskade_tests::conformance::reference::Reference;
 use caskade_tests::conformance::reply::Reply;
 use caskade_tests::conformance::wire::Wire;
 use caskade_tests::memcached::{Line, Memcached};
-use caskade_tests::{Builder, Client, Finished, Program, binary, eventually, run_for, with_cluster};
+use caskade_tests::{Builder, Client, Finished, binary, run_for, with_cluster};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redis::{Pipeline, cmd};
@@ -318,75 +318,5 @@ fn migrate_moves_keys_to_redis_and_keeps_those_that_redis_rejects() {
         ensure!(here.ask::<String>(&migrate(&["REPLACE"])).await? == "OK");
         ensure!(here.ask::<String>(&migrate(&[])).await? == "NOKEY");
         check(redis.addr(), &keys).await
-    });
-}
-
-/// Applies the lines of `caskctl watch`; returns the keys that are left.
-fn applied(lines: &str) -> Result<BTreeMap<String, String>> {
-    let mut left = BTreeMap::new();
-    for line in lines.lines() {
-        let change: serde_json::Value = serde_json::from_str(line)?;
-        let key = change["key"].as_str().context("a key")?.to_owned();
-        match change["value"].as_str() {
-            Some(value) => drop(left.insert(key, value.to_owned())),
-            None => drop(left.remove(&key)),
-        }
-    }
-    Ok(left)
-}
-
-/// Writes a key, again if the kill of a node left the outcome unknown (rule R7).
-async fn set_surely(client: &mut Client, key: &str, value: &str) -> Result<()> {
-    match client.set(key, value).await {
-        Err(error) if format!("{error:#}").contains("UNKNOWN") => client.set(key, value).await,
-        done => done,
-    }
-}
-
-#[test]
-fn changes_are_printed_through_a_failover_and_an_interruption() {
-    with_cluster(Builder::new(3), LIMIT, async |cluster| {
-        let (addr, folder) = (cluster.node(0)?.addr(), tempfile::tempdir()?);
-        let watch = |name: &str| {
-            let mut command = Command::new(binary("caskctl")?);
-            command.args(["--addr", &addr, "watch", "--all", "--prefix", "w", "--state"]);
-            command.arg(folder.path().join("state"));
-            Program::start(command, &folder.path().join(name))
-        };
-        let mut client = Client::connect(&addr).await?;
-        let mut expected = BTreeMap::new();
-        let mut first = watch("first")?;
-        for number in 0..500 {
-            let (key, value) = (format!("w{}", number % 200), number.to_string());
-            set_surely(&mut client, &key, &value).await?;
-            expected.insert(key, value);
-            set_surely(&mut client, "other", "x").await?;
-            if number == 250 {
-                cluster.node_mut(2)?.kill9()?;
-            }
-        }
-        client.ask::<()>(cmd("DEL").arg("w7")).await?;
-        expected.remove("w7");
-        client.set("w-end", "1").await?;
-        expected.insert("w-end".to_owned(), "1".to_owned());
-        eventually("all changes are printed", Duration::from_secs(20), async || {
-            let found = applied(&first.stdout())?;
-            ensure!(found == expected, "{} keys of {}", found.len(), expected.len());
-            Ok(())
-        })
-        .await?;
-        // The state is written after the lines.
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        first.kill9()?;
-        client.set("w1", "later").await?;
-        client.ask::<()>(cmd("DEL").arg("w2")).await?;
-        let second = watch("second")?;
-        eventually("the changes since are printed", Duration::from_secs(20), async || {
-            let lines = second.stdout();
-            let changes = ["w1", "w2"].map(|key| lines.contains(&format!("\"{key}\"")));
-            ensure!(changes == [true; 2] && lines.lines().count() < 20, "{lines}");
-            Ok(())
-        })
-        .await
     });
 }
