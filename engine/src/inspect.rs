@@ -22,7 +22,7 @@ use self::file::{FileRead, read_file};
 use self::place::Place;
 pub use self::report::{
     Damage, DamagedKey, DataFileKind, FileInspection, HintState, InspectError, InspectOptions, Inspection,
-    RecordStats,
+    RecordStats, Sample,
 };
 use crate::file_system::{FileSystem, RealFileSystem};
 pub use crate::recovery::Quarantined;
@@ -44,7 +44,7 @@ pub fn inspect_on(
     let mut inspection = Inspection {
         path: path.to_owned(),
         snapshot: place.snapshot,
-        verified: options.verify,
+        verified: options.verify && (0..reads.len()).all(|index| verifies(&place, options, index)),
         refusal: place.refusal.clone(),
         totals: RecordStats { batches: Some(0), ..RecordStats::default() },
         partitions_dropped: place.eras.iter().flatten().filter(|&&era| era > 0).count() as u64,
@@ -75,12 +75,18 @@ pub fn inspect_on(
     Ok(inspection)
 }
 
+fn verifies(place: &Place<'_>, options: &InspectOptions, index: usize) -> bool {
+    options.verify && options.sample.has(index, place.files.len())
+}
+
 fn read_files(place: &Place<'_>, options: &InspectOptions) -> Result<Vec<FileRead>, InspectError> {
-    let reads = |id: u64| options.verify || place.active == Some(id) || !place.has_hint(id);
-    let to_read = place.files.iter().filter(|file| reads(file.id)).map(|file| file.len).sum();
-    options.progress.expect(to_read);
+    let reads =
+        |index, id| verifies(place, options, index) || place.active == Some(id) || !place.has_hint(id);
+    let to_read = place.files.iter().enumerate().filter(|(index, file)| reads(*index, file.id));
+    options.progress.expect(to_read.map(|(_, file)| file.len).sum());
     let reads = in_parallel(place.files.len(), |index| {
-        place.files.get(index).map(|known| read_file(place, known, options)).transpose()
+        let options = InspectOptions { verify: verifies(place, options, index), ..options.clone() };
+        place.files.get(index).map(|known| read_file(place, known, &options)).transpose()
     })?;
     Ok(reads.into_iter().flatten().collect())
 }

@@ -33,6 +33,9 @@ pub(crate) enum BackupCommand {
         /// Number of the backup; by default the newest.
         #[arg(value_name = "NUMBER")]
         number: Option<u32>,
+        /// Read only this share of the files, at least one, chosen at random. Missing files are still found.
+        #[arg(long, value_name = "PERCENT", default_value = "100%", value_parser = parse_percent)]
+        sample: u8,
     },
     /// Write the keys of a backup into a running cluster, which may have other nodes and other keys; then
     /// compare them with the backup.
@@ -113,6 +116,11 @@ impl FromStr for BucketUrl {
         let prefix = if path.is_empty() { String::new() } else { format!("{path}/") };
         Ok(Self { bucket: bucket.to_owned(), prefix })
     }
+}
+
+fn parse_percent(text: &str) -> Result<u8, &'static str> {
+    let percent = text.trim_end_matches('%').parse().ok().filter(|percent| (1..=100).contains(percent));
+    percent.ok_or("a share is a whole number from 1% to 100%")
 }
 
 fn parse_place(path: PathBuf) -> Result<Place, String> {

@@ -16,8 +16,32 @@ pub struct InspectOptions {
     /// Whether to read all data files and to compare every checksum, and every hint file with its data file.
     /// Default false: hint files are trusted, and only data files without one are read.
     pub verify: bool,
+    /// The data files that are verified; by default all. The others are treated as without `verify`.
+    pub sample: Sample,
     /// Progress in bytes of data files read.
     pub progress: Arc<Progress>,
+}
+
+/// A share of a list of files, rounded up to whole files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sample {
+    /// The share, from 1 to 100.
+    pub percent: u8,
+    /// Selects the files. With a random number, each file is equally likely.
+    pub seed: u32,
+}
+
+impl Sample {
+    /// Returns whether the sample has the file at this index, of a list of `count` files.
+    pub fn has(self, index: usize, count: usize) -> bool {
+        (index + self.seed as usize) % count.max(1) * 100 < count * usize::from(self.percent)
+    }
+}
+
+impl Default for Sample {
+    fn default() -> Self {
+        Self { percent: 100, seed: 0 }
+    }
 }
 
 /// Result of an inspection.
@@ -229,5 +253,18 @@ impl DataFileKind {
             FileKind::Log => Self::Log,
             FileKind::Merged => Self::Merged,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sample_is_rounded_up_and_can_have_any_file() {
+        let files = |percent, seed| (0..7).filter(|index| Sample { percent, seed }.has(*index, 7)).collect();
+        let sizes = [1, 50, 100].map(|percent| Vec::<usize>::len(&files(percent, 5)));
+        assert_eq!(sizes, [1, 4, 7]);
+        assert!((0..7).all(|file| (0..7).any(|seed| files(1, seed) == [file])));
     }
 }

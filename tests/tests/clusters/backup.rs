@@ -195,6 +195,8 @@ fn damaged_backup_is_named_and_not_restored_and_the_next_one_is_whole() {
         write(&mut client, 0..KEYS, 1).await?;
         ensure!(backup(&addr, &["create", directory]).await?.1 == Some(0));
         ensure!(backup(&addr, &["verify", directory]).await?.1 == Some(0));
+        let described: Value = serde_json::from_slice(&fs::read(backups.join("1.json"))?)?;
+        ensure!(described["setup"]["users"].to_string().contains("user default"), "{}", described["setup"]);
         let cut = |mut bytes: Vec<u8>| {
             bytes.truncate(bytes.len() / 2);
             Some(bytes)

@@ -14,7 +14,7 @@ use caskade_engine::replicated::Store;
 use caskade_engine::slots::Partition;
 use caskade_tui::units;
 use redis::cmd;
-use serde_json::json;
+use serde_json::{Map, Value, json};
 use tokio::task::block_in_place;
 
 use super::CONNECTIONS;
@@ -22,6 +22,7 @@ use super::folder::{Description, Folder};
 use crate::args::CreateArgs;
 use crate::client::{Addr, Client, ClientError};
 use crate::clock::now_ms;
+use crate::command::call::json_of;
 use crate::exit::Exit;
 use crate::output::{Output, count};
 use crate::partitions::{Role, Source};
@@ -31,11 +32,21 @@ use crate::task::each_partition;
 /// a failover or takeover may change what was sent already.
 const WHOLE_COPIES_MAX: u32 = 5;
 
+/// The parts of a cluster's setup that a backup describes, and the commands that return them.
+const SETUP: [(&str, &[&str]); 4] = [
+    ("settings", &["CONFIG", "GET", "*"]),
+    ("users", &["ACL", "LIST"]),
+    ("functions", &["FUNCTION", "LIST", "WITHCODE"]),
+    ("ring", &["CLUSTER", "NODES"]),
+];
+
 /// Records that were copied, of one partition or of all.
 #[derive(Clone, Copy, Debug, Default)]
 struct Copied {
     records: u64,
     bytes: u64,
+    /// Partitions that were copied as a whole, because their changes did not lead to the same digest.
+    again: u64,
 }
 
 pub(super) async fn run(addr: &Addr, args: &CreateArgs, out: &mut Output) -> anyhow::Result<Exit> {
@@ -54,6 +65,7 @@ pub(super) async fn run(addr: &Addr, args: &CreateArgs, out: &mut Output) -> any
             status.cluster_id
         );
     }
+    let setup = read_setup(&mut client).await?;
     let records = block_in_place(|| folder.open_records())?;
     let began_ms = now_ms();
     let all = records.clone();
@@ -71,38 +83,71 @@ pub(super) async fn run(addr: &Addr, args: &CreateArgs, out: &mut Output) -> any
         copy,
     )
     .await?;
-    let description = Description::of(&records, status, began_ms, now_ms());
+    let description = Description { setup, ..Description::of(&records, status, began_ms, now_ms()) };
     let number = block_in_place(|| folder.add(&records, &description))?;
     let removed = args.keep.map_or(Ok(Vec::new()), |keep| folder.purge(keep as usize))?;
     let sums = copied.iter().fold(Copied::default(), |sums, copied| Copied {
         records: sums.records + copied.records,
         bytes: sums.bytes + copied.bytes,
+        again: sums.again + copied.again,
     });
     if let Err(error) = record(addr, description.ended_ms).await {
         // The backup is complete: only alerts about old backups do not know of it.
         let _ =
             writeln!(io::stderr(), "caskctl: cannot record the time of this backup in the cluster: {error}");
     }
-    let text = format!(
+    print(number, &description, sums, &removed, out)
+}
+
+fn print(
+    number: u32,
+    description: &Description,
+    sums: Copied,
+    removed: &[u32],
+    out: &mut Output,
+) -> anyhow::Result<Exit> {
+    let took_ms = description.ended_ms.saturating_sub(description.began_ms);
+    let mut text = format!(
         "backup {number}: {} keys, {}; {} new records, {} copied in {:.1} s",
         count(description.keys),
         units::bytes(description.bytes as f64),
         count(sums.records),
         units::bytes(sums.bytes as f64),
-        (description.ended_ms - began_ms) as f64 / 1000.0
+        took_ms as f64 / 1000.0
     );
+    if sums.again > 0 {
+        text.push_str(&format!(
+            "\n{} partitions were copied as a whole, because the nodes no longer knew all their changes; a \
+             tombstone_keep_s above the time between two backups avoids most of that",
+            count(sums.again)
+        ));
+    }
     let json = json!({
         "number": number,
         "keys": description.keys,
         "bytes": description.bytes,
         "copied_records": sums.records,
         "copied_bytes": sums.bytes,
-        "ms": description.ended_ms - began_ms,
+        "ms": took_ms,
+        "partitions_copied_again": sums.again,
         "removed": removed,
     });
     out.either(&text, &json)?;
     out.flush()?;
     Ok(Exit::Done)
+}
+
+/// Returns the answers to [`SETUP`]. A part that the node refuses to this user has the error in its place.
+async fn read_setup(client: &mut Client) -> Result<Map<String, Value>, ClientError> {
+    let mut setup = Map::new();
+    for (name, words) in SETUP {
+        let answer = match client.ask(redis::Cmd::new().arg(words)).await {
+            Err(error @ ClientError::Refused { .. }) => json!({ "error": error.to_string() }),
+            answer => json_of(&answer?),
+        };
+        setup.insert(name.to_owned(), answer);
+    }
+    Ok(setup)
 }
 
 /// Records the end of a backup in the cluster.
@@ -119,7 +164,8 @@ async fn copy(source: &mut Source, records: &Store, partition: Partition) -> any
     loop {
         let page = source.page(from, partition, after).await?;
         let bytes: u64 = page.records.iter().map(caskade_engine::Record::stored_bytes).sum();
-        copied = Copied { records: copied.records + page.records.len() as u64, bytes: copied.bytes + bytes };
+        copied.records += page.records.len() as u64;
+        copied.bytes += bytes;
         after = page.up_to;
         if !page.records.is_empty() {
             block_in_place(|| records.apply(page.records))?;
@@ -138,7 +184,7 @@ async fn copy(source: &mut Source, records: &Store, partition: Partition) -> any
             }
             Some(_) => {
                 block_in_place(|| records.drop_partitions(&[partition]))?;
-                (after, whole_copies) = (0, whole_copies + 1);
+                (after, whole_copies, copied.again) = (0, whole_copies + 1, 1);
             }
         }
     }

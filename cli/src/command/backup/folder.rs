@@ -45,6 +45,10 @@ pub(super) struct Description {
     pub(super) build: String,
     pub(super) replication_factor: u8,
     pub(super) members: Vec<MemberStatus>,
+    /// Settings, users, functions and ring, each as a node answered it: for the operator who builds the
+    /// cluster again. A restore does not apply them.
+    #[serde(default)]
+    pub(super) setup: serde_json::Map<String, serde_json::Value>,
     pub(super) keys: u64,
     /// Bytes of the keys' records.
     pub(super) bytes: u64,
@@ -246,6 +250,7 @@ impl Description {
             build: status.build,
             replication_factor: status.replication_factor,
             members: status.members,
+            setup: serde_json::Map::new(),
             keys: stats.live_keys,
             bytes: stats.live_bytes,
             partitions: all_partitions().map(|partition| state_of(records, partition)).collect(),

@@ -6,6 +6,8 @@ mod folder;
 mod remote;
 mod restore;
 
+use anyhow::Context as _;
+use caskade_engine::inspect::Sample;
 use caskade_tui::target::TargetArgs;
 use caskade_tui::units;
 use serde_json::json;
@@ -32,10 +34,13 @@ pub(crate) async fn run(
         BackupCommand::Create(args) => create::run(&Addr::of(target.read()?).await, args, out).await,
         BackupCommand::Restore(args) => restore::run(&Addr::of(target.read()?).await, args, out).await,
         BackupCommand::List { place } => list(&block_in_place(|| backups_in(place))?, out),
-        BackupCommand::Verify { place, number } => block_in_place(|| match place {
-            Place::Directory(directory) => verify(&Folder::open(directory)?, *number, out),
-            Place::Bucket(url) => verify_remote(&Remote::open(url, 0)?, *number, out),
-        }),
+        BackupCommand::Verify { place, number, sample } => {
+            let sample = Sample { percent: *sample, seed: rand::random() };
+            block_in_place(|| match place {
+                Place::Directory(directory) => verify(&Folder::open(directory)?, *number, sample, out),
+                Place::Bucket(url) => verify_remote(&Remote::open(url, 0)?, *number, sample, out),
+            })
+        }
         BackupCommand::Purge { place, keep } => {
             let removed = block_in_place(|| match place {
                 Place::Directory(directory) => Folder::open(directory)?.purge(*keep as usize),
@@ -46,7 +51,9 @@ pub(crate) async fn run(
             Ok(Exit::Done)
         }
         BackupCommand::Upload { directory, transfer } => transferred("uploaded", transfer, out, |remote| {
-            remote.upload(&Folder::open(directory)?, transfer.number)
+            let failed =
+                "the backup is not uploaded; former ones are unchanged; repeat the command to continue";
+            remote.upload(&Folder::open(directory)?, transfer.number).context(failed)
         }),
         BackupCommand::Download { directory, transfer } => {
             transferred("downloaded", transfer, out, |remote| {
@@ -74,8 +81,13 @@ fn transferred(
     Ok(Exit::Done)
 }
 
-fn verify_remote(remote: &Remote, number: Option<u32>, out: &mut Output) -> anyhow::Result<Exit> {
-    let (number, read, damaged) = remote.verify(number)?;
+fn verify_remote(
+    remote: &Remote,
+    number: Option<u32>,
+    sample: Sample,
+    out: &mut Output,
+) -> anyhow::Result<Exit> {
+    let (number, read, damaged) = remote.verify(number, sample)?;
     let mut text = format!("backup {number}: read {} files, {}", read.files, units::bytes(read.bytes as f64));
     if damaged.is_empty() {
         text.push_str("; all are whole");
@@ -125,9 +137,9 @@ fn list(backups: &[(u32, Description)], out: &mut Output) -> anyhow::Result<Exit
     Ok(Exit::Done)
 }
 
-fn verify(folder: &Folder, number: Option<u32>, out: &mut Output) -> anyhow::Result<Exit> {
+fn verify(folder: &Folder, number: Option<u32>, sample: Sample, out: &mut Output) -> anyhow::Result<Exit> {
     let (number, description) = folder.choose(number)?;
-    let exit = store::verify(&folder.snapshot(number), description.keys, out)?;
+    let exit = store::verify(&folder.snapshot(number), description.keys, sample, out)?;
     out.flush()?;
     Ok(exit)
 }

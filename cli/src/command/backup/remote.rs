@@ -15,6 +15,7 @@ use std::path::Path;
 use std::thread;
 
 use anyhow::{Context as _, ensure};
+use caskade_engine::inspect::Sample;
 use caskade_engine::options::Budget;
 use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
@@ -168,19 +169,27 @@ impl Remote {
         Ok((number, done))
     }
 
-    /// Reads all files of a backup. Returns its number, what it has, and the names of the damaged files.
-    pub(super) fn verify(&self, number: Option<u32>) -> anyhow::Result<(u32, Transferred, Vec<String>)> {
+    /// Reads a sample of the files of a backup, and checks the sizes of all. Returns its number, the files
+    /// read, and the names of the damaged ones.
+    pub(super) fn verify(
+        &self,
+        number: Option<u32>,
+        sample: Sample,
+    ) -> anyhow::Result<(u32, Transferred, Vec<String>)> {
         let (number, Manifest { files, .. }) = self.choose(number)?;
         let (mut done, mut damaged) = (Transferred::default(), Vec::new());
         let there = self.bucket.list(FILES)?;
-        let bar = bytes_bar("verify", files.iter().map(|file| file.bytes).sum());
-        for file in &files {
+        let chosen = || files.iter().enumerate().map(|(index, file)| (sample.has(index, files.len()), file));
+        let bar = bytes_bar("verify", chosen().filter_map(|(reads, file)| reads.then_some(file.bytes)).sum());
+        for (reads, file) in chosen() {
             let is_there = there.get(&file.sum) == Some(&file.bytes);
-            if !is_there || self.read(file, &bar, || Ok(io::sink()))? != file.sum {
+            if !is_there || reads && self.read(file, &bar, || Ok(io::sink()))? != file.sum {
                 damaged.push(file.object());
             }
-            done.files += 1;
-            done.bytes += file.bytes;
+            if reads {
+                done.files += 1;
+                done.bytes += file.bytes;
+            }
         }
         Ok((number, done, damaged))
     }

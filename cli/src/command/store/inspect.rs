@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use anyhow::bail;
 use caskade_engine::inspect::{
-    Damage, DataFileKind, FileInspection, HintState, InspectOptions, Inspection, RecordStats, inspect_on,
+    Damage, DataFileKind, FileInspection, HintState, InspectOptions, Inspection, RecordStats, Sample,
+    inspect_on,
 };
 use caskade_engine::task::Progress;
 use caskade_tui::units;
@@ -21,16 +22,22 @@ use crate::output::{Output, count, table};
 const SHOWN_MAX: usize = 20;
 
 /// Prints the contents of the store. Returns [`Exit::No`] if something is damaged, or if it has another
-/// number of `keys`.
-pub(super) fn run(store: &Path, verify: bool, keys: Option<u64>, out: &mut Output) -> anyhow::Result<Exit> {
+/// number of `keys`. `verified`: the data files to read as a whole.
+pub(super) fn run(
+    store: &Path,
+    verified: Option<Sample>,
+    keys: Option<u64>,
+    out: &mut Output,
+) -> anyhow::Result<Exit> {
     let progress = Arc::new(Progress::default());
-    let options = InspectOptions { verify, progress: progress.clone() };
+    let (verify, sample) = (verified.is_some(), verified.unwrap_or_default());
+    let options = InspectOptions { verify, sample, progress: progress.clone() };
     let what = if verify { "verify" } else { "inspect" };
     let inspection = watched(what, &progress, || inspect_on(&file_system(), store, &options))?;
     if out.json {
         out.line(&json_of(&inspection).to_string())?;
     } else {
-        out.line(text(&inspection).trim_end())?;
+        out.line(text(&inspection, verify).trim_end())?;
     }
     let found = inspection.totals.live_records;
     if let Some(keys) = keys.filter(|keys| *keys != found && !inspection.is_damaged()) {
@@ -39,7 +46,7 @@ pub(super) fn run(store: &Path, verify: bool, keys: Option<u64>, out: &mut Outpu
     Ok(Exit::yes(!inspection.is_damaged()))
 }
 
-fn text(found: &Inspection) -> String {
+fn text(found: &Inspection, verify: bool) -> String {
     let mut text = String::new();
     let mut field = |name: &str, value: String| {
         // Writing to a string cannot fail.
@@ -68,7 +75,7 @@ fn text(found: &Inspection) -> String {
             field("hint file", format!("of data file {}: {note}", file.id));
         }
     }
-    field("damage", verdict(found));
+    field("damage", verdict(found, verify));
     let listed = found.damage.iter().take(SHOWN_MAX);
     listed.for_each(|damage| field("", damage_line(damage)));
     if found.damage_total > SHOWN_MAX as u64 {
@@ -90,9 +97,10 @@ fn text(found: &Inspection) -> String {
     text + "\n" + &table(&header, found.files.iter().map(row))
 }
 
-fn verdict(found: &Inspection) -> String {
+fn verdict(found: &Inspection, verify: bool) -> String {
     let places = match found.damage_total {
         0 if found.verified => "none: every checksum was compared".to_owned(),
+        0 if verify => "none found in the sample".to_owned(),
         0 => "none found; --verify reads all data files".to_owned(),
         1 => "1 place".to_owned(),
         total => format!("{} places", count(total)),
@@ -256,7 +264,7 @@ mod tests {
 
     #[test]
     fn damage_is_printed_with_its_place_key_and_consequence() {
-        let text = text(&damaged());
+        let text = text(&damaged(), true);
         for part in [
             "/s/0000000007.data at byte 36, 50 bytes: its checksum is wrong; keys \"k\\xff\" (as it reads)",
             "1 place; opening the store succeeds, reading these records fails",

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use caskade_api::{STORE_FOLDER, SnapshotMade};
 use caskade_engine::Snapshot;
+use caskade_engine::inspect::Sample;
 use caskade_engine::snapshot::restore_watched;
 use caskade_engine::task::Progress;
 use caskade_tui::units;
@@ -28,7 +29,7 @@ const REDRAW: Duration = Duration::from_millis(100);
 pub(crate) fn run(command: &StoreCommand, out: &mut Output) -> anyhow::Result<Exit> {
     let exit = match command {
         StoreCommand::Inspect { directory, verify } => {
-            inspect::run(&store_in(directory), *verify, None, out)?
+            inspect::run(&store_in(directory), verify.then(Sample::default), None, out)?
         }
         StoreCommand::Dump { directory, file_id } => dump::run(&store_in(directory), *file_id, out)?,
         StoreCommand::Restore { snapshot, directory } => {
@@ -44,9 +45,9 @@ pub(crate) fn run(command: &StoreCommand, out: &mut Output) -> anyhow::Result<Ex
     Ok(exit)
 }
 
-/// Reads all files of a snapshot that must have this many keys, and prints their state.
-pub(crate) fn verify(snapshot: &Path, keys: u64, out: &mut Output) -> anyhow::Result<Exit> {
-    inspect::run(snapshot, true, Some(keys), out)
+/// Reads a sample of the files of a snapshot that must have this many keys, and prints their state.
+pub(crate) fn verify(snapshot: &Path, keys: u64, sample: Sample, out: &mut Output) -> anyhow::Result<Exit> {
+    inspect::run(snapshot, Some(sample), Some(keys), out)
 }
 
 /// Makes a snapshot of the store of a running node.
