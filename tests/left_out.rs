@@ -4,7 +4,9 @@
 #![allow(clippy::print_stdout, reason = "its output is its purpose")]
 
 /// Tests that run a bounded share of what they can run.
-const SHARES: [(&str, &str); 9] = [
+const SHARES: [(&str, &str); 11] = [
+    ("backups", "CASKADE_BACKUP_KEYS=1000000 cargo test --workspace --test clusters backup::"),
+    ("imports", "CASKADE_MIGRATE_KEYS=200000 cargo test --workspace --test clusters migrate::"),
     ("simulated clusters with faults", "cargo run -p caskade-sim -- --seeds 20000 --from 10000"),
     ("faults one after another", "CASKADE_CHAOS_ROUNDS=200 cargo test --workspace --test clusters chaos::"),
     ("failovers", "CASKADE_FAILOVER_ROUNDS=20 cargo test --workspace --test clusters failover::"),

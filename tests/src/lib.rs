@@ -168,3 +168,12 @@ pub async fn eventually<T>(
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
+
+/// Returns the size of a test: the number in this environment variable, or `usual` if it is not set.
+///
+/// # Panics
+/// The variable is no number.
+pub fn size<T: std::str::FromStr>(variable: &str, usual: T) -> T {
+    let Ok(text) = std::env::var(variable) else { return usual };
+    text.parse().unwrap_or_else(|_| panic!("{variable} is '{text}', and should be a number"))
+}

@@ -26,7 +26,7 @@ const CONVERGE_MAX: Duration = Duration::from_secs(30);
 const KEYS: usize = 60;
 
 fn rounds(usual: u32) -> u32 {
-    std::env::var("CASKADE_ADDRESS_ROUNDS").ok().and_then(|rounds| rounds.parse().ok()).unwrap_or(usual)
+    caskade_tests::size("CASKADE_ADDRESS_ROUNDS", usual)
 }
 
 /// Sets all nodes as bootstrap peers of each node.

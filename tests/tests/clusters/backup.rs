@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -14,7 +15,12 @@ use serde_json::Value;
 
 const LIMIT: Duration = Duration::from_secs(240);
 /// Keys that exist before the first backup.
-const KEYS: usize = 20_000;
+static KEYS: LazyLock<usize> = LazyLock::new(|| caskade_tests::size("CASKADE_BACKUP_KEYS", 20_000));
+
+/// Returns a rate at which the keys take as long as 20,000 of them take at this many MiB a second.
+fn rate(mebibytes: usize) -> String {
+    format!("{}M", mebibytes * KEYS.div_ceil(20_000))
+}
 
 fn value(key: usize, round: u32) -> String {
     format!("{key}-{round}-").repeat(key % 9 + 1)
@@ -54,7 +60,7 @@ async fn write(client: &mut Client, keys: impl Iterator<Item = usize>, round: u3
 
 /// Checks that the keys have the values of these rounds; `None`: absent.
 async fn check(client: &mut Client, round_of: impl Fn(usize) -> Option<u32>) -> Result<()> {
-    let keys: Vec<String> = (0..KEYS).map(|key| format!("key-{key}")).collect();
+    let keys: Vec<String> = (0..*KEYS).map(|key| format!("key-{key}")).collect();
     for (key, found) in client.get_all(&keys).await?.into_iter().enumerate() {
         let expected = round_of(key).map(|round| value(key, round).into_bytes());
         ensure!(found == expected, "key-{key} is {found:?}");
@@ -64,7 +70,7 @@ async fn check(client: &mut Client, round_of: impl Fn(usize) -> Option<u32>) -> 
 
 async fn restored(cluster: &Cluster, directory: &str, number: &str) -> Result<Client> {
     let addr = cluster.node(0)?.addr();
-    let (answer, code) = backup(&addr, &["restore", directory, number]).await?;
+    let (answer, code) = backup(&addr, &["restore", directory, number, "--rate", &rate(4)]).await?;
     ensure!(code == Some(0) && answer["different"] == 0 && answer["absent"] == 0, "{answer}");
     Client::connect(&addr).await
 }
@@ -76,13 +82,13 @@ fn backups_under_writes_hold_each_moment_and_are_restored_into_clusters_of_other
     let directory = directory.to_str().unwrap();
     with_cluster(Builder::new(3), LIMIT, async |cluster| {
         let mut client = Client::connect(&cluster.node(0)?.addr()).await?;
-        write(&mut client, 0..KEYS, 1).await?;
+        write(&mut client, 0..*KEYS, 1).await?;
         client.ask::<()>(cmd("SET").arg("brief").arg("x").arg("EX").arg(3600)).await?;
         client.ask::<()>(cmd("SET").arg("gone").arg("x").arg("PX").arg(4000)).await?;
         let load = Workload::new(cluster.addrs(), 4).start();
         // Slow enough that a node dies meanwhile.
         let addr = cluster.node(1)?.addr();
-        let slow = ["create", directory, "--rate", "1M"];
+        let slow = ["create", directory, "--rate", &rate(1)];
         let creating = backup(&addr, &slow);
         let killing = async {
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -90,13 +96,13 @@ fn backups_under_writes_hold_each_moment_and_are_restored_into_clusters_of_other
         };
         let ((first, code), killed) = tokio::join!(async { creating.await.unwrap() }, killing);
         killed?;
-        ensure!(code == Some(0) && first["keys"].as_u64() >= Some(KEYS as u64), "{first}");
+        ensure!(code == Some(0) && first["keys"].as_u64() >= Some(*KEYS as u64), "{first}");
         drop(load.stop().await?);
-        write(&mut client, (0..KEYS).step_by(10), 2).await?;
+        write(&mut client, (0..*KEYS).step_by(10), 2).await?;
         client.ask::<()>(cmd("DEL").arg("key-5").arg("key-6")).await?;
         let (second, code) = backup(&addr, &["create", directory]).await?;
         let copied = second["copied_records"].as_u64().context("a number")?;
-        ensure!(code == Some(0) && copied < KEYS as u64, "only what changed is copied: {second}");
+        ensure!(code == Some(0) && copied < *KEYS as u64, "only what changed is copied: {second}");
         Ok(())
     });
     // A node with the rules of Redis Cluster takes the commands of a restore, too.
@@ -179,7 +185,7 @@ async fn expect_found(addr: &str, backups: &Path, copy: &Path, how: Damage, why:
     let (left, code) = backup(addr, &["restore", copy.to_str().context("a path")?, "1", "--damaged"]).await?;
     let (written, missing) = (left["written"].as_u64(), left["missing"].as_u64());
     ensure!(code == Some(1) && missing > Some(0), "{why}: {left}");
-    ensure!(written.zip(missing).map(|(a, b)| a + b) == Some(KEYS as u64), "{why}: {left}");
+    ensure!(written.zip(missing).map(|(a, b)| a + b) == Some(*KEYS as u64), "{why}: {left}");
     ensure!(written > Some(0) || why == "is missing", "{why}: {left}");
     Ok(())
 }
@@ -192,7 +198,7 @@ fn damaged_backup_is_named_and_not_restored_and_the_next_one_is_whole() {
     with_cluster(Builder::new(1), LIMIT, async |cluster| {
         let addr = cluster.node(0)?.addr();
         let mut client = Client::connect(&addr).await?;
-        write(&mut client, 0..KEYS, 1).await?;
+        write(&mut client, 0..*KEYS, 1).await?;
         ensure!(backup(&addr, &["create", directory]).await?.1 == Some(0));
         ensure!(backup(&addr, &["verify", directory]).await?.1 == Some(0));
         let described: Value = serde_json::from_slice(&fs::read(backups.join("1.json"))?)?;
@@ -209,7 +215,7 @@ fn damaged_backup_is_named_and_not_restored_and_the_next_one_is_whole() {
             expect_found(&addr, &backups, &folder.path().join(name), how, why).await?;
         }
         client.ask::<()>(&cmd("FLUSHALL")).await?;
-        write(&mut client, 0..KEYS, 1).await?;
+        write(&mut client, 0..*KEYS, 1).await?;
         damage(&data_file(&backups.join("1"))?, flip_a_bit)?;
         let refused = backup_text(&addr, &["restore", directory, "--replace"]).await?;
         ensure!(refused.code != Some(0), "{refused:?}");
@@ -228,7 +234,7 @@ fn restore_is_complete_although_a_node_and_caskctl_were_killed_during_it() {
     let directory = directory.to_str().unwrap();
     with_cluster(Builder::new(1), LIMIT, async |cluster| {
         let addr = cluster.node(0)?.addr();
-        write(&mut Client::connect(&addr).await?, 0..KEYS, 1).await?;
+        write(&mut Client::connect(&addr).await?, 0..*KEYS, 1).await?;
         ensure!(backup(&addr, &["create", directory]).await?.1 == Some(0));
         Ok(())
     });
@@ -236,7 +242,7 @@ fn restore_is_complete_although_a_node_and_caskctl_were_killed_during_it() {
         let addr = cluster.node(0)?.addr();
         let mut client = Client::connect(&addr).await?;
         // Slow enough that the deaths come in the middle.
-        let slow = ["restore", directory, "--rate", "1M"];
+        let slow = ["restore", directory, "--rate", &rate(1)];
         let mut command = Command::new(binary("caskctl")?);
         command.args(["--addr", &addr, "backup"]).args(slow);
         let mut cancelled = Program::start(again(&command), &folder.path().join("cancelled"))?;
@@ -251,7 +257,7 @@ fn restore_is_complete_although_a_node_and_caskctl_were_killed_during_it() {
         tokio::time::sleep(Duration::from_secs(2)).await;
         let paused = client.ask::<usize>(&cmd("DBSIZE")).await?;
         tokio::time::sleep(Duration::from_secs(2)).await;
-        ensure!(client.ask::<usize>(&cmd("DBSIZE")).await? == paused && paused < KEYS, "{paused} keys");
+        ensure!(client.ask::<usize>(&cmd("DBSIZE")).await? == paused && paused < *KEYS, "{paused} keys");
         ensure!(json(&addr, &["tasks", "--resume", &id]).await?["found"] == true);
         eventually("the restore continues", Duration::from_secs(10), async || {
             ensure!(client.clone().ask::<usize>(&cmd("DBSIZE")).await? > paused);
@@ -269,7 +275,7 @@ fn restore_is_complete_although_a_node_and_caskctl_were_killed_during_it() {
         };
         let keys = eventually("keys are restored", Duration::from_secs(30), some).await?;
         killed.kill9()?;
-        ensure!(keys < KEYS, "caskctl was killed too late");
+        ensure!(keys < *KEYS, "caskctl was killed too late");
         let killing = async {
             tokio::time::sleep(Duration::from_secs(1)).await;
             cluster.node_mut(2)?.kill9()
@@ -277,7 +283,7 @@ fn restore_is_complete_although_a_node_and_caskctl_were_killed_during_it() {
         let (restored, killed) = tokio::join!(backup(&addr, &slow), killing);
         killed?;
         let (answer, code) = restored?;
-        ensure!(code == Some(0) && answer["equal"] == KEYS, "{answer}");
+        ensure!(code == Some(0) && answer["equal"] == *KEYS, "{answer}");
         check(&mut client, |_| Some(1)).await
     });
 }

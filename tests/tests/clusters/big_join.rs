@@ -28,8 +28,7 @@ const SAMPLE: u64 = 20_000;
 
 #[test]
 fn node_that_joins_many_records_receives_exactly_the_planned_copies() {
-    let records = std::env::var("CASKADE_BIG_JOIN_RECORDS");
-    let records = records.ok().and_then(|text| text.parse().ok()).unwrap_or(RECORDS);
+    let records = caskade_tests::size("CASKADE_BIG_JOIN_RECORDS", RECORDS);
     let limit = LIMIT + LIMIT_PER_MILLION * u32::try_from(records / 1_000_000).unwrap_or(u32::MAX);
     with_cluster(Builder::new(3), limit, async |cluster| join(cluster, records, limit).await);
 }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::process::Command;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -16,7 +17,7 @@ use rand::{RngExt, SeedableRng};
 use redis::{Pipeline, cmd};
 
 const LIMIT: Duration = Duration::from_secs(240);
-const KEYS: usize = 20_000;
+static KEYS: LazyLock<usize> = LazyLock::new(|| caskade_tests::size("CASKADE_MIGRATE_KEYS", 20_000));
 const BATCH: usize = 1000;
 /// Largest difference of an expiry after a transfer by the remaining time to live, in milliseconds.
 const EXPIRY_OFF_MS: i64 = 5_000;
@@ -28,7 +29,7 @@ type Keys = BTreeMap<Vec<u8>, (Vec<u8>, Option<u64>)>;
 fn draw(rng: &mut StdRng) -> Keys {
     let bytes = |rng: &mut StdRng, len: usize| (0..len).map(|_| rng.random()).collect::<Vec<u8>>();
     let mut keys = Keys::new();
-    while keys.len() < KEYS {
+    while keys.len() < *KEYS {
         let len = rng.random_range(1..40);
         let value = match rng.random_range(0..5) {
             0 => rng.random_range(-70_000..70_000_i64).to_string().into_bytes(),
@@ -195,26 +196,28 @@ fn keys_of_memcached_are_imported_with_flags_and_expiry_and_those_of_a_node_as_w
     with_cluster(Builder::new(1).sync("never"), LIMIT, async |cluster| {
         let Some(memcached) = Memcached::start()? else { return Ok(()) };
         let mut line = Line::connect(memcached.addr())?;
+        let keys = caskade_tests::size("CASKADE_MIGRATE_KEYS", 3000_usize);
         let mut commands = vec![b"lru_crawler enable\r\n".to_vec()];
         let exptime = |key: usize| if key.is_multiple_of(3) { 1000 } else { 0 };
-        commands.extend((0..3000_usize).map(|key| {
+        commands.extend((0..keys).map(|key| {
             let value = key.to_string().repeat(key % 50 + 1);
             format!("set k{key} {key} {} {}\r\n{value}\r\n", exptime(key), value.len()).into_bytes()
         }));
-        for answer in line.ask(&commands)? {
+        let answers = commands.chunks(BATCH).map(|batch| line.ask(batch)).collect::<Result<Vec<_>>>()?;
+        for answer in answers.concat() {
             ensure!(answer == b"STORED\r\n" || answer == b"OK\r\n", "{}", answer.escape_ascii());
         }
         let node = cluster.node(0)?;
         let (addr, port) = (node.addr(), node.memcached_addr());
         // The second time from the node itself, into which they were imported.
-        for (source, written) in [(memcached.addr(), 3000), (&port, 0)] {
+        for (source, written) in [(memcached.addr(), keys), (&port, 0)] {
             let source = format!("memcached://{source}");
             let done = caskctl(&addr, &["--json", "import", &source]).await?.success()?;
             let done: serde_json::Value = serde_json::from_str(&done)?;
-            ensure!(done["written"] == written && done["left_out"] == 3000 - written, "{done}");
+            ensure!(done["written"] == written && done["left_out"] == keys - written, "{done}");
         }
         let mut theirs = Line::connect(&port)?;
-        for key in 0..3000_usize {
+        for key in 0..keys {
             let command = [format!("mg k{key} v f t\r\n").into_bytes()];
             let (here, there) = (line.ask(&command)?.concat(), theirs.ask(&command)?.concat());
             let without_time = |answer: &[u8]| {
