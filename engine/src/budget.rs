@@ -30,6 +30,8 @@ struct State {
     bytes_per_s: u64,
     /// Time until which the rate is fully booked.
     booked_until: Instant,
+    /// Bytes taken since its creation, modulo 2^64.
+    taken: u64,
 }
 
 impl Budget {
@@ -44,7 +46,7 @@ impl Budget {
     }
 
     fn within(bytes_per_s: u64, whole: Option<Self>) -> Self {
-        let state = Mutex::new(State { bytes_per_s, booked_until: Instant::now() });
+        let state = Mutex::new(State { bytes_per_s, booked_until: Instant::now(), taken: 0 });
         Self(Arc::new(Inner { state, whole }))
     }
 
@@ -56,6 +58,11 @@ impl Budget {
     /// Returns the rate in bytes a second; 0: no limit.
     pub fn bytes_per_s(&self) -> u64 {
         self.0.state.lock().bytes_per_s
+    }
+
+    /// Returns the bytes that were taken from this budget and its parts since its creation, modulo 2^64.
+    pub fn taken(&self) -> u64 {
+        self.0.state.lock().taken
     }
 
     /// Changes the rate for future calls of [`Budget::take`].
@@ -73,6 +80,7 @@ impl Budget {
 
     fn book(&self, bytes: u64) -> Duration {
         let mut state = self.0.state.lock();
+        state.taken = state.taken.wrapping_add(bytes);
         if state.bytes_per_s == 0 {
             return Duration::ZERO;
         }

@@ -242,6 +242,11 @@ impl Store {
         self.0.merges.collected(partition)
     }
 
+    /// Returns the bytes that the log has written since the store was opened. Takes no lock.
+    pub fn appended_bytes(&self) -> u64 {
+        self.0.log.counters().bytes.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// Returns the ids of the complete data files, ascending.
     pub fn sealed_files(&self) -> Vec<u64> {
         scrub::sealed_files(&self.0)

@@ -53,7 +53,7 @@ use crate::context::Context;
 use crate::control::Control;
 use crate::coordinator::Coordinator;
 use crate::data::Plane;
-use crate::frontend::stats::Stats;
+use crate::frontend::stats::{Snapshot, Stats};
 use crate::host::Host;
 use crate::id::{ClusterId, Incarnation, NodeId};
 use crate::lifecycle::Lifecycle;
@@ -165,10 +165,10 @@ impl Member {
     }
 
     /// Takes a sample of this node's load, if a second has passed since the last one.
-    pub(crate) fn note_load(&self) {
-        let (now_ms, now) = (self.host.monotonic_ms(), self.stats.snapshot());
+    pub(crate) fn note_load(&self, now: &Snapshot) {
+        let now_ms = self.host.monotonic_ms();
         let disk_free_bytes = self.plane.disks().own().space.free_bytes;
-        self.load.lock().note(now_ms, &now, crate::machine::memory().own, disk_free_bytes);
+        self.load.lock().note(now_ms, now, crate::machine::memory().own, disk_free_bytes);
     }
 
     /// Returns the load of the last day by the minute, or of the last ten minutes by the second.

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Node;
+use super::pacer::{Pacer, Sample};
 use crate::api::Event;
 use crate::disk::DiskState;
+use crate::frontend::stats::Snapshot;
 use crate::member::EventFile;
 use crate::reserve;
 use crate::supervise::Part;
@@ -26,7 +28,7 @@ const MEASURED_PAUSE: Duration = Duration::from_millis(100);
 impl Node {
     /// Maintains the partitions, and reports the end of the topology log.
     pub(super) async fn run_maintenance(self: Arc<Self>) {
-        let mut rounds = 0_u32;
+        let (mut rounds, mut pacer) = (0_u32, Pacer::new(self.settings.background_p99_percent));
         loop {
             tokio::time::sleep(MAINTENANCE_PAUSE).await;
             rounds = rounds.wrapping_add(1);
@@ -41,7 +43,9 @@ impl Node {
             }
             self.plane.report_merged();
             self.tell_notices();
-            self.member.note_load();
+            let figures = self.stats.snapshot();
+            self.member.note_load(&figures);
+            self.pace(&mut pacer, &figures);
             let cleans = rounds.is_multiple_of(CLEAN_ROUNDS);
             if cleans || self.plane.time().lacks_record() {
                 self.plane.time().record();
@@ -50,6 +54,28 @@ impl Node {
             if self.member.is_serving() {
                 self.plane.drop_released(RELEASE_GRACE_MS);
             }
+        }
+    }
+
+    /// Sets the rate of background work: the lower one of the setting and of the pacer's limit.
+    fn pace(&self, pacer: &mut Pacer, figures: &Snapshot) {
+        let (engine, configured) = (self.plane.engine(), self.settings.background_bytes_per_s);
+        let budget = engine.budget().whole();
+        let limit = pacer.limit(Sample {
+            now_ms: self.host.monotonic_ms(),
+            background_bytes: budget.taken(),
+            appended_bytes: engine.appended_bytes(),
+            commands_per_s: figures.commands_per_s,
+            p99_us: figures.latency_p99_us,
+        });
+        let bytes_per_s = limit.filter(|limit| configured == 0 || *limit < configured).unwrap_or(configured);
+        if bytes_per_s != budget.bytes_per_s() {
+            tracing::debug!(
+                bytes_per_s,
+                p99_us = figures.latency_p99_us,
+                "changed the rate of background work"
+            );
+            budget.set_bytes_per_s(bytes_per_s);
         }
     }
 

@@ -8,6 +8,7 @@ pub(crate) mod fuzz;
 mod inbound;
 mod last_words;
 mod maintenance;
+mod pacer;
 mod private;
 pub mod reload;
 pub(crate) mod service_manager;

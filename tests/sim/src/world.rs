@@ -201,6 +201,8 @@ impl World {
         (settings.disk_low, settings.disk_minimum) = (Mark::Bytes(DISK_LOW), Mark::Bytes(DISK_MINIMUM));
         settings.history_keep_s = HISTORY_KEEP_S[(seed % HISTORY_KEEP_S.len() as u64) as usize];
         settings.tombstone_keep_s = TOMBSTONE_KEEP_S[(seed % TOMBSTONE_KEEP_S.len() as u64) as usize];
+        // The budget of background work runs on real time, which no seed may depend on.
+        settings.background_bytes_per_s = 0;
         let mut world = Self {
             began: Instant::now(),
             rng,
