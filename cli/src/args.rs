@@ -27,7 +27,7 @@ use caskade_tui::target::TargetArgs;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 pub(crate) use self::backup::{BackupCommand, BucketUrl, CreateArgs, Place, RestoreArgs, TransferArgs};
-pub(crate) use self::bench::{BenchArgs, Load};
+pub(crate) use self::bench::{BenchArgs, Distribution, Load};
 pub(crate) use self::cluster::{ClusterCommand, OrderArgs, PartitionCommand, WholeCommand};
 #[cfg(test)]
 pub(crate) use self::health::Awaited;

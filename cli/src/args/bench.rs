@@ -44,6 +44,32 @@ pub(crate) struct BenchArgs {
     /// Seed of the keys, the values and their order; the same seed repeats them.
     #[arg(long, default_value_t = 1)]
     pub(crate) seed: u64,
+    /// Distribution of the keys that loads R and RW choose.
+    #[arg(long, value_enum, default_value = "uniform", value_name = "DISTRIBUTION")]
+    pub(crate) keys: Distribution,
+    /// Distribution of the sizes of values, from 1 byte to --size [default: all have --size].
+    #[arg(long, value_enum, value_name = "DISTRIBUTION")]
+    pub(crate) sizes: Option<Distribution>,
+    /// Send each request to the primary of its key, as a client for Redis Cluster does.
+    #[arg(long)]
+    pub(crate) cluster: bool,
+    /// Requests a second of the last phase. Each latency then counts from the time at which its request was
+    /// due, so that a stall shows in all requests that it delays [default: as many as possible].
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) rate: Option<u64>,
+    /// Run each phase on this server, too, and print the ratios: redis://HOST:PORT. Writes keys there.
+    #[arg(long, value_name = "URL")]
+    pub(crate) vs: Option<String>,
+}
+
+/// Distribution of random numbers from 1 to a bound.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Distribution {
+    /// All are equally frequent.
+    #[default]
+    Uniform,
+    /// The n-th is about 1/n as frequent as the first.
+    Zipf,
 }
 
 #[cfg(test)]

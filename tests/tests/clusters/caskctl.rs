@@ -308,6 +308,13 @@ fn bench_measures_each_kind_of_load() {
             let report = ctl(cluster, &args).await?.success()?;
             ensure!(report.contains("ops/s") && report.contains("p99"), "{load}: {report}");
         }
+        let peer = format!("redis://{}", cluster.node(0)?.addr());
+        let args = "--json bench -t RW -n 201 --rate 400 --cluster --keys zipf --sizes zipf --vs";
+        let args: Vec<&str> = args.split(' ').chain([peer.as_str()]).collect();
+        let report = ctl(cluster, &args).await?.success()?;
+        let last: serde_json::Value = serde_json::from_str(report.lines().last().unwrap_or_default())?;
+        ensure!(last["elapsed_s"].as_f64() >= Some(0.5) && last["vs"]["done"] == 201, "{last}");
+        ensure!(last["ratios"]["p99"].as_f64() > Some(0.0), "{last}");
         Ok(())
     });
 }

@@ -6,6 +6,8 @@
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 
+use crate::args::Distribution;
+
 /// Slices of the block begin within this many bytes.
 const SHIFTS: u64 = 4096;
 
@@ -15,6 +17,21 @@ pub(super) struct Dataset {
     size: usize,
     keyspace: u64,
     block: Vec<u8>,
+    keys: Distribution,
+    /// `None`: all values have `size` bytes.
+    sizes: Option<Distribution>,
+}
+
+/// Returns the number below `bound`, or 0, that a random `draw` selects. Ignores the highest bit of the draw.
+fn pick(distribution: Distribution, draw: u64, bound: u64) -> u64 {
+    let (draw, bound) = (draw & (u64::MAX >> 1), bound.max(1));
+    match distribution {
+        Distribution::Uniform => draw % bound,
+        // The inverse of the distribution function of the density 1/x, from 1 to bound + 1.
+        Distribution::Zipf => {
+            ((bound as f64 + 1.0).powf(draw as f64 / i64::MAX as f64) as u64).clamp(1, bound) - 1
+        }
+    }
 }
 
 impl Dataset {
@@ -22,7 +39,12 @@ impl Dataset {
     pub(super) fn new(seed: u64, size: usize, keyspace: u64) -> Self {
         let mut block = vec![0; size + SHIFTS as usize];
         SmallRng::seed_from_u64(seed).fill_bytes(&mut block);
-        Self { seed, size, keyspace: keyspace.max(1), block }
+        Self { seed, size, keyspace: keyspace.max(1), block, keys: Distribution::Uniform, sizes: None }
+    }
+
+    /// Returns the dataset with these distributions of random keys and of the sizes of values.
+    pub(super) fn distributed(self, keys: Distribution, sizes: Option<Distribution>) -> Self {
+        Self { keys, sizes, ..self }
     }
 
     /// Returns a pseudorandom number, always the same for the same request.
@@ -41,7 +63,7 @@ impl Dataset {
 
     /// Returns the key number of a request that takes a random key.
     pub(super) fn at_random(&self, request: u64) -> u64 {
-        self.draw(request) % self.keyspace
+        pick(self.keys, self.draw(request), self.keyspace)
     }
 
     /// Returns key number `number`.
@@ -52,13 +74,14 @@ impl Dataset {
     fn parts(&self, number: u64) -> ([u8; 8], &[u8]) {
         let hash = self.draw(!number);
         let start = (hash % SHIFTS) as usize;
-        let body = self.block.get(start..start + self.size).unwrap_or_default();
+        let body = self.block.get(start..start + self.size(number)).unwrap_or_default();
         (hash.to_le_bytes(), body)
     }
 
-    /// Returns the size of a value in bytes.
-    pub(super) fn size(&self) -> usize {
-        self.size
+    /// Returns the size of the value of key number `number`, in bytes.
+    pub(super) fn size(&self, number: u64) -> usize {
+        let drawn = self.sizes.map(|sizes| 1 + pick(sizes, self.draw(!number), self.size as u64) as usize);
+        drawn.unwrap_or(self.size).min(self.size)
     }
 
     /// Returns the value of key number `number`.
@@ -72,8 +95,8 @@ impl Dataset {
     /// Returns whether `value` is the value of key number `number`.
     pub(super) fn is_value(&self, number: u64, value: &[u8]) -> bool {
         let (stamp, body) = self.parts(number);
-        let stamped = stamp.len().min(self.size);
-        value.len() == self.size
+        let stamped = stamp.len().min(body.len());
+        value.len() == body.len()
             && value.iter().zip(stamp).all(|(byte, stamp)| *byte == stamp)
             && value.get(stamped..) == body.get(stamped..)
     }
@@ -98,6 +121,17 @@ mod tests {
                 assert!(!data.is_value(3, &data.value(3)[1..]));
             }
         }
+    }
+
+    #[test]
+    fn zipf_gives_each_decade_of_keys_the_same_share() {
+        let data = Dataset::new(1, 100, 999).distributed(Distribution::Zipf, Some(Distribution::Uniform));
+        for decade in [0..9, 9..99, 99..999] {
+            let count = (0..30_000).filter(|request| decade.contains(&data.at_random(*request))).count();
+            assert!((9_500..10_500).contains(&count), "{decade:?}: {count}");
+        }
+        assert!((0..999).all(|key| data.is_value(key, &data.value(key))));
+        assert!((45_000..55_000).contains(&(0..999).map(|key| data.value(key).len()).sum::<usize>()));
     }
 
     #[test]

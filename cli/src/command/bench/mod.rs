@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::bail;
+use caskade_tui::target::Target;
 
 use self::dataset::Dataset;
 use self::phase::{Mix, Outcome, Phase};
@@ -37,24 +38,40 @@ pub(crate) async fn run(addr: &Addr, args: &BenchArgs, out: &mut Output) -> anyh
         }
     }
     let keyspace = args.keyspace.unwrap_or(args.requests);
-    let data = Arc::new(Dataset::new(args.seed, args.size as usize, keyspace));
+    let data =
+        Arc::new(Dataset::new(args.seed, args.size as usize, keyspace).distributed(args.keys, args.sizes));
+    let peer = match &args.vs {
+        Some(url) => Some(Addr::of(Target::of_url(url)?).await),
+        None => None,
+    };
     let mut good = true;
-    for (mix, requests) in phases(args.load, args.requests, keyspace) {
-        let phase = Phase {
+    let mut phases = phases(args.load, args.requests, keyspace).into_iter();
+    while let Some((mix, requests)) = phases.next() {
+        let phase = |addr: &Addr| Phase {
             addr: addr.clone(),
             data: Arc::clone(&data),
             mix,
             requests,
             connections: args.connections,
             pipeline: args.pipeline,
+            to_primaries: args.cluster,
+            rate: args.rate.filter(|_| phases.len() == 0),
         };
-        let outcome = measured(phase).await;
+        let report = |outcome: &Outcome, sync| {
+            (report::text(args, keyspace, mix, outcome), report::json(args, keyspace, mix, outcome, sync))
+        };
+        let outcome = measured(phase(addr)).await;
         good &= outcome.is_good();
-        if out.json {
-            out.line(&report::json(args, keyspace, mix, &outcome, sync.as_deref()).to_string())?;
-        } else {
-            out.line(&report::text(args, keyspace, mix, &outcome))?;
+        let (mut text, mut json) = report(&outcome, sync.as_deref());
+        if let Some(peer) = &peer {
+            let theirs = measured(phase(peer)).await;
+            good &= theirs.is_good();
+            let ((their_text, their_json), ratios) =
+                (report(&theirs, None), report::ratios(&outcome, &theirs));
+            text = format!("{text}\nat {peer}, {their_text}\nratio to {peer}: {}", ratios.0);
+            (json["vs"], json["ratios"]) = (their_json, ratios.1);
         }
+        out.either(&text, &json)?;
         out.flush()?;
         if !good {
             break;
@@ -159,6 +176,11 @@ mod tests {
             pipeline: 16,
             keyspace: None,
             seed: 1,
+            keys: crate::args::Distribution::Uniform,
+            sizes: None,
+            cluster: false,
+            rate: None,
+            vs: None,
         };
         assert!(check_memory(&args(16)).is_ok());
         assert!(check_memory(&args(17)).unwrap_err().to_string().contains("lower -c, -P or -s"));

@@ -49,6 +49,10 @@ pub(super) struct Phase {
     pub(super) requests: u64,
     pub(super) connections: u32,
     pub(super) pipeline: u32,
+    /// Whether requests are sent to the primaries of their keys from the beginning.
+    pub(super) to_primaries: bool,
+    /// Requests a second; `None`: each connection sends as soon as it has its answers.
+    pub(super) rate: Option<u64>,
 }
 
 /// Progress of all connections together.
@@ -142,7 +146,7 @@ impl Phase {
         let phase = Arc::new(self);
         let start = Instant::now();
         let connections: Vec<_> = (0..phase.connections)
-            .map(|_| tokio::spawn(connection(Arc::clone(&phase), Arc::clone(&counters))))
+            .map(|_| tokio::spawn(connection(Arc::clone(&phase), Arc::clone(&counters), start)))
             .collect();
         let mut total = Outcome::new();
         for connection in connections {
@@ -159,11 +163,13 @@ impl Phase {
         total
     }
 
-    /// Takes the next requests, at most one pipeline; returns none when all are taken.
-    fn take(&self, counters: &Counters) -> Vec<Request> {
+    /// Takes the next requests, at most one pipeline; returns none when all are taken. With a rate, also returns
+    /// the time from the start of the phase at which they are due.
+    fn take(&self, counters: &Counters) -> (Vec<Request>, Option<Duration>) {
         let first = counters.taken.fetch_add(u64::from(self.pipeline), Ordering::Relaxed);
         let end = (first + u64::from(self.pipeline)).min(self.requests);
-        (first..end).map(|number| self.request(number)).collect()
+        let due = self.rate.map(|rate| Duration::from_secs_f64(first as f64 / rate as f64));
+        ((first..end).map(|number| self.request(number)).collect(), due)
     }
 
     fn request(&self, number: u64) -> Request {
@@ -203,7 +209,7 @@ impl Phase {
             }
         }
         outcome.done += 1;
-        outcome.value_bytes += self.data.size() as u64;
+        outcome.value_bytes += self.data.size(request.key) as u64;
     }
 }
 
@@ -216,9 +222,11 @@ fn wrong(key: &str, answer: &Value) -> String {
 }
 
 /// Sends pipelines until no requests are left, or [`FAILURES_MAX`] pipelines in a row had no answer.
-async fn connection(phase: Arc<Phase>, counters: Arc<Counters>) -> Outcome {
+async fn connection(phase: Arc<Phase>, counters: Arc<Counters>, start: Instant) -> Outcome {
     let mut outcome = Outcome::new();
-    let mut router = Router::new(&phase.addr);
+    // The loop reports a failure to connect.
+    let routed = if phase.to_primaries { Router::to_primaries(&phase.addr).await.ok() } else { None };
+    let mut router = routed.unwrap_or_else(|| Router::new(&phase.addr));
     let mut failures = 0;
     while failures < FAILURES_MAX {
         if let Err(error) = router.connect_first().await {
@@ -227,25 +235,43 @@ async fn connection(phase: Arc<Phase>, counters: Arc<Counters>) -> Outcome {
             tokio::time::sleep(RECONNECT_PAUSE).await;
             continue;
         }
-        let requests = phase.take(&counters);
+        let (requests, due) = phase.take(&counters);
         if requests.is_empty() {
             break;
         }
-        let answered = pipeline(&phase, &mut router, &requests, &mut outcome).await;
+        let since = turn(due.map(|due| start + due)).await;
+        let answered = pipeline(&phase, &mut router, &requests, since, &mut outcome).await;
         failures = if answered { 0 } else { failures + 1 };
         counters.answered.fetch_add(requests.len() as u64, Ordering::Relaxed);
     }
     outcome
 }
 
+/// Waits until requests are due. Returns the time from which their latency counts: the due time, if earlier
+/// answers have delayed them. Otherwise a stall would hide in the requests that it prevents ("coordinated
+/// omission", Tene 2013). The lateness of the timer does not count.
+async fn turn(due: Option<Instant>) -> Instant {
+    match due {
+        Some(due) if due <= Instant::now() => return due,
+        Some(due) => tokio::time::sleep_until(due.into()).await,
+        None => {}
+    }
+    Instant::now()
+}
+
 /// Sends requests and records their answers. Returns whether a node answered any of them.
-async fn pipeline(phase: &Phase, router: &mut Router, requests: &[Request], outcome: &mut Outcome) -> bool {
+async fn pipeline(
+    phase: &Phase,
+    router: &mut Router,
+    requests: &[Request],
+    since: Instant,
+    outcome: &mut Outcome,
+) -> bool {
     let slot = |request: &Request| Some(slot_of(phase.data.key(request.key).as_bytes()));
     let command = |index: usize| requests.get(index).map_or_else(Cmd::new, |request| phase.command(*request));
     let batch = Batch { slots: requests.iter().map(slot).collect(), command: &command };
-    let start = Instant::now();
     let answers = router.ask_all(&batch).await;
-    let latency_us = start.elapsed().as_micros().min(u128::from(LATENCY_US_MAX)) as u64;
+    let latency_us = since.elapsed().as_micros().min(u128::from(LATENCY_US_MAX)) as u64;
     let answered = answers.iter().filter(|answer| matches!(answer, Ok(_) | Err(ClientError::Refused { .. })));
     let answered = answered.count() as u64;
     outcome.latency_us.saturating_record_n(latency_us, answered);
@@ -269,14 +295,26 @@ mod tests {
             requests,
             connections: 2,
             pipeline: 4,
+            to_primaries: false,
+            rate: None,
         }
     }
 
     #[test]
     fn requests_are_taken_once_each_and_no_more() {
         let (phase, counters) = (phase(Mix::Write, 10), Counters::new());
-        let taken: Vec<usize> = (0..4).map(|_| phase.take(&counters).len()).collect();
+        let taken: Vec<usize> = (0..4).map(|_| phase.take(&counters).0.len()).collect();
         assert_eq!(taken, [4, 4, 2, 0]);
+    }
+
+    #[tokio::test]
+    async fn late_request_counts_from_the_time_at_which_it_was_due() {
+        let (phase, counters) = (Phase { rate: Some(8), ..phase(Mix::Write, 10) }, Counters::new());
+        let due = [(); 3].map(|()| phase.take(&counters).1.unwrap().as_millis());
+        assert_eq!(due, [0, 500, 1000]);
+        let soon = Instant::now() + Duration::from_millis(20);
+        assert!(turn(Some(soon)).await >= soon);
+        assert_eq!(turn(Some(soon)).await, soon);
     }
 
     #[test]

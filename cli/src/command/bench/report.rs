@@ -29,6 +29,17 @@ fn mb_per_s(outcome: &Outcome) -> f64 {
     outcome.value_bytes as f64 / 1e6 / outcome.elapsed.as_secs_f64().max(1e-9)
 }
 
+/// Returns the ratios of one phase's throughput and latencies to those of another, as text and as JSON.
+pub(super) fn ratios(ours: &Outcome, theirs: &Outcome) -> (String, Value) {
+    let throughput = ops_per_s(ours) / ops_per_s(theirs);
+    let [p50, p99] = [50.0, 99.0].map(|percent| {
+        ours.latency_us.value_at_percentile(percent) as f64
+            / theirs.latency_us.value_at_percentile(percent) as f64
+    });
+    let text = format!("throughput {throughput:.2}, p50 {p50:.2}, p99 {p99:.2}");
+    (text, json!({ "ops_per_s": throughput, "p50": p50, "p99": p99 }))
+}
+
 /// Formats the report as text.
 pub(super) fn text(args: &BenchArgs, keyspace: u64, mix: Mix, outcome: &Outcome) -> String {
     let BenchArgs { size, connections, pipeline, seed, .. } = args;
@@ -39,14 +50,15 @@ pub(super) fn text(args: &BenchArgs, keyspace: u64, mix: Mix, outcome: &Outcome)
         .map(|(name, percent)| format!("{name} {}  ", ms(latency.value_at_percentile(*percent))))
         .collect();
     let mut text = format!(
-        "{} {}: {} requests, values of {}, {connections} connections, pipeline {pipeline}, {} keys, \
-         seed {seed}\n\
+        "{} {}: {} requests, values of {}{}, {connections} connections, pipeline {pipeline}, \
+         {} keys, seed {seed}\n\
          \x20 throughput  {} ops/s  {:.2} MB/s  in {:.2} s\n\
          \x20 latency ms  min {}  {percentiles}max {}\n\
          \x20 errors      {}, wrong values {}",
         load_name(args.load),
         mix.name(),
         count(outcome.done),
+        if args.sizes.is_some() { "up to " } else { "" },
         units::bytes(*size as f64),
         count(keyspace),
         count(ops_per_s(outcome).round() as u64),
