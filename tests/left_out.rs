@@ -7,7 +7,7 @@
 const SHARES: [(&str, &str); 11] = [
     ("backups", "CASKADE_BACKUP_KEYS=1000000 cargo test --workspace --test clusters backup::"),
     ("imports", "CASKADE_MIGRATE_KEYS=200000 cargo test --workspace --test clusters migrate::"),
-    ("simulated clusters with faults", "cargo run -p caskade-sim -- --seeds 20000 --from 10000"),
+    ("simulated clusters with faults", "cargo run -p caskade-sim --profile seeds -- --seeds 20000"),
     ("faults one after another", "CASKADE_CHAOS_ROUNDS=200 cargo test --workspace --test clusters chaos::"),
     ("failovers", "CASKADE_FAILOVER_ROUNDS=20 cargo test --workspace --test clusters failover::"),
     ("locks", "CASKADE_LOCKS_SECONDS=600 cargo test --workspace --test clusters locks::"),

@@ -242,6 +242,11 @@ impl Store {
         self.0.merges.collected(partition)
     }
 
+    /// Returns the bytes of appends that wait for the disk.
+    pub fn waiting_bytes(&self) -> usize {
+        self.0.log.waiting_bytes()
+    }
+
     /// Returns the bytes that the log has written since the store was opened. Takes no lock.
     pub fn appended_bytes(&self) -> u64 {
         self.0.log.counters().bytes.load(std::sync::atomic::Ordering::Relaxed)

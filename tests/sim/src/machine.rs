@@ -12,6 +12,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rand::RngExt;
 use rand::rngs::StdRng;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// True wall-clock time at the beginning of a simulation, in milliseconds since 1970.
@@ -135,13 +136,15 @@ pub struct SimMachine {
     began: Instant,
     clocks: Clocks,
     state: Mutex<State>,
+    /// Signals the beginning of each step.
+    stepping: Notify,
 }
 
 impl SimMachine {
     /// Creates a running machine.
     pub fn new(name: Arc<str>, began: Instant, clocks: Clocks) -> Arc<Self> {
         let state = Mutex::new(State { status: Status::Running, parked: Vec::new() });
-        Arc::new(Self { name, began, clocks, state })
+        Arc::new(Self { name, began, clocks, state, stepping: Notify::new() })
     }
 
     /// Stops its tasks where they are (SIGSTOP); its clocks run on.
@@ -190,10 +193,16 @@ impl SimMachine {
 
     /// Runs `f` as a step of this machine, for the trace.
     pub fn step<T>(&self, f: impl FnOnce() -> T) -> T {
+        self.stepping.notify_waiters();
         let before = CURRENT.replace(Some(Arc::clone(&self.name)));
         let result = f();
         CURRENT.set(before);
         result
+    }
+
+    /// Waits until the machine has made another step.
+    pub async fn next_step(&self) {
+        self.stepping.notified().await;
     }
 
     /// Returns its monotonic clock, in milliseconds.

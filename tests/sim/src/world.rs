@@ -357,7 +357,7 @@ impl World {
         // The tasks of a half-assembled node run no further; the seed fails.
         let crashed = machine.clone();
         host.supervisor().on_end(move || crashed.kill());
-        host.spawn(run_disk(engine.clone(), self.settings.sync, seed, sync_pause_us));
+        host.spawn(run_disk(machine.clone(), engine.clone(), self.settings.sync, seed, sync_pause_us));
         let since_us = crate::machine::virtual_us();
         self.process_changed_us = since_us;
         self.nodes[number].process = Some(Process { node, machine, host, engine, since_us, ending: None });
@@ -521,10 +521,23 @@ fn settling(state: &ClusterState) -> Vec<Change> {
 }
 
 /// Does the work of an engine's threads: commits waiting appends, and merges at intervals.
-async fn run_disk(engine: Store, sync: SyncPolicy, seed: u64, sync_pause_us: Arc<AtomicU64>) {
+async fn run_disk(
+    machine: Arc<SimMachine>,
+    engine: Store,
+    sync: SyncPolicy,
+    seed: u64,
+    sync_pause_us: Arc<AtomicU64>,
+) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut maintained = Instant::now();
     loop {
+        // Only a step of the machine can append: an idle disk needs no timers.
+        while sync == SyncPolicy::Always
+            && engine.waiting_bytes() == 0
+            && maintained.elapsed() < MAINTENANCE_PAUSE
+        {
+            machine.next_step().await;
+        }
         let longest = sync_pause_us.load(Ordering::Relaxed);
         let (idle, busy) = (rng.random_range(0..=longest / 2), rng.random_range(longest / 4..=longest / 2));
         tokio::time::sleep(Duration::from_micros(idle)).await;
