@@ -85,7 +85,8 @@ pub(crate) async fn find_cluster(
                 if first_is_itself && (bootstrap.len() == 1 || rounds >= FOUNDING_ROUNDS) {
                     return Ok(None);
                 }
-                if rounds % 20 == 1 {
+                // Not for the first rounds: nodes that start together find each other within a second.
+                if rounds % 20 == 3 {
                     tracing::warn!(?bootstrap, "no bootstrap peer has answered yet; this node retries");
                 }
             }
