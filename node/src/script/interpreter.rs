@@ -1,6 +1,6 @@
 //! One Lua state, which runs one script or function at a time.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -76,9 +76,9 @@ pub(crate) struct Interpreter {
     call: Function,
     /// The global variables of scripts.
     globals: Table,
-    compiled: HashMap<Arc<str>, Function>,
+    compiled: BTreeMap<Arc<str>, Function>,
     /// The functions of libraries by digest.
-    libraries: HashMap<Arc<str>, Table>,
+    libraries: BTreeMap<Arc<str>, Table>,
 }
 
 impl Interpreter {
@@ -93,7 +93,7 @@ impl Interpreter {
         let native = native::table(&lua, version)?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=prelude");
         let (run, load, call, globals) = prelude.call(native)?;
-        Ok(Self { lua, run, load, call, globals, compiled: HashMap::new(), libraries: HashMap::new() })
+        Ok(Self { lua, run, load, call, globals, compiled: BTreeMap::new(), libraries: BTreeMap::new() })
     }
 
     /// Compiles a script, unless it has been compiled before.

@@ -43,10 +43,12 @@ fn run(lua: &Lua, args: MultiValue) -> (Reply, bool) {
     let Some(Run { commands: Some(commands), resp3, .. }) = run.as_deref_mut() else {
         return (Reply::error("ERR redis.call can only be used while a script runs"), false);
     };
-    let reply = match args.into_iter().map(Argument::of).collect::<Option<Vec<_>>>().as_deref() {
-        Some([]) => Reply::error("ERR Please specify at least one argument for this redis lib call"),
-        Some(args) => commands.run(args, *resp3),
-        None => Reply::error("ERR Lua redis lib command arguments must be strings or integers"),
+    let (count, mut converted) = (args.len(), Vec::with_capacity(args.len()));
+    converted.extend(args.into_iter().map_while(Argument::of));
+    let reply = match count {
+        0 => Reply::error("ERR Please specify at least one argument for this redis lib call"),
+        _ if converted.len() == count => commands.run(&converted, *resp3),
+        _ => Reply::error("ERR Lua redis lib command arguments must be strings or integers"),
     };
     (reply, *resp3)
 }

@@ -5,7 +5,7 @@
 //! waits until no other long script runs. So hostile scripts use one processor at most.
 
 use std::cell::Cell;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -43,7 +43,7 @@ const QUEUES: usize = 256;
 struct Known {
     scripts: HashMap<Arc<str>, Script>,
     /// Spares the computation of the digest for a script that clients send again.
-    by_source: HashMap<Bytes, Script>,
+    by_source: BTreeMap<Bytes, Script>,
     order: VecDeque<Arc<str>>,
     bytes: usize,
 }

@@ -8,6 +8,9 @@ use crate::frontend::resp::reply::{Gather, Shape, encode_many, write_error};
 use crate::kv::{Action, Operation, Outcome};
 
 pub(super) fn del(context: &mut Context<'_>, args: Args<'_>) -> Handled {
+    if args.len() == 2 {
+        return Ok(Reply::One(context.submit(args.bytes(1), Action::Delete), Shape::Changed));
+    }
     each(context, args, Action::Delete, Gather::CountChanged)
 }
 

@@ -25,16 +25,13 @@ use super::transactions::{self, Part};
 use crate::frontend::resp::client::Client;
 use crate::frontend::resp::encoder::{Encoder, Protocol};
 use crate::frontend::resp::parser::{Args, OwnedArgs};
-use crate::frontend::resp::reply::{Refusal, abandoned_task, write_error};
+use crate::frontend::resp::reply::{Refusal, Shape, What, abandoned_task, count_read, write_error};
 use crate::frontend::resp::reply_tree;
 use crate::frontend::resp::scripts::Call;
 use crate::frontend::resp::state::ServerState;
 use crate::frontend::stats::Tally;
 use crate::kv::{Action, Newest, Operation, Outcome, STEPS_MAX, Step, Ticket, Transaction};
 use crate::script::{Argument, Commands, Program, Reply, Script};
-
-/// Room for the encoded reply to a command of a script; most replies fit.
-const REPLY_BYTES: usize = 128;
 
 const BARRED: &str = "ERR This Redis command is not allowed from script";
 const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
@@ -191,8 +188,8 @@ pub(super) fn start(
         return Ok(Handle::Later(Box::pin(async move { encode(job.run().await, protocol) })));
     };
     context.client.calls = Some(Arc::<Mutex<Calls>>::clone(&job.calls));
-    let Ran { reply, tally, written } = ran?;
-    context.tally.merge(tally);
+    let Ran { reply, written } = ran?;
+    context.tally.merge(job.calls.lock().tally);
     let Some(written) = written else {
         reply_tree::encode(&reply, &mut context.to, context.tally);
         return Ok(Handle::Written);
@@ -220,8 +217,8 @@ fn queue(
         let ran = async move {
             let job = job.await?;
             let reply = job.run_on(&newest).await?;
-            let (steps, tally) = job.calls.lock().end();
-            Ok((encode(Ok((reply, tally)), protocol), steps))
+            let mut calls = job.calls.lock();
+            Ok((encode(Ok((reply, calls.tally)), protocol), calls.copies.get_mut().end()))
         };
         ran.map(move |ran| ran.unwrap_or_else(|refusal| (encode(Err(refusal), protocol), Vec::new()))).boxed()
     };
@@ -249,7 +246,6 @@ fn encode(done: Done, protocol: Protocol) -> Later {
 /// A program that has run.
 struct Ran {
     reply: Reply,
-    tally: Tally,
     /// The write of its effects. `None`: it had none, and all that it saw was published.
     written: Option<Written>,
 }
@@ -318,7 +314,7 @@ impl Job {
                 None => read(&self.server, &self.call.keys).await?,
             };
             let reply = self.run_on(&newest).await?;
-            let Ran { reply, tally, written } = self.write(newest, reply);
+            let Ran { reply, written } = self.write(newest, reply);
             if is_at_hand {
                 // The next script sees what this one has written, although it is not published yet.
                 turn = None;
@@ -328,7 +324,7 @@ impl Job {
                 None => true,
             };
             if is_done {
-                return Ok((reply, tally));
+                return Ok((reply, self.calls.lock().tally));
             }
             if Instant::now() >= end {
                 return Err(CONTENDED.into());
@@ -354,14 +350,14 @@ impl Job {
 
     /// Starts the write of the effects of a run that saw these states.
     fn write(&self, newest: Newest, reply: Reply) -> Ran {
-        let (steps, tally) = self.calls.lock().end();
+        let steps = self.calls.lock().copies.get_mut().end();
         let changes = !steps.is_empty();
         let key = self.call.keys.first().filter(|_| changes || newest.is_pending);
         let written = key.map(|key| {
             let action = if_unchanged(newest, steps);
             Written { ticket: self.server.keyspace.submit(Operation { key: key.clone(), action }), changes }
         });
-        Ran { reply, tally, written }
+        Ran { reply, written }
     }
 }
 
@@ -420,11 +416,6 @@ impl Calls {
         self.copies.get_mut().begin(newest, self.server.keyspace.cluster_ms());
     }
 
-    /// Ends a run. Returns the steps that changed something, and the counts of its commands.
-    fn end(&mut self) -> (Vec<Step>, Tally) {
-        (self.copies.get_mut().end(), std::mem::take(&mut self.tally))
-    }
-
     /// Checks a command of the script.
     ///
     /// # Errors
@@ -453,13 +444,13 @@ impl Calls {
         Ok(command)
     }
 
-    /// Runs a command, and returns its encoded reply.
+    /// Runs a command, and returns its reply.
     fn call(
         &mut self,
         command: &'static Command,
         args: Args<'_>,
         protocol: Protocol,
-    ) -> Result<Vec<u8>, Refusal> {
+    ) -> Result<Reply, Refusal> {
         let mut out = Vec::new();
         let mut context = Context {
             table: self.table,
@@ -470,11 +461,15 @@ impl Calls {
             within: None,
         };
         match transactions::part(&mut context, command, args, Within::Script(&self.copies)) {
-            Part::Written(bytes) => Ok(bytes),
+            Part::Written(bytes) => Ok(reply_tree::parse(&bytes)),
+            // A value may be large: it is not encoded and parsed again.
+            Part::Waits(What::One(Ticket::Ready(Ok(Outcome::Entry(entry))), Shape::Value)) => {
+                count_read(entry.is_some(), &mut self.tally);
+                Ok(entry.map_or(Reply::Null, |entry| Reply::Bulk(entry.value)))
+            }
             Part::Waits(what) => {
-                out.reserve(REPLY_BYTES);
                 what.encode(&mut Encoder::new(&mut out, protocol), &mut self.tally);
-                Ok(out)
+                Ok(reply_tree::parse(&out))
             }
             Part::Works(_) | Part::LogsIn(_) => Err(BARRED.into()),
         }
@@ -495,9 +490,7 @@ impl Commands for Arc<Mutex<Calls>> {
         let owned = OwnedArgs::of(args);
         let args = owned.as_args();
         let protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
-        match calls.check(args).and_then(|command| calls.call(command, args, protocol)) {
-            Ok(bytes) => reply_tree::parse(&bytes),
-            Err(refusal) => refused(&refusal),
-        }
+        let reply = calls.check(args).and_then(|command| calls.call(command, args, protocol));
+        reply.unwrap_or_else(|refusal| refused(&refusal))
     }
 }
