@@ -12,6 +12,13 @@ use crate::program::run_for;
 const INSTALL_MAX: Duration = Duration::from_secs(120);
 const SCRIPT_MAX: Duration = Duration::from_secs(120);
 
+/// Runs the pip that comes with Python from its archive, as `ensurepip` does. To install pip into each
+/// environment takes longer than most tests.
+const RUN_PIP: &str = "import ensurepip, glob, runpy, sys, sysconfig
+folders = [ensurepip.__path__[0] + '/_bundled', sysconfig.get_config_var('WHEEL_PKG_DIR')]
+sys.path[:0] = [wheel for folder in folders for wheel in glob.glob(f'{folder}/pip-*.whl')]
+runpy.run_module('pip', run_name='__main__')";
+
 /// A virtual environment. Dropping it removes its files.
 #[derive(Debug)]
 pub struct Python {
@@ -40,12 +47,13 @@ impl Python {
         let folder = tempfile::tempdir()?;
         let place = folder.path().join("python");
         let mut make = Command::new("python3");
-        make.args(["-m", "venv"]).arg(&place);
+        make.args(["-m", "venv", "--without-pip"]).arg(&place);
         let made = run_for(make, INSTALL_MAX).await.and_then(|finished| finished.success());
         made.context("python3 cannot create an environment (Debian: python3-venv)")?;
         let program = place.join("bin/python");
         let mut install = Command::new(&program);
-        install.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check"]).args(packages);
+        install.args(["-c", RUN_PIP, "install", "--quiet", "--disable-pip-version-check", "--no-compile"]);
+        install.args(packages);
         let installed = run_for(install, INSTALL_MAX).await.and_then(|finished| finished.success());
         installed.with_context(|| format!("pip cannot install {}", packages.join(" ")))?;
         Ok(Self { program, _folder: folder })
