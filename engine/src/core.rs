@@ -19,7 +19,7 @@ use crate::history::History;
 use crate::keydir::{Candidate, Keydir, Published, position_of};
 use crate::log::Log;
 use crate::log::record::{Appended, AppendedRecord, Done, Prepared, Unwritten};
-use crate::merge::state::Merges;
+use crate::merge_state::Merges;
 use crate::options::Options;
 use crate::record::{InventoryEntry, Record, Version};
 use crate::slots::{Partition, all_partitions, partition_of};

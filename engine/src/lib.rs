@@ -75,6 +75,7 @@ mod keydir;
 mod length;
 mod log;
 mod merge;
+mod merge_state;
 mod metadata;
 #[cfg(all(feature = "mutations", debug_assertions))]
 pub mod mutation;

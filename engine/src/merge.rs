@@ -33,7 +33,6 @@ mod output;
 mod run;
 mod select;
 mod space;
-pub(crate) mod state;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

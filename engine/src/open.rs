@@ -17,7 +17,7 @@ use crate::history::History;
 use crate::keydir::Keydir;
 use crate::log::Log;
 use crate::merge::fit_file_limit;
-use crate::merge::state::Merges;
+use crate::merge_state::Merges;
 use crate::options::Options;
 use crate::recovery::{Recovered, Recovery, recover, set_strays_aside};
 use crate::stripes::Embedded;

@@ -12,8 +12,7 @@ use caskade_engine::slots::all_partitions;
 
 use super::Admin;
 use crate::api::{GiveUpAnswer, GivenUpPartition};
-use crate::cluster::give_up::{Cause, Loss};
-use crate::cluster::state::{Change, ClusterState, Verdict};
+use crate::cluster::state::{Cause, Change, ClusterState, Loss, Verdict};
 use crate::data::{DamagedPartition, DamagedRecord};
 use crate::id::{NodeId, Partition};
 

@@ -15,16 +15,13 @@ use bytes::Bytes;
 use super::operations::Promotion;
 use super::ring::{self, Ring, RingMember};
 use super::state::{
-    Announcement, Change, ClusterState, Member, MemberStatus, PartitionState, Plan, PrimaryRef, Replica,
-    ReplicaRef, ReplicaRole, StoreCondition, Verdict,
+    Announcement, Change, ClusterState, Member, MemberStatus, PartitionState, Plan, PrimaryRef, Rejected,
+    Replica, ReplicaRef, ReplicaRole, StoreCondition, Verdict,
 };
 use crate::documents::{DOCUMENT_BYTES_MAX, Document, DocumentName};
 use crate::id::{ClusterId, Epoch, Incarnation, NodeId, Partition};
 use crate::mutation::{Mutation, planted};
 use caskade_engine::slots::all_partitions;
-
-/// Reason why a change is void.
-pub(super) type Rejected = String;
 
 impl ClusterState {
     /// Applies the changes in order. If at least one of them is applied, the epoch grows by one.

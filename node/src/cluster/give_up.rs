@@ -18,40 +18,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
-use super::apply::Rejected;
-use super::state::{ClusterState, Member, MemberStatus, PartitionState, Replica, ReplicaRole, StandIn};
-use super::takeover::OlderGeneration;
-use crate::id::{Epoch, Incarnation, NodeId, Partition, Term};
-
-/// Reason why the last complete copy of a partition does not serve all of it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Cause {
-    /// Its node is down.
-    Down,
-    /// Its node is up, and its store was found damaged when it was opened: it may lack any record of the
-    /// partition.
-    Damaged,
-    /// Its node is up, and it has records that no copy holds whole. The node deletes their keys after this is
-    /// committed; the committed state stays as it is.
-    Records,
-}
-
-/// One partition that is given up, as the proposer saw it. Rejected unless all of it is unchanged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Loss {
-    /// The partition.
-    pub partition: Partition,
-    /// Its term.
-    pub term: Term,
-    /// The node of its primary, the last in-sync replica.
-    pub holder: NodeId,
-    /// The registered incarnation of that node.
-    pub incarnation: Incarnation,
-    /// Fault of that copy.
-    pub cause: Cause,
-}
+use super::state::{
+    Cause, ClusterState, Loss, Member, MemberStatus, OlderGeneration, PartitionState, Rejected, Replica,
+    ReplicaRole, StandIn,
+};
+use crate::id::{Epoch, NodeId, Partition};
 
 impl ClusterState {
     /// Applies [`Change::GiveUp`](super::state::Change::GiveUp): all losses or, if one is void, none.

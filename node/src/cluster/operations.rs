@@ -14,9 +14,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::apply::Rejected;
 use super::ring::Ring;
-use super::state::{Change, ClusterState, Member, MemberStatus, Plan};
+use super::state::{Change, ClusterState, Member, MemberStatus, Plan, Rejected};
 use super::words::counted;
 use crate::id::{Epoch, Incarnation, NodeId};
 use caskade_engine::slots::all_partitions;

@@ -9,11 +9,7 @@ use std::ops::RangeInclusive;
 
 pub use caskade_api::{PROTOCOL_MAX, PROTOCOL_MIN};
 
-use super::apply::Rejected;
-use super::state::{Announcement, ClusterState};
-
-/// Number of a version of the peer protocol. 0: no version is in use, because no cluster is founded.
-pub type ProtocolVersion = u16;
+use super::state::{Announcement, ClusterState, ProtocolVersion, Rejected};
 
 /// Highest version that tests of upgrades may announce. Its messages are those of [`PROTOCOL_MAX`].
 const PROTOCOL_OF_TESTS: ProtocolVersion = PROTOCOL_MAX + 1;

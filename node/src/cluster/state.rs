@@ -4,20 +4,20 @@
 //! applied the same entries has the same state. A change whose conditions no longer hold is void: it changes
 //! nothing, and its verdict has the reason.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::give_up::Loss;
 use super::operations::{AdminOperation, Basis, Placement, Plans, Promotion, Removed};
-use super::protocol::ProtocolVersion;
 use super::ring::Ring;
-use super::takeover::{OlderGeneration, TakenOver, Takeover};
 use crate::documents::{DocumentName, Documents};
 use crate::id::{ClusterId, Epoch, Incarnation, NodeId, Partition, Term};
+
+/// Number of a version of the peer protocol. 0: no version is in use, because no cluster is founded.
+pub type ProtocolVersion = u16;
 
 /// Announcement of a node that wants to become a member, or that returns as one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -403,4 +403,67 @@ pub enum Verdict {
     Applied,
     /// The change was void, for this reason.
     Rejected(String),
+}
+
+/// Reason why a change is void.
+pub(super) type Rejected = String;
+
+/// Reason why the last complete copy of a partition does not serve all of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Cause {
+    /// Its node is down.
+    Down,
+    /// Its node is up, and its store was found damaged when it was opened: it may lack any record of the
+    /// partition.
+    Damaged,
+    /// Its node is up, and it has records that no copy holds whole. The node deletes their keys after this is
+    /// committed; the committed state stays as it is.
+    Records,
+}
+
+/// One partition that is given up, as the proposer saw it. Rejected unless all of it is unchanged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Loss {
+    /// The partition.
+    pub partition: Partition,
+    /// Its term.
+    pub term: Term,
+    /// The node of its primary, the last in-sync replica.
+    pub holder: NodeId,
+    /// The registered incarnation of that node.
+    pub incarnation: Incarnation,
+    /// Fault of that copy.
+    pub cause: Cause,
+}
+
+/// The takeover from which a state descends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TakenOver {
+    /// The node that took over.
+    pub by: NodeId,
+    /// The first epoch of the generation.
+    pub epoch: Epoch,
+}
+
+/// Bounds of the records that a copy of an older generation may have and the present one never had.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OlderGeneration {
+    /// The first term of the generation that gave up the copy. Older records were written before it, or by
+    /// the lost side.
+    pub first_term: Term,
+    /// The highest version of the base at that time, if known: the base never had newer records of this copy.
+    pub seen: Option<u64>,
+}
+
+/// The foundation of a new generation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Takeover {
+    /// The node that founds it.
+    pub by: NodeId,
+    /// The last state of this node.
+    pub from: Box<ClusterState>,
+    /// The other members that answer this node.
+    pub reachable: BTreeSet<NodeId>,
+    /// The highest version in the node's store, by partition.
+    pub seen: Vec<u64>,
 }

@@ -16,8 +16,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::apply::Rejected;
-use super::state::{ClusterState, MemberStatus, PartitionState, ReplicaRole};
+use super::state::{
+    ClusterState, MemberStatus, OlderGeneration, PartitionState, Rejected, ReplicaRole, TakenOver, Takeover,
+};
 use super::terms::TERM_MAX;
 use crate::id::{Epoch, NodeId, Term};
 use crate::mutation::{Mutation, planted};
@@ -35,38 +36,6 @@ pub struct Generation {
     /// The node that took over; `None` in the first generation. Two logs of the same number have different
     /// nodes.
     pub by: Option<NodeId>,
-}
-
-/// The takeover from which a state descends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TakenOver {
-    /// The node that took over.
-    pub by: NodeId,
-    /// The first epoch of the generation.
-    pub epoch: Epoch,
-}
-
-/// Bounds of the records that a copy of an older generation may have and the present one never had.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OlderGeneration {
-    /// The first term of the generation that gave up the copy. Older records were written before it, or by
-    /// the lost side.
-    pub first_term: Term,
-    /// The highest version of the base at that time, if known: the base never had newer records of this copy.
-    pub seen: Option<u64>,
-}
-
-/// The foundation of a new generation.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Takeover {
-    /// The node that founds it.
-    pub by: NodeId,
-    /// The last state of this node.
-    pub from: Box<ClusterState>,
-    /// The other members that answer this node.
-    pub reachable: BTreeSet<NodeId>,
-    /// The highest version in the node's store, by partition.
-    pub seen: Vec<u64>,
 }
 
 /// Number of partitions that a takeover preserves, by availability.

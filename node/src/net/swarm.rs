@@ -29,10 +29,12 @@ use tokio::task::JoinHandle;
 
 use super::admission::{Admission, AdmissionError, HANDSHAKE_MS_MAX};
 use super::muxer::ClosedAtOnce;
+use super::observed::{Observed, Unresolved};
 use super::pending_admissions::{Metered, PendingAdmissions};
+use super::stats::Counters;
 use super::{
-    Class, Counters, DialError, Handler, NetError, Network, NetworkConfig, Observed, Refusals, Refused,
-    Shared, Stopper, Unresolved, address, answer, gossip, node_of,
+    Class, Command, DialError, Handler, NetError, Network, NetworkConfig, Refusals, Refused, Shared, Stopper,
+    address, answer, gossip, node_of,
 };
 use crate::id::NodeId;
 use crate::supervise::{Part, contained};
@@ -51,20 +53,6 @@ const CONNECTIONS_PER_PEER_MAX: u32 = 8;
 /// reserve for reopened ones.
 const SUBSTREAMS_MAX: usize = 64;
 const SUBSTREAMS_OPENING_MAX: usize = 32;
-
-/// Request to the swarm task.
-pub(super) enum Command {
-    /// Connect to the node at this address.
-    Dial { address: Multiaddr, reply: oneshot::Sender<Result<NodeId, DialError>> },
-    /// Connect to this peer at one of these addresses, unless it is connected.
-    Connect { node: NodeId, addresses: Vec<Multiaddr>, reply: oneshot::Sender<Result<(), String>> },
-    /// Subscribe to a topic and publish to it.
-    Subscribe(String),
-    /// Publish a gossip message.
-    Publish(Vec<u8>),
-    /// Close the connections to a peer.
-    Disconnect(NodeId),
-}
 
 #[derive(NetworkBehaviour)]
 struct Behaviour {

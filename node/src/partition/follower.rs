@@ -6,8 +6,7 @@
 //! opens.
 
 use super::event::Rejection;
-use crate::cluster::state::ReplicaRef;
-use crate::cluster::takeover::OlderGeneration;
+use crate::cluster::state::{OlderGeneration, ReplicaRef};
 use crate::id::{Epoch, NodeId};
 use crate::mutation::{Mutation, planted};
 

@@ -21,8 +21,8 @@ use tokio::sync::oneshot;
 
 pub use self::compare::{answer_early, compare};
 use crate::api::TakeoverAnswer;
-use crate::cluster::state::{Change, ClusterState};
-use crate::cluster::takeover::{Prospect, Takeover};
+use crate::cluster::state::{Change, ClusterState, Takeover};
+use crate::cluster::takeover::Prospect;
 use crate::config::PairTakeover;
 use crate::context::Context;
 use crate::control::{Control, ControlAnswer, ControlRequest, GenerationReport};

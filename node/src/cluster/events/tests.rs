@@ -312,7 +312,7 @@ fn what_an_operator_does_is_reported() {
 
 #[test]
 fn last_copy_that_is_given_up_is_reported_as_that_and_not_as_a_failover() {
-    use super::super::give_up::{Cause, Loss};
+    use super::super::state::{Cause, Loss};
 
     let state = cluster_of(3);
     let gone = node(2).short();

@@ -22,8 +22,7 @@ use parking_lot::Mutex;
 
 use super::transfer::{CopyError, POSITIONS_PER_ASK, ROOM_PAUSE, Transfer, Transfers, unexpected};
 use crate::cluster::events::Severity;
-use crate::cluster::state::ClusterState;
-use crate::cluster::takeover::OlderGeneration;
+use crate::cluster::state::{ClusterState, OlderGeneration};
 use crate::data::cells::Cells;
 use crate::data::message::{BulkAction, BulkAnswer};
 use crate::data::shared::Shared;

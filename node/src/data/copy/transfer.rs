@@ -7,7 +7,7 @@ use bytes::Bytes;
 use caskade_engine::Record;
 use tokio::sync::oneshot;
 
-use crate::cluster::takeover::OlderGeneration;
+use crate::cluster::state::OlderGeneration;
 use crate::data::cells::{Cells, PrimaryState};
 use crate::data::message::{
     Bulk, BulkAction, BulkAnswer, MESSAGE_BYTES_MAX, ReplicationFrame, read_replication_answer,

@@ -9,8 +9,7 @@ use super::{
     Fallible, name_of, node, number, number_or, positional, record, rejection, run_all, show_records,
     show_version,
 };
-use crate::cluster::state::ReplicaRef;
-use crate::cluster::takeover::OlderGeneration;
+use crate::cluster::state::{OlderGeneration, ReplicaRef};
 use crate::partition::{
     AppendFailure, AssignedFollower, Place, Primary, PrimaryAction, PrimaryEvent, RecoveryStep, StepFailure,
     version,

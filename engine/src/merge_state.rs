@@ -23,18 +23,18 @@ pub(crate) struct Merges {
     /// Held during a run, and by operations that need the files to stay. Meanwhile only log files are added,
     /// and no data file is removed.
     pub(crate) running: Mutex<()>,
-    pub(super) stop: AtomicBool,
+    pub(crate) stop: AtomicBool,
     /// The store is being closed: a run must stop, and no other may begin.
     closing: AtomicBool,
     /// Limit of the bytes that a run may copy; lowered after a run that found no room.
-    pub(super) copied_max: AtomicU64,
+    pub(crate) copied_max: AtomicU64,
     /// Whether space is low: merges then ignore their window and their budget.
     space_low: AtomicBool,
     /// The version up to which each partition is clean, as its owner declared; by partition.
     clean: Vec<AtomicU64>,
     /// Copy of the eras file's versions of collected tombstones, for readers that must not wait for the disk.
     collected: Mutex<Vec<Version>>,
-    pub(super) status: Mutex<Option<TaskStatus>>,
+    pub(crate) status: Mutex<Option<TaskStatus>>,
     pub(crate) restores: Restores,
     /// Ids of files that could not be read at the start: their records are unknown.
     pub(crate) unreadable: Mutex<Vec<u64>>,
@@ -81,7 +81,7 @@ impl Merges {
     }
 
     /// Returns the version up to which a partition is clean.
-    pub(super) fn clean_up_to(&self, replicated: bool, partition: Partition) -> Version {
+    pub(crate) fn clean_up_to(&self, replicated: bool, partition: Partition) -> Version {
         if !replicated {
             return Version::MAX;
         }
@@ -133,7 +133,7 @@ impl Restores {
     }
 
     /// Waits until no restore runs; returns whether this happened in time.
-    pub(super) fn wait(&self) -> bool {
+    pub(crate) fn wait(&self) -> bool {
         for _ in 0..RESTORE_CHECKS_MAX {
             if self.0.load(Ordering::SeqCst) == 0 {
                 return true;
