@@ -59,6 +59,8 @@ pub struct Stats {
     cut_for_silence: AtomicU64,
     counted: Mutex<Tally>,
     by_command: Mutex<BTreeMap<&'static str, Calls>>,
+    /// Counters that only memcached's `stats` has, by their names there.
+    of_memcached: Mutex<BTreeMap<&'static str, u64>>,
     latencies: Mutex<Latencies>,
 }
 
@@ -77,12 +79,6 @@ pub struct Tally {
     pub hits: u64,
     /// Reads that did not find their key.
     pub misses: u64,
-    /// Compare-and-set commands of memcached clients that stored a value.
-    pub cas_hits: u64,
-    /// Those that did not find their key.
-    pub cas_misses: u64,
-    /// Those whose key had another version.
-    pub cas_others: u64,
     /// Error replies.
     pub errors: u64,
     /// Error replies to Redis clients, in the order of [`ERROR_CODES`].
@@ -102,9 +98,6 @@ impl Tally {
         self.deletes += other.deletes;
         self.hits += other.hits;
         self.misses += other.misses;
-        self.cas_hits += other.cas_hits;
-        self.cas_misses += other.cas_misses;
-        self.cas_others += other.cas_others;
         self.errors += other.errors;
         self.errors_by_code.iter_mut().zip(other.errors_by_code).for_each(|(sum, count)| *sum += count);
         self.bytes_in += other.bytes_in;
@@ -262,6 +255,7 @@ impl Default for Stats {
             cut_for_silence: AtomicU64::default(),
             counted: Mutex::default(),
             by_command: Mutex::default(),
+            of_memcached: Mutex::default(),
             latencies: Mutex::default(),
         }
     }
@@ -342,6 +336,16 @@ impl Stats {
         self.by_command.lock().iter().map(|(name, calls)| (*name, *calls)).collect()
     }
 
+    /// Adds 1 to a counter of memcached's `stats`.
+    pub fn count_for_memcached(&self, name: &'static str) {
+        *self.of_memcached.lock().entry(name).or_default() += 1;
+    }
+
+    /// Returns a counter of memcached's `stats`.
+    pub fn of_memcached(&self, name: &str) -> u64 {
+        self.of_memcached.lock().get(name).copied().unwrap_or(0)
+    }
+
     /// Adds the counts of a connection, and clears `tally`.
     pub fn add(&self, tally: &mut Tally) {
         self.counted.lock().merge(std::mem::take(tally));
@@ -352,6 +356,7 @@ impl Stats {
     pub fn reset(&self, expired: u64) {
         *self.counted.lock() = Tally::default();
         self.by_command.lock().clear();
+        self.of_memcached.lock().clear();
         self.expired_before.store(expired, Ordering::Relaxed);
         for counter in [
             &self.connections_total,

@@ -282,7 +282,7 @@ pub(super) fn count(asked: &Asked<'_>) -> Request {
         None => action,
     };
     let reply = flags.reply(b"Okct");
-    Request::One(Operation { key: flags.key, action }, Shape::MetaNumber(Box::new(reply)))
+    Request::One(Operation { key: flags.key, action }, Shape::MetaNumber { down, reply: Box::new(reply) })
 }
 
 /// Parses `me`, which reports the metadata of a key.

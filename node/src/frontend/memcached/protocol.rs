@@ -176,6 +176,7 @@ impl ClientProtocol for Memcached {
         pipeline.tally.commands += 1;
         match self.next.take() {
             Some(Request::Flush { delay_s, noreply }) => {
+                self.server.front_end.stats.count_for_memcached("cmd_flush");
                 let done = if delay_s > 0 {
                     self.server.flush_later(delay_s);
                     Ok(0)
@@ -315,6 +316,9 @@ impl Memcached {
         let of_retrieval = matches!(shape, Shape::Value { .. });
         if of_retrieval && self.failed {
             return;
+        }
+        if let Some(counter) = answer.as_ref().ok().and_then(|outcome| shape.counter(outcome)) {
+            self.server.front_end.stats.count_for_memcached(counter);
         }
         self.failed = self.writer(pipeline).reply(answer, shape) && of_retrieval;
     }

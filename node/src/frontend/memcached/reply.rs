@@ -30,7 +30,7 @@ pub(super) enum Shape {
     /// `TOUCHED` or `NOT_FOUND`.
     Touched { noreply: bool },
     /// The number or `NOT_FOUND`.
-    Number { noreply: bool },
+    Number { down: bool, noreply: bool },
     /// Reply to `mg`.
     MetaValue(Box<MetaReply>),
     /// Reply to `ms`.
@@ -38,7 +38,7 @@ pub(super) enum Shape {
     /// Reply to `md`.
     MetaDeleted(Box<MetaReply>),
     /// Reply to `ma`.
-    MetaNumber(Box<MetaReply>),
+    MetaNumber { down: bool, reply: Box<MetaReply> },
     /// Reply to `me`, with the key as the client wrote it.
     MetaDebug(Bytes),
 }
@@ -131,15 +131,15 @@ impl Writer<'_> {
         };
         let fits = match shape {
             Shape::Value { key, cas } => self.value(outcome, key, *cas),
-            Shape::Stored { mode, cas, noreply } => match self.stored(outcome, *mode, *cas) {
+            Shape::Stored { mode, cas, noreply } => match stored(outcome, *mode, *cas) {
                 Some((status, _)) => self.status(status, b"STORED", *noreply),
                 None => false,
             },
             Shape::Deleted { noreply } => self.found(changed(outcome), b"DELETED", *noreply),
             Shape::Touched { noreply } => self.found(changed(outcome), b"TOUCHED", *noreply),
-            Shape::Number { noreply } => self.number(outcome, *noreply),
+            Shape::Number { noreply, .. } => self.number(outcome, *noreply),
             Shape::MetaValue(reply) => self.meta_value(outcome, reply),
-            Shape::MetaStored { mode, cas, reply } => match self.stored(outcome, *mode, *cas) {
+            Shape::MetaStored { mode, cas, reply } => match stored(outcome, *mode, *cas) {
                 Some((status, version)) => self.meta_status(status, reply, version, true),
                 None => false,
             },
@@ -147,7 +147,7 @@ impl Writer<'_> {
                 Some(status) => self.meta_status(status, reply, 0, true),
                 None => false,
             },
-            Shape::MetaNumber(reply) => self.meta_number(outcome, reply),
+            Shape::MetaNumber { reply, .. } => self.meta_number(outcome, reply),
             Shape::MetaDebug(key) => self.meta_debug(outcome, key),
         };
         if !fits {
@@ -220,18 +220,6 @@ impl Writer<'_> {
 
     fn found(&mut self, status: Option<Status>, done: &'static [u8], noreply: bool) -> bool {
         status.is_some_and(|status| self.status(status, done, noreply))
-    }
-
-    /// Returns what [`stored`] does, and counts it if the command compares versions (`cas`).
-    fn stored(&mut self, outcome: Outcome, mode: Mode, cas: bool) -> Option<(Status, u64)> {
-        let found = stored(outcome, mode, cas);
-        match &found {
-            Some((Status::Done, _)) if cas => self.tally.cas_hits += 1,
-            Some((Status::Exists, _)) if cas => self.tally.cas_others += 1,
-            Some(_) if cas => self.tally.cas_misses += 1,
-            _ => {}
-        }
-        found
     }
 
     fn number(&mut self, outcome: Outcome, noreply: bool) -> bool {
@@ -384,13 +372,34 @@ impl Writer<'_> {
 }
 
 impl Shape {
+    /// Returns the name of the counter in `stats` for this outcome, if it has one.
+    pub(super) fn counter(&self, outcome: &Outcome) -> Option<&'static str> {
+        let (hits, misses) = match self {
+            Self::Deleted { .. } | Self::MetaDeleted(_) => ("delete_hits", "delete_misses"),
+            Self::Touched { .. } => ("touch_hits", "touch_misses"),
+            Self::Number { down: true, .. } | Self::MetaNumber { down: true, .. } => {
+                ("decr_hits", "decr_misses")
+            }
+            Self::Number { .. } | Self::MetaNumber { .. } => ("incr_hits", "incr_misses"),
+            Self::Stored { mode, cas: true, .. } | Self::MetaStored { mode, cas: true, .. } => {
+                return Some(match stored(outcome.clone(), *mode, true)?.0 {
+                    Status::Done => "cas_hits",
+                    Status::Exists => "cas_badval",
+                    Status::NotStored | Status::NotFound => "cas_misses",
+                });
+            }
+            _ => return None,
+        };
+        Some(if changed(outcome.clone())? == Status::Done { hits } else { misses })
+    }
+
     /// Returns whether the client wants no reply, not even an error.
     fn noreply(&self) -> bool {
         match self {
             Self::Stored { noreply, .. }
             | Self::Deleted { noreply }
             | Self::Touched { noreply }
-            | Self::Number { noreply } => *noreply,
+            | Self::Number { noreply, .. } => *noreply,
             _ => false,
         }
     }

@@ -45,6 +45,10 @@ fn general(server: &ServerState, count: u64, lines: &mut Lines) {
     lines.add("time", crate::clock::wall_ms() / 1000);
     lines.add("version", VERSION);
     lines.add("pointer_size", usize::BITS);
+    let process = crate::machine::process_figures();
+    // Readers take the digits after the point for microseconds.
+    lines.add("rusage_user", format!("{:.6}", process.cpu_user_s));
+    lines.add("rusage_system", format!("{:.6}", process.cpu_system_s));
     lines.add("max_connections", server.front_end.limits.connections_max.load(Ordering::Relaxed));
     lines.add("curr_connections", now.connections);
     lines.add("total_connections", now.connections_total);
@@ -53,10 +57,15 @@ fn general(server: &ServerState, count: u64, lines: &mut Lines) {
     lines.add("cmd_set", now.tally.sets);
     lines.add("get_hits", now.tally.hits);
     lines.add("get_misses", now.tally.misses);
-    // Prometheus's memcached_exporter reports the server as down without these.
-    lines.add("cas_hits", now.tally.cas_hits);
-    lines.add("cas_misses", now.tally.cas_misses);
-    lines.add("cas_badval", now.tally.cas_others);
+    let counted = |name: &str| server.front_end.stats.of_memcached(name);
+    lines.add("cmd_flush", counted("cmd_flush"));
+    lines.add("cmd_touch", counted("touch_hits") + counted("touch_misses"));
+    for command in ["delete", "incr", "decr", "touch", "cas"] {
+        for name in [format!("{command}_hits"), format!("{command}_misses")] {
+            lines.add(&name, counted(&name));
+        }
+    }
+    lines.add("cas_badval", counted("cas_badval"));
     lines.add("bytes_read", now.tally.bytes_in);
     lines.add("bytes_written", now.tally.bytes_out);
     lines.add("limit_maxbytes", 0);

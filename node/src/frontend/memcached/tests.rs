@@ -203,6 +203,7 @@ async fn stats_have_the_figures_that_the_exporter_needs() {
     let (mut stream, _, _stop) = serve(limits()).await;
     ask(&mut stream, "set a 0 0 1\r\n5\r\ncas a 0 0 1 1\r\n6\r\n", "STORED\r\nSTORED\r\n").await;
     ask(&mut stream, "cas a 0 0 1 1\r\n7\r\ncas none 0 0 1 1\r\n7\r\n", "EXISTS\r\nNOT_FOUND\r\n").await;
+    ask(&mut stream, "decr a 1\r\nincr b 1\r\ndelete a\r\n", "5\r\nNOT_FOUND\r\nDELETED\r\n").await;
     stream.write_all(b"stats\r\n").await.unwrap();
     let mut text = String::new();
     while !text.ends_with("END\r\n") {
@@ -214,7 +215,8 @@ async fn stats_have_the_figures_that_the_exporter_needs() {
         let line = text.lines().find_map(|line| line.strip_prefix(&format!("STAT {name} ")));
         line.and_then(|number| number.parse::<u64>().ok()).unwrap_or_else(|| panic!("{name}: {text}"))
     };
-    for (name, expected) in [("cmd_set", 4), ("cas_hits", 1), ("cas_badval", 1), ("cas_misses", 1)] {
+    assert_eq!(["decr_hits", "incr_hits", "incr_misses", "delete_hits"].map(figure), [1, 0, 1, 1]);
+    for (name, expected) in [("cmd_set", 6), ("cas_hits", 1), ("cas_badval", 1), ("cas_misses", 1)] {
         assert_eq!(figure(name), expected, "{name}");
     }
     for name in ["uptime", "time", "get_hits", "get_misses", "curr_items", "bytes", "bytes_read"] {

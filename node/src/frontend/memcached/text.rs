@@ -151,7 +151,7 @@ fn count(asked: &Asked<'_>, down: bool) -> Request {
     let key = asked.shared(asked.word(1));
     Request::One(
         Operation { key, action: Action::Count { delta, down, fresh: None } },
-        Shape::Number { noreply },
+        Shape::Number { down, noreply },
     )
 }
 
