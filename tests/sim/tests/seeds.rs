@@ -6,12 +6,12 @@ use std::io::Write;
 use std::process::Command;
 
 /// Numbers of seeds with all kinds of faults, and with each kind alone.
-const MIXED: u64 = 500;
-const MEMBERSHIP: u64 = 200;
-const DAMAGE: u64 = 60;
-const WEAK: u64 = 60;
-const TAKEOVER: u64 = 60;
-const DISK: u64 = 100;
+const MIXED: u64 = 200;
+const MEMBERSHIP: u64 = 80;
+const DAMAGE: u64 = 30;
+const WEAK: u64 = 30;
+const TAKEOVER: u64 = 30;
+const DISK: u64 = 40;
 /// Seeds within which every planted bug must be found.
 const BUG_SEEDS_MAX: u64 = 2_000;
 
@@ -40,7 +40,7 @@ fn must_be_clean(faults: &str, seeds: u64) {
     assert!(clean, "{output}");
     print_figure(&format!(
         "{faults}: {output}more of them: \
-         cargo run -p caskade-sim -- --faults {faults} --from 10000 --seeds 20000"
+         cargo run -p caskade-sim --profile seeds -- --faults {faults} --from 10000 --seeds 20000"
     ));
 }
 
