@@ -7,7 +7,7 @@ use clap::{Args as ClapArgs, ValueEnum};
 
 #[derive(Debug, ClapArgs)]
 pub(crate) struct ExportArgs {
-    /// Form of the output.
+    /// Format of the output.
     #[arg(long, value_enum, default_value_t = Form::Jsonl)]
     pub(crate) format: Form,
     /// File to write; by default standard output.
@@ -16,12 +16,12 @@ pub(crate) struct ExportArgs {
     /// Export only keys that begin with this text.
     #[arg(long, value_name = "TEXT", default_value = "")]
     pub(crate) prefix: OsString,
-    /// Read the store in the data directory of a node that does not run, instead of a running cluster.
+    /// Read the store in the data directory of a stopped node, instead of a running cluster.
     #[arg(long, value_name = "DIR")]
     pub(crate) store: Option<PathBuf>,
 }
 
-/// Form of exported records.
+/// Format of exported records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Form {
     /// Comma-separated values, for spreadsheets and databases: key, value, expiry in milliseconds since 1970
@@ -60,7 +60,7 @@ pub(crate) struct WatchArgs {
     /// Begin with all keys that exist.
     #[arg(long)]
     pub(crate) all: bool,
-    /// File with the place that was reached: the next run with the same file continues there.
+    /// File that records the position of this reader: the next run with the same file continues there.
     #[arg(long, value_name = "FILE")]
     pub(crate) state: Option<PathBuf>,
 }

@@ -62,7 +62,7 @@ async fn ask(addr: &Addr, count: u32, here: bool) -> anyhow::Result<Vec<Event>> 
     if here {
         return Ok(own);
     }
-    // Its own events are there also if its clients cannot reach the address that it advertises.
+    // This node is asked at `addr`, because its advertised address may be unreachable from here.
     let answers = members::ask(addr, members::up(addr).await?, question).await;
     let mut known = vec![own];
     for Answer { member, answer } in answers {
@@ -76,7 +76,7 @@ async fn ask(addr: &Addr, count: u32, here: bool) -> anyhow::Result<Vec<Event>> 
     Ok(merged(known))
 }
 
-/// Returns the events of several nodes in one order: that of the cluster's states, then that of time. A
+/// Returns the events of several nodes in the order of their epochs, then of their times. A
 /// change of the cluster that several nodes report is one event.
 fn merged(of_nodes: Vec<Vec<Event>>) -> Vec<Event> {
     type Fact = (u64, String, String, String);

@@ -1,5 +1,5 @@
 //! `caskctl partition`: gives up the data of partitions whose last complete copy is lost or damaged. Prints
-//! the loss; changes nothing without the words that confirm it.
+//! the loss; changes nothing until the operator confirms it.
 
 use caskade_api::{GiveUpAnswer, GivenUpPartition};
 use caskade_tui::units::{self, short};
@@ -149,7 +149,7 @@ fn meaning(group: &[&GivenUpPartition]) -> String {
     lines
 }
 
-/// `3, 5-9`.
+/// Formats the numbers of the partitions as ranges: `3, 5-9`.
 fn ranges(group: &[&GivenUpPartition]) -> String {
     let mut ranges: Vec<(u16, u16)> = Vec::new();
     for lost in group {

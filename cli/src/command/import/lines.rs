@@ -23,7 +23,7 @@ pub(super) fn reader(mut lines: impl BufRead) -> impl FnMut(&mut Skipped) -> any
             }
             if !line.trim_ascii().is_empty() {
                 let read: Line = serde_json::from_slice(&line)
-                    .with_context(|| format!("line {number} is no record of `caskctl export`"))?;
+                    .with_context(|| format!("line {number} is not a record of `caskctl export`"))?;
                 return read.record().map(Some).with_context(|| format!("line {number}"));
             }
         }
@@ -42,7 +42,7 @@ struct Line {
     flags: u64,
 }
 
-/// Text, or bytes that are none, in hexadecimal digits.
+/// A key or value: as text, or in hexadecimal digits if it is not UTF-8.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Text {
@@ -56,10 +56,13 @@ impl Text {
             Self::Utf8(text) => return Ok(text.into_bytes()),
             Self::Hex { hex } => hex,
         };
-        ensure!(hex.len().is_multiple_of(2) && hex.is_ascii(), "{hex} are not two digits for each byte");
+        ensure!(
+            hex.len().is_multiple_of(2) && hex.is_ascii(),
+            "{hex} does not have two digits for each byte"
+        );
         let digits = hex.as_bytes().chunks(2).map(|digits| String::from_utf8_lossy(digits).into_owned());
         let bytes = digits.map(|digits| u8::from_str_radix(&digits, 16));
-        bytes.collect::<Result<_, _>>().with_context(|| format!("{hex} are no hexadecimal digits"))
+        bytes.collect::<Result<_, _>>().with_context(|| format!("{hex} is not hexadecimal"))
     }
 }
 

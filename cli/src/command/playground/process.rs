@@ -15,7 +15,7 @@ use tokio::process::{Child, ChildStdout, Command};
 
 use super::folder::{Plan, PlannedNode};
 
-/// Number of log lines shown after the end of a node.
+/// Number of log lines shown when a node has exited.
 const TAIL_LINES: usize = 15;
 /// First word of the line that a node prints when it serves.
 const READY: &str = "ready";
@@ -78,7 +78,7 @@ impl NodeProcess {
         self.end.is_none()
     }
 
-    /// After the process has ended, returns its exit status and the end of its log, once.
+    /// Returns the exit status and the last lines of the log, at the first call after the process has exited.
     pub(super) fn death(&mut self) -> Option<String> {
         if self.is_running() || self.end_was_reported {
             return None;
