@@ -104,7 +104,7 @@ impl Reader {
                 return Ok(self.mirror);
             }
         }
-        Err(format!("the reader of partition {} ends with other records: {:?}", self.partition, self.mirror))
+        Err(self.explain("ends with other records"))
     }
 
     fn draw<T: Copy + Default>(&mut self, choices: &[T]) -> T {
@@ -130,7 +130,25 @@ impl Reader {
         }
         let Ok(Ok(Ok(page))) = tokio::time::timeout(PATIENCE, answer).await else { return Ok(()) };
         tracing::info!("reader of partition {partition} after {after:?}: {page:?}");
-        self.mirror.apply(page).map_err(|why| format!("the reader of partition {partition} {why}"))
+        self.mirror.apply(page).map_err(|why| self.explain(&why))
+    }
+
+    /// Describes a failure, with the keys and versions of the mirror and of each node's store.
+    fn explain(&self, why: &str) -> String {
+        let describe = |record: &Record| {
+            let kind = if record.value.is_some() { "" } else { " (tombstone)" };
+            format!("\n\t{:?} {}{kind}", record.key, record.version)
+        };
+        let mut text =
+            format!("the reader of partition {} {why}\n  {:?}", self.partition, self.mirror.position);
+        text.extend(self.mirror.records.values().map(describe));
+        for (number, node) in self.world.lock().nodes.iter().enumerate() {
+            let Some(process) = &node.process else { continue };
+            text += &format!("\n  node {number}");
+            let (stored, _) = process.engine.readable_changes(self.partition, 0, u64::MAX);
+            text.extend(stored.records.iter().map(describe));
+        }
+        text
     }
 
     fn equals_primary(&self) -> bool {
@@ -179,7 +197,7 @@ impl Mirror {
             };
         }
         match page.digest {
-            Some(digest) if digest != self.digest() => Err(format!("has missed a change: {self:?}")),
+            Some(digest) if digest != self.digest() => Err("has missed a change".to_owned()),
             _ => Ok(()),
         }
     }
