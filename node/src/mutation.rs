@@ -81,11 +81,13 @@ pub enum Mutation {
     ResolveInMemory,
     /// A primary hides from readers of changes that its merges have collected tombstones.
     HideGap,
+    /// R14: a deposed primary keeps its abandoned writes out of the keydir, until a restart reveals them.
+    HideAbandoned,
 }
 
 impl Mutation {
     /// Every planted bug.
-    pub const ALL: [Self; 36] = [
+    pub const ALL: [Self; 37] = [
         Self::OldTermAfterRestart,
         Self::Gaps,
         Self::AcknowledgePastFailure,
@@ -122,6 +124,7 @@ impl Mutation {
         Self::ForgetEarly,
         Self::ResolveInMemory,
         Self::HideGap,
+        Self::HideAbandoned,
     ];
 }
 

@@ -91,8 +91,8 @@ pub(super) enum Completion {
 pub(super) struct Cell {
     role: Mutex<Role>,
     inbox: Mutex<Vec<Completion>>,
-    /// Replication frames whose appends are pending.
-    pub(super) receiving: AtomicUsize,
+    /// Writes whose appends are pending: ordered here, or received in replication frames.
+    pub(super) appending: AtomicUsize,
     /// Bulk messages whose appends are pending.
     pub(super) storing: AtomicUsize,
     /// Wakes the readers of changes when the primary has published a write.
@@ -143,7 +143,7 @@ impl Cells {
         let cell = || Cell {
             role: Mutex::new(Role::Idle { since_ms: now_ms }),
             inbox: Mutex::default(),
-            receiving: AtomicUsize::new(0),
+            appending: AtomicUsize::new(0),
             storing: AtomicUsize::new(0),
             published: Notify::new(),
         };
@@ -237,10 +237,17 @@ impl Cells {
 
     fn on_completion(self: &Arc<Self>, partition: Partition, role: &mut Role, completion: Completion) {
         match (completion, role) {
-            (Completion::Appended { term, sequence, result }, Role::Primary(primary))
-                if primary.term() == term =>
-            {
-                self.on_append_end(partition, primary, sequence, result);
+            (Completion::Appended { term, sequence, result }, role) => {
+                self.cell(partition).appending.fetch_sub(1, Ordering::AcqRel);
+                match (&mut *role, result) {
+                    (Role::Primary(primary), result) if primary.term() == term => {
+                        return self.on_append_end(partition, primary, sequence, result);
+                    }
+                    // The write was abandoned: see `PrimaryAction::Index`.
+                    (_, Ok(appended)) => self.shared.engine.publish(appended),
+                    (_, Err(error)) => self.on_append_error(partition, &error),
+                }
+                self.on_append_of_former_role(partition, role);
             }
             (Completion::Acked { term, node, session, sequence, result, disk }, role) => {
                 if let Some(disk) = disk {
@@ -259,25 +266,23 @@ impl Cells {
                 });
             }
             (Completion::Received { term, session, sequence, result, reply }, role) => {
-                self.cell(partition).receiving.fetch_sub(1, Ordering::AcqRel);
+                self.cell(partition).appending.fetch_sub(1, Ordering::AcqRel);
                 self.on_received(partition, role, (term, session, sequence), result, reply);
-                self.on_append_of_replica(partition, role);
+                self.on_append_of_former_role(partition, role);
             }
             (Completion::Transferred, role) => {
                 self.cell(partition).storing.fetch_sub(1, Ordering::AcqRel);
-                self.on_append_of_replica(partition, role);
+                self.on_append_of_former_role(partition, role);
             }
-            // The role changed meanwhile: completions of the former role are void.
-            _ => {}
         }
     }
 
-    /// Reports to a new primary that all records which this node received as a replica are durable.
-    fn on_append_of_replica(&self, partition: Partition, role: &mut Role) {
+    /// Reports to a new primary that all appends of this node's former roles have ended.
+    fn on_append_of_former_role(&self, partition: Partition, role: &mut Role) {
         if let Role::Primary(primary) = role
             && !self.appends(partition).is_any()
         {
-            primary.on_event(PrimaryEvent::ReceivedDurable);
+            primary.on_event(PrimaryEvent::FormerAppendsEnded);
         }
     }
 
@@ -325,11 +330,11 @@ impl Cells {
         self.shared.lease.end();
     }
 
-    /// Returns the appends of records received from primaries, possibly of earlier terms, that are pending.
+    /// Returns the pending appends, of this role and of former ones.
     pub(super) fn appends(&self, partition: Partition) -> Appends {
         let cell = self.cell(partition);
         Appends {
-            received: cell.receiving.load(Ordering::Acquire) > 0,
+            ordered: cell.appending.load(Ordering::Acquire) > 0,
             transferred: cell.storing.load(Ordering::Acquire) > 0,
         }
     }

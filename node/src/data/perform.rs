@@ -45,6 +45,7 @@ impl Cells {
                     self.shared.engine.publish(appended);
                     self.cell(partition).published.notify_waiters();
                 }
+                PrimaryAction::Index(appended) => self.shared.engine.publish(appended),
                 PrimaryAction::Answer(Waiter { result, reply, events }) => {
                     self.shared.notify(events);
                     reply.send(result);
@@ -82,6 +83,7 @@ impl Cells {
         let term = primary.term();
         for (sequence, records) in primary.pending(writes) {
             let cells = Arc::clone(self);
+            self.cell(partition).appending.fetch_add(1, Ordering::AcqRel);
             self.shared.engine.enqueue(records.to_vec(), move |result| {
                 cells.complete(partition, Completion::Appended { term, sequence, result });
             });

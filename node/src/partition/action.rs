@@ -36,6 +36,9 @@ pub(crate) enum PrimaryAction<A, W, D> {
     Send { to: NodeId, place: Place, writes: Writes },
     /// Make the records of a write visible: every copy has it (R2).
     Publish(A),
+    /// Enter the records of an abandoned write into the keydir, as a replica would have. The next primary
+    /// keeps or supersedes them.
+    Index(A),
     /// Send the answer that waited: all writes that it reveals are published (R6).
     Answer(W),
     /// Report to the waiter that the outcome is unknown, because the role ended first (R7).

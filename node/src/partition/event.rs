@@ -53,8 +53,8 @@ pub(crate) enum PrimaryEvent<A> {
     GapBeforeDigest { node: NodeId, session: u64 },
     /// A follower marked its store as clean up to a version.
     MarkedClean { node: NodeId, session: u64, up_to: u64 },
-    /// All records that this node received as a replica are durable.
-    ReceivedDurable,
+    /// All appends of this node's former roles have ended.
+    FormerAppendsEnded,
     /// A step of the recovery succeeded.
     Recovered(RecoveryStep),
     /// A step of the recovery failed.
@@ -80,8 +80,8 @@ pub(crate) enum Frame {
 /// Appends of this partition that are pending on this node, of this role and of former ones.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Appends {
-    /// Whether records of replication frames are being appended.
-    pub(crate) received: bool,
+    /// Whether writes are being appended that this node or another primary has ordered.
+    pub(crate) ordered: bool,
     /// Whether records of transfers are being appended.
     pub(crate) transferred: bool,
 }
@@ -89,7 +89,7 @@ pub(crate) struct Appends {
 impl Appends {
     /// Returns whether any append is pending.
     pub(crate) fn is_any(self) -> bool {
-        self.received || self.transferred
+        self.ordered || self.transferred
     }
 }
 

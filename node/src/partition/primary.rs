@@ -360,9 +360,9 @@ impl<A, W, D> Primary<A, W, D> {
                     follower.mark_clean(up_to);
                 }
             }
-            PrimaryEvent::ReceivedDurable => {
+            PrimaryEvent::FormerAppendsEnded => {
                 if let Some(recovery) = &mut self.recovery {
-                    recovery.received_durable();
+                    recovery.former_appends_ended();
                 }
             }
             PrimaryEvent::Recovered(step) => {
@@ -442,13 +442,16 @@ impl<A, W, D> Primary<A, W, D> {
         }
     }
 
-    /// Ends the role: the outcome of every pending write is unknown (R7).
+    /// Ends the role: the outcome of every pending write is unknown (R7). Its records enter the keydir, so
+    /// that the next primary sees them when it compares the copies. Otherwise a restart would reveal them.
     pub(crate) fn abandon(&mut self) {
         self.digest_waiters.clear();
         self.retries.clear();
         self.failed = 0;
         for pending in self.pending.drain(..) {
             self.actions.push(PrimaryAction::Released { bytes: pending.bytes });
+            let appended = pending.appended.filter(|_| !planted(Mutation::HideAbandoned));
+            self.actions.extend(appended.map(PrimaryAction::Index));
             self.actions.extend(pending.waiters.into_iter().map(PrimaryAction::Abandon));
         }
     }

@@ -1,9 +1,9 @@
 //! Recovery of a new primary: what it does before it serves. Pure: no I/O, no clock.
 //!
 //! It first fetches the writes that its store lost and only syncing replicas have (R5). Then it waits until
-//! every record that it received as a replica is durable, because the former primary may have acknowledged
-//! it. Last it makes the copy of each in-sync replica equal to its own. Invariants: one step runs at a time.
-//! A step that failed is repeated after a pause, until a committed state ends the term.
+//! the appends of its former roles have ended, because the former primary may have acknowledged their
+//! records. Last it makes the copy of each in-sync replica equal to its own. Invariants: one step runs at a
+//! time. A step that failed is repeated after a pause, until a committed state ends the term.
 
 use super::follower::Follower;
 use crate::id::NodeId;
@@ -56,7 +56,7 @@ enum Step {
 pub(crate) struct Recovery {
     /// Nodes from which records are still to be fetched (R5).
     tails: Vec<NodeId>,
-    /// Whether records that this node received as a replica are still being appended.
+    /// Whether appends of this node's former roles are pending.
     appending: bool,
     /// In-sync replicas whose copies equal the primary's.
     reconciled: Vec<NodeId>,
@@ -64,8 +64,8 @@ pub(crate) struct Recovery {
 }
 
 impl Recovery {
-    /// Creates a recovery that begins with the tails of these nodes. `appending`: records that this node
-    /// received as a replica are still being appended.
+    /// Creates a recovery that begins with the tails of these nodes. `appending`: appends of this node's
+    /// former roles are pending.
     pub(crate) fn new(tails: Vec<NodeId>, appending: bool) -> Self {
         Self { tails, appending, reconciled: Vec::new(), step: Step::Due }
     }
@@ -95,8 +95,8 @@ impl Recovery {
         Next::Begin(step)
     }
 
-    /// Notes that all records that this node received as a replica are durable.
-    pub(super) fn received_durable(&mut self) {
+    /// Notes that all appends of this node's former roles have ended.
+    pub(super) fn former_appends_ended(&mut self) {
         self.appending = false;
     }
 

@@ -1,8 +1,8 @@
 //! Adapts the rate of background work to the latency of clients. Pure: samples in, a rate out.
 //!
 //! The pacer learns the clients' p99 while little background work runs. While more runs and the p99 exceeds
-//! its target multiple, the pacer halves the rate. Otherwise it raises the rate by a quarter, until the work no
-//! longer uses it. Invariant: the rate stays at or above a floor at which copies end and merges keep up.
+//! its target multiple, the pacer halves the rate. Otherwise it raises the rate by a quarter, until the work
+//! no longer uses it. Invariant: the rate stays at or above a floor at which copies end and merges keep up.
 
 /// Lowest rate, in bytes a second.
 const FLOOR_BYTES_PER_S: u64 = 2 << 20;

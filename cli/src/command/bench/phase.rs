@@ -163,8 +163,8 @@ impl Phase {
         total
     }
 
-    /// Takes the next requests, at most one pipeline; returns none when all are taken. With a rate, also returns
-    /// the time from the start of the phase at which they are due.
+    /// Takes the next requests, at most one pipeline; returns none when all are taken. With a rate, also
+    /// returns the time from the start of the phase at which they are due.
     fn take(&self, counters: &Counters) -> (Vec<Request>, Option<Duration>) {
         let first = counters.taken.fetch_add(u64::from(self.pipeline), Ordering::Relaxed);
         let end = (first + u64::from(self.pipeline)).min(self.requests);

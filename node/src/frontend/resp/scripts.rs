@@ -92,7 +92,7 @@ impl LongRuns {
 /// The scripts that this node knows, and the interpreters that run them.
 pub(super) struct Scripts {
     known: Mutex<Known>,
-    /// Digests of the programs that took long on a client's thread, each with the number of such runs in a row.
+    /// Digests of programs that were slow on a client's thread, each with the number of such runs in a row.
     slow: Mutex<HashMap<Arc<str>, u32>>,
     running: Arc<Mutex<Vec<Running>>>,
     /// Permits to run: as many as the machine has processors.

@@ -124,6 +124,7 @@ pub(super) fn show_action<W: Display>(
             format!("send {} {} {records}", name_of(*to), show_place(*place))
         }
         PrimaryAction::Publish(append) => format!("publish {append}"),
+        PrimaryAction::Index(append) => format!("index {append}"),
         PrimaryAction::Answer(waiter) => format!("answer {waiter}"),
         PrimaryAction::Abandon(waiter) => format!("abandon {waiter}"),
         PrimaryAction::Refuse(waiter) => format!("refuse {waiter}"),
@@ -180,7 +181,7 @@ pub(super) fn event(name: &str, args: &mut ArgumentConsumer<'_>) -> Fallible<Pri
             let up_to = version(number(args, "term")?.try_into()?, number(args, "sequence")?);
             PrimaryEvent::MarkedClean { node, session, up_to }
         }
-        "received-durable" => PrimaryEvent::ReceivedDurable,
+        "former-appends-ended" => PrimaryEvent::FormerAppendsEnded,
         "tail-fetched" => {
             PrimaryEvent::Recovered(RecoveryStep::FetchTail(node(&positional(args, "the node")?)?))
         }

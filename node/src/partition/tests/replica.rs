@@ -73,7 +73,7 @@ fn event(name: &str, args: &mut ArgumentConsumer<'_>) -> Fallible<ReplicaEvent<u
             let mut appends = Appends::default();
             while let Some(pending) = args.next_pos() {
                 match pending {
-                    "receiving" => appends.received = true,
+                    "receiving" => appends.ordered = true,
                     "storing" => appends.transferred = true,
                     other => return Err(format!("unknown append {other}").into()),
                 }

@@ -34,7 +34,7 @@ impl Runner for Trace {
                 let copy = LocalCopy {
                     now_ms: number_or(&mut args, "now", 0)?,
                     appends: Appends {
-                        received: args.take_key("appends") == Some("pending"),
+                        ordered: args.take_key("appends") == Some("pending"),
                         transferred: false,
                     },
                     tail_fetched: args.take_key("tail") == Some("fetched"),

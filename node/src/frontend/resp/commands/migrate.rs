@@ -64,8 +64,8 @@ impl Migration {
                 }
                 b"keys" if args.get(3).is_empty() => break,
                 b"keys" => {
-                    let text = "ERR When using MIGRATE KEYS option, the key argument must be set to the empty \
-                                string";
+                    let text = "ERR When using MIGRATE KEYS option, the key argument must be set to the \
+                                empty string";
                     return Err(text.into());
                 }
                 _ => return Err(syntax_error()),

@@ -1,6 +1,6 @@
 //! Optimistic execution, for scripts and for transactions that contain scripts.
 //!
-//! The entry node reads all keys at one moment, and runs commands and scripts on copies of them. It then sends
+//! The entry node reads all keys at one moment, and runs commands and scripts on copies. It then sends
 //! the steps as one transaction, which is void if a key has changed since. In that case it begins again, for
 //! at most [`REPEAT_MAX`] (Kung and Robinson, "On optimistic methods for concurrency control", 1981).
 
@@ -27,7 +27,7 @@ pub(super) const CONTENDED: &str =
 /// The outcomes of a transaction's steps; `None` if a watched key had changed.
 pub(super) type Outcomes = Option<Vec<Result<Outcome, ActionError>>>;
 
-/// Runs a script on these states of its keys. Returns its encoded reply, and the steps that changed something.
+/// Runs a script on these states of its keys. Returns its encoded reply, and the steps that wrote.
 pub(super) type RunScript = dyn Fn(Newest) -> BoxFuture<'static, (Later, Vec<Step>)> + Send + Sync;
 
 /// A script within MULTI.
