@@ -1,7 +1,6 @@
 //! Shared parts of the front ends' tests: a keyspace in memory, and a client that checks replies.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeBounds as _;
 use std::sync::Arc;
@@ -65,8 +64,8 @@ impl Memory {
         let at = At { now_ms: wall_ms(), version, value_bytes_max: self.value_bytes_max as u64 };
         let (effects, outcome) = match &operation.action {
             Action::Transaction(transaction) => {
-                let read = |key: &Bytes| Ok::<_, Infallible>(entries.get(key).cloned());
-                let Ok(Concluded { effects, outcome, .. }) = conclude(transaction, &at, read);
+                let read = |key: &Bytes| Ok::<_, Failure>(entries.get(key).cloned());
+                let Concluded { effects, outcome, .. } = conclude(transaction, &at, read)?;
                 (effects, outcome)
             }
             action => {

@@ -257,7 +257,8 @@ fn count(delta: u64, down: bool, fresh: Option<(u64, Fresh)>, live: Option<&Entr
 
 fn part(entry: &Entry, start: i64, end: i64) -> Bytes {
     match bits::places(start, end, entry.value.len() as u64) {
-        Some((start, end)) => entry.value.slice(start as usize..=end as usize),
+        // A copy: a slice would keep the whole value in memory, and no bound would count it.
+        Some((start, end)) => Bytes::copy_from_slice(&entry.value[start as usize..=end as usize]),
         None => Bytes::new(),
     }
 }

@@ -33,5 +33,5 @@ pub use number::parse_integer;
 pub use outcome::{ActionError, Effect, Entry, Failure, Meta, Outcome};
 pub(crate) use ticket::abandoned;
 pub use ticket::{Answer, CURSOR_MAX, Newest, ScanPage, Ticket};
-pub use transaction::{Concluded, NewEntry, STEPS_MAX, Step, Transaction, conclude};
+pub use transaction::{Concluded, NewEntry, STEPS_MAX, Step, Transaction, check_created, conclude};
 pub use two_phase::{Share, TransactionId, TwoPhase};

@@ -11,10 +11,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::event::{Event, KeyEvent};
-use super::{ActionError, At, Bitwise, Effect, Entry, Operation, Outcome, bits, evaluate, events};
+use super::{ActionError, At, Bitwise, Effect, Entry, Failure, Operation, Outcome, bits, evaluate, events};
 
 /// Maximum number of steps of one transaction.
 pub const STEPS_MAX: usize = 16 * 1024;
+/// Upper bound of the bytes of new values and of answers while a transaction is evaluated. A command of a few
+/// bytes, such as SETRANGE, can create a value of the largest size.
+const CREATED_BYTES_MAX: usize = 192 << 20;
 
 /// Several steps, and the watched keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -145,13 +148,14 @@ pub struct Concluded {
 /// newest record of a key, published or pending, or `None` if it is a tombstone, as for [`evaluate()`].
 ///
 /// # Errors
-/// Those of `read`.
-pub fn conclude<E>(
+/// Those of `read` and of [`check_created`].
+pub fn conclude<E: From<Failure>>(
     transaction: &Transaction,
     at: &At,
     read: impl FnMut(&Bytes) -> Result<Option<Entry>, E>,
 ) -> Result<Concluded, E> {
-    let mut run = Run { at: *at, read, keys: BTreeMap::new(), written: Vec::new(), events: Vec::new() };
+    let (keys, written, events) = Default::default();
+    let mut run = Run { at: *at, read, keys, written, events, created_bytes: 0 };
     for (key, version) in &transaction.watched {
         if run.live(key)?.map_or(0, |entry| entry.version) != *version {
             return Ok(run.concluded(None));
@@ -159,9 +163,21 @@ pub fn conclude<E>(
     }
     let mut outcomes = Vec::with_capacity(transaction.steps.len());
     for step in &transaction.steps {
-        outcomes.push(run.step(step)?);
+        let outcome = run.step(step)?;
+        run.created_bytes += outcome.as_ref().map_or(0, Outcome::bytes);
+        check_created(run.created_bytes)?;
+        outcomes.push(outcome);
     }
     Ok(run.concluded(Some(outcomes)))
+}
+
+/// Checks the bytes that the evaluation of a transaction has created so far.
+///
+/// # Errors
+/// They exceed [`CREATED_BYTES_MAX`].
+pub fn check_created(bytes: usize) -> Result<(), Failure> {
+    let text = "the values that one transaction writes and returns are too large together; nothing was done";
+    if bytes > CREATED_BYTES_MAX { Err(Failure::Refused(text.into())) } else { Ok(()) }
 }
 
 /// State of a key after the steps executed so far.
@@ -177,6 +193,8 @@ struct Run<R> {
     keys: BTreeMap<Bytes, Key>,
     written: Vec<Bytes>,
     events: Vec<KeyEvent>,
+    /// Bytes of the written keys' values, and of the answers.
+    created_bytes: usize,
 }
 
 impl<E, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<R> {
@@ -213,8 +231,11 @@ impl<E, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<R> {
             Effect::Remove => None,
         };
         if let Some(state) = self.keys.get_mut(key) {
-            state.entry = entry;
-            if state.place.is_none() {
+            self.created_bytes += entry.as_ref().map_or(0, |entry| entry.value.len());
+            let former = std::mem::replace(&mut state.entry, entry);
+            if state.place.is_some() {
+                self.created_bytes -= former.map_or(0, |entry| entry.value.len());
+            } else {
                 state.place = Some(self.written.len());
                 self.written.push(key.clone());
             }
@@ -371,6 +392,19 @@ mod tests {
         Step::One(Operation { key: key(name), action })
     }
 
+    #[test]
+    fn evaluation_ends_when_small_steps_have_created_too_much() {
+        let evaluate_on = |keys: usize| {
+            let action = Action::SetBit(8 * AT.value_bytes_max - 1, true);
+            let step =
+                |n| Step::One(Operation { key: format!("{}", n % keys).into(), action: action.clone() });
+            let transaction = Transaction { watched: Vec::new(), steps: (0..200).map(step).collect() };
+            conclude(&transaction, &AT, |_| Ok(None)).map(drop)
+        };
+        assert_eq!(evaluate_on(2), Ok(()), "a replaced value does not count");
+        assert!(matches!(evaluate_on(200), Err(Failure::Refused(_))));
+    }
+
     /// Evaluates the steps, applies their effects to the store, and returns the answers.
     fn run(
         store: &mut Store,
@@ -378,7 +412,7 @@ mod tests {
         steps: Vec<Step>,
     ) -> Option<Vec<Result<Outcome, ActionError>>> {
         let watched = watched.iter().map(|(name, version)| (key(name), *version)).collect();
-        let read = |key: &Bytes| Ok::<_, ()>(store.get(key).cloned());
+        let read = |key: &Bytes| Ok::<_, Failure>(store.get(key).cloned());
         let Concluded { effects, outcome, .. } =
             conclude(&Transaction { watched, steps }, &AT, read).unwrap();
         for (place, (key, effect)) in effects.into_iter().enumerate() {

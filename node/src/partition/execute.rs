@@ -116,6 +116,12 @@ pub(super) enum Stopped<E> {
     Locked,
 }
 
+impl<E> From<Failure> for Stopped<E> {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
 impl<E> Stopped<E> {
     pub(super) fn by(key: &Bytes, unknown: Unknown<E>) -> Self {
         match unknown {
@@ -197,7 +203,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         operation: &Operation,
     ) -> Result<Decided, Stopped<N::Damage>> {
         let Operation { key, action } = operation;
-        self.check_limits(node, now, action).map_err(Stopped::Failed)?;
+        self.check_limits(node, now, action)?;
         if !self.locks.is_idle() {
             self.read_locks(node, now, partition_of(key))?;
         }

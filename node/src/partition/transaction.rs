@@ -41,7 +41,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         partition: Partition,
         transaction: &Transaction,
     ) -> Result<Decided, Stopped<N::Damage>> {
-        check(partition, transaction).map_err(Stopped::Failed)?;
+        check(partition, transaction)?;
         if self.last() + KEYS_MAX as u64 > SEQUENCE_MAX {
             return Err(refused(
                 "the version numbers of this partition's term are used up: restart the partition's primary",
@@ -54,7 +54,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             let found = found.and_then(entry);
             let bytes = found.as_ref().map_or(0, |entry| entry.value.len());
             room = room.checked_sub(bytes).ok_or_else(|| refused(TOO_MUCH))?;
-            Ok(found)
+            Ok::<_, Stopped<N::Damage>>(found)
         })?;
         if outcome.bytes() > OUTCOME_BYTES_MAX {
             return Err(refused(TOO_MUCH));

@@ -69,7 +69,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
                 }
             };
             let journal = found.and_then(|record| record.value);
-            self.locks.take_journal(journal.as_deref(), now.now_ms).map_err(Stopped::Failed)?;
+            self.locks.take_journal(journal.as_deref(), now.now_ms)?;
         }
         let published = self.published();
         self.locks.expire(now.now_ms, published);
@@ -108,7 +108,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
                 if self.locks.prepared_bytes() + share.bytes() > JOURNAL_BYTES_MAX {
                     return Err(refused(TOO_LARGE));
                 }
-                node.check_room(self, false, true).map_err(Stopped::Failed)?;
+                node.check_room(self, false, true)?;
                 let (decider_keys, share) = (decider_keys.clone(), share.clone());
                 let stage = Stage::Prepared { decider: *decider, decider_keys, share };
                 self.locks.advance(id, stage, now.now_ms);
@@ -118,7 +118,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
                 if !self.locks.is_locked(id) && !planted(Mutation::CommitUnlocked) {
                     return Ok(decided(Outcome::Unmet, Vec::new()));
                 }
-                node.check_room(self, false, true).map_err(Stopped::Failed)?;
+                node.check_room(self, false, true)?;
                 self.locks.remove(id);
                 let version = version(self.term(), self.last() + 1);
                 // The share's records, then the journal.

@@ -126,7 +126,7 @@ impl Router {
                 return other.map(|_| None);
             }
         };
-        let evaluated = self.evaluate(transaction, keys, entries);
+        let evaluated = self.evaluate(transaction, keys, entries).inspect_err(|_| self.release(id, keys))?;
         let writer = evaluated.shares.iter().find(|(_, share)| !share.writes.is_empty());
         let Some(decider) = writer.map(|(partition, _)| *partition) else {
             // The keys were read at one moment if all locks have lasted until now.
@@ -209,15 +209,15 @@ impl Router {
         transaction: &Transaction,
         keys: &KeysByPartition,
         mut entries: BTreeMap<Bytes, Entry>,
-    ) -> Evaluated {
+    ) -> Result<Evaluated, Failure> {
         let at = At {
             now_ms: self.shared.time.now_ms(),
             version: UNNUMBERED,
             value_bytes_max: self.shared.limits.value_bytes_max,
         };
         // Each key is read once.
-        let read = |key: &Bytes| Ok::<_, std::convert::Infallible>(entries.remove(key));
-        let Ok(Concluded { effects, outcome, events }) = conclude(transaction, &at, read);
+        let read = |key: &Bytes| Ok::<_, Failure>(entries.remove(key));
+        let Concluded { effects, outcome, events } = conclude(transaction, &at, read)?;
         let mut shares: BTreeMap<Partition, Share> =
             keys.keys().map(|part| (*part, Share::default())).collect();
         let mut places = Vec::with_capacity(effects.len());
@@ -230,7 +230,7 @@ impl Router {
         for event in events {
             shares.entry(partition_of(&event.0)).or_default().events.push(event);
         }
-        Evaluated { outcome, shares, places }
+        Ok(Evaluated { outcome, shares, places })
     }
 
     /// Prepares all shares but the decider's, and commits. Returns the version of the decider's first record.

@@ -1,11 +1,10 @@
 //! The keys of a script, as its commands change them: copies, until all of its effects are written together.
 
-use std::convert::Infallible;
-
 use bytes::Bytes;
 
 use crate::kv::{
-    Answer, At, Concluded, Effect, Entry, Failure, Newest, Outcome, Step, Transaction, conclude, evaluate,
+    Answer, At, Concluded, Effect, Entry, Failure, Newest, Outcome, Step, Transaction, check_created,
+    conclude, evaluate,
 };
 
 /// Copies of the keys of a script.
@@ -14,6 +13,8 @@ pub(in crate::frontend::resp) struct Copies {
     entries: Vec<(Bytes, Option<Entry>)>,
     /// The steps that changed something.
     pub(super) steps: Vec<Step>,
+    /// Bytes by which the values have grown in this run; negative if they have shrunk.
+    growth: isize,
     at: At,
 }
 
@@ -21,7 +22,7 @@ impl Copies {
     /// Creates copies of no key. `value_bytes_max`: upper bound of a value.
     pub(super) fn new(value_bytes_max: u64) -> Self {
         let at = At { now_ms: 0, version: 0, value_bytes_max };
-        Self { entries: Vec::new(), steps: Vec::new(), at }
+        Self { entries: Vec::new(), steps: Vec::new(), growth: 0, at }
     }
 
     /// Begins a run of a script with these keys.
@@ -30,7 +31,7 @@ impl Copies {
         self.entries.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
         self.entries.dedup_by(|(a, _), (b, _)| a == b);
         self.steps.clear();
-        self.at.now_ms = now_ms;
+        (self.growth, self.at.now_ms) = (0, now_ms);
     }
 
     /// Returns whether the script has declared the key.
@@ -55,6 +56,7 @@ impl Copies {
 
     /// Executes a step, and keeps it if it changed something.
     pub(super) fn execute(&mut self, step: Step) -> Answer {
+        check_created(self.growth.try_into().unwrap_or(0))?;
         let has_expired = |entry: &Entry| entry.expiry_ms != 0 && entry.expiry_ms <= self.at.now_ms;
         let operation = match &step {
             // Even a read of an expired key is a change: it needs a tombstone (R13).
@@ -72,8 +74,8 @@ impl Copies {
 
     fn execute_as_transaction(&mut self, step: Step) -> Answer {
         let mut transaction = Transaction::of(step);
-        let read = |key: &Bytes| Ok::<_, Infallible>(self.get(key).cloned());
-        let Ok(Concluded { effects, outcome, .. }) = conclude(&transaction, &self.at, read);
+        let read = |key: &Bytes| Ok::<_, Failure>(self.get(key).cloned());
+        let Concluded { effects, outcome, .. } = conclude(&transaction, &self.at, read)?;
         if !effects.is_empty() {
             self.steps.append(&mut transaction.steps);
         }
@@ -88,6 +90,8 @@ impl Copies {
 
     fn apply(&mut self, key: &[u8], effect: Effect) {
         let Some((_, entry)) = self.place(key).and_then(|place| self.entries.get_mut(place)) else { return };
+        let len = |entry: &Option<Entry>| entry.as_ref().map_or(0, |entry| entry.value.len() as isize);
+        let before = len(entry);
         match effect {
             Effect::Nothing => {}
             Effect::Write { value, user_flags, expiry_ms } => {
@@ -95,5 +99,6 @@ impl Copies {
             }
             Effect::Remove => *entry = None,
         }
+        self.growth += len(entry) - before;
     }
 }
