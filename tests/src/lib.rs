@@ -39,7 +39,7 @@ pub use faketime::Faketime;
 pub use network::Network;
 pub use node::Node;
 pub use observe::{Digest, copies_moved, keys_led_by};
-pub use permit::Permit;
+use permit::Permit;
 pub use ports::free_port;
 pub use program::{Finished, Program, Stderr, run, run_for};
 pub use python::Python;
@@ -115,7 +115,19 @@ pub fn with_prepared_network(
     }
 }
 
-/// Runs a test that needs no cluster, or starts its own, within `limit`.
+/// Runs a test that starts nodes itself within `limit`, which begins when the test has its permit.
+///
+/// # Panics
+/// The test fails or the time limit passes.
+pub fn with_own_nodes(limit: Duration, test: impl AsyncFnOnce() -> Result<()>) {
+    in_runtime(async {
+        let _permit = Permit::acquire().await?;
+        binary("caskd")?;
+        within(limit, test()).await
+    });
+}
+
+/// Runs a test that needs no cluster within `limit`.
 ///
 /// # Panics
 /// The test fails or the time limit passes.

@@ -16,7 +16,7 @@ const WAIT_MAX: Duration = Duration::from_secs(900);
 
 /// Permission to run one cluster. Dropping it, or the end of the process, releases it.
 #[derive(Debug)]
-pub struct Permit {
+pub(crate) struct Permit {
     _locked: File,
 }
 
@@ -25,7 +25,7 @@ impl Permit {
     ///
     /// # Errors
     /// The lock files cannot be opened, or no permit was free for 15 minutes.
-    pub async fn acquire() -> Result<Self> {
+    pub(crate) async fn acquire() -> Result<Self> {
         let folder = profile_folder()?;
         for _ in 0..(WAIT_MAX.as_millis() / RETRY.as_millis()) {
             for place in 0..CLUSTERS_MAX {

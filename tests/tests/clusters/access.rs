@@ -9,7 +9,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use caskade_tests::{Finished, Permit, Program, binary, free_port, run, with_limit};
+use caskade_tests::{Finished, Program, binary, free_port, run, with_own_nodes};
 use redis::{AsyncConnectionConfig, RedisResult, Value};
 use rustix::process::Signal;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -119,8 +119,7 @@ async fn denial(client: &mut redis::aio::MultiplexedConnection, words: &str) -> 
 
 #[test]
 fn users_of_the_acl_file_survive_a_restart_with_their_permissions() {
-    with_limit(LIMIT, async || {
-        let _permit = Permit::acquire().await?;
+    with_own_nodes(LIMIT, async || {
         let mut node = Lone::new()?;
         let file = node.path("users.acl");
         node.flag("--aclfile", &file);
@@ -172,8 +171,7 @@ fn users_of_the_acl_file_survive_a_restart_with_their_permissions() {
 
 #[test]
 fn caskctl_logs_in_and_guesses_are_throttled() {
-    with_limit(LIMIT, async || {
-        let _permit = Permit::acquire().await?;
+    with_own_nodes(LIMIT, async || {
         let mut node = Lone::new()?;
         node.flag("--requirepass", "the-password");
         node.start("127.0.0.1").await?;
@@ -212,8 +210,7 @@ fn caskctl_logs_in_and_guesses_are_throttled() {
 
 #[test]
 fn clients_of_other_machines_are_rejected_until_a_password_is_set() {
-    with_limit(LIMIT, async || {
-        let _permit = Permit::acquire().await?;
+    with_own_nodes(LIMIT, async || {
         let Some(outside) = own_address()? else { return Ok(()) };
         let mut node = Lone::new()?;
         node.start("0.0.0.0").await?;
@@ -256,8 +253,7 @@ async fn make_certificates(node: &Lone) -> Result<()> {
 
 #[test]
 fn tls_requires_client_certificates_and_new_server_certificates_are_loaded() {
-    with_limit(LIMIT, async || {
-        let _permit = Permit::acquire().await?;
+    with_own_nodes(LIMIT, async || {
         let mut node = Lone::new()?;
         node.caskctl(&["cert", "ca", "--dir", "tls"]).await?.success()?;
         make_certificates(&node).await?;
@@ -371,8 +367,7 @@ async fn exchange(stream: &mut TcpStream, command: &str) -> Result<String> {
 
 #[test]
 fn memcached_clients_log_in_first_and_have_the_permissions_of_their_user() {
-    with_limit(LIMIT, async || {
-        let _permit = Permit::acquire().await?;
+    with_own_nodes(LIMIT, async || {
         let mut node = Lone::new()?;
         let port = free_port()?;
         node.flag("--memcached-listen", format!("127.0.0.1:{port}"));

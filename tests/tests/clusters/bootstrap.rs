@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use caskade_tests::{
-    Builder, Cluster, Finished, Permit, Program, binary, free_port, run_for, with_cluster, with_limit,
+    Builder, Cluster, Finished, Program, binary, free_port, run_for, with_cluster, with_limit, with_own_nodes,
 };
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -98,8 +98,7 @@ fn node_of_a_cluster_of_one_serves_and_warns_that_it_is_alone() {
 
 #[test]
 fn bootstrap_peers_are_tried_until_one_answers_and_a_node_may_be_its_own() {
-    with_limit(LIMIT, async || {
-        let _permit = Permit::acquire().await?;
+    with_own_nodes(LIMIT, async || {
         let folder = tempfile::tempdir()?;
         let secret = private_secret(folder.path())?;
         let start = |name: &str, args: &[&str]| {

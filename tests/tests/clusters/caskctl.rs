@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use caskade_api::{Event, Nodes, RingView, Status, Task};
 use caskade_tests::{
-    Builder, Client, Cluster, Finished, Node, Permit, Program, binary, eventually, run, with_cluster,
-    with_limit,
+    Builder, Client, Cluster, Finished, Node, Program, binary, eventually, run, with_cluster, with_limit,
+    with_own_nodes,
 };
 use rustix::process::Signal;
 use serde_json::json;
@@ -321,8 +321,7 @@ fn bench_measures_each_kind_of_load() {
 
 #[test]
 fn playground_serves_and_stops_its_nodes_on_sigterm() {
-    with_limit(LIMIT, async || {
-        let _permit = Permit::acquire().await?;
+    with_own_nodes(LIMIT, async || {
         let folder = tempfile::tempdir()?;
         let mut command = Command::new(binary("caskctl")?);
         command.args(["--json", "playground", "--nodes", "3", "--no-dashboard"]);

@@ -9,9 +9,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use caskade_tests::{
-    Builder, Client, Cluster, Permit, Program, binary, eventually, with_cluster, with_limit,
-};
+use caskade_tests::{Builder, Client, Cluster, Program, binary, eventually, with_cluster, with_own_nodes};
 use redis::{RedisResult, Value, cmd};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -177,8 +175,7 @@ fn start_with_files(cluster: &Cluster, files: u64, prefix: &Path) -> Result<Prog
 
 #[test]
 fn with_few_open_files_a_node_reports_its_lower_limit_of_clients_and_serves_them() {
-    with_limit(LIMIT, async || {
-        let _permit = Permit::acquire().await?;
+    with_own_nodes(LIMIT, async || {
         let (cluster, folder) = (Builder::new(1).prepare()?, tempfile::tempdir()?);
         let mut program = start_with_files(&cluster, 200, &folder.path().join("node"))?;
         program.wait_for_line(READY_MAX, |line| line.starts_with("ready")).await?;
@@ -257,8 +254,7 @@ fn are_all_open(pid: u32, files: u64) -> Result<bool> {
 
 #[test]
 fn client_that_finds_no_file_left_is_reported_so() {
-    with_limit(LIMIT, async || {
-        let _permit = Permit::acquire().await?;
+    with_own_nodes(LIMIT, async || {
         let (cluster, folder) = (Builder::new(1).prepare()?, tempfile::tempdir()?);
         let mut program = start_with_files(&cluster, 4000, &folder.path().join("node"))?;
         program.wait_for_line(READY_MAX, |line| line.starts_with("ready")).await?;

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use caskade_tests::{Builder, Client, Cluster, Node, Permit, eventually, with_limit};
+use caskade_tests::{Builder, Client, Cluster, Node, eventually, with_own_nodes};
 use redis::{RedisError, RedisResult};
 use tokio::task::JoinSet;
 
@@ -123,8 +123,7 @@ fn on_small_disks_with(
         .arg("--max-value-bytes", "8M")
         .arg("--migration-bytes-per-s", "256M")
         .arg("--background-bytes-per-s", "0");
-    with_limit(LIMIT, async || {
-        let _permit = Permit::acquire().await?;
+    with_own_nodes(LIMIT, async || {
         let mut cluster = builder.prepare()?;
         // Declared after the cluster, whose folder contains them, so that they are unmounted first.
         let mut disks = Vec::new();

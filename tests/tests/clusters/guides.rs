@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use caskade_tests::prometheus::installed;
-use caskade_tests::{Permit, Program, binary, with_limit};
+use caskade_tests::{Program, binary, with_limit, with_own_nodes};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 /// The pages that are run.
@@ -28,7 +28,7 @@ const MARK: &str = "@@ line ";
 
 #[test]
 fn operating_guide_does_what_it_states() {
-    with_limit(LIMIT, async || {
+    with_own_nodes(LIMIT, async || {
         if installed("prometheus")?.is_none() {
             return Ok(());
         }
@@ -38,17 +38,17 @@ fn operating_guide_does_what_it_states() {
 
 #[test]
 fn two_machines_and_a_witness_continue_after_the_loss_of_any_one() {
-    with_limit(LIMIT, async || run_page(GUIDES[1]).await);
+    with_own_nodes(LIMIT, async || run_page(GUIDES[1]).await);
 }
 
 #[test]
 fn backup_guide_does_what_it_states() {
-    with_limit(LIMIT, async || run_page(GUIDES[2]).await);
+    with_own_nodes(LIMIT, async || run_page(GUIDES[2]).await);
 }
 
 #[test]
 fn migrating_guide_does_what_it_states() {
-    with_limit(LIMIT, async || {
+    with_own_nodes(LIMIT, async || {
         if installed("redis-server")?.is_none() || installed("memcached")?.is_none() {
             return Ok(());
         }
@@ -116,7 +116,6 @@ struct Step {
 }
 
 async fn run_page(page: &str) -> Result<()> {
-    let _permit = Permit::acquire().await?;
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let steps = steps(&fs::read_to_string(root.join(page))?)?;
     let home = tempfile::tempdir()?;

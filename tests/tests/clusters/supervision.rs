@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use caskade_api::{EXIT_PART_ENDED, Part};
 use caskade_tests::{
-    Builder, Client, Cluster, Permit, Program, Workload, binary, free_port, run, with_cluster, with_limit,
+    Builder, Client, Cluster, Program, Workload, binary, free_port, run, with_cluster, with_own_nodes,
 };
 use redis::{RedisResult, TlsCertificates, Value};
 
@@ -91,8 +91,7 @@ fn panic_while_serving_a_client_ends_only_that_connection() {
 
 #[test]
 fn end_of_the_certificate_reloader_ends_its_node() {
-    with_limit(LIMIT, async || {
-        let _permit = Permit::acquire().await?;
+    with_own_nodes(LIMIT, async || {
         let folder = tempfile::tempdir()?;
         let path = |name: &str| folder.path().join(name);
         for args in [&["ca"][..], &["node", "--name", "node", "--name", "127.0.0.1"][..]] {
