@@ -221,9 +221,9 @@ pub const DIFFERENCES: &[Difference] = &[
         fits: differs_behind_text,
     },
     Difference {
-        commands: &["EVAL", "EVALSHA", "FCALL", "SUBSCRIBE", "UNSUBSCRIBE"],
+        commands: &["MIGRATE", "SUBSCRIBE", "UNSUBSCRIBE"],
         what: "they and their variants are rejected within a transaction, which then fails",
-        why: "a script is a transaction of its own, which runs again if another client changes its keys; \
+        why: "MIGRATE waits for another server; \
               replies to subscriptions are no part of the reply to EXEC",
         fits: |_| false,
     },
