@@ -77,8 +77,6 @@ pub enum Mutation {
     CommitUnlocked,
     /// R14: the decision on a transaction is forgotten before all partitions have applied it.
     ForgetEarly,
-    /// R14: a decider answers "not committed" without a write that supersedes an unpublished decision.
-    ResolveInMemory,
     /// A primary hides from readers of changes that its merges have collected tombstones.
     HideGap,
     /// R14: a deposed primary keeps its abandoned writes out of the keydir, until a restart reveals them.
@@ -87,7 +85,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// Every planted bug.
-    pub const ALL: [Self; 37] = [
+    pub const ALL: [Self; 36] = [
         Self::OldTermAfterRestart,
         Self::Gaps,
         Self::AcknowledgePastFailure,
@@ -122,7 +120,6 @@ impl Mutation {
         Self::RevealPrepared,
         Self::CommitUnlocked,
         Self::ForgetEarly,
-        Self::ResolveInMemory,
         Self::HideGap,
         Self::HideAbandoned,
     ];

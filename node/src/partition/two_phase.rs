@@ -134,7 +134,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
                     // The decision may be pending still.
                     return Ok(Decided { saw_pending: true, ..decided(outcome, Vec::new()) });
                 }
-                if self.locks.is_locked(id) || planted(Mutation::ResolveInMemory) {
+                if self.locks.is_locked(id) {
                     self.locks.remove(id);
                     return Ok(decided(Outcome::Unmet, Vec::new()));
                 }
