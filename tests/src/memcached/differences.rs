@@ -122,8 +122,8 @@ pub const DIFFERENCES: &[Difference] = &[
         why: "memcached cuts them to 32 bits; Caskade accepts times after the year 2038.",
     },
     Difference {
-        about: "control characters in keys",
-        send: &["get a\u{1}\r\n"],
+        about: "white space and zero bytes in keys",
+        send: &["get a\tb\r\n"],
         caskade: "CLIENT_ERROR bad command line format",
         memcached: "END",
         why: "protocol.txt does not allow them. Keys of arbitrary bytes can be sent in base64 (flag b) or \

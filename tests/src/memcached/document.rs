@@ -48,7 +48,7 @@ the reverse. Values are durable and never evicted; flags and expiry are stored. 
 memcached's `protocol.txt` and, where that is silent, the behaviour of memcached 1.6.18, including its error
 texts.
 
-A key has up to 250 bytes without blanks and control characters, a value up to `max_value_bytes`. An exptime
+A key has up to 250 bytes without white space and zero bytes, a value up to `max_value_bytes`. An exptime
 of 0 means no expiry, up to 30 days it counts from now, a larger one is a Unix time, and a negative one
 expires at once. The binary protocol is not supported.
 

@@ -20,7 +20,7 @@ const TOO_LARGE: &str = "SERVER_ERROR object too large for cache";
 pub(super) struct Asked<'a> {
     pub(super) line: &'a Bytes,
     pub(super) words: &'a [&'a [u8]],
-    /// Cluster time. The delay of flush_all, which this node times itself, counts from it.
+    /// Cluster time, from which the delay of `flush_all` counts.
     pub(super) now_ms: u64,
     pub(super) value_bytes_max: usize,
 }
@@ -40,7 +40,7 @@ impl Asked<'_> {
         self.line.slice_ref(part)
     }
 
-    /// Returns whether the last word is `noreply`. Like memcached, whatever that word stands for.
+    /// Returns whether the last word is `noreply`. As in memcached, even in place of an argument.
     fn noreply(&self) -> bool {
         self.words.last() == Some(&&b"noreply"[..])
     }

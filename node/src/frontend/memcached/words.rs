@@ -16,10 +16,10 @@ pub(super) fn words(line: &[u8]) -> Vec<&[u8]> {
     line.split(|byte| *byte == b' ').filter(|word| !word.is_empty()).take(WORDS_MAX).collect()
 }
 
-/// Returns whether a word can be a key: short enough, and without control characters, which no client could
-/// send in a later request.
+/// Returns whether a word can be a key: short enough, and without white space and zero bytes. protocol.txt
+/// forbids all control characters, but memcached accepts them, and the keys of memcaslap have some.
 pub(super) fn is_key(word: &[u8]) -> bool {
-    word.len() <= KEY_BYTES_MAX && !word.iter().any(u8::is_ascii_control)
+    word.len() <= KEY_BYTES_MAX && !word.iter().any(|byte| *byte == 0 || byte.is_ascii_whitespace())
 }
 
 /// Parses a number as C's `strtol` does: blanks may surround it. Returns whether it is negative, and its
@@ -150,6 +150,7 @@ mod tests {
         assert_eq!(keys.first(), Some(&b"a"[..]));
         let all: Vec<_> = keys.collect();
         assert_eq!(all, [&b"a"[..], b"bc", b"d"]);
-        assert!(!Keys::new(Bytes::from_static(b"a b\x01")).are_keys());
+        assert!(Keys::new(Bytes::from_static(b"a \x10b")).are_keys());
+        assert!(!Keys::new(Bytes::from_static(b"a b\0")).are_keys());
     }
 }
