@@ -3,12 +3,15 @@
 
 Starts all servers on loopback, loads them in turn with redis-benchmark (50 connections), and reports medians of
 the rounds: the servers' processor time per operation, and the throughput. Both sides sync each write. Needs
-Debian's redis-server and redis-tools. Example: tests/speed.py --caskd target/release/caskd one scripts
+Debian's redis-server and redis-tools, and for one case etcd-server and etcd-client.
+Example: tests/speed.py --caskd target/release/caskd one scripts
 """
 
 import argparse
 import contextlib
+import json
 import os
+import re
 import socket
 import statistics
 import subprocess
@@ -21,7 +24,7 @@ KEYS = 400_000
 VALUE = "x" * 64
 UNLOCK = "if redis.call('get',KEYS[1]) == ARGV[1] then return redis.call('del',KEYS[1]) else return 0 end"
 START_S_MAX = 60
-RUN_S_MAX = 60
+RUN_S_MAX = 180
 
 
 @dataclass(frozen=True)
@@ -31,6 +34,7 @@ class Servers:
     ports: list
     pids: list
     routed: bool = False
+    founder: str = ""
 
     def cpu_s(self):
         fields = (Path(f"/proc/{pid}/stat").read_text().rsplit(") ", 1)[1].split() for pid in self.pids)
@@ -64,9 +68,14 @@ def start(stack, command):
     return server.pid
 
 
-def caskade(stack, nodes, program=None):
+def caskctl(port, words):
+    return [ARGS.caskd.with_name("caskctl"), "--addr", f"127.0.0.1:{port}", *words.split()]
+
+
+def caskade(stack, nodes, program=None, founder=None):
+    """Starts a cluster; or nodes that join the one whose founder has this peer address."""
     program = (program or ARGS.caskd).resolve()
-    ports, pids, founder = [], [], None
+    ports, pids = [], []
     for _ in range(nodes):
         port, peer = free_port(), f"127.0.0.1:{free_port()}"
         flags = f"--data-dir data --listen 127.0.0.1:{port} --peer-listen {peer} --http-listen 127.0.0.1:0"
@@ -75,8 +84,8 @@ def caskade(stack, nodes, program=None):
         founder = founder or peer
         wait_for("OK", "redis-cli", "-p", port, "set", "started", 1)
     for goal in ("plan", "healthy") if nodes > 1 else ():
-        run(ARGS.caskd.with_name("caskctl"), "--addr", f"127.0.0.1:{ports[0]}", "wait", goal, check=True)
-    return Servers(ports, pids, routed=nodes > 1)
+        run(*caskctl(ports[0], f"wait {goal}"), check=True)
+    return Servers(ports, pids, routed=nodes > 1, founder=founder)
 
 
 def peer(stack, nodes):
@@ -112,14 +121,20 @@ def measure(servers, requests, load):
 
 
 def compare(name, pair, requests, *load, prepare=lambda servers: None):
-    """Prints one row: both sides, and the medians of the rounds' ratios."""
+    """Loads both sides in turn, and prints one row."""
     rounds = []
     for _ in range(ARGS.rounds):
         figures = []
         for servers in pair:
             prepare(servers)
             figures += measure(servers, requests, load)
-        rounds.append([*figures, figures[2] / figures[0], figures[3] / figures[1]])
+        rounds.append(figures)
+    print_row(name, rounds)
+
+
+def print_row(name, rounds):
+    """Prints both sides, and the medians of the rounds' ratios."""
+    rounds = [[*figures, figures[2] / figures[0], figures[3] / figures[1]] for figures in rounds]
     row = "| {} | {:.1f} µs, {:,.0f}/s | {:.1f} µs, {:,.0f}/s | **{:.2f}** | **{:.2f}** |"
     print(row.format(name, *map(statistics.median, zip(*rounds))), flush=True)
 
@@ -153,7 +168,7 @@ def forwarded(stack):
 def counter(stack):
     """One counter through a node of three that is not its primary, against one server."""
     nodes = caskade(stack, 3)
-    copies = run(ARGS.caskd.with_name("caskctl"), "--addr", f"127.0.0.1:{nodes.ports[0]}", "key", "where", "n")
+    copies = run(*caskctl(nodes.ports[0], "key where n"))
     pair = peer(stack, 1), Servers([port for port in nodes.ports if f":{port}" not in copies], nodes.pids)
     for pipeline, requests in {1: 40_000, 16: 400_000}.items():
         compare(f"INCR, pipeline {pipeline}", pair, requests, "-P", pipeline, "incr", "n")
@@ -175,7 +190,49 @@ def scripts(stack):
         compare(f"EVAL, pipeline {pipeline}", pair, requests, *load, prepare=fill)
 
 
-CASES = {case.__name__: case for case in (one, three, forwarded, counter, large, scripts)}
+def etcd(stack):
+    """Three etcd nodes under `etcdctl check perf --load xl` (a minute), and three nodes under a load of its shape."""
+    ports, urls = [free_port() for _ in range(3)], [f"http://127.0.0.1:{free_port()}" for _ in range(3)]
+    members, pids = ",".join(f"{port}={url}" for port, url in zip(ports, urls)), []
+    for port, url in zip(ports, urls):
+        flags = f"--name {port} --initial-cluster {members} --listen-peer-urls {url} --initial-advertise-peer-urls {url}"
+        flags += f" --listen-client-urls http://127.0.0.1:{port} --advertise-client-urls http://127.0.0.1:{port}"
+        pids.append(start(stack, ["etcd", *flags.split()]))
+    etcdctl = ["etcdctl", "--endpoints", ",".join(f"127.0.0.1:{port}" for port in ports)]
+    wait_for("OK", *etcdctl, "put", "started", 1)
+    per_s = int(re.search(r"(\d+) writes/s", run(*etcdctl, "check", "perf", "--load", "xl"))[1])
+    figures = [Servers(ports, pids).cpu_s() / (60 * per_s) * 1e6, per_s]
+    stack.close()
+    nodes = replace(caskade(stack, 3), routed=False)
+    figures += measure(nodes, 200_000, ["-c", 1000, "-r", 10**9, "set", "k" * 244 + "__rand_int__", "x" * 1024])
+    print_row("SET, 1000 connections, 1 KiB", [figures])
+
+
+def join(stack):
+    """Three nodes with a million records at half of their highest load, then while a fourth joins."""
+
+    def bench(port, flags):
+        words = f"bench --json -t RW -s 100 -c 50 --keyspace 1000 {flags}"
+        last = json.loads(run(*caskctl(port, words), check=True).splitlines()[-1])
+        return [last["latency_us"]["p99"], last["ops_per_s"]]
+
+    rounds = []
+    for _ in range(ARGS.rounds):
+        nodes = caskade(stack, 3)
+        port = nodes.ports[0]
+        run(*caskctl(port, "bench -t W -s 100 -n 1000000 -c 16 -P 64 --seed 2"), check=True)
+        rate = int(bench(port, "-n 50000")[1] / 2)
+        # At the default pace, the join takes longer than these six seconds.
+        half = f"--rate {rate} -n {6 * rate}"
+        before = bench(port, half)
+        caskade(stack, 1, founder=nodes.founder)
+        wait_for('"plan":{', *caskctl(port, "--json plan status"))
+        rounds.append(before + bench(port, half))
+        stack.close()
+    print_row("half reads, half writes", rounds)
+
+
+CASES = {case.__name__: case for case in (one, three, forwarded, counter, large, scripts, etcd, join)}
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
@@ -185,6 +242,7 @@ if __name__ == "__main__":
     parser.add_argument("--rounds", type=int, default=5)
     ARGS = parser.parse_args()
     for case in map(CASES.get, ARGS.cases):
-        print(f"\n{case.__doc__}\n\n| | peer | caskd | CPU | throughput |\n|---|--:|--:|--:|--:|")
+        columns = "before | during | p99" if case is join else "peer | caskd | CPU"
+        print(f"\n{case.__doc__}\n\n| | {columns} | throughput |\n|---|--:|--:|--:|--:|")
         with contextlib.ExitStack() as stack:
             case(stack)
