@@ -50,6 +50,9 @@ fn again(command: &Command) -> Command {
 async fn backup_text(addr: &str, args: &[&str]) -> Result<Finished> {
     let mut command = Command::new(binary("caskctl")?);
     command.args(["--json", "--addr", addr, "backup"]).args(args);
+    if matches!(args, ["create" | "restore", ..]) && !args.contains(&"--rate") {
+        command.args(["--rate", &rate(4)]);
+    }
     run_for(command, LIMIT).await
 }
 
@@ -70,7 +73,7 @@ async fn check(client: &mut Client, round_of: impl Fn(usize) -> Option<u32>) -> 
 
 async fn restored(cluster: &Cluster, directory: &str, number: &str) -> Result<Client> {
     let addr = cluster.node(0)?.addr();
-    let (answer, code) = backup(&addr, &["restore", directory, number, "--rate", &rate(4)]).await?;
+    let (answer, code) = backup(&addr, &["restore", directory, number]).await?;
     ensure!(code == Some(0) && answer["different"] == 0 && answer["absent"] == 0, "{answer}");
     Client::connect(&addr).await
 }

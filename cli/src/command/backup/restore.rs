@@ -49,6 +49,11 @@ struct Wanted {
 }
 
 impl Wanted {
+    /// Returns whether all keys are wanted, under their own names.
+    fn is_whole_backup(&self) -> bool {
+        self.prefix.is_empty() && *self.pattern == *b"*" && self.under.is_empty()
+    }
+
     /// Returns the next records like [`Wanted::page`], when they may be sent.
     async fn paced(&self, partition: Partition, after: u64) -> anyhow::Result<(Vec<Record>, Option<u64>)> {
         let (records, next) = self.page(partition, after)?;
@@ -170,7 +175,7 @@ async fn write_all(addr: &Addr, wanted: &Wanted, args: &RestoreArgs) -> anyhow::
 /// Compares all wanted records with those of the cluster.
 async fn compare_all(addr: &Addr, wanted: Wanted) -> anyhow::Result<Compared> {
     let bytes_per_s = wanted.budget.bytes_per_s();
-    let compared = if wanted.under.is_empty() {
+    let compared = if wanted.is_whole_backup() {
         let compare = move |mut source: Source, partition| {
             let wanted = wanted.clone();
             async move {
@@ -224,7 +229,7 @@ async fn compare(source: &mut Source, wanted: &Wanted, partition: Partition) -> 
     Ok(compared)
 }
 
-/// Compares the wanted records of a partition key by key: under new names, they are in other partitions.
+/// Compares the wanted records of a partition key by key, without reading the other keys of the cluster.
 async fn compare_keys(
     router: &mut Router,
     wanted: &Wanted,
