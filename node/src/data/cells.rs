@@ -4,7 +4,6 @@
 //! partition's lock. They are put into the cell's inbox. The thread that holds the lock empties the inbox
 //! before and after it unlocks. So no completion waits for another lock, and none is lost.
 
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -389,11 +388,11 @@ impl Cells {
     }
 
     /// Returns the partitions that this node serves now.
-    pub(super) fn serving(&self) -> Vec<Partition> {
+    pub(super) fn serving(self: &Arc<Self>) -> Vec<Partition> {
         if !self.shared.lease.is_held() {
             return Vec::new();
         }
-        all_partitions().filter(|partition| is_serving(&self.cell(*partition).role.lock())).collect()
+        all_partitions().filter(|partition| self.with_role(*partition, |role| is_serving(role))).collect()
     }
 
     /// Drops the data of partitions in which this node has held no role for `grace_ms`.
@@ -406,18 +405,14 @@ impl Cells {
             state.partition(partition).is_some_and(|entry| entry.replica(self.shared.node).is_some())
         };
         let idle_long = |role: &Role| matches!(role, Role::Idle { since_ms } if now >= since_ms + grace_ms);
-        let mut held = HashMap::new();
-        for partition in all_partitions() {
-            let role = self.cell(partition).role.lock();
-            if !idle_long(&role) || is_assigned(partition) {
-                continue;
-            }
+        let has_data = |partition| {
             let stats = self.shared.engine.partition_stats(partition);
-            if stats.live_keys + stats.tombstones > 0 {
-                held.insert(partition, role);
-            }
-        }
-        let partitions: Vec<Partition> = held.keys().copied().collect();
+            stats.live_keys + stats.tombstones > 0
+        };
+        let released: Vec<Partition> =
+            all_partitions().filter(|&partition| !is_assigned(partition) && has_data(partition)).collect();
+        let locked = released.iter().map(|&partition| (partition, self.cell(partition).role.lock()));
+        let (partitions, held): (Vec<Partition>, Vec<_>) = locked.filter(|(_, role)| idle_long(role)).unzip();
         if !partitions.is_empty() {
             match self.shared.engine.drop_partitions(&partitions) {
                 Ok(()) => tracing::info!(count = partitions.len(), "dropped the data of released partitions"),
@@ -427,7 +422,7 @@ impl Cells {
             }
         }
         drop(held);
-        for partition in partitions {
+        for partition in released {
             self.drain_if_free(partition);
         }
     }

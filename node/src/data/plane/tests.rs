@@ -17,6 +17,7 @@ use tokio::sync::mpsc;
 use super::*;
 use crate::cluster::samples::{announcement, node};
 use crate::cluster::state::{Change, ClusterState};
+use crate::data::cells::Completion;
 use crate::data::message::{Answer, MESSAGE_BYTES_MAX, Request};
 use crate::data::route::RUN_BYTES_MAX;
 use crate::data::{DataLimits, Parts, Proposals};
@@ -473,5 +474,25 @@ async fn only_the_last_write_of_a_run_learns_the_version_of_the_record() {
     answer(asked.next().await.1, &Answer::Outcome(Outcome::Transaction(Some(outcomes))));
     for (answer, version) in answers.into_iter().zip([49, 50]) {
         assert_eq!(answer.await.unwrap(), Ok(set(version)));
+    }
+}
+
+#[tokio::test]
+async fn completion_is_handled_whoever_holds_the_lock_of_its_partition() {
+    let cells = Arc::clone(&alone(u64::MAX, 0).cells);
+    let complete = |partition| {
+        cells.cell(partition).storing.fetch_add(1, Ordering::AcqRel);
+        cells.complete(partition, Completion::Transferred);
+    };
+    let lockers: [fn(&Arc<Cells>); 2] = [|cells| drop(cells.serving()), |cells| cells.drop_released(0)];
+    for lock_all in lockers.into_iter().cycle().take(400) {
+        std::thread::scope(|scope| {
+            let locking = scope.spawn(|| lock_all(&cells));
+            // In the opposite order, so that both threads meet at one partition.
+            while !locking.is_finished() {
+                all_partitions().rev().for_each(complete);
+            }
+        });
+        assert!(all_partitions().all(|partition| !cells.appends(partition).transferred));
     }
 }
