@@ -6,6 +6,7 @@
 //! that of the highest version published; whenever a partition's lock is free, its statistics, the byte
 //! counts of its files and its ordered keys match its entries.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::ops::Bound;
 
@@ -545,11 +546,17 @@ fn settle<T>(
     candidate: &Candidate<'_>,
     mut attempt: impl FnMut(&[(Entry, Relation)]) -> Result<T, Entry>,
 ) -> T {
-    let mut known = Vec::new();
+    let related = |entry: Entry| (entry, relate(files, &entry, candidate));
+    // An overwrite nearly always meets one entry, for which no list is allocated.
+    let first = match attempt(&[]) {
+        Ok(done) => return done,
+        Err(unknown) => [related(unknown)],
+    };
+    let mut known = Cow::Borrowed(&first[..]);
     loop {
         match attempt(&known) {
             Ok(done) => return done,
-            Err(unknown) => known.push((unknown, relate(files, &unknown, candidate))),
+            Err(unknown) => known.to_mut().push(related(unknown)),
         }
     }
 }

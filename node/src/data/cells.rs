@@ -1,8 +1,8 @@
 //! The partitions of this node, each behind its own lock.
 //!
 //! Completions (durable appends, acknowledgements) may arrive on any thread, even on the one that holds the
-//! partition's lock. They are put into the cell's inbox. The thread that holds the lock empties the inbox
-//! before and after it unlocks. So no completion waits for another lock, and none is lost.
+//! partition's lock. While the lock is held, they enter the cell's inbox, which the holder empties after it
+//! unlocks. So no completion waits for another lock, and none is lost.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -178,7 +178,6 @@ impl Cells {
             let _held = Held { host: &self.shared.host, partition };
             let result = f(&mut role);
             self.perform(partition, &mut role);
-            self.drain(partition, cell, &mut role);
             result
         };
         self.drain_if_free(partition);
@@ -203,9 +202,18 @@ impl Cells {
         &self.cells[usize::from(partition)]
     }
 
-    /// Puts a completion into the partition's inbox, and handles it unless another thread holds the lock.
+    /// Handles a completion, or puts it into the partition's inbox while the lock is held.
     pub(super) fn complete(self: &Arc<Self>, partition: Partition, completion: Completion) {
-        self.cell(partition).inbox.lock().push(completion);
+        let cell = self.cell(partition);
+        if let Some(mut role) = cell.role.try_lock() {
+            let _held = Held { host: &self.shared.host, partition };
+            // Earlier completions of this thread may be in the inbox.
+            self.drain(partition, cell, &mut role);
+            self.on_completion(partition, &mut role, completion);
+            self.perform(partition, &mut role);
+        } else {
+            cell.inbox.lock().push(completion);
+        }
         self.drain_if_free(partition);
     }
 

@@ -39,7 +39,7 @@ const KIND_REPLICATE: u8 = 1;
 const KIND_DIGEST: u8 = 2;
 const KIND_CLEAN: u8 = 3;
 const POSITION_LEN: usize = 2 + 4 + 8 + 8 + 8 + 8 + 8;
-const RECORD_HEADER_LEN: usize = 8 + 8 + 4 + 1 + 2 + 4;
+const RECORD_HEADER_LEN: usize = 8 + 8 + 8 + 1 + 2 + 4;
 
 /// Place of a frame in the order of a partition's writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,6 +87,7 @@ impl ReplicationFrame {
         out.put_u8(KIND_REPLICATE);
         put_position(&mut out, position);
         records.iter().for_each(|record| put_record(&mut out, record));
+        debug_assert_eq!(out.len(), out.capacity(), "a frame that grows is copied");
         out.freeze()
     }
 
@@ -191,6 +192,8 @@ fn take_record(body: &mut Bytes) -> Option<Record> {
 /// ```
 pub(super) fn replication_answer(result: Result<Option<u64>, Rejection>, disk: DiskState) -> Bytes {
     let status = match result {
+        // The answer to nearly every write needs no allocation.
+        Ok(None) if disk == DiskState::Ok => return Bytes::from_static(&[0, DiskState::Ok as u8]),
         Ok(None) => 0,
         Ok(Some(digest)) => {
             let mut out = BytesMut::with_capacity(10);

@@ -1,6 +1,6 @@
 //! State that the tasks of one network share: the links, the address book, and the back-off of each peer.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -85,7 +85,7 @@ pub(super) struct Shared {
     pub(super) commands: mpsc::Sender<Command>,
     pub(super) stop: watch::Receiver<bool>,
     pub(super) stopped: AtomicBool,
-    pub(super) peers: RwLock<HashMap<NodeId, Arc<Peer>>>,
+    pub(super) peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
     pub(super) book: Mutex<HashMap<NodeId, Vec<String>>>,
     pub(super) back_offs: Mutex<HashMap<NodeId, BackOff>>,
     pub(super) connected: RwLock<HashSet<NodeId>>,

@@ -22,6 +22,8 @@ pub const FRAME_VERSION: u8 = 1;
 pub const HEADER_BYTES: usize = 16;
 /// Longest body of a frame: the longest value (64 MiB), its key, and the other fields of the message.
 pub const BODY_BYTES_MAX: usize = 65 * 1024 * 1024;
+/// Capacity with which the encoding of a message begins: an operation on a small value fits.
+const USUAL_BYTES: usize = 128;
 
 /// Reason why bytes of a peer were rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -57,7 +59,10 @@ pub enum WireError {
 /// When the type's own `Serialize` fails; no message of this program does.
 #[expect(clippy::expect_used, reason = "derived Serialize into memory has no way to fail")]
 pub fn encode<T: Serialize>(message: &T) -> Vec<u8> {
-    bincode::serde::encode_to_vec(message, bincode::config::standard()).expect("a plain message encodes")
+    let mut bytes = Vec::with_capacity(USUAL_BYTES);
+    bincode::serde::encode_into_std_write(message, &mut bytes, bincode::config::standard())
+        .expect("a plain message encodes");
+    bytes
 }
 
 /// Decodes a control message of at most `LIMIT` bytes in memory, which must fill `bytes` exactly.
