@@ -131,10 +131,12 @@ impl Store {
     }
 
     /// Begins to load the entries and records of these keys into the processor's cache, so that the cache
-    /// misses of the following reads overlap ("group prefetching", Chen et al. 2004). Reads no disk.
-    pub fn prefetch(&self, keys: &[&[u8]]) {
-        let places: Vec<_> =
+    /// misses of the following reads overlap ("group prefetching", Chen et al. 2004). Reads no disk. Skips
+    /// the keys of partitions for which `will_read` returns `false`.
+    pub fn prefetch(&self, keys: &[&[u8]], will_read: impl Fn(Partition) -> bool) {
+        let mut places: Vec<_> =
             keys.iter().map(|key| (crate::slots::partition_of(key), position_of(key))).collect();
+        places.retain(|&(partition, _)| will_read(partition));
         for &(partition, position) in &places {
             self.0.keydir.prefetch(partition, position);
         }

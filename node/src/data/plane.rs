@@ -176,6 +176,12 @@ impl Plane {
         self.router.submit_stale(operation)
     }
 
+    /// Begins to load those of the keys into the processor's cache whose primary this node is.
+    pub fn prefetch(&self, keys: &[&[u8]]) {
+        let (view, own) = (self.shared.view.load(), Some(self.shared.node));
+        self.shared.engine.prefetch(keys, |partition| view.primaries[usize::from(partition)] == own);
+    }
+
     /// Returns the newest states of keys, published or pending; `None`: read them by [`Plane::submit`].
     pub fn newest(&self, keys: &[Bytes]) -> Option<Newest> {
         self.router.newest(keys)

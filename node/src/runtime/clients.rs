@@ -175,7 +175,7 @@ impl Keyspace for NodeKeyspace {
     }
 
     fn prefetch(&self, keys: &[&[u8]]) {
-        self.0.plane.engine().prefetch(keys);
+        self.0.plane.prefetch(keys);
     }
 
     fn redirects(&self) -> bool {
