@@ -13,7 +13,7 @@ use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
 use crate::clock;
-use crate::supervise::{Part, Supervisor};
+use crate::supervise::{Part, Supervisor, Task};
 
 /// A simulated machine.
 pub trait Machine: Send + Sync + 'static {
@@ -95,10 +95,10 @@ impl Host {
         self.start(self.supervisor.essential(part, task))
     }
 
-    fn start(&self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
+    fn start(&self, task: Task) -> AbortHandle {
         match &self.machine {
             None => self.runtime.spawn(task).abort_handle(),
-            Some(machine) => self.runtime.spawn(machine.guard(Box::pin(task))).abort_handle(),
+            Some(machine) => self.runtime.spawn(machine.guard(task)).abort_handle(),
         }
     }
 }

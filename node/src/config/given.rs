@@ -41,10 +41,12 @@ impl Given {
     }
 
     /// Parses the winning texts of a row. Adds a problem if they are not an allowed value.
+    // A copy for each setting made the caller the largest function of the program.
+    #[inline(never)]
     pub(super) fn take<T>(
         &mut self,
         row: Option<&'static Setting>,
-        read: impl Fn(&[String]) -> Option<T>,
+        read: fn(&[String]) -> Option<T>,
     ) -> Read<T> {
         let found = row.and_then(|row| Some((row, self.entries.remove(row.key)?)));
         let Some((row, Entry { source, texts })) = found else {

@@ -20,8 +20,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 pub use caskade_api::{EXIT_PART_ENDED, Part};
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::watch;
+
+/// A supervised task. It is boxed, so that the code that supervises and runs it is compiled once for all.
+pub type Task = BoxFuture<'static, ()>;
 
 /// How a part of a node ended.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -111,11 +115,7 @@ impl Supervisor {
     }
 
     /// Wraps a task that must never end: its return or panic ends the node.
-    pub fn essential(
-        &self,
-        part: Part,
-        task: impl Future<Output = ()> + Send + 'static,
-    ) -> impl Future<Output = ()> + Send + 'static {
+    pub fn essential(&self, part: Part, task: impl Future<Output = ()> + Send + 'static) -> Task {
         self.essential_until(part, task.map(|()| Err("it returned".to_owned())))
     }
 
@@ -125,7 +125,11 @@ impl Supervisor {
         &self,
         part: Part,
         task: impl Future<Output = Result<(), String>> + Send + 'static,
-    ) -> impl Future<Output = ()> + Send + 'static {
+    ) -> Task {
+        self.watch_part(part, task.boxed())
+    }
+
+    fn watch_part(&self, part: Part, task: BoxFuture<'static, Result<(), String>>) -> Task {
         let supervisor = self.clone();
         #[cfg(all(feature = "mutations", debug_assertions))]
         let task = self.clone().until_end_requested(part, task);
@@ -136,19 +140,22 @@ impl Supervisor {
                 Err(panic) => supervisor.report_panic(part.name(), &*panic),
             }
         }
+        .boxed()
     }
 
     /// Wraps a task that may return, but whose panic ends the node.
-    pub fn watched(
-        &self,
-        task: impl Future<Output = ()> + Send + 'static,
-    ) -> impl Future<Output = ()> + Send + 'static {
+    pub fn watched(&self, task: impl Future<Output = ()> + Send + 'static) -> Task {
+        self.watch_task(task.boxed())
+    }
+
+    fn watch_task(&self, task: Task) -> Task {
         let supervisor = self.clone();
         async move {
             if let Err(panic) = AssertUnwindSafe(named("a task", task)).catch_unwind().await {
                 supervisor.report_panic("a task", &*panic);
             }
         }
+        .boxed()
     }
 
     fn report_panic(&self, part: &str, panic: &(dyn std::any::Any + Send)) {
