@@ -1,10 +1,10 @@
-//! Proposals to the topology log. At the coordinator all waiting changes become one entry.
+//! Proposals to the topology log. The coordinator combines waiting changes into few entries.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
 use super::Control;
 use super::message::{ControlAnswer, ControlRequest};
@@ -17,8 +17,8 @@ pub(crate) const QUEUE_MAX: usize = 16_384;
 const ENTRY_MAX: usize = 1024;
 /// Time limit of a proposal at the coordinator.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time for which changes that no client waits for are collected, unless a change arrives that a client waits
-/// for. Every entry makes each node check all partitions, which delays clients.
+/// Time for which changes that no client waits for are collected. Every entry makes each node sync its log
+/// and check all partitions, which delays clients.
 const GATHER_PAUSE: Duration = Duration::from_millis(250);
 /// Pause after a proposal that found no coordinator.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -53,10 +53,10 @@ impl Control {
         verdicts.await.map_err(|_| ProposeError::Stopped)?
     }
 
-    /// Combines all waiting batches into one log entry at a time, as long as the node runs.
-    pub(crate) async fn run_batches(self: Arc<Self>, mut batches: mpsc::Receiver<Batch>) {
-        while let Some(first) = batches.recv().await {
-            let (changes, askers) = gather(first, &mut batches).await;
+    /// Combines waiting batches into one log entry at a time, as long as the node runs.
+    pub(crate) async fn run_batches(self: Arc<Self>, batches: mpsc::Receiver<Batch>) {
+        let mut entries = Entries::of(batches);
+        while let Some(Entry { changes, askers }) = entries.next().await {
             let result = self.topology.propose(changes.into()).await;
             let mut verdicts =
                 result.as_ref().map_or_else(|_| Vec::new(), |c| c.verdicts.clone()).into_iter();
@@ -88,30 +88,58 @@ impl Control {
     }
 }
 
-/// Returns the changes of one entry: `first` and those queued behind it. If all of them can wait, it waits
-/// for more.
-async fn gather(first: Batch, batches: &mut mpsc::Receiver<Batch>) -> (Vec<Change>, Vec<Asker>) {
-    let (mut changes, sender) = first;
-    let mut askers = vec![(changes.len(), sender)];
-    let until = Instant::now() + GATHER_PAUSE;
-    let mut can_wait = changes.iter().all(Change::can_wait);
-    while changes.len() < ENTRY_MAX {
-        let next = match can_wait {
-            true => timeout_at(until, batches.recv()).await.ok().flatten(),
-            false => batches.try_recv().ok(),
-        };
-        let Some((more, sender)) = next else { break };
-        can_wait &= more.iter().all(Change::can_wait);
-        askers.push((more.len(), sender));
-        changes.extend(more);
+/// The changes of one entry of the log, and the callers that wait for their verdicts.
+#[derive(Default)]
+struct Entry {
+    changes: Vec<Change>,
+    askers: Vec<Asker>,
+}
+
+/// Divides batches into entries. Changes that can wait do not join an urgent entry: each flip of a join
+/// causes a hand-over, which would commit the next flip, and so on without a pause.
+struct Entries {
+    batches: mpsc::Receiver<Batch>,
+    urgent: Entry,
+    patient: Entry,
+    /// Time at which `patient` is committed, if it has a batch.
+    due: Instant,
+}
+
+impl Entries {
+    fn of(batches: mpsc::Receiver<Batch>) -> Self {
+        Self { batches, urgent: Entry::default(), patient: Entry::default(), due: Instant::now() }
     }
-    (changes, askers)
+
+    /// Waits for the next entry; returns `None` when the node stops.
+    async fn next(&mut self) -> Option<Entry> {
+        while self.urgent.changes.len() < ENTRY_MAX {
+            if self.patient.changes.len() >= ENTRY_MAX {
+                return Some(std::mem::take(&mut self.patient));
+            }
+            tokio::select! {
+                biased;
+                () = sleep_until(self.due), if !self.patient.askers.is_empty() => {
+                    return Some(std::mem::take(&mut self.patient));
+                }
+                batch = self.batches.recv() => self.add(batch?),
+                () = std::future::ready(()), if !self.urgent.askers.is_empty() => break,
+            }
+        }
+        Some(std::mem::take(&mut self.urgent))
+    }
+
+    fn add(&mut self, (changes, sender): Batch) {
+        if self.patient.askers.is_empty() {
+            self.due = Instant::now() + GATHER_PAUSE;
+        }
+        let entry = if changes.iter().all(Change::can_wait) { &mut self.patient } else { &mut self.urgent };
+        entry.askers.push((changes.len(), sender));
+        entry.changes.extend(changes);
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use futures::FutureExt;
-
     use super::*;
     use crate::cluster::state::{PrimaryRef, ReplicaRef};
     use crate::id::NodeId;
@@ -129,20 +157,22 @@ mod tests {
         Change::HandOver(PrimaryRef { partition: 1, term: 1, incarnation: 1 })
     }
 
-    #[tokio::test]
-    async fn changes_that_can_wait_are_gathered_until_one_comes_that_cannot() {
-        let (sender, mut batches) = mpsc::channel(16);
-        assert!(gather(batch(urgent()), &mut batches).now_or_never().is_some());
-        assert!(gather(batch(patient()), &mut batches).now_or_never().is_none(), "it waits for more changes");
-        sender.send(batch(patient())).await.unwrap();
-        assert!(gather(batch(patient()), &mut batches).now_or_never().is_none());
-        for change in [patient(), urgent(), patient()] {
-            sender.send(batch(change)).await.unwrap();
-        }
-        let (changes, askers) = gather(batch(patient()), &mut batches).now_or_never().unwrap();
-        assert_eq!((changes.len(), askers.len()), (4, 4), "all queued changes are in the entry");
-        let began = Instant::now();
-        let (changes, _) = gather(batch(patient()), &mut batches).await;
-        assert!(changes.len() == 1 && began.elapsed() >= GATHER_PAUSE);
+    #[tokio::test(start_paused = true)]
+    async fn urgent_changes_pass_those_that_can_wait() {
+        let (sender, batches) = mpsc::channel(16);
+        let (mut entries, began) = (Entries::of(batches), Instant::now());
+        let mut next_after = async |changes: Vec<Change>| {
+            changes.into_iter().for_each(|change| sender.try_send(batch(change)).unwrap());
+            (entries.next().await.unwrap().changes, began.elapsed())
+        };
+        assert_eq!(
+            next_after(vec![urgent(), patient(), urgent()]).await,
+            (vec![urgent(); 2], Duration::ZERO)
+        );
+        assert_eq!(next_after(vec![patient()]).await, (vec![patient(); 2], GATHER_PAUSE));
+        next_after(vec![patient(), urgent()]).await;
+        tokio::time::sleep(GATHER_PAUSE).await;
+        assert_eq!(next_after(vec![urgent()]).await.0, [patient()], "urgent changes starve no others");
+        assert_eq!(next_after(vec![]).await.0, [urgent()]);
     }
 }
