@@ -14,6 +14,9 @@ const TAKEOVER: u64 = 30;
 const DISK: u64 = 40;
 /// Seeds within which every planted bug must be found.
 const BUG_SEEDS_MAX: u64 = 2_000;
+/// Bugs that few seeds show, each with the first such seed, which is tried before the search. A change of the
+/// node's timing moves these seeds: the search then takes minutes, and prints the new ones.
+const RARE_BUGS: [(&str, u64); 3] = [("SplitBatch", 1101), ("HideAbandoned", 344), ("NoFencing", 88)];
 
 fn simulate(args: &[&str]) -> (bool, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_caskade-sim")).args(args).output();
@@ -74,14 +77,23 @@ fn full_disks_refuse_writes_and_nothing_else_and_recover_without_a_restart() {
     must_be_clean("disk", DISK);
 }
 
+/// Returns a seed that shows a planted bug, or the output of the search that found none.
+fn find(bug: &str, from: u64, seeds: u64) -> Result<u64, String> {
+    let (clean, output) =
+        simulate(&["--plant", bug, "--from", &from.to_string(), "--seeds", &seeds.to_string()]);
+    let failed = |line: &str| line.strip_prefix("seed ")?.strip_suffix(" FAILED")?.parse().ok();
+    output.lines().find_map(failed).filter(|_| !clean).ok_or(output)
+}
+
 #[test]
 fn planted_bugs_are_found() {
     let (_, names) = simulate(&["--list"]);
     for bug in names.lines() {
-        let seeds = BUG_SEEDS_MAX.to_string();
-        let (clean, output) = simulate(&["--plant", bug, "--seeds", &seeds]);
-        let found = output.lines().find_map(|line| line.strip_prefix("seed ")?.strip_suffix(" FAILED"));
-        print_figure(&format!("{bug}: found by seed {}", found.unwrap_or("-")));
-        assert!(!clean && found.is_some(), "{bug} was not found within {seeds} seeds: {output}");
+        let known = RARE_BUGS.iter().find(|(name, seed)| *name == bug && *seed <= BUG_SEEDS_MAX);
+        let found = known.and_then(|(_, seed)| find(bug, *seed, 1).ok());
+        match found.map_or_else(|| find(bug, 1, BUG_SEEDS_MAX), Ok) {
+            Ok(seed) => print_figure(&format!("{bug}: found by seed {seed}")),
+            Err(output) => panic!("{bug} was not found within {BUG_SEEDS_MAX} seeds: {output}"),
+        }
     }
 }
