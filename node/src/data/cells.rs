@@ -248,13 +248,13 @@ impl Cells {
                 self.cell(partition).appending.fetch_sub(1, Ordering::AcqRel);
                 match (&mut *role, result) {
                     (Role::Primary(primary), result) if primary.term() == term => {
-                        return self.on_append_end(partition, primary, sequence, result);
+                        self.on_append_end(partition, primary, sequence, result);
                     }
                     // The write was abandoned: see `PrimaryAction::Index`.
                     (_, Ok(appended)) => self.shared.engine.publish(appended),
                     (_, Err(error)) => self.on_append_error(partition, &error),
                 }
-                self.on_append_of_former_role(partition, role);
+                self.report_if_appends_ended(partition, role);
             }
             (Completion::Acked { term, node, session, sequence, result, disk }, role) => {
                 if let Some(disk) = disk {
@@ -275,18 +275,20 @@ impl Cells {
             (Completion::Received { term, session, sequence, result, reply }, role) => {
                 self.cell(partition).appending.fetch_sub(1, Ordering::AcqRel);
                 self.on_received(partition, role, (term, session, sequence), result, reply);
-                self.on_append_of_former_role(partition, role);
+                self.report_if_appends_ended(partition, role);
             }
             (Completion::Transferred, role) => {
                 self.cell(partition).storing.fetch_sub(1, Ordering::AcqRel);
-                self.on_append_of_former_role(partition, role);
+                self.report_if_appends_ended(partition, role);
             }
         }
     }
 
-    /// Reports to a new primary that all appends of this node's former roles have ended.
-    fn on_append_of_former_role(&self, partition: Partition, role: &mut Role) {
+    /// Reports to a new primary that all appends of this node's former roles have ended. The count
+    /// includes its own appends, which a copy may order meanwhile: so the end of any append may be the last.
+    fn report_if_appends_ended(&self, partition: Partition, role: &mut Role) {
         if let Role::Primary(primary) = role
+            && primary.phase() != Phase::Serving
             && !self.appends(partition).is_any()
         {
             primary.on_event(PrimaryEvent::FormerAppendsEnded);

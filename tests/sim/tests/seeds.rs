@@ -77,6 +77,14 @@ fn full_disks_refuse_writes_and_nothing_else_and_recover_without_a_restart() {
     must_be_clean("disk", DISK);
 }
 
+/// In this seed a new primary on a slow disk supersedes a record while an append of its former role is
+/// pending.
+#[test]
+fn recovery_ends_although_an_append_of_the_new_primary_ends_last() {
+    let (clean, output) = simulate(&["--faults", "mixed", "--from", "100655", "--seeds", "1"]);
+    assert!(clean, "{output}");
+}
+
 /// Returns a seed that shows a planted bug, or the output of the search that found none.
 fn find(bug: &str, from: u64, seeds: u64) -> Result<u64, String> {
     let (clean, output) =
