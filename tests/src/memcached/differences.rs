@@ -167,7 +167,7 @@ pub const DIFFERENCES: &[Difference] = &[
     },
     Difference {
         about: "commands on memcached's memory: `cache_memlimit`, `slabs`, `lru`, `lru_crawler` except \
-                `metadump all`, `extstore`, `watch`",
+                `metadump`, `extstore`, `watch`",
         send: &["cache_memlimit 64\r\n"],
         caskade: "ERROR",
         memcached: "OK",

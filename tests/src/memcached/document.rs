@@ -32,7 +32,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ),
     ("`stats items`, `sizes`, `slabs`", "the number of keys; no sizes, no slabs"),
     ("`stats settings`", "limits under memcached's names, and the node's settings as `caskade_...`"),
-    ("`lru_crawler metadump all`", "as memcached; the last access is unknown (`la=0`)"),
+    ("`lru_crawler metadump all` or `hash`", "as memcached; the last access is unknown (`la=0`)"),
     ("`verbosity` LEVEL", "accepted, without effect"),
     ("`version`, `quit`", "as memcached"),
     ("`shutdown`", "rejected, as by a memcached that has not enabled it"),

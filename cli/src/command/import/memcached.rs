@@ -1,4 +1,4 @@
-//! Reads a running memcached server: `lru_crawler metadump all` lists the keys with their expiry on one
+//! Reads a running memcached server: `lru_crawler metadump` lists the keys with their expiry on one
 //! connection, `get` returns values and flags on another one.
 //!
 //! A key that is written meanwhile is imported with its old or its new value. Rejects servers without that
@@ -27,8 +27,7 @@ pub(super) fn reader(
     address: &str,
 ) -> anyhow::Result<impl FnMut(&mut Skipped) -> anyhow::Result<Option<Record>>> {
     let address = if address.contains(':') { address.to_owned() } else { format!("{address}:{PORT}") };
-    let mut list = connect(&address)?;
-    list.get_mut().write_all(b"lru_crawler metadump all\r\n")?;
+    let mut list = begin_list(&address)?;
     let (mut values, mut found) = (connect(&address)?, VecDeque::new());
     let mut is_listed = false;
     Ok(move |skipped: &mut Skipped| {
@@ -57,6 +56,23 @@ pub(super) fn reader(
         }
         Ok(found.pop_front())
     })
+}
+
+/// Returns a connection on which the server lists its keys. Only the walk of its hash table (`hash`) finds
+/// every key: that of its LRU lists (`all`) skips items whose lock a `get` holds, also one of this import.
+fn begin_list(address: &str) -> anyhow::Result<BufReader<TcpStream>> {
+    let mut list = connect(address)?;
+    list.get_mut().write_all(b"lru_crawler metadump hash\r\n")?;
+    if list.fill_buf().context("the memcached server does not answer")?.starts_with(b"BADCLASS") {
+        read_line(&mut list)?;
+        let _ = writeln!(
+            std::io::stderr(),
+            "caskctl: the memcached at {address} is too old to list all its keys reliably; a few may be \
+             missed; repeat the import until it finds no new key"
+        );
+        list.get_mut().write_all(b"lru_crawler metadump all\r\n")?;
+    }
+    Ok(list)
 }
 
 fn connect(address: &str) -> anyhow::Result<BufReader<TcpStream>> {
@@ -131,6 +147,19 @@ fn read_header(line: &[u8]) -> Option<(&[u8], u32, usize)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lru_lists_are_walked_only_if_the_server_cannot_walk_its_hash_table() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let listing = std::thread::spawn(move || read_line(&mut begin_list(&address)?));
+        let mut client = BufReader::new(listener.accept().unwrap().0);
+        for (walk, answer) in [("hash", "BADCLASS invalid class id\r\n"), ("all", "END\r\n")] {
+            assert_eq!(read_line(&mut client).unwrap(), format!("lru_crawler metadump {walk}").as_bytes());
+            client.get_mut().write_all(answer.as_bytes()).unwrap();
+        }
+        assert_eq!(listing.join().unwrap().unwrap(), b"END");
+    }
 
     #[test]
     fn listed_keys_and_headers_of_values_are_parsed() {

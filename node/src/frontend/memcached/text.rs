@@ -84,7 +84,9 @@ pub(super) fn read(line: &Bytes, now_ms: u64, value_bytes_max: usize) -> Line {
         b"verbosity" if args == 1 || args == 2 => verbosity(&asked),
         b"version" => Request::Say(format!("VERSION {VERSION}").into()),
         b"stats" => stats(&asked),
-        b"lru_crawler" if asked.word(1) == b"metadump" && asked.word(2) == b"all" => Request::List(0),
+        b"lru_crawler" if asked.word(1) == b"metadump" && matches!(asked.word(2), b"all" | b"hash") => {
+            Request::List(0)
+        }
         b"shutdown" => refuse("ERROR: shutdown not enabled"),
         b"quit" => Request::Close(Bytes::new()),
         _ if is_http(&words) => Request::Foreign(Foreign::Http),
