@@ -61,6 +61,15 @@ async fn write(client: &mut Client, keys: impl Iterator<Item = usize>, round: u3
     client.set_all(&records).await
 }
 
+/// Deletes the keys in batches: one FLUSHALL of a million can take longer than the client waits.
+async fn delete_all(client: &mut Client) -> Result<()> {
+    let keys: Vec<String> = (0..*KEYS).map(|key| format!("key-{key}")).collect();
+    for batch in keys.chunks(1000) {
+        client.ask::<()>(cmd("DEL").arg(batch)).await?;
+    }
+    Ok(())
+}
+
 /// Checks that the keys have the values of these rounds; `None`: absent.
 async fn check(client: &mut Client, round_of: impl Fn(usize) -> Option<u32>) -> Result<()> {
     let keys: Vec<String> = (0..*KEYS).map(|key| format!("key-{key}")).collect();
@@ -184,7 +193,7 @@ async fn expect_found(addr: &str, backups: &Path, copy: &Path, how: Damage, why:
     });
     ensure!(code == Some(1) && named, "{why}: {found}");
     let mut client = Client::connect(addr).await?;
-    client.ask::<()>(&cmd("FLUSHALL")).await?;
+    delete_all(&mut client).await?;
     let (left, code) = backup(addr, &["restore", copy.to_str().context("a path")?, "1", "--damaged"]).await?;
     let (written, missing) = (left["written"].as_u64(), left["missing"].as_u64());
     ensure!(code == Some(1) && missing > Some(0), "{why}: {left}");
@@ -217,7 +226,7 @@ fn damaged_backup_is_named_and_not_restored_and_the_next_one_is_whole() {
         ] {
             expect_found(&addr, &backups, &folder.path().join(name), how, why).await?;
         }
-        client.ask::<()>(&cmd("FLUSHALL")).await?;
+        delete_all(&mut client).await?;
         write(&mut client, 0..*KEYS, 1).await?;
         damage(&data_file(&backups.join("1"))?, flip_a_bit)?;
         let refused = backup_text(&addr, &["restore", directory, "--replace"]).await?;

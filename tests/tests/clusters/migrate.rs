@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::process::Command;
 use std::sync::LazyLock;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use caskade_tests::conformance::reference::Reference;
@@ -22,13 +22,13 @@ const BATCH: usize = 1000;
 /// Largest difference of an expiry after a transfer by the remaining time to live, in milliseconds.
 const EXPIRY_OFF_MS: i64 = 5_000;
 
-/// Value and time to live of keys.
+/// Value of each key, and its expiry in seconds since 1970.
 type Keys = BTreeMap<Vec<u8>, (Vec<u8>, Option<u64>)>;
 
 /// Draws keys with values of every encoding that Redis has: integers, short and long text, odd bytes.
 fn draw(rng: &mut StdRng) -> Keys {
     let bytes = |rng: &mut StdRng, len: usize| (0..len).map(|_| rng.random()).collect::<Vec<u8>>();
-    let mut keys = Keys::new();
+    let (mut keys, now_s) = (Keys::new(), UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
     while keys.len() < *KEYS {
         let len = rng.random_range(1..40);
         let value = match rng.random_range(0..5) {
@@ -38,8 +38,8 @@ fn draw(rng: &mut StdRng) -> Keys {
             3 => format!("00{}", rng.random::<u8>()).into_bytes(),
             _ => bytes(rng, len),
         };
-        let ttl_s = rng.random_ratio(1, 4).then(|| rng.random_range(1000..9_000_000));
-        keys.insert(bytes(rng, len), (value, ttl_s));
+        let expiry_s = rng.random_ratio(1, 4).then(|| now_s + rng.random_range(1000..9_000_000));
+        keys.insert(bytes(rng, len), (value, expiry_s));
     }
     keys
 }
@@ -47,10 +47,10 @@ fn draw(rng: &mut StdRng) -> Keys {
 async fn write(client: &mut Client, keys: &Keys) -> Result<()> {
     for batch in keys.iter().collect::<Vec<_>>().chunks(BATCH) {
         let mut pipeline = Pipeline::new();
-        for (key, (value, ttl_s)) in batch {
+        for (key, (value, expiry_s)) in batch {
             let command = pipeline.cmd("SET").arg(key).arg(value);
-            if let Some(ttl_s) = ttl_s {
-                command.arg("EX").arg(ttl_s);
+            if let Some(expiry_s) = expiry_s {
+                command.arg("EXAT").arg(expiry_s);
             }
             pipeline.ignore();
         }
@@ -66,20 +66,19 @@ async fn check(addr: &str, keys: &Keys) -> Result<()> {
     for batch in keys.iter().collect::<Vec<_>>().chunks(BATCH) {
         let mut pipeline = Pipeline::new();
         for (key, _) in batch {
-            pipeline.cmd("GET").arg(key).cmd("PTTL").arg(key);
+            pipeline.cmd("GET").arg(key).cmd("PEXPIRETIME").arg(key);
         }
         let answers: Vec<redis::Value> = client.pipeline(&pipeline).await?;
-        for ((key, (value, ttl_s)), answers) in batch.iter().zip(answers.chunks(2)) {
-            let [found, left_ms] = answers else { anyhow::bail!("{} answers", answers.len()) };
+        for ((key, (value, expiry_s)), answers) in batch.iter().zip(answers.chunks(2)) {
+            let [found, found_ms] = answers else { anyhow::bail!("{} answers", answers.len()) };
             let found: Option<Vec<u8>> = redis::from_redis_value(found.clone())?;
             ensure!(found.as_ref() == Some(value), "{}: {found:?} for {value:?}", key.escape_ascii());
-            let left_ms: i64 = redis::from_redis_value(left_ms.clone())?;
-            let fits = match ttl_s {
-                None => left_ms == -1,
-                // Up to a minute may have passed since the key was written.
-                Some(ttl_s) => (-60_000..=EXPIRY_OFF_MS).contains(&(left_ms - *ttl_s as i64 * 1000)),
+            let found_ms: i64 = redis::from_redis_value(found_ms.clone())?;
+            let fits = match expiry_s {
+                None => found_ms == -1,
+                Some(expiry_s) => (found_ms - *expiry_s as i64 * 1000).abs() <= EXPIRY_OFF_MS,
             };
-            ensure!(fits, "{}: {left_ms} ms are left of {ttl_s:?} s", key.escape_ascii());
+            ensure!(fits, "{}: expires at {found_ms} ms instead of {expiry_s:?} s", key.escape_ascii());
         }
     }
     Ok(())
