@@ -5,7 +5,8 @@
 //! command (before 1.4.31), and those that need a log-in.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::io::{BufRead, BufReader, Read as _, Write as _};
+use std::fs::File;
+use std::io::{BufRead, BufReader, BufWriter, Read as _, Seek as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
@@ -27,7 +28,7 @@ pub(super) fn reader(
     address: &str,
 ) -> anyhow::Result<impl FnMut(&mut Skipped) -> anyhow::Result<Option<Record>>> {
     let address = if address.contains(':') { address.to_owned() } else { format!("{address}:{PORT}") };
-    let mut list = begin_list(&address)?;
+    let mut list = save_list(begin_list(&address)?)?;
     let (mut values, mut found) = (connect(&address)?, VecDeque::new());
     let mut is_listed = false;
     Ok(move |skipped: &mut Skipped| {
@@ -59,7 +60,7 @@ pub(super) fn reader(
 }
 
 /// Returns a connection on which the server lists its keys. Only the walk of its hash table (`hash`) finds
-/// every key: that of its LRU lists (`all`) skips items whose lock a `get` holds, also one of this import.
+/// every key: that of its LRU lists (`all`) skips items whose lock a `get` holds.
 fn begin_list(address: &str) -> anyhow::Result<BufReader<TcpStream>> {
     let mut list = connect(address)?;
     list.get_mut().write_all(b"lru_crawler metadump hash\r\n")?;
@@ -75,6 +76,20 @@ fn begin_list(address: &str) -> anyhow::Result<BufReader<TcpStream>> {
     Ok(list)
 }
 
+/// Reads the whole list into a temporary file: while a part of it is unread, memcached can block a `get`.
+fn save_list(mut list: impl BufRead) -> anyhow::Result<BufReader<File>> {
+    let failed = "cannot keep the list of keys in a temporary file; TMPDIR selects another directory";
+    let mut file = BufWriter::new(tempfile::tempfile().context(failed)?);
+    loop {
+        let line = read_line(&mut list)?;
+        file.write_all(&line).and_then(|()| file.write_all(b"\n")).context(failed)?;
+        if !line.starts_with(b"key=") {
+            file.rewind().context(failed)?;
+            return Ok(BufReader::new(file.into_inner()?));
+        }
+    }
+}
+
 fn connect(address: &str) -> anyhow::Result<BufReader<TcpStream>> {
     let stream = TcpStream::connect(address).with_context(|| format!("cannot connect to {address}"))?;
     stream.set_read_timeout(Some(TIMEOUT))?;
@@ -82,7 +97,7 @@ fn connect(address: &str) -> anyhow::Result<BufReader<TcpStream>> {
 }
 
 /// Returns a line without its end.
-fn read_line(from: &mut BufReader<TcpStream>) -> anyhow::Result<Vec<u8>> {
+fn read_line(from: &mut impl BufRead) -> anyhow::Result<Vec<u8>> {
     let mut line = Vec::new();
     from.by_ref()
         .take(8 << 10)
