@@ -228,6 +228,8 @@ fn damaged_backup_is_named_and_not_restored_and_the_next_one_is_whole() {
         }
         delete_all(&mut client).await?;
         write(&mut client, 0..*KEYS, 1).await?;
+        // A restore opens the newest records, which writes their hint files: later starts trust those.
+        ensure!(backup(&addr, &["restore", directory]).await?.1 == Some(0));
         damage(&data_file(&backups.join("1"))?, flip_a_bit)?;
         let refused = backup_text(&addr, &["restore", directory, "--replace"]).await?;
         ensure!(refused.code != Some(0), "{refused:?}");

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use caskade_api::MemberStatus;
+use caskade_engine::inspect::{InspectOptions, inspect_on};
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::{Partition, all_partitions};
 use caskade_engine::snapshot::{restore_on, restore_readable};
@@ -126,11 +127,12 @@ impl Folder {
         let open =
             || Store::open_on(file_system(), Options { sync: SyncPolicy::Never, ..Options::new(&path) });
         let (store, recovery) = open()?;
-        if !recovery.is_damaged() {
-            return Ok(store);
-        }
         store.close()?;
-        fs::remove_dir_all(&path).with_context(|| format!("cannot remove {}", path.display()))?;
+        // A start trusts hint files, and the new backup would share each damaged file with the former ones.
+        let all = InspectOptions { verify: true, ..InspectOptions::default() };
+        if recovery.is_damaged() || inspect_on(&file_system(), &path, &all)?.is_damaged() {
+            fs::remove_dir_all(&path).with_context(|| format!("cannot remove {}", path.display()))?;
+        }
         Ok(open()?.0)
     }
 
