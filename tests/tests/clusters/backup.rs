@@ -231,8 +231,8 @@ fn damaged_backup_is_named_and_not_restored_and_the_next_one_is_whole() {
         // A restore opens the newest records, which writes their hint files: later starts trust those.
         ensure!(backup(&addr, &["restore", directory]).await?.1 == Some(0));
         damage(&data_file(&backups.join("1"))?, flip_a_bit)?;
-        let refused = backup_text(&addr, &["restore", directory, "--replace"]).await?;
-        ensure!(refused.code != Some(0), "{refused:?}");
+        let refused = backup_text(&addr, &["restore", directory, "--replace"]).await?.refusal()?;
+        ensure!(refused.contains("the backup is damaged; nothing was written"), "{refused}");
         ensure!(backup(&addr, &["create", directory, "--keep", "1"]).await?.1 == Some(0));
         ensure!(backup(&addr, &["verify", directory]).await?.1 == Some(0));
         let listed = backup(&addr, &["list", directory]).await?.0;

@@ -124,16 +124,20 @@ impl Folder {
     /// Opens the store with the newest records. A damaged one is removed: the backup then copies everything.
     pub(super) fn open_records(&self) -> anyhow::Result<Store> {
         let path = self.0.join(RECORDS);
-        let open =
-            || Store::open_on(file_system(), Options { sync: SyncPolicy::Never, ..Options::new(&path) });
-        let (store, recovery) = open()?;
-        store.close()?;
-        // A start trusts hint files, and the new backup would share each damaged file with the former ones.
-        let all = InspectOptions { verify: true, ..InspectOptions::default() };
-        if recovery.is_damaged() || inspect_on(&file_system(), &path, &all)?.is_damaged() {
+        if path.exists() && !self.has_sound_records()? {
             fs::remove_dir_all(&path).with_context(|| format!("cannot remove {}", path.display()))?;
         }
-        Ok(open()?.0)
+        Ok(Store::open_on(file_system(), Options { sync: SyncPolicy::Never, ..Options::new(&path) })?.0)
+    }
+
+    /// Returns whether every record in the store with the newest records has a valid checksum.
+    fn has_sound_records(&self) -> anyhow::Result<bool> {
+        let path = self.0.join(RECORDS);
+        // Opening cuts off the torn tail of an interrupted backup, but it trusts hint files.
+        let (store, recovery) = Store::open_on(file_system(), Options::new(&path))?;
+        store.close()?;
+        let all = InspectOptions { verify: true, ..InspectOptions::default() };
+        Ok(!recovery.is_damaged() && !inspect_on(&file_system(), &path, &all)?.is_damaged())
     }
 
     /// Makes a backup of the present content of `records`, and returns its number.
@@ -168,9 +172,9 @@ impl Folder {
         number: u32,
         description: &Description,
     ) -> anyhow::Result<(Store, Option<TempDir>)> {
-        if self.0.join(RECORDS).exists() {
-            let (records, recovery) = Store::open_on(file_system(), Options::new(self.0.join(RECORDS)))?;
-            if !recovery.is_damaged() && description.has_the_keys_of(&records) {
+        if self.0.join(RECORDS).exists() && self.has_sound_records()? {
+            let (records, _) = Store::open_on(file_system(), Options::new(self.0.join(RECORDS)))?;
+            if description.has_the_keys_of(&records) {
                 return Ok((records, None));
             }
         }
