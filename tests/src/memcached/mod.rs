@@ -50,6 +50,7 @@ impl Memcached {
         // memcached requires -u if it runs as root, and ignores it otherwise.
         command.args(["-l", "127.0.0.1", "-p", &port.to_string(), "-U", "0", "-u", "nobody", "-t", "1"]);
         // Only commands may change an item.
+        command.args(["-m", "1024", "-M"]);
         command.args(["-o", "no_lru_maintainer,no_lru_crawler"]);
         let mut program = Program::start(command, &folder.path().join("memcached"))?;
         let addr = format!("{}:{port}", Ipv4Addr::LOCALHOST);

@@ -190,45 +190,74 @@ fn strings_are_imported_from_files_that_redis_wrote_and_other_types_are_counted(
     });
 }
 
-#[test]
-fn keys_of_memcached_are_imported_with_flags_and_expiry_and_those_of_a_node_as_well() {
-    with_cluster(Builder::new(1).sync("never"), LIMIT, async |cluster| {
-        let Some(memcached) = Memcached::start()? else { return Ok(()) };
-        let mut line = Line::connect(memcached.addr())?;
-        let keys = caskade_tests::size("CASKADE_MIGRATE_KEYS", 3000_usize);
-        let mut commands = vec![b"lru_crawler enable\r\n".to_vec()];
-        let exptime = |key: usize| if key.is_multiple_of(3) { 1000 } else { 0 };
-        commands.extend((0..keys).map(|key| {
-            let value = key.to_string().repeat(key % 50 + 1);
-            format!("set k{key} {key} {} {}\r\n{value}\r\n", exptime(key), value.len()).into_bytes()
-        }));
-        let answers = commands.chunks(BATCH).map(|batch| line.ask(batch)).collect::<Result<Vec<_>>>()?;
-        for answer in answers.concat() {
-            ensure!(answer == b"STORED\r\n" || answer == b"OK\r\n", "{}", answer.escape_ascii());
+/// Stores the values and expiries in a memcached server, under the keys `k%0` and so on, with random flags.
+fn store_in_memcached(addr: &str, keys: &Keys, rng: &mut StdRng) -> Result<()> {
+    let command = |(number, (value, expiry_s)): (usize, &(Vec<u8>, Option<u64>))| {
+        let (flags, expiry_s) = (rng.random::<u32>(), expiry_s.unwrap_or(0));
+        [format!("set k%{number} {flags} {expiry_s} {}\r\n", value.len()).as_bytes(), value, b"\r\n"].concat()
+    };
+    let (commands, mut line) =
+        (keys.values().enumerate().map(command).collect::<Vec<_>>(), Line::connect(addr)?);
+    for batch in commands.chunks(BATCH) {
+        ensure!(line.ask(batch)?.iter().all(|answer| answer == b"STORED\r\n"), "memcached refused a key");
+    }
+    Ok(())
+}
+
+/// Checks that two memcached ports have all these keys, with equal values, flags and expiries.
+fn compare_memcached(one: &str, other: &str) -> Result<()> {
+    let (mut one, mut other) = (Line::connect(one)?, Line::connect(other)?);
+    let time_to_live_ms = |answer: &[u8]| -> Result<i64> {
+        let seconds = str::from_utf8(answer)?.trim().strip_prefix("HD t").context("a key is missing")?;
+        Ok(seconds.parse::<i64>()? * 1000)
+    };
+    for batch in (0..*KEYS).collect::<Vec<_>>().chunks(BATCH) {
+        let get =
+            |flags| batch.iter().map(|key| format!("mg k%{key} {flags}\r\n").into()).collect::<Vec<_>>();
+        for (a, b) in one.ask(&get("v f"))?.iter().zip(other.ask(&get("v f"))?) {
+            ensure!(*a == b, "{} and {}", a.escape_ascii(), b.escape_ascii());
         }
+        for (a, b) in one.ask(&get("t"))?.iter().zip(other.ask(&get("t"))?) {
+            let (a, b) = (time_to_live_ms(a)?, time_to_live_ms(&b)?);
+            ensure!((a - b).abs() <= EXPIRY_OFF_MS, "{a} ms and {b} ms to live");
+        }
+    }
+    Ok(())
+}
+
+/// Copies all keys from one memcached port to another by memcached's own tool, as docs/migrating.md does.
+async fn copy_memcached(from: &str, into: &str) -> Result<()> {
+    let script = format!(
+        "exec 3<>/dev/tcp/{}; (/usr/share/memcached/scripts/memcached-tool {from} dump; echo quit) >&3 & \
+         grep --count ^STORED <&3",
+        into.replace(':', "/")
+    );
+    let mut command = Command::new("bash");
+    command.args(["-c", &script]);
+    let stored = run_for(command, LIMIT).await?.success()?;
+    ensure!(stored.trim() == KEYS.to_string(), "{stored} keys were stored");
+    Ok(())
+}
+
+#[test]
+fn keys_move_from_memcached_and_back_with_flags_and_expiry() {
+    with_cluster(Builder::new(1).sync("never"), LIMIT, async |cluster| {
+        let (Some(former), Some(next)) = (Memcached::start()?, Memcached::start()?) else { return Ok(()) };
+        let mut rng = StdRng::seed_from_u64(3);
+        Line::connect(former.addr())?.ask(&[b"lru_crawler enable\r\n".to_vec()])?;
+        store_in_memcached(former.addr(), &draw(&mut rng), &mut rng)?;
         let node = cluster.node(0)?;
         let (addr, port) = (node.addr(), node.memcached_addr());
         // The second time from the node itself, into which they were imported.
-        for (source, written) in [(memcached.addr(), keys), (&port, 0)] {
+        for (source, written) in [(former.addr(), *KEYS), (&port, 0)] {
             let source = format!("memcached://{source}");
             let done = caskctl(&addr, &["--json", "import", &source]).await?.success()?;
             let done: serde_json::Value = serde_json::from_str(&done)?;
-            ensure!(done["written"] == written && done["left_out"] == keys - written, "{done}");
+            ensure!(done["written"] == written && done["left_out"] == *KEYS - written, "{done}");
         }
-        let mut theirs = Line::connect(&port)?;
-        for key in 0..keys {
-            let command = [format!("mg k{key} v f t\r\n").into_bytes()];
-            let (here, there) = (line.ask(&command)?.concat(), theirs.ask(&command)?.concat());
-            let without_time = |answer: &[u8]| {
-                let text = String::from_utf8_lossy(answer).into_owned();
-                let (before, after) = text.split_once(" t")?;
-                let (seconds, rest) = after.split_once("\r\n")?;
-                Some((before.to_owned(), seconds.parse::<i64>().ok()?, rest.to_owned()))
-            };
-            let (a, b) = without_time(&here).zip(without_time(&there)).context("two values")?;
-            ensure!((&a.0, &a.2) == (&b.0, &b.2) && (a.1 - b.1).abs() <= 5, "{a:?} {b:?}");
-        }
-        Ok(())
+        compare_memcached(former.addr(), &port)?;
+        copy_memcached(&port, next.addr()).await?;
+        compare_memcached(former.addr(), next.addr())
     });
 }
 
