@@ -1,7 +1,4 @@
 //! Inspecting a store reports its content, its dead bytes and its damage, and changes nothing.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
-
-mod support;
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -16,7 +13,8 @@ use caskade_engine::inspect::{
 use caskade_engine::replicated::Store;
 use caskade_engine::snapshot::restore_on;
 use caskade_engine::testing::{FaultyFileSystem, FileSystem};
-use support::{
+
+use crate::support::{
     STORE, fast_directory, history, open_store, open_store_on, quiet, small, state_after, tombstone, value,
 };
 

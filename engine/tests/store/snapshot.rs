@@ -1,7 +1,4 @@
 //! A snapshot is the store at one instant, and stays unchanged whatever happens to the store.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
-
-mod support;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -9,7 +6,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use caskade_engine::error::SnapshotError;
 use caskade_engine::replicated::Store;
 use caskade_engine::{Engine, OpenError, Options, SyncPolicy, restore};
-use support::{fast_directory, open, open_store, overwrite, small, state_after, state_of, tombstone, value};
+
+use crate::support;
+use crate::support::{
+    fast_directory, open, open_store, overwrite, small, state_after, state_of, tombstone, value,
+};
 
 fn options(directory: &Path) -> Options {
     Options { background: false, ..small(directory, SyncPolicy::Never) }

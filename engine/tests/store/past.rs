@@ -1,14 +1,7 @@
 //! The history has the state of the store at any time in it, whatever was written, merged and reopened since;
 //! and it never brings anything back by itself. Runs `CASKADE_MODEL_CASES` cases from seeds.
 //! `CASKADE_MODEL_SEED=N` runs the one case that a failure names.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::print_stderr,
-    reason = "a test fails by panicking"
-)]
-
-mod support;
+#![allow(clippy::print_stderr, reason = "the test prints its figures")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -22,7 +15,8 @@ use caskade_engine::past::ChangedKeys;
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::{PARTITIONS, partition_of};
 use caskade_engine::{Options, Record, SyncPolicy};
-use support::{Draw, Model, describe, fast_directory, fill, open_store, small, tombstone, value};
+
+use crate::support::{Draw, Model, describe, fast_directory, fill, open_store, small, tombstone, value};
 
 const CASES: u64 = 60;
 const OPERATIONS: usize = 400;

@@ -1,7 +1,4 @@
 //! Scans in key order, over the ordered index.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
-
-mod support;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -15,7 +12,8 @@ use caskade_engine::scan::RangePage;
 use caskade_engine::slots::partition_of;
 use caskade_engine::{Options, Record, SyncPolicy};
 use proptest::prelude::*;
-use support::{fast_directory, open, open_store, small, tombstone, value};
+
+use crate::support::{fast_directory, open, open_store, small, tombstone, value};
 
 fn ordered(path: &Path) -> Options {
     Options { index: Index::Ordered, ..small(path, SyncPolicy::Never) }

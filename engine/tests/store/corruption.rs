@@ -1,14 +1,13 @@
 //! Damaged files cause an error or a quarantined stretch, never a wrong value and never a panic.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
-
-mod support;
 
 use std::path::Path;
 
 use caskade_engine::replicated::Store;
 use caskade_engine::testing::{FaultyFileSystem, FileSystem};
 use caskade_engine::{OpenError, Options, ReadError, Record, SyncPolicy};
-use support::{
+
+use crate::support;
+use crate::support::{
     data_files, fast_directory, history, open_any_store, open_store, open_store_on, overwrite, quiet, small,
     state_after, state_of, value,
 };

@@ -1,5 +1,4 @@
 //! Functions shared by the engine's tests.
-#![allow(dead_code, reason = "each test file uses a part of it")]
 
 pub(crate) mod histories;
 

@@ -1,7 +1,4 @@
 //! The engine behaves like a plain map, for any operations in any order.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
-
-mod support;
 
 use std::collections::BTreeMap;
 
@@ -9,7 +6,8 @@ use caskade_engine::replicated::{Appended, Store};
 use caskade_engine::slots::{PARTITIONS, partition_of};
 use caskade_engine::{Options, Record, SyncPolicy};
 use proptest::prelude::*;
-use support::{fast_directory, open_store, small, tombstone, value};
+
+use crate::support::{fast_directory, open_store, small, tombstone, value};
 
 #[derive(Clone, Debug)]
 enum Step {

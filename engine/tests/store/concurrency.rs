@@ -1,7 +1,4 @@
 //! Many threads at once, and calls that a store refuses.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
-
-mod support;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
@@ -9,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use caskade_engine::replicated::Store;
 use caskade_engine::{AppendError, Engine, OpenError, Options, SyncPolicy};
-use support::{data_files, fast_directory, open, open_store, small, value};
+
+use crate::support::{data_files, fast_directory, open, open_store, small, value};
 
 #[test]
 fn callbacks_run_once_each_in_the_order_of_the_calls() {

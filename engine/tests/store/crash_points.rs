@@ -4,14 +4,7 @@
 //!
 //! `CASKADE_CRASH_HISTORIES=1000` runs more histories. `CASKADE_CRASH_SEED=` repeats the seed that a failure
 //! printed.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::print_stderr,
-    reason = "a test fails by panicking"
-)]
-
-mod support;
+#![allow(clippy::print_stderr, reason = "the test prints its figures")]
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,8 +13,9 @@ use caskade_engine::replicated::Store;
 use caskade_engine::snapshot::restore_on;
 use caskade_engine::testing::{FaultyFileSystem, FileSystem, Moment};
 use caskade_engine::{OpenError, Options, SyncPolicy};
-use support::histories::{Run, Step, generate, live, live_in, perform, perform_on_model};
-use support::{Draw, Model, describe, open_store_on, quiet, value};
+
+use crate::support::histories::{Run, Step, generate, live, live_in, perform, perform_on_model};
+use crate::support::{Draw, Model, describe, open_store_on, quiet, value};
 
 const STEPS: usize = 24;
 

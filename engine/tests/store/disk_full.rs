@@ -1,8 +1,5 @@
 //! A full disk: writes are refused, no acknowledged write is lost, and writes succeed again as soon as there
 //! is room.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
-
-mod support;
 
 use std::collections::BTreeSet;
 
@@ -10,8 +7,9 @@ use caskade_engine::replicated::Store;
 use caskade_engine::slots::partition_of;
 use caskade_engine::testing::FaultyFileSystem;
 use caskade_engine::{AppendError, Engine, Options, SyncPolicy};
-use support::histories::{Step, generate, is_no_space, live, live_in, perform, perform_on_model};
-use support::{Draw, Model, describe, open_on, open_store_on, quiet, value};
+
+use crate::support::histories::{Step, generate, is_no_space, live, live_in, perform, perform_on_model};
+use crate::support::{Draw, Model, describe, open_on, open_store_on, quiet, value};
 
 const ROUND: u64 = 1000;
 

@@ -1,14 +1,12 @@
 //! Calls that fail one after another: a write is refused with a clear error or done, never half done. Every
 //! acknowledged write stays readable: at once, after reopening the store, and after a power loss.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
-
-mod support;
 
 use caskade_engine::replicated::Store;
 use caskade_engine::testing::{Fault, FaultyFileSystem, FileCall};
 use caskade_engine::{AppendError, OpenError, Options, ReadError, SyncPolicy};
-use support::histories::{Run, Step, StepError, generate, live, live_in, perform, perform_on_model};
-use support::{Model, describe, open_store_on, quiet, value};
+
+use crate::support::histories::{Run, Step, StepError, generate, live, live_in, perform, perform_on_model};
+use crate::support::{Model, describe, open_store_on, quiet, value};
 
 const STEPS: usize = 30;
 const CRASHES: u64 = 3;

@@ -121,7 +121,7 @@ fn record(draw: &mut Draw, versions: &mut Versions) -> Record {
 /// Reason why a step was not performed.
 #[derive(Debug)]
 pub(crate) enum StepError {
-    Open(OpenError),
+    Open(#[expect(dead_code, reason = "a failing test prints it")] OpenError),
     Append(AppendError),
     Merge(MergeError),
     Snapshot(SnapshotError),

@@ -1,12 +1,11 @@
 //! Promises to a program that embeds the store: batches, conditions, expiry, many threads.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
-
-mod support;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use caskade_engine::{AppendError, Batch, Conditional, Engine, OpenError, Options, SyncPolicy};
-use support::{copy_store, data_files, fast_directory, open, open_store, small, value};
+
+use crate::support;
+use crate::support::{copy_store, data_files, fast_directory, open, open_store, small, value};
 
 const POLICIES: [SyncPolicy; 3] = [SyncPolicy::Always, SyncPolicy::Interval(1), SyncPolicy::Never];
 

@@ -1,14 +1,7 @@
 //! The embedded interface behaves like a plain map, for any operations in any order. Runs
 //! `CASKADE_MODEL_CASES` cases of 500 operations each, from seeds. `CASKADE_MODEL_SEED=N` runs the one case
 //! that a failure names.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::print_stderr,
-    reason = "a test fails by panicking"
-)]
-
-mod support;
+#![allow(clippy::print_stderr, reason = "the test prints its figures")]
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -18,7 +11,8 @@ use std::path::PathBuf;
 use caskade_engine::options::Index;
 use caskade_engine::slots::partition_of;
 use caskade_engine::{Batch, Conditional, Engine, Options, Record, SyncPolicy, Version, restore};
-use support::{Draw, fast_directory, fill, open, small};
+
+use crate::support::{Draw, fast_directory, fill, open, small};
 
 const CASES: u64 = 1000;
 const OPERATIONS: usize = 500;

@@ -1,7 +1,4 @@
 //! Merges free space, lose no record and restore no deleted one.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
-
-mod support;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +9,9 @@ use caskade_engine::slots::partition_of;
 use caskade_engine::task::TaskState;
 use caskade_engine::testing::FaultyFileSystem;
 use caskade_engine::{Engine, Options, Record, SyncPolicy};
-use support::{data_files, fast_directory, open, open_on, open_store, quiet, small, tombstone, value};
+
+use crate::support;
+use crate::support::{data_files, fast_directory, open, open_on, open_store, quiet, small, tombstone, value};
 
 fn options(directory: &std::path::Path) -> Options {
     Options { background: false, merge_small_file: 0, ..small(directory, SyncPolicy::Never) }

@@ -1,13 +1,11 @@
 //! States that a crash may leave are opened again, with everything that was acknowledged.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
-
-mod support;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use caskade_engine::{Options, SyncPolicy};
-use support::{
+
+use crate::support::{
     copy_store, data_files, fast_directory, history, open, open_any_store, open_store, overwrite, small,
     state_after, state_of, value,
 };

@@ -1,0 +1,18 @@
+//! Tests of whole stores. They are one program, so that they are linked once and run beside each other.
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
+
+mod concurrency;
+mod corruption;
+mod crash;
+mod crash_points;
+mod disk_full;
+mod embedded;
+mod file_errors;
+mod inspect;
+mod merge;
+mod model;
+mod operations;
+mod past;
+mod scan;
+mod snapshot;
+mod support;
