@@ -4,9 +4,10 @@
 #![allow(clippy::print_stdout, reason = "its output is its purpose")]
 
 /// Tests that run a bounded share of what they can run.
-const SHARES: [(&str, &str); 11] = [
+const SHARES: [(&str, &str); 12] = [
     ("backups", "CASKADE_BACKUP_KEYS=1000000 cargo test --workspace --test clusters backup::"),
     ("imports", "CASKADE_MIGRATE_KEYS=200000 cargo test --workspace --test clusters migrate::"),
+    ("stopped readers", "CASKADE_FEED_PAUSE_SECONDS=600 cargo test --workspace --test clusters feed::"),
     ("simulated clusters with faults", "cargo run -p caskade-sim --profile seeds -- --seeds 20000"),
     ("faults one after another", "CASKADE_CHAOS_ROUNDS=200 cargo test --workspace --test clusters chaos::"),
     ("failovers", "CASKADE_FAILOVER_ROUNDS=20 cargo test --workspace --test clusters failover::"),
@@ -16,7 +17,7 @@ const SHARES: [(&str, &str); 11] = [
         "random commands, beside Redis",
         "CASKADE_CONFORMANCE_COMMANDS=2000000 cargo test --workspace --test clusters conformance::",
     ),
-    ("crashes of a store", "CASKADE_CRASH_HISTORIES=10000 cargo test -p caskade-engine --test crash_points"),
+    ("crashes of a store", "CASKADE_CRASH_HISTORIES=10000 cargo test -p caskade-engine crash_points::"),
     ("schedules of the log", "CASKADE_SCHEDULES=1000000 cargo test -p caskade-engine --lib log::schedules"),
     ("random input", "bash tests/fuzz/run 600"),
 ];

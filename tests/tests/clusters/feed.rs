@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use caskade_tests::{Builder, Client, Program, binary, eventually, run_for, with_cluster};
-use redis::cmd;
+use redis::{InfoDict, cmd};
+use rustix::process::Signal;
 
 const LIMIT: Duration = Duration::from_secs(240);
 /// Time limit for a change to be printed, and for a tombstone to be collected.
@@ -101,6 +102,46 @@ fn changes_are_printed_through_a_failover_a_join_and_an_interruption() {
             let lines = second.stdout();
             let changes = ["w1", "w2"].map(|key| lines.contains(&format!("\"{key}\"")));
             ensure!(changes == [true; 2] && lines.lines().count() < 20, "{lines}");
+            Ok(())
+        })
+        .await
+    });
+}
+
+/// Overwrites 1000 keys with 4 MB in all. Returns them, and the node's memory afterwards in bytes.
+async fn overwrite(client: &mut Client, round: u32) -> Result<(BTreeMap<String, String>, u64)> {
+    let keys: Vec<_> = (0..1000).map(|key| (format!("w{key}"), format!("{round:04}").repeat(1000))).collect();
+    client.set_all(&keys).await?;
+    let info: InfoDict = client.ask(cmd("INFO").arg("memory")).await?;
+    Ok((keys.into_iter().collect(), info.get("used_memory").context("no used_memory")?))
+}
+
+#[test]
+#[expect(clippy::print_stdout, reason = "the test prints its figures")]
+fn stopped_reader_costs_no_memory_and_catches_up() {
+    const ROUNDS: u32 = 75;
+    /// A fifth of the bytes that change while the reader is stopped.
+    const GROWTH_BYTES_MAX: u64 = 60_000_000;
+    let pause = Duration::from_secs(caskade_tests::size("CASKADE_FEED_PAUSE_SECONDS", 0));
+    with_cluster(Builder::new(1), LIMIT + pause, async |cluster| {
+        let (addr, folder) = (cluster.node(0)?.addr(), tempfile::tempdir()?);
+        let (mut client, mut reader) =
+            (Client::connect(&addr).await?, watch(&addr, folder.path(), "reader")?);
+        client.set("w-gone", "x").await?;
+        reader.wait_for_line(SOON, |line| line.contains("w-gone")).await?;
+        let (mut expected, before) = overwrite(&mut client, 0).await?;
+        reader.signal(Signal::STOP)?;
+        client.ask::<()>(cmd("DEL").arg("w-gone")).await?;
+        let mut after = 0;
+        for round in 1..=ROUNDS {
+            tokio::time::sleep(pause / ROUNDS).await;
+            (expected, after) = overwrite(&mut client, round).await?;
+        }
+        println!("memory of the node: {} MiB before the pause, {} MiB at its end", before >> 20, after >> 20);
+        ensure!(after <= before + GROWTH_BYTES_MAX, "{before} bytes became {after}");
+        reader.signal(Signal::CONT)?;
+        eventually("the reader has caught up", SOON, async || {
+            ensure!(applied(&reader.stdout())? == expected, "its keys differ");
             Ok(())
         })
         .await
