@@ -16,8 +16,8 @@ pub(crate) mod load;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
 
 use parking_lot::Mutex;
 
@@ -481,10 +481,9 @@ fn give_back(sources: Vec<Source>, reads: &mut [Option<FileRead>]) {
     }
 }
 
-/// Returns the number of threads that open a store.
-fn threads() -> usize {
-    std::thread::available_parallelism().map_or(1, usize::from).min(8)
-}
+/// Number of threads that open a store. Computed once, because that reads several files of the system.
+static THREADS: LazyLock<usize> =
+    LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from).min(8));
 
 /// Calls `work` for all indices below `count` on all cores; returns the results in their order. The first
 /// error ends the work.
@@ -508,7 +507,7 @@ pub(crate) fn in_parallel<T: Send, E: Send>(
         }
     };
     std::thread::scope(|scope| {
-        for _ in 1..threads().min(count) {
+        for _ in 1..count.min(*THREADS) {
             scope.spawn(run);
         }
         run();

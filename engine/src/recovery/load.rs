@@ -18,6 +18,8 @@ use crate::table::Entry;
 
 /// Approximate memory of one block's sections.
 const BLOCK_BYTES: u64 = 32 << 20;
+/// Bytes of sections up to which one thread loads them all: starting others would take longer.
+const ONE_BLOCK_BYTES_MAX: u64 = 32 << 10;
 
 /// The sections of a block, by file.
 type Block = Vec<Vec<(SectionHead, Vec<u8>)>>;
@@ -62,7 +64,8 @@ pub(super) fn load(
 
 /// Returns the partitions in blocks, for this many bytes of sections in total.
 pub(crate) fn blocks_of(bytes: u64) -> Vec<Range<usize>> {
-    let blocks = (bytes / BLOCK_BYTES + 1).next_power_of_two().clamp(16, PARTITIONS.into()) as usize;
+    let least = if bytes > ONE_BLOCK_BYTES_MAX { 16 } else { 1 };
+    let blocks = (bytes / BLOCK_BYTES + 1).next_power_of_two().clamp(least, PARTITIONS.into()) as usize;
     let step = usize::from(PARTITIONS) / blocks;
     (0..blocks).map(|block| block * step..(block + 1) * step).collect()
 }
