@@ -18,7 +18,7 @@ use crate::format::Eras;
 use crate::history::History;
 use crate::keydir::{Candidate, Keydir, Published, position_of};
 use crate::log::Log;
-use crate::log::record::{Appended, AppendedRecord, Done, Prepared, Unwritten};
+use crate::log::record::{Appended, AppendedRecord, Done, Unwritten};
 use crate::merge_state::Merges;
 use crate::options::Options;
 use crate::record::{InventoryEntry, Record, Version};
@@ -34,7 +34,7 @@ const READ_RETRIES_MAX: usize = 16;
 pub(crate) struct Core {
     // Rust drops the fields in this order: the log must stop before the directory is unlocked.
     pub(crate) log: Log,
-    pub(crate) keydir: Keydir,
+    pub(crate) keydir: Arc<Keydir>,
     pub(crate) files: Arc<FileTable>,
     pub(crate) eras: Mutex<Eras>,
     pub(crate) embedded: Embedded,
@@ -169,28 +169,10 @@ impl Core {
         self.files.read(at).map_or(0, |stored| stored.bound(file_id))
     }
 
-    /// Computes the values that the log needs from the keys.
-    fn prepare(&self, records: Vec<Record>) -> Vec<Prepared> {
-        let prepare = |record: Record| {
-            let partition = partition_of(&record.key);
-            Prepared {
-                partition,
-                era: self.keydir.era(partition),
-                position: position_of(&record.key),
-                record,
-            }
-        };
-        records.into_iter().map(prepare).collect()
-    }
-
     /// Queues records for the log: see [`Store::append`](crate::replicated::Store::append).
     pub(crate) fn append(&self, records: Vec<Record>, done: Done) {
-        self.enqueue(records, done);
+        self.log.enqueue(&records, done);
         self.log.begin_commit();
-    }
-
-    pub(crate) fn enqueue(&self, records: Vec<Record>, done: Done) {
-        self.log.enqueue(self.prepare(records), done);
     }
 
     /// Publishes appended records: see [`Store::publish`](crate::replicated::Store::publish).
@@ -206,9 +188,8 @@ impl Core {
 
     /// Appends records, waits, and publishes them.
     pub(crate) fn apply(&self, records: Vec<Record>) -> Result<(), AppendError> {
-        let prepared = self.prepare(records);
-        let mut unwritten: Vec<_> = prepared.iter().map(Prepared::unwritten).collect();
-        self.append_and_publish(&mut unwritten)
+        let unwritten = |record| AppendedRecord::new(record, &self.keydir).unwritten(record);
+        self.append_and_publish(&mut records.iter().map(unwritten).collect::<Vec<_>>())
     }
 
     /// Returns an entry for every published record of a partition, tombstones included, ordered by position.

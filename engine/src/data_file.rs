@@ -371,12 +371,16 @@ impl FileTable {
         file.content.store(None);
     }
 
-    /// Begins to load the record at this place into the processor's cache, if its file is mapped.
-    pub(crate) fn prefetch(&self, at: Location) {
-        if let Some(Some(file)) = self.files.load().get(usize::from(at.file))
-            && let Some(Content { mapping: Some(mapping), .. }) = file.content.load().as_deref()
-        {
-            mapping.prefetch(at.offset);
+    /// Begins to load the records at these places into the processor's cache, if their files are mapped.
+    pub(crate) fn prefetch(&self, mut places: Vec<Location>) {
+        places.sort_unstable_by_key(|at| at.file);
+        let files = self.files.load();
+        for in_file in places.chunk_by(|a, b| a.file == b.file) {
+            if let Some(Some(file)) = in_file.first().and_then(|at| files.get(usize::from(at.file)))
+                && let Some(Content { mapping: Some(mapping), .. }) = file.content.load().as_deref()
+            {
+                in_file.iter().for_each(|at| mapping.prefetch(at.offset));
+            }
         }
     }
 

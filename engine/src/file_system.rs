@@ -104,6 +104,13 @@ pub trait FileHandle: Debug + Send + Sync {
     /// the file system cannot reserve space.
     fn allocate(&self, offset: u64, len: u64) -> io::Result<()>;
 
+    /// Writes the zeros of a stretch that [`FileHandle::allocate`] has reserved, where that makes later syncs
+    /// faster: the file system then need not record the first write to each block. The content stays the same.
+    fn initialize(&self, offset: u64, len: u64) -> io::Result<()> {
+        let _ = (offset, len);
+        Ok(())
+    }
+
     /// Makes the content durable, and as much of the length as reading it requires.
     fn sync_data(&self) -> io::Result<()>;
 

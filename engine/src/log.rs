@@ -28,16 +28,18 @@ use parking_lot::{Mutex, MutexGuard};
 
 use self::encoder::Encoder;
 use self::queue::{Group, Queue, Sink, reusable};
-use self::record::{Appended, Callback, Done, Place, Prepared, Unwritten};
+use self::record::{Appended, AppendedRecord, Callback, Done, Place, Unwritten};
 pub(crate) use self::writer::{Writer, create_active, too_many_files};
-use crate::data_file::{Location, Pin};
+use crate::data_file::{FileTable, Location, Pin};
 use crate::directory::Directory;
 use crate::error::{AppendError, IoError, OpenError};
 use crate::failure::OnFailure;
 use crate::format::{MARK_LEN, RECORD_HEADER_LEN, Salt, TIME_LEN, TOMBSTONE_VALUE_LEN};
 use crate::history::History;
+use crate::keydir::Keydir;
 use crate::mutation;
 use crate::options::{AroundReports, Options, SyncPolicy};
+use crate::record::Record;
 use crate::reserve::TRIES;
 use crate::stats::Durations;
 
@@ -46,6 +48,9 @@ const THREAD: &str = "cask-log";
 
 /// Bytes charged for an append besides its records: its callback and its place in the queue.
 const APPEND_OVERHEAD: usize = 256;
+
+/// Records of a group whose entries are prefetched. More would displace each other from the cache.
+const PREFETCHED_MAX: usize = 1024;
 
 /// Limit of callbacks that wait for another thread to run them, where appends are written inline.
 const DELIVERIES_MAX: usize = 1 << 16;
@@ -105,6 +110,9 @@ struct Shared {
     directory: Arc<Directory>,
     /// Gives each record its time.
     history: Arc<History>,
+    /// Gives each record its era. The log publishes nothing.
+    keydir: Arc<Keydir>,
+    files: Arc<FileTable>,
     counters: Counters,
     salt: Salt,
     queue: Queue,
@@ -119,6 +127,7 @@ impl Log {
         options: &Options,
         directory: Arc<Directory>,
         history: &Arc<History>,
+        keydir: &Arc<Keydir>,
         writer: Writer,
     ) -> Result<Self, OpenError> {
         let settled_hint = writer.settled_hint().clone();
@@ -129,6 +138,8 @@ impl Log {
             buffer_bytes_max: options.append_buffer_bytes,
             directory,
             history: Arc::clone(history),
+            keydir: Arc::clone(keydir),
+            files: Arc::clone(writer.files()),
             counters: Counters::default(),
             salt: writer.salt(),
             queue: Queue::new(options.append_buffer_bytes),
@@ -171,18 +182,20 @@ impl Log {
     }
 
     /// Queues or writes the records; see [`Store::enqueue`](crate::replicated::Store::enqueue).
-    pub(crate) fn enqueue(&self, records: Vec<Prepared>, done: Done) {
+    pub(crate) fn enqueue(&self, records: &[Record], done: Done) {
         let shared = &*self.shared;
-        let lens = records.iter().map(|prepared| lens(&prepared.unwritten()));
+        let lens = records.iter().map(|record| Lens::of(&record.key, record.value.as_deref()));
         let bytes = match shared.encoded_bytes(lens) {
             Ok(bytes) => bytes,
             Err(error) => return done(Err(error)),
         };
         shared.counters.appends.fetch_add(1, Ordering::Relaxed);
+        let prepared = records.iter().map(|record| AppendedRecord::new(record, &shared.keydir));
+        let callback = (Appended { records: prepared.collect(), pin: None }, done);
         if shared.sync == SyncPolicy::Always {
-            shared.append_queued(records, bytes, done);
+            shared.append_queued(records, bytes, callback);
         } else {
-            shared.append_inline(records, done);
+            shared.append_inline(records, callback);
         }
     }
 
@@ -197,7 +210,7 @@ impl Log {
     /// The caller keeps the pin until the records are published.
     pub(crate) fn append_now(&self, records: &mut [Unwritten<'_>]) -> Result<Pin, AppendError> {
         let shared = &*self.shared;
-        let bytes = shared.encoded_bytes(records.iter().map(lens))?;
+        let bytes = shared.encoded_bytes(records.iter().map(|record| Lens::of(record.key, record.value)))?;
         shared.counters.appends.fetch_add(1, Ordering::Relaxed);
         let (base, pin) = if shared.sync == SyncPolicy::Always {
             // A callback that waited for room would wait for itself.
@@ -331,10 +344,11 @@ impl Shared {
         if total > max { too_large("a set of records", total, max) } else { Ok(total) }
     }
 
-    fn append_queued(&self, records: Vec<Prepared>, bytes: usize, done: Done) {
+    fn append_queued(&self, records: &[Record], bytes: usize, callback: Callback) {
         let encoder = self.encoder();
-        let encode = |(records, done), buffer: &mut Vec<u8>| (encoder.encode_owned(buffer, records), done);
-        if let Err((error, (_, done))) = self.queue.push(bytes + APPEND_OVERHEAD, (records, done), encode) {
+        let encode =
+            |(appended, done), buffer: &mut Vec<u8>| (encoder.encode_for(buffer, records, appended), done);
+        if let Err((error, (_, done))) = self.queue.push(bytes + APPEND_OVERHEAD, callback, encode) {
             done(Err(error));
         }
     }
@@ -377,13 +391,13 @@ impl Shared {
         appended
     }
 
-    fn append_inline(&self, records: Vec<Prepared>, done: Done) {
+    fn append_inline(&self, records: &[Record], (appended, done): Callback) {
         let mut writer = self.writer.lock();
         if writer.deliveries.len() >= DELIVERIES_MAX {
             drop(writer);
             return done(Err(AppendError::Overloaded { waiting: DELIVERIES_MAX, max: DELIVERIES_MAX }));
         }
-        let encode = |encoder: Encoder, buffer: &mut Vec<u8>| encoder.encode_owned(buffer, records);
+        let encode = |encoder: Encoder, buffer: &mut Vec<u8>| encoder.encode_for(buffer, records, appended);
         let result =
             self.write_inline(&mut writer, encode).map(|(place, appended)| self.locate(appended, place));
         writer.deliveries.push_back((done, result));
@@ -460,6 +474,12 @@ impl Sink for Shared {
         Ok(place)
     }
 
+    fn prefetch<'a>(&self, callbacks: impl Iterator<Item = &'a Callback> + Clone) {
+        // A publication compares the key with that of the record that it replaces.
+        let records = callbacks.flat_map(|(appended, _)| &appended.records).take(PREFETCHED_MAX);
+        self.keydir.prefetch(&self.files, records.map(|record| (record.partition, record.position)));
+    }
+
     fn report_group(&self, report_all: &mut dyn FnMut()) {
         self.around_reports.run(report_all);
     }
@@ -475,8 +495,10 @@ struct Lens {
     value: Option<usize>,
 }
 
-fn lens(record: &Unwritten<'_>) -> Lens {
-    Lens { key: record.key.len(), value: record.value.map(<[u8]>::len) }
+impl Lens {
+    fn of(key: &[u8], value: Option<&[u8]>) -> Self {
+        Self { key: key.len(), value: value.map(<[u8]>::len) }
+    }
 }
 
 /// Converts an offset within a group that was written at `base` into a place in the file.

@@ -69,7 +69,8 @@ pub(crate) fn open(
     report.strays = strays;
     let directory = Arc::new(directory);
     let history = Arc::new(History::open(directory.clone(), &listing.past)?);
-    let log = Log::start(&options, directory.clone(), &history, writer)?;
+    let keydir = Arc::new(keydir);
+    let log = Log::start(&options, directory.clone(), &history, &keydir, writer)?;
     log.counters().records.store(report.records, Ordering::Relaxed);
     let core = Arc::new(Core {
         log,

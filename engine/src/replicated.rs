@@ -92,11 +92,11 @@ impl Store {
     /// Queues records like [`Store::append`], but the log's thread leaves them until somebody calls
     /// [`Store::begin_commit`], which the caller must. So appends that follow each other closely share a
     /// sync, and wake the thread once.
-    pub fn enqueue<F>(&self, records: Vec<Record>, done: F)
+    pub fn enqueue<F>(&self, records: &[Record], done: F)
     where
         F: FnOnce(Result<Appended, AppendError>) + Send + 'static,
     {
-        self.0.enqueue(records, Box::new(done));
+        self.0.log.enqueue(records, Box::new(done));
     }
 
     /// Makes the log begin to write what is queued, if it does not write already.
@@ -137,14 +137,7 @@ impl Store {
         let mut places: Vec<_> =
             keys.iter().map(|key| (crate::slots::partition_of(key), position_of(key))).collect();
         places.retain(|&(partition, _)| will_read(partition));
-        for &(partition, position) in &places {
-            self.0.keydir.prefetch(partition, position);
-        }
-        for (partition, position) in places {
-            for entry in self.0.keydir.entries_at(partition, position).as_slice() {
-                self.0.files.prefetch(entry.location());
-            }
-        }
+        self.0.keydir.prefetch(&self.0.files, places.iter().copied());
     }
 
     /// Returns an entry for every published record of a partition, tombstones included, ordered by position.

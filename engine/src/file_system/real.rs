@@ -117,6 +117,10 @@ impl FileHandle for File {
         }
     }
 
+    fn initialize(&self, offset: u64, len: u64) -> io::Result<()> {
+        FileExt::write_all_at(self, &vec![0; len as usize], offset)
+    }
+
     fn sync_data(&self) -> io::Result<()> {
         File::sync_data(self)
     }

@@ -4,7 +4,8 @@ use crate::data_file::Location;
 use crate::format::{
     BOUND_OF_LOG_FILE, FLAG_IN_BATCH, Header, Kind, Salt, begin_batch, encode_record, end_batch,
 };
-use crate::log::record::{Appended, AppendedRecord, Prepared, Unwritten};
+use crate::log::record::{Appended, Unwritten};
+use crate::record::Record;
 
 /// Encoder for the files with one salt.
 pub(super) struct Encoder {
@@ -24,28 +25,20 @@ impl Encoder {
         self.end(buffer, batch, count);
     }
 
-    /// Appends owned records, for an append with a callback, like [`Self::encode`].
-    pub(super) fn encode_owned(&self, buffer: &mut Vec<u8>, records: Vec<Prepared>) -> Appended {
-        let count = records.len();
-        let batch = self.begin(buffer, count);
-        let encode = |prepared: Prepared| {
-            let at = self.encode_one(buffer, &prepared.unwritten(), batch.is_some());
-            let Prepared { record, partition, era, position } = prepared;
-            let tombstone = record.value.is_none();
-            AppendedRecord {
-                key: record.key,
-                partition,
-                era,
-                position,
-                version: record.version,
-                tombstone,
-                expires: record.expiry_ms != 0,
-                at,
-            }
-        };
-        let records = records.into_iter().map(encode).collect();
-        self.end(buffer, batch, count);
-        Appended { records, pin: None }
+    /// Appends the records of an append with a callback, like [`Self::encode`]. Returns `appended` with their
+    /// offsets.
+    pub(super) fn encode_for(
+        &self,
+        buffer: &mut Vec<u8>,
+        records: &[Record],
+        mut appended: Appended,
+    ) -> Appended {
+        let batch = self.begin(buffer, records.len());
+        for (record, appended) in records.iter().zip(&mut appended.records) {
+            appended.at = self.encode_one(buffer, &appended.unwritten(record), batch.is_some());
+        }
+        self.end(buffer, batch, records.len());
+        appended
     }
 
     fn begin(&self, buffer: &mut Vec<u8>, count: usize) -> Option<usize> {

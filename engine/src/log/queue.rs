@@ -24,6 +24,9 @@ pub(super) trait Sink {
     /// Makes a group durable and returns its place. The first bytes of the group are room for a mark.
     fn commit(&self, group: &mut [u8]) -> Result<Place, AppendError>;
 
+    /// Loads into the processor's cache what these callbacks will read.
+    fn prefetch<'a>(&self, _callbacks: impl Iterator<Item = &'a Callback> + Clone) {}
+
     /// Runs `report_all`, which reports the results of a group.
     fn report_group(&self, report_all: &mut dyn FnMut()) {
         report_all();
@@ -151,8 +154,17 @@ impl Queue {
     /// Runs the log's thread: takes groups, commits them and reports the results, until the queue is closed
     /// and empty.
     pub(super) fn run(&self, sink: &impl Sink) {
-        while let Some(group) = self.next_group() {
-            self.commit(sink, group);
+        let mut has_several_writers = false;
+        while self.wait_for_group() {
+            if has_several_writers {
+                // Writers that wait for this processor run first, and their appends share the sync. On an
+                // idle processor the call returns at once.
+                std::thread::yield_now();
+            }
+            if let Some(group) = self.take_waiting() {
+                has_several_writers = group.appends.len() > 1;
+                self.commit(sink, group);
+            }
         }
     }
 
@@ -167,8 +179,8 @@ impl Queue {
         found
     }
 
-    /// Takes the waiting appends for [`Queue::commit`], for a log without a thread; later appends wait for
-    /// the next group. `None` if none waits, or a group is taken already.
+    /// Takes the waiting appends for [`Queue::commit`]; later appends wait for the next group.
+    /// `None` if none waits, or a group is taken already.
     pub(super) fn take_waiting(&self) -> Option<Group> {
         let mut state = self.state.lock();
         (!state.committing && !state.is_empty()).then(|| state.take_group())
@@ -177,6 +189,10 @@ impl Queue {
     /// Commits a group that was taken, and reports the results.
     pub(super) fn commit(&self, sink: &impl Sink, mut group: Group) {
         let outcome = sink.commit(&mut group.buffer);
+        sink.prefetch(group.appends.iter().filter_map(|waiting| match waiting {
+            Waiting::Callback(callback) => Some(callback),
+            Waiting::Caller(_) => None,
+        }));
         sink.report_group(&mut || {
             for waiting in group.appends.drain(..) {
                 match waiting {
@@ -236,16 +252,16 @@ impl Queue {
         }
     }
 
-    /// Waits for a group; returns `None` after the queue is closed and all appends are committed.
-    fn next_group(&self) -> Option<Group> {
+    /// Waits until a group is due; returns `false` after the queue is closed and all appends are committed.
+    fn wait_for_group(&self) -> bool {
         let mut state = self.state.lock();
         loop {
             if !state.committing {
                 if state.filling.is_due || state.closed && !state.is_empty() {
-                    return Some(state.take_group());
+                    return true;
                 }
                 if state.closed {
-                    return None;
+                    return false;
                 }
             }
             state.thread_waits = true;

@@ -1,13 +1,13 @@
-//! Records on their way through the log: prepared, unwritten, appended; and the callbacks that wait for them.
+//! Records on their way through the log: unwritten, then appended; and the callbacks that wait for them.
 
 use bytes::Bytes;
 
 use crate::data_file::{Location, Pin};
 use crate::error::AppendError;
 use crate::format::Era;
-use crate::keydir::Candidate;
+use crate::keydir::{Candidate, Keydir, position_of};
 use crate::record::{Record, Version};
-use crate::slots::Partition;
+use crate::slots::{Partition, partition_of};
 use crate::table::Entry;
 
 /// Callback that receives the result of an append, exactly once.
@@ -49,7 +49,7 @@ impl Appended {
     }
 }
 
-/// An appended record.
+/// A record that is appended, with the values computed from its key before any lock of the log is taken.
 #[derive(Clone, Debug)]
 pub(crate) struct AppendedRecord {
     pub(crate) key: Bytes,
@@ -64,33 +64,38 @@ pub(crate) struct AppendedRecord {
 }
 
 impl AppendedRecord {
+    /// Prepares a record for the present era of its partition.
+    pub(crate) fn new(record: &Record, keydir: &Keydir) -> Self {
+        let partition = partition_of(&record.key);
+        Self {
+            key: record.key.clone(),
+            partition,
+            era: keydir.era(partition),
+            position: position_of(&record.key),
+            version: record.version,
+            tombstone: record.value.is_none(),
+            expires: record.expiry_ms != 0,
+            at: UNWRITTEN,
+        }
+    }
+
     pub(crate) fn candidate(&self) -> Candidate<'_> {
         let entry =
             Entry::new(self.position, self.version, self.at, self.tombstone).with_expiry(self.expires);
         Candidate { partition: self.partition, era: self.era, key: &self.key, entry }
     }
-}
 
-/// A record with the values computed from its key before any lock of the log is taken.
-pub(crate) struct Prepared {
-    pub(crate) record: Record,
-    pub(crate) partition: Partition,
-    pub(crate) era: Era,
-    pub(crate) position: u64,
-}
-
-impl Prepared {
-    pub(crate) fn unwritten(&self) -> Unwritten<'_> {
-        let Self { record, partition, era, position } = self;
+    /// Returns it with the content of the record that it was made of.
+    pub(crate) fn unwritten<'a>(&self, record: &'a Record) -> Unwritten<'a> {
         Unwritten {
             key: &record.key,
             value: record.value.as_deref(),
             version: record.version,
             expiry_ms: record.expiry_ms,
             user_flags: record.user_flags,
-            partition: *partition,
-            era: *era,
-            position: *position,
+            partition: self.partition,
+            era: self.era,
+            position: self.position,
             at: UNWRITTEN,
         }
     }

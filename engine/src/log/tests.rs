@@ -5,10 +5,8 @@ use std::sync::mpsc;
 use bytes::Bytes;
 
 use super::*;
-use crate::data_file::FileTable;
 use crate::file_system::{FileSystem, OpenMode};
 use crate::format::FILE_HEADER_LEN;
-use crate::record::Record;
 
 /// Creates a log whose active file cannot be written, because it is open for reading only.
 fn broken_log(path: &std::path::Path, sync: SyncPolicy) -> Log {
@@ -25,7 +23,8 @@ fn broken_log(path: &std::path::Path, sync: SyncPolicy) -> Log {
     let writer = Writer::new(&options, files, (active, read_only), start, (start, false));
     let directory = Arc::new(directory);
     let history = Arc::new(History::open(directory.clone(), &[]).unwrap());
-    Log::start(&options, directory, &history, writer).unwrap()
+    let keydir = Arc::new(Keydir::new(&[0; crate::slots::PARTITIONS as usize], options.index));
+    Log::start(&options, directory, &history, &keydir, writer).unwrap()
 }
 
 fn append(log: &Log) -> Result<Appended, AppendError> {
@@ -37,8 +36,7 @@ fn append(log: &Log) -> Result<Appended, AppendError> {
         value: Some(Bytes::from_static(b"value")),
     };
     let (sender, receiver) = mpsc::channel();
-    let prepared = Prepared { partition: 0, era: 0, position: 0, record };
-    log.enqueue(vec![prepared], Box::new(move |result| sender.send(result).unwrap()));
+    log.enqueue(&[record], Box::new(move |result| sender.send(result).unwrap()));
     log.begin_commit();
     receiver.recv().unwrap()
 }
@@ -84,11 +82,27 @@ fn enqueued_appends_share_a_sync_and_are_reported_together() {
         let sender = sender.clone();
         let (key, value) = (Bytes::from(vec![version as u8]), Some(Bytes::new()));
         let record = Record { key, version, expiry_ms: 0, user_flags: 0, value };
-        store.enqueue(vec![record], move |result| sender.send(result.is_ok()).unwrap());
+        store.enqueue(&[record], move |result| sender.send(result.is_ok()).unwrap());
     }
     store.begin_commit();
     assert!((0..10).all(|_| receiver.recv().unwrap()));
     drop(store);
     // One, unless the thread was awake and took the first ones by themselves.
     assert!((1..=3).contains(&GROUPS.load(Ordering::Relaxed)));
+}
+
+#[test]
+fn initializing_space_ahead_overwrites_no_record() {
+    let directory = tempfile::tempdir().unwrap();
+    let open =
+        || crate::Engine::open(Options { max_file_size: 1 << 20, ..Options::new(directory.path()) }).unwrap();
+    // Short and long groups, over several steps, files and starts.
+    let value = |key: u8| vec![key; if key.is_multiple_of(50) { 300_000 } else { 9_000 }];
+    for keys in [1..120, 120..240] {
+        let (engine, _) = open();
+        keys.for_each(|key| engine.put(&[key], &value(key)).unwrap());
+    }
+    let (engine, recovery) = open();
+    assert!(!recovery.is_damaged(), "{recovery:?}");
+    assert!((1..240).all(|key| engine.get(&[key]).unwrap().as_deref() == Some(&value(key)[..])));
 }

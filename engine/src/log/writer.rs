@@ -24,6 +24,12 @@ use crate::reserve::TRIES;
 /// Limit in bytes of a preallocation step. A sync of preallocated bytes need not sync a new length.
 const PREALLOCATION_STEP: u64 = 16 << 20;
 
+/// Bytes of preallocated space that are initialized at once, ahead of short groups.
+const INITIALIZED_STEP: u64 = 256 << 10;
+
+/// Limit in bytes of a short group. For a longer one, writing its space twice costs more than it saves.
+const SHORT_GROUP_MAX: u64 = 32 << 10;
+
 /// Bytes of the active file that are mapped at once. More would show as memory of this process.
 const WINDOW_BYTES: u64 = 4 << 20;
 
@@ -60,6 +66,8 @@ pub(crate) struct Writer {
     ends_marked: bool,
     /// Length of the file, including preallocated bytes.
     allocated: u64,
+    /// Offset up to which preallocated bytes were initialized, or the attempt was made.
+    initialized: u64,
     /// Files begun, and bytes written including headers and marks, since the start.
     files_begun: u64,
     bytes_written: u64,
@@ -170,6 +178,7 @@ impl Writer {
             marked,
             ends_marked,
             allocated: end,
+            initialized: end,
             files_begun: 0,
             bytes_written: 0,
             unsettled: VecDeque::new(),
@@ -181,6 +190,10 @@ impl Writer {
             deliveries: VecDeque::new(),
             delivering: false,
         }
+    }
+
+    pub(super) fn files(&self) -> &Arc<FileTable> {
+        &self.files
     }
 
     pub(crate) fn salt(&self) -> Salt {
@@ -350,12 +363,24 @@ impl Writer {
     /// Syncs the active file, to which exactly one group was appended since the last sync. If the sync finds
     /// no room, the group is undone.
     pub(super) fn sync_group(&mut self) -> Result<(), AppendError> {
+        self.initialize_ahead();
         match self.file.sync_data() {
             Ok(()) => {
                 self.durable = self.end;
                 Ok(())
             }
             Err(e) => Err(self.not_synced(IoError::new("sync", &self.active.path, e))),
+        }
+    }
+
+    /// Initializes the space after a short group, so that the syncs of the next groups write no metadata (as
+    /// PostgreSQL's `wal_init_zero` does).
+    fn initialize_ahead(&mut self) {
+        if self.end > self.initialized && self.end - self.durable <= SHORT_GROUP_MAX {
+            self.initialized = self.allocated.min(self.end + INITIALIZED_STEP);
+            if let Err(error) = self.file.initialize(self.end, self.initialized - self.end) {
+                tracing::debug!(%error, "cannot initialize preallocated space; syncs take longer");
+            }
         }
     }
 
@@ -455,6 +480,7 @@ impl Writer {
         self.durable = self.end;
         self.marked = self.end;
         self.allocated = self.end;
+        self.initialized = self.end;
         self.ends_marked = false;
         self.files_begun += 1;
         self.bytes_written += self.end;

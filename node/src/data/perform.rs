@@ -84,7 +84,7 @@ impl Cells {
         for (sequence, records) in primary.pending(writes) {
             let cells = Arc::clone(self);
             self.cell(partition).appending.fetch_add(1, Ordering::AcqRel);
-            self.shared.engine.enqueue(records.to_vec(), move |result| {
+            self.shared.engine.enqueue(records, move |result| {
                 cells.complete(partition, Completion::Appended { term, sequence, result });
             });
         }

@@ -68,7 +68,7 @@ impl Cells {
         let cells = Arc::clone(self);
         self.cell(partition).appending.fetch_add(1, Ordering::AcqRel);
         self.shared.disks.note_appending(records_bytes(&records));
-        self.shared.engine.enqueue(records, move |result| {
+        self.shared.engine.enqueue(&records, move |result| {
             cells.complete(partition, Completion::Received { term, session, sequence, result, reply });
         });
         exchange::wake(&self.log);

@@ -656,6 +656,10 @@ impl<A, W, D> Primary<A, W, D> {
             self.actions.extend(due.map(|(_, waiter)| PrimaryAction::Digest(waiter)));
             self.actions.extend(pending.waiters.into_iter().map(PrimaryAction::Answer));
         }
+        if self.pending.is_empty() {
+            // Rewinds the ring buffer, so that the next write takes a slot that is in the cache.
+            self.pending.clear();
+        }
     }
 
     /// Returns whether the oldest pending write is durable on all copies.
