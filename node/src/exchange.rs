@@ -108,6 +108,8 @@ impl Home {
         BATCH.set(Some(Batch::default()));
         loop {
             home.ready.notified().await;
+            // Requests that arrived during this batch join it: the runtime polls the sockets once more.
+            tokio::task::yield_now().await;
             let mail = std::mem::take(&mut *home.mail.lock());
             for (channel, answer) in mail {
                 // The send fails if the client has disconnected.
