@@ -1,8 +1,10 @@
 //! Adapts the rate of background work to the latency of clients. Pure: samples in, a rate out.
 //!
 //! The pacer learns the clients' p99 while little background work runs. While more runs and the p99 exceeds
-//! its target multiple, the pacer halves the rate. Otherwise it raises the rate by a quarter, until the work
-//! no longer uses it. Invariant: the rate stays at or above a floor at which copies end and merges keep up.
+//! its target multiple, the pacer halves the rate. Otherwise it raises the rate by a quarter, to at most twice
+//! what the work uses. So new work begins slowly (as TCP does after a pause, RFC 7661).
+//!
+//! Invariant: the rate stays at or above a floor at which copies end and merges keep up.
 
 /// Lowest rate, in bytes a second.
 const FLOOR_BYTES_PER_S: u64 = 2 << 20;
@@ -61,8 +63,8 @@ impl Pacer {
             let quiet_us = self.quiet_us.unwrap_or(now.p99_us);
             self.quiet_us = Some((quiet_us * (QUIET_SAMPLES - 1) + now.p99_us) / QUIET_SAMPLES);
         }
-        let raised = self.limit.filter(|limit| used > limit / 2).map(|limit| limit + limit / 4);
-        self.limit = if suffers { Some(used / 2) } else { raised }.map(|limit| limit.max(floor));
+        let raised = self.limit.map_or(u64::MAX, |limit| limit + limit / 4).min(2 * used);
+        self.limit = Some(if suffers { used / 2 } else { raised }.max(floor));
         self.limit
     }
 }
@@ -102,6 +104,14 @@ mod tests {
     fn work_is_not_slowed_for_good_by_a_latency_that_it_does_not_cause() {
         assert_eq!(settled_rate(200, 0, |_| 1000), 64);
         assert_eq!(settled_rate(200, 0, |rate| if rate == 0 { 1000 } else { 9000 }), 64);
+    }
+
+    #[test]
+    fn new_work_begins_slowly() {
+        settled_rate(200, 0, |rate| {
+            assert!(rate <= 30, "the p99 has doubled at 20 MiB/s, and the work ran at {rate}");
+            1000 + 50 * rate
+        });
     }
 
     #[test]
