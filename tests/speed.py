@@ -25,6 +25,7 @@ VALUE = "x" * 64
 UNLOCK = "if redis.call('get',KEYS[1]) == ARGV[1] then return redis.call('del',KEYS[1]) else return 0 end"
 START_S_MAX = 60
 RUN_S_MAX = 180
+IDLE_CPU_S = 0.05
 
 
 @dataclass(frozen=True)
@@ -110,6 +111,15 @@ def peer(stack, nodes):
 def fill(servers):
     commands = "".join(f"SET key:{key:012} {VALUE}\r\n" for key in range(KEYS))
     run("redis-cli", "-p", servers.ports[0], "--pipe", input=commands, check=True)
+    wait_until_idle(servers)
+
+
+def wait_until_idle(servers):
+    """Waits for the end of merges and the like, which would count for the next load, also of the other side."""
+    end, before_s = time.monotonic() + START_S_MAX, -1
+    while servers.cpu_s() - before_s > IDLE_CPU_S and time.monotonic() < end:
+        before_s = servers.cpu_s()
+        time.sleep(1.1)
 
 
 def measure(servers, requests, load):
