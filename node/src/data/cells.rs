@@ -285,7 +285,7 @@ impl Cells {
     }
 
     /// Reports to a new primary that all appends of this node's former roles have ended. The count
-    /// includes its own appends, which a copy may order meanwhile: so the end of any append may be the last.
+    /// includes its own appends, so the end of any append may be the last.
     fn report_if_appends_ended(&self, partition: Partition, role: &mut Role) {
         if let Role::Primary(primary) = role
             && primary.phase() != Phase::Serving

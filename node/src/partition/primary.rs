@@ -152,6 +152,11 @@ impl<A, W, D> Primary<A, W, D> {
         self.recovery.as_ref().is_some_and(Recovery::lacks_tail)
     }
 
+    /// Returns whether appends of former roles may still add records to this node's store.
+    pub(crate) fn awaits_former_appends(&self) -> bool {
+        self.recovery.as_ref().is_some_and(Recovery::is_appending)
+    }
+
     /// Returns the replicas that must acknowledge every write.
     pub(crate) fn followers(&self) -> &[Follower] {
         &self.followers

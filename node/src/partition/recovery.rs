@@ -76,6 +76,11 @@ impl Recovery {
         !self.tails.is_empty()
     }
 
+    /// Returns whether appends of this node's former roles are pending.
+    pub(super) fn is_appending(&self) -> bool {
+        self.appending
+    }
+
     /// Returns what to do now; a step that it returns counts as running.
     pub(super) fn next(&mut self, followers: &[Follower]) -> Next {
         if self.step != Step::Due {

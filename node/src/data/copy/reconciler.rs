@@ -8,6 +8,7 @@
 //! see [`settle`](super::settle).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_engine::Record;
@@ -23,6 +24,9 @@ use crate::data::tasks::TaskBoard;
 use crate::id::{NodeId, Partition, Term};
 use crate::mutation::{Mutation, planted};
 use crate::partition::{Follower, Phase, version};
+
+/// Interval of the checks whether the appends of former roles have ended.
+const APPENDS_PAUSE: Duration = Duration::from_millis(5);
 
 /// Makes replicas equal to this node's copies, of which it is the primary.
 pub(crate) struct Reconciler {
@@ -57,6 +61,12 @@ impl Reconciler {
         node: NodeId,
         sent: &mut Sent,
     ) -> Result<Compared, CopyError> {
+        // No frame carries the records of those appends: a copy that is equal before they end differs after.
+        while self.cells.with_primary(partition, term, |primary| primary.awaits_former_appends())
+            == Some(true)
+        {
+            tokio::time::sleep(APPENDS_PAUSE).await;
+        }
         if self.shared.damage.is_in(partition) {
             return Err(CopyError::Lost);
         }
