@@ -8,6 +8,7 @@
 //!   but history. So the files of one time are removed as a whole when that time is old enough.
 //! - The history is complete from [`HistoryStatus::complete_since_ms`] on: that time is raised, on disk too,
 //!   before a history file is removed, and before a record is appended while the time is not known.
+//!   If that write fails, the store removes the former state: a start that finds none has no history.
 //! - When a record may be lost, for example because a merge drops it without keeping it, the store removes
 //!   the whole history and starts a new one ([`History::restart`]). The lost record may be a tombstone:
 //!   without it, the history would show an older value of a deleted key.
@@ -81,7 +82,7 @@ struct State {
     /// The history files, oldest first.
     files: Vec<HistoryFile>,
     given_up_bytes: u64,
-    /// Whether the disk has an earlier `since_ms`, because a write failed.
+    /// Whether the disk lacks this state.
     is_unsaved: bool,
 }
 
@@ -120,8 +121,9 @@ impl History {
     /// Continues the history of a store with these history files, under its last limits.
     pub(crate) fn open(directory: Arc<Directory>, files: &[PastId]) -> Result<Self, IoError> {
         let bytes = read_small(&**directory.file_system(), &directory.history_path());
+        let no_history = [0, 0, 0, files.last().map_or(0, |last| last.until_ms)];
         let [keep_ms, bytes_max, since_ms, gone_ms] =
-            bytes.ok().and_then(|bytes| decode_history(&bytes)).unwrap_or_default();
+            bytes.ok().and_then(|bytes| decode_history(&bytes)).unwrap_or(no_history);
         let limits = HistoryLimits { keep_ms, bytes_max };
         let with_length = |id: &PastId| {
             let bytes = directory.len_of(&directory.past_path(*id))?;
@@ -240,7 +242,12 @@ impl History {
         let HistoryLimits { keep_ms, bytes_max } = state.limits;
         let bytes = encode_history([keep_ms, bytes_max, state.since_ms, state.gone_ms]);
         state.is_unsaved = true;
-        self.directory.write_small(&self.directory.history_path(), &bytes)?;
+        let path = self.directory.history_path();
+        if let Err(error) = self.directory.write_small(&path, &bytes) {
+            // The former state may claim history that is about to be removed. A removal needs no space.
+            self.directory.remove_all([path].into_iter())?;
+            return Err(error);
+        }
         state.is_unsaved = false;
         Ok(())
     }

@@ -27,6 +27,11 @@ pub(crate) fn read(directory: &Directory, name: &str) -> Result<Option<Vec<u8>>,
     }
 }
 
+/// Removes the bytes under this name durably, if there are any.
+pub(crate) fn remove(directory: &Directory, name: &str) -> Result<(), IoError> {
+    directory.remove_all([path_of(directory, name)].into_iter())
+}
+
 fn path_of(directory: &Directory, name: &str) -> PathBuf {
     directory.path().join(format!("{name}{SUFFIX}"))
 }
@@ -47,5 +52,7 @@ mod tests {
         let (engine, recovery) = Store::open(Options::new(directory.path())).unwrap();
         assert!(!recovery.is_damaged());
         assert_eq!(engine.read_metadata("note").unwrap().as_deref(), Some(&b"two"[..]));
+        engine.remove_metadata("note").unwrap();
+        assert_eq!(engine.read_metadata("note").unwrap(), None);
     }
 }

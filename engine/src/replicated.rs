@@ -367,6 +367,14 @@ impl Store {
         metadata::write(&self.0.directory, name, bytes)
     }
 
+    /// Removes the bytes under this name durably, if there are any. Needs no free space.
+    ///
+    /// # Errors
+    /// The file system failed: they may still be stored.
+    pub fn remove_metadata(&self, name: &str) -> Result<(), IoError> {
+        metadata::remove(&self.0.directory, name)
+    }
+
     /// Returns the bytes last stored under this name.
     ///
     /// # Errors
@@ -383,7 +391,7 @@ impl Store {
     }
 
     /// Changes for how long, and in how much space, overwritten and deleted records are kept. The limits are
-    /// kept on disk: the next opening continues with them.
+    /// kept on disk: the next opening continues with them, unless the history ended on a full disk.
     ///
     /// # Errors
     /// They could not be written to disk; they hold until the store is closed.

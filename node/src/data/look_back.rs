@@ -107,7 +107,7 @@ impl LookBack {
             None
         });
         let noted = noted.and_then(|bytes| numbers::decode(MAGIC, &bytes, 2 * usize::from(PARTITIONS)));
-        let noted = noted.unwrap_or_else(|| vec![0; 2 * usize::from(PARTITIONS)]);
+        let noted = noted.unwrap_or_else(|| [0, NOT_YET].repeat(PARTITIONS.into()));
         let of = noted.as_chunks().0.iter().map(|&[begun, since_ms]| Period { begun, since_ms }).collect();
         shared.engine.set_clock(clock_of(shared));
         // With weaker sync, a reboot may have taken records that were not synced.
@@ -150,8 +150,16 @@ impl LookBack {
             }
         }
         periods.is_unsaved |= periods.of != before;
-        if has_new {
-            self.save(&mut periods);
+        if !has_new {
+            return;
+        }
+        self.save(&mut periods);
+        // With the former periods, the next process would claim changes that a copy has missed.
+        if periods.is_unsaved
+            && let Err(error) = self.shared.engine.remove_metadata(NAME)
+        {
+            tracing::error!(%error, "cannot remove outdated times of the history; after a restart an undo \
+                may miss changes; check the disk");
         }
     }
 

@@ -77,12 +77,22 @@ fn full_disks_refuse_writes_and_nothing_else_and_recover_without_a_restart() {
     must_be_clean("disk", DISK);
 }
 
-/// In this seed a new primary on a slow disk supersedes a record while an append of its former role is
-/// pending.
-#[test]
-fn recovery_ends_although_an_append_of_the_new_primary_ends_last() {
-    let (clean, output) = simulate(&["--faults", "mixed", "--from", "100655", "--seeds", "1"]);
+fn seed_must_be_clean(faults: &str, seed: &str) {
+    let (clean, output) = simulate(&["--faults", faults, "--from", seed, "--seeds", "1"]);
     assert!(clean, "{output}");
+}
+
+/// In these seeds a node with a slow disk becomes primary, and has a copy to make.
+#[test]
+fn new_primary_waits_for_the_appends_of_its_former_role() {
+    seed_must_be_clean("mixed", "100655");
+    seed_must_be_clean("mixed", "202077");
+}
+
+#[test]
+fn history_that_a_full_disk_removed_is_not_claimed_after_a_restart() {
+    seed_must_be_clean("disk", "204068");
+    seed_must_be_clean("mixed", "205609");
 }
 
 /// Returns a seed that shows a planted bug, or the output of the search that found none.
