@@ -19,7 +19,7 @@ const CONVERGE_MAX: Duration = Duration::from_secs(30);
 /// Parameters of a cluster: `Builder::new(3).sync("interval:10").start()`.
 #[derive(Clone, Debug, Default)]
 pub struct Builder {
-    nodes: usize,
+    pub(crate) nodes: usize,
     args: Vec<OsString>,
     zones: Vec<String>,
     variables: Vec<(String, String)>,

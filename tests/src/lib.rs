@@ -67,7 +67,7 @@ pub fn with_prepared(
     test: impl AsyncFnOnce(&mut Cluster) -> Result<()>,
 ) {
     in_runtime(async {
-        let _permit = Permit::acquire().await?;
+        let _permit = Permit::acquire(builder.nodes == 1).await?;
         binary("caskd")?;
         // Owned here and not by the timed part, so that the logs still exist after a failure.
         let mut cluster = builder.prepare()?;
@@ -121,7 +121,7 @@ pub fn with_prepared_network(
 /// The test fails or the time limit passes.
 pub fn with_own_nodes(limit: Duration, test: impl AsyncFnOnce() -> Result<()>) {
     in_runtime(async {
-        let _permit = Permit::acquire().await?;
+        let _permit = Permit::acquire(false).await?;
         binary("caskd")?;
         within(limit, test()).await
     });

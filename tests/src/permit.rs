@@ -1,4 +1,4 @@
-//! Limits the clusters that run concurrently to two, over all test processes of one target directory.
+//! Limits the clusters that run concurrently, over all test processes of one target directory.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::time::Duration;
@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail};
 use crate::binaries::profile_folder;
 
 /// Maximum number of clusters. Every node syncs each batch of writes: more clusters would disturb each
-/// other's timing.
+/// other's timing. One single node may run beside them.
 const CLUSTERS_MAX: usize = 2;
 const RETRY: Duration = Duration::from_millis(50);
 /// Longer than the time limits of all tests that can be ahead.
@@ -21,14 +21,14 @@ pub(crate) struct Permit {
 }
 
 impl Permit {
-    /// Waits for a free permit.
+    /// Waits for a free permit. `is_single`: the test begins with one node.
     ///
     /// # Errors
     /// The lock files cannot be opened, or no permit was free for 15 minutes.
-    pub(crate) async fn acquire() -> Result<Self> {
+    pub(crate) async fn acquire(is_single: bool) -> Result<Self> {
         let folder = profile_folder()?;
         for _ in 0..(WAIT_MAX.as_millis() / RETRY.as_millis()) {
-            for place in 0..CLUSTERS_MAX {
+            for place in (0..CLUSTERS_MAX + usize::from(is_single)).rev() {
                 let path = folder.join(format!("caskade-tests-{place}.lock"));
                 let file = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
                 let file = file.with_context(|| format!("opening {}", path.display()))?;
@@ -42,6 +42,6 @@ impl Permit {
             }
             tokio::time::sleep(RETRY).await;
         }
-        bail!("clusters of other tests have held all {CLUSTERS_MAX} permits for {WAIT_MAX:?}")
+        bail!("clusters of other tests have held all permits for {WAIT_MAX:?}")
     }
 }
