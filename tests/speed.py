@@ -4,7 +4,7 @@
 Starts all servers on loopback, loads them in turn with redis-benchmark (50 connections), and reports medians of
 the rounds: the servers' processor time per operation, and the throughput. Both sides sync each write. Needs
 Debian's redis-server and redis-tools, and for one case etcd-server and etcd-client.
-Example: tests/speed.py --caskd target/release/caskd one scripts
+Example: tests/speed.py --caskd target/dist/caskd one scripts
 """
 
 import argparse
@@ -247,7 +247,7 @@ CASES = {case.__name__: case for case in (one, three, forwarded, counter, large,
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("cases", nargs="+", choices=CASES)
-    parser.add_argument("--caskd", type=Path, default=Path("target/release/caskd"), help="caskctl is beside it")
+    parser.add_argument("--caskd", type=Path, default=Path("target/dist/caskd"), help="caskctl is beside it")
     parser.add_argument("--before", type=Path, help="another build of caskd, in place of redis-server")
     parser.add_argument("--rounds", type=int, default=5)
     ARGS = parser.parse_args()

@@ -105,7 +105,7 @@ pub trait FileHandle: Debug + Send + Sync {
     fn allocate(&self, offset: u64, len: u64) -> io::Result<()>;
 
     /// Writes the zeros of a stretch that [`FileHandle::allocate`] has reserved, where that makes later syncs
-    /// faster: the file system then need not record the first write to each block. The content stays the same.
+    /// faster: the file system then need not record the first write to each block. Changes no content.
     fn initialize(&self, offset: u64, len: u64) -> io::Result<()> {
         let _ = (offset, len);
         Ok(())

@@ -1,8 +1,8 @@
 //! Adapts the rate of background work to the latency of clients. Pure: samples in, a rate out.
 //!
 //! The pacer learns the clients' p99 while little background work runs. While more runs and the p99 exceeds
-//! its target multiple, the pacer halves the rate. Otherwise it raises the rate by a quarter, to at most twice
-//! what the work uses. So new work begins slowly (as TCP does after a pause, RFC 7661).
+//! its target multiple, the pacer halves the rate. Otherwise it raises the rate by a quarter, to at most
+//! twice what the work uses. So new work begins slowly (as TCP does after a pause, RFC 7661).
 //!
 //! Invariant: the rate stays at or above a floor at which copies end and merges keep up.
 
