@@ -124,20 +124,10 @@ impl Folder {
     /// Opens the store with the newest records. A damaged one is removed: the backup then copies everything.
     pub(super) fn open_records(&self) -> anyhow::Result<Store> {
         let path = self.0.join(RECORDS);
-        if path.exists() && !self.has_sound_records()? {
+        if path.exists() && !is_sound(&path)? {
             fs::remove_dir_all(&path).with_context(|| format!("cannot remove {}", path.display()))?;
         }
         Ok(Store::open_on(file_system(), Options { sync: SyncPolicy::Never, ..Options::new(&path) })?.0)
-    }
-
-    /// Returns whether every record in the store with the newest records has a valid checksum.
-    fn has_sound_records(&self) -> anyhow::Result<bool> {
-        let path = self.0.join(RECORDS);
-        // Opening cuts off the torn tail of an interrupted backup, but it trusts hint files.
-        let (store, recovery) = Store::open_on(file_system(), Options::new(&path))?;
-        store.close()?;
-        let all = InspectOptions { verify: true, ..InspectOptions::default() };
-        Ok(!recovery.is_damaged() && !inspect_on(&file_system(), &path, &all)?.is_damaged())
     }
 
     /// Makes a backup of the present content of `records`, and returns its number.
@@ -172,8 +162,9 @@ impl Folder {
         number: u32,
         description: &Description,
     ) -> anyhow::Result<(Store, Option<TempDir>)> {
-        if self.0.join(RECORDS).exists() && self.has_sound_records()? {
-            let (records, _) = Store::open_on(file_system(), Options::new(self.0.join(RECORDS)))?;
+        let newest = self.0.join(RECORDS);
+        if newest.exists() && is_sound(&newest)? {
+            let (records, _) = Store::open_on(file_system(), Options::new(newest))?;
             if description.has_the_keys_of(&records) {
                 return Ok((records, None));
             }
@@ -182,8 +173,9 @@ impl Folder {
         let damaged = "the backup is damaged; nothing was written; `caskctl backup verify` names the places, \
                        and --damaged restores the other keys";
         restore_on(&file_system(), &self.snapshot(number), copy.path()).context(damaged)?;
-        let (records, recovery) = Store::open(Options::new(copy.path()))?;
-        ensure!(!recovery.is_damaged() && description.has_the_keys_of(&records), damaged);
+        ensure!(is_sound(copy.path())?, damaged);
+        let (records, _) = Store::open(Options::new(copy.path()))?;
+        ensure!(description.has_the_keys_of(&records), damaged);
         Ok((records, Some(copy)))
     }
 
@@ -275,6 +267,15 @@ impl Description {
         let digests = all_partitions().map(|partition| state_of(records, partition).digest);
         digests.eq(self.partitions.iter().map(|state| state.digest))
     }
+}
+
+/// Returns whether every record of a store has a valid checksum.
+fn is_sound(path: &Path) -> anyhow::Result<bool> {
+    // Opening cuts off the torn tail of an interrupted backup, but it trusts hint files.
+    let (store, recovery) = Store::open_on(file_system(), Options::new(path))?;
+    store.close()?;
+    let all = InspectOptions { verify: true, ..InspectOptions::default() };
+    Ok(!recovery.is_damaged() && !inspect_on(&file_system(), path, &all)?.is_damaged())
 }
 
 fn state_of(records: &Store, partition: Partition) -> PartitionState {
