@@ -34,11 +34,14 @@ struct Passed {
     back: Mutex<Vec<u8>>,
 }
 
+/// Length from which on the proxy changes a message. Pings and gossip, which pass at any time, are shorter.
+const LONG_BYTES: usize = 2000;
+
 /// A proxy to a node that records all bytes, and that changes a bit on demand.
 struct Proxy {
     addr: SocketAddr,
     connections: Arc<Mutex<Vec<Arc<Passed>>>>,
-    /// Whether to change the next bytes to the node, and the next ones from the node.
+    /// Whether to change the next long message to the node, and the next one from the node.
     spoil: Arc<[AtomicBool; 2]>,
 }
 
@@ -74,7 +77,7 @@ async fn pass(
     {
         let record = if back { &passed.back } else { &passed.there };
         record.lock().extend_from_slice(&chunk[..len]);
-        if spoil[usize::from(back)].swap(false, Ordering::Relaxed) {
+        if len >= LONG_BYTES && spoil[usize::from(back)].swap(false, Ordering::Relaxed) {
             chunk[len - 1] ^= 4;
         }
         if to.write_all(&chunk[..len]).await.is_err() {
@@ -130,7 +133,8 @@ async fn changed_byte_ends_the_connection_and_both_use_the_next_one() {
     for back in [false, true] {
         let (a, b, way) = pair_with_proxy().await;
         way.spoil[usize::from(back)].store(true, Ordering::Relaxed);
-        let spoiled = a.network.peers().call(b.id(), Class::Requests, numbered(8)).await;
+        let long = [&numbered(8)[..], &[0; LONG_BYTES]].concat();
+        let spoiled = a.network.peers().call(b.id(), Class::Requests, long.into()).await;
         assert!(matches!(spoiled, Err(CallError::Lost(_))), "{spoiled:?}");
         let finder = if back { &a } else { &b };
         until("the rejection is counted", || finder.refused(Refused::Corrupted) == 1).await;
