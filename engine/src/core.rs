@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use crate::data_file::{DataFile, FileTable, Location, Pin, Stored};
 use crate::directory::Directory;
 use crate::error::{AppendError, IoError, ReadError};
-use crate::file_figures::FileFigure;
+use crate::file_stats::LiveBytes;
 use crate::file_system::Space;
 use crate::format::Eras;
 use crate::history::History;
@@ -268,7 +268,7 @@ impl Core {
     /// Returns the figures of all data files, the oldest first.
     pub(crate) fn data_files(&self) -> Vec<DataFileStats> {
         let figures = |file: &Arc<DataFile>| {
-            let FileFigure { live_bytes, tombstone_bytes } = self.keydir.figures().of(file.slot);
+            let LiveBytes { live_bytes, tombstone_bytes } = self.keydir.figures().of(file.slot);
             DataFileStats {
                 name: file.path.file_name().unwrap_or_default().to_string_lossy().into_owned(),
                 bytes: file.len(),

@@ -8,22 +8,22 @@
 //! file are held.
 
 mod dump;
-mod figures;
 mod file;
 mod place;
 mod report;
+mod stats;
 
 use std::path::Path;
 use std::sync::Arc;
 
 pub use self::dump::{Dumped, DumpedRecord, dump, dump_on};
-use self::figures::count;
 use self::file::{FileRead, read_file};
 use self::place::Place;
 pub use self::report::{
     Damage, DamagedKey, DataFileKind, FileInspection, HintState, InspectError, InspectOptions, Inspection,
     RecordStats, Sample,
 };
+use self::stats::count;
 use crate::file_system::{FileSystem, RealFileSystem};
 pub use crate::recovery::Quarantined;
 use crate::recovery::in_parallel;

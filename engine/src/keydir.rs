@@ -14,7 +14,7 @@ use parking_lot::{Mutex, MutexGuard};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::data_file::{FileSlot, FileTable, Location};
-use crate::file_figures::FileStats;
+use crate::file_stats::FileStats;
 use crate::format::Era;
 use crate::options::Index;
 use crate::ordered::{KeyRun, OrderedKeys};

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::data_file::DataFile;
-use crate::file_figures::FileFigure;
+use crate::file_stats::LiveBytes;
 use crate::format::{FileHeader, FileKind, Header, Kind, Salt, encode_record};
 
 const SALT: Salt = Salt(7);
@@ -62,8 +62,8 @@ fn candidate<'a>(key: &'a [u8], position: u64, version: u64, at: Location) -> Ca
     Candidate { partition: 1, era: 0, key, entry: Entry::new(position, version, at, false) }
 }
 
-fn figure(live_bytes: u64, tombstone_bytes: u64) -> FileFigure {
-    FileFigure { live_bytes, tombstone_bytes }
+fn figure(live_bytes: u64, tombstone_bytes: u64) -> LiveBytes {
+    LiveBytes { live_bytes, tombstone_bytes }
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn figures_follow_every_entry() {
     // The coded length, which exceeds the real one, is subtracted as it was added.
     let tombstone = Entry::new(5, 2, at(700, 40, 100_001), true);
     keydir.publish(&files, &Candidate { entry: tombstone, ..candidate(b"key", 5, 2, places[0]) });
-    assert_eq!(keydir.figures().of(3), FileFigure::default());
+    assert_eq!(keydir.figures().of(3), LiveBytes::default());
     assert_eq!(keydir.figures().of(700), figure(0, tombstone.location().len.into()));
     let mut collected = Vec::new();
     keydir.collectable(1, 1, |file, bytes| collected.push((file, bytes)));
@@ -88,11 +88,11 @@ fn figures_follow_every_entry() {
     assert!(!keydir.remove_tombstone(1, &Entry::new(5, 2, at(700, 41, 100_001), true)));
     assert!(keydir.remove_tombstone(1, &tombstone));
     assert!(!keydir.remove_tombstone(1, &tombstone));
-    assert_eq!(keydir.figures().of(700), FileFigure::default());
+    assert_eq!(keydir.figures().of(700), LiveBytes::default());
     assert_eq!(keydir.stats(1), PartitionStats { highest_version: 2, ..PartitionStats::default() });
     keydir.publish(&files, &candidate(b"key", 5, 3, at(9, 40, 50)));
     keydir.clear(1, 1);
-    assert_eq!(keydir.figures().of(9), FileFigure::default());
+    assert_eq!(keydir.figures().of(9), LiveBytes::default());
     assert_eq!(keydir.stats(1), PartitionStats::default());
 }
 
@@ -124,7 +124,7 @@ fn loading_is_publishing() {
     }
     loaded.load(1, &[], 800, Vec::new());
     assert_eq!(loaded.stats(1), PartitionStats { highest_version: 800, ..PartitionStats::default() });
-    assert_eq!(loaded.figures().of(1), FileFigure::default());
+    assert_eq!(loaded.figures().of(1), LiveBytes::default());
 }
 
 #[test]
@@ -220,7 +220,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 /// Checks the figures of a keydir against sums over its entries.
 fn check_figures(keydir: &Keydir) {
     let entries = keydir.entries(1);
-    let mut files = std::collections::BTreeMap::<FileSlot, FileFigure>::new();
+    let mut files = std::collections::BTreeMap::<FileSlot, LiveBytes>::new();
     let mut stats =
         PartitionStats { highest_version: keydir.stats(1).highest_version, ..PartitionStats::default() };
     for entry in &entries {

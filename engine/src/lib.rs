@@ -44,7 +44,7 @@
 //!
 //! Private modules: `format` defines the byte layout; `directory` manages file names, ids and the lock;
 //! `data_file` reads records; `log` appends and commits; `keydir` is the index (built of `table`s, with
-//! `length` codes, `file_figures` and `ordered` keys); `recovery` opens a store; `scrub` finds damage
+//! `length` codes, `file_stats` and `ordered` keys); `recovery` opens a store; `scrub` finds damage
 //! while the store is open; `conflict` finds records that contradict it; `changes` lists what is new
 //! since a version; `embedded` is the interface for a program that embeds the store.
 
@@ -60,8 +60,8 @@ mod embedded;
 mod engine;
 pub mod error;
 mod failure;
-mod file_figures;
 mod file_scan;
+mod file_stats;
 mod file_system;
 mod format;
 #[cfg(any(test, feature = "internals"))]

@@ -23,7 +23,7 @@ pub fn memory() -> Memory {
 
 /// Figures of this process for metrics; 0 where the system does not report one.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct ProcessFigures {
+pub struct ProcessStats {
     /// CPU time in the process's own code, in seconds.
     pub cpu_user_s: f64,
     /// CPU time in the system, in seconds.
@@ -39,7 +39,7 @@ pub struct ProcessFigures {
 }
 
 /// Reads the figures of this process.
-pub fn process_figures() -> ProcessFigures {
+pub fn process_stats() -> ProcessStats {
     let ticks = rustix::param::clock_ticks_per_second() as f64;
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let stat = read("/proc/self/stat");
@@ -49,7 +49,7 @@ pub fn process_figures() -> ProcessFigures {
         |number: usize| -> f64 { fields.get(number - 3).and_then(|field| field.parse().ok()).unwrap_or(0.0) };
     let booted = read("/proc/stat");
     let booted = booted.lines().find_map(|line| line.strip_prefix("btime ")?.parse::<f64>().ok());
-    ProcessFigures {
+    ProcessStats {
         cpu_user_s: field(14) / ticks,
         cpu_system_s: field(15) / ticks,
         resident_bytes: memory().resident,
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn process_reports_its_figures() {
-        let figures = process_figures();
+        let figures = process_stats();
         let now_s = crate::clock::wall_ms() as f64 / 1000.0;
         assert!(figures.resident_bytes > 1 << 20 && figures.open_files > 2, "{figures:?}");
         let Memory { own, resident } = memory();

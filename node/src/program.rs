@@ -340,7 +340,7 @@ async fn serve(settings: Settings, supervisor: &Supervisor, reload: Arc<Reload>)
         let refusal = tokio::select! {
             () = stop_signals.wait() => None,
             refusal = node.lifecycle.refused() => Some(refusal),
-            never = tell_when_ready(&node) => match never {},
+            never = announce_when_ready(&node) => match never {},
             never = service_manager::report(&node) => match never {},
         };
         service_manager::stopping();
@@ -487,7 +487,7 @@ async fn listen_for_http(settings: &Settings) -> anyhow::Result<Option<TcpListen
 }
 
 /// Prints the ready line to standard output once the node serves; never returns.
-async fn tell_when_ready(node: &Node) -> Infallible {
+async fn announce_when_ready(node: &Node) -> Infallible {
     node.member.wait_until_serving().await;
     let line = node.ready_line() + "\n";
     // A separate thread, which nothing waits for: standard output may be a pipe that nobody reads.

@@ -110,8 +110,8 @@ struct Caching {
     target: Option<(u64, Arc<Inbox>)>,
     /// Prefixes of the keys of which the client wants all changes; `None`: of the keys that it has read.
     prefixes: Option<BTreeSet<Bytes>>,
-    /// Keys that the client is writing and need not be told of, with the number of writes and whether the key
-    /// has changed since the first of them began.
+    /// Keys that the client is writing and needs no invalidation for, with the number of writes and whether
+    /// the key has changed since the first of them began.
     writing: BTreeMap<Bytes, (usize, bool)>,
 }
 
@@ -124,12 +124,12 @@ impl Caching {
     fn invalidate(&mut self, key: &Bytes) {
         match self.writing.get_mut(key) {
             Some((_, changed)) => *changed = true,
-            None => self.tell(|waiting| waiting.add(key)),
+            None => self.notify(|waiting| waiting.add(key)),
         }
     }
 
     /// Adds invalidations for the client, or for the one that gets them in its place.
-    fn tell(&self, add: impl FnOnce(&mut Invalid)) {
+    fn notify(&self, add: impl FnOnce(&mut Invalid)) {
         match &self.target {
             Some((id, target)) if target.is_closed.load(Ordering::Acquire) => {
                 self.inbox.change(|waiting| waiting.lost_target = Some(*id));
@@ -179,7 +179,7 @@ impl Table {
     fn invalidate_all(&mut self) {
         self.note_loss();
         (self.readers, self.bytes) = (BTreeMap::new(), 0);
-        self.clients.values().for_each(|client| client.tell(Invalid::add_all));
+        self.clients.values().for_each(|client| client.notify(Invalid::add_all));
     }
 
     fn note_loss(&mut self) {
@@ -254,7 +254,7 @@ impl Tracking {
                 table.note_loss();
                 partitions.iter().for_each(|partition| table.invalidate_partition(*partition));
                 let with_prefixes = table.clients.values().filter(|client| client.prefixes.is_some());
-                with_prefixes.for_each(|client| client.tell(Invalid::add_all));
+                with_prefixes.for_each(|client| client.notify(Invalid::add_all));
             }
             Invalidation::All => table.invalidate_all(),
         }
@@ -336,7 +336,7 @@ impl Tracker {
         now
     }
 
-    /// Notes that the client begins to write these keys, and need not be told of that.
+    /// Notes that the client begins to write these keys, and needs no invalidation for them.
     pub fn begin_write(&self, keys: &[Bytes]) {
         if let Some(client) = self.tracking.table.lock().clients.get_mut(&self.id) {
             keys.iter().for_each(|key| client.writing.entry(key.clone()).or_default().0 += 1);
@@ -367,7 +367,7 @@ impl Tracker {
         let table = self.tracking.table.lock();
         let Some(client) = table.clients.get(&self.id) else { return };
         for key in keys.iter().filter(|key| !table.will_report(self.id, client, key, read_at)) {
-            client.tell(|waiting| waiting.add(key));
+            client.notify(|waiting| waiting.add(key));
         }
     }
 }
@@ -466,13 +466,13 @@ mod tests {
         let tracking = Arc::default();
         let (one, inbox) = client(&tracking, 1);
         tracking.resume();
-        for (failed, told) in [(false, vec![]), (true, vec![key("a")])] {
+        for (failed, invalidated) in [(false, vec![]), (true, vec![key("a")])] {
             one.remember(&[key("a")]);
             one.begin_write(&[key("a")]);
             changed(&tracking, "a");
             assert!(!inbox.has_some());
             one.end_write(&[key("a")], failed);
-            assert_eq!(taken(&inbox).1, told);
+            assert_eq!(taken(&inbox).1, invalidated);
         }
     }
 

@@ -47,7 +47,7 @@ pub struct Details {
     /// The load that each node keeps, by id.
     pub load: Option<BTreeMap<String, LoadHistory>>,
     /// Load and size of each partition, by number; one without a live primary has none.
-    pub partitions: Option<Vec<PartitionFigures>>,
+    pub partitions: Option<Vec<PartitionStats>>,
     /// The data files of one node, the oldest first, or the reason why it did not answer.
     pub files: Option<Result<Vec<StoreFile>, String>>,
     /// The key, or the reason why it was not read.
@@ -57,7 +57,7 @@ pub struct Details {
 /// Load and size of a partition, as its primary counts them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct PartitionFigures {
+pub struct PartitionStats {
     /// Live keys.
     pub keys: u64,
     /// Bytes of their records.
@@ -93,17 +93,17 @@ pub fn alerts(examined: &Examined) -> Vec<Alert> {
 }
 
 /// Returns the figures of all partitions, from the answers of their primaries.
-pub fn by_partition(answers: impl IntoIterator<Item = PartitionLoads>) -> Vec<PartitionFigures> {
+pub fn by_partition(answers: impl IntoIterator<Item = PartitionLoads>) -> Vec<PartitionStats> {
     let mut all = Vec::new();
     for loads in answers {
         let figures = loads.keys.iter().zip(&loads.bytes).zip(&loads.ops_per_s).zip(&loads.write_age_ms);
         for (partition, (((keys, bytes), ops_per_s), write_age_ms)) in loads.partitions.iter().zip(figures) {
             let place = usize::from(*partition);
             if all.len() <= place {
-                all.resize(place + 1, PartitionFigures::default());
+                all.resize(place + 1, PartitionStats::default());
             }
             let (keys, bytes, ops_per_s, write_age_ms) = (*keys, *bytes, *ops_per_s, *write_age_ms);
-            all[place] = PartitionFigures { keys, bytes, ops_per_s, write_age_ms };
+            all[place] = PartitionStats { keys, bytes, ops_per_s, write_age_ms };
         }
     }
     all

@@ -156,7 +156,7 @@ async fn show(options: Options) -> anyhow::Result<()> {
             Some(Effect::Save) => {
                 let size = taken.terminal.size().context("cannot read the size of the terminal")?;
                 let saved = save(&drawn(&model, options.look, size.width, size.height), &model, options.look);
-                drop(update(&mut model, now_ms, told(saved)));
+                drop(update(&mut model, now_ms, message_of(saved)));
             }
             Some(Effect::NextCluster) => {
                 let changed = next_cluster(&mut options);
@@ -170,7 +170,7 @@ async fn show(options: Options) -> anyhow::Result<()> {
                     feed = start_feed(&options, messages.clone(), effects_of_feed, wants.subscribe())?;
                     model = Model { screen: model.screen, ..first_model(&options) };
                 }
-                drop(update(&mut model, now_ms, told(changed)));
+                drop(update(&mut model, now_ms, message_of(changed)));
             }
             // A full queue means that a refresh is pending already.
             Some(effect) => drop(effects.try_send(effect)),
@@ -195,7 +195,7 @@ async fn show(options: Options) -> anyhow::Result<()> {
 }
 
 /// Returns the message about something that was done outside of the cluster, or failed.
-fn told(outcome: anyhow::Result<String>) -> Message {
+fn message_of(outcome: anyhow::Result<String>) -> Message {
     outcome.map_or_else(|error| Message::Failed(format!("{error:#}")), Message::Done)
 }
 

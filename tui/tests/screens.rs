@@ -12,7 +12,7 @@ use std::path::PathBuf;
 
 use caskade_api::doctor::Examined;
 use caskade_api::{KeyHistory, KeyVersion, LoadHistory, NodeRow, PlanStatus, StoreFile, Task};
-use caskade_tui::details::{ClientRow, KeyCopy, KeyView, PartitionFigures, SlowRow, alerts};
+use caskade_tui::details::{ClientRow, KeyCopy, KeyView, PartitionStats, SlowRow, alerts};
 use caskade_tui::look::{Look, Theme};
 use caskade_tui::model::{Failure, Mode, Model, Screen, Snapshot};
 use caskade_tui::order::Order;
@@ -207,7 +207,7 @@ fn ring_of_a_healthy_cluster() {
 #[test]
 fn ring_by_load_with_a_marked_partition() {
     let mut snapshot = common::healthy(&common::addrs(3));
-    let figures = |partition: u64| PartitionFigures {
+    let figures = |partition: u64| PartitionStats {
         keys: 800 + partition,
         bytes: 1000 * (800 + partition),
         ops_per_s: if partition.is_multiple_of(100) { 0.0 } else { partition as f64 },

@@ -156,11 +156,11 @@ impl Admin {
         let (mut damages, mut places) = (Damages::new(), Vec::new());
         for (node, partitions) in by_node {
             let asked = if named.is_some() { &partitions[..] } else { &[] };
-            let (told, damaged_places) = self.plane.healer().damage_of(node, asked).await?;
+            let (reported, damaged_places) = self.plane.healer().damage_of(node, asked).await?;
             let leads = |damage: &DamagedPartition| state.primary(damage.partition) == Some(node);
-            let told = told.into_iter().filter(|damage| leads(damage) && is_damaged(damage));
+            let reported = reported.into_iter().filter(|damage| leads(damage) && is_damaged(damage));
             let before = damages.len();
-            damages.extend(told.map(|damage| (damage.partition, damage)));
+            damages.extend(reported.map(|damage| (damage.partition, damage)));
             if damages.values().skip(before).any(|damage| damage.lacks) {
                 places.extend(damaged_places.iter().map(|place| format!("node {}: {place}", node.short())));
             }
@@ -185,8 +185,8 @@ impl Admin {
         }
         let mut keys = BTreeMap::new();
         for (node, partitions) in by_node {
-            if let Ok((told, _)) = self.plane.healer().damage_of(node, &partitions).await {
-                keys.extend(told.iter().map(|damage| (damage.partition, damage.keys)));
+            if let Ok((reported, _)) = self.plane.healer().damage_of(node, &partitions).await {
+                keys.extend(reported.iter().map(|damage| (damage.partition, damage.keys)));
             }
         }
         keys

@@ -2,7 +2,7 @@
 //!
 //! [`Ring::compute`] is a pure function of the previous ring and the members, so that every node can compute
 //! the ring itself and compare hashes. The ring satisfies, in falling order of importance:
-//! 1. the copies of a partition are on distinct nodes, as many as the replication factor says, or as there
+//! 1. the copies of a partition are on distinct nodes, as many as the replication factor, or as there
 //!    are nodes;
 //! 2. each node holds its weighted share of copies, rounded up or down;
 //! 3. as few copies as possible share a zone with another copy of their partition;

@@ -245,7 +245,7 @@ pub struct DamagedPartition {
     pub uncertain_keys: u64,
     /// Records that are known, and damaged on all copies that answer.
     pub records_total: u64,
-    /// Version and position of the first of them, and their keys where these can be told.
+    /// Version and position of the first of them, and their keys where these are readable.
     pub records: Vec<(u64, u64, Option<Bytes>)>,
 }
 
@@ -259,7 +259,7 @@ pub(super) enum Request {
     /// Counts the live keys of all partitions that the receiver is primary of.
     Count,
     /// Returns live keys and bytes of each partition that the receiver is primary of.
-    Figures,
+    Sizes,
     /// Returns the record of this position and version, for a copy on which it is damaged.
     Fetch { partition: Partition, position: u64, version: u64 },
     /// Returns the first keys of a range in partitions that the receiver is primary of.
@@ -300,8 +300,8 @@ pub(crate) enum Answer {
     /// To `Count`, `CountExpiring`, `Publish` and `NoteReads`; to `RemoveDamaged` the records whose keys are
     /// deleted.
     Count(u64),
-    /// To `Figures`: partition, keys, bytes.
-    Figures(Vec<(Partition, u64, u64)>),
+    /// To `Sizes`: partition, keys, bytes.
+    Sizes(Vec<(Partition, u64, u64)>),
     /// To `Fetch`: `None` if the record is damaged on the answering node, too, or absent.
     Record(#[serde(with = "record_bytes::optional")] Option<Record>),
     /// To `KeysInOrder`.

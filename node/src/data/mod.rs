@@ -50,5 +50,5 @@ pub use message::{ChangesQuery, NewRecords};
 pub use message::{DamagedPartition, DamagedRecord};
 pub use notify::Notifications;
 pub use plane::Plane;
-pub use shared::{DamageFound, DataLimits, DiskFigures, Notice, Parts, Proposals};
+pub use shared::{DamageFound, DataLimits, DiskStats, Notice, Parts, Proposals};
 pub use walk::KeysInOrder;

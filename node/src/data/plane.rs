@@ -1,4 +1,4 @@
-//! The data plane of one node: the door for the node's loops, for the front end and for the simulator.
+//! The data plane of one node: the interface for the node's loops, the front ends and the simulator.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -135,7 +135,7 @@ impl Plane {
     }
 
     /// Returns the bytes of pending writes and waiting requests, and the number of waiting requests.
-    pub fn under_way(&self) -> (u64, usize) {
+    pub fn in_flight(&self) -> (u64, usize) {
         self.shared.in_flight.counts()
     }
 

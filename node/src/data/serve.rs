@@ -54,7 +54,7 @@ impl Plane {
                 self.shared.listeners.note_reads(from, &keys);
                 Answer::Count(keys.len() as u64)
             }
-            Ok(Request::Figures) => Answer::Figures(self.walker.local_sizes()),
+            Ok(Request::Sizes) => Answer::Sizes(self.walker.local_sizes()),
             Ok(Request::Fetch { partition, position, version }) if all_partitions().contains(&partition) => {
                 self.healer.fetch_answer(partition, position, version)
             }

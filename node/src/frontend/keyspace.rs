@@ -127,7 +127,7 @@ pub enum AdminRequest {
         limit: usize,
     },
     /// [`crate::api::LoadHistory`].
-    Figures {
+    LoadHistory {
         /// Whether the samples are by the minute, over a day; else by the second, over ten minutes.
         by_minute: bool,
     },
@@ -197,7 +197,7 @@ pub enum AdminRequest {
 
 /// Figures of a node and of its view of the cluster, for metrics.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct NodeFigures {
+pub struct NodeStats {
     /// The last report of the node: at most some seconds old.
     pub row: NodeRow,
     /// Whether the node has a lease.
@@ -379,8 +379,8 @@ pub trait Keyspace: Send + Sync + 'static {
     }
 
     /// Returns figures for metrics. Takes no lock of the data plane.
-    fn figures(&self) -> NodeFigures {
-        NodeFigures::default()
+    fn node_stats(&self) -> NodeStats {
+        NodeStats::default()
     }
 
     /// Returns the node's settings by name, for `CONFIG GET` and `INFO`.

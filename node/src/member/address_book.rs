@@ -29,7 +29,7 @@ struct HeardAddrs {
     /// Addresses that the node itself announced.
     own: Vec<String>,
     /// Addresses at which another member knows it, or observes it.
-    told: Vec<String>,
+    reported: Vec<String>,
     /// The incarnation registered when the addresses arrived; a newer one has its own addresses.
     registered: Option<Incarnation>,
 }
@@ -118,7 +118,7 @@ impl AddressBook {
             let Some(entry) = entry(&mut heard, node, Some(member.announcement.incarnation)) else {
                 continue;
             };
-            let place = if node == from { &mut entry.own } else { &mut entry.told };
+            let place = if node == from { &mut entry.own } else { &mut entry.reported };
             changed |= *place != addrs;
             *place = addrs;
         }
@@ -139,7 +139,7 @@ impl AddressBook {
         for (node, heard) in heard.iter() {
             let addrs = known.entry(*node).or_default();
             append(addrs, &heard.own);
-            append(addrs, &heard.told);
+            append(addrs, &heard.reported);
         }
         for (node, member) in state.members.iter() {
             append(known.entry(*node).or_default(), &member.announcement.peer_addrs);
@@ -148,14 +148,14 @@ impl AddressBook {
     }
 
     /// Stores the addresses that the node received while it looked for its cluster.
-    pub(crate) fn hear(&self, told: HashMap<NodeId, Vec<String>>) {
+    pub(crate) fn hear(&self, reported: HashMap<NodeId, Vec<String>>) {
         let state = self.topology.state();
-        let told: BTreeMap<NodeId, Vec<String>> = told.into_iter().collect();
+        let reported: BTreeMap<NodeId, Vec<String>> = reported.into_iter().collect();
         let mut heard = self.heard.lock();
-        for (node, addrs) in told {
+        for (node, addrs) in reported {
             let registered = state.members.get(&node).map(|member| member.announcement.incarnation);
             if let Some(entry) = entry(&mut heard, node, registered) {
-                entry.told = within_bounds(&addrs);
+                entry.reported = within_bounds(&addrs);
             }
         }
     }
@@ -235,9 +235,9 @@ mod tests {
     #[test]
     fn addresses_heard_of_a_node_end_with_its_next_registration() {
         let mut all = BTreeMap::new();
-        entry(&mut all, node(1), Some(7)).unwrap().told = vec!["/dns/old/tcp/1".to_owned()];
+        entry(&mut all, node(1), Some(7)).unwrap().reported = vec!["/dns/old/tcp/1".to_owned()];
         let kept = entry(&mut all, node(1), Some(7)).unwrap();
-        assert_eq!((kept.told.len(), kept.own.len()), (1, 0));
+        assert_eq!((kept.reported.len(), kept.own.len()), (1, 0));
         assert_eq!(
             *entry(&mut all, node(1), Some(8)).unwrap(),
             HeardAddrs { registered: Some(8), ..HeardAddrs::default() }

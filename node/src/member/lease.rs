@@ -20,7 +20,7 @@ const FIRST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time without a lease before the first log line, in milliseconds: an election takes less.
 const QUIET_MS: u64 = 5_000;
 /// Time between two log lines, in milliseconds.
-const COMPLAINT_PAUSE_MS: u64 = 10_000;
+const WARNING_PAUSE_MS: u64 = 10_000;
 
 /// Schedule of the log lines about a missing lease.
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ impl LeaseWarnings {
         if now_ms < *self.not_before_ms.get_or_insert(now_ms + QUIET_MS) {
             return None;
         }
-        self.not_before_ms = Some(now_ms + COMPLAINT_PAUSE_MS);
+        self.not_before_ms = Some(now_ms + WARNING_PAUSE_MS);
         Some(reason)
     }
 }
@@ -63,7 +63,7 @@ fn no_lease_reason(state: &ClusterState, node: NodeId, reason: &str) -> String {
 impl Member {
     /// Renews the lease as long as the node runs, or until the coordinator refuses it for good.
     pub(crate) async fn run_lease(self: Arc<Self>) {
-        let mut complaints = LeaseWarnings::default();
+        let mut warnings = LeaseWarnings::default();
         let mut since_ms = self.host.monotonic_ms();
         while !self.lifecycle.is_refused() {
             let renewed = self.try_renew().await;
@@ -75,7 +75,7 @@ impl Member {
                 since_ms = self.host.monotonic_ms();
                 self.plane.lease().set_missing_reason(None);
             }
-            if let Some(reason) = complaints.due(renewed.err(), self.host.monotonic_ms()) {
+            if let Some(reason) = warnings.due(renewed.err(), self.host.monotonic_ms()) {
                 tracing::error!(
                     reason,
                     "no lease for 5 s: this node serves none of its partitions; it asks the coordinator \
@@ -193,13 +193,13 @@ mod tests {
 
     #[test]
     fn reason_for_a_missing_lease_is_logged_after_5_s_and_then_every_10_s() {
-        let mut complaints = LeaseWarnings::default();
-        let mut due = |now_ms| complaints.due(Some("why".into()), now_ms).is_some();
+        let mut warnings = LeaseWarnings::default();
+        let mut due = |now_ms| warnings.due(Some("why".into()), now_ms).is_some();
         assert!(!due(100) && !due(5099));
         assert!(due(5100), "five seconds without a lease");
         assert!(!due(5200) && !due(15_099));
         assert!(due(15_100));
-        assert_eq!(complaints.due(None, 15_200), None);
-        assert_eq!(complaints.due(Some("why".into()), 15_300), None, "it had a lease");
+        assert_eq!(warnings.due(None, 15_200), None);
+        assert_eq!(warnings.due(Some("why".into()), 15_300), None, "it had a lease");
     }
 }

@@ -5,7 +5,7 @@
 //! At the start: [`store`] checks that the store belongs to the node, [`rejoin_as_new`] lets a removed node
 //! join again. Addresses: [`addresses`] (announced ones), [`address_book`] (those of other nodes),
 //! [`bootstrap`] (found again after all nodes have moved). Also [`clocks`] (cluster time, wrong wall clocks),
-//! [`events`], [`figures`].
+//! [`events`], [`row`].
 
 mod address_book;
 mod addresses;
@@ -14,7 +14,6 @@ mod bootstrap;
 mod clocks;
 mod event_file;
 mod events;
-mod figures;
 mod incarnations;
 pub(crate) mod join;
 mod lease;
@@ -22,6 +21,7 @@ mod leaving;
 mod load;
 pub(crate) mod rejoin_as_new;
 mod reports;
+mod row;
 mod states;
 pub(crate) mod store;
 

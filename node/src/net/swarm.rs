@@ -144,7 +144,7 @@ fn build(config: &NetworkConfig) -> Result<Swarm<Behaviour>, String> {
     let admissions_max = config.limits.admissions_max;
     let transport = PendingAdmissions::new(transport, admissions_max as usize).boxed();
     let limits = connection_limits::ConnectionLimits::default()
-        // Twice the number, because connections that were told to close may not be closed yet.
+        // Twice the number, because evicted connections count until they are closed.
         .with_max_pending_incoming(Some(admissions_max.saturating_mul(2)))
         .with_max_established(Some(config.limits.connections_max))
         .with_max_established_per_peer(Some(CONNECTIONS_PER_PEER_MAX));

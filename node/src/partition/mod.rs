@@ -10,8 +10,8 @@
 //! writes and hands the partition over, [`recovery`] has the steps before it serves, [`execute`] decides what
 //! an operation writes and answers ([`transaction`] for several keys, [`two_phase`] for several
 //! partitions, whose [`locks`] it keeps),
-//! [`follower`] is a replica as its primary sees it, [`replica`] accepts frames, [`action`] and [`event`] are
-//! the doors, [`mod@version`] is the layout of a record's version. The traces in
+//! [`follower`] is a replica as its primary sees it, [`replica`] accepts frames, [`event`] has the inputs and
+//! [`action`] the outputs, [`mod@version`] is the layout of a record's version. The traces in
 //! `node/tests/scripts/partition` show each machine.
 
 mod action;

@@ -22,7 +22,7 @@ use crate::data::{ChangesQuery, KeyRange, KeysInOrder, LookBack, NewRecords, Not
 use crate::documents::{Document, DocumentName};
 use crate::frontend::context::FrontEndContext;
 use crate::frontend::keyspace::{
-    AdminRequest, ClientPlace, ClusterSlots, Keyspace, NodeFigures, SlotNode, SlotRange,
+    AdminRequest, ClientPlace, ClusterSlots, Keyspace, NodeStats, SlotNode, SlotRange,
 };
 use crate::frontend::security::Security;
 use crate::frontend::threads::ClientThreads;
@@ -300,7 +300,7 @@ impl Keyspace for NodeKeyspace {
                 }
                 AdminRequest::Digests => serde_json::to_string(&node.admin.digests()),
                 AdminRequest::Events { limit } => serde_json::to_string(&node.admin.newest_events(limit)),
-                AdminRequest::Figures { by_minute } => {
+                AdminRequest::LoadHistory { by_minute } => {
                     serde_json::to_string(&node.member.load_history(by_minute))
                 }
                 AdminRequest::Logs { limit } => serde_json::to_string(&logging::newest_lines(limit)),
@@ -363,11 +363,11 @@ impl Keyspace for NodeKeyspace {
         self.0.admin.nodes(None)
     }
 
-    fn figures(&self) -> NodeFigures {
+    fn node_stats(&self) -> NodeStats {
         let node = &self.0;
         let (state, coordinator) = (node.topology.state(), node.topology.coordinator());
         let members_up = state.members.keys().filter(|member| state.is_up(**member)).count() as u64;
-        NodeFigures {
+        NodeStats {
             row: NodeRow { coordinator: coordinator == Some(node.id), ..node.member.last_row() },
             has_lease: node.plane.has_lease(),
             has_coordinator: coordinator.is_some(),

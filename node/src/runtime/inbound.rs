@@ -41,7 +41,7 @@ impl Node {
             return refused;
         }
         match envelope.question {
-            ControlRequest::Compare => self.takeovers.standpoint(),
+            ControlRequest::Compare => self.takeovers.generation_report(),
             ControlRequest::Hello => self.addresses.introduce(),
             ControlRequest::Raft(body) => ControlAnswer::Raft(self.topology.handle(body).await),
             ControlRequest::Lease(announcement, time) if announcement.node == from => {

@@ -42,7 +42,7 @@ impl Node {
                 return std::future::pending().await;
             }
             self.plane.report_merged();
-            self.tell_notices();
+            self.log_notices();
             let figures = self.stats.snapshot();
             self.member.note_load(&figures);
             self.pace(&mut pacer, &figures);
@@ -142,7 +142,7 @@ impl Node {
     }
 
     /// Adds the data plane's notices to the event log.
-    fn tell_notices(&self) {
+    fn log_notices(&self) {
         for notice in self.plane.take_notices() {
             self.member.events().add(Event {
                 time_ms: self.host.wall_ms(),

@@ -176,7 +176,7 @@ impl Node {
         node
     }
 
-    /// Creates the member, its operators' door, and the node around them.
+    /// Creates the member, the admin role, and the node around them.
     fn of(context: Context, parts: member::Parts) -> Self {
         let (control, coordinator) = (parts.control.clone(), parts.coordinator.clone());
         let (takeovers, addresses) = (parts.takeovers.clone(), parts.addresses.clone());

@@ -143,7 +143,7 @@ impl Takeovers {
     async fn take_over_if_possible(&self, confirmed: bool) -> Result<TakeoverAnswer, String> {
         let state = self.topology.state();
         self.check_no_coordinator()?;
-        let answers = self.standpoints(&state).await?;
+        let answers = self.generation_reports(&state).await?;
         check_answers(&state, &self.topology.voters(), self.id, &answers)?;
         let reachable: BTreeSet<NodeId> = answers.keys().copied().collect();
         let prospect = state.prospect(self.id, &reachable)?;
@@ -184,7 +184,7 @@ impl Takeovers {
 
     /// Returns this node's report about its topology log. Fails during a takeover and afterwards: a starting
     /// voter of two would otherwise take the ending generation for the newest, and serve in it.
-    pub(crate) fn standpoint(&self) -> ControlAnswer {
+    pub(crate) fn generation_report(&self) -> ControlAnswer {
         if self.phase.lock().may_have_founded() {
             return ControlAnswer::Failed("a takeover is running on this node".to_owned());
         }
@@ -192,11 +192,14 @@ impl Takeovers {
     }
 
     /// Returns the reports of the other members that answer.
-    async fn standpoints(&self, state: &ClusterState) -> Result<BTreeMap<NodeId, GenerationReport>, String> {
+    async fn generation_reports(
+        &self,
+        state: &ClusterState,
+    ) -> Result<BTreeMap<NodeId, GenerationReport>, String> {
         let others = state.members.keys().copied().filter(|node| *node != self.id);
         let asked = others.map(|node| async move {
             match self.control.ask(node, ControlRequest::Compare, ASK_TIMEOUT).await {
-                Ok(ControlAnswer::Compared(standpoint)) => Some(Ok((node, standpoint))),
+                Ok(ControlAnswer::Compared(report)) => Some(Ok((node, report))),
                 Ok(ControlAnswer::Failed(reason)) => Some(Err(format!(
                     "node {}: {reason}; nothing was changed. Try again later",
                     node.short()
@@ -233,26 +236,26 @@ fn check_answers(
     own: NodeId,
     answers: &BTreeMap<NodeId, GenerationReport>,
 ) -> Result<(), String> {
-    for (node, standpoint) in answers {
+    for (node, report) in answers {
         let node = node.short();
-        if standpoint.generation.number > state.generation {
+        if report.generation.number > state.generation {
             return Err(format!(
                 "node {node} is of generation {}, which took over already: nothing was changed. This node \
                  joins that generation by itself",
-                standpoint.generation.number
+                report.generation.number
             ));
         }
-        if standpoint.serving {
+        if report.serving {
             return Err(format!(
                 "node {node} has a lease: a coordinator exists, but this node does not reach it. Nothing was \
                  changed; repair the network"
             ));
         }
-        if standpoint.generation == state.generation() && standpoint.epoch > state.epoch {
+        if report.generation == state.generation() && report.epoch > state.epoch {
             return Err(format!(
                 "node {node} has a newer committed state (epoch {}, here {}): nothing was changed. Run the \
                  takeover there",
-                standpoint.epoch, state.epoch
+                report.epoch, state.epoch
             ));
         }
     }
@@ -329,11 +332,11 @@ mod tests {
     fn checked(voters: &[u8], answers: &[(u8, u32, u64, bool)]) -> Result<(), String> {
         let state = ClusterState { epoch: 9, ..ClusterState::default() };
         let voters = voters.iter().map(|number| node(*number)).collect();
-        let standpoint = |(number, generation, epoch, serving): &(u8, u32, u64, bool)| {
+        let report = |(number, generation, epoch, serving): &(u8, u32, u64, bool)| {
             let generation = Generation { number: *generation, by: None };
             (node(*number), GenerationReport { generation, epoch: *epoch, serving: *serving })
         };
-        check_answers(&state, &voters, node(3), &answers.iter().map(standpoint).collect())
+        check_answers(&state, &voters, node(3), &answers.iter().map(report).collect())
     }
 
     #[test]

@@ -9,7 +9,7 @@ use redis::{FromRedisValue, RedisResult, cmd};
 use tokio::task::JoinSet;
 
 use super::{ANSWER_MS, connect, words};
-use crate::details::{ClientRow, PartitionFigures, SlowRow, by_partition};
+use crate::details::{ClientRow, PartitionStats, SlowRow, by_partition};
 use crate::login::Login;
 
 /// Maximum number of members that are asked: the first ones that are up.
@@ -122,7 +122,7 @@ impl Members {
         &mut self,
         members: &[MemberStatus],
         login: &Login,
-    ) -> Vec<PartitionFigures> {
+    ) -> Vec<PartitionStats> {
         let question = |connection: MultiplexedConnection| ask::<String>(connection, &["CASK.PARTITIONS"]);
         let answers = self.ask(members, login, question).await;
         by_partition(answers.into_values().filter_map(|answer| serde_json::from_str(&answer.ok()?).ok()))

@@ -9,7 +9,7 @@ use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
 
 use super::widgets::{name, panel, title};
-use crate::details::PartitionFigures;
+use crate::details::PartitionStats;
 use crate::keymap::{Action, Hits};
 use crate::model::{Model, RingFigure};
 use crate::{theme, units};
@@ -191,7 +191,7 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
 }
 
 /// A figure of the map: its words, its value, and the value as text. `None`: the copies.
-type Figure = (&'static str, fn(&PartitionFigures) -> f64, fn(f64) -> String);
+type Figure = (&'static str, fn(&PartitionStats) -> f64, fn(f64) -> String);
 
 fn figure(figure: RingFigure) -> Option<Figure> {
     match figure {
@@ -220,7 +220,7 @@ fn bar(value: f64, most: f64) -> (char, Style) {
 fn describe(
     ring: &RingView,
     partition: &PartitionView,
-    all: &[PartitionFigures],
+    all: &[PartitionStats],
     area: Rect,
     buf: &mut Buffer,
 ) {
@@ -236,7 +236,7 @@ fn describe(
         number * SLOTS + SLOTS - 1,
         copies.join(", ")
     );
-    if let Some(PartitionFigures { keys, bytes, ops_per_s, .. }) = all.get(usize::from(*number)) {
+    if let Some(PartitionStats { keys, bytes, ops_per_s, .. }) = all.get(usize::from(*number)) {
         let (keys, bytes) = (units::count(*keys), units::bytes(*bytes as f64));
         text.push_str(&format!("; {keys} keys, {bytes}, {} ops/s ", units::rate(*ops_per_s)));
     }

@@ -83,9 +83,9 @@ fn compare(
         if *epoch == assigned {
             continue;
         }
-        // An in-sync replica got where it is under this very assignment, or was founded with it: whatever the
-        // file says, it may hold what nobody else does. Except where it replaced a copy that was given up:
-        // what an earlier assignment left here is older than what was lost.
+        // An in-sync replica received its data under this assignment, or was founded with it. It may be the
+        // last copy, so it is kept even if the file has another epoch. The exception is a replica that
+        // replaced a given-up copy: the data of an earlier assignment are older than the lost ones.
         let empties = match role {
             ReplicaRole::InSync => at_once && *epoch != 0,
             _ => *epoch != 0 || held(partition),

@@ -165,7 +165,7 @@ mod tests {
         }
         assert!(forwards.take(slow).is_none(), "the late answer is ignored");
         assert!(forwards.is_empty());
-        let told = slow_answer.await.unwrap();
-        assert!(matches!(told, Err(Failure::Unknown(text)) if text.contains("may or may not")));
+        let answer = slow_answer.await.unwrap();
+        assert!(matches!(answer, Err(Failure::Unknown(text)) if text.contains("may or may not")));
     }
 }

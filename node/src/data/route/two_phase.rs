@@ -160,7 +160,7 @@ impl Router {
     }
 
     /// Sends a message of a transaction to the primary of a partition.
-    async fn tell(
+    async fn send_to(
         self: &Arc<Self>,
         id: TransactionId,
         partition: Partition,
@@ -179,7 +179,7 @@ impl Router {
     ) -> Result<Option<BTreeMap<Bytes, Entry>>, Failure> {
         let bytes_max = (READ_BYTES_MAX / keys.len().max(1)).min(OUTCOME_BYTES_MAX) as u64;
         let lock = |(partition, keys): (&Partition, &Vec<Bytes>)| {
-            self.tell(id, *partition, TwoPhase::Lock { keys: keys.clone(), waits, bytes_max })
+            self.send_to(id, *partition, TwoPhase::Lock { keys: keys.clone(), waits, bytes_max })
         };
         let mut answers = Vec::with_capacity(keys.len());
         if waits {
@@ -249,7 +249,7 @@ impl Router {
         let keys: Vec<Bytes> = share.writes.iter().map(|(key, _)| key.clone()).collect();
         let prepare = |(partition, share): (&Partition, &Share)| {
             let prepare = TwoPhase::Prepare { decider, decider_keys: keys.clone(), share: share.clone() };
-            self.tell(id, *partition, prepare)
+            self.send_to(id, *partition, prepare)
         };
         for prepared in join_all(others().map(prepare)).await {
             match prepared {
@@ -261,10 +261,10 @@ impl Router {
         }
         let participants = others().map(|(partition, _)| *partition).collect();
         let began_ms = self.shared.host.monotonic_ms();
-        match self.tell(id, decider, TwoPhase::Commit { participants, share }).await {
+        match self.send_to(id, decider, TwoPhase::Commit { participants, share }).await {
             Ok(Outcome::Set { version, .. }) => Ok(version),
             Ok(_) => Ok(None),
-            Err(Failure::Unknown(_)) => match self.tell(id, decider, TwoPhase::Resolve { keys }).await {
+            Err(Failure::Unknown(_)) => match self.send_to(id, decider, TwoPhase::Resolve { keys }).await {
                 Ok(Outcome::Set { version, .. }) => Ok(version),
                 Ok(_) if self.shared.host.monotonic_ms() < began_ms + DECISION_KNOWN_MS => Ok(None),
                 _ => Err(Failure::Unknown(
@@ -287,7 +287,7 @@ impl Router {
         keys: &KeysByPartition,
     ) -> BTreeMap<Partition, u64> {
         if planted(Mutation::ForgetEarly) {
-            drop(self.tell(id, decider, TwoPhase::Forget).await);
+            drop(self.send_to(id, decider, TwoPhase::Forget).await);
         }
         let others: Vec<Partition> = keys.keys().copied().filter(|partition| *partition != decider).collect();
         let mut first = BTreeMap::from([(decider, version)]);
@@ -301,7 +301,7 @@ impl Router {
         }
         if complete {
             let router = Arc::clone(self);
-            self.shared.host.spawn(async move { drop(router.tell(id, decider, TwoPhase::Forget).await) });
+            self.shared.host.spawn(async move { drop(router.send_to(id, decider, TwoPhase::Forget).await) });
         }
         first
     }
@@ -313,7 +313,8 @@ impl Router {
         partitions: impl Iterator<Item = Partition>,
         committed: bool,
     ) -> Vec<Result<Outcome, Failure>> {
-        join_all(partitions.map(|partition| self.tell(id, partition, TwoPhase::Finish { committed }))).await
+        join_all(partitions.map(|partition| self.send_to(id, partition, TwoPhase::Finish { committed })))
+            .await
     }
 
     /// Unlocks the keys of an attempt that is not committed. Nobody waits for that.
@@ -338,17 +339,17 @@ impl Router {
     async fn finish_transaction(self: &Arc<Self>, partition: Partition, unfinished: Unfinished) {
         match unfinished {
             Unfinished::Prepared { id, decider, decider_keys: keys } => {
-                let committed = match self.tell(id, decider, TwoPhase::Resolve { keys }).await {
+                let committed = match self.send_to(id, decider, TwoPhase::Resolve { keys }).await {
                     Ok(Outcome::Set { .. }) => true,
                     Ok(Outcome::Unmet) => false,
                     _ => return,
                 };
-                drop(self.tell(id, partition, TwoPhase::Finish { committed }).await);
+                drop(self.send_to(id, partition, TwoPhase::Finish { committed }).await);
             }
             Unfinished::Committed { id, participants, forgets } => {
                 let applied = self.finish_all(id, participants.into_iter(), true).await;
                 if forgets && applied.iter().all(Result::is_ok) {
-                    drop(self.tell(id, partition, TwoPhase::Forget).await);
+                    drop(self.send_to(id, partition, TwoPhase::Forget).await);
                 }
             }
         }

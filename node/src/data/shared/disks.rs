@@ -69,7 +69,7 @@ struct Own {
 
 /// Free space of a node's disk, for reports and answers.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct DiskFigures {
+pub struct DiskStats {
     /// Free and total bytes; 0 before the first successful measurement.
     pub space: Space,
     /// Low mark and minimum.
@@ -109,17 +109,17 @@ impl Disks {
     pub(crate) async fn run_measurements(&self) {
         loop {
             self.measure();
-            let DiskFigures { space, marks, .. } = self.own();
+            let DiskStats { space, marks, .. } = self.own();
             let is_far = space.free_bytes.saturating_sub(marks.low) >= FAR_BYTES;
             tokio::time::sleep(if is_far { FAR_PAUSE } else { MEASURE_PAUSE }).await;
         }
     }
 
     /// Returns the free space of this node's disk, as last measured.
-    pub(crate) fn own(&self) -> DiskFigures {
+    pub(crate) fn own(&self) -> DiskStats {
         let own = self.own.lock();
         let Own { space, marks, forecast, .. } = *own;
-        DiskFigures { space, marks, state: self.own_state(), forecast }
+        DiskStats { space, marks, state: self.own_state(), forecast }
     }
 
     /// Returns the state of this node's disk.

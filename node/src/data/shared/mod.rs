@@ -23,7 +23,7 @@ use tokio::sync::mpsc;
 pub(crate) use self::cluster_time::ClusterTime;
 pub(crate) use self::damage::Damage;
 pub use self::damage::DamageFound;
-pub use self::disks::DiskFigures;
+pub use self::disks::DiskStats;
 pub(crate) use self::disks::Disks;
 use self::heat::Heat;
 pub(crate) use self::in_flight::{InFlight, Waiting, full};

@@ -88,12 +88,13 @@ impl Walker {
         let nodes: BTreeSet<NodeId> = view.primaries.iter().flatten().copied().collect();
         for node in nodes {
             let answer = match node == self.shared.node {
-                true => Answer::Figures(self.local_sizes()),
-                false => self.shared.ask(node, &Request::Figures).await,
+                true => Answer::Sizes(self.local_sizes()),
+                false => self.shared.ask(node, &Request::Sizes).await,
             };
-            if let Answer::Figures(told) = answer {
+            if let Answer::Sizes(sizes) = answer {
                 figures.extend(
-                    told.into_iter()
+                    sizes
+                        .into_iter()
                         .map(|(partition, keys, bytes)| (partition, PartitionSize { keys, bytes })),
                 );
             }

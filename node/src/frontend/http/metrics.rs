@@ -9,7 +9,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::{Registry, Unit};
 
-use super::table::{Figures, METRICS, Metric, PROCESS, Read};
+use super::table::{METRICS, Metric, PROCESS, Read, Readings};
 use crate::frontend::context::FrontEndContext;
 use crate::frontend::keyspace::Keyspace;
 
@@ -20,12 +20,12 @@ pub(super) const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Returns all metrics, as OpenMetrics or in the text format.
 pub(super) fn render(keyspace: &dyn Keyspace, context: &FrontEndContext, openmetrics: bool) -> String {
-    let figures = std::sync::Arc::new(Figures::read(keyspace, context));
+    let readings = std::sync::Arc::new(Readings::read(keyspace, context));
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(Rows { rows: PROCESS, figures: figures.clone() }));
+    registry.register_collector(Box::new(Rows { rows: PROCESS, readings: readings.clone() }));
     registry
         .sub_registry_with_prefix("caskade")
-        .register_collector(Box::new(Rows { rows: METRICS, figures }));
+        .register_collector(Box::new(Rows { rows: METRICS, readings }));
     let mut text = String::new();
     // Writing to a string does not fail.
     let _ = prometheus_client::encoding::text::encode(&mut text, &registry);
@@ -56,10 +56,10 @@ fn as_text_format(openmetrics: &str) -> String {
     text
 }
 
-/// Rows of the table with the figures of one scrape.
+/// Rows of the table with the readings of one scrape.
 struct Rows {
     rows: &'static [Metric],
-    figures: std::sync::Arc<Figures>,
+    readings: std::sync::Arc<Readings>,
 }
 
 impl fmt::Debug for Rows {
@@ -74,7 +74,7 @@ impl Collector for Rows {
             let unit = row.unit.map(|unit| Unit::Other(unit.to_owned()));
             let encoder =
                 encoder.encode_descriptor(row.name, row.help, unit.as_ref(), row.read.metric_type())?;
-            row.read.encode(&self.figures, encoder)?;
+            row.read.encode(&self.readings, encoder)?;
         }
         Ok(())
     }
@@ -89,18 +89,18 @@ impl Read {
         }
     }
 
-    fn encode(&self, figures: &Figures, mut encoder: MetricEncoder<'_>) -> Result<(), fmt::Error> {
+    fn encode(&self, readings: &Readings, mut encoder: MetricEncoder<'_>) -> Result<(), fmt::Error> {
         match self {
-            Self::Counter(read) => ConstCounter::new(read(figures)).encode(encoder),
-            Self::Gauge(read) => ConstGauge::new(read(figures)).encode(encoder),
-            Self::Counters(read) => read(figures).into_iter().try_for_each(|(labels, value)| {
+            Self::Counter(read) => ConstCounter::new(read(readings)).encode(encoder),
+            Self::Gauge(read) => ConstGauge::new(read(readings)).encode(encoder),
+            Self::Counters(read) => read(readings).into_iter().try_for_each(|(labels, value)| {
                 ConstCounter::new(value).encode(encoder.encode_family(&labels)?)
             }),
-            Self::Gauges(read) => read(figures).into_iter().try_for_each(|(labels, value)| {
+            Self::Gauges(read) => read(readings).into_iter().try_for_each(|(labels, value)| {
                 ConstGauge::new(value).encode(encoder.encode_family(&labels)?)
             }),
             Self::Durations(read) => {
-                let durations = read(figures);
+                let durations = read(readings);
                 encoder.encode_histogram::<[(&str, &str); 0]>(
                     durations.sum_s(),
                     durations.count(),

@@ -9,9 +9,9 @@ use crate::access::Denials;
 use crate::api::{HealStats, PeerStats};
 use crate::documents::DocumentName;
 use crate::frontend::context::FrontEndContext;
-use crate::frontend::keyspace::{Keyspace, NodeFigures};
+use crate::frontend::keyspace::{Keyspace, NodeStats};
 use crate::frontend::stats::{Calls, Snapshot};
-use crate::machine::ProcessFigures;
+use crate::machine::ProcessStats;
 
 /// One metric.
 pub(super) struct Metric {
@@ -30,19 +30,19 @@ pub(super) type Labelled = Vec<(Vec<(&'static str, String)>, f64)>;
 /// Type of a metric, and the function that reads its value.
 pub(super) enum Read {
     /// Counts from the start of the process.
-    Counter(fn(&Figures) -> f64),
-    /// Counters, told apart by labels.
-    Counters(fn(&Figures) -> Labelled),
+    Counter(fn(&Readings) -> f64),
+    /// Counters that differ in their labels.
+    Counters(fn(&Readings) -> Labelled),
     /// Goes up and down.
-    Gauge(fn(&Figures) -> f64),
-    /// Gauges, told apart by labels.
-    Gauges(fn(&Figures) -> Labelled),
+    Gauge(fn(&Readings) -> f64),
+    /// Gauges that differ in their labels.
+    Gauges(fn(&Readings) -> Labelled),
     /// Histogram of durations.
-    Durations(fn(&Figures) -> Durations),
+    Durations(fn(&Readings) -> Durations),
 }
 
-/// The figures of one scrape.
-pub(super) struct Figures {
+/// The readings of one scrape.
+pub(super) struct Readings {
     clients: Snapshot,
     calls: Vec<(&'static str, Calls)>,
     durations: Durations,
@@ -51,14 +51,14 @@ pub(super) struct Figures {
     buffer_bytes: u64,
     certificate_end_s: u64,
     last_backup_ms: u64,
-    node: NodeFigures,
+    node: NodeStats,
     peers: PeerStats,
     healing: HealStats,
     expired_keys: u64,
-    process: ProcessFigures,
+    process: ProcessStats,
 }
 
-impl Figures {
+impl Readings {
     /// Reads all figures. Takes no lock of the data plane.
     pub(super) fn read(keyspace: &dyn Keyspace, context: &FrontEndContext) -> Self {
         let FrontEndContext { stats, limits, security, .. } = context;
@@ -71,11 +71,11 @@ impl Figures {
             buffer_bytes: limits.buffer_bytes(),
             certificate_end_s: security.tls.as_ref().map_or(0, |tls| tls.end_s()),
             last_backup_ms: keyspace.document(DocumentName::LastBackup).number(),
-            node: keyspace.figures(),
+            node: keyspace.node_stats(),
             peers: keyspace.peers(),
             healing: keyspace.healing(),
             expired_keys: keyspace.expired_keys(),
-            process: crate::machine::process_figures(),
+            process: crate::machine::process_stats(),
         }
     }
 }
@@ -219,8 +219,8 @@ pub(super) static METRICS: &[Metric] = metrics! {
         Counter |_| count(crate::logging::dropped_lines());
 };
 
-fn commands(figures: &Figures) -> Labelled {
-    let rows = figures.calls.iter().flat_map(|(name, calls)| {
+fn commands(readings: &Readings) -> Labelled {
+    let rows = readings.calls.iter().flat_map(|(name, calls)| {
         let results =
             [("ok", calls.begun - calls.failed), ("failed", calls.failed), ("rejected", calls.rejected)];
         results.into_iter().filter(|(_, value)| *value > 0).map(move |(result, value)| {

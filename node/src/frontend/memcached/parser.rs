@@ -170,7 +170,7 @@ mod tests {
     fn value_is_as_long_as_its_line_says() {
         let requests = all(&[b"set k 0 0 3\r\na\r\n\r\nset k 0 0 1\r\nabc\nset k 0 0 0\r\n\r\nmn\n"]);
         assert!(matches!(&requests[0], Request::One(operation, _) if operation.key == "k"));
-        // The value does not end where its line says: those bytes are dropped, and the rest is read as a
+        // The value is longer than its line states: the stated bytes are dropped, and the rest is read as a
         // command.
         assert_eq!(requests[1], answer(BAD_CHUNK));
         assert_eq!(requests[2], answer(text::ERROR));

@@ -45,7 +45,7 @@ fn general(server: &ServerState, count: u64, lines: &mut Lines) {
     lines.add("time", crate::clock::wall_ms() / 1000);
     lines.add("version", VERSION);
     lines.add("pointer_size", usize::BITS);
-    let process = crate::machine::process_figures();
+    let process = crate::machine::process_stats();
     // Readers take the digits after the point for microseconds.
     lines.add("rusage_user", format!("{:.6}", process.cpu_user_s));
     lines.add("rusage_system", format!("{:.6}", process.cpu_system_s));

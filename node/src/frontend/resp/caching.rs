@@ -25,7 +25,7 @@ pub(super) enum Mode {
 pub(super) struct Caching {
     pub(super) tracker: Tracker,
     pub(super) mode: Mode,
-    /// Whether the client is not told of its own writes.
+    /// Whether the client gets no invalidations for its own writes.
     pub(super) no_loop: bool,
     /// Number of the client that gets the invalidations; 0: this one.
     pub(super) redirect: u64,
@@ -59,7 +59,7 @@ impl Caching {
         let Seen { mut reads, read_at, writes } = seen;
         self.tracker.end_write(&writes, failed);
         if !failed {
-            // A script has read its keys and written them: the client need not be told of that either.
+            // A script has read its keys and written them: the client needs no invalidation for them.
             reads.retain(|key| !writes.contains(key));
         }
         self.tracker.confirm(&reads, read_at);

@@ -21,7 +21,7 @@ impl Watch for Bounds {
         for number in world.running() {
             let Some(process) = &world.nodes[number].process else { continue };
             let plane = &process.node.plane;
-            let (bytes, waiting) = plane.under_way();
+            let (bytes, waiting) = plane.in_flight();
             let limits = plane.limits();
             if bytes > limits.in_flight_bytes_max || waiting > limits.waiting_max {
                 return Err(format!("node {number} has {waiting} requests waiting, {bytes} bytes under way"));

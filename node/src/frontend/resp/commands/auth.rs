@@ -47,7 +47,7 @@ pub(super) fn keys_of<'a>(
     asked: &Asked<'_>,
     args: Args<'a>,
 ) -> impl Iterator<Item = (&'a [u8], KeyAccess)> + Clone {
-    // These options of SET tell something about the present value.
+    // These options of SET reveal something about the present value.
     let reads = |option: &[u8]| {
         ["get", "ifeq", "ifne", "ifdeq", "ifdne"]
             .iter()

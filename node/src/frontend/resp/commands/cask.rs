@@ -92,7 +92,7 @@ pub(super) fn figures(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         2 if args.get(1).eq_ignore_ascii_case(b"minutes") => true,
         _ => return Err("ERR CASK.FIGURES takes SECONDS or MINUTES".into()),
     };
-    ask(context, AdminRequest::Figures { by_minute })
+    ask(context, AdminRequest::LoadHistory { by_minute })
 }
 
 /// `CASK.HOT [count]`

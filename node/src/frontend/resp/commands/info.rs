@@ -16,7 +16,7 @@ use crate::frontend::limits::ClientLimits;
 use crate::frontend::resp::REDIS_VERSION;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::stats::{Calls, ERROR_CODES, Snapshot};
-use crate::machine::{Memory, memory, process_figures};
+use crate::machine::{Memory, memory, process_stats};
 
 /// Sections of INFO, in their order.
 const SECTIONS: [&str; 13] = [
@@ -49,7 +49,7 @@ pub(super) fn info(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     };
     let sections: Vec<&str> = SECTIONS.into_iter().filter(|section| is_asked(section)).collect();
     let (keyspace, front_end) = (context.server.keyspace.clone(), &context.server.front_end);
-    let figures = Figures {
+    let readings = Readings {
         now: front_end.stats.snapshot(),
         calls: front_end.stats.calls(),
         denials: front_end.security.access.denials(),
@@ -63,7 +63,7 @@ pub(super) fn info(context: &mut Context<'_>, args: Args<'_>) -> Handled {
             if !text.is_empty() {
                 text.push_str("\r\n");
             }
-            write_section(section, keyspace.as_ref(), &figures, &mut text);
+            write_section(section, keyspace.as_ref(), &readings, &mut text);
             if section == "keyspace" {
                 write_keys(keyspace.as_ref(), &mut text).await;
             }
@@ -74,7 +74,7 @@ pub(super) fn info(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 }
 
 /// Statistics of the front ends at the time of INFO.
-struct Figures {
+struct Readings {
     now: Snapshot,
     calls: Vec<(&'static str, Calls)>,
     denials: Denials,
@@ -83,14 +83,14 @@ struct Figures {
     certificate_end_s: u64,
 }
 
-fn write_section(section: &str, keyspace: &dyn Keyspace, figures: &Figures, text: &mut String) {
-    let Figures { now, calls, limits, .. } = figures;
+fn write_section(section: &str, keyspace: &dyn Keyspace, readings: &Readings, text: &mut String) {
+    let Readings { now, calls, limits, .. } = readings;
     let mut field = |name: &str, value: &dyn std::fmt::Display| {
         // Writing to a string does not fail.
         let _ = write!(text, "{name}:{value}\r\n");
     };
     match section {
-        "server" => write_server(keyspace, figures, &mut field),
+        "server" => write_server(keyspace, readings, &mut field),
         "clients" => {
             field("# Clients\r\nconnected_clients", &now.connections);
             field("maxclients", &limits.connections_max.load(Ordering::Relaxed));
@@ -111,14 +111,14 @@ fn write_section(section: &str, keyspace: &dyn Keyspace, figures: &Figures, text
             field("maxmemory_policy", &"noeviction");
         }
         "persistence" => write_persistence(keyspace, &mut field),
-        "stats" => write_stats(keyspace, figures, &mut field),
+        "stats" => write_stats(keyspace, readings, &mut field),
         // Each node is the primary of some keys and has copies of others: CLUSTER SHARDS shows which.
         "replication" => {
             field("# Replication\r\nrole", &"master");
             field("connected_slaves", &0);
         }
         "cpu" => {
-            let process = process_figures();
+            let process = process_stats();
             field("# CPU\r\nused_cpu_sys", &process.cpu_system_s);
             field("used_cpu_user", &process.cpu_user_s);
             // A node starts no other processes.
@@ -155,10 +155,10 @@ fn write_section(section: &str, keyspace: &dyn Keyspace, figures: &Figures, text
 /// Writes the properties of the process.
 fn write_server(
     keyspace: &dyn Keyspace,
-    figures: &Figures,
+    readings: &Readings,
     field: &mut impl FnMut(&str, &dyn std::fmt::Display),
 ) {
-    let uptime_s = figures.now.uptime_s;
+    let uptime_s = readings.now.uptime_s;
     let settings = keyspace.settings();
     field("# Server\r\nredis_version", &REDIS_VERSION);
     field("redis_mode", &"cluster");
@@ -166,11 +166,11 @@ fn write_server(
     field("os", &std::env::consts::OS);
     field("arch_bits", &usize::BITS);
     field("process_id", &std::process::id());
-    field("run_id", &figures.run_id);
+    field("run_id", &readings.run_id);
     field("tcp_port", &listens_on(&settings).map_or("0", |(_, port)| port));
     field("uptime_in_seconds", &uptime_s);
     field("uptime_in_days", &(uptime_s / 86_400));
-    field("caskade_certificate_end_s", &figures.certificate_end_s);
+    field("caskade_certificate_end_s", &readings.certificate_end_s);
 }
 
 /// Returns a size in the largest unit below it, as Redis writes it.
@@ -215,10 +215,10 @@ fn write_persistence(keyspace: &dyn Keyspace, field: &mut impl FnMut(&str, &dyn 
 /// Writes the counters of connections, commands and denials.
 fn write_stats(
     keyspace: &dyn Keyspace,
-    figures: &Figures,
+    readings: &Readings,
     field: &mut impl FnMut(&str, &dyn std::fmt::Display),
 ) {
-    let Figures { now, denials, .. } = figures;
+    let Readings { now, denials, .. } = readings;
     field("# Stats\r\ntotal_connections_received", &now.connections_total);
     field("rejected_connections", &now.connections_refused);
     field("total_commands_processed", &now.tally.commands);

@@ -100,7 +100,7 @@ fn names_of(names: &'static [&'static str], bits: u16) -> Vec<&'static str> {
 pub(super) enum KeyPlace {
     /// From `begin` to `last` after it (negative: counted from the end), each `step` apart.
     Range { begin: i64, last: i64, step: i64 },
-    /// As many as argument `begin` says, behind it.
+    /// The keys follow argument `begin`, which is their number.
     Counted { begin: i64 },
     /// All arguments after the option KEYS.
     Listed,

@@ -112,7 +112,7 @@ fn refused(refusal: &Refusal) -> Reply {
     Reply::Error(Bytes::copy_from_slice(&refusal.0))
 }
 
-/// Returns whether the first line of a script says that it only reads (`#!lua flags=no-writes`).
+/// Returns whether the first line of a script declares it as read-only (`#!lua flags=no-writes`).
 ///
 /// # Errors
 /// Redis's error for another language, option or flag.

@@ -1,4 +1,4 @@
-//! `CLIENT TRACKING` and its kin: clients that cache values, and are told when these are no longer valid.
+//! `CLIENT TRACKING` and related commands: clients cache values, and the node sends them invalidations.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -17,7 +17,7 @@ const CHUNKS: usize = (FileSlot::MAX as usize + 1) / CHUNK_SLOTS;
 
 /// The live bytes of one data file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct FileFigure {
+pub(crate) struct LiveBytes {
     /// Bytes of the records of live keys.
     pub(crate) live_bytes: u64,
     /// Bytes of the tombstones that are their key's newest record.
@@ -44,12 +44,12 @@ impl FileStats {
     }
 
     /// Returns the live bytes of this file, as the keydir counts them.
-    pub(crate) fn of(&self, file: FileSlot) -> FileFigure {
+    pub(crate) fn of(&self, file: FileSlot) -> LiveBytes {
         let (chunk, index) = (usize::from(file) / CHUNK_SLOTS, usize::from(file) % CHUNK_SLOTS);
         let Some(counters) = self.chunks[chunk].get().map(|chunk| &chunk[index]) else {
-            return FileFigure::default();
+            return LiveBytes::default();
         };
-        FileFigure {
+        LiveBytes {
             live_bytes: counters.live_bytes.load(Ordering::Acquire),
             tombstone_bytes: counters.tombstone_bytes.load(Ordering::Acquire),
         }
