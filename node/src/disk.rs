@@ -1,8 +1,10 @@
 //! Free space of the data directory's file system: the two marks, the resulting state, and the trend.
 //!
-//! Pure: sizes and times are arguments. Invariants: the state gets worse at a mark, and better only an eighth
-//! above it (hysteresis), so that a disk at a mark does not change its state with every write. The minimum is
-//! never above the low mark, unless the low mark is off. A mark of 0 bytes is off.
+//! A mark is a threshold of free bytes; a mark of 0 is off. Below the low mark the node warns. Below the
+//! minimum it refuses writes that add data. Pure: sizes and times are arguments.
+//!
+//! Invariants: the state gets worse at a mark, and better only an eighth above it (hysteresis). So a disk at
+//! a mark does not change its state with every write. The minimum is never above a low mark that is on.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -19,7 +21,7 @@ const ROOM_BYTES: u64 = 1 << 20;
 const MINIMUM_BYTES: (u64, u64) = (64 << 20, 2 << 30);
 /// Upper bound of a low mark that is computed from the size of the file system.
 const LOW_BYTES_MAX: u64 = 10 << 30;
-/// Divisor of a small file system's size, in the lower bound of its computed minimum.
+/// A computed minimum never exceeds the size of the file system divided by this.
 const TINY_PARTS: u64 = 8;
 
 /// A mark as the settings give it.
@@ -35,7 +37,7 @@ pub enum Mark {
 /// The marks of one file system, in free bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Marks {
-    /// Below this the node warns, and merges run without window and rate.
+    /// Below this the node warns, and merges ignore their time window and their rate limit.
     pub low: u64,
     /// Below this writes that add data are refused.
     pub minimum: u64,
@@ -130,8 +132,9 @@ impl fmt::Display for DiskState {
     }
 }
 
-/// Time between two samples of the trend, and how many are kept: a day.
+/// Time between two samples of the trend.
 const SAMPLE_MS: u64 = 900_000;
+/// Number of samples that are kept; they cover a day.
 const SAMPLES_MAX: usize = 97;
 /// Shortest time that a rate is measured over.
 const BASE_MS_MIN: u64 = 1_800_000;
@@ -166,10 +169,10 @@ impl Trend {
         }
     }
 
-    /// Returns when `free` bytes will have shrunk to `floor`: the soonest forecast by the rates since each
-    /// sample. A rate counts only if it was measured over half an hour or more, and predicts no further ahead
-    /// than 12 times that time: a minute of writes does not fill a disk within a week. `None`: no rate leads
-    /// there.
+    /// Returns when `free` bytes will have shrunk to `floor`; `None` if no measured rate predicts that.
+    ///
+    /// Each sample gives a rate, from its time until now; the soonest forecast counts. A rate must cover half
+    /// an hour, and predicts at most 12 times as far ahead. So a short burst of writes causes no warning.
     pub fn forecast(&self, now_ms: u64, free: u64, floor: u64) -> Option<Forecast> {
         let room = free.saturating_sub(floor);
         let since = |(then_ms, then): &(u64, u64)| {

@@ -7,10 +7,11 @@ use crate::format::{
 use crate::log::record::{Appended, Unwritten};
 use crate::record::Record;
 
-/// Encoder for the files with one salt.
+/// Encoder of the records of one store.
 pub(super) struct Encoder {
+    /// Seed of the checksums.
     pub(super) salt: Salt,
-    /// Time that the records get; 0: none.
+    /// Time of writing that each record carries, in milliseconds since 1970; 0: none.
     pub(super) written_ms: u64,
 }
 
@@ -41,6 +42,7 @@ impl Encoder {
         appended
     }
 
+    /// Leaves room for a batch header if there are several records; returns its offset.
     fn begin(&self, buffer: &mut Vec<u8>, count: usize) -> Option<usize> {
         (count > 1).then(|| begin_batch(buffer))
     }

@@ -1,8 +1,9 @@
 //! The queue of appends (group commit): callers encode into a buffer, one thread commits it, and each append
 //! gets its result.
 //!
-//! The queue knows neither records nor files: a [`Sink`] makes groups durable. The parent module defines the
-//! types of a place and a callback, and the locks; so the tests run the same code under a scheduler.
+//! The queue handles bytes only: a [`Sink`] makes groups durable. The parent module defines the locks, so
+//! that tests can run this code under a scheduler. The *charge* of an append is the memory that it takes
+//! until it has its result.
 //!
 //! Invariants: one group at a time is being committed, in the order of the appends; each admitted append gets
 //! its result exactly once, after its group's commit; callbacks run in the order of the calls and none under
@@ -55,6 +56,7 @@ struct State {
     charged: usize,
     /// Whether the log's thread, or a caller that was alone, has taken a group and is writing it.
     committing: bool,
+    /// Whether the log's thread sleeps and has not been signalled yet.
     thread_waits: bool,
     closed: bool,
     poisoned: Option<IoError>,
@@ -315,7 +317,7 @@ impl State {
         std::mem::replace(&mut self.filling, next)
     }
 
-    /// Ends the commit of a group whose appends have their results; keeps its buffers for the next but one.
+    /// Ends the commit of a group whose appends have their results; keeps its buffers for reuse.
     fn give_back(&mut self, mut group: Group) {
         self.committing = false;
         self.charged -= group.charged;

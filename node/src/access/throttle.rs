@@ -13,12 +13,12 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 /// Level up to which replies to failures are not delayed.
-const FREE: f64 = 3.0;
+const UNDELAYED_UP_TO: f64 = 3.0;
 /// Level above which log-ins are rejected unchecked: one more failure would make it ten.
 const TRIED_UP_TO: f64 = 9.0;
 /// Time in which the level falls by 1.
 const FORGIVEN_IN: Duration = Duration::from_secs(10);
-/// Additional delay of the reply for each failure above `FREE`.
+/// Additional delay of the reply for each failure above `UNDELAYED_UP_TO`.
 const DELAY_STEP: Duration = Duration::from_millis(250);
 /// Maximum number of addresses in the table.
 const ADDRESSES_MAX: usize = 4096;
@@ -26,6 +26,7 @@ const ADDRESSES_MAX: usize = 4096;
 /// Failed log-ins by address.
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
+    /// The level of each address, and the time at which it was set.
     levels: HashMap<IpAddr, (f64, Instant)>,
 }
 
@@ -44,7 +45,7 @@ impl Throttle {
             self.make_room(now);
         }
         self.levels.insert(address, (level, now));
-        DELAY_STEP.mul_f64((level - FREE).clamp(0.0, TRIED_UP_TO))
+        DELAY_STEP.mul_f64((level - UNDELAYED_UP_TO).clamp(0.0, TRIED_UP_TO))
     }
 
     fn level(&self, address: IpAddr, now: Instant) -> f64 {
@@ -67,11 +68,13 @@ impl Throttle {
     }
 }
 
+/// Returns the present value of a level that was set at `then`.
 fn fallen(level: f64, then: Instant, now: Instant) -> f64 {
     let by = now.saturating_duration_since(then).as_secs_f64() / FORGIVEN_IN.as_secs_f64();
     (level - by).max(0.0)
 }
 
+/// Returns the address under which a client is counted: for IPv6, its /64 network.
 fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(v6) => IpAddr::V6((v6.to_bits() & !u128::from(u64::MAX)).into()),

@@ -1,4 +1,4 @@
-//! Rules between settings, which no single value can break.
+//! Checks of combinations of settings. The table of settings checks each value alone.
 
 use std::net::SocketAddr;
 
@@ -82,6 +82,7 @@ fn unknown_addresses(settings: &Settings, warnings: &mut Vec<String>) {
     }
 }
 
+/// Returns the error for a port that other machines can reach without a secret.
 fn open_port(key: &str, address: SocketAddr) -> String {
     format!(
         "{key}: {address} can be reached from other machines, and no cluster secret is set. Create one (head \
@@ -126,8 +127,7 @@ fn certificates(settings: &Settings, problems: &mut Vec<Problem>, warnings: &mut
     }
     if settings.tls_ca.is_some() && settings.tls_auth_clients == ClientCertificates::No {
         warnings.push(
-            "tls_ca has no effect: tls_auth_clients is no, so the node requests no client \
-             certificate"
+            "tls_ca has no effect: tls_auth_clients is no, so the node requests no client certificate"
                 .to_owned(),
         );
     }

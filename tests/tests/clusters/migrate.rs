@@ -25,7 +25,7 @@ const EXPIRY_OFF_MS: i64 = 5_000;
 /// Value of each key, and its expiry in seconds since 1970.
 type Keys = BTreeMap<Vec<u8>, (Vec<u8>, Option<u64>)>;
 
-/// Draws keys with values of every encoding that Redis has: integers, short and long text, odd bytes.
+/// Returns random keys with values of every encoding that Redis has: integers, short and long text, binary.
 fn draw(rng: &mut StdRng) -> Keys {
     let bytes = |rng: &mut StdRng, len: usize| (0..len).map(|_| rng.random()).collect::<Vec<u8>>();
     let (mut keys, now_s) = (Keys::new(), UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
@@ -59,6 +59,7 @@ async fn write(client: &mut Client, keys: &Keys) -> Result<()> {
     Ok(())
 }
 
+/// Checks that a server has exactly these keys, with their values and expiries.
 async fn check(addr: &str, keys: &Keys) -> Result<()> {
     let mut client = Client::connect(addr).await?;
     let found: usize = client.ask(&cmd("DBSIZE")).await?;
@@ -248,7 +249,7 @@ fn keys_move_from_memcached_and_back_with_flags_and_expiry() {
         store_in_memcached(former.addr(), &draw(&mut rng), &mut rng)?;
         let node = cluster.node(0)?;
         let (addr, port) = (node.addr(), node.memcached_addr());
-        // The second time from the node itself, into which they were imported.
+        // The second import reads the node's own memcached port: every key exists, so it writes none.
         for (source, written) in [(former.addr(), *KEYS), (&port, 0)] {
             let source = format!("memcached://{source}");
             let done = caskctl(&addr, &["--json", "import", &source]).await?.success()?;

@@ -1,4 +1,4 @@
 #![no_main]
-//! See `caskade_engine::fuzz::data_file`.
+//! Fuzzes the reading of a data file: see `caskade_engine::fuzz::data_file`.
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| caskade_engine::fuzz::data_file(bytes));
