@@ -13,6 +13,9 @@ const WINDOW_BYTES: usize = 1 << 20;
 /// long records must not delay the start without bound. Beyond the limit the rest of the file is quarantined.
 const SEARCH_BYTES_MAX: u64 = 1 << 30;
 
+/// Bytes of records whose keys [`Scanner::peek_keys`] returns at once.
+const PEEKED_BYTES: u64 = 8 << 10;
+
 /// The part of a file in which invalid bytes are damage, not a torn tail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Bounds {
@@ -83,6 +86,25 @@ impl Scanner {
     /// Returns the offset of the next record.
     pub(crate) fn offset(&self) -> u64 {
         self.offset
+    }
+
+    /// Returns the keys of the next records that are in memory, and the offset after them. A batch is never
+    /// cut. Verifies nothing, so the keys serve only to prefetch.
+    pub(crate) fn peek_keys(&self) -> (Vec<&[u8]>, u64) {
+        let (mut keys, mut at, mut end) = (Vec::new(), self.offset, self.offset + PEEKED_BYTES);
+        while at < end
+            && let Some(bytes) = self.window.loaded_from(at)
+            && let Ok(header) = Header::decode(bytes)
+        {
+            if header.kind == Kind::Batch {
+                end = end.max(at + header.record_len());
+                at += RECORD_HEADER_LEN as u64;
+            } else {
+                keys.extend(bytes.get(RECORD_HEADER_LEN..RECORD_HEADER_LEN + usize::from(header.key_len)));
+                at += header.record_len();
+            }
+        }
+        (keys, at)
     }
 
     pub(crate) fn next(&mut self, bounds: Bounds) -> Result<Found<'_>, IoError> {
@@ -232,6 +254,11 @@ impl Window {
         }
         let from = (offset - self.start) as usize;
         Ok(self.bytes.get(from..from + wanted).unwrap_or_default())
+    }
+
+    /// Returns the bytes from `offset` on that are in memory; reads nothing.
+    fn loaded_from(&self, offset: u64) -> Option<&[u8]> {
+        self.bytes.get(usize::try_from(offset.checked_sub(self.start)?).ok()?..)
     }
 
     fn load(&mut self, offset: u64, wanted: usize) -> Result<(), IoError> {

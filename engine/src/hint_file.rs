@@ -51,18 +51,32 @@ pub(crate) fn visit<E: From<IoError>>(
     mut visit: impl FnMut(Visited<'_>) -> Result<(), E>,
 ) -> Result<End, E> {
     loop {
-        match scanner.next(bounds)? {
-            Found::Record { offset, record } if record.header.kind == Kind::Batch => {
-                // The scanner has checked the members already.
-                for (inner, member) in record.members(header.salt).unwrap_or_default() {
-                    visit(Visited::Record(offset + inner as u64, &member))?;
-                }
-            }
-            Found::Record { offset, record } => visit(Visited::Record(offset, &record))?,
-            Found::Bad { offset, bytes, reason } => visit(Visited::Bad { offset, bytes, reason })?,
-            Found::End(end) => return Ok(end),
+        if let Some(end) = visit_next(scanner, header, bounds, &mut visit)? {
+            return Ok(end);
         }
     }
+}
+
+/// Calls `visit` for the next item of a data file, or for all members of a batch. Returns the end of the
+/// records if no item is left.
+pub(crate) fn visit_next<E: From<IoError>>(
+    scanner: &mut Scanner,
+    header: &FileHeader,
+    bounds: Bounds,
+    visit: &mut impl FnMut(Visited<'_>) -> Result<(), E>,
+) -> Result<Option<End>, E> {
+    match scanner.next(bounds)? {
+        Found::Record { offset, record } if record.header.kind == Kind::Batch => {
+            // The scanner has checked the members already.
+            for (inner, member) in record.members(header.salt).unwrap_or_default() {
+                visit(Visited::Record(offset + inner as u64, &member))?;
+            }
+        }
+        Found::Record { offset, record } => visit(Visited::Record(offset, &record))?,
+        Found::Bad { offset, bytes, reason } => visit(Visited::Bad { offset, bytes, reason })?,
+        Found::End(end) => return Ok(Some(end)),
+    }
+    Ok(None)
 }
 
 /// The sections of a hint, in memory, for a data file that has no hint file.

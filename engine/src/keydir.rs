@@ -172,11 +172,14 @@ impl Keydir {
         totals
     }
 
+    /// Begins to load the entries of these positions into the processor's cache.
+    pub(crate) fn prefetch_entries(&self, places: impl Iterator<Item = (Partition, u64)>) {
+        places.for_each(|(partition, position)| self.slice(partition).lock().table.prefetch(position));
+    }
+
     /// Begins to load the entries of these positions into the processor's cache, and then their records.
     pub(crate) fn prefetch(&self, files: &FileTable, places: impl Iterator<Item = (Partition, u64)> + Clone) {
-        for (partition, position) in places.clone() {
-            self.slice(partition).lock().table.prefetch(position);
-        }
+        self.prefetch_entries(places.clone());
         // Collected first: the locks between two prefetches would keep their page walks from overlapping.
         let entry = |(partition, position)| self.slice(partition).lock().table.at(position).next().copied();
         files.prefetch(places.filter_map(entry).map(|entry| entry.location()).collect());

@@ -12,9 +12,10 @@ use crate::core::Core;
 use crate::data_file::{DataFile, FileSlot, Location, open_to_read};
 use crate::embedded::bury_expired;
 use crate::error::MergeError;
-use crate::file_scan::Bounds;
+use crate::file_scan::{Bounds, End};
+use crate::file_system::FileHandle;
 use crate::format::{ERAS_REMOVED_MAX, Kind, Parsed, bound_of};
-use crate::hint_file::{Visited, scanner_of, visit};
+use crate::hint_file::{Visited, scanner_of, visit_next};
 use crate::keydir::{Candidate, position_of};
 use crate::mutation::drops_tombstones_by_age;
 use crate::record::Version;
@@ -43,6 +44,8 @@ pub(super) struct Run<'a> {
     input_records: u64,
     expired: Vec<(Vec<u8>, Version)>,
     bytes_done: u64,
+    /// Bytes that were copied since the last wait for the budget.
+    bytes_unbooked: u64,
 }
 
 impl<'a> Run<'a> {
@@ -60,6 +63,7 @@ impl<'a> Run<'a> {
             input_records: 0,
             expired: Vec::new(),
             bytes_done: 0,
+            bytes_unbooked: 0,
         }
     }
 
@@ -103,17 +107,15 @@ impl<'a> Run<'a> {
     fn copy(&mut self) -> Result<(), MergeError> {
         let inputs = self.inputs;
         for input in inputs {
-            let header = input.header();
             if let Some(records) = space::records_of_dead(self.core, input) {
                 self.input_records += records;
                 self.dropped.take_file(input);
                 continue;
             }
             let handle = open_to_read(&**self.core.directory.file_system(), &input.path)?;
-            let mut scanner = scanner_of(&handle, &input.path, &header, input.len());
             let mut records = 0;
             let mut seen = 0;
-            let end = visit(&mut scanner, &header, Bounds::Sealed, |visited| match visited {
+            let end = visit_prefetched(self.core, input, &handle, |visited| match visited {
                 Visited::Record(offset, record) => {
                     records += 1;
                     if offset - seen >= STEP_BYTES {
@@ -148,7 +150,7 @@ impl<'a> Run<'a> {
         if let Some(status) = &mut *self.core.merges.status.lock() {
             status.bytes_done = self.bytes_done;
         }
-        let merges = &self.core.merges;
+        let (merges, bytes) = (&self.core.merges, bytes + std::mem::take(&mut self.bytes_unbooked));
         // While space is low nothing is booked: other users of the budget would have to wait for it later.
         if !merges.is_space_low() {
             self.core.options.budget.wait(bytes, &|| merges.stopped() || merges.is_space_low());
@@ -184,9 +186,7 @@ impl<'a> Run<'a> {
         };
         output.push(record, bound)?;
         self.merged.records_copied += 1;
-        if !self.core.merges.is_space_low() {
-            self.core.options.budget.take(len);
-        }
+        self.bytes_unbooked += len;
         Ok(())
     }
 
@@ -206,9 +206,7 @@ impl<'a> Run<'a> {
         // Counts written bytes until the end of the run, which subtracts them from the freed ones.
         self.merged.bytes_freed += file.len();
         let is_input = |slot: FileSlot| self.inputs.iter().any(|input| input.slot == slot);
-        let header = file.header();
-        let mut scanner = scanner_of(&handle, &file.path, &header, file.len());
-        visit(&mut scanner, &header, Bounds::Sealed, |visited| match visited {
+        visit_prefetched(core, &file, &handle, |visited| match visited {
             Visited::Record(offset, record) => {
                 relocate(core, &file, offset, record, is_input);
                 Ok(())
@@ -272,6 +270,28 @@ impl<'a> Run<'a> {
                     return;
                 }
             }
+        }
+    }
+}
+
+/// Calls `visit` for every item of a complete file. Prefetches the keydir's entries of the next records:
+/// their order is random, so each lookup would wait for memory.
+fn visit_prefetched(
+    core: &Core,
+    file: &DataFile,
+    handle: &Arc<dyn FileHandle>,
+    mut visit: impl FnMut(Visited<'_>) -> Result<(), MergeError>,
+) -> Result<End, MergeError> {
+    let header = file.header();
+    let (mut scanner, mut prefetched_to) = (scanner_of(handle, &file.path, &header, file.len()), 0);
+    loop {
+        if scanner.offset() >= prefetched_to {
+            let (keys, end) = scanner.peek_keys();
+            core.keydir.prefetch_entries(keys.iter().map(|key| (partition_of(key), position_of(key))));
+            prefetched_to = end;
+        }
+        if let Some(end) = visit_next(&mut scanner, &header, Bounds::Sealed, &mut visit)? {
+            return Ok(end);
         }
     }
 }
