@@ -9,6 +9,7 @@
 use std::borrow::Cow;
 use std::collections::HashMap;
 use std::ops::Bound;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -75,7 +76,6 @@ enum Relation {
 
 #[derive(Debug, Default)]
 struct Slice {
-    era: Era,
     table: Table,
     stats: PartitionStats,
     /// The live keys, if the index is ordered.
@@ -83,9 +83,9 @@ struct Slice {
 }
 
 impl Slice {
-    fn empty(era: Era, index: Index) -> Self {
+    fn empty(index: Index) -> Self {
         let keys = (index == Index::Ordered).then(OrderedKeys::default);
-        Self { era, keys, ..Self::default() }
+        Self { keys, ..Self::default() }
     }
 
     /// Adds an entry to the statistics, or with a `sign` of -1 subtracts it. Both use the bytes of its coded
@@ -119,14 +119,21 @@ impl Slice {
 pub(crate) struct Keydir {
     index: Index,
     slices: Vec<Mutex<Slice>>,
+    /// The era of each partition. It changes under the lock of its slice; an append reads it without.
+    eras: Vec<AtomicU32>,
     figures: FileStats,
 }
 
 impl Keydir {
     pub(crate) fn new(eras: &[Era], index: Index) -> Self {
         debug_assert_eq!(eras.len(), usize::from(PARTITIONS));
-        let slices = eras.iter().map(|&era| Mutex::new(Slice::empty(era, index))).collect();
-        Self { index, slices, figures: FileStats::new() }
+        let slices = eras.iter().map(|_| Mutex::new(Slice::empty(index))).collect();
+        Self {
+            index,
+            slices,
+            eras: eras.iter().copied().map(AtomicU32::new).collect(),
+            figures: FileStats::new(),
+        }
     }
 
     pub(crate) fn index(&self) -> Index {
@@ -144,13 +151,13 @@ impl Keydir {
     }
 
     pub(crate) fn era(&self, partition: Partition) -> Era {
-        self.slice(partition).lock().era
+        self.eras[usize::from(partition)].load(Ordering::Acquire)
     }
 
     /// Returns the partition's era and the highest version published in it.
     pub(crate) fn era_and_highest(&self, partition: Partition) -> (Era, Version) {
         let slice = self.slice(partition).lock();
-        (slice.era, slice.stats.highest_version)
+        (self.era(partition), slice.stats.highest_version)
     }
 
     pub(crate) fn stats(&self, partition: Partition) -> PartitionStats {
@@ -206,8 +213,12 @@ impl Keydir {
         version: Version,
     ) -> (Version, Option<Entry>) {
         let slice = self.slice(partition).lock();
-        let entry = slice.table.at(position).find(|entry| entry.version == version).copied();
-        (slice.stats.highest_version, entry)
+        let highest = slice.stats.highest_version;
+        if version > highest {
+            // The usual case, which must not wait for the table's memory.
+            return (highest, None);
+        }
+        (highest, slice.table.at(position).find(|entry| entry.version == version).copied())
     }
 
     /// Calls `show` with every entry, ordered by position, under the partition's lock: `show` must be short.
@@ -249,7 +260,7 @@ impl Keydir {
 
     /// Empties a partition and sets its new era.
     pub(crate) fn clear(&self, partition: Partition, era: Era) {
-        self.exchange(partition, |_| Slice::empty(era, self.index));
+        self.exchange(partition, Slice::empty(self.index), Some(era));
     }
 
     /// Replaces the content of a partition, in its present era, by entries sorted by position, one for each
@@ -262,7 +273,7 @@ impl Keydir {
         highest_version: Version,
         keys: Vec<Box<[u8]>>,
     ) {
-        let mut loaded = Slice { table: Table::from_sorted(entries), ..Slice::empty(0, self.index) };
+        let mut loaded = Slice { table: Table::from_sorted(entries), ..Slice::empty(self.index) };
         for entry in entries {
             loaded.count(entry, 1);
             self.figures.add(entry);
@@ -270,13 +281,16 @@ impl Keydir {
         }
         loaded.stats.highest_version = loaded.stats.highest_version.max(highest_version);
         loaded.keys = loaded.keys.map(|_| keys.into_iter().collect());
-        self.exchange(partition, |old| Slice { era: old.era, ..loaded });
+        self.exchange(partition, loaded, None);
     }
 
-    /// Replaces a partition's slice; frees the former one after the lock is released.
-    fn exchange(&self, partition: Partition, new: impl FnOnce(&Slice) -> Slice) {
+    /// Replaces a partition's slice and, if one is given, its era. Frees the former slice after the lock is
+    /// released.
+    fn exchange(&self, partition: Partition, new: Slice, era: Option<Era>) {
         let mut slice = self.slice(partition).lock();
-        let new = new(&slice);
+        if let Some(era) = era {
+            self.eras[usize::from(partition)].store(era, Ordering::Release);
+        }
         let old = std::mem::replace(&mut *slice, new);
         drop(slice);
         old.table.from(0).for_each(|entry| self.figures.subtract(entry));
@@ -374,7 +388,7 @@ impl Keydir {
         known: &[(Entry, Relation)],
     ) -> Result<Published, Entry> {
         let new = candidate.entry;
-        if slice.era != candidate.era {
+        if self.era(candidate.partition) != candidate.era {
             return Ok(Published::Void);
         }
         let mut same = None;
@@ -451,7 +465,7 @@ impl Keydir {
         known: &[(Entry, Relation)],
     ) -> Result<bool, Entry> {
         let mut slice = self.slice(copy.partition).lock();
-        if slice.era != copy.era {
+        if self.era(copy.partition) != copy.era {
             return Ok(false);
         }
         let is_alone = slice.table.at(copy.entry.position).count() == 1;
@@ -480,7 +494,7 @@ impl Keydir {
     ) -> bool {
         let slice = self.slice(partition).lock();
         let here = |entry: &Entry| (entry.location().file, entry.location().offset) == (file, offset);
-        slice.era == era && slice.table.at(position).any(here)
+        self.era(partition) == era && slice.table.at(position).any(here)
     }
 
     /// Removes a tombstone if it is still exactly this entry; returns whether it did.

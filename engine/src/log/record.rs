@@ -1,6 +1,7 @@
 //! Records on their way through the log: unwritten, then appended; and the callbacks that wait for them.
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use crate::data_file::{Location, Pin};
 use crate::error::AppendError;
@@ -27,7 +28,8 @@ pub(crate) type Callback = (Appended, Done);
 #[derive(Clone, Debug)]
 #[must_use = "records become visible when this is published"]
 pub struct Appended {
-    pub(crate) records: Vec<AppendedRecord>,
+    /// Nearly all appends have one record, which needs no allocation.
+    pub(crate) records: SmallVec<[AppendedRecord; 1]>,
     /// Pin of the records' file; `None` until they are written.
     pub(crate) pin: Option<Pin>,
 }

@@ -9,8 +9,9 @@
 use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::slots::{is_reserved, partition_of};
+use smallvec::smallvec;
 
-use super::primary::{Phase, Primary};
+use super::primary::{Phase, Primary, Records};
 use super::version::{SEQUENCE_MAX, version};
 use crate::kv::{
     Action, At, Condition, Effect, Entry, Event, EventClasses, ExpiryPolicy, Failure, KeyEvent, Operation,
@@ -99,7 +100,7 @@ pub(crate) enum Unknown<E> {
 pub(super) struct Decided {
     pub(super) result: Result<Outcome, Failure>,
     /// Records to order as one write.
-    pub(super) records: Vec<Record>,
+    pub(super) records: Records,
     /// Whether the answer depends on a pending write.
     pub(super) saw_pending: bool,
     /// Events that clients are notified of.
@@ -285,8 +286,8 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
                 .extend(events.filter(|event| now.notified.select(*event)).map(|event| (key.clone(), event)));
         }
         let records = match effect {
-            Effect::Nothing => Vec::new(),
-            effect => vec![record(key.clone(), effect)],
+            Effect::Nothing => Records::new(),
+            effect => smallvec![record(key.clone(), effect)],
         };
         Ok(Decided { result, records, saw_pending, events: noted })
     }

@@ -12,6 +12,7 @@ use std::collections::{BTreeSet, VecDeque};
 use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::slots::is_reserved;
+use smallvec::{SmallVec, smallvec};
 
 use super::action::{PrimaryAction, Writes};
 use super::event::{AppendFailure, PrimaryEvent, Rejection};
@@ -41,11 +42,14 @@ pub(crate) enum Phase {
     Stopped,
 }
 
+/// The records of one write. Nearly all writes have one, which needs no allocation.
+pub(super) type Records = SmallVec<[Record; 1]>;
+
 /// A write that is ordered but not published.
 #[derive(Debug)]
 struct Pending<A, W> {
     /// The records, at least one, with consecutive versions.
-    records: Vec<Record>,
+    records: Records,
     /// Bytes of the keys and values.
     bytes: u64,
     /// Sequence of the last record; identifies the write.
@@ -61,7 +65,7 @@ struct Pending<A, W> {
     /// Whether the write was sent to another node, which may hold it.
     sent: bool,
     /// Waiters for the publication: the writer, and operations that saw the write (rule R6).
-    waiters: Vec<W>,
+    waiters: SmallVec<[W; 1]>,
 }
 
 impl<A, W> Pending<A, W> {
@@ -225,15 +229,15 @@ impl<A, W, D> Primary<A, W, D> {
         self.sessions
     }
 
-    /// Returns the actions of all calls since the last time. The owner performs them in their order, then
-    /// returns the emptied list to [`Primary::reuse`].
+    /// Returns the actions of all calls since the last time. The owner performs them in their order.
     pub(crate) fn take_actions(&mut self) -> Vec<PrimaryAction<A, W, D>> {
         std::mem::take(&mut self.actions)
     }
 
-    /// Takes an emptied list of actions back, so that its memory is used again.
+    /// Takes an emptied list for its actions, so that the memory of that list is used again.
     pub(crate) fn reuse(&mut self, mut actions: Vec<PrimaryAction<A, W, D>>) {
         actions.clear();
+        actions.append(&mut self.actions);
         self.actions = actions;
     }
 
@@ -243,7 +247,7 @@ impl<A, W, D> Primary<A, W, D> {
         if records.iter().any(|record| is_reserved(&record.key)) {
             self.locks.read_again();
         }
-        self.order_decided(records, now_ms, waiter);
+        self.order_decided(records.into(), now_ms, waiter);
     }
 
     /// Orders records as one write, with consecutive versions: sends it to the followers and appends it
@@ -251,13 +255,13 @@ impl<A, W, D> Primary<A, W, D> {
     ///
     /// The caller passes at least one record and each key once, and no more than the sequences that are
     /// left.
-    pub(super) fn order_decided(&mut self, mut records: Vec<Record>, now_ms: u64, waiter: Option<W>) {
+    pub(super) fn order_decided(&mut self, mut records: Records, now_ms: u64, waiter: Option<W>) {
         if planted(Mutation::SplitBatch)
             && records.len() > 1
             && let Some(last) = records.pop()
         {
             self.order_decided(records, now_ms, None);
-            return self.order_decided(vec![last], now_ms, waiter);
+            return self.order_decided(smallvec![last], now_ms, waiter);
         }
         let previous = self.last();
         for (record, sequence) in records.iter_mut().zip(previous + 1..) {

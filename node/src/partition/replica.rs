@@ -62,14 +62,12 @@ impl<A, R> ReplicaLog<A, R> {
         (self.term, self.primary, self.assigned)
     }
 
-    /// Returns the actions of all calls since the last time. The owner performs them in their order, then
-    /// returns the emptied list to [`ReplicaLog::reuse`].
+    /// Returns the actions of all calls since the last time. The owner performs them in their order.
     pub(crate) fn take_actions(&mut self) -> Vec<ReplicaAction<A, R>> {
         std::mem::take(&mut self.actions)
     }
 
-    /// Takes an emptied list of actions back, so that its memory is used again. Performing may have added
-    /// actions meanwhile: these stay.
+    /// Takes an emptied list for its actions, so that the memory of that list is used again.
     pub(crate) fn reuse(&mut self, mut actions: Vec<ReplicaAction<A, R>>) {
         actions.clear();
         actions.append(&mut self.actions);

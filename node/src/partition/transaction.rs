@@ -12,7 +12,7 @@ use caskade_engine::Record;
 use caskade_engine::slots::{is_reserved, partition_of};
 
 use super::execute::{Conditions, Decided, Stopped, Surroundings, Waiter, entry, record, reserved};
-use super::primary::{Phase, Primary, records_bytes};
+use super::primary::{Phase, Primary, Records, records_bytes};
 use super::version::SEQUENCE_MAX;
 use crate::id::Partition;
 use crate::kv::{Concluded, Entry, Failure, Newest, STEPS_MAX, Transaction, conclude};
@@ -59,7 +59,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         if outcome.bytes() > OUTCOME_BYTES_MAX {
             return Err(refused(TOO_MUCH));
         }
-        let records: Vec<Record> = effects.into_iter().map(|(key, effect)| record(key, effect)).collect();
+        let records: Records = effects.into_iter().map(|(key, effect)| record(key, effect)).collect();
         if records.len() > 1 && records.iter().map(batch_bytes).sum::<u64>() > BATCH_BYTES_MAX {
             return Err(refused(TOO_LARGE));
         }

@@ -273,5 +273,5 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
 }
 
 fn decided(outcome: Outcome, records: Vec<Record>) -> Decided {
-    Decided { result: Ok(outcome), records, saw_pending: false, events: Vec::new() }
+    Decided { result: Ok(outcome), records: records.into(), saw_pending: false, events: Vec::new() }
 }
