@@ -4,13 +4,14 @@
 //! partition's lock. While the lock is held, they enter the cell's inbox, which the holder empties after it
 //! unlocks. So no completion waits for another lock, and none is lost.
 
+use std::cell;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use caskade_engine::AppendError;
 use caskade_engine::replicated::{Appended, Store};
 use caskade_engine::slots::all_partitions;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 
 use super::message::Answer;
@@ -22,7 +23,8 @@ use crate::id::{NodeId, Partition, Term};
 use crate::kv::{Failure, Outcome};
 use crate::net::{Responder, wire};
 use crate::partition::{
-    self, AppendFailure, Appends, Phase, Primary, PrimaryEvent, RecoveryStep, Rejection, ReplicaLog, Waiter,
+    self, AppendFailure, Appends, Phase, Primary, PrimaryAction, PrimaryEvent, RecoveryStep, Rejection,
+    ReplicaAction, ReplicaLog, Waiter,
 };
 
 /// Sessions and transfers that one primary can number.
@@ -55,6 +57,16 @@ pub(super) type PrimaryState = Primary<Appended, Waiter<Reply>, oneshot::Sender<
 pub(super) type ReplicaState = ReplicaLog<Appended, Responder>;
 
 pub(super) type Role = partition::Role<Appended, Waiter<Reply>, oneshot::Sender<u64>, Responder>;
+
+type PrimaryActions = Vec<PrimaryAction<Appended, Waiter<Reply>, oneshot::Sender<u64>>>;
+type ReplicaActions = Vec<ReplicaAction<Appended, Responder>>;
+
+// A thread lends its lists to the role whose lock it holds. They stay in its processor's cache, whereas
+// lists of 1024 partitions would move between processors with every write.
+thread_local! {
+    pub(super) static PRIMARY_ACTIONS: cell::Cell<PrimaryActions> = const { cell::Cell::new(Vec::new()) };
+    pub(super) static REPLICA_ACTIONS: cell::Cell<ReplicaActions> = const { cell::Cell::new(Vec::new()) };
+}
 
 /// Starts a step of the recovery of a partition's new primary; its end is an event of that primary.
 type StartRecoveryStep = Box<dyn Fn(Partition, Term, RecoveryStep) + Send + Sync>;
@@ -124,6 +136,8 @@ impl Sleeper for StoreLog {
 }
 
 /// The partitions of this node. What a role decides is performed here, under the lock of its partition.
+// Every write changes the counts of its `Arc`. The alignment keeps them out of the fields' cache lines.
+#[repr(align(128))]
 pub(crate) struct Cells {
     pub(super) shared: Arc<Shared>,
     pub(super) log: Arc<StoreLog>,
@@ -172,15 +186,26 @@ impl Cells {
 
     /// Runs `f` under the partition's lock, then handles the completions that arrived meanwhile.
     pub(super) fn with_role<T>(self: &Arc<Self>, partition: Partition, f: impl FnOnce(&mut Role) -> T) -> T {
-        let cell = self.cell(partition);
-        let result = {
-            let mut role = cell.role.lock();
-            let _held = Held { host: &self.shared.host, partition };
-            let result = f(&mut role);
-            self.perform(partition, &mut role);
-            result
-        };
+        let result = self.run_locked(partition, self.cell(partition).role.lock(), f);
         self.drain_if_free(partition);
+        result
+    }
+
+    /// Runs `f` on a locked role, performs the resulting actions, and unlocks.
+    fn run_locked<T>(
+        self: &Arc<Self>,
+        partition: Partition,
+        mut role: MutexGuard<'_, Role>,
+        f: impl FnOnce(&mut Role) -> T,
+    ) -> T {
+        let _held = Held { host: &self.shared.host, partition };
+        match &mut *role {
+            Role::Primary(primary) => primary.reuse(PRIMARY_ACTIONS.take()),
+            Role::Replica(log) => log.reuse(REPLICA_ACTIONS.take()),
+            Role::Idle { .. } | Role::Away => {}
+        }
+        let result = f(&mut role);
+        self.perform(partition, &mut role);
         result
     }
 
@@ -205,12 +230,12 @@ impl Cells {
     /// Handles a completion, or puts it into the partition's inbox while the lock is held.
     pub(super) fn complete(self: &Arc<Self>, partition: Partition, completion: Completion) {
         let cell = self.cell(partition);
-        if let Some(mut role) = cell.role.try_lock() {
-            let _held = Held { host: &self.shared.host, partition };
-            // Earlier completions of this thread may be in the inbox.
-            self.drain(partition, cell, &mut role);
-            self.on_completion(partition, &mut role, completion);
-            self.perform(partition, &mut role);
+        if let Some(role) = cell.role.try_lock() {
+            self.run_locked(partition, role, |role| {
+                // Earlier completions of this thread may be in the inbox.
+                self.drain(partition, cell, role);
+                self.on_completion(partition, role, completion);
+            });
         } else {
             cell.inbox.lock().push(completion);
         }
@@ -221,11 +246,8 @@ impl Cells {
         let cell = self.cell(partition);
         while !cell.inbox.lock().is_empty() {
             // The thread that holds the lock checks the inbox again after it unlocks.
-            let Some(mut role) = cell.role.try_lock() else {
-                return;
-            };
-            let _held = Held { host: &self.shared.host, partition };
-            self.drain(partition, cell, &mut role);
+            let Some(role) = cell.role.try_lock() else { return };
+            self.run_locked(partition, role, |role| self.drain(partition, cell, role));
         }
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::cells::{Cells, Completion, PrimaryState, Role};
+use super::cells::{Cells, Completion, PRIMARY_ACTIONS, PrimaryState, Role};
 use super::message::{Position, ReplicationFrame, read_replication_answer};
 use crate::cluster::state::{Change, PrimaryRef, ReplicaRef};
 use crate::exchange;
@@ -69,7 +69,7 @@ impl Cells {
                 PrimaryAction::Wake { at_ms } => self.wake(partition, primary.term(), at_ms),
             }
         }
-        primary.reuse(actions);
+        PRIMARY_ACTIONS.set(actions);
     }
 
     /// Returns the position of a frame, by the committed state that this node has applied.

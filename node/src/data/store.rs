@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use caskade_engine::replicated::Appended;
 use caskade_engine::{AppendError, Record};
 
-use super::cells::{Cells, Completion, ReplicaState, Role};
+use super::cells::{Cells, Completion, REPLICA_ACTIONS, ReplicaState, Role};
 use crate::cluster::events::Severity;
 use crate::exchange;
 use crate::id::{Partition, Term};
@@ -20,7 +20,7 @@ impl Cells {
         loop {
             let mut actions = log.take_actions();
             if actions.is_empty() {
-                return log.reuse(actions);
+                return REPLICA_ACTIONS.set(actions);
             }
             for action in actions.drain(..) {
                 self.perform_replica_action(partition, log, action);
