@@ -9,12 +9,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 pub use crate::changes::Changes;
 use crate::changes::{changes, readable_changes};
 pub use crate::conflict::Conflict;
 use crate::conflict::find_conflict;
 use crate::error::{AppendError, IoError, MergeError, OpenError, ReadError, ScanError, SnapshotError};
+pub use crate::file_system::prefetch_value;
 use crate::file_system::{FileSystem, RealFileSystem, Space};
 use crate::history::{HistoryLimits, HistoryStatus};
 use crate::keydir::{self, position_of};
@@ -33,6 +35,9 @@ use crate::snapshot::{self, Snapshot};
 use crate::stats::{DataFileStats, Durations, EngineStats, PartitionStats};
 use crate::task::{Merged, TaskStatus};
 use crate::{merge, metadata, scrub};
+
+/// Number of keys to prefetch together: a processor can wait for about so many cache misses at once.
+pub const PREFETCH_GROUP: usize = 16;
 
 /// Returns the digest of a partition whose live records are these, as [`Store::partition_stats`] reports it.
 pub fn digest_of<'a>(live: impl IntoIterator<Item = &'a Record>) -> u64 {
@@ -134,10 +139,17 @@ impl Store {
     /// misses of the following reads overlap ("group prefetching", Chen et al. 2004). Reads no disk. Skips
     /// the keys of partitions for which `will_read` returns `false`.
     pub fn prefetch(&self, keys: &[&[u8]], will_read: impl Fn(Partition) -> bool) {
-        let mut places: Vec<_> =
-            keys.iter().map(|key| (crate::slots::partition_of(key), position_of(key))).collect();
-        places.retain(|&(partition, _)| will_read(partition));
+        let place = |key: &&[u8]| {
+            let partition = partition_of(key);
+            will_read(partition).then(|| (partition, position_of(key)))
+        };
+        let places: SmallVec<[_; PREFETCH_GROUP]> = keys.iter().filter_map(place).collect();
         self.0.keydir.prefetch(&self.0.files, places.iter().copied());
+    }
+
+    /// Begins to load the entries and records at these positions, like [`Store::prefetch`].
+    pub fn prefetch_positions(&self, partition: Partition, positions: &[u64]) {
+        self.0.keydir.prefetch(&self.0.files, positions.iter().map(|position| (partition, *position)));
     }
 
     /// Returns an entry for every published record of a partition, tombstones included, ordered by position.

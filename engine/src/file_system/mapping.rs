@@ -95,17 +95,29 @@ impl Drop for Region {
     }
 }
 
-/// Asks the processor to load the three cache lines from this address on, without waiting for them. Does
-/// nothing on processors for which stable Rust has no such instruction.
+const CACHE_LINE_BYTES: usize = 64;
+
+/// Begins to load a value into the processor's cache, without reading it or waiting for it. Does nothing on
+/// processors for which stable Rust has no such instruction.
+pub fn prefetch_value<T>(value: &T) {
+    // The value need not begin at the start of a line.
+    prefetch_lines(value, size_of::<T>().div_ceil(CACHE_LINE_BYTES) + 1);
+}
+
+/// Begins to load the three cache lines from this address on, which hold a small record or a run of slots.
 pub(crate) fn prefetch<T>(address: *const T) {
+    prefetch_lines(address, 3);
+}
+
+fn prefetch_lines<T>(address: *const T, lines: usize) {
     #[cfg(target_arch = "x86_64")]
-    for line in 0..3 {
+    for line in 0..lines {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
         // SAFETY: every x86-64 processor has the instruction, and it faults at no address.
-        unsafe { _mm_prefetch::<_MM_HINT_T0>(address.cast::<i8>().wrapping_add(64 * line)) };
+        unsafe { _mm_prefetch::<_MM_HINT_T0>(address.cast::<i8>().wrapping_add(CACHE_LINE_BYTES * line)) };
     }
     #[cfg(not(target_arch = "x86_64"))]
-    let _ = address;
+    let _ = (address, lines);
 }
 
 /// The first bytes of a file as memory.

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use caskade_engine::replicated::prefetch_value;
 use caskade_engine::slots::{is_reserved, partition_of};
 use caskade_engine::{ReadError, Record};
 
@@ -56,6 +57,19 @@ impl Surroundings for Here<'_> {
 }
 
 impl Cells {
+    /// Begins to load the partitions of those keys into the processor's cache whose primary this node is.
+    /// `with_records`: also their records.
+    pub(super) fn prefetch(&self, keys: &[&[u8]], with_records: bool) {
+        let (view, own) = (self.shared.view.load(), Some(self.shared.node));
+        self.shared.engine.prefetch(keys, |partition| {
+            let is_own = view.primaries[usize::from(partition)] == own;
+            if is_own {
+                prefetch_value(self.cell(partition));
+            }
+            is_own && with_records
+        });
+    }
+
     /// Executes an operation if this node serves its partition. Does not restore damaged records.
     pub(super) fn execute_once(
         self: &Arc<Self>,

@@ -177,9 +177,9 @@ impl Plane {
     }
 
     /// Begins to load those of the keys into the processor's cache whose primary this node is.
-    pub fn prefetch(&self, keys: &[&[u8]]) {
-        let (view, own) = (self.shared.view.load(), Some(self.shared.node));
-        self.shared.engine.prefetch(keys, |partition| view.primaries[usize::from(partition)] == own);
+    /// `with_records`: the next operations read their keys.
+    pub fn prefetch(&self, keys: &[&[u8]], with_records: bool) {
+        self.cells.prefetch(keys, with_records);
     }
 
     /// Returns the newest states of keys, published or pending; `None`: read them by [`Plane::submit`].

@@ -235,8 +235,9 @@ pub trait Keyspace: Send + Sync + 'static {
         self.submit(operation)
     }
 
-    /// Announces that these keys are read next. Changes only the time that the reads take.
-    fn prefetch(&self, _keys: &[&[u8]]) {}
+    /// Announces operations on these keys; `with_records`: they read their keys. Changes only the time that
+    /// the operations take.
+    fn prefetch(&self, _keys: &[&[u8]], _with_records: bool) {}
 
     /// Returns the newest states of keys, if this node has them at hand. `None`: read them by
     /// [`Keyspace::submit`].

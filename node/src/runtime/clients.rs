@@ -174,8 +174,8 @@ impl Keyspace for NodeKeyspace {
         self.0.plane.newest(keys)
     }
 
-    fn prefetch(&self, keys: &[&[u8]]) {
-        self.0.plane.prefetch(keys);
+    fn prefetch(&self, keys: &[&[u8]], with_records: bool) {
+        self.0.plane.prefetch(keys, with_records);
     }
 
     fn redirects(&self) -> bool {

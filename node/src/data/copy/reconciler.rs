@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_engine::Record;
+use caskade_engine::replicated::PREFETCH_GROUP;
 
 use super::differences::compare;
 use super::pace::Pace;
@@ -125,7 +126,11 @@ impl Reconciler {
     ) -> Result<(), CopyError> {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         // One at a time: a record may have a large value.
-        for position in positions {
+        for (index, position) in positions.iter().enumerate() {
+            if index.is_multiple_of(PREFETCH_GROUP) {
+                let group = &positions[index..positions.len().min(index + PREFETCH_GROUP)];
+                self.shared.engine.prefetch_positions(transfer.partition, group);
+            }
             let records = self.shared.engine.read_positions(transfer.partition, &[*position]);
             for record in records.map_err(|error| CopyError::Damaged(error.to_string()))? {
                 // Counted as in plan previews, so that the two can be compared.

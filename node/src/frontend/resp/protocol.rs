@@ -7,6 +7,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
+use caskade_engine::replicated::PREFETCH_GROUP;
+use smallvec::SmallVec;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 
@@ -31,9 +33,6 @@ use crate::frontend::{server, slowlog};
 use crate::kv::Ticket;
 
 type Pipeline = crate::frontend::pipeline::Pipeline<Waiting>;
-
-/// Commands of a pipeline whose keys are loaded into the processor's cache together.
-const PREFETCHED: usize = 16;
 
 /// Redis's text, with the names of Caskade's settings.
 const PROTECTED: &str = "-DENIED Caskade is running in protected mode because protected mode is enabled and \
@@ -238,7 +237,7 @@ impl ClientProtocol for Resp {
         } else if command.is_some_and(|command| is_barred(pipeline, command, args)) {
             return ControlFlow::Break(Halt::MustWait);
         }
-        if let Some(command) = command.filter(|command| !command.writes()) {
+        if let Some(command) = command {
             self.prefetch(command);
         }
         self.start_next(command, pipeline);
@@ -375,11 +374,10 @@ impl ClientProtocol for Resp {
 impl Resp {
     /// Announces the keys of a group of commands, assuming that they are like its first one.
     fn prefetch(&self, command: &Command) {
-        let mut group = self.batch.group(PREFETCHED).skip(1).peekable();
+        let mut group = self.batch.group(PREFETCH_GROUP).skip(1).peekable();
         let Some(index) = group.peek().and_then(|args| command.keys.of(*args).next()) else { return };
-        let mut keys = Vec::with_capacity(PREFETCHED);
-        keys.extend(group.map(|args| args.get(index)));
-        self.server.keyspace.prefetch(&keys);
+        let keys: SmallVec<[_; PREFETCH_GROUP]> = group.map(|args| args.get(index)).collect();
+        self.server.keyspace.prefetch(&keys, !command.writes());
     }
 
     /// Starts the current command of the batch.
