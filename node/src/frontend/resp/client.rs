@@ -120,7 +120,9 @@ impl Client {
                 (&self.library, &mut shown.library),
                 (&self.library_version, &mut shown.library_version),
             ] {
-                if from != to {
+                // Comparing two empty strings calls memcmp with a dangling pointer. The masked load of glibc
+                // takes hundreds of cycles there.
+                if !(from.is_empty() && to.is_empty()) && from != to {
                     to.clone_from(from);
                 }
             }
