@@ -17,7 +17,7 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::kv::Answer;
 
-/// A thread or task that sleeps while it has nothing to do.
+/// A thread or task that sleeps while it has nothing to do, or a queue that is sent at the end of a batch.
 pub(crate) trait Sleeper: Send + Sync + 'static {
     /// Wakes it. Must be cheap if it is awake.
     fn wake(&self);
@@ -62,7 +62,7 @@ pub(crate) fn wake<S: Sleeper>(sleeper: &Arc<S>) {
         None => sleeper.wake(),
         // On a thread of clients, a task ends the batch. It runs after all tasks that are ready now.
         Some(1) => HOME.with_borrow(|home| home.iter().for_each(|home| home.ready.notify_one())),
-        Some(PUT_OFF_MAX) => wake_all(BATCH.replace(Some(Batch::default()))),
+        Some(PUT_OFF_MAX) => begin_next_batch(),
         Some(_) => {}
     }
 }
@@ -83,12 +83,18 @@ struct EndOfBatch;
 
 impl Drop for EndOfBatch {
     fn drop(&mut self) {
-        wake_all(BATCH.take());
+        end_batch();
     }
 }
 
-fn wake_all(batch: Option<Batch>) {
-    batch.into_iter().flat_map(|batch| batch.sleepers).for_each(|sleeper| sleeper.wake());
+/// Wakes the sleepers of this thread's batch. They run outside a batch, so their own wake-ups happen at once.
+fn end_batch() {
+    BATCH.take().into_iter().flat_map(|batch| batch.sleepers).for_each(|sleeper| sleeper.wake());
+}
+
+fn begin_next_batch() {
+    end_batch();
+    BATCH.set(Some(Batch::default()));
 }
 
 /// The mail of a thread of clients: answers that other threads left for its connections.
@@ -115,7 +121,7 @@ impl Home {
                 // The send fails if the client has disconnected.
                 let _ = channel.send(answer);
             }
-            wake_all(BATCH.replace(Some(Batch::default())));
+            begin_next_batch();
         }
     }
 

@@ -36,6 +36,8 @@ pub(super) enum Reply {
     Local(AnswerSender),
     /// Another node, for a client of it.
     Remote(Responder),
+    /// No receiver: the caller uses only a result that is available at once.
+    Nobody,
 }
 
 impl Reply {
@@ -49,6 +51,7 @@ impl Reply {
                 };
                 responder.send(wire::encode(&answer).into());
             }
+            Self::Nobody => {}
         }
     }
 }

@@ -7,7 +7,6 @@ use caskade_engine::slots::{PARTITIONS, all_partitions};
 
 use super::cells::Reply;
 use super::maintenance::Maintenance;
-use crate::exchange::AnswerSender;
 use crate::id::Partition;
 use crate::kv::{Action, Operation};
 
@@ -42,9 +41,7 @@ impl Maintenance {
         let now_ms = self.shared.time.now_ms();
         for expired in page.keys.into_iter().filter(|key| key.expiry_ms != 0 && key.expiry_ms <= now_ms) {
             let read = Operation { key: expired.key, action: Action::Inspect };
-            // Nobody waits for the answer.
-            let reply = Reply::Local(AnswerSender::new().0);
-            drop(self.cells.execute_once(partition, &read, reply));
+            drop(self.cells.execute_once(partition, &read, Reply::Nobody));
         }
         page.next
     }

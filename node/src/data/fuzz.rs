@@ -76,6 +76,8 @@ pub(crate) fn seeds() -> Vec<(u8, Vec<u8>)> {
     vec![
         (0, wire::encode(&Request::Execute(operation(set)))),
         (0, wire::encode(&Request::Execute(operation(Action::Transaction(transaction))))),
+        (0, wire::encode(&Request::Read(vec![operation(Action::Read)].into()))),
+        (1, wire::encode(&Answer::Read(vec![None, Some(Ok(Outcome::Entry(None)))]))),
         (0, wire::encode(&Request::KeysPage { partition: 1, from: 2, limit: 3 })),
         (1, wire::encode(&Answer::Outcome(together))),
         (1, wire::encode(&Answer::Keys { keys: vec!["a".into(), "b".into()], next: Some(1) })),

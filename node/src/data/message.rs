@@ -16,6 +16,7 @@
 //! [`crate::cluster::protocol`]; nodes send the old form while the old version is in use.
 
 use std::num::NonZeroU32;
+use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use caskade_engine::slots::all_partitions;
@@ -280,6 +281,8 @@ pub(super) enum Request {
     Listen { session: u64, prefixes: Vec<Bytes> },
     /// Notes that the sender reads these keys next. Answered at once.
     NoteReads { keys: Vec<Bytes> },
+    /// Executes operations that each read one key. Answered at once.
+    Read(Arc<Vec<Operation>>),
 }
 
 /// Answer to a [`Request`].
@@ -314,6 +317,9 @@ pub(crate) enum Answer {
     Invalidated(Invalidation),
     /// To `Execute`: a transaction over several partitions has locked the keys: nothing was done.
     Locked,
+    /// To `Read`: the results of its first operations. `None`, or no element: this operation has no result
+    /// at once, and must be sent by `Execute`.
+    Read(Vec<Option<Result<Outcome, Failure>>>),
 }
 
 /// A primary's request to a replica during a transfer.

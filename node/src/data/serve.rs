@@ -35,6 +35,7 @@ impl Plane {
         }
         let answer = match request {
             Ok(Request::Execute(operation)) => return self.router.execute_for_peer(operation, reply),
+            Ok(Request::Read(operations)) => self.router.read_for_peer(&operations),
             Ok(Request::KeysPage { partition, from, limit }) if all_partitions().contains(&partition) => {
                 self.walker.local_keys_page(partition, from, limit)
             }

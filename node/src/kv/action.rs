@@ -209,6 +209,16 @@ impl Action {
         }
     }
 
+    /// Returns whether the action concerns the key of its operation only.
+    pub(crate) fn is_of_one_key(&self) -> bool {
+        !matches!(self, Self::Transaction(_) | Self::TwoPhase(..))
+    }
+
+    /// Returns whether the action concerns one key and never writes.
+    pub(crate) fn reads_one_key(&self) -> bool {
+        self.is_of_one_key() && !self.writes()
+    }
+
     /// Returns whether one record may have the effects of this write and of others. Not where the client uses
     /// the version of the record later: as a fencing token, or for a compare-and-set.
     pub(crate) fn shares_record(&self) -> bool {

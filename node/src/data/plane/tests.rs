@@ -1,5 +1,5 @@
 //! A single node: its answers when its lease ends during an operation, the effects of a full disk, and the
-//! order of the writes that it sends to another node.
+//! reads and writes that it exchanges with another node.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,6 +25,8 @@ use crate::host::{Host, Machine};
 use crate::id::{ClusterId, NodeId};
 use crate::kv::{self, Action, Condition, ExpiryPolicy, Failure, Outcome, Step, Transaction};
 use crate::net::{CallError, Class, Done, NetStats, Peers, Refusals, Transport, wire};
+
+mod reads;
 
 /// A machine that pauses for `stands_still_ms` after `readings_left` readings of its monotonic clock.
 struct Stopping {
@@ -93,11 +95,26 @@ impl Transport for Nobody {
 
 /// Peers whose calls the test answers.
 #[derive(Default)]
-struct Asked(Mutex<VecDeque<(Action, Done)>>);
+struct Asked(Mutex<VecDeque<(Request, Done)>>);
 
 impl Asked {
-    /// Returns the oldest unanswered call.
+    /// Returns the oldest unanswered call, which must be of one operation.
     async fn next(&self) -> (Action, Done) {
+        match self.next_request().await {
+            (Request::Execute(operation), done) => (operation.action, done),
+            (other, _) => panic!("{other:?}"),
+        }
+    }
+
+    /// Returns the keys of the oldest unanswered call, which must be of reads.
+    async fn next_reads(&self) -> (Vec<Bytes>, Done) {
+        match self.next_request().await {
+            (Request::Read(reads), done) => (reads.iter().map(|read| read.key.clone()).collect(), done),
+            (other, _) => panic!("{other:?}"),
+        }
+    }
+
+    async fn next_request(&self) -> (Request, Done) {
         loop {
             let next = self.0.lock().pop_front();
             match next {
@@ -114,10 +131,7 @@ impl Asked {
 
 impl Transport for Asked {
     fn push_call(&self, _: NodeId, _: Class, body: Bytes, done: Done) {
-        match wire::decode::<Request, MESSAGE_BYTES_MAX>(&body).unwrap() {
-            Request::Execute(operation) => self.0.lock().push_back((operation.action, done)),
-            other => panic!("{other:?}"),
-        }
+        self.0.lock().push_back((wire::decode::<Request, MESSAGE_BYTES_MAX>(&body).unwrap(), done));
     }
 
     fn set_peers(&self, _: std::collections::HashMap<NodeId, Vec<String>>) {}
@@ -326,7 +340,7 @@ async fn writes_of_a_key_wait_for_the_one_in_flight_and_follow_together() {
     let other = plane.submit(read_of("other"));
     let (first, done) = asked.next().await;
     assert_eq!(added(&first), (vec![1], false));
-    assert_eq!(asked.next().await.0, Action::Read, "other keys wait for nothing");
+    assert_eq!(asked.next_reads().await.0, ["other"], "other keys wait for nothing");
     assert!(asked.is_empty());
     answer(done, &Answer::Outcome(Outcome::Integer(1)));
     let (rest, done) = asked.next().await;

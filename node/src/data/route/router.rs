@@ -4,8 +4,8 @@
 //! time-out. Invariant: a write is sent again only if it never left this node, or if its primary refused it
 //! explicitly before it got a version (rule R7).
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use caskade_engine::slots::partition_of;
 use tokio::time::Instant;
 
 use super::forwards::{Forwards, Receive, unanswered};
+use super::reads::{self, Reads, Retry};
 use super::runs::{Receiver, Runs};
 use super::two_phase::spans_partitions;
 use crate::data::ask::damaged;
@@ -57,6 +58,8 @@ pub(crate) struct Router {
     healer: Arc<Healer>,
     /// Requests that wait for another node's answer.
     pub(super) forwards: Arc<Forwards<Receiver>>,
+    /// Reads that are on their way to other nodes.
+    reads: Arc<Reads>,
     /// Writes that are in flight to other nodes, by key.
     pub(super) runs: Runs,
     /// Number of attempts to execute transactions over several partitions.
@@ -67,7 +70,8 @@ impl Router {
     /// Creates the router of a node.
     pub(crate) fn new(cells: &Arc<Cells>, healer: &Arc<Healer>) -> Arc<Self> {
         let shared = Arc::clone(&cells.shared);
-        Arc::new(Self {
+        Arc::new_cyclic(|router: &Weak<Self>| Self {
+            reads: Reads::new(&shared, Weak::<Self>::clone(router)),
             forwards: Forwards::new(&shared.host, shared.limits.request_timeout_ms),
             shared,
             cells: Arc::clone(cells),
@@ -87,22 +91,25 @@ impl Router {
     pub(super) fn submit_now(self: &Arc<Self>, operation: Operation) -> Ticket {
         let partition = partition_of(&operation.key);
         let primary = self.shared.view.load().primaries[usize::from(partition)];
-        let elsewhere = primary.is_some_and(|node| node != self.shared.node);
+        let elsewhere = primary.filter(|node| *node != self.shared.node);
         let operation = match operation {
             Operation { action: Action::Transaction(transaction), .. } if spans_partitions(&transaction) => {
                 return self.begin_over_partitions(transaction);
             }
-            operation if self.needs_run(&operation, elsewhere) && !planted(Mutation::Overtake) => {
+            operation if self.needs_run(&operation, elsewhere.is_some()) && !planted(Mutation::Overtake) => {
                 return self.submit_in_run(operation);
             }
             operation => operation,
         };
-        if elsewhere {
-            let (sender, answer) = AnswerSender::new();
-            self.send_on(operation, Receiver::Client(sender));
+        let (sender, answer) = AnswerSender::new();
+        if let Some(primary) = elsewhere {
+            if operation.action.reads_one_key() {
+                self.reads.add(primary, operation, sender);
+            } else {
+                self.send_on(operation, Receiver::Client(sender));
+            }
             return Ticket::Waiting { answer, ordered: planted(Mutation::Overtake) };
         }
-        let (sender, answer) = AnswerSender::new();
         match self.cells.execute_once(partition, &operation, Reply::Local(sender)) {
             Executed::Done(result, reply) => {
                 if let Reply::Local(sender) = reply {
@@ -226,6 +233,11 @@ impl Router {
         }
     }
 
+    /// Executes the reads that another node forwarded together.
+    pub(crate) fn read_for_peer(&self, operations: &[Operation]) -> Answer {
+        reads::execute(&self.cells, operations)
+    }
+
     /// Counts a request as waiting until the guard is dropped. Returns `None` if a limit is reached.
     pub(super) fn begin_waiting(&self, operation: &Operation) -> Option<Waiting> {
         self.shared.in_flight.begin_waiting(operation.key.len() as u64 + operation.action.bytes())
@@ -238,6 +250,7 @@ impl Router {
                 self.route_later(operation, Receiver::Client(sender), self.forwards.deadline());
             }
             Reply::Remote(responder) => responder.send(wire::encode(answer).into()),
+            Reply::Nobody => {}
         }
     }
 
@@ -303,6 +316,12 @@ impl Router {
                 }
             }
         }
+    }
+}
+
+impl Retry for Router {
+    fn retry(self: Arc<Self>, operation: Operation, sender: AnswerSender, deadline: Instant) {
+        self.route_later(operation, Receiver::Client(sender), deadline);
     }
 }
 

@@ -201,8 +201,7 @@ impl Router {
     /// Returns whether a write of one key has to go in a run: another node orders it (`elsewhere`), or it
     /// follows such a write in flight.
     pub(super) fn needs_run(&self, operation: &Operation, elsewhere: bool) -> bool {
-        let writes_one_key = operation.action.writes()
-            && !matches!(operation.action, Action::Transaction(_) | Action::TwoPhase(..));
+        let writes_one_key = operation.action.writes() && operation.action.is_of_one_key();
         writes_one_key && (elsewhere || self.runs.has_any([&operation.key].into_iter()))
     }
 

@@ -7,15 +7,14 @@ use caskade_engine::slots::partition_of;
 
 use super::router::Router;
 use crate::data::ask::damaged;
-use crate::kv::{Action, At, Failure, Operation, Outcome, Ticket, evaluate};
+use crate::kv::{At, Failure, Operation, Outcome, Ticket, evaluate};
 use crate::partition::entry;
 
 impl Router {
     /// Starts an operation like [`Router::submit`], but answers reads from this node's own copy while it has
     /// no lease.
     pub(crate) fn submit_stale(self: &Arc<Self>, operation: Operation) -> Ticket {
-        let of_one_key = !matches!(operation.action, Action::Transaction(_));
-        if self.shared.lease.is_held() || operation.action.writes() || !of_one_key {
+        if self.shared.lease.is_held() || !operation.action.reads_one_key() {
             return self.submit(operation);
         }
         Ticket::Ready(self.read_stale(&operation))
