@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
@@ -74,8 +74,11 @@ enum Queued {
     Several { _starts: oneshot::Sender<()> },
 }
 
+/// A key after its hash. A search compares the hashes, and so reads no other key's memory.
+type Hashed = (u64, Bytes);
+
 /// Keys that have a run in flight, each with the operations that wait for its end.
-type Queues = BTreeMap<Bytes, VecDeque<Queued>>;
+type Queues = BTreeMap<Hashed, VecDeque<Queued>>;
 
 /// All keys that have a run in flight.
 #[derive(Default)]
@@ -87,13 +90,19 @@ pub(super) struct Runs {
 }
 
 impl Runs {
-    fn shard(&self, key: &[u8]) -> &Mutex<Queues> {
-        &self.shards[xxh3_64(key) as usize % SHARDS]
+    /// Locks the part of the table that may have a key; returns it, and the key's name in it.
+    fn lock(&self, key: &Bytes) -> (MutexGuard<'_, Queues>, Hashed) {
+        let hash = xxh3_64(key);
+        (self.shards[hash as usize % SHARDS].lock(), (hash, key.clone()))
     }
 
     /// Returns whether writes of one of these keys are in flight.
     fn has_any<'a>(&self, mut keys: impl Iterator<Item = &'a Bytes>) -> bool {
-        self.count.load(Ordering::Acquire) > 0 && keys.any(|key| self.shard(key).lock().contains_key(key))
+        let has_run = |key| {
+            let (queues, key) = self.lock(key);
+            queues.contains_key(&key)
+        };
+        self.count.load(Ordering::Acquire) > 0 && keys.any(has_run)
     }
 
     /// Adds an operation on several keys to the queue of each that has a run in flight. Returns what it has
@@ -101,7 +110,8 @@ impl Runs {
     fn queue_several<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) -> Vec<oneshot::Receiver<()>> {
         let queue = |key: &Bytes| {
             let (starts, started) = oneshot::channel();
-            self.shard(key).lock().get_mut(key)?.push_back(Queued::Several { _starts: starts });
+            let (mut queues, key) = self.lock(key);
+            queues.get_mut(&key)?.push_back(Queued::Several { _starts: starts });
             Some(started)
         };
         keys.filter_map(queue).collect()
@@ -110,9 +120,9 @@ impl Runs {
     /// Removes the writes of the next run from the queue of a key whose run has ended, and, apart from them,
     /// writes whose deadline has passed. If no write is left, the key has no run.
     fn take_next(&self, key: &Bytes) -> (Vec<Write>, Vec<Write>) {
-        let (now, mut runs) = (Instant::now(), self.shard(key).lock());
+        let (now, (mut runs, key)) = (Instant::now(), self.lock(key));
         let (mut next, mut late, mut bytes) = (Vec::new(), Vec::new(), 0);
-        let Some(queue) = runs.get_mut(key) else { return (next, late) };
+        let Some(queue) = runs.get_mut(&key) else { return (next, late) };
         while let Some(queued) = queue.pop_front() {
             match queued {
                 Queued::Write(write) if write.deadline <= now => late.push(write),
@@ -128,7 +138,7 @@ impl Runs {
             }
         }
         if next.is_empty() {
-            runs.remove(key);
+            runs.remove(&key);
             self.count.fetch_sub(1, Ordering::Release);
         }
         (next, late)
@@ -136,7 +146,8 @@ impl Runs {
 
     /// Puts writes back to the begin of their key's queue, each to be sent alone.
     fn put_back(&self, key: &Bytes, writes: Vec<Write>) {
-        if let Some(queue) = self.shard(key).lock().get_mut(key) {
+        let (mut queues, key) = self.lock(key);
+        if let Some(queue) = queues.get_mut(&key) {
             for write in writes.into_iter().rev() {
                 queue.push_front(Queued::Write(Write { alone: true, ..write }));
             }
@@ -214,8 +225,8 @@ impl Router {
         let deadline = self.forwards.deadline();
         let alone = !operation.action.shares_record();
         let write = Write { operation, sender, deadline, alone, _waiting: waiting };
-        let mut queues = self.runs.shard(&write.operation.key).lock();
-        match queues.entry(write.operation.key.clone()) {
+        let (mut queues, key) = self.runs.lock(&write.operation.key);
+        match queues.entry(key) {
             Entry::Occupied(mut queue) => queue.get_mut().push_back(Queued::Write(write)),
             Entry::Vacant(place) => {
                 place.insert(VecDeque::new());
