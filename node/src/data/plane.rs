@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_engine::options::Budget;
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::all_partitions;
 use caskade_engine::stats::{DataFileStats, Durations};
@@ -107,6 +108,11 @@ impl Plane {
     /// Returns the limits.
     pub fn limits(&self) -> &DataLimits {
         &self.shared.limits
+    }
+
+    /// Returns the rate budget of copies and verifications.
+    pub(crate) fn copies_budget(&self) -> &Budget {
+        &self.shared.background
     }
 
     /// Returns this node's lease.

@@ -14,6 +14,7 @@ use super::Member;
 use crate::api::NodeRow;
 use crate::cluster::report::{NodeReport, REPORT_BYTES_MAX};
 use crate::disk::DiskState;
+use crate::frontend::stats::Snapshot;
 use crate::id::NodeId;
 use crate::net::{Refused, wire};
 
@@ -25,6 +26,8 @@ const HEARD_PER_S_MAX: u64 = 50;
 const GAP_MS: u64 = 100;
 /// Maximum of nodes whose reports are kept.
 const HEARD_MAX: usize = 4096;
+/// Age up to which the load in a report counts as present.
+const FRESH_MS: u64 = 3 * INTERVAL_MS;
 
 /// A report, and the time of its arrival on the monotonic clock.
 #[derive(Clone, Debug)]
@@ -52,6 +55,20 @@ impl Reports {
     /// Returns the figures of a node's last report.
     pub(super) fn row_of(&self, node: NodeId) -> Option<NodeRow> {
         self.0.lock().get(&node).map(|heard| heard.report.row.clone())
+    }
+
+    /// Returns the commands a second of the clients of all nodes, and the mean of the nodes' 99th percentiles
+    /// in microseconds, weighted by their commands. `own` has both for `node`, and replaces its report.
+    fn load(&self, node: NodeId, own: (u64, u64), now_ms: u64) -> (u64, u64) {
+        let heard = self.0.lock();
+        let others =
+            heard.iter().filter(|(other, heard)| **other != node && now_ms <= heard.at_ms + FRESH_MS);
+        let loads = others.map(|(_, heard)| (heard.report.row.ops_per_s, heard.report.row.latency_p99_us));
+        let (commands, weighted) = loads
+            .chain([(own.0 as f64, own.1)])
+            .fold((0.0, 0.0), |sum, (commands, p99_us)| (sum.0 + commands, sum.1 + commands * p99_us as f64));
+        // The pacer multiplies the result, so a false report must not make it arbitrarily large.
+        (commands as u64, u64::from((weighted / commands.max(1.0)) as u32))
     }
 
     /// Returns every node's last report.
@@ -87,6 +104,12 @@ impl ReportSchedule {
 }
 
 impl Member {
+    /// Returns the commands a second of the clients of all nodes, and their p99 in microseconds. Background
+    /// work here also delays the requests that other nodes forward or replicate to this one.
+    pub(crate) fn load_of_all_clients(&self, own: &Snapshot) -> (u64, u64) {
+        self.reports.load(self.id, (own.commands_per_s, own.latency_p99_us), self.host.monotonic_ms())
+    }
+
     /// Publishes a report every second and immediately after a change; less often in a large cluster.
     pub(crate) async fn run_reports(self: Arc<Self>) {
         let mut states = self.topology.watch();
@@ -178,11 +201,34 @@ impl Member {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::samples;
+    use crate::id::ClusterId;
 
     fn node(number: u64) -> NodeId {
         let mut bytes = [0; 32];
         bytes[..8].copy_from_slice(&number.to_le_bytes());
         NodeId::from_bytes(bytes)
+    }
+
+    #[test]
+    fn node_without_clients_sees_the_latency_of_the_clients_of_others() {
+        let reports = Reports::default();
+        for (number, ops_per_s, latency_p99_us, at_ms) in
+            [(1, 500.0, 9, 5000), (2, 300.0, 1000, 5000), (3, 100.0, 5000, 5000), (4, 900.0, 9, 1000)]
+        {
+            let report = NodeReport {
+                cluster_id: ClusterId::default(),
+                announcement: samples::announcement(number, 1),
+                ring_hash: 0,
+                row: NodeRow { ops_per_s, latency_p99_us, ..NodeRow::default() },
+                tasks: Vec::new(),
+            };
+            reports.note(report, at_ms);
+        }
+        let load = |own, now_ms| reports.load(samples::node(1), own, now_ms);
+        assert_eq!(load((0, 0), 5000), (400, 2000), "its own report and an old one do not count");
+        assert_eq!(load((400, 4000), 5000), (800, 3000));
+        assert_eq!(load((0, 0), 9000), (0, 0));
     }
 
     #[test]
@@ -198,7 +244,7 @@ mod tests {
     #[test]
     fn no_node_hears_more_than_fifty_reports_a_second_whatever_changes() {
         for members in [3_u64, 5, 20, 49, 50, 200, 1000, 4000] {
-            let shortest_ms = |rhythm: ReportSchedule| rhythm.gap_ms.unwrap_or(rhythm.pause_ms);
+            let shortest_ms = |schedule: ReportSchedule| schedule.gap_ms.unwrap_or(schedule.pause_ms);
             let all = (0..members)
                 .flat_map(|n| (1..=20).map(move |number| ReportSchedule::of(members, node(n), number)));
             let sum: u64 = all.map(shortest_ms).sum();

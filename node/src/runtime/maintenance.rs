@@ -43,9 +43,9 @@ impl Node {
             }
             self.plane.report_merged();
             self.log_notices();
-            let figures = self.stats.snapshot();
-            self.member.note_load(&figures);
-            self.pace(&mut pacer, &figures);
+            let snapshot = self.stats.snapshot();
+            self.member.note_load(&snapshot);
+            self.pace(&mut pacer, &snapshot);
             let cleans = rounds.is_multiple_of(CLEAN_ROUNDS);
             if cleans || self.plane.time().lacks_record() {
                 self.plane.time().record();
@@ -57,25 +57,25 @@ impl Node {
         }
     }
 
-    /// Sets the rate of background work: the lower one of the setting and of the pacer's limit.
-    fn pace(&self, pacer: &mut Pacer, figures: &Snapshot) {
+    /// Sets the rates of background work by the pacer's limits; that of all work never exceeds the setting.
+    fn pace(&self, pacer: &mut Pacer, own: &Snapshot) {
         let (engine, configured) = (self.plane.engine(), self.settings.background_bytes_per_s);
-        let budget = engine.budget().whole();
-        let limit = pacer.limit(Sample {
+        let (all, copies) = (engine.budget().whole(), self.plane.copies_budget());
+        let (commands_per_s, p99_us) = self.member.load_of_all_clients(own);
+        let rates = pacer.rates(Sample {
             now_ms: self.host.monotonic_ms(),
-            background_bytes: budget.taken(),
+            background_bytes: all.taken(),
             appended_bytes: engine.appended_bytes(),
-            commands_per_s: figures.commands_per_s,
-            p99_us: figures.latency_p99_us,
+            commands_per_s,
+            p99_us,
         });
-        let bytes_per_s = limit.filter(|limit| configured == 0 || *limit < configured).unwrap_or(configured);
-        if bytes_per_s != budget.bytes_per_s() {
-            tracing::debug!(
-                bytes_per_s,
-                p99_us = figures.latency_p99_us,
-                "changed the rate of background work"
-            );
-            budget.set_bytes_per_s(bytes_per_s);
+        let of_all = rates.map(|rates| rates.all).filter(|limit| configured == 0 || *limit < configured);
+        let (of_all, of_copies) = (of_all.unwrap_or(configured), rates.map_or(0, |rates| rates.copies));
+        for (budget, bytes_per_s, work) in [(all, of_all, "all"), (copies, of_copies, "copies")] {
+            if bytes_per_s != budget.bytes_per_s() {
+                tracing::debug!(work, bytes_per_s, p99_us, "changed the rate of background work");
+                budget.set_bytes_per_s(bytes_per_s);
+            }
         }
     }
 

@@ -1,31 +1,48 @@
-//! Adapts the rate of background work to the latency of clients. Pure: samples in, a rate out.
+//! Adapts the rate of background work to the latency of clients. Pure: samples in, rates out.
 //!
-//! The pacer learns the clients' p99 while little background work runs. While more runs and the p99 exceeds
-//! its target multiple, the pacer halves the rate. Otherwise it raises the rate by a quarter, to at most
-//! twice what the work uses. So new work begins slowly (as TCP does after a pause, RFC 7661).
+//! The pacer learns the clients' p99 while little background work runs. While the p99 exceeds its target
+//! multiple, the pacer halves the rate. While it is less than halfway to the target, the pacer raises the
+//! rate by a quarter, to at most twice what the work uses. So new work begins slowly (as TCP does after a
+//! pause, RFC 7661).
 //!
-//! Invariant: the rate stays at or above a floor at which copies end and merges keep up.
+//! Invariant: the rates stay at or above floors at which copies end and merges keep up.
 
 /// Lowest rate, in bytes a second.
-const FLOOR_BYTES_PER_S: u64 = 2 << 20;
+const FLOOR_BYTES_PER_S: u64 = 1 << 20;
 /// Bytes of background work that each appended byte may cause. A merge of a half-dead file reads two bytes
 /// and writes one for each byte that it frees.
 const WORK_PER_APPENDED: u64 = 4;
 /// Commands a second below which their 99th percentile means nothing.
 const COMMANDS_PER_S_MIN: u64 = 100;
-/// Number of samples over which the quiet p99 is averaged.
+/// Number of samples over which the quiet p99 is averaged while hardly any background work runs.
 const QUIET_SAMPLES: u64 = 8;
+/// The same while work runs at its floor. That work raises the p99, too, so the average follows slowly.
+const FLOOR_SAMPLES: u64 = 32;
+/// The same for samples below the average, whatever work runs.
+const FALLING_SAMPLES: u64 = 4;
 
-/// The figures of a node at one moment.
+/// The state of a node and of the cluster's clients at one moment.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Sample {
     /// Reading of the monotonic clock.
     pub(super) now_ms: u64,
-    /// Bytes of background work, and of appends, since the start.
+    /// Bytes of this node's background work since its start.
     pub(super) background_bytes: u64,
+    /// Bytes of this node's appends since its start.
     pub(super) appended_bytes: u64,
+    /// Commands a second of the clients of all nodes.
     pub(super) commands_per_s: u64,
+    /// 99th percentile of their latency.
     pub(super) p99_us: u64,
+}
+
+/// Limits of background work, in bytes a second.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Rates {
+    /// Limit of copies and verifications, which can wait.
+    pub(super) copies: u64,
+    /// Limit of all work, including merges, which must keep up with the appends.
+    pub(super) all: u64,
 }
 
 /// The state of the adaptation.
@@ -34,7 +51,7 @@ pub(super) struct Pacer {
     /// Target for the p99, in percent of the quiet one; 0: none.
     target_percent: u64,
     last: Sample,
-    /// Average p99 while background work ran at about the floor or below.
+    /// Estimate of the p99 without background work.
     quiet_us: Option<u64>,
     /// Present limit in bytes a second.
     limit: Option<u64>,
@@ -46,26 +63,51 @@ impl Pacer {
         Self { target_percent, ..Self::default() }
     }
 
-    /// Takes a sample. Returns the limit of background work in bytes a second; `None`: clients need none.
-    pub(super) fn limit(&mut self, now: Sample) -> Option<u64> {
+    /// Takes a sample. Returns the limits of background work; `None`: clients need none.
+    pub(super) fn rates(&mut self, now: Sample) -> Option<Rates> {
         let last = std::mem::replace(&mut self.last, now);
         let per_s = |bytes: u64| bytes.saturating_mul(1000) / (now.now_ms - last.now_ms).max(1);
         let used = per_s(now.background_bytes.saturating_sub(last.background_bytes));
         let appended = per_s(now.appended_bytes.saturating_sub(last.appended_bytes));
-        let floor = FLOOR_BYTES_PER_S.max(WORK_PER_APPENDED * appended);
+        let floor_of_all = FLOOR_BYTES_PER_S.max(WORK_PER_APPENDED * appended);
         if self.target_percent == 0 || now.commands_per_s < COMMANDS_PER_S_MIN {
             self.limit = None;
             return None;
         }
-        let suffers = self.quiet_us.is_some_and(|quiet_us| now.p99_us * 100 > quiet_us * self.target_percent);
-        // A p99 that stays high at the floor has another cause, and becomes the new quiet one.
-        if used <= floor + floor / 4 {
-            let quiet_us = self.quiet_us.unwrap_or(now.p99_us);
-            self.quiet_us = Some((quiet_us * (QUIET_SAMPLES - 1) + now.p99_us) / QUIET_SAMPLES);
+        let limit = self.next_limit(now.p99_us, used).max(FLOOR_BYTES_PER_S);
+        self.limit = Some(limit);
+        self.learn(now.p99_us, used, floor_of_all);
+        Some(Rates { copies: limit, all: limit.max(floor_of_all) })
+    }
+
+    /// Moves the quiet p99 towards a sample, unless background work may have raised that sample.
+    fn learn(&mut self, p99_us: u64, used: u64, floor: u64) {
+        let quiet_us = self.quiet_us.get_or_insert(p99_us);
+        let samples = if p99_us < *quiet_us {
+            // Background work never lowers the p99: the clients' load has fallen.
+            FALLING_SAMPLES
+        } else if used <= FLOOR_BYTES_PER_S / 2 {
+            QUIET_SAMPLES
+        } else if used <= floor + floor / 4 {
+            // A p99 that stays high at the floor has another cause.
+            FLOOR_SAMPLES
+        } else {
+            return;
+        };
+        *quiet_us = (*quiet_us * (samples - 1) + p99_us) / samples;
+    }
+
+    /// Returns the limit after a sample with this p99, in which the work took `used` bytes a second.
+    fn next_limit(&self, p99_us: u64, used: u64) -> u64 {
+        let limit = self.limit.unwrap_or(u64::MAX).min(2 * used);
+        let exceeds = |percent| self.quiet_us.is_some_and(|quiet_us| p99_us * 100 > quiet_us * percent);
+        if exceeds(self.target_percent) {
+            limit.min(used) / 2
+        } else if exceeds(self.target_percent.midpoint(100)) {
+            limit
+        } else {
+            (limit + limit / 4).min(2 * used)
         }
-        let raised = self.limit.map_or(u64::MAX, |limit| limit + limit / 4).min(2 * used);
-        self.limit = Some(if suffers { used / 2 } else { raised }.max(floor));
-        self.limit
     }
 }
 
@@ -75,28 +117,39 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// Runs a quiet node for 10 s, then work that wants 64 MiB a second for 90 s. `p99_us` returns the
-    /// latency at a rate in MiB a second. Returns the average rate of the last 40 s.
-    fn settled_rate(target_percent: u64, appended_mib: u64, p99_us: impl Fn(u64) -> u64) -> u64 {
+    /// Runs a quiet node for 10 s, then work that wants 64 MiB a second for 110 s. `limit_of` selects the
+    /// limit of that work, `p99_us` returns the latency at a rate in MiB a second. Returns the rate of each
+    /// second, in MiB.
+    fn run(
+        target_percent: u64,
+        appended_mib: u64,
+        limit_of: fn(Rates) -> u64,
+        p99_us: impl Fn(u64) -> u64,
+    ) -> Vec<u64> {
         let (mut pacer, mut now) =
             (Pacer::new(target_percent), Sample { commands_per_s: 1000, ..Sample::default() });
         let mut limit = None;
-        let rates = (0..100).map(|second| {
+        let rates = (0..120).map(|second| {
             let used = if second < 10 { 0 } else { limit.unwrap_or(u64::MAX).min(64 * MIB) };
             now.now_ms += 1000;
             now.background_bytes += used;
             now.appended_bytes += appended_mib * MIB;
             now.p99_us = p99_us(used / MIB);
-            limit = pacer.limit(now);
-            used
+            limit = pacer.rates(now).map(limit_of);
+            used / MIB
         });
-        rates.collect::<Vec<_>>()[60..].iter().sum::<u64>() / 40 / MIB
+        rates.collect()
+    }
+
+    /// Returns the average rate of merges in the last 40 s.
+    fn settled_rate(target_percent: u64, appended_mib: u64, p99_us: impl Fn(u64) -> u64) -> u64 {
+        run(target_percent, appended_mib, |rates| rates.all, p99_us)[80..].iter().sum::<u64>() / 40
     }
 
     #[test]
-    fn work_settles_near_the_rate_that_doubles_the_p99() {
+    fn work_settles_below_the_rate_that_doubles_the_p99() {
         let rate = settled_rate(200, 0, |rate| 1000 + 50 * rate);
-        assert!((12..=20).contains(&rate), "{rate}");
+        assert!((10..=20).contains(&rate), "{rate}");
         assert_eq!(settled_rate(0, 0, |rate| 1000 + 50 * rate), 64, "without a target");
     }
 
@@ -107,15 +160,37 @@ mod tests {
     }
 
     #[test]
-    fn new_work_begins_slowly() {
+    fn new_work_never_overshoots_the_target() {
         settled_rate(200, 0, |rate| {
-            assert!(rate <= 30, "the p99 has doubled at 20 MiB/s, and the work ran at {rate}");
+            assert!(rate <= 20, "the p99 has doubled at 20 MiB/s, and the work ran at {rate}");
             1000 + 50 * rate
         });
     }
 
     #[test]
+    fn high_p99_of_a_former_load_is_forgotten_while_steady_work_runs() {
+        let (mut pacer, mut now) = (Pacer::new(200), Sample { commands_per_s: 1000, ..Sample::default() });
+        let mut limit_after = |seconds, used, p99_us| {
+            let next = |_| {
+                now.now_ms += 1000;
+                now.background_bytes += used;
+                pacer.rates(Sample { p99_us, ..now }).unwrap().copies
+            };
+            (0..seconds).map(next).collect::<Vec<_>>().pop().unwrap()
+        };
+        limit_after(10, 0, 50_000);
+        assert_eq!(limit_after(30, 4 * MIB, 1000), 8 * MIB);
+        assert_eq!(limit_after(1, 8 * MIB, 3000), 4 * MIB);
+    }
+
+    #[test]
     fn merges_keep_up_with_writes() {
         assert!(settled_rate(200, 10, |rate| 1000 + rate.pow(3)) >= 40);
+    }
+
+    #[test]
+    fn writes_do_not_raise_the_floor_of_copies() {
+        let rates = run(200, 10, |rates| rates.copies, |rate| if rate == 0 { 1000 } else { 9000 });
+        assert!(rates[10..30].iter().all(|rate| *rate == 1), "{rates:?}");
     }
 }

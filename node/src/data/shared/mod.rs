@@ -98,7 +98,7 @@ pub(crate) struct Shared {
     pub(crate) expired_keys: AtomicU64,
     /// Counts of the operations on the keys that this node is primary of.
     pub(crate) heat: Heat,
-    /// Rate budget of all background work of this node, including merges.
+    /// Rate budget of copies and verifications: a part of that of all background work, which includes merges.
     pub(crate) background: Budget,
     pub(crate) notices: Notices,
     pub(crate) progress: Progress,
@@ -127,7 +127,7 @@ impl Shared {
             notifications: Notifications::default(),
             expired_keys: AtomicU64::default(),
             heat: Heat::default(),
-            background: engine.budget().whole().clone(),
+            background: engine.budget().whole().part(0),
             notices,
             progress,
             refusals: peers.refusals(),
