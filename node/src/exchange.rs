@@ -7,7 +7,7 @@
 //! one time.
 //!
 //! Answers to operations that were started on a thread of clients are left in the mail of that thread, so
-//! that one wake-up delivers many.
+//! that one wake-up delivers many. The task that started an operation holds its [`Ticket`].
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use crate::kv::Answer;
+use crate::kv::{Answer, Failure};
 
 /// A thread or task that sleeps while it has nothing to do, or a queue that is sent at the end of a batch.
 pub(crate) trait Sleeper: Send + Sync + 'static {
@@ -68,7 +68,7 @@ pub(crate) fn wake<S: Sleeper>(sleeper: &Arc<S>) {
 }
 
 /// Runs `work` as one batch, or as a part of the batch in which it is called.
-pub(crate) fn batch<T>(work: impl FnOnce() -> T) -> T {
+pub fn batch<T>(work: impl FnOnce() -> T) -> T {
     let begins = BATCH.with_borrow_mut(|batch| {
         let begins = batch.is_none();
         batch.get_or_insert_default();
@@ -167,12 +167,54 @@ impl AnswerSender {
     }
 }
 
+/// An operation in flight. Cheap if the answer is available at once.
+#[derive(Debug)]
+pub enum Ticket {
+    /// The answer is available.
+    Ready(Answer),
+    /// The answer is outstanding.
+    Waiting {
+        /// Receives the answer; a dropped sender means [`Failure::Unknown`].
+        answer: oneshot::Receiver<Answer>,
+        /// Whether the operation has its place in the order of its key. The same connection may then submit
+        /// later writes without waiting for the answer.
+        ordered: bool,
+    },
+}
+
+impl Ticket {
+    /// Returns the bytes of the answer; 0 while it is outstanding.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Ready(Ok(outcome)) => outcome.bytes(),
+            Self::Ready(Err(_)) | Self::Waiting { .. } => 0,
+        }
+    }
+
+    /// Waits for the answer.
+    ///
+    /// # Errors
+    /// The failure of the operation; [`Failure::Unknown`] if the node dropped the operation without an
+    /// answer.
+    pub async fn wait(self) -> Answer {
+        match self {
+            Self::Ready(answer) => answer,
+            Self::Waiting { answer, .. } => answer.await.unwrap_or_else(|_| Err(abandoned())),
+        }
+    }
+}
+
+/// Returns the failure that a dropped sender means.
+pub(crate) fn abandoned() -> Failure {
+    Failure::Unknown("the node gave the operation up before it was answered".to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::*;
-    use crate::kv::{Failure, Outcome};
+    use crate::kv::Outcome;
 
     #[derive(Default)]
     struct Counting(AtomicUsize);

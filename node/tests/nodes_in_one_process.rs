@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_node::config::Settings;
-use caskade_node::kv::{Action, Condition, Deadline, ExpiryPolicy, Failure, Operation, Outcome, Ticket};
+use caskade_node::exchange::Ticket;
+use caskade_node::kv::{Action, Condition, Deadline, ExpiryPolicy, Failure, Operation, Outcome};
 use caskade_node::runtime::Node;
 use caskade_node::supervise::Supervisor;
 use tokio::net::TcpListener;

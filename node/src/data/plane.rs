@@ -27,8 +27,9 @@ use crate::api::{HotKeys, PartitionLoads, StoreFile, Task};
 use crate::channels::Channels;
 use crate::cluster::state::ClusterState;
 use crate::cluster::time::TimeReport;
+use crate::exchange::Ticket;
 use crate::id::{Incarnation, Partition};
-use crate::kv::{Failure, Newest, Operation, Ticket};
+use crate::kv::{Failure, Newest, Operation};
 use crate::net::Refusals;
 use crate::tracking::Tracking;
 

@@ -17,8 +17,9 @@ use crate::api::{HealStats, NodeRow, Nodes, PeerStats, Status, Task, TaskOrder};
 use crate::channels::{Channels, Message};
 use crate::data::{ChangesQuery, KeyRange, KeysInOrder, LookBack, NewRecords, Notifications};
 use crate::documents::{Document, DocumentName};
+use crate::exchange::Ticket;
 use crate::id::{Epoch, Incarnation, NodeId};
-use crate::kv::{Failure, Newest, Operation, ScanPage, Ticket};
+use crate::kv::{Failure, Newest, Operation, ScanPage};
 use crate::tracking::Tracking;
 
 /// A snapshot of the cluster, as the `CLUSTER` commands report it.

@@ -15,7 +15,8 @@ use tokio::sync::oneshot::error::TryRecvError;
 
 use super::order::{Claims, KeyHash};
 use super::stats::{CallTally, Stats, Tally};
-use crate::kv::{Answer, Ticket, abandoned};
+use crate::exchange::{Ticket, abandoned};
+use crate::kv::Answer;
 
 /// Bytes of output from which on no further request is started until they are written.
 pub(super) const OUT_BYTES_MAX: usize = 256 * 1024;

@@ -24,10 +24,10 @@ use crate::clock::wall_ms;
 use crate::config::Settings;
 use crate::data::{ChangesQuery, KeyRange, KeysInOrder, NewRecords, Notifications};
 use crate::documents::{Document, DocumentName, Documents};
+use crate::exchange::Ticket;
 use crate::id::{Epoch, NodeId};
 use crate::kv::{
-    Action, At, Concluded, Effect, Entry, Failure, Newest, Operation, Outcome, ScanPage, Ticket, conclude,
-    evaluate,
+    Action, At, Concluded, Effect, Entry, Failure, Newest, Operation, Outcome, ScanPage, conclude, evaluate,
 };
 use crate::tracking::Tracking;
 

@@ -15,7 +15,7 @@ mod increase;
 mod marks;
 mod number;
 mod outcome;
-mod ticket;
+mod results;
 mod transaction;
 mod two_phase;
 
@@ -31,7 +31,6 @@ pub use increase::{Amount, Increase};
 pub use marks::{CLIENT_FLAGS, Fetch, Recache, STALE, WIN_SENT, WON};
 pub use number::parse_integer;
 pub use outcome::{ActionError, Effect, Entry, Failure, Meta, Outcome};
-pub(crate) use ticket::abandoned;
-pub use ticket::{Answer, CURSOR_MAX, Newest, ScanPage, Ticket};
+pub use results::{Answer, CURSOR_MAX, Newest, ScanPage};
 pub use transaction::{Concluded, NewEntry, STEPS_MAX, Step, Transaction, check_created, conclude};
 pub use two_phase::{Share, TransactionId, TwoPhase};

@@ -20,6 +20,7 @@ use crate::cluster::view;
 use crate::config::{self, Redirect};
 use crate::data::{ChangesQuery, KeyRange, KeysInOrder, LookBack, NewRecords, Notifications, Plane};
 use crate::documents::{Document, DocumentName};
+use crate::exchange::Ticket;
 use crate::frontend::context::FrontEndContext;
 use crate::frontend::keyspace::{
     AdminRequest, ClientPlace, ClusterSlots, Keyspace, NodeStats, SlotNode, SlotRange,
@@ -28,7 +29,7 @@ use crate::frontend::security::Security;
 use crate::frontend::threads::ClientThreads;
 use crate::frontend::{http, memcached, resp};
 use crate::id::{Epoch, Partition};
-use crate::kv::{Failure, Newest, Operation, ScanPage, Ticket};
+use crate::kv::{Failure, Newest, Operation, ScanPage};
 use crate::logging;
 #[cfg(all(feature = "mutations", debug_assertions))]
 use crate::supervise::Part;

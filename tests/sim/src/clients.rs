@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_engine::slots::{Partition, partition_of};
+use caskade_node::exchange::Ticket;
 use caskade_node::kv::{
     Action, Answer, Comparison, Condition, Deadline, ExpireCondition, ExpiryPolicy, Failure, Operation,
-    Outcome, Step, Ticket, Transaction,
+    Outcome, Step, Transaction,
 };
 use caskade_node::runtime::Node;
 use parking_lot::Mutex;

@@ -22,9 +22,9 @@ use crate::data::execute::Executed;
 use crate::data::heal::Healer;
 use crate::data::message::{Answer, MESSAGE_BYTES_MAX, Request};
 use crate::data::shared::{Shared, Waiting, full};
-use crate::exchange::AnswerSender;
+use crate::exchange::{AnswerSender, Ticket};
 use crate::id::{Epoch, Partition};
-use crate::kv::{Action, Failure, Operation, Outcome, Ticket};
+use crate::kv::{Action, Failure, Operation, Outcome};
 use crate::mutation::{Mutation, planted};
 use crate::net::{CallError, Class, Responder, wire};
 

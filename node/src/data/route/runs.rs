@@ -19,8 +19,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::forwards::Receive;
 use super::router::Router;
 use crate::data::shared::{Waiting, full};
-use crate::exchange::AnswerSender;
-use crate::kv::{Action, Answer, Failure, Newest, Operation, Outcome, Step, Ticket, Transaction};
+use crate::exchange::{AnswerSender, Ticket};
+use crate::kv::{Action, Answer, Failure, Newest, Operation, Outcome, Step, Transaction};
 
 /// Maximum number of writes of one run.
 const RUN_WRITES_MAX: usize = 1024;

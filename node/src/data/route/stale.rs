@@ -7,7 +7,8 @@ use caskade_engine::slots::partition_of;
 
 use super::router::Router;
 use crate::data::ask::damaged;
-use crate::kv::{At, Failure, Operation, Outcome, Ticket, evaluate};
+use crate::exchange::Ticket;
+use crate::kv::{At, Failure, Operation, Outcome, evaluate};
 use crate::partition::entry;
 
 impl Router {

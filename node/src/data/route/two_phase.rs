@@ -17,11 +17,11 @@ use tokio::time::Instant;
 
 use super::router::Router;
 use crate::data::shared::full;
-use crate::exchange::AnswerSender;
+use crate::exchange::{AnswerSender, Ticket};
 use crate::id::Partition;
 use crate::kv::{
-    Action, At, Concluded, Entry, Failure, Operation, Outcome, Share, Ticket, Transaction, TransactionId,
-    TwoPhase, conclude,
+    Action, At, Concluded, Entry, Failure, Operation, Outcome, Share, Transaction, TransactionId, TwoPhase,
+    conclude,
 };
 use crate::mutation::{Mutation, planted};
 use crate::partition::{OUTCOME_BYTES_MAX, READ_BYTES_MAX, Unfinished, check_size, journal_key};

@@ -5,8 +5,9 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 
+use crate::exchange::Ticket;
 use crate::frontend::keyspace::Keyspace;
-use crate::kv::{Action, Failure, Meta, Operation, Outcome, Ticket};
+use crate::kv::{Action, Failure, Meta, Operation, Outcome};
 
 /// Keys of one page.
 const PAGE_KEYS: usize = 500;

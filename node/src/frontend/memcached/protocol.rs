@@ -17,6 +17,7 @@ use super::reply::{Shape, Writer, failure_text};
 use super::request::{Fetch, Foreign, Request};
 use super::state::ServerState;
 use super::{listing, stats};
+use crate::exchange::Ticket;
 use crate::frontend::context::FrontEndContext;
 use crate::frontend::flush::flush;
 use crate::frontend::keyspace::Keyspace;
@@ -24,7 +25,7 @@ use crate::frontend::order::KeyHash;
 use crate::frontend::pipeline::{Pending, PendingReply, answer_of, poll_settled, settle};
 use crate::frontend::protocol::{Accepted, ClientProtocol, Halt};
 use crate::frontend::server;
-use crate::kv::{Action, Answer, Operation, Ticket};
+use crate::kv::{Action, Answer, Operation};
 
 type Pipeline = crate::frontend::pipeline::Pipeline<Waiting>;
 

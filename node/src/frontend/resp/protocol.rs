@@ -22,6 +22,7 @@ use super::reply::{Waiting, What, count_read, encode_many, encode_one, large_val
 use super::state::ServerState;
 use super::written::Written;
 use crate::channels::Subscriber;
+use crate::exchange::Ticket;
 use crate::frontend::clients::Pause;
 use crate::frontend::context::FrontEndContext;
 use crate::frontend::keyspace::Keyspace;
@@ -30,7 +31,6 @@ use crate::frontend::pipeline::{Pending, answer_of};
 use crate::frontend::protocol::{Accepted, ClientProtocol, Halt, Interrupt, Place};
 use crate::frontend::stats::{Ended, Tally};
 use crate::frontend::{server, slowlog};
-use crate::kv::Ticket;
 
 type Pipeline = crate::frontend::pipeline::Pipeline<Waiting>;
 

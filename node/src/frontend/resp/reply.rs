@@ -21,9 +21,10 @@ use super::caching::Seen;
 use super::encoder::{Encoder, Protocol};
 use super::lcs::Lcs;
 use crate::api::dump;
+use crate::exchange::{Ticket, abandoned};
 use crate::frontend::pipeline::{LARGE_BYTES, PendingReply, answer_of, poll_settled, settle};
 use crate::frontend::stats::Tally;
-use crate::kv::{Answer, Entry, Failure, Outcome, Ticket, abandoned, digest, parse_integer};
+use crate::kv::{Answer, Entry, Failure, Outcome, digest, parse_integer};
 
 /// Longest value that Redis keeps within its object.
 const EMBEDDED_BYTES_MAX: usize = 44;

@@ -10,15 +10,14 @@ use bytes::Bytes;
 use super::command::Command;
 use super::context::{Collected, Context, Handled, Within, later};
 use super::errors::{integer, syntax_error};
+use crate::exchange::Ticket;
 use crate::frontend::flush::flush;
 use crate::frontend::keyspace::Keyspace;
 use crate::frontend::resp::number::parse_u64;
 use crate::frontend::resp::parser::{Args, OwnedArgs};
 use crate::frontend::resp::reply::Refusal;
 use crate::glob;
-use crate::kv::{
-    Action, CURSOR_MAX, Failure, Operation, Outcome, STEPS_MAX, ScanPage, Step, Ticket, Transaction,
-};
+use crate::kv::{Action, CURSOR_MAX, Failure, Operation, Outcome, STEPS_MAX, ScanPage, Step, Transaction};
 
 /// Maximum keys that one SCAN examines, to bound its memory and time.
 const SCAN_COUNT_MAX: usize = 10_000;

@@ -10,6 +10,7 @@ use tokio::sync::oneshot;
 use super::command::CommandTable;
 use super::copies::Copies;
 use super::optimistic::QueuedScript;
+use crate::exchange::Ticket;
 use crate::frontend::keyspace::Keyspace;
 use crate::frontend::resp::client::Client;
 use crate::frontend::resp::encoder::Encoder;
@@ -17,7 +18,7 @@ pub(super) use crate::frontend::resp::reply::Later;
 use crate::frontend::resp::reply::{Gather, Refusal, Room, Shape, write_error};
 use crate::frontend::resp::state::ServerState;
 use crate::frontend::stats::Tally;
-use crate::kv::{Action, Answer, Operation, Step, Ticket, Transaction};
+use crate::kv::{Action, Answer, Operation, Step, Transaction};
 
 /// State of server and connection for a handler.
 pub(in crate::frontend::resp) struct Context<'a> {

@@ -22,6 +22,7 @@ use super::errors::{integer, syntax_error};
 use super::optimistic::{CONTENDED, QueuedScript, REPEAT_MAX, read, versions};
 use super::properties;
 use super::transactions::{self, Part};
+use crate::exchange::Ticket;
 use crate::frontend::resp::client::Client;
 use crate::frontend::resp::encoder::{Encoder, Protocol};
 use crate::frontend::resp::parser::{Args, OwnedArgs};
@@ -30,7 +31,7 @@ use crate::frontend::resp::reply_tree;
 use crate::frontend::resp::scripts::Call;
 use crate::frontend::resp::state::ServerState;
 use crate::frontend::stats::Tally;
-use crate::kv::{Action, Newest, Operation, Outcome, STEPS_MAX, Step, Ticket, Transaction};
+use crate::kv::{Action, Newest, Operation, Outcome, STEPS_MAX, Step, Transaction};
 use crate::script::{Argument, Commands, Program, Reply, Script};
 
 const BARRED: &str = "ERR This Redis command is not allowed from script";

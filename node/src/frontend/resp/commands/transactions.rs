@@ -17,12 +17,13 @@ use super::context::{Collected, Context, GoOn, Handled, Later, Reply, Within, la
 use super::errors::{cross_slot, unfitting};
 use super::{all_keys, audit, auth, optimistic};
 use crate::access::Session;
+use crate::exchange::Ticket;
 use crate::frontend::resp::client::{Executed, Queue, Watched};
 use crate::frontend::resp::encoder::{Encoder, Protocol};
 use crate::frontend::resp::parser::{Args, OwnedArgs};
 use crate::frontend::resp::reply::{Refusal, What, write_error};
 use crate::frontend::stats::Tally;
-use crate::kv::{Action, Failure, Operation, Outcome, STEPS_MAX, Ticket, Transaction};
+use crate::kv::{Action, Failure, Operation, Outcome, STEPS_MAX, Transaction};
 
 /// Maximum commands of one transaction.
 const QUEUED_MAX: usize = STEPS_MAX;
