@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_engine::slots::{Partition, partition_of};
-use caskade_node::exchange::Ticket;
+use caskade_node::exchange::{self, Ticket};
 use caskade_node::kv::{
     Action, Answer, Comparison, Condition, Deadline, ExpireCondition, ExpiryPolicy, Failure, Operation,
     Outcome, Step, Transaction,
@@ -32,7 +32,7 @@ const COUNTERS: u64 = 3;
 /// Numbers of keys that expire, and of pairs of keys that are written together.
 const EXPIRING: u64 = 5;
 const PAIRS: u64 = 2;
-/// Maximum number of writes that a client sends without waiting for a reply.
+/// Maximum number of requests that a client sends without waiting for a reply.
 const PIPELINE_MAX: usize = 6;
 /// Runs of a script before its client gives up.
 const SCRIPT_TRIES: usize = 5;
@@ -128,17 +128,18 @@ impl Clients {
                 let running = self.world.lock().running();
                 running.choose(&mut rng).copied()
             };
-            if let Some(node) = node
-                && rng.random_ratio(1, 8)
-            {
-                self.write_in_pipeline(&mut rng, node).await;
-            } else if let Some(node) = node {
-                let ask = if self.world.lock().leaves_alone(node, &key) { Ask::Read } else { ask };
-                let patience = if ask == Ask::Read { READ_PATIENCE_MS } else { WRITE_PATIENCE_MS };
-                let patience = patience.choose(&mut rng).copied().unwrap_or_default();
-                let patience = Duration::from_millis(patience);
-                let reply = self.ask(node, key.clone(), ask.clone(), patience).await;
-                self.follow_up(&mut rng, key, &ask, &reply).await;
+            let Some(node) = node else { continue };
+            match rng.random_range(0..16) {
+                0 | 1 => self.write_in_pipeline(&mut rng, node).await,
+                2 => self.read_in_pipeline(&mut rng, node).await,
+                _ => {
+                    let ask = if self.world.lock().leaves_alone(node, &key) { Ask::Read } else { ask };
+                    let patience = if ask == Ask::Read { READ_PATIENCE_MS } else { WRITE_PATIENCE_MS };
+                    let patience = patience.choose(&mut rng).copied().unwrap_or_default();
+                    let reply =
+                        self.ask(node, key.clone(), ask.clone(), Duration::from_millis(patience)).await;
+                    self.follow_up(&mut rng, key, &ask, &reply).await;
+                }
             }
         }
     }
@@ -189,9 +190,16 @@ impl Clients {
             1 => Ask::Set(self.value(1), When::Absent),
             _ => Ask::Set(self.value(1), When::Always),
         };
-        let asks = (0..rng.random_range(2..=PIPELINE_MAX)).map(|_| ask(rng)).collect();
+        let asks = (0..rng.random_range(2..=PIPELINE_MAX)).map(|_| (key.clone(), ask(rng))).collect();
         let patience = WRITE_PATIENCE_MS.choose(rng).copied().unwrap_or_default();
-        self.ask_in_order(node, key, asks, Duration::from_millis(patience)).await;
+        self.ask_in_order(node, asks, Duration::from_millis(patience)).await;
+    }
+
+    /// Sends reads of several keys to a node at once, which forwards them together.
+    async fn read_in_pipeline(&self, rng: &mut StdRng, node: usize) {
+        let asks = (0..rng.random_range(2..=PIPELINE_MAX)).map(|_| (self.choose(rng).0, Ask::Read)).collect();
+        let patience = READ_PATIENCE_MS.choose(rng).copied().unwrap_or_default();
+        self.ask_in_order(node, asks, Duration::from_millis(patience)).await;
     }
 
     fn choose(&self, rng: &mut StdRng) -> (Bytes, Ask) {
@@ -286,17 +294,12 @@ impl Clients {
     /// Asks a node, and records its reply or the time-out.
     pub async fn ask(&self, number: usize, key: Bytes, ask: Ask, patience: Duration) -> Reply {
         let number = self.node_for(number, &key, &ask);
-        self.ask_in_order(number, key, vec![ask], patience).await.pop().unwrap_or(Reply::Refused)
+        self.ask_in_order(number, vec![(key, ask)], patience).await.pop().unwrap_or(Reply::Refused)
     }
 
-    /// Sends requests for one key to a node without waiting for replies, and records these or the time-out.
-    async fn ask_in_order(
-        &self,
-        number: usize,
-        key: Bytes,
-        asks: Vec<Ask>,
-        patience: Duration,
-    ) -> Vec<Reply> {
+    /// Sends reads, or writes of one key, to a node without waiting for replies. Records the replies or the
+    /// time-out.
+    async fn ask_in_order(&self, number: usize, asks: Vec<(Bytes, Ask)>, patience: Duration) -> Vec<Reply> {
         let process = {
             let world = self.world.lock();
             let of = &world.nodes[number];
@@ -304,21 +307,24 @@ impl Clients {
             process.map(|process| (process.node.clone(), process.host.clone(), of.id, of.log.generation()))
         };
         let Some((node, host, id, generation)) = process else { return Vec::new() };
-        let partition = partition_of(&halves(&key).0);
-        let sends_on = || node.plane.state().primary(partition) != Some(id);
-        let sent_on = sends_on();
+        let sends_on = |key: &[u8]| node.plane.state().primary(partition_of(&halves(key).0)) != Some(id);
         self.open.fetch_add(1, Ordering::SeqCst);
-        let pipeline = if asks.len() > 1 { self.pipelines.fetch_add(1, Ordering::SeqCst) + 1 } else { 0 };
+        let only_reads = asks.iter().all(|(_, ask)| ask.reads());
+        let pipeline =
+            if asks.len() > 1 && !only_reads { self.pipelines.fetch_add(1, Ordering::SeqCst) + 1 } else { 0 };
         let (requests, calls): (Vec<_>, Vec<_>) = asks
             .into_iter()
-            .map(|ask| {
+            .map(|(key, ask)| {
                 let (sender, answer) = oneshot::channel();
-                ((ask.clone(), sender), (ask, self.stamp(), answer))
+                ((key.clone(), ask.clone(), sender), (sends_on(&key), key, ask, self.stamp(), answer))
             })
             .unzip();
-        host.spawn(submit_in_order(node.clone(), key.clone(), requests));
+        match only_reads {
+            true => host.spawn(submit_reads(node.clone(), requests)),
+            false => host.spawn(submit_in_order(node.clone(), requests)),
+        };
         let (until, mut replies) = (Instant::now() + patience, Vec::new());
-        for (ask, called, answer) in calls {
+        for (sent_on, key, ask, called, answer) in calls {
             let reply = match tokio::time::timeout_at(until, answer).await {
                 Ok(Ok(Ok(outcome))) => reply(&ask, outcome),
                 Ok(Ok(Err(Failure::Refused(_) | Failure::Action(_) | Failure::NoRoom(_)))) => Reply::Refused,
@@ -329,11 +335,11 @@ impl Clients {
             }
             tracing::info!("client: node {number} {key:?} {ask:?} -> {reply:?}");
             replies.push(reply.clone());
-            let side = Side { generation, sent_on: sent_on || sends_on(), lost: false };
+            let side = Side { generation, sent_on: sent_on || sends_on(&key), lost: false };
             let answered = self.stamp();
             self.history
                 .lock()
-                .add(key.clone(), Event { ask, called, answered, reply, node: number, pipeline, side });
+                .add(key, Event { ask, called, answered, reply, node: number, pipeline, side });
         }
         self.open.fetch_sub(1, Ordering::SeqCst);
         replies
@@ -432,11 +438,22 @@ fn submit(node: &Node, key: &[u8], ask: &Ask) -> Ticket {
     node.plane.submit(Operation { key, action })
 }
 
+/// A key, an operation on it, and the receiver of the answer.
+type Request = (Bytes, Ask, oneshot::Sender<Answer>);
+
+/// Starts reads as a thread of clients does: all in one batch.
+async fn submit_reads(node: Arc<Node>, requests: Vec<Request>) {
+    let start = |(key, ask, sender): Request| (submit(&node, &key, &ask), sender);
+    for (ticket, sender) in exchange::batch(|| requests.into_iter().map(start).collect::<Vec<_>>()) {
+        drop(sender.send(ticket.wait().await));
+    }
+}
+
 /// Starts operations on one key as a connection does: the next one at once if the one before has its place in
 /// the key's order, else after its answer.
-async fn submit_in_order(node: Arc<Node>, key: Bytes, requests: Vec<(Ask, oneshot::Sender<Answer>)>) {
+async fn submit_in_order(node: Arc<Node>, requests: Vec<Request>) {
     let mut waiting = Vec::new();
-    for (ask, sender) in requests {
+    for (key, ask, sender) in requests {
         let ticket = match ask {
             Ask::AddByScript(n) => Ticket::Ready(add_by_script(&node, &key, n).await),
             ask => submit(&node, &key, &ask),

@@ -16,7 +16,13 @@ const DISK: u64 = 40;
 const BUG_SEEDS_MAX: u64 = 2_000;
 /// Bugs that few seeds show, each with the first such seed, which is tried before the search. A change of the
 /// node's timing moves these seeds: the search then takes minutes, and prints the new ones.
-const RARE_BUGS: [(&str, u64); 3] = [("SplitBatch", 1101), ("HideAbandoned", 344), ("NoFencing", 88)];
+const RARE_BUGS: [(&str, u64); 5] = [
+    ("SplitBatch", 355),
+    ("HideAbandoned", 205),
+    ("RevealPrepared", 167),
+    ("ForgetEarly", 120),
+    ("NoFencing", 76),
+];
 
 fn simulate(args: &[&str]) -> (bool, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_caskade-sim")).args(args).output();
