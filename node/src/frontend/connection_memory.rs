@@ -7,7 +7,7 @@
 //!   nothing for [`ClientLimits::idle_s`] seconds. After [`RELEASE_AFTER`] without traffic a connection frees
 //!   its unused buffers.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,8 +26,6 @@ pub(super) const NO_MEMORY: &str = "out of memory: the requests and replies of a
     executed. Send less at once, or raise client_buffer_bytes";
 /// Bytes that a connection may always hold in memory.
 const SMALL_BYTES: u64 = 64 * 1024;
-/// Bytes of one write to the socket; each write must make progress in time.
-const PIECE_BYTES: usize = 256 * 1024;
 /// Read buffer of a connection with little input, in bytes: most commands fit.
 const ROOM_LEAST: usize = 1024;
 /// Read buffer of a connection that fills its buffer repeatedly, in bytes.
@@ -143,15 +141,19 @@ impl ConnectionMemory {
         stream: &mut (impl AsyncWrite + Unpin),
         parts: [&[u8]; 3],
     ) -> io::Result<()> {
-        for piece in parts.into_iter().flat_map(|part| part.chunks(PIECE_BYTES)) {
-            let mut left = piece;
-            while !left.is_empty() {
-                let taken = self.in_time(stream.write(left)).await?;
-                if taken == 0 {
-                    return Err(io::ErrorKind::WriteZero.into());
-                }
-                left = left.get(taken..).unwrap_or_default();
+        let mut parts = parts.map(IoSlice::new);
+        let count = parts.iter().rposition(|part| !part.is_empty()).map_or(0, |last| last + 1);
+        let mut left = &mut parts[..count];
+        while !left.is_empty() {
+            // A write returns when the socket is full, so the time limit holds for each step of progress.
+            let taken = match &*left {
+                [only] => self.in_time(stream.write(only)).await?,
+                several => self.in_time(stream.write_vectored(several)).await?,
+            };
+            if taken == 0 {
+                return Err(io::ErrorKind::WriteZero.into());
             }
+            IoSlice::advance_slices(&mut left, taken);
         }
         self.in_time(stream.flush()).await
     }
