@@ -27,6 +27,7 @@ use libp2p::identity::Keypair;
 use libp2p::{PeerId, noise};
 use sha2::Sha256;
 
+use super::cork::Corked;
 use super::pending_admissions;
 use crate::identity::ClusterSecret;
 
@@ -84,7 +85,7 @@ impl AdmissionError {
     }
 }
 
-/// The upgrade: Noise, then the proofs.
+/// The upgrade: Noise, then the proofs. Its output is for a multiplexer only: see [`Corked`].
 #[derive(Clone)]
 pub(super) struct Admission {
     noise: noise::Config,
@@ -231,7 +232,8 @@ impl UpgradeInfo for Admission {
     }
 }
 
-type Upgrading<T> = Pin<Box<dyn Future<Output = Result<(PeerId, noise::Output<T>), AdmissionError>> + Send>>;
+type Upgrading<T> =
+    Pin<Box<dyn Future<Output = Result<(PeerId, Corked<noise::Output<T>>), AdmissionError>> + Send>>;
 
 /// Limits the time of an upgrade.
 async fn bounded<O>(upgrade: impl Future<Output = Result<O, AdmissionError>>) -> Result<O, AdmissionError> {
@@ -245,7 +247,7 @@ impl<T> InboundConnectionUpgrade<T> for Admission
 where
     T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    type Output = (PeerId, noise::Output<T>);
+    type Output = (PeerId, Corked<noise::Output<T>>);
     type Error = AdmissionError;
     type Future = Upgrading<T>;
 
@@ -254,7 +256,7 @@ where
             let upgrade = async {
                 let (peer, mut stream) = self.noise.clone().upgrade_inbound(socket, "/noise").await?;
                 self.prove_as_acceptor(&mut stream, peer).await?;
-                Ok((peer, stream))
+                Ok((peer, Corked::new(stream)))
             };
             bounded(upgrade).await
         })
@@ -265,7 +267,7 @@ impl<T> OutboundConnectionUpgrade<T> for Admission
 where
     T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    type Output = (PeerId, noise::Output<T>);
+    type Output = (PeerId, Corked<noise::Output<T>>);
     type Error = AdmissionError;
     type Future = Upgrading<T>;
 
@@ -274,7 +276,7 @@ where
             let upgrade = async {
                 let (peer, mut stream) = self.noise.clone().upgrade_outbound(socket, "/noise").await?;
                 self.prove_as_dialer(&mut stream, peer).await?;
-                Ok((peer, stream))
+                Ok((peer, Corked::new(stream)))
             };
             bounded(upgrade).await
         })

@@ -15,6 +15,7 @@ mod admission;
 mod answer;
 mod call;
 mod config;
+mod cork;
 mod error;
 #[cfg(any(test, feature = "internals"))]
 pub(crate) mod fuzz;
