@@ -38,8 +38,9 @@ class Servers:
     founder: str = ""
 
     def cpu_s(self):
+        """Returns utime + stime of the servers and of their ended children, such as one that rewrote a log."""
         fields = (Path(f"/proc/{pid}/stat").read_text().rsplit(") ", 1)[1].split() for pid in self.pids)
-        return sum(int(field[11]) + int(field[12]) for field in fields) / os.sysconf("SC_CLK_TCK")
+        return sum(int(ticks) for field in fields for ticks in field[11:15]) / os.sysconf("SC_CLK_TCK")
 
 
 def free_port():
@@ -231,6 +232,7 @@ def join(stack):
         nodes = caskade(stack, 3)
         port = nodes.ports[0]
         run(*caskctl(port, "bench -t W -s 100 -n 1000000 -c 16 -P 64 --seed 2"), check=True)
+        wait_until_idle(nodes)
         rate = int(bench(port, "-n 50000")[1] / 2)
         # At the default pace, the join takes longer than these six seconds.
         half = f"--rate {rate} -n {6 * rate}"
