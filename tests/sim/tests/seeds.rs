@@ -83,24 +83,6 @@ fn full_disks_refuse_writes_and_nothing_else_and_recover_without_a_restart() {
     must_be_clean("disk", DISK);
 }
 
-fn seed_must_be_clean(faults: &str, seed: &str) {
-    let (clean, output) = simulate(&["--faults", faults, "--from", seed, "--seeds", "1"]);
-    assert!(clean, "{output}");
-}
-
-/// In these seeds a node with a slow disk becomes primary, and has a copy to make.
-#[test]
-fn new_primary_waits_for_the_appends_of_its_former_role() {
-    seed_must_be_clean("mixed", "100655");
-    seed_must_be_clean("mixed", "202077");
-}
-
-#[test]
-fn history_that_a_full_disk_removed_is_not_claimed_after_a_restart() {
-    seed_must_be_clean("disk", "204068");
-    seed_must_be_clean("mixed", "205609");
-}
-
 /// Returns a seed that shows a planted bug, or the output of the search that found none.
 fn find(bug: &str, from: u64, seeds: u64) -> Result<u64, String> {
     let (clean, output) =

@@ -26,6 +26,8 @@ use crate::id::{ClusterId, NodeId};
 use crate::kv::{self, Action, Condition, ExpiryPolicy, Failure, Outcome, Step, Transaction};
 use crate::net::{CallError, Class, Done, NetStats, Peers, Refusals, Transport, wire};
 
+mod former_appends;
+mod history;
 mod reads;
 
 /// A machine that pauses for `stands_still_ms` after `readings_left` readings of its monotonic clock.
