@@ -452,16 +452,16 @@ fn writes(event: &Event) -> bool {
 /// Returns the first of them, from place `from` on, that fits the value, and the value after it. Each
 /// operation has two places: it finds the key as it is, or expired.
 fn next(events: &[Event], done: &Bits, from: usize, value: &Value) -> Option<(usize, Value)> {
-    let left = || (0..events.len()).filter(|i| !done.has(*i));
-    // Of equal operations with an unknown outcome the first asked can stand for any.
+    let due = candidates(events, done);
+    // Of equal operations with an unknown outcome, the first one that is due can stand for any.
     let stands_for_itself = |i: usize| {
         let event = &events[i];
         let equal = |other: &Event| is_optional(other) && other.ask == event.ask;
-        !is_optional(event) || !left().take_while(|j| *j < i).any(|j| equal(&events[j]))
+        !is_optional(event) || !due.iter().take_while(|j| **j < i).any(|j| equal(&events[*j]))
     };
     let fits = |way: usize| apply(value, &events[way / 2], way % 2 == 1).map(|after| (way, after));
-    let due = candidates(events, done).into_iter().skip_while(|i| *i < from / 2);
-    let ways = due.filter(|i| stands_for_itself(*i)).flat_map(|i| [2 * i, 2 * i + 1]);
+    let rest = due.iter().copied().skip_while(|i| *i < from / 2);
+    let ways = rest.filter(|i| stands_for_itself(*i)).flat_map(|i| [2 * i, 2 * i + 1]);
     ways.skip_while(|way| *way < from).find_map(fits)
 }
 
@@ -540,6 +540,20 @@ mod tests {
         assert!(history(Reply::Set(true), "b").is_ok());
         assert!(history(Reply::Set(true), "a").is_err(), "the first write overtook the second");
         assert!(history(Reply::Unknown, "a").is_ok(), "an unknown one may take effect late");
+    }
+
+    #[test]
+    fn unknown_write_that_waits_in_a_pipeline_does_not_hide_an_equal_one() {
+        let delete =
+            |pipeline, called, reply| Event { ask: Ask::Delete, pipeline, ..set("", called, 10, reply) };
+        let history = [
+            set("a", 0, 1, Reply::Set(true)),
+            delete(1, 2, Reply::Deleted(false)),
+            delete(1, 3, Reply::Unknown),
+            delete(0, 4, Reply::Unknown),
+        ];
+        assert!(check(&history).is_ok(), "the last deletion came first");
+        assert!(check(&history[..3]).is_err(), "that of the pipeline cannot");
     }
 
     #[test]
