@@ -54,6 +54,8 @@ pub struct ClusterClock {
     floor_us: u64,
     /// Whether the wall clock was behind the record at the start: it was set back since.
     set_back: bool,
+    /// Whether the node has a record of this boot, from which its next process remembers cluster time.
+    is_recorded: bool,
 }
 
 /// A node's record of cluster time on disk.
@@ -143,7 +145,17 @@ impl ClusterClock {
             None => (wall_ms.saturating_mul(1000), None),
         };
         let floor_us = record.map_or(0, |record| record.time_us);
-        Self { base_us, base_ms: monotonic_ms, rate_ppm: 0, ahead_us: 0, error_us, floor_us, set_back }
+        let is_recorded = error_us.is_some();
+        Self {
+            base_us,
+            base_ms: monotonic_ms,
+            rate_ppm: 0,
+            ahead_us: 0,
+            error_us,
+            floor_us,
+            set_back,
+            is_recorded,
+        }
     }
 
     /// Returns the estimate, in microseconds since 1970. It is never less than an earlier result.
@@ -210,9 +222,9 @@ impl ClusterClock {
         };
     }
 
-    /// Returns whether this node knows cluster time and has no record of it yet.
+    /// Returns whether this node knows cluster time and has no record of it since its machine booted.
     pub fn lacks_record(&self) -> bool {
-        self.floor_us == 0 && !self.is_guess()
+        !self.is_recorded && !self.is_guess()
     }
 
     /// Processes a sample (Cristian, "Probabilistic clock synchronization", 1989): the coordinator read
@@ -273,7 +285,7 @@ impl ClusterClock {
     pub fn record(&mut self, boot: u64, monotonic_ms: u64, wall_ms: u64) -> Option<TimeRecord> {
         let time_us = self.now_us(monotonic_ms);
         let error_us = self.error_us(monotonic_ms)?.saturating_add(self.excess_us(monotonic_ms));
-        self.floor_us = time_us;
+        (self.floor_us, self.is_recorded) = (time_us, true);
         let bound_us = time_us.saturating_add(BOUND_AHEAD_MS * 1000);
         Some(TimeRecord { boot, monotonic_ms, wall_ms, time_us, error_us, bound_us })
     }

@@ -167,6 +167,11 @@ impl Plane {
         &self.shared.time
     }
 
+    /// Returns whether a restart of this process would remember cluster time: it has a record of this boot.
+    pub fn has_recorded_time(&self) -> bool {
+        self.shared.time.with_clock(|clock, _| !clock.is_guess() && !clock.lacks_record())
+    }
+
     /// Returns this node's report about its clocks.
     pub fn time_report(&self) -> TimeReport {
         self.shared.time.report()

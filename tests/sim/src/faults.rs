@@ -190,9 +190,9 @@ impl World {
         // three decide what cluster time is.
         let others = self.nodes.iter().enumerate().filter(|(number, _)| *number != node);
         let alone = others.into_iter().all(|(_, other)| other.clocks.keeps_its_wall_clock());
-        // A node that only guesses cluster time records none, so its outage lasts (docs/cluster-time.md).
+        // The outage of a rebooted node lasts until it has recorded cluster time (docs/cluster-time.md).
         let process = self.nodes[node].process.as_ref();
-        if alone && process.is_some_and(|process| process.node.plane.time_report().error_us.is_some()) {
+        if alone && process.is_some_and(|process| process.node.plane.has_recorded_time()) {
             self.note(&format!("the wall clock of node {node} is set, wrong by {skew_ms} ms"));
             self.nodes[node].clocks.set_wall_clock(skew_ms);
         }

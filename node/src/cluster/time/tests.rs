@@ -255,6 +255,16 @@ fn node_lacks_a_record_from_its_first_sample_to_its_first_record() {
 }
 
 #[test]
+fn record_of_a_former_boot_is_replaced_at_once() {
+    let record = synchronized_clock().record(BOOT, 100_000, 1).unwrap();
+    for (boot, lacks_record) in [(BOOT, false), (BOOT + 1, true)] {
+        let mut clock = ClusterClock::restore(Some(&record), boot, 200_000, 100_001);
+        clock.sample(200_000, 200_002, TIME_US + 100 * SECOND_US);
+        assert_eq!(clock.lacks_record(), lacks_record);
+    }
+}
+
+#[test]
 fn coordinator_waits_no_longer_than_a_lease_for_silent_voters() {
     let mut clock = new_clock(TIME_US / 1000);
     let mut keeper = TimeKeeper::new(100_000);

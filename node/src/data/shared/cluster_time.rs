@@ -46,7 +46,7 @@ impl ClusterTime {
         f(&mut clock, now_ms)
     }
 
-    /// Returns whether this node has received cluster time and recorded none yet.
+    /// Returns whether this node has received cluster time and recorded none since its machine booted.
     pub(crate) fn lacks_record(&self) -> bool {
         self.clock.lock().lacks_record()
     }
