@@ -8,7 +8,7 @@
 //! for steps forward of at most its former error. A wall clock alone counts only if no node remembers cluster
 //! time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -328,6 +328,8 @@ pub struct TimeKeeper {
     reports: Reports,
     /// The surest reading of each member's clocks, and the time of its arrival: for the decision.
     read: Reports,
+    /// Members that may remember cluster time: the coordinator guesses only after it has read their clocks.
+    awaited: BTreeSet<NodeId>,
 }
 
 type Reports = BTreeMap<NodeId, (u64, TimeReport)>;
@@ -344,7 +346,23 @@ enum Decided {
 impl TimeKeeper {
     /// Creates the keeper of a coordinator elected now.
     pub fn new(now_ms: u64) -> Self {
-        Self { since_ms: now_ms, decided: None, reports: Reports::new(), read: Reports::new() }
+        Self {
+            since_ms: now_ms,
+            decided: None,
+            reports: Reports::new(),
+            read: Reports::new(),
+            awaited: BTreeSet::new(),
+        }
+    }
+
+    /// Notes that the coordinator reads the clocks of a member that is up.
+    pub fn await_reading(&mut self, node: NodeId) {
+        self.awaited.insert(node);
+    }
+
+    /// Returns whether a member's last report showed that it has a record of cluster time.
+    pub fn has_record(&self, node: &NodeId) -> bool {
+        self.reports.get(node).is_some_and(|(_, report)| report.floor_us > 0)
     }
 
     /// Records a member's report. The caller must pass only reports of members.
@@ -372,8 +390,8 @@ impl TimeKeeper {
     /// Returns cluster time for a lease that is granted now, in microseconds.
     ///
     /// `None` while the origin is undecided: the coordinator's own estimate is uncertain, and it has not read
-    /// the clocks of a majority of `voters`, or none of them surely enough. It waits for them for at most
-    /// `patience_ms` after its election. `clock` is the coordinator's.
+    /// enough clocks (of `voters` and of awaited members). It waits for them for at most `patience_ms` after
+    /// its election. `clock` is the coordinator's.
     pub fn grant<'a>(
         &mut self,
         clock: &mut ClusterClock,
@@ -402,15 +420,19 @@ impl TimeKeeper {
         Some(clock.best_us(now_ms))
     }
 
-    /// Returns whether the clocks of a majority of the voters are read, and one of them surely unless all
-    /// only guess.
+    /// Returns whether the clocks of a majority of the voters are read, and one clock surely. If all that
+    /// are read only guess, those of all awaited members must be read.
     fn has_read_enough<'a>(&self, voters: impl IntoIterator<Item = &'a NodeId>, now_ms: u64) -> bool {
         let (mut all, mut read) = (0, 0);
         for voter in voters {
             all += 1;
             read += usize::from(self.read.contains_key(voter));
         }
-        read * 2 > all && surest(&self.read, now_ms).is_none_or(|(_, error_us)| error_us <= SURE_US)
+        let is_best = match surest(&self.read, now_ms) {
+            Some((_, error_us)) => error_us <= SURE_US,
+            None => self.awaited.iter().all(|node| self.read.contains_key(node)),
+        };
+        read * 2 > all && is_best
     }
 
     /// Sets the clock with which cluster time continues: to the remembered estimate with the least error or,
@@ -447,6 +469,7 @@ impl TimeKeeper {
     pub fn retain(&mut self, is_member: impl Fn(&NodeId) -> bool) {
         self.reports.retain(|node, _| is_member(node));
         self.read.retain(|node, _| is_member(node));
+        self.awaited.retain(|node| is_member(node));
     }
 }
 

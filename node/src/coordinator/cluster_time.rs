@@ -1,6 +1,7 @@
 //! Cluster time as the coordinator grants it with the leases. The rule is in `docs/cluster-time.md`, the
 //! decisions are in [`crate::cluster::time`].
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,6 +33,14 @@ impl Coordinator {
             self.plane.time().with_clock(|clock, now_ms| keeper.grant(clock, &voters, patience_ms, now_ms))
         });
         granted.flatten()
+    }
+
+    /// Returns whether cluster time survives if these nodes become the only voters. A node that has just
+    /// joined has only its wall clock, and the former voters may leave before it asks them.
+    pub(super) fn time_survives_with(&self, voters: &BTreeSet<NodeId>) -> bool {
+        let keeper = self.time_keeper.lock();
+        let has_record = |node| keeper.as_ref().is_some_and(|(_, keeper)| keeper.has_record(node));
+        !voters.is_disjoint(&self.topology.voters()) || voters.iter().any(has_record)
     }
 
     /// As the coordinator of this term, reads a member's clocks until cluster time is decided, for at most
@@ -67,12 +76,15 @@ impl Coordinator {
         let keeper = match keepers.take() {
             Some((elected, keeper)) if elected == term => keeper,
             _ => {
-                let state = self.topology.state();
+                let (state, mut keeper) = (self.topology.state(), TimeKeeper::new(now_ms));
                 for member in state.members.keys() {
                     let patience_ms = state.lease_length_ms()?;
                     self.host.spawn(Arc::clone(self).read_clocks(*member, term, patience_ms));
+                    if state.is_up(*member) {
+                        keeper.await_reading(*member);
+                    }
                 }
-                TimeKeeper::new(now_ms)
+                keeper
             }
         };
         let (_, keeper) = keepers.insert((term, keeper));

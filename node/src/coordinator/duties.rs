@@ -117,7 +117,11 @@ impl Coordinator {
     async fn choose_members(&self) {
         let state = self.topology.state();
         let down_long = self.down_longer_than(VOTER_DOWN_MAX);
-        let voters = choose_voters(&self.topology.voters(), &may_vote(&state), Some(self.id), &down_long);
+        let mut voters = choose_voters(&self.topology.voters(), &may_vote(&state), Some(self.id), &down_long);
+        if !self.time_survives_with(&voters) {
+            // The chosen nodes stay learners until a lease has brought them cluster time.
+            voters = self.topology.voters();
+        }
         let everyone: BTreeSet<NodeId> = state.members.keys().copied().collect();
         let learners: BTreeSet<NodeId> = everyone.difference(&voters).copied().collect();
         if voters == self.topology.voters() && learners == self.topology.learners() {

@@ -175,6 +175,22 @@ fn coordinator_that_only_guesses_reads_a_majority_and_adopts_a_remembered_time()
 }
 
 #[test]
+fn coordinator_guesses_only_after_it_has_read_every_member_that_is_up() {
+    let wall_ms = TIME_US / 1000 + YEAR_MS;
+    let decided = |other: Option<TimeReport>, now_ms| {
+        let (mut clock, mut keeper) = (new_clock(wall_ms), TimeKeeper::new(100_000));
+        [node(1), node(2)].into_iter().for_each(|node| keeper.await_reading(node));
+        keeper.note_read(node(1), clock.report(100_000, 0), 100_000, 100_000);
+        other.into_iter().for_each(|read| keeper.note_read(node(2), read, 100_000, 100_000));
+        keeper.grant(&mut clock, &[node(1)], 2_000, now_ms)
+    };
+    assert_eq!(decided(None, 100_000), None, "the only voter has just joined, and another member is up");
+    assert_eq!(decided(Some(remembered(TIME_US, 0)), 100_000), Some(TIME_US));
+    assert_eq!(decided(Some(guess(TIME_US, 1)), 100_000), Some(TIME_US));
+    assert_eq!(decided(None, 102_000), Some((wall_ms + 2_000) * 1000), "after a lease");
+}
+
+#[test]
 fn slow_answer_does_not_decide_before_a_lease_has_passed_and_a_quicker_one_replaces_it() {
     let voters = [node(1), node(2)];
     let decided = |quicker: bool, now_ms| {
