@@ -69,19 +69,15 @@ impl FileSystem for RealFileSystem {
     fn lock(&self, path: &Path, text: &str) -> io::Result<Box<dyn Debug + Send + Sync>> {
         let mut options = OpenOptions::new();
         let options = options.read(true).write(true).create(true).truncate(false).mode(FILE_MODE);
-        let mut file = options.open(path)?;
-        match file.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => return Err(io::ErrorKind::WouldBlock.into()),
-            Err(TryLockError::Error(e)) => return Err(e),
-        }
+        let mut lock = Lock::take(options.open(path)?)?;
+        let Lock(file) = &mut lock;
         // Overwrites the old text, then cuts the file: this works on a full disk too. Only the lock matters,
         // not its text.
-        match file.write_all(text.as_bytes()).and_then(|()| File::set_len(&file, text.len() as u64)) {
+        match file.write_all(text.as_bytes()).and_then(|()| File::set_len(file, text.len() as u64)) {
             Err(e) if matches!(e.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {}
             written => written?,
         }
-        Ok(Box::new(file))
+        Ok(Box::new(lock))
     }
 
     fn space(&self, directory: &Path) -> io::Result<Space> {
@@ -90,6 +86,28 @@ impl FileSystem for RealFileSystem {
             free_bytes: figures.f_bavail.saturating_mul(figures.f_frsize),
             total_bytes: figures.f_blocks.saturating_mul(figures.f_frsize),
         })
+    }
+}
+
+/// A file's exclusive lock (`flock`), held until this value is dropped.
+#[derive(Debug)]
+struct Lock(File);
+
+impl Lock {
+    fn take(file: File) -> io::Result<Self> {
+        match file.try_lock() {
+            Ok(()) => Ok(Self(file)),
+            Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
+            Err(TryLockError::Error(e)) => Err(e),
+        }
+    }
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // Closing the file is not enough: a child process that another thread starts has a copy of the
+        // descriptor until it executes its program, and the lock lasts as long as any copy.
+        let _ = self.0.unlock();
     }
 }
 
@@ -135,5 +153,22 @@ impl FileHandle for File {
 
     fn map_to_write(&self, offset: u64, len: u64) -> io::Result<Option<WritableMapping>> {
         WritableMapping::new(self, offset, len).map(Some)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lock_ends_although_a_copy_of_its_descriptor_is_open() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("lock");
+        let file = File::create(&path).unwrap();
+        let _inherited = file.try_clone().unwrap();
+        let lock = Lock::take(file).unwrap();
+        assert_eq!(RealFileSystem.lock(&path, "").unwrap_err().kind(), io::ErrorKind::WouldBlock);
+        drop(lock);
+        RealFileSystem.lock(&path, "").unwrap();
     }
 }

@@ -282,7 +282,7 @@ impl Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        // Closing the file would unlock it too; this makes it explicit.
+        // Closing the file is not enough while a new child process has a copy of its descriptor.
         let _ = self.lock.unlock();
     }
 }
