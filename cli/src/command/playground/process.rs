@@ -139,6 +139,9 @@ mod tests {
 
     /// Starts a shell script in the place of a node.
     fn start(folder: &Path, script: &str) -> NodeProcess {
+        // The child of another test would inherit the script while it is open for writing: "text file busy".
+        static ONE_AT_A_TIME: std::sync::Mutex<()> = std::sync::Mutex::new(());
+        let _turn = ONE_AT_A_TIME.lock().unwrap();
         let program = folder.join("script");
         std::fs::write(&program, format!("#!/bin/sh\n{script}\n")).unwrap();
         std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o700)).unwrap();
