@@ -10,9 +10,6 @@ ini_set('session.cache_limiter', '');
 ini_set('redis.session.locking_enabled', '1');
 ini_set('redis.session.lock_retries', '-1');
 ini_set('redis.session.lock_expire', '30');
-[$host, $port] = explode(':', $addr);
-$redis = new Redis();
-$redis->connect($host, (int) $port, 20);
 $end = microtime(true) + (int) $seconds;
 
 // A write may have an unknown outcome when its node is killed (see rounds.py): the next round begins with another session.
@@ -23,25 +20,52 @@ function fail(string $reason): void {
     if (++$failed > 4) exit("$reason\n");
 }
 
-for ($round = 0; $round === 0 || microtime(true) < $end; $round++) {
+function connect(string $addr): Redis {
+    [$host, $port] = explode(':', $addr);
+    $redis = new Redis();
+    $redis->connect($host, (int) $port, 20, null, 0, 20);
+    return $redis;
+}
+
+function one_round(Redis $redis, int $round): void {
     $id = "session$round";
     for ($visit = 1; $visit <= 3; $visit++) {
         session_id($id);
         if (!@session_start()) {
             fail("session $id does not start");
-            continue 2;
+            return;
         }
         $_SESSION['visits'] = ($_SESSION['visits'] ?? 0) + 1;
         $visits = $_SESSION['visits'];
         if (!$redis->exists("PHPREDIS_SESSION:{$id}_LOCK")) exit("session $id is not locked\n");
         if (!@session_write_close()) {
             fail("session $id was not written");
-            continue 2;
+            return;
         }
         if ($visits !== $visit) exit("visit $visit of $id is counted as $visits\n");
         $_SESSION = [];
     }
-    $replies = $redis->multi()->set("cart-$round", '1')->incr("stock-$round")->exec();
+    $transaction = $redis->multi()->set("cart-$round", '1')->incr("stock-$round");
+    try {
+        $replies = $transaction->exec();
+    } catch (RedisException $error) {
+        // phpredis ignores an error as the reply to EXEC, and waits for the commands' replies until its time-out.
+        if (!str_contains((string) $error, 'read error')) throw $error;
+        throw new RedisException('UNKNOWN outcome of EXEC');
+    }
     if ($replies !== [true, 1]) fail("the transaction answers " . json_encode($replies));
+}
+
+$redis = connect($addr);
+for ($round = 0; $round === 0 || microtime(true) < $end; $round++) {
+    try {
+        one_round($redis, $round);
+    } catch (RedisException $error) {
+        if (!str_starts_with($error->getMessage(), 'UNKNOWN')) throw $error;
+        fail($error->getMessage());
+        if (session_status() === PHP_SESSION_ACTIVE) session_abort();
+        $_SESSION = [];
+        $redis = connect($addr);
+    }
 }
 echo "ok\n";
