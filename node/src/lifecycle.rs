@@ -1,7 +1,7 @@
 //! How the service of this process ends: in a planned stop, or because it can never get a lease again.
 //!
-//! Invariants: nothing extends the lease once a stop has begun. A process that is refused serves nothing from
-//! then on, and its supervisor starts the node again if the reason allows that.
+//! Invariants: nothing extends the lease once a stop or a refusal has begun. A process is refused once, for
+//! the first reason, and its supervisor starts the node again if that reason allows it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +16,10 @@ use crate::host::Host;
 pub struct Lifecycle {
     host: Host,
     plane: Arc<Plane>,
-    stopping: Stopping,
+    /// Set when a planned stop begins.
+    stopping: Latch,
+    /// Set when a refusal begins, which may be before its reason is known.
+    refusing: Latch,
     /// Whether the node hands over, or has handed over, its roles for a planned stop.
     leaving: AtomicBool,
     /// Reason why this process can never get a lease again, once that is known.
@@ -43,7 +46,8 @@ impl Lifecycle {
         Self {
             host,
             plane,
-            stopping: Stopping::default(),
+            stopping: Latch::default(),
+            refusing: Latch::default(),
             leaving: AtomicBool::default(),
             refusal: watch::Sender::default(),
         }
@@ -61,12 +65,12 @@ impl Lifecycle {
 
     /// Begins the stop: the lease is not extended any more.
     pub(crate) fn begin_stop(&self) {
-        self.stopping.begin();
+        self.stopping.set();
     }
 
     /// Returns whether the stop has begun.
     pub(crate) fn is_stopping(&self) -> bool {
-        self.stopping.has_begun()
+        self.stopping.is_set()
     }
 
     /// Returns whether the node was asked to stop, or can never get a lease again.
@@ -74,9 +78,11 @@ impl Lifecycle {
         self.is_leaving() || self.is_stopping() || self.is_refused()
     }
 
-    /// Extends the lease until that reading of the monotonic clock; returns `false` if the stop has begun.
+    /// Extends the lease until that reading of the monotonic clock; returns `false` if a stop or a refusal
+    /// has begun.
     pub(crate) fn extend_lease(&self, until_ms: u64) -> bool {
-        let extended = self.stopping.unless_begun(|| self.plane.lease().extend(until_ms));
+        let extend = || self.refusing.unless_set(|| self.plane.lease().extend(until_ms));
+        let extended = self.stopping.unless_set(extend).flatten().is_some();
         // A failing store reports it before it ends the lease: one of the two ends the lease after this
         // extension.
         if self.plane.store_failed() {
@@ -85,14 +91,21 @@ impl Lifecycle {
         extended
     }
 
-    /// Ends the lease; the node may get another one.
-    pub(crate) fn end_lease(&self) {
-        self.plane.lease().end();
+    /// Records that this process can never get a lease again: it serves nothing from now on, and should stop.
+    /// A reason after the first has no effect.
+    pub(crate) fn refuse(&self, refusal: Refusal) {
+        self.refuse_after(|| refusal);
     }
 
-    /// Records that this process can never get a lease again: it serves nothing from now on, and should stop.
-    pub(crate) fn refuse(&self, refusal: Refusal) {
+    /// Refuses the process for the reason that `prepare` returns. Only the first refusal runs its `prepare`,
+    /// and the process serves nothing while it runs, so it may write the files for the next start.
+    pub(crate) fn refuse_after(&self, prepare: impl FnOnce() -> Refusal) {
+        let is_first = self.refusing.set();
         self.plane.lease().end();
+        if !is_first {
+            return;
+        }
+        let refusal = prepare();
         self.host.supervisor().release();
         match &refusal {
             Refusal::Removed(reason) => {
@@ -131,30 +144,25 @@ impl Lifecycle {
     }
 }
 
-/// A planned stop, which begins once and never ends. An action through [`Stopping::unless_begun`] happens
-/// before the beginning or not at all: an answer in flight cannot restore a lease that was given up after the
-/// beginning.
+/// A flag that is set once and never cleared. An action through [`Latch::unless_set`] happens before that or
+/// not at all: an answer in flight cannot restore a lease that was given up after the flag was set.
 #[derive(Debug, Default)]
-struct Stopping(Mutex<bool>);
+struct Latch(Mutex<bool>);
 
-impl Stopping {
-    /// Begins the stop.
-    fn begin(&self) {
-        *self.0.lock() = true;
+impl Latch {
+    /// Sets the flag; returns whether this call is the first.
+    fn set(&self) -> bool {
+        !std::mem::replace(&mut self.0.lock(), true)
     }
 
-    /// Returns whether the stop has begun.
-    fn has_begun(&self) -> bool {
+    fn is_set(&self) -> bool {
         *self.0.lock()
     }
 
-    /// Runs `f`, which must be short, unless the stop has begun; returns whether it ran.
-    fn unless_begun(&self, f: impl FnOnce()) -> bool {
-        let stopping = self.0.lock();
-        if !*stopping {
-            f();
-        }
-        !*stopping
+    /// Runs `f`, which must be short, unless the flag is set.
+    fn unless_set<T>(&self, f: impl FnOnce() -> T) -> Option<T> {
+        let is_set = self.0.lock();
+        (!*is_set).then(f)
     }
 }
 
@@ -168,7 +176,7 @@ mod tests {
     #[test]
     fn lease_given_up_at_a_planned_stop_is_not_restored_by_a_renewal_in_flight() {
         for _ in 0..200 {
-            let stopping = Arc::new(Stopping::default());
+            let stopping = Arc::new(Latch::default());
             let lease_until_ms = Arc::new(AtomicU64::new(1000));
             let together = Arc::new(Barrier::new(2));
             let renewal = std::thread::spawn({
@@ -176,15 +184,43 @@ mod tests {
                     (stopping.clone(), lease_until_ms.clone(), together.clone());
                 move || {
                     together.wait();
-                    stopping.unless_begun(|| lease.store(2000, Ordering::SeqCst))
+                    stopping.unless_set(|| lease.store(2000, Ordering::SeqCst))
                 }
             });
             together.wait();
-            stopping.begin();
+            stopping.set();
             lease_until_ms.store(0, Ordering::SeqCst);
             renewal.join().unwrap();
             assert_eq!(lease_until_ms.load(Ordering::SeqCst), 0);
         }
-        assert!(!Stopping::default().has_begun());
+        assert!(!Latch::default().is_set());
+    }
+
+    fn serving() -> Lifecycle {
+        let (host, plane) = crate::data::serving_alone();
+        assert!(plane.has_lease());
+        Lifecycle::new(host, plane)
+    }
+
+    #[tokio::test]
+    async fn second_refusal_neither_prepares_beside_the_first_nor_replaces_its_reason() {
+        let lifecycle = serving();
+        lifecycle.refuse_after(|| {
+            lifecycle.refuse_after(|| unreachable!("both would write the same file"));
+            Refusal::Restart("another node took over".to_owned())
+        });
+        lifecycle.refuse(Refusal::Final("a later reason".to_owned()));
+        assert!(lifecycle.must_restart());
+    }
+
+    #[tokio::test]
+    async fn renewal_in_flight_does_not_restore_the_lease_of_a_refused_process() {
+        let lifecycle = serving();
+        let stays_without_lease = || !lifecycle.extend_lease(u64::MAX) && !lifecycle.plane.has_lease();
+        lifecycle.refuse_after(|| {
+            assert!(stays_without_lease(), "while it writes its files");
+            Refusal::Restart("another node took over".to_owned())
+        });
+        assert!(stays_without_lease());
     }
 }

@@ -163,11 +163,12 @@ impl Control {
     /// Handles a newer generation that took over: this process stops, and the next one returns under that
     /// generation.
     fn give_up_generation(&self, newer: Generation, from: NodeId) {
-        // Serve nothing under the older generation from here on, even if the disk fails.
-        self.lifecycle.end_lease();
-        if self.lifecycle.is_refused() {
-            return;
-        }
+        // Several messages may name the newer generation at once; only one of them writes the note.
+        self.lifecycle.refuse_after(|| self.record_give_up(newer, from));
+    }
+
+    /// Records on disk that this node gives up its generation; returns the reason why this process stops.
+    fn record_give_up(&self, newer: Generation, from: NodeId) -> Refusal {
         let reason = format!(
             "node {} is of generation {}, which took over from this node's generation {}: this node gives \
              up its topology log and returns under the newer one, which merges the writes that only this \
@@ -176,13 +177,10 @@ impl Control {
             newer.number,
             self.followed_generation().number
         );
-        if let Err(error) =
-            record_superseded(&self.note_superseded, &self.topology.state(), newer, Some(from))
-        {
-            let reason = format!("{reason}. But this cannot be recorded on disk: {error:#}");
-            return self.lifecycle.refuse(Refusal::Final(reason));
+        match record_superseded(&self.note_superseded, &self.topology.state(), newer, Some(from)) {
+            Ok(()) => Refusal::Restart(reason),
+            Err(error) => Refusal::Final(format!("{reason}. But this cannot be recorded on disk: {error:#}")),
         }
-        self.lifecycle.refuse(Refusal::Restart(reason));
     }
 }
 

@@ -50,5 +50,7 @@ pub use message::{ChangesQuery, NewRecords};
 pub use message::{DamagedPartition, DamagedRecord};
 pub use notify::Notifications;
 pub use plane::Plane;
+#[cfg(test)]
+pub(crate) use plane::tests::serving_alone;
 pub use shared::{DamageFound, DataLimits, DiskStats, Notice, Parts, Proposals};
 pub use walk::KeysInOrder;

@@ -374,4 +374,4 @@ impl Plane {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

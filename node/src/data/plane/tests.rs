@@ -186,6 +186,12 @@ fn alone(readings: u64, stands_still_ms: u64) -> Arc<Plane> {
     plane
 }
 
+/// Creates node 1, founder and only member, with a lease; for the tests of other parts.
+pub(crate) fn serving_alone() -> (Host, Arc<Plane>) {
+    let machine = Stopping::after(u64::MAX, 0);
+    (Host::simulated(machine.clone()), alone_on(&FaultyFileSystem::new(), &machine))
+}
+
 /// Creates node 1 on this file system and machine, without a reserve.
 fn alone_on(file_system: &FaultyFileSystem, machine: &Arc<Stopping>) -> Arc<Plane> {
     plane_of(1, Arc::new(Nobody), file_system, machine)
