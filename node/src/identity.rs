@@ -6,15 +6,15 @@
 //! would mistake its messages for those of an earlier start.
 
 use std::fmt;
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use libp2p::identity::Keypair;
 
+use crate::durable;
 use crate::id::{Incarnation, NodeId};
-use crate::reserve;
 
 const KEY_FILE: &str = "node.key";
 const INCARNATION_FILE: &str = "incarnation";
@@ -225,34 +225,7 @@ fn read_limited(path: &Path) -> Result<Vec<u8>, IdentityError> {
 
 /// Replaces the content of `path` atomically: after a crash the file has its old content or all of the new.
 pub(crate) fn replace_file(path: &Path, bytes: &[u8]) -> Result<(), IdentityError> {
-    let temporary = path.with_extension("new");
-    reserve::with_room(path, || write_synced(&temporary, bytes)).map_err(io_error("write", &temporary))?;
-    fs::rename(&temporary, path).map_err(io_error("write", path))?;
-    let dir = path.parent().unwrap_or(Path::new("."));
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(io_error("sync", dir))
-}
-
-fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    // A file left by a crash could have another mode; `mode` applies only to a file that is created here.
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-    file.write_all(bytes)?;
-    file.sync_all()
-}
-
-/// Renames a file durably, if it exists.
-pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    match fs::rename(from, to) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        done => done?,
-    }
-    match from.parent() {
-        Some(directory) => fs::File::open(directory)?.sync_all(),
-        None => Ok(()),
-    }
+    durable::replace(path, bytes).map(drop).map_err(io_error("write", path))
 }
 
 #[cfg(test)]

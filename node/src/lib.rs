@@ -22,6 +22,7 @@ pub mod coordinator;
 pub mod data;
 pub mod disk;
 pub mod documents;
+mod durable;
 pub mod exchange;
 pub mod frontend;
 #[cfg(any(test, feature = "internals"))]

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use super::rules;
 use super::user::{User, user_name};
+use crate::durable;
 
 /// Longest file that is read or written, in bytes.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -146,8 +147,7 @@ fn replace(path: &Path, text: &[u8]) -> io::Result<()> {
         drop(std::fs::remove_file(&new));
         return written;
     }
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    File::open(folder)?.sync_all()
+    durable::sync_directory_of(path)
 }
 
 fn write_new(path: &Path, text: &[u8]) -> io::Result<()> {

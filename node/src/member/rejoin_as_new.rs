@@ -11,7 +11,8 @@ use anyhow::{Context as _, bail};
 use caskade_api::STORE_FOLDER;
 
 use super::Member;
-use crate::identity::{rename, replace_file};
+use crate::durable::rename;
+use crate::identity::replace_file;
 
 /// Name of the marker: the node of this directory was removed from its cluster.
 const MARKER: &str = "removed";

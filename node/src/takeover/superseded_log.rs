@@ -18,7 +18,8 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 
 use crate::control::Returning;
-use crate::identity::{rename, replace_file};
+use crate::durable::rename;
+use crate::identity::replace_file;
 use crate::topology::NEXT_FOLDER;
 
 const LOG_FOLDER: &str = "topology";

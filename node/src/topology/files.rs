@@ -8,13 +8,13 @@
 //! name, syncs and renames it, and syncs its directory: after a crash the file is either the old one or the
 //! new one.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
-use std::path::{Path, PathBuf};
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
 
 use super::error::TopologyError;
-use crate::reserve;
+use crate::durable;
 
 const HEADER_BYTES: usize = 24;
 
@@ -45,48 +45,12 @@ pub(super) fn replace(path: &Path, kind: Kind, body: &[u8]) -> io::Result<()> {
     bytes.extend_from_slice(&checksum(kind.version, body).to_le_bytes());
     bytes.extend_from_slice(&(body.len() as u64).to_le_bytes());
     bytes.extend_from_slice(body);
-    replace_raw(path, &bytes).map(drop)
-}
-
-/// Replaces `path` durably by `bytes`, and returns the open file, positioned at its end.
-pub(super) fn replace_raw(path: &Path, bytes: &[u8]) -> io::Result<File> {
-    let new = temporary(path);
-    let file = reserve::with_room(path, || {
-        let mut file = create(&new)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        Ok(file)
-    })?;
-    fs::rename(&new, path)?;
-    sync_directory_of(path)?;
-    Ok(file)
-}
-
-/// Creates an empty file of mode 0600, after removing a file of that name.
-pub(super) fn create(path: &Path) -> io::Result<File> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)
+    durable::replace(path, &bytes).map(drop)
 }
 
 /// Creates a directory of mode 0700 and its missing parents. An existing directory keeps its mode.
 pub(super) fn create_directory(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
-}
-
-fn temporary(path: &Path) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".new");
-    PathBuf::from(name)
-}
-
-pub(super) fn sync_directory_of(path: &Path) -> io::Result<()> {
-    match path.parent() {
-        Some(directory) => File::open(directory)?.sync_all(),
-        None => Ok(()),
-    }
 }
 
 /// Returns the body of `path`, or `None` if the file does not exist.

@@ -17,10 +17,10 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use super::codec;
 use super::error::TopologyError;
 use super::types::{Entry, LogId};
-use super::{codec, files};
-use crate::reserve;
+use crate::{durable, reserve};
 
 const FILE_MAGIC: [u8; 8] = *b"CKADTLOG";
 /// First bytes of a log of a build before the first release, whose entries have another layout.
@@ -267,7 +267,7 @@ impl LogFile {
     pub(super) fn create(path: &Path) -> Result<Self, TopologyError> {
         let bytes = whole_file(&[]);
         let file =
-            files::replace_raw(path, &bytes).map_err(|error| TopologyError::io("create", path, error))?;
+            durable::replace(path, &bytes).map_err(|error| TopologyError::io("create", path, error))?;
         Ok(Self::at_end(path, file, bytes.len() as u64))
     }
 
@@ -329,7 +329,7 @@ impl LogFile {
     /// Replaces the file atomically by one with these records.
     pub(super) fn rewrite(&mut self, bodies: &[Vec<u8>]) -> io::Result<()> {
         let bytes = whole_file(bodies);
-        let file = files::replace_raw(&self.path, &bytes)?;
+        let file = durable::replace(&self.path, &bytes)?;
         *self = Self::at_end(&self.path, file, bytes.len() as u64);
         Ok(())
     }

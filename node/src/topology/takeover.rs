@@ -13,8 +13,9 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 
 use super::types::Metrics;
-use super::{RaftTransport, Topology, TopologyConfig, TopologyError, files};
+use super::{RaftTransport, Topology, TopologyConfig, TopologyError};
 use crate::cluster::state::Change;
+use crate::durable;
 use crate::id::NodeId;
 
 /// Folder of the log that the node's next start uses, beside the folder of the present one.
@@ -55,7 +56,7 @@ impl Topology {
             .map_err(|error| TopologyError::io("rename", &unfinished, error))?;
         // The next start finds the log in any case, and syncs the folder before it serves. Only a power loss
         // before that undoes the takeover.
-        if let Err(error) = files::sync_directory_of(&next) {
+        if let Err(error) = durable::sync_directory_of(&next) {
             tracing::warn!(%error, "cannot sync the folder of the new topology log; the next start does it");
         }
         Ok(())

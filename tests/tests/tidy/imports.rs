@@ -22,7 +22,7 @@ const MAY_IMPORT: [(&str, &[&str]); 19] = [
     ("kv", &["nesting"]),
     ("cluster", &["documents"]),
     ("net", &["exchange", "identity", "supervise", "reserve"]),
-    ("topology", &["cluster", "identity", "reserve", "supervise"]),
+    ("topology", &["cluster", "durable", "identity", "reserve", "supervise"]),
     ("partition", &["kv", "cluster"]),
     (
         "data",
@@ -39,7 +39,7 @@ const MAY_IMPORT: [(&str, &[&str]); 19] = [
             "tracking",
         ],
     ),
-    ("access", &["channels", "glob", "supervise"]),
+    ("access", &["channels", "durable", "glob", "supervise"]),
     (
         "frontend",
         &[
@@ -68,7 +68,18 @@ const MAY_IMPORT: [(&str, &[&str]); 19] = [
     ("coordinator", &["context", "cluster", "control", "data", "lifecycle", "topology"]),
     (
         "takeover",
-        &["context", "cluster", "config", "control", "data", "identity", "lifecycle", "net", "topology"],
+        &[
+            "context",
+            "cluster",
+            "config",
+            "control",
+            "data",
+            "durable",
+            "identity",
+            "lifecycle",
+            "net",
+            "topology",
+        ],
     ),
     (
         "member",
@@ -80,6 +91,7 @@ const MAY_IMPORT: [(&str, &[&str]); 19] = [
             "coordinator",
             "data",
             "disk",
+            "durable",
             "frontend",
             "identity",
             "lifecycle",
