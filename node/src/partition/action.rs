@@ -82,3 +82,10 @@ pub(crate) enum ReplicaAction<A, R> {
     /// Count a frame of a term, an assignment or a session that is over.
     NoteFenced(NodeId),
 }
+
+/// Moves a machine's pending actions into the memory of a list whose actions were performed.
+pub(super) fn move_into<T>(mut emptied: Vec<T>, pending: &mut Vec<T>) {
+    emptied.clear();
+    emptied.append(pending);
+    *pending = emptied;
+}

@@ -14,7 +14,7 @@ use caskade_engine::Record;
 use caskade_engine::slots::is_reserved;
 use smallvec::{SmallVec, smallvec};
 
-use super::action::{PrimaryAction, Writes};
+use super::action::{self, PrimaryAction, Writes};
 use super::event::{AppendFailure, PrimaryEvent, Rejection};
 use super::follower::{AssignedFollower, Follower, Place};
 use super::locks::Locks;
@@ -235,10 +235,8 @@ impl<A, W, D> Primary<A, W, D> {
     }
 
     /// Takes an emptied list for its actions, so that the memory of that list is used again.
-    pub(crate) fn reuse(&mut self, mut actions: Vec<PrimaryAction<A, W, D>>) {
-        actions.clear();
-        actions.append(&mut self.actions);
-        self.actions = actions;
+    pub(crate) fn reuse(&mut self, emptied: Vec<PrimaryAction<A, W, D>>) {
+        action::move_into(emptied, &mut self.actions);
     }
 
     /// Orders records that no operation decided, for instance to make a copy equal. They may include the

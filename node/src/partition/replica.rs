@@ -6,7 +6,7 @@
 //! assignment: they belong to an earlier or later copy of this partition, and acknowledgements of them would
 //! be counted for this one (R16).
 
-use super::action::ReplicaAction;
+use super::action::{self, ReplicaAction};
 use super::event::{Appends, Frame, Rejection, ReplicaEvent};
 use super::follower::Place;
 use crate::id::{Epoch, NodeId, Term};
@@ -68,10 +68,8 @@ impl<A, R> ReplicaLog<A, R> {
     }
 
     /// Takes an emptied list for its actions, so that the memory of that list is used again.
-    pub(crate) fn reuse(&mut self, mut actions: Vec<ReplicaAction<A, R>>) {
-        actions.clear();
-        actions.append(&mut self.actions);
-        self.actions = actions;
+    pub(crate) fn reuse(&mut self, emptied: Vec<ReplicaAction<A, R>>) {
+        action::move_into(emptied, &mut self.actions);
     }
 
     /// Handles an event.
