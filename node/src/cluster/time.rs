@@ -360,8 +360,8 @@ impl TimeKeeper {
         self.awaited.insert(node);
     }
 
-    /// Returns whether a member's last report showed that it has a record of cluster time.
-    pub fn has_record(&self, node: &NodeId) -> bool {
+    /// Returns whether a member's last report showed a record of cluster time, from any boot of its machine.
+    pub fn has_reported_floor(&self, node: &NodeId) -> bool {
         self.reports.get(node).is_some_and(|(_, report)| report.floor_us > 0)
     }
 

@@ -39,8 +39,8 @@ impl Coordinator {
     /// joined has only its wall clock, and the former voters may leave before it asks them.
     pub(super) fn time_survives_with(&self, voters: &BTreeSet<NodeId>) -> bool {
         let keeper = self.time_keeper.lock();
-        let has_record = |node| keeper.as_ref().is_some_and(|(_, keeper)| keeper.has_record(node));
-        !voters.is_disjoint(&self.topology.voters()) || voters.iter().any(has_record)
+        let has_floor = |node| keeper.as_ref().is_some_and(|(_, keeper)| keeper.has_reported_floor(node));
+        !voters.is_disjoint(&self.topology.voters()) || voters.iter().any(has_floor)
     }
 
     /// As the coordinator of this term, reads a member's clocks until cluster time is decided, for at most
