@@ -139,6 +139,7 @@ pub fn with_limit(limit: Duration, test: impl AsyncFnOnce() -> Result<()>) {
 }
 
 #[expect(clippy::panic, reason = "a panic is how a test fails; the caller is a #[test]")]
+#[expect(clippy::print_stderr, reason = "prints the backtrace of a failed test")]
 fn in_runtime(test: impl Future<Output = Result<()>>) {
     let outcome = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
@@ -147,7 +148,9 @@ fn in_runtime(test: impl Future<Output = Result<()>>) {
         .context("starting the runtime of the test")
         .and_then(|runtime| runtime.block_on(test));
     if let Err(error) = outcome {
-        panic!("{error:?}");
+        // The error comes last, so that the end of a log shows it.
+        eprintln!("{}", error.backtrace());
+        panic!("{error:#}");
     }
 }
 
