@@ -96,7 +96,8 @@ const FRAMEWORKS: &[Framework] = &[
         language: Language::Php,
         script: "php_sessions.php",
         works: "sessions with locking; MULTI over any keys",
-        lacks: "",
+        lacks: "after an error reply to EXEC, such as `UNKNOWN`, phpredis waits for its read time-out: set \
+                one",
     },
 ];
 
