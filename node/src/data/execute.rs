@@ -151,10 +151,12 @@ impl Cells {
     /// Returns this node and its conditions at the begin of an execution.
     fn surroundings(&self, partition: Partition) -> (Here<'_>, Conditions) {
         let lease = self.shared.lease.now();
+        // Without a lease nothing is executed, so the times do not matter.
+        let now_ms = lease.map_or(0, |lease| lease.now_ms);
         let now = Conditions {
             leased: lease.is_some(),
-            now_ms: lease.map_or(0, |lease| lease.now_ms),
-            cluster_ms: self.shared.time.now_ms(),
+            now_ms,
+            cluster_ms: self.shared.time.at_ms(now_ms),
             pending_max: self.shared.limits.pending_max,
             value_bytes_max: self.shared.limits.value_bytes_max,
             notified: self.shared.notifications.classes(),

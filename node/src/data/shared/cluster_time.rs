@@ -39,6 +39,12 @@ impl ClusterTime {
         clock.now_ms(self.host.monotonic_ms())
     }
 
+    /// Returns cluster time at a reading of the monotonic clock that the caller has taken; at the last sample
+    /// if that came later. The results for successive readings never decrease while the node has a lease.
+    pub(crate) fn at_ms(&self, monotonic_ms: u64) -> u64 {
+        self.clock.lock().now_ms(monotonic_ms)
+    }
+
     /// Runs `f` on the clock, with a reading of the monotonic clock.
     pub(crate) fn with_clock<T>(&self, f: impl FnOnce(&mut ClusterClock, u64) -> T) -> T {
         let mut clock = self.clock.lock();
