@@ -8,9 +8,11 @@
 //! Closes the connection, after the replies to the requests in flight, when the client or the node stops,
 //! when its user is deleted, and when a limit on memory or time is reached.
 
+use std::future::poll_fn;
 use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -215,10 +217,15 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
     }
 
     async fn write_output(&mut self) -> io::Result<()> {
-        self.pipeline.record_answered();
+        let answered = self.pipeline.record_answered();
         let len = self.pipeline.output_len();
         if len == 0 {
             return Ok(());
+        }
+        if answered > 1 {
+            // A write to a client that sleeps costs as much as several commands. So the pipelines that are
+            // ready run first, and their replies leave in a row, while the client stays awake.
+            after_ready_tasks().await;
         }
         self.pipeline.tally.bytes_out += len as u64;
         self.pipeline.hand_over_counts();
@@ -231,6 +238,20 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         self.pipeline.clear_output();
         Ok(())
     }
+}
+
+/// Lets the tasks run that are ready now. Unlike `yield_now`, it does not wait for those that the runtime's
+/// next poll of the sockets wakes.
+async fn after_ready_tasks() {
+    let mut has_waited = false;
+    poll_fn(|cx| {
+        if std::mem::replace(&mut has_waited, true) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }
 
 /// An event that concerns all connections.

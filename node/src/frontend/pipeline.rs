@@ -178,14 +178,15 @@ impl<R: PendingReply> Pipeline<R> {
         }
     }
 
-    /// Records the latency of the requests whose replies were encoded at once.
-    pub(super) fn record_answered(&mut self) {
+    /// Records the latency of the requests whose replies were encoded at once; returns their number.
+    pub(super) fn record_answered(&mut self) -> u64 {
         let answered = std::mem::take(&mut self.answered);
         // A protocol that does not time each command has not read the clock since the input came.
         if answered > 0 && self.clock == self.read_at {
             self.read_clock();
         }
         self.record(answered, self.read_at);
+        answered
     }
 
     /// Adds the counts of the connection to those of the node.
