@@ -147,14 +147,19 @@ def print_row(name, rounds):
     """Prints both sides, and the medians of the rounds' ratios."""
     rounds = [[*figures, figures[2] / figures[0], figures[3] / figures[1]] for figures in rounds]
     row = "| {} | {:.1f} µs, {:,.0f}/s | {:.1f} µs, {:,.0f}/s | **{:.2f}** | **{:.2f}** |"
-    print(row.format(name, *map(statistics.median, zip(*rounds))), flush=True)
+    print(row.format(name, *medians(rounds)), flush=True)
 
 
-def sets_and_gets(pair, requests_by_pipeline):
+def medians(rounds):
+    return map(statistics.median, zip(*rounds))
+
+
+def sets_and_gets(pair, requests_by_pipeline, gets_per_set=2):
     for pipeline, requests in requests_by_pipeline.items():
         for command in ("SET", "GET"):
             load = ["-t", command, "-P", pipeline, "-d", len(VALUE), "-r", KEYS]
-            compare(f"{command}, pipeline {pipeline}", pair, requests * (2 if command == "GET" else 1), *load)
+            count = requests * (gets_per_set if command == "GET" else 1)
+            compare(f"{command}, pipeline {pipeline}", pair, count, *load)
 
 
 def one(stack):
@@ -167,7 +172,8 @@ def one(stack):
 
 def three(stack):
     """Three nodes with two copies, and a client that knows the primaries."""
-    sets_and_gets((peer(stack, 3), caskade(stack, 3)), {1: 50_000, 16: 400_000})
+    # With --cluster, redis-benchmark measures in steps of 250 ms, so each load runs for some seconds.
+    sets_and_gets((peer(stack, 3), caskade(stack, 3)), {1: 70_000, 16: 400_000}, gets_per_set=5)
 
 
 def forwarded(stack):
@@ -220,14 +226,14 @@ def etcd(stack):
 
 
 def join(stack):
-    """Three nodes with a million records at half of their highest load, then while a fourth joins."""
+    """Three nodes with a million records at half of their highest load; while a fourth joins; and afterwards."""
 
     def bench(port, flags):
         words = f"bench --json -t RW -s 100 -c 50 --keyspace 1000 {flags}"
         last = json.loads(run(*caskctl(port, words), check=True).splitlines()[-1])
         return [last["latency_us"]["p99"], last["ops_per_s"]]
 
-    rounds = []
+    during, after = [], []
     for _ in range(ARGS.rounds):
         nodes = caskade(stack, 3)
         port = nodes.ports[0]
@@ -237,14 +243,33 @@ def join(stack):
         # At the default pace, the join takes longer than these six seconds.
         half = f"--rate {rate} -n {6 * rate}"
         before = bench(port, half)
-        caskade(stack, 1, founder=nodes.founder)
+        fourth = caskade(stack, 1, founder=nodes.founder)
         wait_for('"plan":{', *caskctl(port, "--json plan status"))
-        rounds.append(before + bench(port, half))
+        during.append(before + bench(port, half))
+        # The highest load while the join still runs: `bench` fails if a request does.
+        wait_for('"plan":{', *caskctl(port, "--json plan status"))
+        bench(port, "-n 30000")
+        run(*caskctl(port, "wait plan"), check=True)
+        wait_until_idle(replace(nodes, pids=nodes.pids + fourth.pids))
+        after.append(before + bench(port, half))
         stack.close()
-    print_row("half reads, half writes", rounds)
+    print_row("during the join", during)
+    print_row("four nodes after the join", after)
 
 
-CASES = {case.__name__: case for case in (one, three, forwarded, counter, large, scripts, etcd, join)}
+def idle(stack):
+    """Three nodes without clients, against the peer without clients."""
+    pair, seconds, rounds = (peer(stack, 3), caskade(stack, 3)), 10, []
+    wait_until_idle(pair[1])
+    for _ in range(ARGS.rounds):
+        before_s = [servers.cpu_s() for servers in pair]
+        time.sleep(seconds)
+        shares = [(servers.cpu_s() - s) / seconds / len(servers.pids) for servers, s in zip(pair, before_s)]
+        rounds.append([*shares, shares[1] / shares[0]])
+    print("| share of a core for each process | {:.2%} | {:.2%} | **{:.2f}** | |".format(*medians(rounds)))
+
+
+CASES = {case.__name__: case for case in (one, three, forwarded, counter, large, scripts, etcd, join, idle)}
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
@@ -254,7 +279,7 @@ if __name__ == "__main__":
     parser.add_argument("--rounds", type=int, default=5)
     ARGS = parser.parse_args()
     for case in map(CASES.get, ARGS.cases):
-        columns = "before | during | p99" if case is join else "peer | caskd | CPU"
+        columns = "before | now | p99" if case is join else "peer | caskd | CPU"
         print(f"\n{case.__doc__}\n\n| | {columns} | throughput |\n|---|--:|--:|--:|--:|")
         with contextlib.ExitStack() as stack:
             case(stack)
