@@ -22,9 +22,9 @@ fn flipped_bits_are_healed_when_their_records_are_read() {
         .arg("--scrub-bytes-per-s", "0");
     with_cluster(builder, LIMIT, async |cluster| {
         write_all(cluster).await?;
-        ensure!(flip_bits(cluster)? > 0, "the node has complete data files");
+        let damaged = flip_bits(cluster)?;
         read_all(cluster, 0).await?;
-        healed(cluster).await?;
+        healed(cluster, &damaged).await?;
         // The damaged data was replaced: the node starts without damage.
         cluster.node_mut(NODE)?.restart().await?;
         cluster.wait_converged(CONVERGED_MAX).await?;
@@ -41,9 +41,9 @@ fn flipped_bits_that_nobody_reads_are_healed_by_the_scrubber() {
         .arg("--scrub-bytes-per-s", "64MiB");
     with_cluster(builder, LIMIT, async |cluster| {
         write_all(cluster).await?;
-        ensure!(flip_bits(cluster)? > 0, "the node has complete data files");
+        let damaged = flip_bits(cluster)?;
         scrubbed_since_now(cluster).await?;
-        healed(cluster).await
+        healed(cluster, &damaged).await
     });
 }
 
@@ -69,13 +69,16 @@ async fn scrubbed_bytes(cluster: &Cluster) -> Result<u64> {
     Ok(field.context("INFO has the scrubbed bytes")?.trim().parse()?)
 }
 
-/// Waits for the event about the healing, then checks that all copies are equal and each is readable by
-/// itself.
-async fn healed(cluster: &mut Cluster) -> Result<()> {
-    eventually("the damage is healed, with an event", HEALED_MAX, async || {
+/// Waits for an event about the healing of each of these files, then checks that all copies are equal and
+/// each is readable by itself.
+async fn healed(cluster: &mut Cluster, files: &[u64]) -> Result<()> {
+    eventually("the damage is healed, with events", HEALED_MAX, async || {
         let events = cluster.node(NODE)?.client().await?.events().await?;
-        let reported = events.iter().any(|event| event.message.contains("were restored from other copies"));
-        ensure!(reported, "no event about the healing: {events:#?}");
+        for file in files {
+            let parts = [&format!("data file {file} of node"), "were restored from other copies"];
+            let reported = events.iter().any(|event| parts.iter().all(|part| event.message.contains(part)));
+            ensure!(reported, "no event about the healing of file {file}: {events:#?}");
+        }
         Ok(())
     })
     .await?;
@@ -131,17 +134,18 @@ fn complete_files(cluster: &Cluster) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Flips bits in the complete data files of a running node; returns their number.
-fn flip_bits(cluster: &Cluster) -> Result<usize> {
-    let mut flipped = 0;
+/// Flips bits in the complete data files of a running node; returns the ids of these files.
+fn flip_bits(cluster: &Cluster) -> Result<Vec<u64>> {
+    let mut damaged = Vec::new();
     for path in complete_files(cluster)? {
-        let file = std::fs::OpenOptions::new().read(true).write(true).open(path)?;
+        let file = std::fs::OpenOptions::new().read(true).write(true).open(&path)?;
         for at in (8192..file.metadata()?.len().saturating_sub(8192)).step_by(50_000) {
             let mut byte = [0];
             file.read_exact_at(&mut byte, at)?;
             file.write_all_at(&[byte[0] ^ 4], at)?;
-            flipped += 1;
         }
+        damaged.push(path.file_stem().context("a file name")?.to_string_lossy().parse()?);
     }
-    Ok(flipped)
+    ensure!(!damaged.is_empty(), "the node has no complete data file");
+    Ok(damaged)
 }
