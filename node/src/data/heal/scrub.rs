@@ -13,7 +13,8 @@ use crate::data::tasks::Work;
 
 /// Bytes verified in one step: so few that no request waits noticeably.
 const STEP_BYTES: u64 = 128 << 10;
-/// Minimum rate at which a file is verified that is known to be damaged, or because an operator asked.
+/// Minimum of the scrubber's own rate for a file that is known to be damaged, or if an operator asked. The
+/// shared budget may allow less.
 const URGENT_BYTES_PER_S: u64 = 64 << 20;
 /// Pause when there is nothing to do.
 const IDLE_PAUSE: Duration = Duration::from_millis(500);
@@ -77,8 +78,8 @@ impl Round {
 }
 
 impl Healer {
-    /// Begins to verify all complete data files now, at [`URGENT_BYTES_PER_S`] at least. Returns `false` if
-    /// such a verification is running.
+    /// Begins to verify all complete data files now, at the urgent rate ([`URGENT_BYTES_PER_S`]). Returns
+    /// `false` if such a verification is running.
     pub(crate) fn begin_scrub(&self) -> bool {
         !self.scrub_asked.swap(true, Ordering::AcqRel)
     }
