@@ -16,13 +16,13 @@ use crate::program::Program;
 
 const PROGRAM: &str = "redis-server";
 const READY_MAX: Duration = Duration::from_secs(20);
-const PORT_TRIES: usize = 3;
 
 /// The server that Caskade is compared with. Dropping it ends the process.
 #[derive(Debug)]
 pub struct Reference {
     program: Program,
     address: String,
+    bus_port: u16,
     folder: TempDir,
 }
 
@@ -54,7 +54,15 @@ impl Reference {
     /// # Errors
     /// The server does not serve in time.
     pub async fn start() -> Result<Self> {
-        let started = Self::start_with(None, true).await?;
+        Self::start_with(&[]).await
+    }
+
+    /// Starts a cluster as [`Reference::start`] does, with further flags.
+    ///
+    /// # Errors
+    /// The server does not serve in time.
+    pub async fn start_with(flags: &[&str]) -> Result<Self> {
+        let started = Self::launch(None, &[&["--cluster-enabled", "yes"], flags].concat()).await?;
         started.take_all_slots().await?;
         Ok(started)
     }
@@ -64,7 +72,7 @@ impl Reference {
     /// # Errors
     /// The server does not serve in time.
     pub async fn start_alone() -> Result<Self> {
-        Self::start_with(None, false).await
+        Self::launch(None, &[]).await
     }
 
     /// Starts a server that is no cluster and loads this file (RDB).
@@ -72,43 +80,30 @@ impl Reference {
     /// # Errors
     /// The server does not serve in time, as when it rejects the file.
     pub async fn start_from(file: &Path) -> Result<Self> {
-        Self::start_with(Some(file), false).await
+        Self::launch(Some(file), &[]).await
     }
 
-    async fn start_with(file: Option<&Path>, clusters: bool) -> Result<Self> {
-        let mut tries_left = PORT_TRIES;
-        loop {
-            tries_left -= 1;
-            match Self::start_on(free_port()?, file, clusters).await {
-                Err(_) if tries_left > 0 => {}
-                outcome => return outcome,
-            }
-        }
-    }
-
-    async fn start_on(port: u16, file: Option<&Path>, clusters: bool) -> Result<Self> {
+    async fn launch(file: Option<&Path>, flags: &[&str]) -> Result<Self> {
         let folder = tempfile::Builder::new().prefix("redis-").tempdir()?;
+        // By default the bus has the client port plus 10,000, which an outgoing connection may use.
+        let (port, bus_port) = (free_port()?, free_port()?);
         let mut command = Command::new(PROGRAM);
-        command.args([
-            "--port",
-            &port.to_string(),
-            "--bind",
-            "127.0.0.1",
-            "--save",
-            "",
-            "--appendonly",
-            "no",
-        ]);
-        command.args(["--proto-max-bulk-len", "64mb"]).current_dir(folder.path());
-        command.args(["--cluster-enabled", if clusters { "yes" } else { "no" }]);
+        command.args(["--port", &port.to_string(), "--cluster-port", &bus_port.to_string()]);
+        command.args(["--bind", "127.0.0.1", "--save", "", "--appendonly", "no"]);
+        command.args(["--proto-max-bulk-len", "64mb"]).args(flags).current_dir(folder.path());
         if let Some(file) = file {
             std::fs::copy(file, folder.path().join("dump.rdb"))?;
         }
         let program = Program::start(command, &folder.path().join("redis"))?;
-        let mut started = Self { program, address: format!("127.0.0.1:{port}"), folder };
+        let mut started = Self { program, address: format!("127.0.0.1:{port}"), bus_port, folder };
         let ready = started.program.wait_for_line(READY_MAX, |line| line.contains("Ready to accept"));
         ready.await.context("starting redis-server")?;
         Ok(started)
+    }
+
+    /// Returns the port on which a server of a cluster listens for other servers.
+    pub fn bus_port(&self) -> u16 {
+        self.bus_port
     }
 
     /// Returns the listening address, `IP:PORT`.

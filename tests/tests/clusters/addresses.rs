@@ -10,10 +10,11 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use caskade_tests::conformance::reference::Reference;
 use caskade_tests::conformance::reply::Reply;
 use caskade_tests::conformance::wire::Wire;
 use caskade_tests::{
-    Builder, Client, Cluster, Finished, Node, Program, binary, eventually, free_port, run, with_cluster,
+    Builder, Client, Cluster, Finished, Node, binary, eventually, free_port, run, with_cluster,
     with_own_network, with_prepared, with_prepared_network,
 };
 use tokio::net::{TcpListener, TcpStream};
@@ -417,53 +418,28 @@ fn normalized(reply: &Reply, ports: &[(u16, &str)]) -> String {
     text
 }
 
-/// Starts a `redis-server` that announces a host name and prefers it.
-async fn named_redis(folder: &std::path::Path, port: u16) -> Result<Option<Program>> {
-    let mut command = Command::new("redis-server");
-    command.args([
-        "--port",
-        &port.to_string(),
-        "--bind",
-        "127.0.0.1",
-        "--save",
-        "",
-        "--cluster-enabled",
-        "yes",
-    ]);
-    command.args(["--cluster-announce-hostname", "db1.example", "--cluster-announce-ip", "127.0.0.1"]);
-    command.args(["--cluster-preferred-endpoint-type", "hostname"]).current_dir(folder);
-    let mut program = match Program::start(command, &folder.join("redis")) {
-        Ok(program) => program,
-        Err(error) if std::env::var_os("CASKADE_REQUIRE_TOOLS").is_some() => return Err(error),
-        Err(error) => {
-            print_line(&format!("SKIPPED: {error:#} (Debian: redis-server)"));
-            return Ok(None);
-        }
-    };
-    program.wait_for_line(Duration::from_secs(20), |line| line.contains("Ready to accept")).await?;
-    let taken =
-        Wire::connect(&format!("127.0.0.1:{port}"))?.ask(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"])?;
-    ensure!(!taken.is_error(""), "{taken:?}");
-    Ok(Some(program))
-}
-
 #[test]
 fn names_are_returned_in_the_format_of_redis_7() {
     with_cluster(Builder::new(1), LIMIT, async |cluster| {
-        let folder = tempfile::tempdir()?;
-        let port = free_port()?;
-        let Some(_redis) = named_redis(folder.path(), port).await? else { return Ok(()) };
+        if !Reference::available()? {
+            return Ok(());
+        }
+        let named = [
+            ["--cluster-announce-hostname", "db1.example"],
+            ["--cluster-announce-ip", "127.0.0.1"],
+            ["--cluster-preferred-endpoint-type", "hostname"],
+        ];
+        let redis = Reference::start_with(named.as_flattened()).await?;
         let node = cluster.node_mut(0)?;
         node.stop().await?;
         node.add_flags(&[("--advertise-clients", "db1.example")]);
         node.spawn()?;
         node.wait_ready().await?;
-        let (mut ours, mut theirs) =
-            (Wire::connect(&node.addr())?, Wire::connect(&format!("127.0.0.1:{port}"))?);
+        let (mut ours, mut theirs) = (Wire::connect(&node.addr())?, Wire::connect(redis.addr())?);
         let (our_id, their_id) =
             (text(&ours.ask(&["CLUSTER", "MYID"])?)?, text(&theirs.ask(&["CLUSTER", "MYID"])?)?);
         let our_ports = [(node.port(), "PORT"), (port_of(&node.peer_addr()), "BUS")];
-        let their_ports = [(port + 10_000, "BUS"), (port, "PORT")];
+        let their_ports = [(port_of(redis.addr()), "PORT"), (redis.bus_port(), "BUS")];
         for protocol in ["2", "3"] {
             ours.ask(&["HELLO", protocol])?;
             theirs.ask(&["HELLO", protocol])?;
