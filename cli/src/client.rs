@@ -281,11 +281,17 @@ pub(crate) fn words(error: &RedisError) -> String {
 mod tests {
     use super::*;
 
+    /// Binds a port without listening: it refuses connections, and no other test's server gets it.
+    fn closed_port() -> tokio::net::TcpSocket {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        socket
+    }
+
     #[tokio::test]
     async fn refused_connection_explains_how_to_start_a_node() {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap().to_string().parse().unwrap();
-        drop(listener);
+        let closed = closed_port();
+        let address = closed.local_addr().unwrap().to_string().parse().unwrap();
         let addr = Addr::new(address, Login::default());
         let error = Client::connect(&addr).await.err().unwrap().to_string();
         assert!(error.contains("refused") && error.contains("caskctl playground"), "{error}");
@@ -293,10 +299,8 @@ mod tests {
 
     #[tokio::test]
     async fn first_node_that_answers_is_chosen() {
-        let listeners = [0; 2].map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
-        let [gone, up] = listeners.each_ref().map(|listener| listener.local_addr().unwrap().to_string());
-        let [closed, _listening] = listeners;
-        drop(closed);
+        let (closed, listening) = (closed_port(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+        let [gone, up] = [closed.local_addr(), listening.local_addr()].map(|addr| addr.unwrap().to_string());
         let target = |first: &str, others: &[&str]| Target {
             first: first.parse().unwrap(),
             others: others.iter().map(|other| other.parse().unwrap()).collect(),

@@ -213,9 +213,10 @@ async fn bench_reports_every_request_and_warns_if_writes_are_not_durable() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn error_without_a_node_names_the_remedy() {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let addr = listener.local_addr().unwrap().to_string();
-    drop(listener);
+    // Bound without listening, so that no other test's server gets the port.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let addr = closed.local_addr().unwrap().to_string();
     for words in [&["get", "k"][..], &["status"], &["top"], &["bench"]] {
         let output = run(&[&["--addr", &addr], words].concat(), &[]).await;
         assert_eq!(output.status.code(), Some(2));

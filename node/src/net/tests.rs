@@ -121,8 +121,11 @@ async fn dialing_returns_the_id_of_the_peer_and_both_sides_report_the_connection
     assert_eq!(a.network.dial(&b.addr()).await, Ok(b.id()));
     assert_eq!(a.network.dial(&a.addr()).await, Err(DialError::Itself));
     assert_eq!(a.network.dial("nonsense").await, Err(DialError::BadAddress));
-    let free = std::net::TcpListener::bind(loopback()).unwrap().local_addr().unwrap();
-    assert!(matches!(a.network.dial(&free.to_string()).await, Err(DialError::Unreachable(_))));
+    // Bound without listening, so that no other test's node gets the port.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind(loopback()).unwrap();
+    let closed_addr = closed.local_addr().unwrap().to_string();
+    assert!(matches!(a.network.dial(&closed_addr).await, Err(DialError::Unreachable(_))));
     a.network.disconnect(b.id());
     until("both disconnected", || a.network.connected().is_empty() && b.network.connected().is_empty()).await;
     assert_eq!(*a.echo.peers.lock(), [(b.id(), true), (b.id(), false)]);
