@@ -261,14 +261,46 @@ impl Window {
         self.bytes.get(usize::try_from(offset.checked_sub(self.start)?).ok()?..)
     }
 
+    /// Moves the window to `offset`. Reads only the bytes that are not in memory: otherwise a large record
+    /// would be read twice, first for its header.
     fn load(&mut self, offset: u64, wanted: usize) -> Result<(), IoError> {
         let room = usize::try_from(self.len.saturating_sub(offset)).unwrap_or(usize::MAX);
+        let (loaded, kept) = (self.bytes.len(), self.loaded_from(offset).map_or(0, <[u8]>::len));
+        self.bytes.copy_within(loaded - kept.., 0);
         self.bytes.resize(wanted.max(WINDOW_BYTES).min(room), 0);
         self.start = offset;
-        self.file.read_exact_at(&mut self.bytes, offset).map_err(|e| {
+        let missing = self.bytes.get_mut(kept..).unwrap_or_default();
+        self.file.read_exact_at(missing, offset + kept as u64).map_err(|e| {
             // After a failed read the buffer holds neither the old part nor the new one.
             self.bytes.clear();
             IoError::new("read", &self.path, e)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::file_system::{FileSystem as _, OpenMode};
+    use crate::testing::FaultyFileSystem;
+
+    #[test]
+    fn window_reads_no_byte_again_that_it_has() {
+        let (disk, path, len) = (FaultyFileSystem::new(), Path::new("/file"), 3 * WINDOW_BYTES);
+        let former: Vec<u8> = (0..len).map(|at| (at % 251) as u8).collect();
+        disk.write_file(path, &former).unwrap();
+        let file = disk.open(path, OpenMode::ReadWrite).unwrap();
+        let mut window = Window {
+            file: file.clone(),
+            path: path.to_owned(),
+            len: len as u64,
+            start: 0,
+            bytes: Vec::new(),
+        };
+        window.bytes(0, RECORD_HEADER_LEN).unwrap();
+        file.write_all_at(&vec![255; len], 0).unwrap();
+        let expected = [&former[100..WINDOW_BYTES], &[255; 107]].concat();
+        assert!(window.bytes(100, WINDOW_BYTES + 7).unwrap() == expected);
+        assert_eq!(window.bytes(len as u64 - 2, 5).unwrap(), [255; 2]);
     }
 }
