@@ -39,7 +39,7 @@ use std::sync::atomic::Ordering;
 
 use self::run::Run;
 pub(crate) use self::run::remove_files;
-use self::select::{Due, select};
+use self::select::{Due, needing_no_hint, select};
 use self::space::complete_dead_active;
 pub(crate) use self::space::{fit_file_limit, look_at_space};
 use crate::core::Core;
@@ -48,21 +48,30 @@ use crate::error::MergeError;
 use crate::hint_file::{HintWritten, write_hint};
 use crate::task::{Merged, TaskKind, TaskState, TaskStatus};
 
-/// Writes the missing hints and, if merging is allowed now, merges the due files.
+/// Merges the due files, if merging is allowed now, and writes the missing hints.
 pub(crate) fn run_once(core: &Core, merges: bool) -> Result<Merged, MergeError> {
     fit_file_limit(core);
     core.history.prune(core.merges.is_space_low());
-    let mut done = Merged { hints: write_hints(core)?, ..Merged::default() };
-    if merges {
-        complete_dead_active(core)?;
-    }
-    while merges && !core.merges.stopped() {
+    let merged = if merges { merge_while_due(core) } else { Ok(Merged::default()) };
+    // Also after a failed merge, whose inputs stay.
+    let hints = write_hints(core, &[]);
+    let mut done = merged?;
+    done.hints += hints?;
+    Ok(done)
+}
+
+/// Performs runs until no file is due. Before each run, which may be long, writes the hints of the files that
+/// stay.
+fn merge_while_due(core: &Core) -> Result<Merged, MergeError> {
+    let mut done = Merged::default();
+    complete_dead_active(core)?;
+    while !core.merges.stopped() {
+        done.hints += write_hints(core, &needing_no_hint(core))?;
         let merged = merge_due(core, Due::ByTriggers)?;
         if merged.files == 0 {
             break;
         }
         done.add(&merged);
-        done.hints += write_hints(core)?;
     }
     Ok(done)
 }
@@ -81,7 +90,7 @@ pub(crate) fn merge_all(core: &Core) -> Result<Merged, MergeError> {
             break;
         }
     }
-    done.hints += write_hints(core)?;
+    done.hints += write_hints(core, &[])?;
     Ok(done)
 }
 
@@ -125,24 +134,25 @@ fn finish_status(core: &Core, result: &Result<Merged, MergeError>) {
     }
 }
 
-/// Writes the hints of complete data files that have none. Returns the number of hints written.
-fn write_hints(core: &Core) -> Result<u64, MergeError> {
+/// Writes the hints of complete data files that have none, except for the files with the ids `skipped`.
+/// Returns the number of hints written.
+fn write_hints(core: &Core, skipped: &[u64]) -> Result<u64, MergeError> {
     let _running = core.merges.running.lock();
-    write_hints_now(core)
+    write_hints_now(core, skipped)
 }
 
 /// Writes missing hints like [`write_hints`], unless a merge runs, which does so at its end.
 pub(crate) fn write_missing_hints(core: &Core) {
     if let Some(_running) = core.merges.running.try_lock()
-        && let Err(error) = write_hints_now(core)
+        && let Err(error) = write_hints_now(core, &[])
     {
         tracing::debug!(%error, "cannot write a hint file");
     }
 }
 
-fn write_hints_now(core: &Core) -> Result<u64, MergeError> {
+fn write_hints_now(core: &Core, skipped: &[u64]) -> Result<u64, MergeError> {
     let mut written = 0;
-    for file in core.files.all().into_iter().filter(|file| file.lacks_hint()) {
+    for file in core.files.all().into_iter().filter(|file| file.lacks_hint() && !skipped.contains(&file.id)) {
         let header = file.header();
         let stop = || core.merges.stopped();
         let paths = (&*file.path, &*core.directory.hint_path(file.id));

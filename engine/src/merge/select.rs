@@ -18,6 +18,9 @@ const INPUTS_MAX: usize = 64;
 /// Limit of the live bytes that one run copies, in data files, so that the inputs are removed soon.
 const RUN_FILES: u64 = 4;
 
+/// Limit of the bytes of due files that get no hint. After a crash the start scans these files.
+const UNHINTED_BYTES_MAX: u64 = 1 << 30;
+
 /// Which files are due.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Due {
@@ -87,6 +90,21 @@ pub(super) fn select(core: &Core, due: Due) -> Result<Vec<Arc<DataFile>>, MergeE
     }
     inputs.sort_unstable_by_key(|file| file.id);
     Ok(inputs)
+}
+
+/// Returns the ids of files whose hints a merge would remove at once. Writing a hint reads its file twice.
+pub(super) fn needing_no_hint(core: &Core) -> Vec<u64> {
+    // A history keeps a dead file together with its hint.
+    if core.history.is_kept() || !core.files.all().iter().any(|file| file.lacks_hint()) {
+        return Vec::new();
+    }
+    let mut bytes = 0;
+    let is_within_limit = |file: &Arc<DataFile>| {
+        bytes += file.len();
+        bytes <= UNHINTED_BYTES_MAX
+    };
+    let due = due_files(core, Due::ByTriggers).into_iter().map(|candidate| candidate.file);
+    due.filter(|file| file.lacks_hint()).take_while(is_within_limit).map(|file| file.id).collect()
 }
 
 fn due_files(core: &Core, due: Due) -> Vec<Candidate> {

@@ -60,6 +60,17 @@ fn overwritten_records_are_freed_and_the_rest_is_kept() {
 }
 
 #[test]
+fn only_files_that_stay_get_hints() {
+    let directory = fast_directory();
+    let engine = open(&options(directory.path()));
+    (0..5).for_each(|round| fill(&engine, round, 1000));
+    let merged = engine.run_once().unwrap();
+    assert!(merged.files > 10, "{merged:?}");
+    let complete_files = data_files(directory.path()).len() - 1;
+    assert_eq!(merged.hints, complete_files as u64, "{merged:?}");
+}
+
+#[test]
 fn tombstone_goes_with_the_records_it_hides_and_not_before() {
     let directory = fast_directory();
     let options = options(directory.path());
