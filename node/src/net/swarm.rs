@@ -14,6 +14,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
+use futures::io::BufReader;
 use libp2p::core::muxing::StreamMuxerBox;
 use libp2p::core::transport::{ListenerId, TransportError};
 use libp2p::core::upgrade::{NegotiationError, Version};
@@ -53,6 +54,8 @@ const CONNECTIONS_PER_PEER_MAX: u32 = 8;
 /// reserve for reopened ones.
 const SUBSTREAMS_MAX: usize = 64;
 const SUBSTREAMS_OPENING_MAX: usize = 32;
+/// Bytes that one system call reads from a connection. Noise by itself reads only 8 KiB at a time.
+const SOCKET_READ_BYTES: usize = 64 * 1024;
 
 #[derive(NetworkBehaviour)]
 struct Behaviour {
@@ -132,7 +135,7 @@ fn build(config: &NetworkConfig) -> Result<Swarm<Behaviour>, String> {
     let mut multiplexer = yamux::Config::default();
     multiplexer.set_max_num_streams(SUBSTREAMS_MAX);
     let transport = tcp::tokio::Transport::new(tcp::Config::new().nodelay(true))
-        .map(|socket, _| Metered::new(socket))
+        .map(|socket, _| Metered::new(BufReader::with_capacity(SOCKET_READ_BYTES, socket)))
         .upgrade(Version::V1Lazy)
         .authenticate(admission)
         .multiplex(multiplexer)
