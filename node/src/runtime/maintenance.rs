@@ -68,6 +68,7 @@ impl Node {
             appended_bytes: engine.appended_bytes(),
             commands_per_s,
             p99_us,
+            has_damage: !engine.damaged_files().is_empty(),
         });
         let of_all = rates.map(|rates| rates.all).filter(|limit| configured == 0 || *limit < configured);
         let (of_all, of_copies) = (of_all.unwrap_or(configured), rates.map_or(0, |rates| rates.copies));

@@ -5,10 +5,13 @@
 //! rate by a quarter, to at most twice what the work uses. So new work begins slowly (as TCP does after a
 //! pause, RFC 7661).
 //!
-//! Invariant: the rates stay at or above floors at which copies end and merges keep up.
+//! Invariant: the rates stay at or above floors at which copies end, damage heals soon and merges keep up.
 
 /// Lowest rate, in bytes a second.
 const FLOOR_BYTES_PER_S: u64 = 1 << 20;
+/// Lowest rate while a data file is damaged. Until the file is verified and healed, some of its records may
+/// have only one copy. At this rate a file of 1 GiB takes about a minute.
+const HEALING_FLOOR_BYTES_PER_S: u64 = 16 << 20;
 /// Bytes of background work that each appended byte may cause. A merge of a half-dead file reads two bytes
 /// and writes one for each byte that it frees.
 const WORK_PER_APPENDED: u64 = 4;
@@ -34,6 +37,8 @@ pub(super) struct Sample {
     pub(super) commands_per_s: u64,
     /// 99th percentile of their latency.
     pub(super) p99_us: u64,
+    /// Whether a data file of this node is known to be damaged.
+    pub(super) has_damage: bool,
 }
 
 /// Limits of background work, in bytes a second.
@@ -69,12 +74,13 @@ impl Pacer {
         let per_s = |bytes: u64| bytes.saturating_mul(1000) / (now.now_ms - last.now_ms).max(1);
         let used = per_s(now.background_bytes.saturating_sub(last.background_bytes));
         let appended = per_s(now.appended_bytes.saturating_sub(last.appended_bytes));
-        let floor_of_all = FLOOR_BYTES_PER_S.max(WORK_PER_APPENDED * appended);
+        let floor = if now.has_damage { HEALING_FLOOR_BYTES_PER_S } else { FLOOR_BYTES_PER_S };
+        let floor_of_all = floor.max(WORK_PER_APPENDED * appended);
         if self.target_percent == 0 || now.commands_per_s < COMMANDS_PER_S_MIN {
             self.limit = None;
             return None;
         }
-        let limit = self.next_limit(now.p99_us, used).max(FLOOR_BYTES_PER_S);
+        let limit = self.next_limit(now.p99_us, used).max(floor);
         self.limit = Some(limit);
         self.learn(now.p99_us, used, floor_of_all);
         Some(Rates { copies: limit, all: limit.max(floor_of_all) })
@@ -181,6 +187,18 @@ mod tests {
         limit_after(10, 0, 50_000);
         assert_eq!(limit_after(30, 4 * MIB, 1000), 8 * MIB);
         assert_eq!(limit_after(1, 8 * MIB, 3000), 4 * MIB);
+    }
+
+    #[test]
+    fn damage_raises_the_floor_until_it_is_healed() {
+        let mut pacer = Pacer::new(200);
+        let mut limit_at = |now_ms, p99_us, has_damage| {
+            let sample = Sample { now_ms, commands_per_s: 1000, p99_us, has_damage, ..Sample::default() };
+            pacer.rates(sample).map(|rates| (rates.copies, rates.all))
+        };
+        assert_eq!(limit_at(1000, 1000, false), Some((MIB, MIB)));
+        assert_eq!(limit_at(2000, 9000, true), Some((16 * MIB, 16 * MIB)));
+        assert_eq!(limit_at(3000, 9000, false), Some((MIB, MIB)));
     }
 
     #[test]
