@@ -4,7 +4,7 @@
 Starts all servers on loopback, loads them in turn with redis-benchmark (50 connections), and reports medians of
 the rounds: the servers' processor time per operation, and the throughput. Both sides sync each write. Needs
 Debian's redis-server and redis-tools, and for one case etcd-server and etcd-client.
-Example: tests/speed.py --caskd target/dist/caskd one scripts
+Example: tests/speed.py --caskd target/published/caskd one scripts
 """
 
 import argparse
