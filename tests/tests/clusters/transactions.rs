@@ -16,7 +16,12 @@ const LIMIT: Duration = Duration::from_secs(120);
 /// Keys without a common hash tag: nearly all are in partitions of their own.
 const ACCOUNTS: usize = 12;
 const BALANCE: i64 = 1_000;
+/// Minimum time of the load: it covers the kill and the return of the node.
 const LOAD: Duration = Duration::from_secs(10);
+/// Each client needs more answered transfers, and more answered reads, than this. On a slow machine the load
+/// lasts until it has them, up to [`LOAD_MAX`].
+const ANSWERS: u64 = 50;
+const LOAD_MAX: Duration = Duration::from_secs(60);
 const CLIENTS: u64 = 4;
 
 fn account(number: usize) -> String {
@@ -54,8 +59,8 @@ const TRANSFER: &str = "redis.call('DECRBY', KEYS[1], ARGV[1]) return redis.call
 fn transfer(addrs: &[String], seed: u64) -> Result<(u64, u64)> {
     let mut rng = StdRng::seed_from_u64(seed);
     let (mut transfers, mut reads) = (0, 0);
-    let end = Instant::now() + LOAD;
-    while Instant::now() < end {
+    let began = Instant::now();
+    while began.elapsed() < LOAD || transfers.min(reads) <= ANSWERS && began.elapsed() < LOAD_MAX {
         let addr = addrs.choose(&mut rng).context("a node")?;
         // The node may be down.
         let Ok(mut wire) = Wire::connect(addr) else { continue };
@@ -104,7 +109,7 @@ fn transfers_between_slots_are_whole_through_any_node_while_one_is_killed() {
         for client in clients {
             let (transfers, reads) = client.await??;
             ensure!(
-                transfers > 50 && reads > 50,
+                transfers > ANSWERS && reads > ANSWERS,
                 "only {transfers} transfers and {reads} reads were answered"
             );
         }
