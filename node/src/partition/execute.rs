@@ -11,7 +11,8 @@ use caskade_engine::Record;
 use caskade_engine::slots::{is_reserved, partition_of};
 use smallvec::smallvec;
 
-use super::primary::{Phase, Primary, Records};
+use super::pending::Records;
+use super::primary::{Phase, Primary};
 use super::version::{SEQUENCE_MAX, version};
 use crate::kv::{
     Action, At, Condition, Effect, Entry, Event, EventClasses, ExpiryPolicy, Failure, KeyEvent, Operation,

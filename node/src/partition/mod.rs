@@ -9,7 +9,7 @@
 //! [`assignment`] is what the committed state assigns, and [`role`] what follows from it. [`primary`] orders
 //! writes and hands the partition over, [`recovery`] has the steps before it serves, [`execute`] decides what
 //! an operation writes and answers ([`transaction`] for several keys, [`two_phase`] for several
-//! partitions, whose [`locks`] it keeps),
+//! partitions, whose [`locks`] it keeps), [`pending`] is a write that waits for its copies,
 //! [`follower`] is a replica as its primary sees it, [`replica`] accepts frames, [`event`] has the inputs and
 //! [`action`] the outputs, [`mod@version`] is the layout of a record's version. The traces in
 //! `node/tests/scripts/partition` show each machine.
@@ -20,6 +20,7 @@ mod event;
 mod execute;
 mod follower;
 mod locks;
+mod pending;
 mod primary;
 mod recovery;
 mod replica;
@@ -36,7 +37,8 @@ pub(crate) use event::{AppendFailure, Appends, Frame, PrimaryEvent, Rejection, R
 pub(crate) use execute::{Conditions, Executed, Surroundings, Unknown, Waiter, entry, record};
 pub(crate) use follower::{AssignedFollower, Follower, Place};
 pub(crate) use locks::journal_key;
-pub(crate) use primary::{Phase, Primary, records_bytes};
+pub(crate) use pending::records_bytes;
+pub(crate) use primary::{Phase, Primary};
 pub(crate) use recovery::{RecoveryStep, StepFailure};
 pub(crate) use replica::ReplicaLog;
 pub(crate) use role::{LocalCopy, Role};

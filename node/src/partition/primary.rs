@@ -9,15 +9,15 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::slots::is_reserved;
-use smallvec::{SmallVec, smallvec};
+use smallvec::smallvec;
 
 use super::action::{self, PrimaryAction, Writes};
 use super::event::{AppendFailure, PrimaryEvent, Rejection};
 use super::follower::{AssignedFollower, Follower, Place};
 use super::locks::Locks;
+use super::pending::{Pending, Records, records_bytes};
 use super::recovery::{Next, Recovery, RecoveryStep, StepFailure};
 use super::version::version;
 use crate::id::{NodeId, Term};
@@ -40,38 +40,6 @@ pub(crate) enum Phase {
     /// Gives the partition up: serves no requests, completes pending writes, never resumes by itself
     /// (rule R3).
     Stopped,
-}
-
-/// The records of one write. Nearly all writes have one, which needs no allocation.
-pub(super) type Records = SmallVec<[Record; 1]>;
-
-/// A write that is ordered but not published.
-#[derive(Debug)]
-struct Pending<A, W> {
-    /// The records, at least one, with consecutive versions.
-    records: Records,
-    /// Bytes of the keys and values.
-    bytes: u64,
-    /// Sequence of the last record; identifies the write.
-    last: u64,
-    /// Time of the ordering, for the replica time-out; milliseconds of the monotonic clock.
-    ordered_ms: u64,
-    /// The local append, once durable.
-    appended: Option<A>,
-    /// Time since when the local append finds no disk space; milliseconds of the monotonic clock.
-    failed_ms: Option<u64>,
-    /// Whether a local append is in flight.
-    appending: bool,
-    /// Whether the write was sent to another node, which may hold it.
-    sent: bool,
-    /// Waiters for the publication: the writer, and operations that saw the write (rule R6).
-    waiters: SmallVec<[W; 1]>,
-}
-
-impl<A, W> Pending<A, W> {
-    fn writes(&self) -> Writes {
-        Writes { first: self.last + 1 - self.records.len() as u64, last: self.last }
-    }
 }
 
 /// One partition's writes under one term. `A` is the handle of a local append, `W` waits for an outcome,
@@ -688,9 +656,4 @@ impl<A, W, D> Primary<A, W, D> {
         let index = self.pending.binary_search_by_key(&sequence, |pending| pending.last).ok()?;
         self.pending.get_mut(index)
     }
-}
-
-/// Returns the bytes of keys and values that records count for in the limit of bytes in flight.
-pub(crate) fn records_bytes(records: &[Record]) -> u64 {
-    records.iter().map(|record| (record.key.len() + record.value.as_ref().map_or(0, Bytes::len)) as u64).sum()
 }

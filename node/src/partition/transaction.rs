@@ -12,7 +12,8 @@ use caskade_engine::Record;
 use caskade_engine::slots::{is_reserved, partition_of};
 
 use super::execute::{Conditions, Decided, Stopped, Surroundings, Waiter, entry, record, reserved};
-use super::primary::{Phase, Primary, Records, records_bytes};
+use super::pending::{Records, records_bytes};
+use super::primary::{Phase, Primary};
 use super::version::SEQUENCE_MAX;
 use crate::id::Partition;
 use crate::kv::{Concluded, Entry, Failure, Newest, STEPS_MAX, Transaction, conclude};

@@ -1,0 +1,45 @@
+//! A write between its ordering and its publication, as its primary holds it.
+
+use bytes::Bytes;
+use caskade_engine::Record;
+use smallvec::SmallVec;
+
+use super::action::Writes;
+
+/// The records of one write. Nearly all writes have one, which needs no allocation.
+pub(super) type Records = SmallVec<[Record; 1]>;
+
+/// A write that is ordered but not published.
+#[derive(Debug)]
+pub(super) struct Pending<A, W> {
+    /// The records, at least one, with consecutive versions.
+    pub(super) records: Records,
+    /// Bytes of the keys and values.
+    pub(super) bytes: u64,
+    /// Sequence of the last record; identifies the write.
+    pub(super) last: u64,
+    /// Time of the ordering, for the replica time-out; milliseconds of the monotonic clock.
+    pub(super) ordered_ms: u64,
+    /// The local append, once durable.
+    pub(super) appended: Option<A>,
+    /// Time since when the local append finds no disk space; milliseconds of the monotonic clock.
+    pub(super) failed_ms: Option<u64>,
+    /// Whether a local append is in flight.
+    pub(super) appending: bool,
+    /// Whether the write was sent to another node, which may hold it.
+    pub(super) sent: bool,
+    /// Waiters for the publication: the writer, and operations that saw the write (rule R6).
+    pub(super) waiters: SmallVec<[W; 1]>,
+}
+
+impl<A, W> Pending<A, W> {
+    /// Returns the sequences of its records.
+    pub(super) fn writes(&self) -> Writes {
+        Writes { first: self.last + 1 - self.records.len() as u64, last: self.last }
+    }
+}
+
+/// Returns the bytes of keys and values that records count for in the limit of bytes in flight.
+pub(crate) fn records_bytes(records: &[Record]) -> u64 {
+    records.iter().map(|record| (record.key.len() + record.value.as_ref().map_or(0, Bytes::len)) as u64).sum()
+}
