@@ -372,7 +372,7 @@ impl FileTable {
     }
 
     /// Begins to load the records at these places into the processor's cache, if their files are mapped.
-    pub(crate) fn prefetch(&self, mut places: Vec<Location>) {
+    pub(crate) fn prefetch(&self, places: &mut [Location]) {
         places.sort_unstable_by_key(|at| at.file);
         let files = self.files.load();
         for in_file in places.chunk_by(|a, b| a.file == b.file) {

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 pub use self::faulty::{Fault, FaultyFileSystem, FileCall, Moment};
 pub(crate) use self::mapping::prefetch;
-pub use self::mapping::prefetch_value;
+pub use self::mapping::prefetch_to_write;
 pub use self::mapping::{Mapping, WritableMapping};
 pub use self::real::RealFileSystem;
 

@@ -12,6 +12,7 @@ use std::ops::Bound;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::data_file::{FileSlot, FileTable, Location};
@@ -23,6 +24,9 @@ use crate::record::Version;
 use crate::slots::{PARTITIONS, Partition};
 use crate::stats::PartitionStats;
 use crate::table::{Entry, Table};
+
+/// Number of keys to prefetch together: a processor can wait for about so many cache misses at once.
+pub const PREFETCH_GROUP: usize = 16;
 
 /// Seed of [`position_of`]; changing it would change the order in which all nodes list keys.
 const POSITION_SEED: u64 = 0x6361_736b_6164_6531;
@@ -189,7 +193,9 @@ impl Keydir {
         self.prefetch_entries(places.clone());
         // Collected first: the locks between two prefetches would keep their page walks from overlapping.
         let entry = |(partition, position)| self.slice(partition).lock().table.at(position).next().copied();
-        files.prefetch(places.filter_map(entry).map(|entry| entry.location()).collect());
+        let mut locations: SmallVec<[_; PREFETCH_GROUP]> =
+            places.filter_map(entry).map(|entry| entry.location()).collect();
+        files.prefetch(&mut locations);
     }
 
     /// Returns the entries of this position: at most one, unless several keys share it.

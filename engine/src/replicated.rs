@@ -16,9 +16,10 @@ use crate::changes::{changes, readable_changes};
 pub use crate::conflict::Conflict;
 use crate::conflict::find_conflict;
 use crate::error::{AppendError, IoError, MergeError, OpenError, ReadError, ScanError, SnapshotError};
-pub use crate::file_system::prefetch_value;
+pub use crate::file_system::prefetch_to_write;
 use crate::file_system::{FileSystem, RealFileSystem, Space};
 use crate::history::{HistoryLimits, HistoryStatus};
+pub use crate::keydir::PREFETCH_GROUP;
 use crate::keydir::{self, position_of};
 pub use crate::log::TakenGroup;
 pub use crate::log::record::Appended;
@@ -35,9 +36,6 @@ use crate::snapshot::{self, Snapshot};
 use crate::stats::{DataFileStats, Durations, EngineStats, PartitionStats};
 use crate::task::{Merged, TaskStatus};
 use crate::{merge, metadata, scrub};
-
-/// Number of keys to prefetch together: a processor can wait for about so many cache misses at once.
-pub const PREFETCH_GROUP: usize = 16;
 
 /// Returns the digest of a partition whose live records are these, as [`Store::partition_stats`] reports it.
 pub fn digest_of<'a>(live: impl IntoIterator<Item = &'a Record>) -> u64 {

@@ -97,27 +97,35 @@ impl Drop for Region {
 
 const CACHE_LINE_BYTES: usize = 64;
 
-/// Begins to load a value into the processor's cache, without reading it or waiting for it. Does nothing on
-/// processors for which stable Rust has no such instruction.
-pub fn prefetch_value<T>(value: &T) {
+/// Begins to load a value that this thread changes next into the processor's cache, without waiting for it.
+/// Other processors give up their copies meanwhile. Reads nothing, so the address need not be valid. Does
+/// nothing except on x86-64.
+pub fn prefetch_to_write<T>(value: *const T) {
     // The value need not begin at the start of a line.
-    prefetch_lines(value, size_of::<T>().div_ceil(CACHE_LINE_BYTES) + 1);
+    for _line in cache_lines(value, size_of::<T>().div_ceil(CACHE_LINE_BYTES) + 1) {
+        // `_mm_prefetch` gives this instruction only with a target feature that stable Rust lacks.
+        #[cfg(target_arch = "x86_64")]
+        // SAFETY: the instruction is a hint: it changes no memory, and faults at no address.
+        unsafe {
+            std::arch::asm!("prefetchw [{}]", in(reg) _line, options(nostack, preserves_flags, readonly));
+        }
+    }
 }
 
 /// Begins to load the three cache lines from this address on, which hold a small record or a run of slots.
 pub(crate) fn prefetch<T>(address: *const T) {
-    prefetch_lines(address, 3);
+    for _line in cache_lines(address, 3) {
+        #[cfg(target_arch = "x86_64")]
+        // SAFETY: every x86-64 processor has the instruction, and it faults at no address.
+        unsafe {
+            std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(_line);
+        }
+    }
 }
 
-fn prefetch_lines<T>(address: *const T, lines: usize) {
-    #[cfg(target_arch = "x86_64")]
-    for line in 0..lines {
-        use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-        // SAFETY: every x86-64 processor has the instruction, and it faults at no address.
-        unsafe { _mm_prefetch::<_MM_HINT_T0>(address.cast::<i8>().wrapping_add(CACHE_LINE_BYTES * line)) };
-    }
-    #[cfg(not(target_arch = "x86_64"))]
-    let _ = (address, lines);
+/// Returns an address in each of `count` consecutive cache lines.
+fn cache_lines<T>(first: *const T, count: usize) -> impl Iterator<Item = *const i8> {
+    (0..count).map(move |line| first.cast::<i8>().wrapping_add(CACHE_LINE_BYTES * line))
 }
 
 /// The first bytes of a file as memory.

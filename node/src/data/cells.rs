@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use caskade_engine::AppendError;
-use caskade_engine::replicated::{Appended, Store};
+use caskade_engine::replicated::{Appended, Store, prefetch_to_write};
 use caskade_engine::slots::all_partitions;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
@@ -189,7 +189,7 @@ impl Cells {
 
     /// Runs `f` under the partition's lock, then handles the completions that arrived meanwhile.
     pub(super) fn with_role<T>(self: &Arc<Self>, partition: Partition, f: impl FnOnce(&mut Role) -> T) -> T {
-        let result = self.run_locked(partition, self.cell(partition).role.lock(), f);
+        let result = self.run_locked(partition, self.prefetched(partition).role.lock(), f);
         self.drain_if_free(partition);
         result
     }
@@ -230,10 +230,21 @@ impl Cells {
         &self.cells[usize::from(partition)]
     }
 
+    /// Returns a partition that this thread locks next. Another processor has mostly changed it last, and
+    /// the lock's atomic instruction would keep its cache misses from overlapping.
+    fn prefetched(&self, partition: Partition) -> &Cell {
+        let cell = self.cell(partition);
+        prefetch_to_write(cell);
+        cell
+    }
+
     /// Handles a completion, or puts it into the partition's inbox while the lock is held.
     pub(super) fn complete(self: &Arc<Self>, partition: Partition, completion: Completion) {
-        let cell = self.cell(partition);
+        let cell = self.prefetched(partition);
         if let Some(role) = cell.role.try_lock() {
+            if let Role::Primary(primary) = &*role {
+                primary.prefetch_pending();
+            }
             self.run_locked(partition, role, |role| {
                 // Earlier completions of this thread may be in the inbox.
                 self.drain(partition, cell, role);

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use caskade_engine::replicated::prefetch_value;
+use caskade_engine::replicated::prefetch_to_write;
 use caskade_engine::slots::{is_reserved, partition_of};
 use caskade_engine::{ReadError, Record};
 
@@ -64,7 +64,7 @@ impl Cells {
         self.shared.engine.prefetch(keys, |partition| {
             let is_own = view.primaries[usize::from(partition)] == own;
             if is_own {
-                prefetch_value(self.cell(partition));
+                prefetch_to_write(self.cell(partition));
             }
             is_own && with_records
         });
@@ -103,6 +103,9 @@ impl Cells {
         operation: &Operation,
         reply: Reply,
     ) -> Executed {
+        if operation.action.writes() {
+            primary.prefetch_pending();
+        }
         self.note_heat(partition, operation);
         let (here, now) = self.surroundings(partition);
         primary.execute(&here, &now, operation, reply)

@@ -10,6 +10,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use caskade_engine::Record;
+use caskade_engine::replicated::prefetch_to_write;
 use caskade_engine::slots::is_reserved;
 use smallvec::smallvec;
 
@@ -105,6 +106,15 @@ impl<A, W, D> Primary<A, W, D> {
             sessions,
             wake_ms: None,
             actions: Vec::new(),
+        }
+    }
+
+    /// Begins to load the oldest pending write, or the place of the next one, and the first follower into the
+    /// processor's cache. Changes only the time that the next call takes.
+    pub(crate) fn prefetch_pending(&self) {
+        prefetch_to_write(self.pending.as_slices().0.as_ptr());
+        if let Some(follower) = self.followers.first() {
+            prefetch_to_write(follower);
         }
     }
 

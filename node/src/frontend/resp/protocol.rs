@@ -372,9 +372,10 @@ impl ClientProtocol for Resp {
 }
 
 impl Resp {
-    /// Announces the keys of a group of commands, assuming that they are like its first one.
+    /// Announces the keys of a group of commands, assuming that they are like its first one. A single
+    /// command gains, too: its partition and its record are loaded at the same time.
     fn prefetch(&self, command: &Command) {
-        let mut group = self.batch.group(PREFETCH_GROUP).skip(1).peekable();
+        let mut group = self.batch.group(PREFETCH_GROUP).peekable();
         let Some(index) = group.peek().and_then(|args| command.keys.of(*args).next()) else { return };
         let keys: SmallVec<[_; PREFETCH_GROUP]> = group.map(|args| args.get(index)).collect();
         self.server.keyspace.prefetch(&keys, !command.writes());
