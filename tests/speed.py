@@ -233,13 +233,14 @@ def join(stack):
         last = json.loads(run(*caskctl(port, words), check=True).splitlines()[-1])
         return [last["latency_us"]["p99"], last["ops_per_s"]]
 
-    during, after = [], []
+    during, after, highest = [], [], []
     for _ in range(ARGS.rounds):
         nodes = caskade(stack, 3)
         port = nodes.ports[0]
         run(*caskctl(port, "bench -t W -s 100 -n 1000000 -c 16 -P 64 --seed 2"), check=True)
         wait_until_idle(nodes)
-        rate = int(bench(port, "-n 50000")[1] / 2)
+        saturated = bench(port, "-n 50000")
+        rate = int(saturated[1] / 2)
         # At the default pace, the join takes longer than these six seconds.
         half = f"--rate {rate} -n {6 * rate}"
         before = bench(port, half)
@@ -252,9 +253,11 @@ def join(stack):
         run(*caskctl(port, "wait plan"), check=True)
         wait_until_idle(replace(nodes, pids=nodes.pids + fourth.pids))
         after.append(before + bench(port, half))
+        highest.append(saturated + bench(port, "-n 50000"))
         stack.close()
     print_row("during the join", during)
     print_row("four nodes after the join", after)
+    print_row("four nodes at their highest load", highest)
 
 
 def idle(stack):
