@@ -30,7 +30,7 @@ mod workload;
 use std::future::Future;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
 pub use binaries::binary;
 pub use client::Client;
@@ -177,6 +177,20 @@ pub async fn eventually<T>(
             Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
         }
     }
+}
+
+/// Reads a node's log until it contains `text`; returns the log. A thread of its own writes the log, so a
+/// line can arrive after the reply or the "ready" that followed its event.
+///
+/// # Errors
+/// `limit` passes; the error has the log.
+pub async fn wait_for_log(text: &str, limit: Duration, read: impl Fn() -> String) -> Result<String> {
+    eventually(&format!("the log contains {text:?}"), limit, async || {
+        let log = read();
+        ensure!(log.contains(text), "{log}");
+        Ok(log)
+    })
+    .await
 }
 
 /// Locks a mutex, also if another holder panicked: that panic has already failed the test.

@@ -356,7 +356,8 @@ impl Node {
         self.client().await?.status().await
     }
 
-    /// Returns the log of the last start.
+    /// Returns the log of the last start. While the node runs, its newest lines may be missing: see
+    /// [`wait_for_log`](crate::wait_for_log).
     pub fn log(&self) -> String {
         let path = self.folder.join(format!("start-{}.err", self.starts));
         String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned()

@@ -9,7 +9,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use caskade_tests::{Finished, Program, binary, free_port, run, with_own_nodes};
+use caskade_tests::{Finished, Program, binary, free_port, run, wait_for_log, with_own_nodes};
 use redis::{AsyncConnectionConfig, RedisResult, Value};
 use rustix::process::Signal;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -326,16 +326,13 @@ async fn certificates_are_taken_over(node: &Lone, ours: &[&str]) -> Result<()> {
     node.caskctl(&["cert", "ca", "--dir", "new"]).await?.success()?;
     node.caskctl(&["cert", "node", "--dir", "new", "--name", "127.0.0.1"]).await?.success()?;
     std::fs::copy(node.path("new/127.0.0.1.crt"), node.path("tls/node.crt"))?;
-    wait_until("the mismatched pair is logged", || {
-        node.log().contains("the new certificates cannot be used")
-    })
-    .await?;
+    wait_for_log("the new certificates cannot be used", RELOADED_MAX, || node.log()).await?;
     node.caskctl(&[ours, &["ping"]].concat())
         .await?
         .success()
         .context("the old certificate is still used")?;
     std::fs::copy(node.path("new/127.0.0.1.key"), node.path("tls/node.key"))?;
-    wait_until("the new pair is logged", || node.log().contains("new certificates are used")).await?;
+    wait_for_log("new certificates are used", RELOADED_MAX, || node.log()).await?;
     node.caskctl(&[ours, &["ping"]].concat())
         .await?
         .refusal()
@@ -343,15 +340,6 @@ async fn certificates_are_taken_over(node: &Lone, ours: &[&str]) -> Result<()> {
     let mut newer = ours.to_vec();
     newer.splice(1..3, ["--cacert", "new/ca.crt"]);
     node.caskctl(&[&newer[..], &["ping"]].concat()).await?.success()?;
-    Ok(())
-}
-
-async fn wait_until(what: &str, holds: impl Fn() -> bool) -> Result<()> {
-    let begun = std::time::Instant::now();
-    while !holds() {
-        ensure!(begun.elapsed() < RELOADED_MAX, "{what}: not within {RELOADED_MAX:?}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
     Ok(())
 }
 

@@ -14,7 +14,7 @@ use caskade_tests::conformance::reference::Reference;
 use caskade_tests::conformance::reply::Reply;
 use caskade_tests::conformance::wire::Wire;
 use caskade_tests::{
-    Builder, Client, Cluster, Finished, Node, binary, eventually, free_port, run, with_cluster,
+    Builder, Client, Cluster, Finished, Node, binary, eventually, free_port, run, wait_for_log, with_cluster,
     with_own_network, with_prepared, with_prepared_network,
 };
 use tokio::net::{TcpListener, TcpStream};
@@ -199,13 +199,10 @@ fn name_that_does_not_resolve_is_logged() {
         node.set_bootstrap(Some("no-such-name.invalid:7901".to_owned()));
         node.spawn()?;
         node.wait_ready().await?;
-        let log = async || {
-            let log = cluster.node(0)?.log();
-            let line = log.lines().find(|line| line.contains("does not resolve")).context("not logged")?;
-            ensure!(line.contains("WARN") && line.contains("no-such-name.invalid:7901"), "{line}");
-            Ok(())
-        };
-        eventually("the name is logged", Duration::from_secs(10), log).await
+        let log = wait_for_log("does not resolve", Duration::from_secs(10), || node.log()).await?;
+        let line = log.lines().find(|line| line.contains("does not resolve")).context("not logged")?;
+        ensure!(line.contains("WARN") && line.contains("no-such-name.invalid:7901"), "{line}");
+        Ok(())
     });
 }
 
@@ -288,7 +285,7 @@ fn nodes_that_listen_on_all_addresses_return_reachable_ones() {
             for to in redirections(&mut Wire::connect(&node.addr())?)? {
                 ensure!(cluster.nodes().iter().any(|node| node.addr() == to), "MOVED to {to}");
             }
-            ensure!(node.log().contains("advertise"), "no warning about --advertise at the start");
+            wait_for_log("advertise", Duration::from_secs(10), || node.log()).await?;
             ensure!(!node.status().await?.members.iter().any(|m| m.peer_addrs.join(" ").contains("0.0.0.0")));
         }
         // After a restart, nodes find each other only by the addresses learned from others.

@@ -9,7 +9,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use caskade_tests::{Builder, Client, Cluster, Program, binary, eventually, with_cluster, with_own_nodes};
+use caskade_tests::{
+    Builder, Client, Cluster, Program, binary, eventually, wait_for_log, with_cluster, with_own_nodes,
+};
 use redis::{RedisResult, Value, cmd};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -95,11 +97,16 @@ fn http_requests_end_the_connection_and_nothing_of_their_bodies_is_executed() {
         ensure!(client.get("before").await?.as_deref() == Some("1") && client.get("evil").await?.is_none());
         let received = exchange(&redis, b"MULTI\r\nSET evil 1\r\nPOST / HTTP/1.1\r\nEXEC\r\n").await?;
         ensure!(!received.contains("evil") && client.get("evil").await?.is_none(), "{received}");
-        let lines = node.log().lines().filter(|line| line.contains("possible attack")).count();
-        ensure!(lines == 1, "{lines} lines in the log: at most one a minute");
         // A value may contain the same text.
         client.set("page", "POST / HTTP/1.1\r\nHost: x\r\n").await?;
-        client.set("host:", "post").await
+        client.set("host:", "post").await?;
+
+        // The log is complete only after the node has stopped.
+        let node = cluster.node_mut(0)?;
+        node.stop().await?;
+        let lines = node.log().lines().filter(|line| line.contains("possible attack")).count();
+        ensure!(lines == 1, "{lines} lines in the log: at most one a minute");
+        Ok(())
     });
 }
 
@@ -185,7 +192,7 @@ fn with_few_open_files_a_node_reports_its_lower_limit_of_clients_and_serves_them
         ensure!((50..150).contains(&most), "{most} clients of 200 files");
         let line =
             format!("the system allows 200 open files, too few for max_clients = 10000: {most} clients");
-        ensure!(program.output().contains(&line), "{}", program.output());
+        wait_for_log(&line, CLOSED_MAX, || program.output()).await?;
 
         let mut clients = Vec::new();
         while figure(&mut admin, "clients", "connected_clients").await? < most {
@@ -286,13 +293,9 @@ fn client_that_finds_no_file_left_is_reported_so() {
         ensure!(received == "ERROR Too many open connections\r\n", "{received}");
         ensure!(client.get("k").await?.as_deref() == Some("v"), "a connected client is not served");
         ensure!(figure(&mut client, "stats", "rejected_connections").await? == 4);
-        // A thread of its own writes the log.
-        eventually("the log has the rejections", CLOSED_MAX, async || {
-            let lines = program.output().matches("no file descriptor is left for another").count();
-            ensure!((1..=2).contains(&lines), "{lines} lines: at most one for each port and ten seconds");
-            Ok(())
-        })
-        .await?;
+        let line = "no file descriptor is left for another";
+        let lines = wait_for_log(line, CLOSED_MAX, || program.output()).await?.matches(line).count();
+        ensure!(lines <= 2, "{lines} lines: at most one for each port and ten seconds");
         prlimit(Some(pid), Resource::Nofile, limit(4000))?;
         ensure!(node.client().await?.get("k").await?.as_deref() == Some("v"));
         Ok(())

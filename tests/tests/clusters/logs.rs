@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use caskade_tests::{Builder, Cluster, Node, Stderr, binary, with_cluster, with_limit};
+use caskade_tests::{Builder, Cluster, Node, Stderr, binary, wait_for_log, with_cluster, with_limit};
 use rustix::process::Signal;
 
 const LIMIT: Duration = Duration::from_secs(120);
@@ -208,8 +208,8 @@ fn sighup_reloads_what_it_can_and_logs_what_needs_a_restart() {
         std::fs::write(&users, "user default on nopass ~* +@all\nuser alice on >secret ~* +@all\n")?;
         std::fs::rename(&log, &moved)?;
         node.signal(Signal::HUP)?;
-        wait_for_log(&log, "adopted the users of the ACL file").await?;
-        let written = std::fs::read_to_string(&log)?;
+        let read = || std::fs::read_to_string(&log).unwrap_or_default();
+        let written = wait_for_log("adopted the users of the ACL file", SOON, read).await?;
         ensure!(written.contains("need a restart of the node") && written.contains("zone"), "{written}");
         ensure!(config(node, "maxclients").await? == "200");
         ensure!(config(node, "max_clients").await? == "200");
@@ -225,8 +225,7 @@ fn sighup_reloads_what_it_can_and_logs_what_needs_a_restart() {
         std::fs::write(&file, "max_clients = 0\n")?;
         std::fs::write(&users, "user alice is not a rule\n")?;
         node.signal(Signal::HUP)?;
-        wait_for_log(&log, "the ACL file is not valid; the users stay unchanged").await?;
-        let written = std::fs::read_to_string(&log)?;
+        let written = wait_for_log("the ACL file is not valid; the users stay unchanged", SOON, read).await?;
         ensure!(
             written.contains("the new settings are not valid; the old ones stay in use")
                 && written.contains("max_clients"),
@@ -244,14 +243,4 @@ fn sighup_reloads_what_it_can_and_logs_what_needs_a_restart() {
 async fn config(node: &Node, name: &str) -> Result<String> {
     let pair: Vec<String> = node.client().await?.ask(redis::cmd("CONFIG").arg("GET").arg(name)).await?;
     pair.into_iter().nth(1).with_context(|| format!("no {name}"))
-}
-
-async fn wait_for_log(log: &Path, text: &str) -> Result<()> {
-    let began = std::time::Instant::now();
-    while !std::fs::read_to_string(log).unwrap_or_default().contains(text) {
-        let written = || std::fs::read_to_string(log).unwrap_or_default();
-        ensure!(began.elapsed() < SOON, "{text:?} is not in the log: {}", written());
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    Ok(())
 }

@@ -10,7 +10,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use caskade_api::{EXIT_PART_ENDED, Part};
 use caskade_tests::{
-    Builder, Client, Cluster, Program, Workload, binary, free_port, run, with_cluster, with_own_nodes,
+    Builder, Client, Cluster, Program, Workload, binary, free_port, run, wait_for_log, with_cluster,
+    with_own_nodes,
 };
 use redis::{RedisResult, TlsCertificates, Value};
 
@@ -84,8 +85,9 @@ fn panic_while_serving_a_client_ends_only_that_connection() {
             ensure!(answer.is_err_and(|error| error.is_io_error() || error.is_connection_dropped()));
         }
         ensure!(other.get("k").await?.as_deref() == Some("v"), "the other connection ended");
-        ensure!(cluster.node(0)?.log().contains("panic: a test asked for it"), "the panic is not in the log");
-        cluster.node_mut(0)?.stop().await
+        let node = cluster.node_mut(0)?;
+        wait_for_log("panic: a test asked for it", END_MAX, || node.log()).await?;
+        node.stop().await
     });
 }
 
