@@ -66,7 +66,7 @@ pub(crate) struct Scanner {
 impl Scanner {
     pub(crate) fn new(file: Arc<dyn FileHandle>, path: &Path, salt: Salt, len: u64) -> Self {
         let start = FILE_HEADER_LEN as u64;
-        let window = Window { file, path: path.to_owned(), len, start: 0, bytes: Vec::new() };
+        let window = Window { file, path: path.to_owned(), len, ahead_end: len, start: 0, bytes: Vec::new() };
         Self {
             window,
             salt,
@@ -78,9 +78,11 @@ impl Scanner {
         }
     }
 
-    /// Continues at this offset, where a record must begin, or at the first record if that is later.
-    pub(crate) fn go_to(&mut self, offset: u64) {
+    /// Continues at this offset, where a record must begin, or at the first record if that is later. Reads
+    /// ahead only within `bytes` from there: the caller stops at the first record after them.
+    pub(crate) fn go_to(&mut self, offset: u64, bytes: u64) {
         self.offset = offset.max(FILE_HEADER_LEN as u64);
+        self.window.ahead_end = self.offset.saturating_add(bytes).min(self.len);
     }
 
     /// Returns the offset of the next record.
@@ -240,6 +242,8 @@ struct Window {
     file: Arc<dyn FileHandle>,
     path: PathBuf,
     len: u64,
+    /// Offset beyond which the window reads only the wanted bytes; at most `len`.
+    ahead_end: u64,
     start: u64,
     bytes: Vec<u8>,
 }
@@ -264,10 +268,10 @@ impl Window {
     /// Moves the window to `offset`. Reads only the bytes that are not in memory: otherwise a large record
     /// would be read twice, first for its header.
     fn load(&mut self, offset: u64, wanted: usize) -> Result<(), IoError> {
-        let room = usize::try_from(self.len.saturating_sub(offset)).unwrap_or(usize::MAX);
+        let ahead = self.ahead_end.saturating_sub(offset).min(WINDOW_BYTES as u64) as usize;
         let (loaded, kept) = (self.bytes.len(), self.loaded_from(offset).map_or(0, <[u8]>::len));
         self.bytes.copy_within(loaded - kept.., 0);
-        self.bytes.resize(wanted.max(WINDOW_BYTES).min(room), 0);
+        self.bytes.resize(wanted.max(ahead), 0);
         self.start = offset;
         let missing = self.bytes.get_mut(kept..).unwrap_or_default();
         self.file.read_exact_at(missing, offset + kept as u64).map_err(|e| {
@@ -294,6 +298,7 @@ mod tests {
             file: file.clone(),
             path: path.to_owned(),
             len: len as u64,
+            ahead_end: len as u64,
             start: 0,
             bytes: Vec::new(),
         };

@@ -230,7 +230,7 @@ fn walk(core: &Core, file: &DataFile, from: u64, bytes_max: u64) -> Scrubbed {
         }
     };
     let mut scanner = scanner_of(&handle, &file.path, &file.header(), file.len());
-    scanner.go_to(from);
+    scanner.go_to(from, bytes_max);
     let begin = scanner.offset();
     loop {
         let at = scanner.offset();
@@ -338,6 +338,29 @@ mod tests {
         let (sender, done) = mpsc::channel();
         engine.restore(record, move |result| sender.send(result).unwrap());
         done.recv().unwrap().unwrap()
+    }
+
+    /// Returns the bytes that this thread has read by system calls.
+    #[cfg(target_os = "linux")]
+    fn read_bytes() -> u64 {
+        let figures = fs::read_to_string("/proc/thread-self/io").unwrap();
+        figures.lines().find_map(|line| line.strip_prefix("rchar: ")).unwrap().parse().unwrap()
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn step_reads_about_the_bytes_that_it_reports() {
+        let directory = tempfile::tempdir().unwrap();
+        let (engine, value) = (open(directory.path()), "v".repeat(1000));
+        for number in 1..=500 {
+            engine.apply(vec![record(&number.to_string(), number, Some(&value))]).unwrap();
+        }
+        engine.merge().unwrap();
+        let (file, before) = (engine.sealed_files()[0], read_bytes());
+        let first = engine.scrub(file, 0, 64 << 10);
+        let second = engine.scrub(file, first.next.unwrap(), 64 << 10);
+        let (reported, read) = (first.bytes + second.bytes, read_bytes() - before);
+        assert!((reported..reported + 4096).contains(&read), "{read} bytes read, {reported} reported");
     }
 
     #[test]
