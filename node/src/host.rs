@@ -9,7 +9,7 @@ use std::future::Future;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use tokio::runtime::Handle;
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::AbortHandle;
 
 use crate::clock;
@@ -100,6 +100,16 @@ impl Host {
             None => self.runtime.spawn(task).abort_handle(),
             Some(machine) => self.runtime.spawn(machine.guard(task)).abort_handle(),
         }
+    }
+}
+
+/// Runs `work`, which waits for the disk, on the calling thread. A worker of the node's runtime first hands
+/// its tasks to another thread: otherwise links, leases and timers could all wait for that disk. A runtime of
+/// one thread (clients, simulation) has no other thread, and waits.
+pub(crate) fn blocking<T>(work: impl FnOnce() -> T) -> T {
+    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
+        _ => work(),
     }
 }
 

@@ -18,7 +18,7 @@ use super::message::Answer;
 use super::shared::Shared;
 use crate::disk::DiskState;
 use crate::exchange::{AnswerSender, Sleeper};
-use crate::host::Host;
+use crate::host::{Host, blocking};
 use crate::id::{NodeId, Partition, Term};
 use crate::kv::{Failure, Outcome};
 use crate::net::{Responder, wire};
@@ -460,7 +460,7 @@ impl Cells {
         let locked = released.iter().map(|&partition| (partition, self.cell(partition).role.lock()));
         let (partitions, held): (Vec<Partition>, Vec<_>) = locked.filter(|(_, role)| idle_long(role)).unzip();
         if !partitions.is_empty() {
-            match self.shared.engine.drop_partitions(&partitions) {
+            match blocking(|| self.shared.engine.drop_partitions(&partitions)) {
                 Ok(()) => tracing::info!(count = partitions.len(), "dropped the data of released partitions"),
                 Err(error) => {
                     tracing::warn!(%error, "cannot drop released partitions; no data was changed; retrying")

@@ -22,6 +22,7 @@ use super::shared::Shared;
 use crate::api::{KeyHistory, KeyVersion};
 use crate::cluster::events::Severity;
 use crate::cluster::state::{ClusterState, Replica, ReplicaRole};
+use crate::host::blocking;
 use crate::id::{Epoch, Partition};
 use crate::kv::Failure;
 
@@ -128,7 +129,7 @@ impl LookBack {
 
     /// Changes the limits of the history.
     pub fn set_limits(&self, limits: HistoryLimits) {
-        if let Err(error) = self.shared.engine.set_history(limits) {
+        if let Err(error) = blocking(|| self.shared.engine.set_history(limits)) {
             tracing::warn!(%error, "cannot note the limits of the history: they hold until this node stops");
         }
         self.follow(&self.shared.state());
@@ -156,7 +157,7 @@ impl LookBack {
         self.save(&mut periods);
         // With the former periods, the next process would claim changes that a copy has missed.
         if periods.is_unsaved
-            && let Err(error) = self.shared.engine.remove_metadata(NAME)
+            && let Err(error) = blocking(|| self.shared.engine.remove_metadata(NAME))
         {
             tracing::error!(%error, "cannot remove outdated times of the history; after a restart an undo \
                 may miss changes; check the disk");
@@ -165,7 +166,7 @@ impl LookBack {
 
     fn save(&self, periods: &mut Periods) {
         let noted = periods.of.iter().flat_map(|period| [period.begun, period.since_ms]);
-        match self.shared.engine.write_metadata(NAME, &numbers::encode(MAGIC, noted)) {
+        match blocking(|| self.shared.engine.write_metadata(NAME, &numbers::encode(MAGIC, noted))) {
             Ok(()) => periods.is_unsaved = false,
             Err(error) => tracing::warn!(%error, "cannot note since when the copies are complete"),
         }

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use super::follow::Roles;
 use crate::cluster::state::{ClusterState, Replica, ReplicaRole};
 use crate::data::numbers;
+use crate::host::blocking;
 use crate::id::{Epoch, Partition};
 use crate::partition::Assignment;
 
@@ -57,6 +58,16 @@ struct News {
     empty: Vec<Partition>,
     /// The new epochs of all partitions.
     epochs: Vec<Epoch>,
+}
+
+impl News {
+    /// Empties the partitions, then writes the epochs. Blocks until both are durable.
+    fn store(&self, engine: &Store) -> Result<(), AppendError> {
+        if !self.empty.is_empty() {
+            engine.drop_partitions(&self.empty)?;
+        }
+        Ok(engine.write_metadata(NAME, &numbers::encode(MAGIC, self.epochs.iter().copied()))?)
+    }
 }
 
 /// A copy that a node is assigned.
@@ -117,17 +128,7 @@ impl Roles {
         for &partition in &news.empty {
             self.assume(partition, Assignment::Idle);
         }
-        let emptied = match news.empty.is_empty() {
-            true => Ok(()),
-            false => self.shared.engine.drop_partitions(&news.empty),
-        };
-        let kept = emptied.and_then(|()| {
-            self.shared
-                .engine
-                .write_metadata(NAME, &numbers::encode(MAGIC, news.epochs.iter().copied()))
-                .map_err(AppendError::from)
-        });
-        if let Err(error) = kept {
+        if let Err(error) = blocking(|| news.store(&self.shared.engine)) {
             self.cells.on_append_error(news.empty.first().copied().unwrap_or(0), &error);
             let changed = (0..).zip(epochs.iter().zip(&news.epochs)).filter(|(_, (old, new))| old != new);
             let changed: BTreeSet<Partition> = changed.map(|(partition, _)| partition).collect();

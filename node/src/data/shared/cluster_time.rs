@@ -4,7 +4,7 @@ use caskade_engine::replicated::Store;
 use parking_lot::Mutex;
 
 use crate::cluster::time::{ClusterClock, TimeRecord, TimeReport};
-use crate::host::Host;
+use crate::host::{Host, blocking};
 
 /// Name of the engine's metadata entry with the record.
 const NAME: &str = "cluster-time";
@@ -69,12 +69,89 @@ impl ClusterTime {
         let Some(record) = self.with_clock(|clock, now_ms| clock.record(boot, now_ms, wall_ms)) else {
             return;
         };
-        if let Err(error) = self.engine.write_metadata(NAME, &record.encode()) {
+        if let Err(error) = blocking(|| self.engine.write_metadata(NAME, &record.encode())) {
             tracing::warn!(
                 %error,
                 "cannot record cluster time; after a restart of the machine this node starts from an older \
                  record"
             );
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fmt::Debug;
+    use std::io;
+    use std::path::Path;
+    use std::sync::{Arc, mpsc};
+    use std::time::Duration;
+
+    use caskade_engine::Options;
+    use caskade_engine::testing::{FaultyFileSystem, FileHandle, FileSystem, OpenMode, Space};
+    use tokio::runtime::Handle;
+
+    use super::*;
+    use crate::supervise::Supervisor;
+
+    /// A disk on which the record is stored only after another task of the runtime has run.
+    #[derive(Debug)]
+    struct Stalling(FaultyFileSystem, Handle);
+
+    impl FileSystem for Stalling {
+        fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+            if to.file_stem().is_some_and(|name| name == NAME) {
+                let (ran, has_run) = mpsc::channel();
+                self.1.spawn(async move { ran.send(()) });
+                has_run.recv_timeout(Duration::from_secs(30)).map_err(io::Error::other)?;
+            }
+            self.0.rename(from, to)
+        }
+
+        fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn FileHandle>> {
+            self.0.open(path, mode)
+        }
+
+        fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
+            self.0.list(directory)
+        }
+
+        fn exists(&self, path: &Path) -> io::Result<bool> {
+            self.0.exists(path)
+        }
+
+        fn create_directory(&self, path: &Path) -> io::Result<()> {
+            self.0.create_directory(path)
+        }
+
+        fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
+            self.0.hard_link(from, to)
+        }
+
+        fn remove(&self, path: &Path) -> io::Result<()> {
+            self.0.remove(path)
+        }
+
+        fn sync_directory(&self, path: &Path) -> io::Result<()> {
+            self.0.sync_directory(path)
+        }
+
+        fn lock(&self, path: &Path, text: &str) -> io::Result<Box<dyn Debug + Send + Sync>> {
+            self.0.lock(path, text)
+        }
+
+        fn space(&self, directory: &Path) -> io::Result<Space> {
+            self.0.space(directory)
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn other_tasks_run_while_the_record_waits_for_the_disk() {
+        let disk = Arc::new(Stalling(FaultyFileSystem::new(), Handle::current()));
+        let (engine, _) = Store::open_on(disk, Options::new("/store")).unwrap();
+        let time = ClusterTime::restore(&engine, &Host::real(Supervisor::default()));
+        time.with_clock(|clock, now_ms| clock.sample(now_ms, now_ms, 1_700_000_000_000_000));
+        tokio::spawn(async move { time.record() }).await.unwrap();
+        assert!(engine.read_metadata(NAME).unwrap().is_some(), "no other task ran");
     }
 }

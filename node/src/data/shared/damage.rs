@@ -24,6 +24,7 @@ use caskade_engine::slots::{PARTITIONS, all_partitions};
 use super::notices::Notices;
 use crate::cluster::events::Severity;
 use crate::cluster::state::{ClusterState, ReplicaRole};
+use crate::host::blocking;
 use crate::id::{NodeId, Partition, Term};
 use crate::kv::Failure;
 use crate::mutation::{Mutation, planted};
@@ -159,7 +160,7 @@ impl Damage {
             return;
         }
         let below: Vec<u64> = self.below.iter().map(|below| below.load(Ordering::Acquire)).collect();
-        if let Err(error) = engine.write_metadata(NAME, &self.found.encode(&below)) {
+        if let Err(error) = blocking(|| engine.write_metadata(NAME, &self.found.encode(&below))) {
             tracing::debug!(%error, "cannot keep the bounds of the store's damage; retrying");
             self.is_unkept.store(true, Ordering::Release);
         }
@@ -232,7 +233,7 @@ impl Damage {
         if self.is_anywhere() {
             return;
         }
-        if let Err(error) = engine.give_up_lost() {
+        if let Err(error) = blocking(|| engine.give_up_lost()) {
             return tracing::warn!(%error, "cannot give up damaged data files; no data was changed; retrying");
         }
         self.done.store(true, Ordering::Release);
