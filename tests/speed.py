@@ -3,7 +3,7 @@
 
 Starts all servers on loopback, loads them in turn with redis-benchmark (50 connections), and reports medians of
 the rounds: the servers' processor time per operation, and the throughput. Both sides sync each write. Needs
-Debian's redis-server and redis-tools, and for one case etcd-server and etcd-client.
+Debian's redis-server and redis-tools, and for two cases memcached, libmemcached-tools, etcd-server and etcd-client.
 Example: tests/speed.py --caskd target/published/caskd one scripts
 """
 
@@ -74,14 +74,15 @@ def caskctl(port, words):
     return [ARGS.caskd.with_name("caskctl"), "--addr", f"127.0.0.1:{port}", *words.split()]
 
 
-def caskade(stack, nodes, program=None, founder=None):
+def caskade(stack, nodes, program=None, founder=None, more_flags=""):
     """Starts a cluster; or nodes that join the one whose founder has this peer address."""
     program = (program or ARGS.caskd).resolve()
     ports, pids = [], []
     for _ in range(nodes):
         port, peer = free_port(), f"127.0.0.1:{free_port()}"
         flags = f"--data-dir data --listen 127.0.0.1:{port} --peer-listen {peer} --http-listen 127.0.0.1:0"
-        pids.append(start(stack, [program, *flags.split(), *(["--bootstrap", founder] if founder else [])]))
+        flags += f" --bootstrap {founder}" if founder else ""
+        pids.append(start(stack, [program, *flags.split(), *more_flags.split()]))
         ports.append(port)
         founder = founder or peer
         wait_for("OK", "redis-cli", "-p", port, "set", "started", 1)
@@ -207,8 +208,34 @@ def scripts(stack):
         compare(f"EVAL, pipeline {pipeline}", pair, requests, *load, prepare=fill)
 
 
-def etcd(stack):
-    """Three etcd nodes under `etcdctl check perf --load xl` (a minute), and three nodes under a load of its shape."""
+def memcached(stack):
+    """One node against memcached with two threads: `get` at pipeline 1 by memcaslap, which first sets 409,600 keys."""
+    shape = stack.enter_context(tempfile.NamedTemporaryFile("w"))
+    print(f"key\n16 16 1\nvalue\n{len(VALUE)} {len(VALUE)} 1\ncmd\n0 0\n1 1", file=shape, flush=True)
+
+    def gets(servers):
+        # Reports begin after the sets. The first two are left out, so that the work after the sets does not count.
+        flags = f"-s 127.0.0.1:{servers.ports[0]} -F {shape.name} -T 1 -c 50 -w 8k -S 1s -t 6s"
+        with subprocess.Popen(["stdbuf", "-oL", "memcaslap", *flags.split()], stdout=subprocess.PIPE, text=True) as load:
+            totals = {row[1]: (servers.cpu_s(), row) for row in map(str.split, load.stdout) if row[:1] == ["Global"]}
+        (before_s, first), (after_s, last) = totals["2"], totals["6"]
+        if last[5] != "0":
+            raise SystemExit(f"{last[5]} gets found no value")
+        requests = int(last[2]) - int(first[2])
+        return (after_s - before_s) / requests * 1e6, requests / 4
+
+    rounds = []
+    for _ in range(ARGS.rounds):
+        with contextlib.ExitStack() as servers:
+            theirs, ours = free_port(), free_port()
+            pid = start(servers, f"memcached -u nobody -l 127.0.0.1 -p {theirs} -t 2 -m 1024".split())
+            node = caskade(servers, 1, more_flags=f"--memcached-listen 127.0.0.1:{ours}")
+            rounds.append([*gets(Servers([theirs], [pid])), *gets(replace(node, ports=[ours]))])
+    print_row("get, pipeline 1", rounds)
+
+
+def measure_etcd(stack):
+    """Starts three etcd nodes; returns the figures of `measure` for `etcdctl check perf --load xl` (a minute)."""
     ports, urls = [free_port() for _ in range(3)], [f"http://127.0.0.1:{free_port()}" for _ in range(3)]
     members, pids = ",".join(f"{port}={url}" for port, url in zip(ports, urls)), []
     for port, url in zip(ports, urls):
@@ -218,11 +245,18 @@ def etcd(stack):
     etcdctl = ["etcdctl", "--endpoints", ",".join(f"127.0.0.1:{port}" for port in ports)]
     wait_for("OK", *etcdctl, "put", "started", 1)
     per_s = int(re.search(r"(\d+) writes/s", run(*etcdctl, "check", "perf", "--load", "xl"))[1])
-    figures = [Servers(ports, pids).cpu_s() / (60 * per_s) * 1e6, per_s]
-    stack.close()
-    nodes = replace(caskade(stack, 3), routed=False)
-    figures += measure(nodes, 200_000, ["-c", 1000, "-r", 10**9, "set", "k" * 244 + "__rand_int__", "x" * 1024])
-    print_row("SET, 1000 connections, 1 KiB", [figures])
+    return Servers(ports, pids).cpu_s() / (60 * per_s) * 1e6, per_s
+
+
+def etcd(stack):
+    """Three etcd nodes under their own check of speed, and three nodes through one of them under a load of its shape."""
+    load, rounds = ["-c", 1000, "-r", 10**9, "set", "k" * 244 + "__rand_int__", "x" * 1024], []
+    for _ in range(ARGS.rounds):
+        theirs = measure_etcd(stack)
+        stack.close()
+        rounds.append([*theirs, *measure(replace(caskade(stack, 3), routed=False), 200_000, load)])
+        stack.close()
+    print_row("SET, 1000 connections, 1 KiB", rounds)
 
 
 def join(stack):
@@ -272,7 +306,7 @@ def idle(stack):
     print("| share of a core for each process | {:.2%} | {:.2%} | **{:.2f}** | |".format(*medians(rounds)))
 
 
-CASES = {case.__name__: case for case in (one, three, forwarded, counter, large, scripts, etcd, join, idle)}
+CASES = {case.__name__: case for case in (one, memcached, three, forwarded, counter, large, scripts, etcd, join, idle)}
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
