@@ -3,7 +3,8 @@
 
 Starts all servers on loopback, loads them in turn with redis-benchmark (50 connections), and reports medians of
 the rounds: the servers' processor time per operation, and the throughput. Both sides sync each write. Needs
-Debian's redis-server and redis-tools, and for two cases memcached, libmemcached-tools, etcd-server and etcd-client.
+Debian's redis-server and redis-tools. Two cases have another peer and its load generator: `memcached` needs memcached
+and libmemcached-tools, and `etcd` needs etcd-server and etcd-client.
 Example: tests/speed.py --caskd target/published/caskd one scripts
 """
 
@@ -226,10 +227,10 @@ def memcached(stack):
 
     rounds = []
     for _ in range(ARGS.rounds):
-        with contextlib.ExitStack() as servers:
+        with contextlib.ExitStack() as running:
             theirs, ours = free_port(), free_port()
-            pid = start(servers, f"memcached -u nobody -l 127.0.0.1 -p {theirs} -t 2 -m 1024".split())
-            node = caskade(servers, 1, more_flags=f"--memcached-listen 127.0.0.1:{ours}")
+            pid = start(running, f"memcached -u nobody -l 127.0.0.1 -p {theirs} -t 2 -m 1024".split())
+            node = caskade(running, 1, more_flags=f"--memcached-listen 127.0.0.1:{ours}")
             rounds.append([*gets(Servers([theirs], [pid])), *gets(replace(node, ports=[ours]))])
     print_row("get, pipeline 1", rounds)
 
