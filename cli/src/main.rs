@@ -13,6 +13,7 @@ mod compare;
 mod compressed;
 mod exit;
 mod members;
+mod mirror;
 mod output;
 mod partitions;
 mod past;

@@ -1,36 +1,22 @@
-//! Copies the records of a cluster while clients read and write.
-//!
-//! A follower sends the records, where there is one, and the primary only the newest.
-//! Each partition is copied as it was at one moment: the digest of its keys and versions here equals the one
-//! that its primary computed at that version. Only records that are newer than those of the last backup are
-//! sent. Where that does not lead to the same digest, because the nodes no longer have a tombstone, the
-//! partition is copied as a whole.
+//! Makes a backup of a cluster in a directory, while clients read and write.
 
 use std::io::{self, Write as _};
 
 use anyhow::bail;
 use caskade_api::Status;
-use caskade_engine::replicated::Store;
-use caskade_engine::slots::Partition;
 use caskade_tui::units;
 use redis::cmd;
 use serde_json::{Map, Value, json};
 use tokio::task::block_in_place;
 
-use super::CONNECTIONS;
 use super::folder::{Description, Folder};
 use crate::args::CreateArgs;
 use crate::client::{Addr, Client, ClientError};
 use crate::clock::now_ms;
 use crate::command::call::json_of;
 use crate::exit::Exit;
+use crate::mirror::{self, Copied};
 use crate::output::{Output, count};
-use crate::partitions::{Role, Source};
-use crate::task::each_partition;
-
-/// Maximum number of times that a partition is copied as a whole. A merge may drop a tombstone meanwhile, and
-/// a failover or takeover may change what was sent already.
-const WHOLE_COPIES_MAX: u32 = 5;
 
 /// The parts of a cluster's setup that a backup describes, and the commands that return them.
 const SETUP: [(&str, &[&str]); 4] = [
@@ -39,15 +25,6 @@ const SETUP: [(&str, &[&str]); 4] = [
     ("functions", &["FUNCTION", "LIST", "WITHCODE"]),
     ("ring", &["CLUSTER", "NODES"]),
 ];
-
-/// Records that were copied, of one partition or of all.
-#[derive(Clone, Copy, Debug, Default)]
-struct Copied {
-    records: u64,
-    bytes: u64,
-    /// Partitions that were copied as a whole, because their changes did not lead to the same digest.
-    again: u64,
-}
 
 pub(super) async fn run(addr: &Addr, args: &CreateArgs, out: &mut Output) -> anyhow::Result<Exit> {
     let folder = Folder::create(&args.directory)?;
@@ -68,35 +45,16 @@ pub(super) async fn run(addr: &Addr, args: &CreateArgs, out: &mut Output) -> any
     let setup = read_setup(&mut client).await?;
     let records = block_in_place(|| folder.open_records())?;
     let began_ms = now_ms();
-    let all = records.clone();
-    let copy = move |mut source: Source, partition| {
-        let records = all.clone();
-        async move {
-            let copied = copy(&mut source, &records, partition).await?;
-            Ok((source, copied))
-        }
-    };
-    let copied = each_partition(
-        addr,
-        "backup",
-        Source::several(addr, CONNECTIONS, args.rate.bytes_per_s).await?,
-        copy,
-    )
-    .await?;
+    let updated = mirror::update(addr, "backup", &records, args.rate.bytes_per_s).await?;
     let description = Description { setup, ..Description::of(&records, status, began_ms, now_ms()) };
     let number = block_in_place(|| folder.add(&records, &description))?;
     let removed = args.keep.map_or(Ok(Vec::new()), |keep| folder.purge(keep as usize))?;
-    let sums = copied.iter().fold(Copied::default(), |sums, copied| Copied {
-        records: sums.records + copied.records,
-        bytes: sums.bytes + copied.bytes,
-        again: sums.again + copied.again,
-    });
     if let Err(error) = record(addr, description.ended_ms).await {
         // The backup is complete: only alerts about old backups do not know of it.
         let _ =
             writeln!(io::stderr(), "caskctl: cannot record the time of this backup in the cluster: {error}");
     }
-    print(number, &description, sums, &removed, out)
+    print(number, &description, updated.copied, &removed, out)
 }
 
 fn print(
@@ -153,39 +111,4 @@ async fn read_setup(client: &mut Client) -> Result<Map<String, Value>, ClientErr
 /// Records the end of a backup in the cluster.
 async fn record(addr: &Addr, ended_ms: u64) -> Result<(), ClientError> {
     Client::connect(addr).await?.ask(cmd("CASK.BACKUP").arg(ended_ms)).await
-}
-
-/// Copies what a partition has and `records` has not.
-async fn copy(source: &mut Source, records: &Store, partition: Partition) -> anyhow::Result<Copied> {
-    let mut copied = Copied::default();
-    let mut after = records.partition_stats(partition).highest_version;
-    let mut whole_copies = u32::from(after == 0);
-    let mut from = Role::Follower;
-    loop {
-        let page = source.page(from, partition, after).await?;
-        let bytes: u64 = page.records.iter().map(caskade_engine::Record::stored_bytes).sum();
-        copied.records += page.records.len() as u64;
-        copied.bytes += bytes;
-        after = page.up_to;
-        if !page.records.is_empty() {
-            block_in_place(|| records.apply(page.records))?;
-        }
-        match page.digest {
-            None => {}
-            // The rest, and the digest that counts, are at the primary.
-            Some(_) if from == Role::Follower => from = Role::Primary,
-            Some(digest) if records.partition_stats(partition).digest == digest => {
-                // Merges may drop the tombstones: the next backup begins above them.
-                records.mark_clean(partition, after);
-                return Ok(copied);
-            }
-            Some(_) if whole_copies >= WHOLE_COPIES_MAX => {
-                bail!("the copy of partition {partition} differs from its primary; run `caskctl verify`");
-            }
-            Some(_) => {
-                block_in_place(|| records.drop_partitions(&[partition]))?;
-                (after, whole_copies, copied.again) = (0, whole_copies + 1, 1);
-            }
-        }
-    }
 }
