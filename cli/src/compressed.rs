@@ -39,11 +39,16 @@ const FILE_BYTES_MAX: u64 = 1 << 32;
 
 /// Returns the file system for stores that may be backups.
 pub(crate) fn file_system() -> Arc<dyn FileSystem> {
-    Arc::new(Compressing(RealFileSystem))
+    file_system_over(Arc::new(RealFileSystem))
+}
+
+/// Returns a file system like [`file_system`] whose files are on another one.
+pub(crate) fn file_system_over(inner: Arc<dyn FileSystem>) -> Arc<dyn FileSystem> {
+    Arc::new(Compressing(inner))
 }
 
 #[derive(Debug)]
-struct Compressing(RealFileSystem);
+struct Compressing(Arc<dyn FileSystem>);
 
 impl Compressing {
     /// Replaces a file by its compressed form, unless that is larger.

@@ -89,6 +89,22 @@ pub(crate) enum BackupCommand {
     },
 }
 
+impl BackupCommand {
+    /// Returns the place that the command works on; of a transfer, that in the object store.
+    pub(crate) fn place(&self) -> Place {
+        match self {
+            Self::Create(CreateArgs { place, .. })
+            | Self::Restore(RestoreArgs { place, .. })
+            | Self::List { place }
+            | Self::Verify { place, .. }
+            | Self::Purge { place, .. } => place.clone(),
+            Self::Upload { transfer, .. } | Self::Download { transfer, .. } => {
+                Place::Bucket(transfer.url.clone())
+            }
+        }
+    }
+}
+
 /// A place with backups.
 #[derive(Clone, Debug)]
 pub(crate) enum Place {
@@ -145,9 +161,10 @@ pub(crate) struct TransferArgs {
 
 #[derive(Debug, ClapArgs)]
 pub(crate) struct CreateArgs {
-    /// Directory for the backups of this cluster; created if it does not exist.
-    #[arg(value_name = "DIR", value_parser = PathBufValueParser::new().try_map(parse_folder))]
-    pub(crate) directory: PathBuf,
+    /// Directory for the backups of this cluster, created if it does not exist; or a place in an object
+    /// store.
+    #[arg(value_name = "DIR|URL", value_parser = PathBufValueParser::new().try_map(parse_place))]
+    pub(crate) place: Place,
     /// Remove older backups afterwards, so that this many remain.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) keep: Option<u32>,
@@ -157,9 +174,9 @@ pub(crate) struct CreateArgs {
 
 #[derive(Debug, ClapArgs)]
 pub(crate) struct RestoreArgs {
-    /// Directory with backups.
-    #[arg(value_name = "DIR", value_parser = PathBufValueParser::new().try_map(parse_folder))]
-    pub(crate) directory: PathBuf,
+    /// Directory with backups, or a place in an object store.
+    #[arg(value_name = "DIR|URL", value_parser = PathBufValueParser::new().try_map(parse_place))]
+    pub(crate) place: Place,
     /// Number of the backup; by default the newest.
     #[arg(value_name = "NUMBER")]
     pub(crate) number: Option<u32>,

@@ -1,21 +1,24 @@
-//! Makes a backup of a cluster in a directory, while clients read and write.
+//! The steps of a new backup that are equal for a directory and an object store: its begin, its description
+//! and its report.
 
+use std::fmt::Display;
 use std::io::{self, Write as _};
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use caskade_api::Status;
+use caskade_engine::replicated::Store;
+use caskade_engine::slots::all_partitions;
 use caskade_tui::units;
 use redis::cmd;
 use serde_json::{Map, Value, json};
-use tokio::task::block_in_place;
 
-use super::folder::{Description, Folder};
-use crate::args::CreateArgs;
+use super::description::{Description, FORMAT, PartitionState};
 use crate::client::{Addr, Client, ClientError};
 use crate::clock::now_ms;
 use crate::command::call::json_of;
+use crate::compressed::COMPRESSION;
 use crate::exit::Exit;
-use crate::mirror::{self, Copied};
+use crate::mirror::{Copied, Updated};
 use crate::output::{Output, count};
 
 /// The parts of a cluster's setup that a backup describes, and the commands that return them.
@@ -26,35 +29,126 @@ const SETUP: [(&str, &[&str]); 4] = [
     ("ring", &["CLUSTER", "NODES"]),
 ];
 
-pub(super) async fn run(addr: &Addr, args: &CreateArgs, out: &mut Output) -> anyhow::Result<Exit> {
-    let folder = Folder::create(&args.directory)?;
-    let mut client = Client::connect(addr).await?;
-    let status = client.question(&cmd("CASK.STATUS")).await?;
-    let status: Status = client.read(&status)?;
-    if let Some((number, last)) = folder.list()?.pop()
-        && last.cluster_id != status.cluster_id
-    {
-        bail!(
-            "backup {number} in {} is of another cluster ({}, this one is {}); nothing was copied; use a \
-             directory for each cluster",
-            args.directory.display(),
-            last.cluster_id,
-            status.cluster_id
-        );
+/// The cluster at the begin of a backup.
+pub(super) struct Begun {
+    pub(super) status: Status,
+    setup: Map<String, Value>,
+    /// Time of this machine, and of the cluster, in milliseconds since 1970.
+    began_ms: u64,
+    cluster_ms: Option<u64>,
+}
+
+/// The records of a backup, in figures.
+pub(super) struct Contents {
+    /// The state of each partition.
+    pub(super) partitions: Vec<PartitionState>,
+    /// Number of live keys, and bytes of their records.
+    pub(super) keys: u64,
+    pub(super) bytes: u64,
+}
+
+impl Contents {
+    /// Returns the figures of a store.
+    pub(super) fn of(records: &Store) -> Self {
+        let partitions = all_partitions().map(|partition| records.partition_stats(partition));
+        let partitions =
+            partitions.map(|it| PartitionState { version: it.highest_version, digest: it.digest });
+        let stats = records.stats();
+        Self { partitions: partitions.collect(), keys: stats.live_keys, bytes: stats.live_bytes }
     }
-    let setup = read_setup(&mut client).await?;
-    let records = block_in_place(|| folder.open_records())?;
-    let began_ms = now_ms();
-    let updated = mirror::update(addr, "backup", &records, args.rate.bytes_per_s).await?;
-    let description = Description { setup, ..Description::of(&records, status, began_ms, now_ms()) };
-    let number = block_in_place(|| folder.add(&records, &description))?;
-    let removed = args.keep.map_or(Ok(Vec::new()), |keep| folder.purge(keep as usize))?;
-    if let Err(error) = record(addr, description.ended_ms).await {
+}
+
+impl Begun {
+    /// Reads status, setup and time of the cluster.
+    pub(super) async fn at(addr: &Addr) -> anyhow::Result<Self> {
+        let mut client = Client::connect(addr).await?;
+        let status = read_status(&mut client).await?;
+        ensure!(!status.cluster_id.is_empty(), "{addr} belongs to no cluster yet; nothing was copied");
+        let setup = read_setup(&mut client).await?;
+        let cluster_ms = match client.time_ms().await {
+            Err(ClientError::Refused { .. }) => None,
+            time => Some(time?),
+        };
+        Ok(Self { status, setup, began_ms: now_ms(), cluster_ms })
+    }
+
+    /// Checks that all `earlier` backups of a place are of this cluster.
+    pub(super) fn check_cluster(
+        &self,
+        place: &impl Display,
+        earlier: &[(u32, Description)],
+    ) -> anyhow::Result<()> {
+        let own = &self.status.cluster_id;
+        if let Some((number, other)) = earlier.iter().rfind(|(_, other)| other.cluster_id != *own) {
+            bail!(
+                "backup {number} in {place} is of another cluster ({}, this one is {own}); nothing was \
+                 copied; use a place of its own for each cluster",
+                other.cluster_id
+            );
+        }
+        Ok(())
+    }
+
+    /// Describes the records that were copied since the begin, as a backup that follows the `earlier` ones.
+    ///
+    /// # Errors
+    /// Another cluster, or another generation of it, has taken the addresses meanwhile.
+    pub(super) async fn describe(
+        &self,
+        addr: &Addr,
+        contents: Contents,
+        updated: &Updated,
+        earlier: &[(u32, Description)],
+    ) -> anyhow::Result<Description> {
+        let status = &self.status;
+        // The backup is complete even if the node that described the cluster has failed since.
+        if let Ok(now) = async { read_status(&mut Client::connect(addr).await?).await }.await {
+            let is_same = (&now.cluster_id, now.generation) == (&status.cluster_id, status.generation);
+            ensure!(
+                is_same || now.cluster_id.is_empty(),
+                "the cluster was replaced or taken over during the backup; no backup was made; repeat the \
+                 command"
+            );
+        }
+        let mut description = Description {
+            format: FORMAT,
+            id: format!("{:032x}", rand::random::<u128>()),
+            compression: COMPRESSION.to_owned(),
+            began_ms: self.began_ms,
+            ended_ms: now_ms(),
+            moment_ms: updated.moment_ms,
+            cluster_ms: self.cluster_ms,
+            follows_ms: None,
+            cluster_id: status.cluster_id.clone(),
+            generation: status.generation,
+            build: status.build.clone(),
+            replication_factor: status.replication_factor,
+            members: status.members.clone(),
+            setup: self.setup.clone(),
+            keys: contents.keys,
+            bytes: contents.bytes,
+            partitions: contents.partitions,
+        };
+        description.follow(earlier.iter().map(|(_, earlier)| earlier));
+        Ok(description)
+    }
+}
+
+/// Records the time of a complete backup in the cluster, and prints the result.
+pub(super) async fn finish(
+    addr: &Addr,
+    number: u32,
+    description: &Description,
+    copied: Copied,
+    removed: &[u32],
+    out: &mut Output,
+) -> anyhow::Result<Exit> {
+    if let Err(error) = record(addr, description.time_ms()).await {
         // The backup is complete: only alerts about old backups do not know of it.
         let _ =
             writeln!(io::stderr(), "caskctl: cannot record the time of this backup in the cluster: {error}");
     }
-    print(number, &description, updated.copied, &removed, out)
+    print(number, description, copied, removed, out)
 }
 
 fn print(
@@ -73,6 +167,9 @@ fn print(
         units::bytes(sums.bytes as f64),
         took_ms as f64 / 1000.0
     );
+    if let Some(moment_ms) = description.moment_ms {
+        text.push_str(&format!("\nit has the state of {} UTC", units::date_and_time(moment_ms)));
+    }
     if sums.again > 0 {
         text.push_str(&format!(
             "\n{} partitions were copied as a whole, because the nodes no longer knew all their changes; a \
@@ -82,6 +179,7 @@ fn print(
     }
     let json = json!({
         "number": number,
+        "moment_ms": description.moment_ms,
         "keys": description.keys,
         "bytes": description.bytes,
         "copied_records": sums.records,
@@ -93,6 +191,11 @@ fn print(
     out.either(&text, &json)?;
     out.flush()?;
     Ok(Exit::Done)
+}
+
+async fn read_status(client: &mut Client) -> Result<Status, ClientError> {
+    let status = client.question(&cmd("CASK.STATUS")).await?;
+    client.read(&status)
 }
 
 /// Returns the answers to [`SETUP`]. A part that the node refuses to this user has the error in its place.
@@ -108,7 +211,7 @@ async fn read_setup(client: &mut Client) -> Result<Map<String, Value>, ClientErr
     Ok(setup)
 }
 
-/// Records the end of a backup in the cluster.
-async fn record(addr: &Addr, ended_ms: u64) -> Result<(), ClientError> {
-    Client::connect(addr).await?.ask(cmd("CASK.BACKUP").arg(ended_ms)).await
+/// Records the time of a backup in the cluster.
+async fn record(addr: &Addr, time_ms: u64) -> Result<(), ClientError> {
+    Client::connect(addr).await?.ask(cmd("CASK.BACKUP").arg(time_ms)).await
 }

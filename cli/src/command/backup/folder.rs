@@ -6,63 +6,61 @@
 //! 7.json     its description, written last: without it, backup 7 is not complete
 //! ```
 
-use std::fmt::Display;
 use std::fs::{self, DirBuilder};
 use std::io::{self, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use caskade_api::MemberStatus;
 use caskade_engine::inspect::{InspectOptions, inspect_on};
 use caskade_engine::replicated::Store;
-use caskade_engine::slots::{Partition, all_partitions};
+use caskade_engine::slots::all_partitions;
 use caskade_engine::snapshot::{restore_on, restore_readable};
 use caskade_engine::{Options, SyncPolicy};
-use serde::{Deserialize, Serialize};
 use tempfile::{NamedTempFile, TempDir};
 
-use crate::compressed::{COMPRESSION, file_system};
+use super::description::{Description, sort_by_time};
+use crate::compressed::file_system;
 
 const RECORDS: &str = "records";
 /// Bytes of records that are read together.
 const PAGE_BYTES: u64 = 1 << 20;
-/// Version of the directory's layout and of [`Description`].
-const FORMAT: u32 = 1;
 
-/// The description of one backup.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Description {
-    pub(super) format: u32,
-    /// Compression of the snapshot's data files; a file that would not shrink is as it was.
-    pub(super) compression: String,
-    /// Times on the clock of this machine, in milliseconds since 1970.
-    pub(super) began_ms: u64,
-    pub(super) ended_ms: u64,
-    /// Id of the cluster, and the number of its takeovers.
-    pub(super) cluster_id: String,
-    pub(super) generation: u32,
-    /// Version of the node that described the cluster.
-    pub(super) build: String,
-    pub(super) replication_factor: u8,
-    pub(super) members: Vec<MemberStatus>,
-    /// Settings, users, functions and ring, each as a node answered it: for the operator who builds the
-    /// cluster again. A restore does not apply them.
-    #[serde(default)]
-    pub(super) setup: serde_json::Map<String, serde_json::Value>,
-    pub(super) keys: u64,
-    /// Bytes of the keys' records.
-    pub(super) bytes: u64,
-    pub(super) partitions: Vec<PartitionState>,
+/// A complete backup in a directory.
+pub(super) struct Backup {
+    pub(super) number: u32,
+    pub(super) description: Description,
+    /// The folder with its files.
+    pub(super) path: PathBuf,
 }
 
-/// The state of a partition that a backup has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct PartitionState {
-    /// Version of its last write.
-    pub(super) version: u64,
-    /// Digest of keys and versions, as the primary computed it at that version.
-    pub(super) digest: u64,
+impl Backup {
+    /// Reads all files, and compares them with the description.
+    ///
+    /// # Errors
+    /// The backup is damaged.
+    pub(super) fn check(&self) -> anyhow::Result<()> {
+        let all = InspectOptions { verify: true, ..InspectOptions::default() };
+        ensure!(!inspect_on(&file_system(), &self.path, &all)?.is_damaged(), "the backup is damaged");
+        Ok(())
+    }
+
+    /// Returns the names of its files, in order.
+    pub(super) fn files(&self) -> anyhow::Result<Vec<String>> {
+        let mut names = file_system().list(&self.path)?;
+        names.sort_unstable();
+        Ok(names)
+    }
+}
+
+/// A backup whose files are being written into a directory.
+pub(super) struct Receiving {
+    /// Its number there.
+    pub(super) number: u32,
+    /// The folder for its files, which may have some from an interrupted attempt.
+    pub(super) path: PathBuf,
+    /// Whether the directory has this backup already, and it is whole.
+    pub(super) is_complete: bool,
 }
 
 /// A directory with backups.
@@ -92,33 +90,44 @@ impl Folder {
                 found.push((number, self.describe(number)?));
             }
         }
-        found.sort_unstable_by_key(|(number, _)| *number);
+        sort_by_time(&mut found, |(number, description)| (*number, description));
         Ok(found)
     }
 
     /// Returns a backup: the one of this number, or the newest.
-    pub(super) fn choose(&self, number: Option<u32>) -> anyhow::Result<(u32, Description)> {
-        match number {
-            Some(number) => Ok((number, self.describe(number)?)),
+    pub(super) fn choose(&self, number: Option<u32>) -> anyhow::Result<Backup> {
+        let (number, description) = match number {
+            Some(number) => (number, self.describe(number)?),
             None => self.list()?.pop().with_context(|| {
                 format!("{} has no backup; `caskctl backup create` makes one", self.0.display())
-            }),
-        }
+            })?,
+        };
+        Ok(Backup { number, description, path: self.snapshot(number) })
     }
 
     fn describe(&self, number: u32) -> anyhow::Result<Description> {
         let path = self.description(number);
         let text = fs::read(&path)
             .with_context(|| format!("there is no backup {number}: cannot read {}", path.display()))?;
-        let found: Description = serde_json::from_slice(&text)
-            .with_context(|| format!("{} is damaged, or of another program", path.display()))?;
-        found.check_format(&path.display())?;
-        Ok(found)
+        Description::decode(&text).with_context(|| format!("cannot use {}", path.display()))
     }
 
-    /// Returns whether this backup is complete.
-    pub(super) fn has(&self, number: u32) -> bool {
-        self.description(number).exists()
+    /// Makes a folder for a backup that has this number elsewhere.
+    pub(super) fn receive(&self, number: u32, description: &Description) -> anyhow::Result<Receiving> {
+        let is_complete = self.description(number).exists();
+        ensure!(
+            !is_complete || self.describe(number)?.identity() == description.identity(),
+            "the directory has a backup {number} already"
+        );
+        let path = self.snapshot(number);
+        fs::create_dir_all(&path).with_context(|| format!("cannot create {}", path.display()))?;
+        Ok(Receiving { number, path, is_complete })
+    }
+
+    /// Completes a backup whose files are written and synced.
+    pub(super) fn complete(&self, received: &Receiving, description: &Description) -> anyhow::Result<()> {
+        fs::File::open(&received.path)?.sync_all()?;
+        self.describe_as(received.number, description)
     }
 
     /// Opens the store with the newest records. A damaged one is removed: the backup then copies everything.
@@ -139,9 +148,9 @@ impl Folder {
     }
 
     /// Completes a backup whose snapshot is complete.
-    pub(super) fn describe_as(&self, number: u32, description: &Description) -> anyhow::Result<()> {
+    fn describe_as(&self, number: u32, description: &Description) -> anyhow::Result<()> {
         let mut file = NamedTempFile::new_in(&self.0)?;
-        file.write_all(&serde_json::to_vec_pretty(description)?)?;
+        file.write_all(&description.encode()?)?;
         file.as_file().sync_all()?;
         file.persist(self.description(number))?;
         fs::File::open(&self.0)?.sync_all()?;
@@ -235,36 +244,9 @@ impl Folder {
 }
 
 impl Description {
-    /// Describes the records of a store, of a cluster with this status.
-    pub(super) fn of(records: &Store, status: caskade_api::Status, began_ms: u64, ended_ms: u64) -> Self {
-        let stats = records.stats();
-        Self {
-            format: FORMAT,
-            compression: COMPRESSION.to_owned(),
-            began_ms,
-            ended_ms,
-            cluster_id: status.cluster_id,
-            generation: status.generation,
-            build: status.build,
-            replication_factor: status.replication_factor,
-            members: status.members,
-            setup: serde_json::Map::new(),
-            keys: stats.live_keys,
-            bytes: stats.live_bytes,
-            partitions: all_partitions().map(|partition| state_of(records, partition)).collect(),
-        }
-    }
-
-    /// Checks that this program reads the format. `name` is where the description is.
-    pub(super) fn check_format(&self, name: &impl Display) -> anyhow::Result<()> {
-        let format = self.format;
-        ensure!(format == FORMAT, "{name} has format {format}; this caskctl reads format {FORMAT}");
-        Ok(())
-    }
-
     /// Returns whether a store has exactly the keys and versions of this backup.
     fn has_the_keys_of(&self, records: &Store) -> bool {
-        let digests = all_partitions().map(|partition| state_of(records, partition).digest);
+        let digests = all_partitions().map(|partition| records.partition_stats(partition).digest);
         digests.eq(self.partitions.iter().map(|state| state.digest))
     }
 }
@@ -276,49 +258,4 @@ fn is_sound(path: &Path) -> anyhow::Result<bool> {
     store.close()?;
     let all = InspectOptions { verify: true, ..InspectOptions::default() };
     Ok(!recovery.is_damaged() && !inspect_on(&file_system(), path, &all)?.is_damaged())
-}
-
-fn state_of(records: &Store, partition: Partition) -> PartitionState {
-    let stats = records.partition_stats(partition);
-    PartitionState { version: stats.highest_version, digest: stats.digest }
-}
-
-#[cfg(test)]
-mod tests {
-    use caskade_engine::Record;
-    use caskade_engine::slots::partition_of;
-
-    use super::*;
-
-    fn write(records: &Store, key: &'static str, value: &'static str, version: u64) {
-        let value = (!value.is_empty()).then(|| value.as_bytes().into());
-        let record = Record { key: key.as_bytes().into(), version, expiry_ms: 0, user_flags: 0, value };
-        records.apply(vec![record]).unwrap();
-    }
-
-    #[test]
-    fn each_backup_keeps_its_state_and_old_ones_can_be_removed() {
-        let directory = tempfile::tempdir().unwrap();
-        let folder = Folder::create(&directory.path().join("backups")).unwrap();
-        assert!(folder.choose(None).unwrap_err().to_string().contains("has no backup"));
-        for (number, value) in [(1, "old"), (2, "new")] {
-            let records = folder.open_records().unwrap();
-            write(&records, "a", value, number);
-            let description = Description::of(&records, caskade_api::Status::default(), 1, 2);
-            assert_eq!(u64::from(folder.add(&records, &description).unwrap()), number);
-        }
-        for (number, value, is_copied) in [(1, "old", true), (2, "new", false)] {
-            let (_, description) = folder.choose(Some(number)).unwrap();
-            assert_eq!(description.keys, 1);
-            let (records, copy) = folder.open_backup(number, &description).unwrap();
-            let found = records.read(b"a").unwrap().unwrap();
-            assert_eq!((found.value.as_deref(), copy.is_some()), (Some(value.as_bytes()), is_copied));
-            assert_eq!(description.partitions[usize::from(partition_of(b"a"))].version, u64::from(number));
-        }
-        // An incomplete one is no backup, and its number is not used again.
-        fs::create_dir(folder.snapshot(3)).unwrap();
-        assert_eq!(folder.choose(None).unwrap().0, 2);
-        assert_eq!(folder.purge(1).unwrap(), [1, 3]);
-        assert_eq!(folder.list().unwrap().len(), 1);
-    }
 }

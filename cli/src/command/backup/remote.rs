@@ -14,21 +14,100 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 use std::thread;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use caskade_engine::inspect::Sample;
 use caskade_engine::options::Budget;
+use caskade_tui::target::TargetArgs;
+use caskade_tui::units;
 use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use sha2::{Digest as _, Sha256};
+use tokio::task::block_in_place;
 
 use super::bucket::Bucket;
-use super::folder::{Description, Folder};
-use crate::args::BucketUrl;
-use crate::output::bytes_bar;
+use super::description::Description;
+use super::folder::Folder;
+use super::listing;
+use crate::args::{BackupCommand, BucketUrl, TransferArgs};
+use crate::exit::Exit;
+use crate::output::{Output, bytes_bar};
 
 const FILES: &str = "files/";
 /// Bytes that are read at a time.
 const STEP_BYTES: usize = 64 << 10;
+
+/// Runs one command on the backups in an object store.
+pub(super) async fn run(
+    url: &BucketUrl,
+    command: &BackupCommand,
+    _target: &TargetArgs,
+    out: &mut Output,
+) -> anyhow::Result<Exit> {
+    match command {
+        BackupCommand::Create(_) | BackupCommand::Restore(_) => {
+            bail!("name a directory; `caskctl backup upload` and `download` copy its backups")
+        }
+        BackupCommand::List { .. } => {
+            listing::print(&block_in_place(|| Remote::open(url, 0)?.list())?, &[], out)
+        }
+        BackupCommand::Verify { number, sample, .. } => {
+            let sample = Sample { percent: *sample, seed: rand::random() };
+            block_in_place(|| verify_remote(&Remote::open(url, 0)?, *number, sample, out))
+        }
+        BackupCommand::Purge { keep, .. } => {
+            listing::print_removed(&block_in_place(|| Remote::open(url, 0)?.purge(*keep as usize))?, out)
+        }
+        BackupCommand::Upload { directory, transfer } => transferred("uploaded", transfer, out, |remote| {
+            let failed =
+                "the backup is not uploaded; former ones are unchanged; repeat the command to continue";
+            remote.upload(&Folder::open(directory)?, transfer.number).context(failed)
+        }),
+        BackupCommand::Download { directory, transfer } => {
+            transferred("downloaded", transfer, out, |remote| {
+                remote.download(&Folder::create(directory)?, transfer.number)
+            })
+        }
+    }
+}
+
+/// Copies a backup, and prints what was `done`.
+fn transferred(
+    done: &str,
+    args: &TransferArgs,
+    out: &mut Output,
+    copy: impl FnOnce(&Remote) -> anyhow::Result<(u32, Transferred)>,
+) -> anyhow::Result<Exit> {
+    let (number, Transferred { files, bytes, known }) =
+        block_in_place(|| copy(&Remote::open(&args.url, args.bytes_per_s)?))?;
+    let size = units::bytes(bytes as f64);
+    out.either(
+        &format!("backup {number}: {done} {files} files, {size}; {known} were there already"),
+        &json!({ "number": number, "files": files, "bytes": bytes, "known": known }),
+    )?;
+    out.flush()?;
+    Ok(Exit::Done)
+}
+
+fn verify_remote(
+    remote: &Remote,
+    number: Option<u32>,
+    sample: Sample,
+    out: &mut Output,
+) -> anyhow::Result<Exit> {
+    let (number, read, damaged) = remote.verify(number, sample)?;
+    let mut text = format!("backup {number}: read {} files, {}", read.files, units::bytes(read.bytes as f64));
+    if damaged.is_empty() {
+        text.push_str("; all are whole");
+    }
+    damaged.iter().for_each(|name| text.push_str(&format!("\ndamaged or missing: {name}")));
+    out.either(
+        &text,
+        &json!({ "number": number, "files": read.files, "bytes": read.bytes, "damaged": damaged }),
+    )?;
+    out.flush()?;
+    Ok(Exit::yes(damaged.is_empty()))
+}
 
 /// A file of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,7 +168,7 @@ impl Remote {
         // Names come from outside: none may lead out of the backup's directory.
         let is_plain = |file: &BackupFile| Path::new(&file.name).file_name() == Some(file.name.as_ref());
         ensure!(manifest.files.iter().all(is_plain), "{name} has wrong names of files");
-        manifest.description.check_format(&name)?;
+        manifest.description.check(true).with_context(|| format!("cannot use {name}"))?;
         Ok(manifest)
     }
 
@@ -109,9 +188,10 @@ impl Remote {
 
     /// Copies a backup from a directory into the object store.
     pub(super) fn upload(&self, folder: &Folder, number: Option<u32>) -> anyhow::Result<(u32, Transferred)> {
-        let (number, description) = folder.choose(number)?;
-        let snapshot = folder.snapshot(number);
-        let files = files_of(&snapshot)?;
+        let backup = folder.choose(number)?;
+        backup.check()?;
+        let files = files_of(&backup.path, backup.files()?)?;
+        let (number, description, snapshot) = (backup.number, backup.description.clone(), &backup.path);
         let mut done = Transferred::default();
         if self.numbers()?.contains(&number) {
             let is_same = self.manifest(number)?.files == files;
@@ -145,9 +225,9 @@ impl Remote {
         number: Option<u32>,
     ) -> anyhow::Result<(u32, Transferred)> {
         let (number, Manifest { description, files }) = self.choose(number)?;
-        ensure!(!folder.has(number), "the directory has a backup {number} already");
-        let snapshot = folder.snapshot(number);
-        fs::create_dir_all(&snapshot).with_context(|| format!("cannot create {}", snapshot.display()))?;
+        let receiving = folder.receive(number, &description)?;
+        let (number, snapshot) = (receiving.number, &receiving.path);
+        ensure!(!receiving.is_complete, "the directory has a backup {number} already");
         let mut done = Transferred::default();
         let bar = bytes_bar("download", files.iter().map(|file| file.bytes).sum());
         for file in &files {
@@ -164,8 +244,7 @@ impl Remote {
             done.files += 1;
             done.bytes += file.bytes;
         }
-        File::open(&snapshot)?.sync_all()?;
-        folder.describe_as(number, &description)?;
+        folder.complete(&receiving, &description)?;
         Ok((number, done))
     }
 
@@ -247,18 +326,14 @@ impl<R: Read> Read for Paced<'_, R> {
     }
 }
 
-/// Returns the files of a directory, by name.
-fn files_of(directory: &Path) -> anyhow::Result<Vec<BackupFile>> {
-    let entries = fs::read_dir(directory).with_context(|| format!("cannot read {}", directory.display()))?;
-    let describe = |entry: io::Result<fs::DirEntry>| {
-        let path = entry?.path();
-        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default().to_owned();
+/// Returns lengths and sums of these files of a directory.
+fn files_of(directory: &Path, names: Vec<String>) -> anyhow::Result<Vec<BackupFile>> {
+    let describe = |name: String| {
+        let path = directory.join(&name);
         let sum = sum_of(&path).with_context(|| format!("cannot read {}", path.display()))?;
-        anyhow::Ok(BackupFile { name, bytes: fs::metadata(&path)?.len(), sum })
+        Ok(BackupFile { name, bytes: fs::metadata(&path)?.len(), sum })
     };
-    let mut files = entries.map(describe).collect::<anyhow::Result<Vec<_>>>()?;
-    files.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-    Ok(files)
+    names.into_iter().map(describe).collect()
 }
 
 fn sum_of(path: &Path) -> io::Result<String> {

@@ -16,8 +16,7 @@ use caskade_engine::{ContentSum, Record};
 use serde_json::json;
 use tokio::task::block_in_place;
 
-use super::CONNECTIONS;
-use super::folder::Folder;
+use super::description::Description;
 use crate::args::RestoreArgs;
 use crate::client::{Addr, Client};
 use crate::compare::{self, Compared};
@@ -28,22 +27,59 @@ use crate::router::Router;
 use crate::task::each_partition;
 use crate::write::write;
 
+/// Connections that write or compare partitions concurrently.
+const CONNECTIONS: usize = 8;
 /// Bytes of records that are sent together.
-const BATCH_BYTES: u64 = 256 << 10;
+pub(super) const BATCH_BYTES: u64 = 256 << 10;
 
 const DAMAGED: &str = "the backup is damaged; the keys before this place are written; --damaged restores the \
                        other ones, too";
 
+/// The pages of a partition. Each call of `next` may block.
+pub(super) type Pages<'a> = Box<dyn Iterator<Item = anyhow::Result<Vec<Record>>> + Send + 'a>;
+
+/// The records of a backup. Several threads read different partitions at one time.
+pub(super) trait Records: Send + Sync {
+    /// Returns the live records of a partition, each key once, in pages of about [`BATCH_BYTES`]. May block.
+    /// A restore calls it up to three times for each partition.
+    fn pages(&self, partition: Partition) -> Pages<'_>;
+}
+
+impl Records for (Store, bool) {
+    fn pages(&self, partition: Partition) -> Pages<'_> {
+        let mut after = Some(0);
+        Box::new(std::iter::from_fn(move || {
+            let page = match self.1 {
+                true => Ok(self.0.readable_changes(partition, after.take()?, BATCH_BYTES).0),
+                false => self.0.changes(partition, after.take()?, BATCH_BYTES).context(DAMAGED),
+            };
+            Some(page.map(|page| {
+                after = page.more.then_some(page.up_to);
+                page.records
+            }))
+        }))
+    }
+}
+
+/// A backup that was checked, and is ready to be restored.
+pub(super) struct Opened<'a> {
+    pub(super) number: u32,
+    pub(super) description: &'a Description,
+    pub(super) records: Arc<dyn Records>,
+    /// Number of the backup's keys that `records` lacks.
+    pub(super) missing: u64,
+    /// Lines about damage that the restore cannot make up for. With any of them its answer is no.
+    pub(super) notes: Vec<String>,
+}
+
 /// The records to restore.
 #[derive(Clone)]
 struct Wanted {
-    records: Store,
+    records: Arc<dyn Records>,
     prefix: Arc<[u8]>,
     pattern: Arc<[u8]>,
     /// Text before the new names of the keys.
     under: Arc<[u8]>,
-    /// Whether to leave out the records that are damaged.
-    damaged: bool,
     /// Pace of the writes, and of the questions about single keys.
     budget: Budget,
 }
@@ -54,38 +90,41 @@ impl Wanted {
         self.prefix.is_empty() && *self.pattern == *b"*" && self.under.is_empty()
     }
 
-    /// Returns the next records like [`Wanted::page`], when they may be sent.
-    async fn paced(&self, partition: Partition, after: u64) -> anyhow::Result<(Vec<Record>, Option<u64>)> {
-        let (records, next) = self.page(partition, after)?;
-        tokio::time::sleep(self.budget.take(cost(&records))).await;
-        Ok((records, next))
+    /// Returns the pages of a partition, for [`Wanted::next`] or [`Wanted::paced`].
+    fn pages(&self, partition: Partition) -> Pages<'_> {
+        block_in_place(|| self.records.pages(partition))
     }
 
-    /// Returns the next records of a partition, and the version after which to continue.
-    fn page(&self, partition: Partition, after: u64) -> anyhow::Result<(Vec<Record>, Option<u64>)> {
-        let mut page = block_in_place(|| match self.damaged {
-            true => Ok(self.records.readable_changes(partition, after, BATCH_BYTES).0),
-            false => self.records.changes(partition, after, BATCH_BYTES).context(DAMAGED),
-        })?;
+    /// Returns the next records like [`Wanted::next`], when they may be sent.
+    async fn paced(&self, pages: &mut Pages<'_>) -> anyhow::Result<Option<Vec<Record>>> {
+        let Some(records) = self.next(pages)? else { return Ok(None) };
+        let pause = self.budget.take(cost(&records));
+        if !pause.is_zero() {
+            tokio::time::sleep(pause).await;
+        }
+        Ok(Some(records))
+    }
+
+    /// Returns the wanted records of the next page, under their new names; `None` after the last page.
+    fn next(&self, pages: &mut Pages<'_>) -> anyhow::Result<Option<Vec<Record>>> {
+        let Some(mut records) = block_in_place(|| pages.next()).transpose()? else { return Ok(None) };
         let is_wanted = |key: &[u8]| {
             key.starts_with(&self.prefix) && glob::matches(&self.pattern, key, false) && !is_reserved(key)
         };
-        page.records.retain(|record| record.value.is_some() && is_wanted(&record.key));
+        records.retain(|record| record.value.is_some() && is_wanted(&record.key));
         if !self.under.is_empty() {
-            for record in &mut page.records {
+            for record in &mut records {
                 record.key = [&self.under[..], &record.key[..]].concat().into();
             }
         }
-        Ok((page.records, page.more.then_some(page.up_to)))
+        Ok(Some(records))
     }
 
     /// Calls `visit` with every record of a partition.
     fn each(&self, partition: Partition, mut visit: impl FnMut(&Record)) -> anyhow::Result<()> {
-        let mut after = Some(0);
-        while let Some(from) = after {
-            let (records, next) = self.page(partition, from)?;
+        let mut pages = self.pages(partition);
+        while let Some(records) = self.next(&mut pages)? {
             records.iter().for_each(&mut visit);
-            after = next;
         }
         Ok(())
     }
@@ -109,17 +148,18 @@ struct Written {
     left_out: u64,
 }
 
-pub(super) async fn run(addr: &Addr, args: &RestoreArgs, out: &mut Output) -> anyhow::Result<Exit> {
-    let folder = Folder::open(&args.directory)?;
-    let (number, description) = folder.choose(args.number)?;
-    let (records, _copy, missing) = block_in_place(|| match args.damaged {
-        true => folder.open_damaged(number, &description),
-        false => folder.open_backup(number, &description).map(|(records, copy)| (records, copy, 0)),
-    })?;
+/// Writes a backup into the cluster, compares the two, and prints the result.
+pub(super) async fn run(
+    addr: &Addr,
+    backup: Opened<'_>,
+    args: &RestoreArgs,
+    out: &mut Output,
+) -> anyhow::Result<Exit> {
+    let Opened { number, description, records, missing, notes } = backup;
     let bytes = |text: &OsString| Arc::from(text.as_encoded_bytes());
     let (prefix, pattern, under) = (bytes(&args.prefix), bytes(&args.pattern), bytes(&args.under));
     let budget = Budget::new(args.rate.bytes_per_s);
-    let wanted = Wanted { records, prefix, pattern, under, damaged: args.damaged, budget };
+    let wanted = Wanted { records, prefix, pattern, under, budget };
     let mut written = Written::default();
     if !args.dry_run {
         written = write_all(addr, &wanted, args).await?;
@@ -130,15 +170,18 @@ pub(super) async fn run(addr: &Addr, args: &RestoreArgs, out: &mut Output) -> an
         "written": written.keys,
         "left_out": written.left_out,
         "missing": missing,
+        "moment_ms": description.moment_ms,
+        "notes": notes,
     });
     compared.add_to(&mut json);
     let mut text = text(number, args, written, &compared);
     if missing > 0 {
         text.push_str(&format!("\n{} keys of the backup are damaged, and were left out", count(missing)));
     }
+    notes.iter().for_each(|note| text.push_str(&format!("\n{note}")));
     out.either(&text, &json)?;
     out.flush()?;
-    Ok(Exit::yes(args.dry_run || compared.is_equal() && missing == 0))
+    Ok(Exit::yes((args.dry_run || compared.is_equal()) && missing == 0 && notes.is_empty()))
 }
 
 async fn routers(addr: &Addr) -> anyhow::Result<Vec<Router>> {
@@ -154,13 +197,11 @@ async fn write_all(addr: &Addr, wanted: &Wanted, args: &RestoreArgs) -> anyhow::
     let write = move |mut router: Router, partition| {
         let wanted = wanted.clone();
         async move {
-            let (mut written, mut after) = (Written::default(), Some(0));
-            while let Some(from) = after {
-                let (records, next) = wanted.paced(partition, from).await?;
+            let (mut written, mut pages) = (Written::default(), wanted.pages(partition));
+            while let Some(records) = wanted.paced(&mut pages).await? {
                 let keys = write(&mut router, &records, replace).await?;
                 written.keys += keys;
                 written.left_out += (records.len() as u64).saturating_sub(keys);
-                after = next;
             }
             Ok((router, written))
         }
@@ -236,11 +277,9 @@ async fn compare_keys(
     partition: Partition,
     now_ms: u64,
 ) -> anyhow::Result<Compared> {
-    let (mut compared, mut after) = (Compared::default(), Some(0));
-    while let Some(from) = after {
-        let (records, next) = wanted.paced(partition, from).await?;
+    let (mut compared, mut pages) = (Compared::default(), wanted.pages(partition));
+    while let Some(records) = wanted.paced(&mut pages).await? {
         compared = compared.plus(compare::compare(router, &records, 0, now_ms).await?);
-        after = next;
     }
     Ok(compared)
 }

@@ -1,0 +1,58 @@
+//! Prints the backups of a place, and the result of a purge.
+
+use caskade_tui::units;
+use serde_json::{Value, json};
+
+use super::description::Description;
+use crate::exit::Exit;
+use crate::output::{Output, count, table};
+
+/// Prints the backups, which are ordered by time, and then those whose description is `damaged`, with the
+/// reason.
+pub(super) fn print(
+    backups: &[(u32, Description)],
+    damaged: &[(u32, String)],
+    out: &mut Output,
+) -> anyhow::Result<Exit> {
+    if out.json {
+        let whole = backups.iter().map(|(number, backup)| {
+            json!({
+                "number": number,
+                "id": backup.identity(),
+                "began_ms": backup.began_ms,
+                "ended_ms": backup.ended_ms,
+                "time_ms": backup.time_ms(),
+                "moment_ms": backup.moment_ms,
+                "cluster_id": backup.cluster_id,
+                "keys": backup.keys,
+                "bytes": backup.bytes,
+            })
+        });
+        let damaged = damaged.iter().map(|(number, reason)| json!({ "number": number, "damaged": reason }));
+        out.line(&Value::from_iter(whole.chain(damaged)).to_string())?;
+    } else {
+        let rows = backups.iter().map(|(number, backup)| {
+            vec![
+                number.to_string(),
+                units::date_and_time(backup.time_ms()),
+                count(backup.keys),
+                units::bytes(backup.bytes as f64),
+                backup.members.len().to_string(),
+                if backup.moment_ms.is_some() { "yes" } else { "no" }.to_owned(),
+            ]
+        });
+        out.line(&table(&[">NUMBER", "TIME (UTC)", ">KEYS", ">BYTES", ">NODES", "ONE MOMENT"], rows))?;
+        for (number, reason) in damaged {
+            out.line(&format!("backup {number} has a damaged description: {reason}"))?;
+        }
+    }
+    out.flush()?;
+    Ok(Exit::Done)
+}
+
+/// Prints the numbers of the backups that a purge has removed.
+pub(super) fn print_removed(removed: &[u32], out: &mut Output) -> anyhow::Result<Exit> {
+    out.either(&format!("{} backups removed", removed.len()), &json!({ "removed": removed }))?;
+    out.flush()?;
+    Ok(Exit::Done)
+}
