@@ -14,6 +14,7 @@ mod health;
 mod inspection;
 mod keys;
 mod local;
+mod moment;
 mod node;
 mod plan;
 mod store;
@@ -35,11 +36,12 @@ pub(crate) use self::health::{UpgradeCommand, WaitCommand};
 pub(crate) use self::inspection::{CallArgs, ConfigCommand, DebugCommand, EventsArgs, Severity, SlowlogArgs};
 pub(crate) use self::keys::{KeyCommand, KeysCommand, OutlierArgs, ScanArgs, SetArgs, UndoArgs};
 pub(crate) use self::local::{CertCommand, PlaygroundArgs};
+pub(crate) use self::moment::{Moment, time_with_zone};
 pub(crate) use self::node::{LogsArgs, NodeCommand, WorkArgs};
 pub(crate) use self::plan::{PlanArgs, PlanCommand};
 pub(crate) use self::store::{SnapshotArgs, StoreCommand};
 pub(crate) use self::transfer::{ExportArgs, Form, ImportArgs, WatchArgs};
-pub(crate) use self::values::{Moment, Throttle};
+pub(crate) use self::values::Throttle;
 use self::values::{WatchOption, parse_ttl};
 
 /// Command line client of a Caskade cluster.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args as ClapArgs, Subcommand, ValueEnum};
 
-use super::values::parse_ttl;
+use super::moment::{Moment, parse_since};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
@@ -100,9 +100,10 @@ pub(crate) struct EventsArgs {
         value_parser = clap::value_parser!(u32).range(1..=10_000)
     )]
     pub(crate) max: u32,
-    /// Print only events of the last TIME, such as 30 (seconds), 5m, 2h.
-    #[arg(long = "since", value_name = "TIME", value_parser = parse_ttl)]
-    pub(crate) since_ms: Option<u64>,
+    /// Print only events of the last TIME, such as 30 (seconds), 5m, 2h; or since
+    /// '2026-01-31 23:59:00' (UTC) or '2026-01-31 23:59:00+09:00'.
+    #[arg(long, value_name = "TIME", value_parser = parse_since)]
+    pub(crate) since: Option<Moment>,
     /// Print only events of this kind: member, plan, migration, failover, coordinator and others.
     #[arg(long)]
     pub(crate) kind: Option<String>,

@@ -5,7 +5,8 @@ use std::path::PathBuf;
 
 use clap::{Args as ClapArgs, Subcommand};
 
-use super::values::{Moment, RateOption, parse_moment, parse_past_time, parse_ttl};
+use super::moment::{Moment, parse_moment, parse_past_time};
+use super::values::{RateOption, parse_ttl};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeysCommand {
@@ -122,8 +123,8 @@ pub(crate) enum KeyCommand {
     Restore {
         /// The key.
         key: OsString,
-        /// Time at which the key had the value: 30s, 10m, 2h or 1d (ago), or '2026-01-31 23:59:00' (UTC). Or
-        /// a version that `key history` lists.
+        /// Time at which the key had the value: 30s, 10m, 2h or 1d (ago), '2026-01-31 23:59:00' (UTC) or
+        /// '2026-01-31 23:59:00+09:00'. Or a version that `key history` lists.
         #[arg(long, value_name = "TIME|VERSION", value_parser = parse_moment)]
         at: Moment,
     },
@@ -135,7 +136,8 @@ pub(crate) struct UndoArgs {
     /// Restore only keys that begin with this text; '' means all keys.
     #[arg(long, value_name = "TEXT")]
     pub(crate) prefix: OsString,
-    /// Time of the state to restore: 30s, 10m, 2h or 1d (ago), or '2026-01-31 23:59:00' (UTC).
+    /// Time of the state to restore: 30s, 10m, 2h or 1d (ago), '2026-01-31 23:59:00' (UTC), or with a
+    /// zone: '2026-01-31 23:59:00+09:00', '2026-01-31 23:59:00[Asia/Tokyo]'.
     #[arg(long, value_name = "TIME", value_parser = parse_past_time)]
     pub(crate) at: Moment,
     /// Execute the plan.

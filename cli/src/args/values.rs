@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use caskade_api::read_size;
-use caskade_tui::units::read_date_and_time;
 use clap::Args as ClapArgs;
 
 // Options that several commands have. No doc comments here: clap would take them for those of the commands.
@@ -89,35 +88,6 @@ pub(super) fn parse_ttl(text: &str) -> Result<u64, String> {
     ms.filter(|ms| (1..=i64::MAX as u64 / 2).contains(ms)).ok_or_else(wrong)
 }
 
-/// A time in the past, or a version of a key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Moment {
-    /// Milliseconds ago.
-    Ago(u64),
-    /// Milliseconds since 1970.
-    Time(u64),
-    Version(u64),
-}
-
-/// Parses `10m` (ago), `2026-01-31 23:59` (UTC), or the number of a version.
-pub(super) fn parse_moment(text: &str) -> Result<Moment, String> {
-    let version = text.parse().ok().map(Moment::Version);
-    let moment = version.or_else(|| read_date_and_time(text).map(Moment::Time));
-    moment.or_else(|| parse_ttl(text).ok().map(Moment::Ago)).ok_or_else(|| {
-        format!(
-            "'{text}' is no time in the past; write 30s, 10m, 2h or 1d (ago), or 2026-01-31 23:59:00 (UTC)"
-        )
-    })
-}
-
-/// Parses a time as [`parse_moment`] does.
-pub(super) fn parse_past_time(text: &str) -> Result<Moment, String> {
-    match parse_moment(text)? {
-        Moment::Version(_) => Err(format!("'{text}' has no unit; write {text}s, {text}m or {text}h (ago)")),
-        time => Ok(time),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -131,14 +101,6 @@ mod tests {
         for text in ["", "K", "1.5K", "-1", "1T", "513M", "99999999999G"] {
             assert!(parse_size(text).is_err(), "{text}");
         }
-    }
-
-    #[test]
-    fn moments_are_times_in_the_past_or_versions() {
-        assert_eq!(parse_moment("10m"), Ok(Moment::Ago(600_000)));
-        assert_eq!(parse_moment("1970-01-01 00:01"), Ok(Moment::Time(60_000)));
-        assert_eq!(parse_moment("1099511627777"), Ok(Moment::Version(1_099_511_627_777)));
-        assert!(parse_moment("yesterday").is_err() && parse_past_time("10").is_err());
     }
 
     #[test]

@@ -23,7 +23,7 @@ const FOLLOW_EVERY: Duration = Duration::from_millis(500);
 /// Prints the newest events of all nodes. With `--follow`, prints later events too, one JSON or text line
 /// each, until it is interrupted.
 pub(crate) async fn run(addr: &Addr, args: &EventsArgs, out: &mut Output) -> anyhow::Result<Exit> {
-    let filter = Filter::new(args);
+    let filter = Filter::new(args)?;
     let count = if filter.is_some() { EVENTS_MAX } else { args.max };
     let mut seen: HashSet<String> = HashSet::new();
     loop {
@@ -108,14 +108,13 @@ struct Filter<'a> {
 
 impl<'a> Filter<'a> {
     /// Returns the filter; `None`: all events are selected.
-    fn new(args: &'a EventsArgs) -> Option<Self> {
+    fn new(args: &'a EventsArgs) -> anyhow::Result<Option<Self>> {
         let (kind, severity) = (args.kind.as_deref(), args.severity);
-        if args.since_ms.is_none() && kind.is_none() && severity == Severity::Info {
-            return None;
+        if args.since.is_none() && kind.is_none() && severity == Severity::Info {
+            return Ok(None);
         }
-        let now_ms = now_ms();
-        let from_ms = args.since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
-        Some(Self { from_ms, kind, severity })
+        let from_ms = args.since.map_or(Ok(0), |since| since.resolve(now_ms()))?;
+        Ok(Some(Self { from_ms, kind, severity }))
     }
 
     fn fits(&self, event: &Event) -> bool {

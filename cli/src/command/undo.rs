@@ -16,7 +16,7 @@ use caskade_engine::slots::{Partition, all_partitions};
 use caskade_tui::units::date_and_time;
 use serde_json::json;
 
-use crate::args::{Moment, UndoArgs};
+use crate::args::{Moment, UndoArgs, time_with_zone};
 use crate::client::{Addr, Client};
 use crate::exit::Exit;
 use crate::output::{Output, count, json_bytes, table};
@@ -126,10 +126,12 @@ pub(crate) async fn restore_key(
     let mut copies = Copies::find(addr).await?;
     let versions = Versions::read(&mut copies, key).await?;
     let now_ms = Client::connect(addr).await?.time_ms().await?;
-    let version = match at {
-        Moment::Version(version) => Some(version),
-        Moment::Ago(ms) => versions.at(now_ms.saturating_sub(ms))?,
-        Moment::Time(time_ms) => versions.at(time_ms)?,
+    let (version, echo) = match at {
+        Moment::Version(version) => (Some(version), String::new()),
+        time => {
+            let time_ms = time.resolve(now_ms)?;
+            (versions.at(time_ms)?, format!("; the state of {}", time_with_zone(time_ms)))
+        }
     };
     let record = match version {
         Some(version) => {
@@ -153,7 +155,7 @@ pub(crate) async fn restore_key(
         None => "deleted: the key was absent".to_owned(),
     };
     let restored = record.value.is_some().then_some(record.version);
-    out.either(&text, &json!({ "restored_version": restored }))?;
+    out.either(&(text + &echo), &json!({ "restored_version": restored }))?;
     Ok(Exit::Done)
 }
 
@@ -208,9 +210,9 @@ impl Undone {
     fn text(&self, is_done: bool, after_ms: u64) -> String {
         let Self { set_back, created, deleted, expired, bytes, .. } = self;
         let mut text = format!(
-            "{} the state of {} (UTC): {} keys set back, {} created again, {} deleted; {} bytes",
+            "{} the state of {}: {} keys set back, {} created again, {} deleted; {} bytes",
             if is_done { "restored" } else { "plan to restore" },
-            date_and_time(after_ms),
+            time_with_zone(after_ms),
             count(*set_back),
             count(*created),
             count(*deleted),
@@ -319,10 +321,7 @@ pub(crate) async fn restore(addr: &Addr, args: UndoArgs, out: &mut Output) -> an
         ));
     }
     let until_ms = Client::connect(addr).await?.time_ms().await?;
-    let after_ms = match args.at {
-        Moment::Ago(ms) => until_ms.saturating_sub(ms),
-        Moment::Time(time_ms) | Moment::Version(time_ms) => time_ms.min(until_ms),
-    };
+    let after_ms = args.at.resolve(until_ms)?;
     let undo = |budget| {
         let prefix = args.prefix.as_encoded_bytes().to_vec();
         Undo { prefix, span: Span { after_ms, until_ms }, budget }.run(addr)
