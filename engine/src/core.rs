@@ -171,7 +171,7 @@ impl Core {
 
     /// Queues records for the log: see [`Store::append`](crate::replicated::Store::append).
     pub(crate) fn append(&self, records: Vec<Record>, done: Done) {
-        self.log.enqueue(&records, done);
+        self.log.enqueue(&records, None, done);
         self.log.begin_commit();
     }
 

@@ -147,10 +147,14 @@ impl History {
         self.clock.get().map_or_else(|| Some(clock::now_ms()), |clock| clock())
     }
 
-    /// Returns the time for a record that is appended now; 0 if no history is kept or the time is not known.
-    pub(crate) fn stamp_ms(&self) -> u64 {
+    /// Returns the time for a record that is appended now: the owner's, or else the clock's. 0 if no history
+    /// is kept or the time is not known.
+    pub(crate) fn stamp_ms(&self, owner_ms: Option<u64>) -> u64 {
         if !self.is_kept() {
             return 0;
+        }
+        if let Some(owner_ms) = owner_ms {
+            return owner_ms;
         }
         self.now_ms().map_or_else(
             || {

@@ -181,8 +181,8 @@ impl Log {
         self.shared.queue.charged()
     }
 
-    /// Queues or writes the records; see [`Store::enqueue`](crate::replicated::Store::enqueue).
-    pub(crate) fn enqueue(&self, records: &[Record], done: Done) {
+    /// Queues or writes the records; see [`Store::enqueue_at`](crate::replicated::Store::enqueue_at).
+    pub(crate) fn enqueue(&self, records: &[Record], written_ms: Option<u64>, done: Done) {
         let shared = &*self.shared;
         let lens = records.iter().map(|record| Lens::of(&record.key, record.value.as_deref()));
         let bytes = match shared.encoded_bytes(lens) {
@@ -193,9 +193,9 @@ impl Log {
         let prepared = records.iter().map(|record| AppendedRecord::new(record, &shared.keydir));
         let callback = (Appended { records: prepared.collect(), pin: None }, done);
         if shared.sync == SyncPolicy::Always {
-            shared.append_queued(records, bytes, callback);
+            shared.append_queued(records, written_ms, bytes, callback);
         } else {
-            shared.append_inline(records, callback);
+            shared.append_inline(records, written_ms, callback);
         }
     }
 
@@ -215,16 +215,15 @@ impl Log {
         let (base, pin) = if shared.sync == SyncPolicy::Always {
             // A callback that waited for room would wait for itself.
             let wait_for_room = self.thread_id != Some(thread::current().id());
-            let encoder = shared.encoder();
+            let encoder = shared.encoder(None);
             let encode = |buffer: &mut Vec<u8>| encoder.encode(buffer, records);
             if self.thread_id.is_none() {
                 self.commit_waiting();
             }
             shared.queue.append_and_wait(shared, bytes + APPEND_OVERHEAD, wait_for_room, encode)?
         } else {
-            shared
-                .write_inline(&mut shared.writer.lock(), |encoder, buffer| encoder.encode(buffer, records))?
-                .0
+            let encode = |encoder: Encoder, buffer: &mut Vec<u8>| encoder.encode(buffer, records);
+            shared.write_inline(&mut shared.writer.lock(), None, encode)?.0
         };
         for record in &mut *records {
             place(&mut record.at, base);
@@ -344,8 +343,8 @@ impl Shared {
         if total > max { too_large("a set of records", total, max) } else { Ok(total) }
     }
 
-    fn append_queued(&self, records: &[Record], bytes: usize, callback: Callback) {
-        let encoder = self.encoder();
+    fn append_queued(&self, records: &[Record], written_ms: Option<u64>, bytes: usize, callback: Callback) {
+        let encoder = self.encoder(written_ms);
         let encode =
             |(appended, done), buffer: &mut Vec<u8>| (encoder.encode_for(buffer, records, appended), done);
         if let Err((error, (_, done))) = self.queue.push(bytes + APPEND_OVERHEAD, callback, encode) {
@@ -353,8 +352,8 @@ impl Shared {
         }
     }
 
-    fn encoder(&self) -> Encoder {
-        Encoder { salt: self.salt, written_ms: self.history.stamp_ms() }
+    fn encoder(&self, written_ms: Option<u64>) -> Encoder {
+        Encoder { salt: self.salt, written_ms: self.history.stamp_ms(written_ms) }
     }
 
     /// Commits groups until the log is closed and the queue is empty.
@@ -391,15 +390,15 @@ impl Shared {
         appended
     }
 
-    fn append_inline(&self, records: &[Record], (appended, done): Callback) {
+    fn append_inline(&self, records: &[Record], written_ms: Option<u64>, (appended, done): Callback) {
         let mut writer = self.writer.lock();
         if writer.deliveries.len() >= DELIVERIES_MAX {
             drop(writer);
             return done(Err(AppendError::Overloaded { waiting: DELIVERIES_MAX, max: DELIVERIES_MAX }));
         }
         let encode = |encoder: Encoder, buffer: &mut Vec<u8>| encoder.encode_for(buffer, records, appended);
-        let result =
-            self.write_inline(&mut writer, encode).map(|(place, appended)| self.locate(appended, place));
+        let written = self.write_inline(&mut writer, written_ms, encode);
+        let result = written.map(|(place, appended)| self.locate(appended, place));
         writer.deliveries.push_back((done, result));
         self.deliver(writer);
     }
@@ -408,10 +407,11 @@ impl Shared {
     fn write_inline<T>(
         &self,
         writer: &mut Writer,
+        written_ms: Option<u64>,
         encode: impl FnOnce(Encoder, &mut Vec<u8>) -> T,
     ) -> Result<(Place, T), AppendError> {
         let mut buffer = std::mem::take(&mut writer.scratch);
-        let encoder = self.encoder();
+        let encoder = self.encoder(written_ms);
         buffer.clear();
         buffer.resize(MARK_LEN, 0);
         let encoded = encode(encoder, &mut buffer);

@@ -99,7 +99,17 @@ impl Store {
     where
         F: FnOnce(Result<Appended, AppendError>) + Send + 'static,
     {
-        self.0.log.enqueue(records, Box::new(done));
+        self.enqueue_at(records, None, done);
+    }
+
+    /// Queues records like [`Store::enqueue`], with the time that the history shows for them, in milliseconds
+    /// since 1970. `None`: the time of the store's clock; 0: before the history began. A store that keeps no
+    /// history writes no time.
+    pub fn enqueue_at<F>(&self, records: &[Record], written_ms: Option<u64>, done: F)
+    where
+        F: FnOnce(Result<Appended, AppendError>) + Send + 'static,
+    {
+        self.0.log.enqueue(records, written_ms, Box::new(done));
     }
 
     /// Makes the log begin to write what is queued, if it does not write already.

@@ -36,7 +36,7 @@ fn append(log: &Log) -> Result<Appended, AppendError> {
         value: Some(Bytes::from_static(b"value")),
     };
     let (sender, receiver) = mpsc::channel();
-    log.enqueue(&[record], Box::new(move |result| sender.send(result).unwrap()));
+    log.enqueue(&[record], None, Box::new(move |result| sender.send(result).unwrap()));
     log.begin_commit();
     receiver.recv().unwrap()
 }
