@@ -14,7 +14,8 @@ use super::wire::Wire;
 const HEAD: &str = "\
 # Commands
 
-The commands that clients of the RESP port can send, and the node's answers.
+The commands of the RESP port. Read the [known differences](#known-differences) from Redis first;
+[clients.md](clients.md#caskades-own-commands) has the syntax of Caskade's own commands on keys.
 `cargo test --workspace --test clusters conformance::` renders this page from a running node and fails if
 the page differs (`CASKADE_BLESS=1` rewrites it).
 
@@ -22,8 +23,8 @@ the page differs (`CASKADE_BLESS=1` rewrites it).
 RESP2 and RESP3, to a node and to a `redis-server` (Debian's, 7.0, with `cluster-enabled yes`). It compares
 the replies **byte for byte**. For some commands it compares replies that are not errors by a weaker rule,
 which the table names. Every run of the gate sends 200,000 commands; `CASKADE_CONFORMANCE_COMMANDS=N` and
-`CASKADE_CONFORMANCE_SEED=N` run more and others. The known differences and their reasons are listed
-[below](#known-differences).
+`CASKADE_CONFORMANCE_SEED=N` run more and others. The gate does not compare the commands marked \"if it is 7.2
+or newer\", which its Redis lacks. Of these, DELEX and DIGEST need Redis 8.4, and INCREX needs 8.8.
 ";
 
 /// Returns the commands of a node, by upper-case name with `|` before a subcommand.
