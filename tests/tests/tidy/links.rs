@@ -7,6 +7,8 @@ use anyhow::Result;
 use super::exceptions::Found;
 use super::source::{FILES, read};
 
+const README: &str = "README.md";
+
 /// Returns the links that lead nowhere.
 ///
 /// # Errors
@@ -21,6 +23,18 @@ pub(crate) fn broken() -> Result<Vec<Found>> {
         }
     }
     Ok(found)
+}
+
+/// Returns the documents that the README does not link. A link to their folder does not count.
+///
+/// # Errors
+/// The README cannot be read.
+pub(crate) fn not_in_readme() -> Result<Vec<Found>> {
+    let target = |(_, link): &(usize, String)| resolve(README, link.split('#').next().unwrap_or_default());
+    let linked: Vec<String> = links(&read(README)?).iter().map(target).collect();
+    let pages = FILES.iter().filter(|path| path.ends_with(".md") && *path != README);
+    let found = |path: &String| Found { path: path.clone(), line: 1, what: format!("no link in {README}") };
+    Ok(pages.filter(|path| !linked.contains(path)).map(found).collect())
 }
 
 /// Returns the lines of a document outside of blocks of code, numbered from 1.
