@@ -112,7 +112,8 @@ impl Page {
     ) -> Result<(), E> {
         let after = self.changes.up_to;
         for (version, position) in entries {
-            if self.is_full() {
+            // The next page begins after a version, so records of one version stay together.
+            if self.is_full() && version > self.changes.up_to {
                 self.changes.more = true;
                 return Ok(());
             }

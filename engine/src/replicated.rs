@@ -469,6 +469,11 @@ impl Store {
         self.0.history.set_limits(limits)
     }
 
+    /// Returns whether the store keeps a history. Takes no lock.
+    pub fn keeps_history(&self) -> bool {
+        self.0.history.is_kept()
+    }
+
     /// Returns the limits and the extent of the history.
     pub fn history(&self) -> HistoryStatus {
         let status = self.0.history.status();

@@ -138,3 +138,14 @@ fn walk_over_changed_keys_has_the_pages_of_single_questions() {
     }
     assert_eq!(keys, KEYS);
 }
+
+#[test]
+fn records_of_one_version_are_all_listed_wherever_a_page_a_step_or_a_run_ends() {
+    let (store, partition, _directory) = filled(|_| true);
+    // No limit of a page or a run is a multiple of seven.
+    let shared = (KEYS..3 * KEYS).map(|key| record(key, FIRST + KEYS + key / 7, true));
+    shared.collect::<Vec<_>>().chunks(1024).for_each(|records| store.apply(records.to_vec()).unwrap());
+    let mut reader = Reader::default();
+    while reader.read(&store, partition) {}
+    assert_eq!(reader.versions.len() as u64, 3 * KEYS);
+}

@@ -50,9 +50,11 @@ impl Run {
     /// Returns the entries of one step after a version. `highest` is the partition's highest version.
     fn following(&self, after: Version, highest: Version) -> Following {
         let first = self.entries.partition_point(|(version, _)| *version <= after);
-        let entries: Vec<Listed> = self.entries.range(first..).take(STEP_SLOTS_MAX).copied().collect();
-        let is_cut = first + entries.len() < self.entries.len();
-        let up_to = entries.last().filter(|_| is_cut).map_or(self.up_to, |(version, _)| *version);
+        let last_of_step = self.entries.get(first + STEP_SLOTS_MAX - 1);
+        let up_to = last_of_step.map_or(self.up_to, |(version, _)| self.up_to.min(*version));
+        // Entries of one version stay together.
+        let listed = self.entries.range(first..).take_while(|(version, _)| *version <= up_to);
+        let entries: Vec<Listed> = listed.copied().collect();
         Following { entries, continues_after: (up_to < highest).then_some(up_to) }
     }
 }
@@ -109,10 +111,11 @@ impl ChangesSearch {
                 self.lowest.push(listed);
                 continue;
             }
-            if let Some(mut highest) = self.lowest.peek_mut().filter(|highest| listed < **highest) {
-                *highest = listed;
-            }
-            self.run.up_to = self.lowest.peek().map_or(self.run.up_to, |(version, _)| *version);
+            let left_out = match self.lowest.peek_mut() {
+                Some(mut highest) if listed < *highest => std::mem::replace(&mut *highest, listed),
+                _ => listed,
+            };
+            self.run.up_to = self.run.up_to.min(left_out.0 - 1);
         }
     }
 }

@@ -45,6 +45,11 @@ impl Appended {
         self.records.iter().map(|record| &record.key)
     }
 
+    /// Returns the version of the first record.
+    pub fn version(&self) -> Option<Version> {
+        self.records.first().map(|record| record.version)
+    }
+
     /// Returns whether it has no records.
     pub fn is_empty(&self) -> bool {
         self.records.is_empty()
