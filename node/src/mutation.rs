@@ -91,11 +91,17 @@ pub enum Mutation {
     WalkPastPrepared,
     /// R14: a lock whose answer was lost is sent again, and its late original replaces a prepared share.
     LateLock,
+    /// R18: primaries order writes between their cuts and the end of a moment's pause.
+    MomentWithoutPause,
+    /// R18: a moment lacks the prepared shares of the transactions that are committed in it.
+    MomentWithoutShares,
+    /// R18: a share enters the history at the time of its application, not at that of its transaction.
+    ShareAtOwnTime,
 }
 
 impl Mutation {
     /// Every planted bug.
-    pub const ALL: [Self; 41] = [
+    pub const ALL: [Self; 44] = [
         Self::OldTermAfterRestart,
         Self::Gaps,
         Self::AcknowledgePastFailure,
@@ -137,6 +143,9 @@ impl Mutation {
         Self::TrustOlderDirectory,
         Self::WalkPastPrepared,
         Self::LateLock,
+        Self::MomentWithoutPause,
+        Self::MomentWithoutShares,
+        Self::ShareAtOwnTime,
     ];
 }
 

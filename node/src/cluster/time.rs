@@ -198,6 +198,15 @@ impl ClusterClock {
         self.error_us.map(|error| error.saturating_add(share(passed_us, WANDER_PPM)))
     }
 
+    /// Returns by how many milliseconds [`ClusterClock::now_ms`] may be off; `None` while it is a guess.
+    pub(crate) fn error_ms(&self, monotonic_ms: u64) -> Option<u64> {
+        // The coordinator's clock is cluster time, though its error grows between two grants.
+        if self.error_us? == 0 && self.ahead_us == 0 {
+            return Some(0);
+        }
+        Some(self.error_us(monotonic_ms)?.saturating_add(self.excess_us(monotonic_ms)).div_ceil(1000))
+    }
+
     /// Returns whether the estimate is good enough for a new coordinator to continue with it.
     fn is_sure(&self, monotonic_ms: u64) -> bool {
         self.error_us(monotonic_ms).is_some_and(|error_us| error_us <= SURE_US)

@@ -233,6 +233,11 @@ impl Cells {
         })
     }
 
+    /// Makes a write visible. Call it under the partition's lock.
+    pub(super) fn publish(&self, partition: Partition, appended: Appended) {
+        self.shared.frozen.publish(&self.shared.engine, partition, appended);
+    }
+
     /// Returns a partition with its counts of pending appends.
     pub(super) fn cell(&self, partition: Partition) -> &Cell {
         &self.cells[usize::from(partition)]
@@ -295,7 +300,7 @@ impl Cells {
                         self.on_append_end(partition, primary, sequence, result);
                     }
                     // The write was abandoned: see `PrimaryAction::Index`.
-                    (_, Ok(appended)) => self.shared.engine.publish(appended),
+                    (_, Ok(appended)) => self.publish(partition, appended),
                     (_, Err(error)) => self.on_append_error(partition, &error),
                 }
                 self.report_if_appends_ended(partition, role);
@@ -463,8 +468,9 @@ impl Cells {
             let stats = self.shared.engine.partition_stats(partition);
             stats.live_keys + stats.tombstones > 0
         };
+        let is_needed = |partition| is_assigned(partition) || self.shared.frozen.has(partition);
         let released: Vec<Partition> =
-            all_partitions().filter(|&partition| !is_assigned(partition) && has_data(partition)).collect();
+            all_partitions().filter(|&partition| !is_needed(partition) && has_data(partition)).collect();
         let locked = released.iter().map(|&partition| (partition, self.cell(partition).role.lock()));
         let (partitions, held): (Vec<Partition>, Vec<_>) = locked.filter(|(_, role)| idle_long(role)).unzip();
         if !partitions.is_empty() {

@@ -10,11 +10,11 @@ use caskade_engine::{ReadError, Record};
 
 use super::ask::damaged;
 use super::cells::{Cells, PrimaryState, Reply, Role};
-use super::shared::{Lease, Shared, full};
+use super::shared::{Lease, Shared, full, is_near_whole_second};
 use crate::id::Partition;
 use crate::kv::{Action, Failure, Newest, Operation, Outcome, Step, TransactionId};
 use crate::mutation::{Mutation, planted};
-use crate::partition::{self, Conditions, Primary, Surroundings, Unfinished, Unknown, entry};
+use crate::partition::{self, Conditions, Cut, Primary, Surroundings, Unfinished, Unknown, entry};
 
 /// Immediate result of an operation at its primary.
 pub(super) type Executed = partition::Executed<Reply, ReadError>;
@@ -171,18 +171,38 @@ impl Cells {
         }))
     }
 
+    /// Cuts a partition after its newest ordered write, and runs `then` before anything else happens to it.
+    /// Returns `None` unless this node serves it.
+    pub(super) fn cut(
+        self: &Arc<Self>,
+        partition: Partition,
+        then: impl FnOnce(&mut PrimaryState, &Cut),
+    ) -> Option<Cut> {
+        self.with_role(partition, |role| {
+            let Role::Primary(primary) = role else { return None };
+            let (here, now) = self.surroundings(partition);
+            primary.cut(&here, &now, partition).inspect(|cut| then(primary, cut))
+        })
+    }
+
     /// Returns this node and its conditions at the begin of an execution.
     fn surroundings(&self, partition: Partition) -> (Here<'_>, Conditions) {
         let lease = self.shared.lease.now();
         // Without a lease nothing is executed, so the times do not matter.
         let now_ms = lease.map_or(0, |lease| lease.now_ms);
+        let gives_times =
+            self.shared.engine.keeps_history() && self.shared.view.load().state.uses_protocol_2();
+        let (cluster_ms, error_ms) = self.shared.time.at_ms_with_error(now_ms);
+        let waits_for_moment = self.shared.pause.is_on(now_ms) && !planted(Mutation::MomentWithoutPause);
         let now = Conditions {
             leased: lease.is_some(),
             now_ms,
-            cluster_ms: self.shared.time.at_ms(now_ms),
+            cluster_ms,
             pending_max: self.shared.limits.pending_max,
             value_bytes_max: self.shared.limits.value_bytes_max,
             notified: self.shared.notifications.classes(),
+            is_paused: waits_for_moment || gives_times && is_near_whole_second(cluster_ms, error_ms),
+            gives_times,
         };
         (Here { shared: &self.shared, partition, lease }, now)
     }

@@ -39,8 +39,8 @@ pub(crate) fn run(kind: u8, bytes: &[u8]) {
 fn replication(body: Bytes) {
     let again = match ReplicationFrame::decode(body.clone()) {
         None => return,
-        Some(ReplicationFrame::Replicate(position, records)) => {
-            ReplicationFrame::replicate(position, &records)
+        Some(ReplicationFrame::Replicate(position, records, time_ms)) => {
+            ReplicationFrame::replicate(position, &records, time_ms)
         }
         Some(ReplicationFrame::Digest(position)) => ReplicationFrame::digest(position),
         Some(ReplicationFrame::Clean(position, up_to, transfers_from)) => {
@@ -85,7 +85,8 @@ pub(crate) fn seeds() -> Vec<(u8, Vec<u8>)> {
         (2, wire::encode(&bulk(BulkAction::Records(vec![1, 2, 300])))),
         (3, wire::encode(&BulkAnswer::Inventory(vec![(1, 2, true)]))),
         (3, wire::encode(&BulkAnswer::Records { records: vec![record.clone()], positions: 1 })),
-        (4, ReplicationFrame::replicate(position, &[record]).to_vec()),
+        (4, ReplicationFrame::replicate(position, std::slice::from_ref(&record), Some(9)).to_vec()),
+        (4, ReplicationFrame::replicate(position, &[record], None).to_vec()),
         (4, ReplicationFrame::clean(position, 1, 2).to_vec()),
         (5, replication_answer(Ok(Some(3)), crate::disk::DiskState::Low).to_vec()),
     ]

@@ -10,6 +10,7 @@
 //!             | key | value
 //! digest:     kind=2 | position
 //! clean:      kind=3 | position | up to u64 | transfers from u64
+//! timed:      kind=4 | position | time u64 | record ...                                    (protocol 2)
 //! answer:     status u8 | digest u64, of a digest frame only | disk u8
 //! ```
 //! Integers are little-endian. From the first release on, every change of the layout adds a version to
@@ -24,6 +25,7 @@ use caskade_engine::{Record, USER_FLAGS_MAX};
 use serde::{Deserialize, Serialize};
 
 use super::key_range::KeyRange;
+use super::moment::{MomentAnswer, MomentRequest};
 use crate::channels::Message;
 use crate::disk::DiskState;
 use crate::id::{Epoch, Partition, Term};
@@ -39,6 +41,7 @@ pub(super) const BULK_BYTES: usize = 64 << 10;
 const KIND_REPLICATE: u8 = 1;
 const KIND_DIGEST: u8 = 2;
 const KIND_CLEAN: u8 = 3;
+const KIND_TIMED: u8 = 4;
 const POSITION_LEN: usize = 2 + 4 + 8 + 8 + 8 + 8 + 8;
 const RECORD_HEADER_LEN: usize = 8 + 8 + 8 + 1 + 2 + 4;
 
@@ -69,8 +72,9 @@ impl Position {
 /// A frame of the replication stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ReplicationFrame {
-    /// The next write: its records, at least one, whose sequences follow `previous`.
-    Replicate(Position, Vec<Record>),
+    /// The next write: its records, at least one, whose sequences follow `previous`, and its time in the
+    /// history.
+    Replicate(Position, Vec<Record>, Option<u64>),
     /// Request for the digest after all writes before the frame.
     Digest(Position),
     /// Mark of the version up to which the partition is clean, and the first session whose transfers stay
@@ -80,13 +84,17 @@ pub(super) enum ReplicationFrame {
 
 impl ReplicationFrame {
     /// Encodes the frame of a write.
-    pub(super) fn replicate(position: Position, records: &[Record]) -> Bytes {
+    pub(super) fn replicate(position: Position, records: &[Record], time_ms: Option<u64>) -> Bytes {
         let len = |record: &Record| {
             RECORD_HEADER_LEN + record.key.len() + record.value.as_ref().map_or(0, Bytes::len)
         };
-        let mut out = BytesMut::with_capacity(1 + POSITION_LEN + records.iter().map(len).sum::<usize>());
-        out.put_u8(KIND_REPLICATE);
+        let head_len = 1 + POSITION_LEN + time_ms.map_or(0, |time_ms| size_of_val(&time_ms));
+        let mut out = BytesMut::with_capacity(head_len + records.iter().map(len).sum::<usize>());
+        out.put_u8(if time_ms.is_some() { KIND_TIMED } else { KIND_REPLICATE });
         put_position(&mut out, position);
+        if let Some(time_ms) = time_ms {
+            out.put_u64_le(time_ms);
+        }
         records.iter().for_each(|record| put_record(&mut out, record));
         debug_assert_eq!(out.len(), out.capacity(), "a frame that grows is copied");
         out.freeze()
@@ -116,12 +124,13 @@ impl ReplicationFrame {
         let kind = body.try_get_u8().ok()?;
         let position = take_position(&mut body)?;
         match kind {
-            KIND_REPLICATE => {
+            KIND_REPLICATE | KIND_TIMED => {
+                let time_ms = if kind == KIND_TIMED { Some(body.try_get_u64_le().ok()?) } else { None };
                 let mut records = vec![take_record(&mut body)?];
                 while !body.is_empty() {
                     records.push(take_record(&mut body)?);
                 }
-                Some(Self::Replicate(position, records))
+                Some(Self::Replicate(position, records, time_ms))
             }
             KIND_CLEAN if body.len() == 16 => {
                 let up_to = body.try_get_u64_le().ok()?;
@@ -287,6 +296,8 @@ pub(super) enum Request {
     CountOf { partitions: Vec<Partition>, counted: Counted },
     /// Appends a group without records; the answer is a count of 1 if that succeeded. Protocol 2.
     Probe,
+    /// Does one step of a moment. Protocol 2.
+    Moment(MomentRequest),
 }
 
 /// The keys that a request counts.
@@ -335,6 +346,8 @@ pub(crate) enum Answer {
     Read(Vec<Option<Result<Outcome, Failure>>>),
     /// To `CountOf`: the counted partitions, ascending, and the sum of their keys.
     CountOf { partitions: Vec<Partition>, count: u64 },
+    /// To `Moment`.
+    Moment(MomentAnswer),
 }
 
 /// A primary's request to a replica during a transfer.
@@ -415,18 +428,23 @@ pub struct NewRecords {
 }
 
 /// Serde form of records in bincode messages: one byte string with their layout in replication frames.
-mod record_bytes {
+pub(super) mod record_bytes {
     use serde::{Deserializer, Serializer, de::Error};
 
     use super::{Bytes, BytesMut, Deserialize, Record, Serialize, put_record, take_record};
 
-    pub(super) fn serialize<S: Serializer>(records: &[Record], serializer: S) -> Result<S::Ok, S::Error> {
+    pub(in super::super) fn serialize<S: Serializer>(
+        records: &[Record],
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
         let mut out = BytesMut::new();
         records.iter().for_each(|record| put_record(&mut out, record));
         out.freeze().serialize(serializer)
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Record>, D::Error> {
+    pub(in super::super) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Vec<Record>, D::Error> {
         let mut body = Bytes::deserialize(deserializer)?;
         let mut records = Vec::new();
         while !body.is_empty() {
@@ -472,7 +490,7 @@ mod tests {
         #[test]
         fn encoded_replication_frame_decodes_to_the_same_frame(
             partition in 0..1024_u16, term: u32, epoch: u64, assigned: u64, session: u64, begins: u64,
-            previous: u64, version: u64,
+            previous: u64, version: u64, time_ms: Option<u64>,
             key in proptest::collection::vec(any::<u8>(), 0..40),
             value in proptest::option::of(proptest::collection::vec(any::<u8>(), 0..200)),
             count in 1..4_usize,
@@ -482,9 +500,9 @@ mod tests {
                 key: key.into(), version, expiry_ms: 5, user_flags: 9, value: value.map(Bytes::from),
             };
             let records = vec![record; count];
-            let bytes = ReplicationFrame::replicate(position, &records);
+            let bytes = ReplicationFrame::replicate(position, &records, time_ms);
             prop_assert_eq!(
-                ReplicationFrame::decode(bytes), Some(ReplicationFrame::Replicate(position, records))
+                ReplicationFrame::decode(bytes), Some(ReplicationFrame::Replicate(position, records, time_ms))
             );
             prop_assert_eq!(
                 ReplicationFrame::decode(ReplicationFrame::clean(position, version, session)),

@@ -6,7 +6,7 @@
 //! - [`cells`]: the partitions behind a lock each. [`execute`] executes operations, [`receive`] takes writes
 //!   of primaries, [`perform`] and [`store`] do what [`crate::partition`] decides;
 //! - [`walk`]: requests about many keys; [`heal`]: damaged records; [`route`]: the way of a request to its
-//!   primary;
+//!   primary; [`moment`]: all partitions at one point in time;
 //! - [`copy`]: makes replicas equal to their primary;
 //! - [`roles`]: follows the committed state; [`maintenance`], [`clean`] and [`expire`]: periodic work;
 //!   [`serve`]: peers' calls; [`publish`] and [`notify`]: messages to subscribers; [`listen`] and
@@ -28,6 +28,7 @@ mod listeners;
 mod look_back;
 mod maintenance;
 mod message;
+mod moment;
 mod notify;
 mod numbers;
 mod perform;
@@ -49,6 +50,7 @@ pub use key_range::KeyRange;
 pub use look_back::LookBack;
 pub use message::{ChangesQuery, NewRecords};
 pub use message::{DamagedPartition, DamagedRecord};
+pub use moment::{Moment, MomentPage, Moments};
 pub use notify::Notifications;
 pub use plane::Plane;
 #[cfg(test)]

@@ -42,10 +42,10 @@ impl Cells {
                 PrimaryAction::Send { to, place, writes } => self.send(partition, primary, to, place, writes),
                 PrimaryAction::Publish(appended) => {
                     self.shared.report_change(partition, &appended);
-                    self.shared.engine.publish(appended);
+                    self.publish(partition, appended);
                     self.cell(partition).published.notify_waiters();
                 }
-                PrimaryAction::Index(appended) => self.shared.engine.publish(appended),
+                PrimaryAction::Index(appended) => self.publish(partition, appended),
                 PrimaryAction::Answer(Waiter { result, reply, events }) => {
                     self.shared.notify(events);
                     reply.send(result);
@@ -81,10 +81,10 @@ impl Cells {
 
     fn append(self: &Arc<Self>, partition: Partition, primary: &PrimaryState, writes: Writes) {
         let term = primary.term();
-        for (sequence, records) in primary.pending(writes) {
+        for (sequence, records, time_ms) in primary.pending(writes) {
             let cells = Arc::clone(self);
             self.cell(partition).appending.fetch_add(1, Ordering::AcqRel);
-            self.shared.engine.enqueue(records, move |result| {
+            self.shared.engine.enqueue_at(records, time_ms, move |result| {
                 cells.complete(partition, Completion::Appended { term, sequence, result });
             });
         }
@@ -100,10 +100,10 @@ impl Cells {
         writes: Writes,
     ) {
         let (term, session) = (primary.term(), place.session);
-        for (sequence, records) in primary.pending(writes) {
+        for (sequence, records, time_ms) in primary.pending(writes) {
             let previous = sequence - records.len() as u64;
             let position = self.position(partition, term, Place { previous, ..place });
-            let frame = ReplicationFrame::replicate(position, records);
+            let frame = ReplicationFrame::replicate(position, records, time_ms);
             let cells = Arc::clone(self);
             self.shared.peers.call_with(node, Class::Replication, frame, move |answer| {
                 let (result, disk) = match answer {

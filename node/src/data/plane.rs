@@ -18,6 +18,7 @@ use super::listen::Listener;
 use super::look_back::LookBack;
 use super::maintenance::Maintenance;
 use super::message::{ChangesQuery, NewRecords};
+use super::moment::Moments;
 use super::notify::Notifications;
 use super::roles::Roles;
 use super::route::Router;
@@ -42,6 +43,7 @@ pub struct Plane {
     pub(super) cells: Arc<Cells>,
     tasks: Arc<TaskBoard>,
     pub(super) walker: Walker,
+    moments: Arc<Moments>,
     pub(super) healer: Arc<Healer>,
     pub(super) router: Arc<Router>,
     reconciler: Arc<Reconciler>,
@@ -65,6 +67,7 @@ impl Plane {
         Arc::new(Self {
             shared,
             walker: Walker::new(&cells),
+            moments: Moments::new(&cells),
             router: Router::new(&cells, &healer),
             roles: Roles::new(&cells, &copier, &reconciler),
             maintenance: Maintenance::new(&cells),
@@ -292,6 +295,11 @@ impl Plane {
         &self.look_back
     }
 
+    /// Returns the part that takes and reads moments of the whole cluster.
+    pub fn moments(&self) -> &Arc<Moments> {
+        &self.moments
+    }
+
     /// Returns the part that answers requests about many keys.
     pub(crate) fn walker(&self) -> &Walker {
         &self.walker
@@ -404,6 +412,7 @@ impl Plane {
     pub fn maintain(&self, cleans: bool) {
         self.maintenance.run(cleans);
         self.look_back.maintain();
+        self.moments.maintain();
         self.copier.resume_replicas();
         self.router.finish_transactions();
         self.shared.damage.give_up_lost_files(&self.shared.engine, &self.shared.notices);

@@ -39,17 +39,17 @@ impl Cells {
         self.with_role(partition, |role| {
             let Role::Replica(log) = role else {
                 if planted(Mutation::NoFencing)
-                    && let ReplicationFrame::Replicate(_, records) = frame
+                    && let ReplicationFrame::Replicate(_, records, time_ms) = frame
                 {
                     let sequence = place.previous.saturating_add(records.len() as u64);
-                    return self.store(partition, term, (place.session, sequence), records, reply);
+                    return self.store(partition, term, (place.session, sequence), (records, time_ms), reply);
                 }
                 let rejection = self.unless_behind(&position);
                 self.shared.count_fenced(from, rejection);
                 return reply.send(self.replication_answer(Err(rejection)));
             };
             let frame = match frame {
-                ReplicationFrame::Replicate(_, records) => Frame::Replicate(records),
+                ReplicationFrame::Replicate(_, records, time_ms) => Frame::Replicate(records, time_ms),
                 ReplicationFrame::Digest(_) => Frame::Digest,
                 ReplicationFrame::Clean(_, up_to, transfers_from) => Frame::Clean { up_to, transfers_from },
             };

@@ -69,6 +69,10 @@ impl Plane {
             Ok(Request::Fetch { partition, position, version }) if all_partitions().contains(&partition) => {
                 self.healer.fetch_answer(partition, position, version)
             }
+            Ok(Request::Moment(request)) => {
+                return self
+                    .answer_later(reply, |plane| async move { plane.moments().answer(from, request).await });
+            }
             Ok(Request::Probe) => return self.shared.answer_probe(reply),
             Ok(Request::Damage { partitions }) => return self.healer.answer_damage(partitions, reply),
             Ok(Request::RemoveDamaged { records }) => return self.healer.answer_removal(records, reply),

@@ -36,14 +36,14 @@ impl Cells {
         action: ReplicaAction<Appended, Responder>,
     ) {
         match action {
-            ReplicaAction::Store { session, sequence, records, reply } if self.contradicts(&records) => {
+            ReplicaAction::Store { session, sequence, records, reply, .. } if self.contradicts(&records) => {
                 let rejection = Rejection::Failed;
                 log.on_event(ReplicaEvent::NotStored { session, sequence, rejection, reply });
             }
-            ReplicaAction::Store { session, sequence, records, reply } => {
-                self.store(partition, log.term(), (session, sequence), records, reply);
+            ReplicaAction::Store { session, sequence, records, time_ms, reply } => {
+                self.store(partition, log.term(), (session, sequence), (records, time_ms), reply);
             }
-            ReplicaAction::Publish(appended) => self.shared.engine.publish(appended),
+            ReplicaAction::Publish(appended) => self.publish(partition, appended),
             ReplicaAction::Reply(reply, result) => {
                 reply.send(self.replication_answer(result.map(|()| None)));
             }
@@ -62,13 +62,13 @@ impl Cells {
         partition: Partition,
         term: Term,
         (session, sequence): (u64, u64),
-        records: Vec<Record>,
+        (records, time_ms): (Vec<Record>, Option<u64>),
         reply: Responder,
     ) {
         let cells = Arc::clone(self);
         self.cell(partition).appending.fetch_add(1, Ordering::AcqRel);
         self.shared.disks.note_appending(records_bytes(&records));
-        self.shared.engine.enqueue(&records, move |result| {
+        self.shared.engine.enqueue_at(&records, time_ms, move |result| {
             cells.complete(partition, Completion::Received { term, session, sequence, result, reply });
         });
         exchange::wake(&self.log);
@@ -118,7 +118,7 @@ impl Cells {
             // Under another term the sender is no longer the primary. With an acknowledgement it could answer
             // its client for a write that the present primary may not have.
             (None, Ok(appended)) => {
-                self.shared.engine.publish(appended);
+                self.publish(partition, appended);
                 let taken = if planted(Mutation::NoFencing) { Ok(None) } else { Err(Rejection::Stale) };
                 reply.send(self.replication_answer(taken));
             }

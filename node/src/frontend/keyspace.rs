@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 
 use crate::api::{HealStats, NodeRow, Nodes, PeerStats, Status, Task, TaskOrder};
 use crate::channels::{Channels, Message};
-use crate::data::{ChangesQuery, KeyRange, KeysInOrder, LookBack, NewRecords, Notifications};
+use crate::data::{ChangesQuery, KeyRange, KeysInOrder, LookBack, Moments, NewRecords, Notifications};
 use crate::documents::{Document, DocumentName};
 use crate::exchange::Ticket;
 use crate::id::{Epoch, Incarnation, NodeId};
@@ -301,6 +301,11 @@ pub trait Keyspace: Send + Sync + 'static {
 
     /// Returns the part of the node that answers what keys were.
     fn look_back(&self) -> Option<&Arc<LookBack>> {
+        None
+    }
+
+    /// Returns the part of the node that takes and reads moments of the whole cluster.
+    fn moments(&self) -> Option<&Arc<Moments>> {
         None
     }
 

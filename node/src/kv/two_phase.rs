@@ -37,7 +37,8 @@ impl Share {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TwoPhase {
     /// Locks these keys against writes, and reads them. Answers [`Outcome::Transaction`] with an
-    /// [`Outcome::Entry`] for each, or [`Outcome::Unmet`] if another transaction has locked one.
+    /// [`Outcome::Entry`] for each, or [`Outcome::Unmet`] if another transaction has locked one. A primary that
+    /// gives writes their time in the history adds the earliest one, as an [`Outcome::Integer`].
     Lock {
         /// The keys.
         keys: Vec<Bytes>,
@@ -80,9 +81,50 @@ pub enum TwoPhase {
     },
     /// Drops the decider's note, because all other partitions have applied their shares.
     Forget,
+    /// [`TwoPhase::Prepare`] of a transaction that has one time in the history of all partitions. Protocol 2.
+    PrepareAt {
+        /// The partition whose write commits the transaction.
+        decider: u16,
+        /// The keys of that write.
+        decider_keys: Vec<Bytes>,
+        /// The writes of this partition.
+        share: Share,
+        /// Cluster time, in milliseconds since 1970.
+        time_ms: u64,
+    },
+    /// [`TwoPhase::Commit`] of such a transaction. Protocol 2.
+    CommitAt {
+        /// The other partitions.
+        participants: Vec<u16>,
+        /// The writes of the decider itself.
+        share: Share,
+        /// Cluster time, in milliseconds since 1970.
+        time_ms: u64,
+    },
 }
 
 impl TwoPhase {
+    /// Returns the message for a transaction with this time in the history.
+    pub(crate) fn at(self, time_ms: Option<u64>) -> Self {
+        match (self, time_ms) {
+            (Self::Prepare { decider, decider_keys, share }, Some(time_ms)) => {
+                Self::PrepareAt { decider, decider_keys, share, time_ms }
+            }
+            (Self::Commit { participants, share }, Some(time_ms)) => {
+                Self::CommitAt { participants, share, time_ms }
+            }
+            (message, _) => message,
+        }
+    }
+
+    /// Returns the time of its transaction in the history, if it has one.
+    pub(crate) fn time_ms(&self) -> Option<u64> {
+        match self {
+            Self::PrepareAt { time_ms, .. } | Self::CommitAt { time_ms, .. } => Some(*time_ms),
+            _ => None,
+        }
+    }
+
     /// Returns whether it counts as a write: its outcome is unknown after a lost answer.
     pub fn writes(&self) -> bool {
         !matches!(self, Self::Lock { .. } | Self::Resolve { .. })
@@ -92,7 +134,10 @@ impl TwoPhase {
     pub fn bytes(&self) -> u64 {
         match self {
             Self::Lock { keys, .. } | Self::Resolve { keys } => keys.iter().map(|key| key.len() as u64).sum(),
-            Self::Prepare { share, .. } | Self::Commit { share, .. } => share.bytes(),
+            Self::Prepare { share, .. }
+            | Self::Commit { share, .. }
+            | Self::PrepareAt { share, .. }
+            | Self::CommitAt { share, .. } => share.bytes(),
             Self::Finish { .. } | Self::Forget => 0,
         }
     }

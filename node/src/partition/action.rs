@@ -70,7 +70,7 @@ pub(crate) enum PrimaryAction<A, W, D> {
 pub(crate) enum ReplicaAction<A, R> {
     /// Append the records of one write as one batch (R14), unless one of them contradicts a record with the
     /// same version (R1). The end is an event, in both cases; a contradiction is one before the next frame.
-    Store { session: u64, sequence: u64, records: Vec<Record>, reply: R },
+    Store { session: u64, sequence: u64, records: Vec<Record>, time_ms: Option<u64>, reply: R },
     /// Make the records of a write visible: its append is durable.
     Publish(A),
     /// Acknowledge the write and all before it, or reject the frame (R2).

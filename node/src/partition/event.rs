@@ -68,8 +68,9 @@ pub(crate) enum PrimaryEvent<A> {
 /// Content of a frame of the replication stream.
 #[derive(Debug)]
 pub(crate) enum Frame {
-    /// The next write: its records, at least one, whose sequences follow the frame's place.
-    Replicate(Vec<Record>),
+    /// The next write: its records, at least one, whose sequences follow the frame's place, and its time in the
+    /// history.
+    Replicate(Vec<Record>, Option<u64>),
     /// Request for the digest after all writes before the frame.
     Digest,
     /// Mark of the version up to which the partition is clean, and the first session whose transfers stay

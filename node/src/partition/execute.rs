@@ -60,6 +60,10 @@ pub(crate) struct Conditions {
     pub(crate) value_bytes_max: u64,
     /// Events that clients are notified of.
     pub(crate) notified: EventClasses,
+    /// Whether writes wait, so that all nodes agree on which are before a moment.
+    pub(crate) is_paused: bool,
+    /// Whether writes get their time in the history from the primary.
+    pub(crate) gives_times: bool,
 }
 
 /// Immediate result of an operation at its primary. `R` receives the answer, `E` is the damage of a record.
@@ -71,7 +75,7 @@ pub(crate) enum Executed<R, E> {
     Ordered,
     /// The record of a key that the operation needs is damaged here: nothing was done.
     Damaged(Bytes, E, R),
-    /// A transaction over several partitions has locked the keys: nothing was done.
+    /// A transaction over several partitions has locked the keys, or writes are paused: nothing was done.
     Locked(R),
     /// This node does not serve the partition: nothing was done.
     NotPrimary(R),
@@ -106,6 +110,8 @@ pub(super) struct Decided {
     pub(super) saw_pending: bool,
     /// Events that clients are notified of.
     pub(super) events: Vec<KeyEvent>,
+    /// Time in the history that the records share with those of other partitions.
+    pub(super) time_ms: Option<u64>,
 }
 
 /// Reason why an operation was not decided.
@@ -114,7 +120,7 @@ pub(super) enum Stopped<E> {
     Failed(Failure),
     /// The record of this key is damaged here.
     Damaged(Bytes, E),
-    /// A transaction over several partitions has locked the keys.
+    /// A transaction over several partitions has locked the keys, or writes are paused.
     Locked,
 }
 
@@ -162,13 +168,14 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         reply: R,
     ) -> Executed<R, N::Damage> {
         let Operation { key, action } = operation;
-        let Decided { result, records, saw_pending, events } = match self.decide_any(node, now, operation) {
+        let decided = match self.decide_any(node, now, operation) {
             Ok(decided) => decided,
             Err(Stopped::Failed(failure)) => return Executed::Done(Err(failure), reply),
             Err(Stopped::Damaged(key, damage)) => return Executed::Damaged(key, damage, reply),
             Err(Stopped::Locked) => return Executed::Locked(reply),
         };
-        let waiter = Waiter { result, reply, events };
+        let Decided { result, records, saw_pending, events, time_ms } = decided;
+        let (waiter, time_ms) = (Waiter { result, reply, events }, time_ms.or(self.next_time_ms(now)));
         if records.is_empty() {
             let waits = match action {
                 _ if !saw_pending => Err(waiter),
@@ -183,18 +190,18 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         }
         if let Action::TwoPhase(..) = action {
             // `decide_two_phase` has checked the room, where the message needs any.
-            self.order_decided(records, now.now_ms, Some(waiter));
+            self.order_decided(records, now.now_ms, time_ms, Some(waiter));
             return Executed::Ordered;
         }
         let (expires, adds) =
             (matches!(action, Action::Expire(..)), records.iter().any(|record| record.value.is_some()));
         if let Err(failure) = node.check_room(self, expires, adds) {
             if planted(Mutation::RefuseAfterOrdering) {
-                self.order_decided(records, now.now_ms, None);
+                self.order_decided(records, now.now_ms, time_ms, None);
             }
             return Executed::Done(Err(failure), waiter.reply);
         }
-        self.order_decided(records, now.now_ms, Some(waiter));
+        self.order_decided(records, now.now_ms, time_ms, Some(waiter));
         Executed::Ordered
     }
 
@@ -206,6 +213,10 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
     ) -> Result<Decided, Stopped<N::Damage>> {
         let Operation { key, action } = operation;
         self.check_limits(node, now, action)?;
+        // A lock counts as a write, because it chooses the time of its transaction.
+        if now.is_paused && (action.writes() || matches!(action, Action::TwoPhase(..))) {
+            return Err(Stopped::Locked);
+        }
         if !self.locks.is_idle() {
             self.read_locks(node, now, partition_of(key))?;
         }
@@ -290,7 +301,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             Effect::Nothing => Records::new(),
             effect => smallvec![record(key.clone(), effect)],
         };
-        Ok(Decided { result, records, saw_pending, events: noted })
+        Ok(Decided { result, records, saw_pending, events: noted, time_ms: None })
     }
 
     /// Returns the state of the key that the action must see, and whether that state is still unpublished.
@@ -327,6 +338,11 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             Some(pending) => Ok((Some(pending.clone()), true)),
             None => Ok((node.published(key)?, false)),
         }
+    }
+
+    /// Returns the time of the next write in the history, if this primary gives times.
+    pub(super) fn next_time_ms(&self, now: &Conditions) -> Option<u64> {
+        now.gives_times.then(|| now.cluster_ms.max(self.latest_ms))
     }
 
     /// Returns the time, version and length limit for the evaluation of the next operation.

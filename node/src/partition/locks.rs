@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 use crate::id::Partition;
 use crate::kv::{Failure, Share, TransactionId};
 
-/// Version of the journal's layout: this byte, then the transactions in bincode.
+/// Version of the journal's layout: this byte, then the transactions in bincode. If one has a time, the times
+/// of all follow; a node of peer protocol 1 ignores them.
 const JOURNAL_LAYOUT: u8 = 1;
 
 /// Returns the reserved key that holds a partition's journal. Messages of transactions go to it.
@@ -56,6 +57,9 @@ pub(super) struct Held {
     /// Time at which this primary last tried to finish it.
     #[serde(skip)]
     pub(super) looked_ms: u64,
+    /// Cluster time of the prepared share in the history.
+    #[serde(skip)]
+    pub(super) time_ms: Option<u64>,
 }
 
 impl Held {
@@ -96,13 +100,9 @@ impl Locks {
     pub(super) fn take_journal(&mut self, journal: Option<&[u8]>, now_ms: u64) -> Result<(), Failure> {
         let held = match journal {
             None => Vec::new(),
-            Some([JOURNAL_LAYOUT, bytes @ ..]) => {
-                let decoded = bincode::serde::decode_from_slice(bytes, bincode::config::standard());
-                decoded.map_err(|_| unreadable())?.0
-            }
+            Some([JOURNAL_LAYOUT, bytes @ ..]) => decode(bytes).ok_or_else(unreadable)?,
             Some(_) => return Err(unreadable()),
         };
-        let held: Vec<Held> = held;
         self.held.extend(held.into_iter().map(|held| Held { since_ms: now_ms, looked_ms: now_ms, ..held }));
         self.read = true;
         Ok(())
@@ -112,10 +112,10 @@ impl Locks {
     pub(super) fn journal(&self, partition: Partition) -> Record {
         let kept: Vec<&Held> = self.held.iter().filter(|held| held.is_in_journal()).collect();
         let value = (!kept.is_empty()).then(|| {
-            let mut value = vec![JOURNAL_LAYOUT];
-            let encoded = bincode::serde::encode_to_vec(&kept, bincode::config::standard());
-            #[expect(clippy::expect_used, reason = "as in `net::wire`: plain data always encode")]
-            value.extend(encoded.expect("a journal encodes"));
+            let mut value = [vec![JOURNAL_LAYOUT], encode(&kept)].concat();
+            if kept.iter().any(|held| held.time_ms.is_some()) {
+                value.extend(encode(&Vec::from_iter(kept.iter().map(|held| held.time_ms))));
+            }
             Bytes::from(value)
         });
         Record { key: journal_key(partition), version: 0, expiry_ms: 0, user_flags: 0, value }
@@ -165,14 +165,14 @@ impl Locks {
         matches!(self.stage(id), Some(Stage::Locked { .. }))
     }
 
-    pub(super) fn advance(&mut self, id: TransactionId, stage: Stage, now_ms: u64) {
+    pub(super) fn advance(&mut self, id: TransactionId, stage: Stage, now_ms: u64, time_ms: Option<u64>) {
         if let Some(held) = self.held.iter_mut().find(|held| held.id == id) {
-            (held.stage, held.since_ms, held.looked_ms) = (stage, now_ms, now_ms);
+            (held.stage, held.since_ms, held.looked_ms, held.time_ms) = (stage, now_ms, now_ms, time_ms);
         }
     }
 
     pub(super) fn hold(&mut self, id: TransactionId, keys: Vec<Bytes>, stage: Stage, now_ms: u64) {
-        self.held.push(Held { id, keys, stage, since_ms: now_ms, looked_ms: now_ms });
+        self.held.push(Held { id, keys, stage, since_ms: now_ms, looked_ms: now_ms, time_ms: None });
     }
 
     pub(super) fn remove(&mut self, id: TransactionId) -> Option<Held> {
@@ -185,6 +185,21 @@ impl Locks {
             |held: &Held| if let Stage::Prepared { share, .. } = &held.stage { share.bytes() } else { 0 };
         self.held.iter().map(bytes).sum()
     }
+}
+
+#[expect(clippy::expect_used, reason = "as in `net::wire`: plain data always encode")]
+fn encode(part: &impl Serialize) -> Vec<u8> {
+    bincode::serde::encode_to_vec(part, bincode::config::standard()).expect("a journal encodes")
+}
+
+fn decode(bytes: &[u8]) -> Option<Vec<Held>> {
+    let config = bincode::config::standard();
+    let (mut held, length): (Vec<Held>, _) = bincode::serde::decode_from_slice(bytes, config).ok()?;
+    if let Some(rest) = bytes.get(length..).filter(|rest| !rest.is_empty()) {
+        let (times, _): (Vec<Option<u64>>, _) = bincode::serde::decode_from_slice(rest, config).ok()?;
+        held.iter_mut().zip(times).for_each(|(held, time_ms)| held.time_ms = time_ms);
+    }
+    Some(held)
 }
 
 fn unreadable() -> Failure {

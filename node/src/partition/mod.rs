@@ -9,13 +9,14 @@
 //! [`assignment`] is what the committed state assigns, and [`role`] what follows from it. [`primary`] orders
 //! writes and hands the partition over, [`recovery`] has the steps before it serves, [`execute`] decides what
 //! an operation writes and answers ([`transaction`] for several keys, [`two_phase`] for several
-//! partitions, whose [`locks`] it keeps), [`pending`] is a write that waits for its copies,
-//! [`follower`] is a replica as its primary sees it, [`replica`] accepts frames, [`event`] has the inputs and
-//! [`action`] the outputs, [`mod@version`] is the layout of a record's version. The traces in
+//! partitions, whose [`locks`] it keeps), [`cut`] is its part of a moment, [`pending`] is a write that waits
+//! for its copies, [`follower`] is a replica as its primary sees it, [`replica`] accepts frames, [`event`] has
+//! the inputs and [`action`] the outputs, [`mod@version`] is the layout of a record's version. The traces in
 //! `node/tests/scripts/partition` show each machine.
 
 mod action;
 mod assignment;
+mod cut;
 mod event;
 mod execute;
 mod follower;
@@ -33,6 +34,7 @@ mod version;
 
 pub(crate) use action::{PrimaryAction, ReplicaAction, Writes};
 pub(crate) use assignment::Assignment;
+pub(crate) use cut::Cut;
 pub(crate) use event::{AppendFailure, Appends, Frame, PrimaryEvent, Rejection, ReplicaEvent};
 pub(crate) use execute::{Conditions, Executed, Surroundings, Unknown, Waiter, entry, record};
 pub(crate) use follower::{AssignedFollower, Follower, Place};

@@ -20,6 +20,8 @@ pub(super) struct Pending<A, W> {
     pub(super) last: u64,
     /// Time of the ordering, for the replica time-out; milliseconds of the monotonic clock.
     pub(super) ordered_ms: u64,
+    /// Cluster time of the write in the history of every copy; `None`: each copy takes its own time.
+    pub(super) time_ms: Option<u64>,
     /// The local append, once durable.
     pub(super) appended: Option<A>,
     /// Time since when the local append finds no disk space; milliseconds of the monotonic clock.

@@ -78,6 +78,8 @@ pub(crate) struct Primary<A, W, D> {
     steps_down: bool,
     /// The transactions over several partitions that have keys in this one.
     pub(super) locks: Locks,
+    /// The latest cluster time of a write: later writes get no earlier one.
+    pub(super) latest_ms: u64,
     /// Number of the newest session or transfer.
     sessions: u64,
     /// The latest time for which a wake-up was requested and is not reached.
@@ -105,6 +107,7 @@ impl<A, W, D> Primary<A, W, D> {
             failed: 0,
             steps_down: false,
             locks: Locks::default(),
+            latest_ms: 0,
             sessions,
             wake_ms: None,
             actions: Vec::new(),
@@ -184,11 +187,11 @@ impl<A, W, D> Primary<A, W, D> {
         })
     }
 
-    /// Returns these pending writes, oldest first, each with its last sequence.
-    pub(crate) fn pending(&self, writes: Writes) -> impl Iterator<Item = (u64, &[Record])> {
+    /// Returns these pending writes, oldest first, each with its last sequence and its time in the history.
+    pub(crate) fn pending(&self, writes: Writes) -> impl Iterator<Item = (u64, &[Record], Option<u64>)> {
         let from = self.pending.partition_point(|pending| pending.last < writes.first);
         let those = self.pending.range(from..).take_while(move |pending| pending.last <= writes.last);
-        those.map(|pending| (pending.last, &pending.records[..]))
+        those.map(|pending| (pending.last, &pending.records[..], pending.time_ms))
     }
 
     /// Returns the place of the next frame to a follower; `None` while its session is broken.
@@ -225,22 +228,29 @@ impl<A, W, D> Primary<A, W, D> {
         if records.iter().any(|record| is_reserved(&record.key)) {
             self.locks.read_again();
         }
-        self.order_decided(records.into(), now_ms, waiter);
+        self.order_decided(records.into(), now_ms, None, waiter);
     }
 
     /// Orders records as one write, with consecutive versions: sends it to the followers and appends it
     /// here. On every copy it is one frame and one batch of the engine (R14).
     ///
     /// The caller passes at least one record and each key once, and no more than the sequences that are
-    /// left.
-    pub(super) fn order_decided(&mut self, mut records: Records, now_ms: u64, waiter: Option<W>) {
+    /// left. `time_ms`: the time of the write in the history.
+    pub(super) fn order_decided(
+        &mut self,
+        mut records: Records,
+        now_ms: u64,
+        time_ms: Option<u64>,
+        waiter: Option<W>,
+    ) {
         if planted(Mutation::SplitBatch)
             && records.len() > 1
             && let Some(last) = records.pop()
         {
-            self.order_decided(records, now_ms, None);
-            return self.order_decided(smallvec![last], now_ms, waiter);
+            self.order_decided(records, now_ms, time_ms, None);
+            return self.order_decided(smallvec![last], now_ms, time_ms, waiter);
         }
+        self.latest_ms = self.latest_ms.max(time_ms.unwrap_or(0));
         let previous = self.last();
         for (record, sequence) in records.iter_mut().zip(previous + 1..) {
             record.version = version(self.term, sequence);
@@ -250,6 +260,7 @@ impl<A, W, D> Primary<A, W, D> {
             last: previous + records.len() as u64,
             records,
             ordered_ms: now_ms,
+            time_ms,
             appended: None,
             failed_ms: None,
             appending: true,

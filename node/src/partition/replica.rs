@@ -154,11 +154,11 @@ impl<A, R> ReplicaLog<A, R> {
 
     fn on_frame(&mut self, place: Place, frame: Frame, appends: Appends, reply: R) {
         match frame {
-            Frame::Replicate(records) => {
+            Frame::Replicate(records, time_ms) => {
                 let sequence = place.previous.saturating_add(records.len() as u64);
                 self.received = sequence;
                 let session = place.session;
-                self.actions.push(ReplicaAction::Store { session, sequence, records, reply });
+                self.actions.push(ReplicaAction::Store { session, sequence, records, time_ms, reply });
             }
             // Records being appended may be older than a tombstone that a merge would drop. The primary sends
             // the mark again later.

@@ -65,7 +65,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             return Err(refused(TOO_LARGE));
         }
         events.retain(|(_, event)| now.notified.select(*event));
-        Ok(Decided { result: Ok(outcome), records, saw_pending, events })
+        Ok(Decided { result: Ok(outcome), records, saw_pending, events, time_ms: None })
     }
 
     /// Returns the newest states of keys of this partition, for a transaction that watches their versions.

@@ -101,7 +101,8 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
     ) -> Result<Decided, Stopped<N::Damage>> {
         match message {
             TwoPhase::Lock { keys, waits, bytes_max } => self.lock(node, now, id, keys, (*waits, *bytes_max)),
-            TwoPhase::Prepare { decider, decider_keys, share } => {
+            TwoPhase::Prepare { decider, decider_keys, share }
+            | TwoPhase::PrepareAt { decider, decider_keys, share, .. } => {
                 if !self.locks.is_locked(id) {
                     return Ok(decided(Outcome::Unmet, Vec::new()));
                 }
@@ -111,10 +112,10 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
                 node.check_room(self, false, true)?;
                 let (decider_keys, share) = (decider_keys.clone(), share.clone());
                 let stage = Stage::Prepared { decider: *decider, decider_keys, share };
-                self.locks.advance(id, stage, now.now_ms);
+                self.locks.advance(id, stage, now.now_ms, message.time_ms());
                 Ok(decided(Outcome::Changed(true), vec![self.locks.journal(partition)]))
             }
-            TwoPhase::Commit { participants, share } => {
+            TwoPhase::Commit { participants, share } | TwoPhase::CommitAt { participants, share, .. } => {
                 if !self.locks.is_locked(id) && !planted(Mutation::CommitUnlocked) {
                     return Ok(decided(Outcome::Unmet, Vec::new()));
                 }
@@ -125,7 +126,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
                 let last = self.last() + share.writes.len() as u64 + 1;
                 let stage = Stage::Committed { participants: participants.clone(), version, last };
                 self.locks.hold(id, Vec::new(), stage, now.now_ms);
-                Ok(self.apply(now, partition, share.clone()))
+                Ok(self.apply(now, partition, share.clone(), message.time_ms()))
             }
             TwoPhase::Finish { committed } => Ok(self.finish(now, partition, id, *committed)),
             TwoPhase::Resolve { keys } => {
@@ -185,6 +186,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             room = room.checked_sub(bytes).ok_or_else(|| refused(TOO_MUCH))?;
             entries.push(Ok(Outcome::Entry(found)));
         }
+        entries.extend(self.next_time_ms(now).map(|time_ms| Ok(Outcome::Integer(time_ms.cast_signed()))));
         self.locks.remove(id);
         let stage = Stage::Locked { until_ms: now.now_ms + LOCK_MS };
         self.locks.hold(id, keys.to_vec(), stage, now.now_ms);
@@ -199,8 +201,9 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         committed: bool,
     ) -> Decided {
         match self.locks.remove(id) {
-            Some(Held { keys, stage: Stage::Prepared { share, .. }, .. }) if committed => {
-                let mut decided = self.apply(now, partition, share);
+            Some(Held { keys, stage: Stage::Prepared { share, .. }, time_ms, .. }) if committed => {
+                let time_ms = time_ms.filter(|_| !planted(Mutation::ShareAtOwnTime));
+                let mut decided = self.apply(now, partition, share, time_ms);
                 let last = self.last() + decided.records.len() as u64;
                 let stage = Stage::Applied { last };
                 self.locks.hold(id, keys, stage, now.now_ms);
@@ -220,15 +223,15 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         }
     }
 
-    /// Decides to write a share together with the journal.
-    fn apply(&self, now: &Conditions, partition: Partition, share: Share) -> Decided {
+    /// Decides to write a share together with the journal, at the time of its transaction.
+    fn apply(&self, now: &Conditions, partition: Partition, share: Share, time_ms: Option<u64>) -> Decided {
         let Share { writes, mut events } = share;
         events.retain(|(_, event)| now.notified.select(*event));
         let first = version(self.term(), self.last() + 1);
         let mut records: Vec<Record> = writes.into_iter().map(|(key, effect)| record(key, effect)).collect();
         records.push(self.locks.journal(partition));
         let outcome = Outcome::Set { version: Some(first), old: None };
-        Decided { events, ..decided(outcome, records) }
+        Decided { events, time_ms, ..decided(outcome, records) }
     }
 
     /// Returns whether transactions over several partitions may have locked keys.
@@ -305,5 +308,11 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
 }
 
 fn decided(outcome: Outcome, records: Vec<Record>) -> Decided {
-    Decided { result: Ok(outcome), records: records.into(), saw_pending: false, events: Vec::new() }
+    Decided {
+        result: Ok(outcome),
+        records: records.into(),
+        saw_pending: false,
+        events: Vec::new(),
+        time_ms: None,
+    }
 }

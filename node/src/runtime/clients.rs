@@ -18,7 +18,7 @@ use crate::channels::{Channels, Message};
 use crate::cluster::state::{ClusterState, Member};
 use crate::cluster::view;
 use crate::config::{self, Redirect};
-use crate::data::{ChangesQuery, KeyRange, KeysInOrder, LookBack, NewRecords, Notifications, Plane};
+use crate::data::{ChangesQuery, KeyRange, KeysInOrder, LookBack, Moments, NewRecords, Notifications, Plane};
 use crate::documents::{Document, DocumentName};
 use crate::exchange::Ticket;
 use crate::frontend::context::FrontEndContext;
@@ -236,6 +236,10 @@ impl Keyspace for NodeKeyspace {
 
     fn look_back(&self) -> Option<&Arc<LookBack>> {
         Some(self.0.plane.look_back())
+    }
+
+    fn moments(&self) -> Option<&Arc<Moments>> {
+        Some(self.0.plane.moments())
     }
 
     fn publish(&self, message: Message) -> BoxFuture<'_, u64> {

@@ -130,7 +130,7 @@ impl<'a> Asked<'a> {
     /// Returns whether the command may return values of keys that it does not name, so that only a user with
     /// access to all keys may run it.
     pub fn returns_any_key(&self) -> bool {
-        matches!(self.command, "cask.changes" | "cask.history" | "cask.range" | "cask.prefix")
+        matches!(self.command, "cask.changes" | "cask.history" | "cask.moment" | "cask.range" | "cask.prefix")
     }
 
     /// Returns whether clients may send the command before they log in.

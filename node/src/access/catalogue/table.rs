@@ -58,6 +58,7 @@ pub(super) static ENTRIES: &[Entry] = &[
     row("cask.hot", ADMIN | SLOW | DANGER, None, None),
     row("cask.load", WRITE | STR | SLOW, Write, Write),
     row("cask.logs", ADMIN | SLOW | DANGER, None, None),
+    row("cask.moment", KEY | READ | SLOW | DANGER, None, None),
     row("cask.nodes", ADMIN | SLOW | DANGER, None, None),
     row("cask.partitions", ADMIN | SLOW | DANGER, None, None),
     row("cask.plan", ADMIN | SLOW | DANGER, None, None),

@@ -43,6 +43,15 @@ pub(super) fn spans_partitions(transaction: &Transaction) -> bool {
     partitions.next().is_some_and(|first| partitions.any(|other| other != first))
 }
 
+/// The locked keys of a transaction.
+#[derive(Default)]
+struct Locked {
+    /// The records of those that are present.
+    entries: BTreeMap<Bytes, Entry>,
+    /// Time of the transaction in the history: not before that of any write that it has seen or replaces.
+    time_ms: Option<u64>,
+}
+
 /// An evaluated transaction.
 struct Evaluated {
     outcome: Outcome,
@@ -120,8 +129,8 @@ impl Router {
     ) -> Result<Option<Outcome>, Failure> {
         let starting = || Failure::Refused("this node is starting; nothing was done; retry".to_owned());
         let id = self.next_transaction().ok_or_else(starting)?;
-        let entries = match self.lock(id, keys, waits).await {
-            Ok(Some(entries)) => entries,
+        let Locked { entries, time_ms } = match self.lock(id, keys, waits).await {
+            Ok(Some(locked)) => locked,
             other => {
                 self.release(id, keys);
                 return other.map(|_| None);
@@ -135,7 +144,7 @@ impl Router {
             let all = unlocked.into_iter().all(|answer| answer == Ok(Outcome::Changed(true)));
             return Ok(all.then_some(evaluated.outcome));
         };
-        match self.commit(id, decider, &evaluated.shares).await {
+        match self.commit(id, decider, &evaluated.shares, time_ms).await {
             Ok(Some(version)) => {
                 let first = self.apply(id, decider, version, keys).await;
                 Ok(Some(evaluated.numbered(&first)))
@@ -181,7 +190,7 @@ impl Router {
         id: TransactionId,
         keys: &KeysByPartition,
         waits: bool,
-    ) -> Result<Option<BTreeMap<Bytes, Entry>>, Failure> {
+    ) -> Result<Option<Locked>, Failure> {
         let bytes_max = (READ_BYTES_MAX / keys.len().max(1)).min(OUTCOME_BYTES_MAX) as u64;
         let lock = |(partition, keys): (&Partition, &Vec<Bytes>)| {
             self.send_to(id, *partition, TwoPhase::Lock { keys: keys.clone(), waits, bytes_max })
@@ -197,7 +206,7 @@ impl Router {
         } else {
             answers = join_all(keys.iter().map(lock)).await;
         }
-        let mut entries = BTreeMap::new();
+        let mut locked = Locked::default();
         for (keys, answer) in keys.values().zip(answers) {
             let outcomes = match answer {
                 Ok(Outcome::Transaction(Some(outcomes))) => outcomes,
@@ -205,13 +214,16 @@ impl Router {
                 Ok(_) | Err(Failure::Unknown(_)) => return Ok(None),
                 Err(failure) => return Err(failure),
             };
+            if let Some(Ok(Outcome::Integer(time_ms))) = outcomes.get(keys.len()) {
+                locked.time_ms = locked.time_ms.max(Some(time_ms.cast_unsigned()));
+            }
             for (key, outcome) in keys.iter().zip(outcomes) {
                 if let Ok(Outcome::Entry(Some(entry))) = outcome {
-                    entries.insert(key.clone(), entry);
+                    locked.entries.insert(key.clone(), entry);
                 }
             }
         }
-        Ok(Some(entries))
+        Ok(Some(locked))
     }
 
     fn evaluate(
@@ -253,13 +265,14 @@ impl Router {
         id: TransactionId,
         decider: Partition,
         shares: &BTreeMap<Partition, Share>,
+        time_ms: Option<u64>,
     ) -> Result<Option<u64>, Failure> {
         let others = || shares.iter().filter(|(partition, _)| **partition != decider);
         let share = shares.get(&decider).cloned().unwrap_or_default();
         let keys: Vec<Bytes> = share.writes.iter().map(|(key, _)| key.clone()).collect();
         let prepare = |(partition, share): (&Partition, &Share)| {
             let prepare = TwoPhase::Prepare { decider, decider_keys: keys.clone(), share: share.clone() };
-            self.send_to(id, *partition, prepare)
+            self.send_to(id, *partition, prepare.at(time_ms))
         };
         for prepared in join_all(others().map(prepare)).await {
             match prepared {
@@ -271,7 +284,7 @@ impl Router {
         }
         let participants = others().map(|(partition, _)| *partition).collect();
         let began_ms = self.shared.host.monotonic_ms();
-        match self.send_to(id, decider, TwoPhase::Commit { participants, share }).await {
+        match self.send_to(id, decider, TwoPhase::Commit { participants, share }.at(time_ms)).await {
             Ok(Outcome::Set { version, .. }) => Ok(version),
             Ok(_) => Ok(None),
             Err(Failure::Unknown(_)) => match self.send_to(id, decider, TwoPhase::Resolve { keys }).await {

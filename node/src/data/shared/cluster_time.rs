@@ -41,8 +41,10 @@ impl ClusterTime {
 
     /// Returns cluster time at a reading of the monotonic clock that the caller has taken; at the last sample
     /// if that came later. The results for successive readings never decrease while the node has a lease.
-    pub(crate) fn at_ms(&self, monotonic_ms: u64) -> u64 {
-        self.clock.lock().now_ms(monotonic_ms)
+    /// Also returns by how many milliseconds it may be off.
+    pub(crate) fn at_ms_with_error(&self, monotonic_ms: u64) -> (u64, u64) {
+        let clock = self.clock.lock();
+        (clock.now_ms(monotonic_ms), clock.error_ms(monotonic_ms).unwrap_or(u64::MAX))
     }
 
     /// Runs `f` on the clock, with a reading of the monotonic clock.

@@ -6,11 +6,13 @@ mod cluster_time;
 mod damage;
 mod disk_waits;
 mod disks;
+mod frozen;
 mod heat;
 mod in_flight;
 mod lease;
 mod limits;
 mod notices;
+mod pause;
 mod probation;
 mod progress;
 mod view;
@@ -29,12 +31,16 @@ pub use self::damage::DamageFound;
 pub(crate) use self::disk_waits::{DiskWaits, Waited};
 pub use self::disks::DiskStats;
 pub(crate) use self::disks::Disks;
+pub(crate) use self::frozen::Frozen;
+use self::frozen::FrozenList;
 use self::heat::Heat;
 pub(crate) use self::in_flight::{InFlight, Waiting, full};
 pub(crate) use self::lease::{Lease, OwnLease};
 pub use self::limits::DataLimits;
 pub use self::notices::Notice;
 pub(crate) use self::notices::Notices;
+use self::pause::Pause;
+pub(crate) use self::pause::{PAUSE_MS_MAX, is_near_whole_second};
 use self::probation::Probations;
 pub(crate) use self::probation::RESUME_PAUSE_MS;
 pub(crate) use self::progress::Progress;
@@ -94,6 +100,10 @@ pub(crate) struct Shared {
     /// Followers that were too slow.
     pub(crate) probations: Mutex<Probations>,
     pub(crate) damage: Damage,
+    /// The pause of all writes for a moment.
+    pub(crate) pause: Pause,
+    /// The partitions as they were at the open moments.
+    pub(crate) frozen: FrozenList,
     /// Pending writes and waiting requests.
     pub(crate) in_flight: Arc<InFlight>,
     /// The subscribers on this node.
@@ -132,6 +142,8 @@ impl Shared {
             disk_waits: DiskWaits::default(),
             probations: Mutex::default(),
             damage: Damage::load(node, &engine, damage, &notices),
+            pause: Pause::default(),
+            frozen: FrozenList::default(),
             in_flight: InFlight::new(limits.in_flight_bytes_max, limits.waiting_max),
             channels: Arc::default(),
             tracking: Arc::default(),

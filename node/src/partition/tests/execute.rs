@@ -94,6 +94,8 @@ impl Runner for Trace {
                     cluster_ms: number_or(&mut args, "now", 0)?,
                     pending_max: 4,
                     value_bytes_max: 1024,
+                    is_paused: args.take_key("paused").is_some(),
+                    gives_times: false,
                     notified: EventClasses::parse(args.take_key("notified").unwrap_or("").as_bytes())
                         .ok_or("unknown events")?,
                 };
@@ -140,7 +142,7 @@ impl Trace {
         match action {
             PrimaryAction::Append(writes) => {
                 let appends = self.primary.pending(*writes);
-                self.appends.extend(appends.map(|(sequence, records)| (sequence, records.to_vec())));
+                self.appends.extend(appends.map(|(sequence, records, _)| (sequence, records.to_vec())));
             }
             PrimaryAction::Publish(sequence) => {
                 let records = self.appends.remove(sequence).unwrap_or_default();

@@ -115,11 +115,11 @@ pub(super) fn show_action<W: Display>(
         PrimaryAction::Released { bytes } => format!("released bytes={bytes}"),
         PrimaryAction::Expired => "expired".to_owned(),
         PrimaryAction::Append(writes) => {
-            let records = primary.pending(*writes).map(|(_, records)| show_records(records));
+            let records = primary.pending(*writes).map(|(_, records, _)| show_records(records));
             format!("append {}", records.collect::<Vec<_>>().join(" "))
         }
         PrimaryAction::Send { to, place, writes } => {
-            let records = primary.pending(*writes).map(|(_, records)| show_records(records));
+            let records = primary.pending(*writes).map(|(_, records, _)| show_records(records));
             let records = records.collect::<Vec<_>>().join(" ");
             format!("send {} {} {records}", name_of(*to), show_place(*place))
         }

@@ -85,7 +85,7 @@ fn event(name: &str, args: &mut ArgumentConsumer<'_>) -> Fallible<ReplicaEvent<u
                         let version = version(term, previous + 1 + records.len() as u64);
                         records.push(caskade_engine::Record { version, ..record(key, value) });
                     }
-                    Frame::Replicate(records)
+                    Frame::Replicate(records, None)
                 }
                 "digest" => Frame::Digest,
                 _ => {
@@ -101,7 +101,7 @@ fn event(name: &str, args: &mut ArgumentConsumer<'_>) -> Fallible<ReplicaEvent<u
 
 fn show(action: ReplicaAction<u64, String>) -> String {
     match action {
-        ReplicaAction::Store { session, sequence, records, reply } => {
+        ReplicaAction::Store { session, sequence, records, reply, .. } => {
             format!("store {reply} session={session} sequence={sequence} {}", show_records(&records))
         }
         ReplicaAction::Publish(append) => format!("publish {append}"),

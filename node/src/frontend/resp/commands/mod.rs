@@ -30,6 +30,7 @@ mod keys;
 mod latency;
 mod memory;
 mod migrate;
+mod moment;
 mod optimistic;
 mod properties;
 mod pubsub;

@@ -230,6 +230,7 @@ static PROPERTIES: &[Properties] = &[
     row("cask.hot", ADMIN | NOSCRIPT | LOADING | STALE, &[], &[]),
     row("cask.load", WRITE | DENYOOM, &[many(2, -1, 4, OW | UPDATE)], &[]),
     row("cask.logs", ADMIN | NOSCRIPT | LOADING | STALE, &[], &[]),
+    row("cask.moment", READONLY | NOSCRIPT, &[], &[]),
     row("cask.nodes", ADMIN | NOSCRIPT | LOADING | STALE, &[], &[]),
     row("cask.partitions", ADMIN | NOSCRIPT | LOADING | STALE, &[], &[]),
     row("cask.plan", ADMIN | NOSCRIPT | LOADING | STALE, &[], &[]),

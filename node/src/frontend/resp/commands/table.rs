@@ -4,7 +4,8 @@ use super::command::{Command, CommandTable, Handler, Keys, Kind, run_subcommand}
 use super::subcommands::SUBCOMMANDS;
 use super::{
     all_keys, auth, backup, bits, cask, changes, client, describe, expiry, functions, history, increase,
-    info, keys, memory, migrate, pubsub, range, scripting, strings, transactions, tuning, values, wait,
+    info, keys, memory, migrate, moment, pubsub, range, scripting, strings, transactions, tuning, values,
+    wait,
 };
 
 /// All commands and subcommands.
@@ -75,6 +76,8 @@ static COMMANDS: &[Command] = &[
         (values::load, "Writes several values with expiry and flags. Returns how many.")),
     row("cask.logs", -1, Barrier, K::NONE, OWN,
         (cask::logs, "Returns the newest log lines of this node, as JSON.")),
+    row("cask.moment", -2, Barrier, K::NONE, OWN,
+        (moment::moment, "Takes, reads or ends a moment of the whole cluster.")),
     row("cask.nodes", 1, Barrier, K::NONE, OWN, (cask::nodes, "Returns the statistics of every node, as JSON.")),
     row("cask.partitions", 1, Barrier, K::NONE, OWN,
         (cask::partitions, "Returns load and size of the partitions that this node is primary of, as JSON.")),

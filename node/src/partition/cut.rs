@@ -1,0 +1,55 @@
+//! The place at which a moment of the whole cluster cuts the order of one partition's writes. Pure: no I/O,
+//! no clock.
+//!
+//! A cut is what a crash of all nodes would leave if every ordered write were durable. So a transaction over
+//! several partitions may be committed in one cut and only prepared in another: its share then completes that
+//! cut, as it would after the crash (docs/decisions/0027-one-moment.md).
+
+use super::execute::{Conditions, Surroundings, Waiter};
+use super::locks::Stage;
+use super::primary::Primary;
+use super::version::version;
+use crate::id::{Partition, Term};
+use crate::kv::{Share, TransactionId};
+
+/// The state of a partition after its newest ordered write.
+#[derive(Clone, Debug)]
+pub(crate) struct Cut {
+    pub(crate) term: Term,
+    /// Version of that write. The keys of the prepared shares have lower ones.
+    pub(crate) version: u64,
+    /// The shares that are prepared, and neither applied nor dropped.
+    pub(crate) prepared: Vec<(TransactionId, Share)>,
+    /// The transactions that this partition has committed, and whose shares may not all be applied.
+    pub(crate) committed: Vec<TransactionId>,
+}
+
+impl<A, R, D> Primary<A, Waiter<R>, D> {
+    /// Returns the cut after the newest ordered write; `None` unless this primary serves and can read its
+    /// journal.
+    pub(crate) fn cut<N: Surroundings>(
+        &mut self,
+        node: &N,
+        now: &Conditions,
+        partition: Partition,
+    ) -> Option<Cut> {
+        self.open_shares(node, now, partition)?.ok()?;
+        let version = version(self.term(), self.last());
+        let mut cut = Cut { term: self.term(), version, prepared: Vec::new(), committed: Vec::new() };
+        for held in &self.locks.held {
+            match &held.stage {
+                Stage::Prepared { share, .. } => cut.prepared.push((held.id, share.clone())),
+                Stage::Committed { .. } => cut.committed.push(held.id),
+                Stage::Locked { .. } | Stage::Applied { .. } => {}
+            }
+        }
+        // A new primary may have written a locked key again. The share gets the version of the cut, so it
+        // could not replace that record; the share's end does within a second or two.
+        for (key, _) in cut.prepared.iter().flat_map(|(_, share)| &share.writes) {
+            if self.newest(node, key).ok()?.0.is_some_and(|record| record.version == version) {
+                return None;
+            }
+        }
+        Some(cut)
+    }
+}
