@@ -1,9 +1,15 @@
-//! Makes a mirror of a cluster's records equal to the cluster, while clients read and write.
+//! Makes a mirror of a cluster's records equal to one moment of the cluster, while clients read and write.
 //!
-//! A follower sends the records, where there is one, and the primary only the newest. Only records that are
+//! The mirror first catches up, partition by partition, and then receives the rest of a [`moment`]. A
+//! follower sends the records, where there is one, and the primary only the newest. Only records that are
 //! newer than those of the mirror are sent. Each partition is checked: the digest of its keys and versions in
 //! the mirror equals the one that its primary computed. Where it does not, because the nodes no longer have a
 //! tombstone, the partition is copied as a whole.
+
+mod moment;
+
+use std::io::{self, Write as _};
+use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use caskade_engine::replicated::Store;
@@ -11,6 +17,7 @@ use caskade_engine::slots::Partition;
 use caskade_engine::{Record, Version};
 use tokio::task::block_in_place;
 
+use self::moment::NoMoment;
 use crate::client::Addr;
 use crate::partitions::{Role, Source};
 use crate::task::each_partition;
@@ -20,6 +27,15 @@ const CONNECTIONS: usize = 8;
 /// Maximum number of times that a partition is copied as a whole. A merge may drop a tombstone meanwhile, and
 /// a failover or takeover may change what was sent already.
 const WHOLE_COPIES_MAX: u32 = 5;
+/// Bytes of a pass after which the mirror is near enough to the cluster for a moment.
+const NEAR_BYTES: u64 = 4 << 20;
+/// Time for which moments are tried while the cluster takes none, as during a failover or a hand-over.
+const MOMENT_PATIENCE: Duration = Duration::from_secs(120);
+/// Upper bound of the pause between two such attempts, in milliseconds. It is random, so that two programs do
+/// not hinder each other again.
+const MOMENT_PAUSE_MS_MAX: u64 = 600;
+/// Maximum number of moments that may be lost while they are read.
+const LOST_MOMENTS_MAX: u32 = 10;
 
 /// The receiver of a cluster's records. Its methods may block; several partitions are copied at one time.
 pub(crate) trait Mirror: Clone + Send + Sync + 'static {
@@ -72,6 +88,13 @@ pub(crate) struct Copied {
 }
 
 impl Copied {
+    /// Stores records of one partition in a mirror, and counts them.
+    fn store(&mut self, mirror: &impl Mirror, records: Vec<Record>) -> anyhow::Result<()> {
+        self.records += records.len() as u64;
+        self.bytes += records.iter().map(Record::stored_bytes).sum::<u64>();
+        if records.is_empty() { Ok(()) } else { block_in_place(|| mirror.apply(records)) }
+    }
+
     fn plus(self, other: Self) -> Self {
         Self {
             records: self.records + other.records,
@@ -90,7 +113,8 @@ pub(crate) struct Updated {
     pub(crate) moment_ms: Option<u64>,
 }
 
-/// Makes a mirror equal to the cluster. `what` names the task; `bytes_per_s` limits the rate, unless it is 0.
+/// Makes a mirror equal to one moment of the cluster. `what` names the task; `bytes_per_s` limits the rate
+/// until the moment, unless it is 0.
 ///
 /// # Errors
 /// The nodes did not answer, or the mirror failed. It keeps what it has, and the next update continues.
@@ -100,17 +124,69 @@ pub(crate) async fn update<M: Mirror>(
     mirror: &M,
     bytes_per_s: u64,
 ) -> anyhow::Result<Updated> {
-    let mirror = mirror.clone();
-    let copy = move |mut source: Source, partition| {
-        let mirror = mirror.clone();
-        async move {
-            let copied = copy(&mut source, &mirror, partition).await?;
-            Ok((source, copied))
-        }
-    };
     let sources = Source::several(addr, CONNECTIONS, bytes_per_s).await?;
-    let copied = each_partition(addr, what, sources, copy).await?;
-    Ok(Updated { copied: copied.into_iter().fold(Copied::default(), Copied::plus), moment_ms: None })
+    // The first address may be that of a node that fails meanwhile.
+    let nodes: Vec<Addr> = sources.first().map_or(&[][..], Source::nodes).iter().rev().cloned().collect();
+    let mut copied = catch_up(addr, what, mirror, &sources).await?;
+    let (mut lost, mut deadline) = (0, Instant::now() + MOMENT_PATIENCE);
+    for node in nodes.iter().cycle() {
+        match moment::reach(node, mirror).await {
+            Ok((time_ms, rest)) => {
+                return Ok(Updated { copied: copied.plus(rest), moment_ms: Some(time_ms) });
+            }
+            Err(NoMoment::NotOffered(why)) => {
+                let _ = writeln!(
+                    io::stderr(),
+                    "caskctl: this {what} is one moment of each partition, not of the whole cluster, so it may \
+                     hold a part of a transaction over several slots; the nodes are of an older release, or \
+                     this user may not run CASK.MOMENT ({why})"
+                );
+                return Ok(Updated { copied, moment_ms: None });
+            }
+            Err(NoMoment::NotTaken(_)) if Instant::now() < deadline => {
+                tokio::time::sleep(Duration::from_millis(rand::random_range(..MOMENT_PAUSE_MS_MAX))).await;
+            }
+            Err(NoMoment::Lost(_)) if lost < LOST_MOMENTS_MAX => {
+                // Clients may write faster than the limit allows to follow.
+                let unlimited: Vec<Source> = sources.iter().map(Source::without_limit).collect();
+                copied = copied.plus(catch_up(addr, what, mirror, &unlimited).await?);
+                (lost, deadline) = (lost + 1, Instant::now() + MOMENT_PATIENCE);
+            }
+            Err(NoMoment::Failed(error)) => return Err(error),
+            Err(why) => bail!(
+                "the cluster gave no moment for this {what}: {why}; it is not complete; check `caskctl status`, \
+                 and repeat the command to continue"
+            ),
+        }
+    }
+    bail!("there is no node to read from")
+}
+
+/// Copies the changes of all partitions, again and again while that brings the mirror much nearer.
+async fn catch_up<M: Mirror>(
+    addr: &Addr,
+    what: &'static str,
+    mirror: &M,
+    sources: &[Source],
+) -> anyhow::Result<Copied> {
+    let (mut all, mut last_bytes) = (Copied::default(), u64::MAX);
+    loop {
+        let mirror = mirror.clone();
+        let copy = move |mut source: Source, partition| {
+            let mirror = mirror.clone();
+            async move {
+                let copied = copy(&mut source, &mirror, partition).await?;
+                Ok((source, copied))
+            }
+        };
+        let pass = each_partition(addr, what, sources.to_vec(), copy).await?;
+        let pass = pass.into_iter().fold(Copied::default(), Copied::plus);
+        all = all.plus(pass);
+        if pass.bytes <= NEAR_BYTES || pass.bytes > last_bytes / 2 {
+            return Ok(all);
+        }
+        last_bytes = pass.bytes;
+    }
 }
 
 /// Copies what a partition has and the mirror has not.
@@ -121,13 +197,8 @@ async fn copy(source: &mut Source, mirror: &impl Mirror, partition: Partition) -
     let mut from = Role::Follower;
     loop {
         let page = source.page(from, partition, after).await?;
-        let bytes: u64 = page.records.iter().map(Record::stored_bytes).sum();
-        copied.records += page.records.len() as u64;
-        copied.bytes += bytes;
         after = page.up_to;
-        if !page.records.is_empty() {
-            block_in_place(|| mirror.apply(page.records))?;
-        }
+        copied.store(mirror, page.records)?;
         match page.digest {
             None => {}
             // The rest, and the digest that counts, are at the primary.

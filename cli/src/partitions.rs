@@ -96,6 +96,16 @@ impl Source {
         Ok(vec![Self { cluster, clients: BTreeMap::new(), failed: BTreeSet::new(), budget }; count])
     }
 
+    /// Returns the addresses of the nodes; the last is the given one.
+    pub(crate) fn nodes(&self) -> &[Addr] {
+        &self.cluster.nodes
+    }
+
+    /// Returns a source of the same cluster that reads at full speed.
+    pub(crate) fn without_limit(&self) -> Self {
+        Self { budget: Budget::new(0), ..self.clone() }
+    }
+
     /// Returns the records of a partition that are newer than `after`: a version, or `$` for the newest one.
     ///
     /// # Errors
@@ -250,7 +260,7 @@ pub(crate) fn bytes(answer: Value) -> Option<Vec<u8>> {
     if let Value::BulkString(bytes) = answer { Some(bytes) } else { None }
 }
 
-fn hexadecimal(answer: Value) -> Option<u64> {
+pub(crate) fn hexadecimal(answer: Value) -> Option<u64> {
     u64::from_str_radix(std::str::from_utf8(&bytes(answer)?).ok()?, 16).ok()
 }
 

@@ -3,8 +3,9 @@
 //!
 //! A node that does not answer the reports stops nothing. A pause begins before the next partition.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::io::{self, Write as _};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -19,6 +20,12 @@ use crate::output::bar;
 /// Interval of the reports about the progress.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 
+/// Number in the ids of this program's tasks: several passes of one kind are one task to an operator.
+static NUMBER: LazyLock<u32> = LazyLock::new(rand::random);
+
+/// Whether the user may not report. Each further attempt would add a denial to the node's ACL log.
+static IS_FORBIDDEN: AtomicBool = AtomicBool::new(false);
+
 /// The progress of this program, as the node at `addr` shows it.
 struct Report<'a> {
     addr: &'a Addr,
@@ -31,7 +38,18 @@ impl Report<'_> {
     /// Reports the number of partitions that are done. Returns the order of the operator; `None`: the node
     /// does not answer.
     async fn send(&mut self, done: u64) -> Option<TaskOrder> {
+        if IS_FORBIDDEN.load(Ordering::Relaxed) {
+            return None;
+        }
         let answer = tokio::time::timeout(REPORT_EVERY, self.ask(done)).await;
+        if matches!(&answer, Ok(Err(error)) if error.cause().contains("NOPERM")) {
+            IS_FORBIDDEN.store(true, Ordering::Relaxed);
+            let _ = writeln!(
+                io::stderr(),
+                "caskctl: this user may not report tasks (+cask.task|report): `caskctl tasks` does not show this \
+                 one, and cannot pause or cancel it"
+            );
+        }
         let answer = answer.ok().and_then(Result::ok);
         if answer.is_none() {
             self.client = None;
@@ -85,7 +103,7 @@ where
             }
         });
     }
-    let id = format!("{what}/{:08x}", rand::random::<u32>());
+    let id = format!("{what}/{:08x}", *NUMBER);
     let mut report = Report { addr, client: None, kind: what, id };
     let mut report_due = tokio::time::interval(REPORT_EVERY);
     let mut results = Vec::new();
