@@ -13,6 +13,7 @@ mod feed;
 pub mod history;
 pub mod invariants;
 pub mod machine;
+mod moments;
 pub mod network;
 mod past;
 pub mod randomness;

@@ -76,6 +76,7 @@ impl Args {
             Some("LeaseFromAnswer") => Some(Scene::SlowThenSilent),
             Some("LateLock") => Some(Scene::LateMessages),
             Some("WalkPastPrepared") => Some(Scene::WalkAfterRestart),
+            Some("MomentWithoutPause" | "MomentWithoutShares" | "ShareAtOwnTime") => Some(Scene::SlowMoments),
             _ => None,
         };
         Attack { profile: self.faults.unwrap_or(shows), scene: self.scene.or(scene) }

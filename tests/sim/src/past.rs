@@ -74,7 +74,7 @@ fn explain(node: usize, (key, value): (&Bytes, Option<&Bytes>), at_us: u64, even
 
 /// Returns the values that the keys of a partition had by the history of a node; `None` if that is not
 /// complete since then.
-fn values_at<'a>(
+pub(crate) fn values_at<'a>(
     process: &Process,
     partition: Partition,
     keys: impl Iterator<Item = &'a Bytes>,

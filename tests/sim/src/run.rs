@@ -22,6 +22,7 @@ use crate::faults::{Attack, Fault, Profile};
 use crate::feed::{Followed, Readers};
 use crate::history::{Ask, Reply};
 use crate::invariants::{self, Watch};
+use crate::moments::Moments;
 use crate::past;
 use crate::schedule::{Scene, draw};
 use crate::sides;
@@ -223,6 +224,7 @@ async fn phases(
     clients.start(rng.random(), rng.random_range(3..=8));
     let readers = Readers::start(world, rng.random(), partitions());
     let walks = has_walks(rng, attack).then(|| Walks::start(world, rng.random()));
+    let moments = has_moments(rng, attack).then(|| Moments::start(world, rng.random()));
     let length_ms = match attack.profile {
         Profile::Takeover => rng.random_range(14_000..30_000),
         // Longer than the time within which every key must take a write.
@@ -234,6 +236,7 @@ async fn phases(
     world.lock().heal();
     wait_healed(world, &mut watched, HEAL_MAX).await.map_err(|why| format!("it did not heal: {why}"))?;
     walks.iter().for_each(Walks::stop_writing);
+    moments.iter().for_each(Moments::stop_writing);
     clients.stop().await;
     write_everywhere(rng, &clients, world).await?;
     if attack.profile != Profile::Weak && rng.random_ratio(1, 3) {
@@ -250,6 +253,9 @@ async fn phases(
     check_absent(&clients, world, &absent)?;
     if let Some(walks) = walks {
         walks.finish().await?;
+    }
+    if let Some(moments) = moments {
+        moments.finish(rng).await?;
     }
     let Followed { changes, gaps } = readers.finish().await?;
     if gaps > 0 && attack.profile == Profile::Membership && world.lock().keeps_tombstones() {
@@ -278,11 +284,20 @@ async fn phases(
     })
 }
 
-/// Returns whether a seed has [`Walks`]. The other kinds of faults may lose parts of a transaction.
+/// Returns whether a seed has [`Walks`].
 fn has_walks(rng: &mut StdRng, Attack { profile, scene }: Attack) -> bool {
-    let is_drawn =
-        matches!(profile, Profile::Mixed | Profile::Membership | Profile::Half) && rng.random_ratio(1, 4);
+    let is_drawn = keeps_transactions(profile) && rng.random_ratio(1, 4);
     is_drawn || matches!(scene, Some(Scene::LateMessages | Scene::WalkAfterRestart))
+}
+
+/// Returns whether a seed has [`Moments`].
+fn has_moments(rng: &mut StdRng, Attack { profile, scene }: Attack) -> bool {
+    keeps_transactions(profile) && rng.random_ratio(1, 4) || scene == Some(Scene::SlowMoments)
+}
+
+/// Returns whether no transaction may lose a part under this kind of faults.
+fn keeps_transactions(profile: Profile) -> bool {
+    matches!(profile, Profile::Mixed | Profile::Membership | Profile::Half)
 }
 
 async fn apply_faults(

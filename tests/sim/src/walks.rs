@@ -74,23 +74,23 @@ impl Walks {
     }
 }
 
-impl Shared {
-    /// Runs a request on any running member. Returns `None` if it fails or takes too long.
-    async fn ask<T: Send + 'static, F: Future<Output = Result<T, Failure>> + Send + 'static>(
-        &self,
-        rng: &mut StdRng,
-        request: impl FnOnce(Arc<Plane>) -> F,
-    ) -> Option<T> {
-        let (sender, answer) = oneshot::channel();
-        {
-            let world = self.world.lock();
-            let process = world.nodes[*world.running_members().choose(rng)?].process.as_ref()?;
-            let request = request(process.node.plane.clone());
-            process.host.spawn(async move { drop(sender.send(request.await)) });
-        }
-        tokio::time::timeout(PATIENCE, answer).await.ok()?.ok()?.ok()
+/// Runs a request on any running member. Returns `None` if it fails or takes too long.
+pub(crate) async fn ask<T: Send + 'static, F: Future<Output = Result<T, Failure>> + Send + 'static>(
+    world: &Mutex<World>,
+    rng: &mut StdRng,
+    request: impl FnOnce(Arc<Plane>) -> F,
+) -> Option<T> {
+    let (sender, answer) = oneshot::channel();
+    {
+        let world = world.lock();
+        let process = world.nodes[*world.running_members().choose(rng)?].process.as_ref()?;
+        let request = request(process.node.plane.clone());
+        process.host.spawn(async move { drop(sender.send(request.await)) });
     }
+    tokio::time::timeout(PATIENCE, answer).await.ok()?.ok()?.ok()
+}
 
+impl Shared {
     async fn write(self: Arc<Self>, writer: u64, mut rng: StdRng) {
         for number in (0_u64..).take_while(|_| self.writes.load(Ordering::SeqCst)) {
             let keys = TAGS.sample(&mut rng, 2).map(|tag| Bytes::from(format!("{{{tag}}}{writer}-{number}")));
@@ -98,7 +98,8 @@ impl Shared {
             let step = |key: &Bytes| Step::One(Operation { key: key.clone(), action: Action::Add(1) });
             let transaction = Transaction { watched: Vec::new(), steps: keys.iter().map(step).collect() };
             let operation = Operation { key: keys[0].clone(), action: Action::Transaction(transaction) };
-            let outcome = self.ask(&mut rng, |plane| async move { plane.submit(operation).wait().await });
+            let outcome =
+                ask(&self.world, &mut rng, |plane| async move { plane.submit(operation).wait().await });
             if let Some(Outcome::Transaction(Some(_))) = outcome.await {
                 self.acknowledged.lock().extend(keys);
             }
@@ -127,8 +128,8 @@ impl Shared {
     async fn walk_once(&self, rng: &mut StdRng, partition: Partition) -> Result<bool, String> {
         let (before, began_us) = (self.acknowledged.lock().len(), crate::machine::virtual_us());
         let (kind, listed) = match rng.random() {
-            true => ("scan", self.ask(rng, |plane| scan(plane, partition)).await),
-            false => ("feed", self.ask(rng, |plane| read_feed(plane, partition)).await),
+            true => ("scan", ask(&self.world, rng, |plane| scan(plane, partition)).await),
+            false => ("feed", ask(&self.world, rng, |plane| read_feed(plane, partition)).await),
         };
         let Some(listed) = listed else { return Ok(false) };
         let acknowledged = self.acknowledged.lock();

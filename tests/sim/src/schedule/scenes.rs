@@ -41,10 +41,12 @@ pub enum Scene {
     LateMessages,
     /// A node dies during transactions, and then all nodes do; walks begin as soon as they are back.
     WalkAfterRestart,
+    /// The messages of one node to another are held up again and again, while moments are taken.
+    SlowMoments,
 }
 
 impl Scene {
-    const ALL: [Self; 15] = [
+    const ALL: [Self; 16] = [
         Self::CutOff,
         Self::PausedReplica,
         Self::SlowThenSilent,
@@ -60,6 +62,7 @@ impl Scene {
         Self::SilentConnections,
         Self::LateMessages,
         Self::WalkAfterRestart,
+        Self::SlowMoments,
     ];
 
     /// Draws a scene.
@@ -92,6 +95,7 @@ impl Scene {
                 rng.random_range(0..3_000)
             }
             Self::LateMessages => late_messages(schedule, rng, nodes, now),
+            Self::SlowMoments => held_up(schedule, rng, two, now),
             Self::WalkAfterRestart => {
                 schedule.push((now, Fault::Kill(two.0)));
                 let later = rng.random_range(0..1_000);
@@ -280,5 +284,17 @@ fn late_messages(schedule: &mut Schedule, rng: &mut StdRng, nodes: &Nodes, now: 
         schedule.push((due, Fault::Open(from, to)));
     }
     schedule.extend((0..nodes.count()).map(|node| (due, Fault::SlowDisk(node, 2))));
+    due - now
+}
+
+/// Each delay is shorter than the pause of a moment, and longer than some writes.
+fn held_up(schedule: &mut Schedule, rng: &mut StdRng, (node, other): (usize, usize), now: u64) -> u64 {
+    let mut due = now;
+    for _ in 0..rng.random_range(10..40) {
+        schedule.push((due, Fault::Block(node, other)));
+        due += rng.random_range(60..140);
+        schedule.push((due, Fault::Open(node, other)));
+        due += rng.random_range(1..20);
+    }
     due - now
 }
