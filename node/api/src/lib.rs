@@ -5,10 +5,13 @@
 //! files. [`password`], behind the feature of that name, has the hashes of passwords; `machine`, likewise,
 //! reads the facts about this machine. Nothing else opens files. This crate depends on no other crate of the
 //! workspace, so that the programs for operators do not build the node.
+//!
+//! [`saved`] decodes the text files of users, and [`escape`] prepares their text for terminals and logs.
 
 mod answers;
 pub mod doctor;
 pub mod dump;
+pub mod escape;
 pub mod feed;
 pub mod glob;
 mod health;
@@ -21,6 +24,7 @@ mod part;
 #[cfg(feature = "password")]
 pub mod password;
 pub mod rdb;
+pub mod saved;
 mod size;
 mod text;
 
