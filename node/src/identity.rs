@@ -176,6 +176,14 @@ impl ClusterSecret {
     /// The file cannot be read, can be read by other users, or is too short.
     pub fn load(path: &Path) -> Result<Self, IdentityError> {
         let bytes = read_private(path)?;
+        // Nodes that share such a file are a cluster, so the mark must remain a part of the secret.
+        if caskade_api::saved::is_marked(&bytes) {
+            tracing::warn!(
+                path = %path.display(),
+                "the cluster secret begins with a byte order mark or is UTF-16; these bytes are a part of \
+                 the secret; copy the file to other nodes, and do not type it again"
+            );
+        }
         let found = bytes.trim_ascii().len();
         Self::from_bytes(&bytes).ok_or_else(|| IdentityError::ShortSecret { path: path.to_owned(), found })
     }

@@ -217,7 +217,7 @@ fn within_open_files(mut settings: Settings) -> Settings {
 /// Prints the reason to standard error, waiting at most [`FLUSH_MAX`], and returns the exit code.
 fn fail(text: &str, code: u8) -> ExitCode {
     let stderr = Log::start(LogFormat::Human);
-    stderr.line(text.as_bytes());
+    stderr.line(caskade_api::escape::lines(text).as_bytes());
     stderr.flush(FLUSH_MAX);
     ExitCode::from(code)
 }

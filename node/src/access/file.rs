@@ -9,7 +9,9 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use super::rules;
+use caskade_api::saved;
+
+use super::rules::{self, RulesError};
 use super::user::{User, user_name};
 use crate::durable;
 
@@ -79,6 +81,7 @@ pub(super) fn load(path: &Path) -> Result<Vec<User>, FileError> {
     if text.len() as u64 > FILE_BYTES_MAX {
         return Err(FileError::TooLong { path: path.to_owned() });
     }
+    let text = saved::decode(text).map_err(read)?;
     parse(&text, &path.display().to_string()).map_err(FileError::Lines)
 }
 
@@ -111,7 +114,11 @@ fn parse_line(line: &[u8]) -> Result<User, String> {
     }
     let name = words.next().and_then(user_name).ok_or("a user needs a name")?;
     let mut user = User::new(name);
-    rules::apply(&mut user, words).map_err(|error| error.to_string())?;
+    // The error is logged, and a wrong rule may be a password without its sign: it is not repeated.
+    rules::apply_numbered(&mut user, words).map_err(|(number, error)| match error {
+        RulesError::Rule { cause, .. } => format!("rule {number} after the name: {cause}"),
+        RulesError::Unmatched(_) => "a selector has no closing parenthesis".to_owned(),
+    })?;
     Ok(user)
 }
 

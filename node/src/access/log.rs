@@ -45,7 +45,7 @@ pub struct LogEntry {
     pub reason: Reason,
     /// The command or the key.
     pub object: Vec<u8>,
-    /// Name of the user, as the session has it or the log-in gave it.
+    /// Name of the user; `(no such user)` for a log-in with an unknown name.
     pub username: String,
     /// The connection of the last denial, in the format of CLIENT INFO.
     pub client: String,

@@ -14,6 +14,8 @@ use crate::supervise::contained_call;
 
 /// Longest password, in bytes; a longer one counts as wrong.
 const PASSWORD_BYTES_MAX: usize = 64 * 1024;
+/// Stands in logs for a name that no user has. No user can have this name, because it has blanks.
+const NO_SUCH_USER: &str = "(no such user)";
 
 /// A log-in.
 #[derive(Clone)]
@@ -88,7 +90,8 @@ impl Access {
 
     pub(super) fn failed(&self, login: Login) -> Duration {
         self.counters.auth.fetch_add(1, Ordering::Relaxed);
-        let user = String::from_utf8_lossy(&login.user);
+        // A name that no user has may be a password: clients swap the two.
+        let user = self.user(&login.user).map_or_else(|| NO_SUCH_USER.to_owned(), |user| user.name.clone());
         tracing::debug!(peer = %login.peer, %user, "log-in failed");
         let (command, now_ms) = (login.command.as_bytes(), crate::clock::wall_ms());
         self.log.lock().add(Reason::Auth, command, &user, login.client, now_ms);

@@ -38,6 +38,7 @@ pub use self::catalogue::{Asked, KeyAccess};
 pub use self::file::FileError;
 pub use self::log::{LogEntry, Reason};
 pub use self::login::{Login, LoginError};
+pub(crate) use self::rules::are_rules;
 pub use self::rules::{RuleError, RulesError};
 pub use self::user::{DEFAULT, Refused, Selector, User};
 

@@ -78,16 +78,34 @@ pub(super) fn apply<'r>(
     user: &mut User,
     rules: impl IntoIterator<Item = &'r [u8]>,
 ) -> Result<(), RulesError> {
-    for rule in joined(rules)? {
+    apply_numbered(user, rules).map_err(|(_, error)| error)
+}
+
+/// Applies rules as [`apply`] does. An error has the number of its rule, from 1; 0 for an open selector.
+pub(super) fn apply_numbered<'r>(
+    user: &mut User,
+    rules: impl IntoIterator<Item = &'r [u8]>,
+) -> Result<(), (usize, RulesError)> {
+    for (number, rule) in (1..).zip(joined(rules).map_err(|error| (0, error))?) {
         let applied =
             if rule.len() > RULE_BYTES_MAX { Err(RuleError::TooMany) } else { apply_one(user, &rule) };
         // The limit is checked after each rule, not before: the line of a user at the limit may end with
         // rules that add nothing, and must load.
         let checked =
             applied.and_then(|()| if weight(user) > RULES_MAX { Err(RuleError::TooMany) } else { Ok(()) });
-        checked.map_err(|cause| RulesError::Rule { rule: shown(&rule), cause })?;
+        checked.map_err(|cause| (number, RulesError::Rule { rule: shown(&rule), cause }))?;
     }
     Ok(())
+}
+
+/// Returns whether all words are rules, whichever user they are applied to. If not, any of them may be a
+/// password.
+pub(crate) fn are_rules<'r>(words: impl IntoIterator<Item = &'r [u8]>) -> bool {
+    let is_rule = |rule: &Vec<u8>| {
+        rule.len() <= RULE_BYTES_MAX
+            && matches!(apply_one(&mut User::new(""), rule), Ok(()) | Err(RuleError::NoSuchPassword))
+    };
+    joined(words).is_ok_and(|rules| rules.iter().all(is_rule))
 }
 
 fn weight(user: &User) -> usize {

@@ -3,9 +3,11 @@
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
+use caskade_api::saved;
 use toml::de::{DeTable, DeValue};
 
 use super::args::ServerArgs;
+use super::kind::{Describe as _, Password};
 use super::source::{Problem, Source};
 use super::table::{SETTINGS, Setting};
 
@@ -54,7 +56,9 @@ impl Given {
         };
         let value = read(&texts);
         if value.is_none() {
-            let what = format!("{}: '{}' must be {}", row.key, texts.join(","), row.allowed());
+            let is_secret = row.value_name() == Password.value_name();
+            let shown = if is_secret { "***".to_owned() } else { texts.join(",") };
+            let what = format!("{}: '{shown}' must be {}", row.key, row.allowed());
             self.problems.push(Problem::new(&source, what));
         }
         Read { source, value }
@@ -72,7 +76,7 @@ pub(super) fn gather(args: &ServerArgs, env: impl Iterator<Item = (String, Strin
         Source::Variable(CONFIG_VARIABLE.into())
     };
     if let Some(path) = args.config.clone().or_else(from_env) {
-        match std::fs::read_to_string(&path) {
+        match std::fs::read(&path).and_then(saved::decode_text) {
             Ok(text) => gather_file(&mut given, &path, &text),
             Err(error) => given.problems.push(Problem::new(
                 &source,
@@ -110,14 +114,17 @@ fn gather_env(given: &mut Given, mut env: HashMap<String, String>) {
 /// Takes the keys of a settings file. Syntax errors become problems that name their lines; the keys that
 /// could be parsed are still checked.
 fn gather_file(given: &mut Given, path: &Path, text: &str) {
+    let line_of = |offset: usize| text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1;
     let at = |offset: usize, key: &str| Source::File {
         path: path.to_owned(),
-        line: text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1,
+        line: line_of(offset),
         key: key.to_owned(),
     };
     let (table, errors) = DeTable::parse_recoverable(text);
+    let mut broken_lines = Vec::new();
     for error in &errors {
         let offset = error.span().map_or(0, |span| span.start);
+        broken_lines.push(line_of(offset));
         given.problems.push(Problem::new(&at(offset, ""), format!("not valid TOML: {}", error.message())));
     }
     for (key, value) in table.get_ref() {
@@ -129,6 +136,8 @@ fn gather_file(given: &mut Given, path: &Path, text: &str) {
                 let what = format!("{name}: a {} must be {}", value.get_ref().type_str(), setting.allowed());
                 given.problems.push(Problem::new(&source, what));
             }
+            // The supposed key of a broken line may be a part of a password.
+            (None, _) if broken_lines.contains(&line_of(key.span().start)) => {}
             (None, _) => given.problems.push(Problem::new(&source, unknown_key(name))),
         }
     }

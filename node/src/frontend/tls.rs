@@ -270,7 +270,7 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(wrong("it is longer than 1 MiB".to_owned()));
     }
-    Ok(bytes)
+    caskade_api::saved::decode(bytes).map_err(|error| wrong(error.to_string()))
 }
 
 fn certificates(text: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {

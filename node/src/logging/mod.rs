@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use caskade_api::escape;
 use parking_lot::{Condvar, Mutex};
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -221,12 +222,14 @@ fn count_dropped(lines: u64) {
     DROPPED.fetch_add(lines, Ordering::Relaxed);
 }
 
-/// Writer that `tracing` gives the text of one event.
+/// Writer that `tracing` gives the text of one event, which becomes one line without control characters.
 pub struct EventWriter<'a>(&'a Log);
 
 impl io::Write for EventWriter<'_> {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
-        self.0.line(event);
+        // Clients choose parts of events. A line break among them would forge a line of the log.
+        let line = escape::line(event.strip_suffix(b"\n").unwrap_or(event));
+        self.0.line(&[line.as_bytes(), b"\n"].concat());
         Ok(event.len())
     }
 

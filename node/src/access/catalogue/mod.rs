@@ -54,6 +54,18 @@ static UNKNOWN: Entry = Entry {
     rest: KeyAccess::Both,
 };
 
+/// Commands of `@read` that have several forms, with the first arguments of the forms that only read. Every
+/// other form counts as an unknown command. The forms are no subcommands of the table: stored rules may name
+/// any first argument of these commands, and nodes of every version must read the same rules.
+const READING_FORMS: [(&str, &[&str]); 2] =
+    [("cask.backup", &[""]), ("cask.history", &["changed", "get", "key"])];
+
+/// Returns whether a command of `@read` has a form that is not known to only read.
+fn may_change(command: &str, argument: &[u8]) -> bool {
+    let is_asked = |form: &&str| form.as_bytes().eq_ignore_ascii_case(argument);
+    READING_FORMS.iter().any(|(name, forms)| *name == command && !forms.iter().any(is_asked))
+}
+
 /// Returns the entry of `name`, which must be in lower case.
 pub fn find(name: &str) -> Option<&'static Entry> {
     ENTRIES.binary_search_by(|entry| entry.name.cmp(name)).ok().and_then(|place| ENTRIES.get(place))
@@ -104,7 +116,7 @@ pub struct Asked<'a> {
 impl<'a> Asked<'a> {
     /// Creates the request for the command with this lower-case name and this first argument.
     pub fn new(command: &'a str, argument: &'a [u8]) -> Self {
-        let plain = find(command);
+        let plain = find(command).filter(|_| !may_change(command, argument));
         let sub = match plain {
             Some(_) if !argument.is_empty() => find_sub(command, argument),
             _ => None,

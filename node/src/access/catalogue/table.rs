@@ -69,7 +69,7 @@ pub(super) static ENTRIES: &[Entry] = &[
     row("cask.snapshot", ADMIN | SLOW | DANGER, None, None),
     row("cask.status", ADMIN | SLOW | DANGER, None, None),
     row("cask.takeover", ADMIN | SLOW | DANGER, None, None),
-    row("cask.task", KEY | READ | SLOW | DANGER, None, None),
+    row("cask.task", ADMIN | SLOW | DANGER, None, None),
     row("cask.tasks", ADMIN | SLOW | DANGER, None, None),
     row("cask.undrain", ADMIN | SLOW | DANGER, None, None),
     row("cask.work", ADMIN | SLOW | DANGER, None, None),

@@ -1,14 +1,23 @@
 //! Commands of administrators as events: the user, the address, and the arguments without secrets.
 //!
-//! Only commands that change something become events: dashboards ask questions every second.
+//! Only commands that change something become events: dashboards ask questions every second. The event
+//! precedes the command, which may be rejected. So in commands that can have a password, only arguments that
+//! are known to be something else are shown.
+
+use caskade_api::escape;
 
 use super::command::{Command, Kind};
+use super::config::Tunable;
 use super::context::{Context, Handled};
+use crate::access::{Access, are_rules};
+use crate::config::SETTINGS;
 use crate::frontend::resp::parser::Args;
 
 /// Arguments, and bytes of each, that an event shows.
 const ARGS_SHOWN_MAX: usize = 12;
 const ARG_BYTES_SHOWN_MAX: usize = 64;
+/// Stands for an argument that may be a secret.
+const HIDDEN: &str = "***";
 
 /// Commands that change the node or the cluster. With words: only if one of these is the first or second
 /// argument.
@@ -19,7 +28,7 @@ const CHANGES: &[(&str, &[&str])] = &[
     ("cask.config", &["set", "reset"]),
     ("cask.drain", &[]),
     ("cask.giveup", &["confirm"]),
-    ("cask.plan", &["pause", "resume", "abort", "throttle", "auto"]),
+    ("cask.plan", &["pause", "resume", "abort", "throttle", "auto", "stage", "unstage"]),
     ("cask.rebuild", &[]),
     ("cask.snapshot", &[]),
     ("cask.takeover", &["yes"]),
@@ -38,8 +47,8 @@ const CHANGES: &[(&str, &[&str])] = &[
 pub(super) fn run(command: &Command, context: &mut Context<'_>, args: Args<'_>) -> Handled {
     if command.kind == Kind::Barrier && is_change(command.name, args) {
         let user = context.client.session.user();
-        let message =
-            format!("user {} at {} sent {}", user.name, context.client.peer, shown(command.name, args));
+        let (name, shown) = (escape::line(&user.name), shown(command.name, args, context.server.access()));
+        let message = format!("user {name} at {} sent {shown}", context.client.peer);
         context.server.keyspace.note_admin(message);
     }
     command.run(context, args)
@@ -55,22 +64,45 @@ fn is_change(name: &str, args: Args<'_>) -> bool {
     }
 }
 
+/// Returns whether argument number `at` of ACL is known to be no password.
+fn is_public_of_acl(args: Args<'_>, at: usize, access: &Access) -> bool {
+    let sets_user = args.get(1).eq_ignore_ascii_case(b"setuser");
+    let is_name = at == 2 || !sets_user;
+    (is_name && access.user(args.get(at)).is_some())
+        || (sets_user && are_rules(args.from(3).take(ARGS_SHOWN_MAX)))
+}
+
+/// Returns whether argument number `at` of CONFIG is the name of a setting, or a valid value of one that is
+/// no secret.
+fn is_public_of_config(args: Args<'_>, at: usize) -> bool {
+    let name = |at| String::from_utf8_lossy(args.get(at)).to_ascii_lowercase();
+    Tunable::named(&name(at)).is_some()
+        || SETTINGS.iter().any(|setting| setting.key == name(at))
+        || Tunable::named(&name(at - 1)).is_some_and(|tunable| tunable.form.read(args.get(at)).is_ok())
+}
+
 /// Returns a command as text: without passwords, and without the code of functions.
-fn shown(name: &str, args: Args<'_>) -> String {
-    let is_secret = |name: &[u8]| {
-        let name = name.to_ascii_lowercase();
-        [&b"pass"[..], b"token"].iter().any(|word| name.windows(word.len()).any(|part| part == *word))
+fn shown(name: &str, args: Args<'_>, access: &Access) -> String {
+    let is_public = |at: usize| match name {
+        "acl" => at == 1 || is_public_of_acl(args, at, access),
+        "config" | "cask.config" => at == 1 || is_public_of_config(args, at),
+        _ => {
+            let before = String::from_utf8_lossy(args.get(at - 1)).to_ascii_lowercase();
+            !["pass", "token", "auth"].iter().any(|word| before.contains(word))
+        }
     };
-    let arg = |before: &[u8], arg: &[u8]| match arg {
-        _ if is_secret(before) => "***".to_owned(),
-        [mark @ (b'>' | b'<' | b'#' | b'!'), ..] if name == "acl" => format!("{}***", char::from(*mark)),
-        long if long.len() > ARG_BYTES_SHOWN_MAX => format!("({} bytes)", long.len()),
+    let arg = |at: usize| match args.get(at) {
+        [mark @ (b'>' | b'<' | b'#' | b'!'), ..] if name == "acl" => format!("{}{HIDDEN}", char::from(*mark)),
+        _ if !is_public(at) => HIDDEN.to_owned(),
+        long if long.len() > ARG_BYTES_SHOWN_MAX || long.starts_with(b"#!") => {
+            format!("({} bytes)", long.len())
+        }
         short => short.escape_ascii().to_string(),
     };
     let mut text = name.to_ascii_uppercase();
-    for (before, given) in args.from(0).zip(args.from(1)).take(ARGS_SHOWN_MAX) {
+    for at in (1..args.len()).take(ARGS_SHOWN_MAX) {
         text.push(' ');
-        text.push_str(&arg(before, given));
+        text.push_str(&arg(at));
     }
     if args.len() > ARGS_SHOWN_MAX + 1 {
         text.push_str(" ...");
@@ -106,11 +138,22 @@ mod tests {
 
     #[test]
     fn passwords_and_code_are_left_out() {
-        let text = |command: &str| shown("acl", args(command).as_args());
-        assert_eq!(text("ACL SETUSER bob on >secret #ab12 ~* +get"), "ACL SETUSER bob on >*** #*** ~* +get");
-        assert_eq!(shown("config", args("CONFIG SET requirepass x").as_args()), "CONFIG SET requirepass ***");
-        let code = format!("FUNCTION LOAD {}", "x".repeat(100));
-        assert_eq!(shown("function", args(&code).as_args()), "FUNCTION LOAD (100 bytes)");
-        assert!(text(&format!("ACL{}", " x".repeat(20))).ends_with(" x ..."));
+        let access = Access::open();
+        let text = |command: &str| {
+            let name = command.split(' ').next().unwrap().to_ascii_lowercase();
+            shown(&name, args(command).as_args(), &access)
+        };
+        for (command, expected) in [
+            ("ACL SETUSER bob on >secret <old (~a +set) +get", "ACL SETUSER bob on >*** <*** (~a +set) +get"),
+            ("ACL SETUSER default on secret #ab12", "ACL SETUSER default *** *** #***"),
+            ("ACL SETUSER secret bob", "ACL SETUSER *** ***"),
+            ("ACL DELUSER default secret", "ACL DELUSER default ***"),
+            ("CONFIG SET requirepass x y", "CONFIG SET requirepass *** ***"),
+            ("CONFIG SET masterauth x maxclients 5 timeout x", "CONFIG SET *** *** maxclients 5 timeout ***"),
+        ] {
+            assert_eq!(text(command), expected);
+        }
+        assert_eq!(text(&format!("FUNCTION LOAD {}", "x".repeat(100))), "FUNCTION LOAD (100 bytes)");
+        assert!(text(&format!("CLIENT{}", " x".repeat(20))).ends_with(" x ..."));
     }
 }

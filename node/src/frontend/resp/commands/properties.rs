@@ -241,7 +241,7 @@ static PROPERTIES: &[Properties] = &[
     row("cask.snapshot", ADMIN | NOSCRIPT | LOADING | STALE, &[], &[]),
     row("cask.status", ADMIN | NOSCRIPT | LOADING | STALE, &[], &[]),
     row("cask.takeover", ADMIN | NOSCRIPT | LOADING | STALE, &[], &[]),
-    row("cask.task", 0, &[], &[]),
+    row("cask.task", ADMIN | NOSCRIPT | LOADING | STALE, &[], &[]),
     row("cask.tasks", ADMIN | NOSCRIPT | LOADING | STALE, &[], &[]),
     row("cask.undrain", ADMIN | NOSCRIPT | LOADING | STALE, &[], &[]),
     row("cask.work", ADMIN | NOSCRIPT | LOADING | STALE, &[], &[]),
