@@ -10,6 +10,7 @@ use std::io::{self, Read as _};
 use std::path::Path;
 
 use anyhow::Context as _;
+use caskade_api::saved;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, RedisConnectionInfo, RedisResult};
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,8 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 
 /// Beginning of the file, by which it is recognised.
 const MARK: &[u8] = b"{\"caskctl\":";
+/// Bytes at the beginning of a file within which [`MARK`] is sought.
+const BEGIN_BYTES: u64 = 256;
 /// Bytes of questions or answers in flight on one connection.
 const BUFFER_BYTES: usize = 64 << 10;
 /// Longest word of a question, in bytes.
@@ -57,16 +60,14 @@ impl Collected {
     pub fn open(path: &Path) -> anyhow::Result<Option<Self>> {
         let read = || -> io::Result<Option<Vec<u8>>> {
             let mut file = File::open(path)?;
-            let mut text = vec![0; MARK.len()];
-            match file.read_exact(&mut text) {
-                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
-                read => read?,
-            }
-            if text != MARK {
+            let mut text = Vec::new();
+            file.by_ref().take(BEGIN_BYTES).read_to_end(&mut text)?;
+            // An editor or `jq` may have added blanks or a byte order mark, or saved it as UTF-16.
+            if !text.iter().filter(|byte| byte.is_ascii_graphic()).take(MARK.len()).eq(MARK) {
                 return Ok(None);
             }
             file.read_to_end(&mut text)?;
-            Ok(Some(text))
+            saved::decode(text).map(Some)
         };
         let Some(text) = read().with_context(|| format!("cannot read {}", path.display()))? else {
             return Ok(None);

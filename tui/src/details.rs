@@ -255,7 +255,7 @@ impl Form {
 
 /// Breaks a text into lines; control characters are shown as `·`.
 fn text(text: &str, width: usize) -> Vec<String> {
-    let shown = |letter: char| if letter.is_control() { '·' } else { letter };
+    let shown = |letter: char| if caskade_api::escape::is_unprintable(letter) { '·' } else { letter };
     let mut lines = Vec::new();
     for line in text.lines() {
         let letters: Vec<char> = line.chars().map(shown).collect();

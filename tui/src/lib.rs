@@ -1,9 +1,9 @@
 //! `casktop`: the terminal dashboard of a Caskade cluster.
 //!
 //! [`source`] asks the nodes, [`update`] applies answers and keys to the [`model`], [`view`] draws it. Only
-//! [`source`], [`collected`], [`recording`], [`feed`], [`shell`], [`login`], [`target`] and [`terminal`] do
-//! I/O; the rest is pure and tested on buffers. The dashboard reads (`CASK.*`), and sends an [`order`] only
-//! after the operator has confirmed it.
+//! [`source`], [`collected`], [`recording`], [`feed`], [`shell`], [`login`], [`target`], [`private`] and
+//! [`terminal`] do I/O; the rest is pure and tested on buffers. The dashboard reads (`CASK.*`), and sends an
+//! [`order`] only after the operator has confirmed it.
 
 pub mod collected;
 pub mod consequence;
@@ -15,6 +15,7 @@ pub mod login;
 pub mod look;
 pub mod model;
 pub mod order;
+pub mod private;
 pub mod recording;
 pub mod shell;
 pub mod source;

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
+use caskade_api::saved;
 use clap::Args;
 use crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 use redis::aio::MultiplexedConnection;
@@ -187,7 +188,7 @@ impl Login {
 }
 
 fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
-    std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))
+    std::fs::read(path).and_then(saved::decode).with_context(|| format!("cannot read {}", path.display()))
 }
 
 /// Runs a command of the shell, and returns the first line that it prints.
@@ -200,8 +201,17 @@ fn password_of(command: &str) -> anyhow::Result<String> {
         .output()
         .context("cannot start sh for password_command")?;
     ensure!(output.status.success(), "password_command failed ({})", output.status);
-    let text =
-        String::from_utf8(output.stdout).context("password_command printed a password that is no text")?;
+    // A user's password may have been set from the same bytes, so text in UTF-8 stays as it is.
+    let text = String::from_utf8(output.stdout)
+        .or_else(|other| saved::decode_text(other.into_bytes()))
+        .context("password_command printed a password that is no text")?;
+    if text.starts_with('\u{feff}') {
+        let _ = writeln!(
+            std::io::stderr(),
+            "warning: password_command printed a byte order mark; it counts as a part of the password; if \
+             the log-in fails, save the password without it"
+        );
+    }
     text.lines().next().map(str::to_owned).context("password_command printed nothing")
 }
 

@@ -9,8 +9,8 @@ use caskade_api::manual::{self, Shell};
 use caskade_tui::collected::Collected;
 use caskade_tui::look::{Look, Theme};
 use caskade_tui::model::Screen;
-use caskade_tui::target::{Target, TargetArgs};
-use caskade_tui::{Options, svg, view};
+use caskade_tui::target::{Target, TargetArgs, error_text, exit_with};
+use caskade_tui::{Options, private, svg, view};
 use clap::{CommandFactory as _, Parser, Subcommand};
 
 /// Terminal dashboard of a Caskade cluster.
@@ -124,11 +124,11 @@ impl std::str::FromStr for Size {
 }
 
 fn main() -> ExitCode {
-    let args = Args::parse();
+    let args = Args::try_parse().unwrap_or_else(|error| exit_with(error));
     match start(args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            let _ = writeln!(std::io::stderr(), "casktop: {error:#}");
+            let _ = writeln!(std::io::stderr(), "casktop: {}", error_text(&error));
             ExitCode::FAILURE
         }
     }
@@ -173,7 +173,7 @@ fn start(args: Args) -> anyhow::Result<()> {
     let Size { width, height } = args.size.unwrap_or_else(size_of_terminal);
     let frame = runtime.block_on(caskade_tui::frame(options, width, height))?;
     match &args.svg {
-        Some(file) => std::fs::write(file, svg::render(&frame, theme))
+        Some(file) => private::write(file, &svg::render(&frame, theme))
             .with_context(|| format!("cannot write the picture {}", file.display())),
         None => print(view::text(&frame).as_bytes()),
     }

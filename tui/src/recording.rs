@@ -4,18 +4,22 @@
 //! a replay can begin there. The values of keys are never recorded.
 
 use std::fs::File;
-use std::io::{BufRead, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
+use std::io::{BufRead, BufReader, BufWriter, Cursor, Read, Seek, SeekFrom, Write};
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use caskade_api::{Event, RingView};
+use caskade_api::{Event, RingView, saved};
 use serde::{Deserialize, Serialize};
 
 use crate::model::HISTORY_MAX;
+use crate::private;
 use crate::update::Round;
 
 /// Number of rounds after which one has all events and the ring.
 const WHOLE_EVERY: usize = 60;
+/// Longest recording with a byte order mark or in UTF-16, in bytes: it is decoded in memory.
+const MARKED_BYTES_MAX: u64 = 256 << 20;
 
 /// One line of a recording.
 #[derive(Serialize, Deserialize)]
@@ -50,7 +54,7 @@ impl Recorder {
     /// # Errors
     /// The file exists already, or cannot be created.
     pub fn create(path: &Path) -> anyhow::Result<Self> {
-        let file = File::create_new(path).with_context(|| format!("cannot create {}", path.display()))?;
+        let file = private::create_new(path).with_context(|| format!("cannot create {}", path.display()))?;
         Ok(Self { file: BufWriter::new(file), rounds: 0, events: Vec::new(), ring: None })
     }
 
@@ -80,9 +84,28 @@ impl Recorder {
     }
 }
 
+/// The text of a recording: its file, or the decoded content.
+trait Text: BufRead + Seek + Send + Sync + UnwindSafe + RefUnwindSafe {}
+
+impl<T: BufRead + Seek + Send + Sync + UnwindSafe + RefUnwindSafe> Text for T {}
+
+fn text_of(path: &Path) -> anyhow::Result<Box<dyn Text>> {
+    let mut file = BufReader::new(File::open(path)?);
+    if !saved::is_marked(file.fill_buf()?) {
+        return Ok(Box::new(file));
+    }
+    ensure!(
+        file.get_ref().metadata()?.len() <= MARKED_BYTES_MAX,
+        "it is longer than 256 MiB; save it as UTF-8 without a byte order mark"
+    );
+    let mut bytes = Vec::new();
+    file.take(MARKED_BYTES_MAX).read_to_end(&mut bytes)?;
+    Ok(Box::new(Cursor::new(saved::decode(bytes)?)))
+}
+
 /// A recording that is read.
 pub struct Recording {
-    file: BufReader<File>,
+    file: Box<dyn Text>,
     /// Start, length and head of each line.
     lines: Vec<(u64, usize, Head)>,
     events: Vec<Event>,
@@ -94,18 +117,21 @@ impl Recording {
     /// # Errors
     /// The file cannot be read, or has no rounds.
     pub fn open(path: &Path) -> anyhow::Result<Self> {
-        let file = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
-        let mut recording = Self { file: BufReader::new(file), lines: Vec::new(), events: Vec::new() };
+        let file = text_of(path).with_context(|| format!("cannot read {}", path.display()))?;
+        let mut recording = Self { file, lines: Vec::new(), events: Vec::new() };
         let (mut start, mut line) = (0, Vec::new());
         loop {
             line.clear();
             let length = recording.file.read_until(b'\n', &mut line).context("cannot read the recording")?;
-            if length == 0 || line.last() != Some(&b'\n') {
-                break;
+            match serde_json::from_slice(&line) {
+                Ok(head) => recording.lines.push((start, length, head)),
+                Err(_) if line.last() != Some(&b'\n') => break,
+                Err(_) if line.trim_ascii().is_empty() => {}
+                Err(error) => {
+                    return Err(error)
+                        .with_context(|| format!("{} is no recording of casktop", path.display()));
+                }
             }
-            let head = serde_json::from_slice(&line)
-                .with_context(|| format!("{} is no recording of casktop", path.display()))?;
-            recording.lines.push((start, length, head));
             start += length as u64;
         }
         ensure!(!recording.lines.is_empty(), "{} has no rounds", path.display());

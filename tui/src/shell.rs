@@ -206,7 +206,7 @@ fn save(frame: &Buffer, model: &Model, look: Look) -> anyhow::Result<String> {
     let files = [("txt", view::text(frame)), ("svg", svg::render(frame, look.theme))];
     for (ending, content) in files {
         let path = format!("{name}.{ending}");
-        std::fs::write(&path, content).with_context(|| format!("cannot write {path}"))?;
+        crate::private::write(path.as_ref(), &content).with_context(|| format!("cannot write {path}"))?;
     }
     Ok(format!("saved {name}.txt and .svg in the current directory"))
 }

@@ -10,7 +10,9 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use anyhow::{Context as _, bail, ensure};
+use caskade_api::{escape, saved};
 use clap::Args;
+use clap::error::{ContextKind, ContextValue};
 use redis::{ConnectionAddr, IntoConnectionInfo as _};
 use serde::Deserialize;
 
@@ -40,7 +42,7 @@ impl FromStr for Address {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("'{text}' is not HOST:PORT, such as 127.0.0.1:7900 or [::1]:7900");
+        let wrong = || format!("'{}' is not HOST:PORT, such as 127.0.0.1:7900 or [::1]:7900", shown(text));
         let (host, port) = text.rsplit_once(':').ok_or_else(wrong)?;
         let port = port.parse().ok().filter(|port| *port != 0).ok_or_else(wrong)?;
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
@@ -48,6 +50,31 @@ impl FromStr for Address {
         let host = host.filter(|host| !host.is_empty()).ok_or_else(wrong)?;
         Ok(Self { host: host.to_owned(), port })
     }
+}
+
+/// Returns a rejected word of a command line, without the part that may be a login.
+fn shown(word: &str) -> String {
+    match word.rsplit_once('@') {
+        Some((_, place)) => format!("***@{}", escape::line(place)),
+        // A comma in a password cuts the URL before its `@`.
+        None if word.starts_with("redis") && word.contains("://") => "***".to_owned(),
+        None => escape::line(word).into_owned(),
+    }
+}
+
+/// Prints an error of the command line without logins and control characters, or the help. Ends the program.
+pub fn exit_with(mut error: clap::Error) -> ! {
+    for kind in [ContextKind::InvalidValue, ContextKind::InvalidArg, ContextKind::InvalidSubcommand] {
+        if let Some(ContextValue::String(word)) = error.get(kind) {
+            error.insert(kind, ContextValue::String(shown(word)));
+        }
+    }
+    error.exit()
+}
+
+/// Returns an error of a program with its causes, without logins and control characters.
+pub fn error_text(error: &anyhow::Error) -> String {
+    escape::lines(&escape::without_logins(&format!("{error:#}"))).into_owned()
 }
 
 /// An address as a user gives it: `HOST:PORT`, or a URL, which may contain a login.
@@ -247,12 +274,17 @@ impl Profiles {
     /// Reads the file; an absent one has no profiles.
     fn read(file: Option<&Path>) -> anyhow::Result<Self> {
         let Some(file) = file.filter(|file| file.exists()) else { return Ok(Self::default()) };
-        let text =
-            std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
-        toml::from_str(&text).with_context(|| {
-            format!(
-                "{} is not a file of profiles (a password belongs into no file: use password_command)",
-                file.display()
+        let text = std::fs::read(file).and_then(saved::decode_text);
+        let text = text.with_context(|| format!("cannot read {}", file.display()))?;
+        // The parser's own text repeats the line, which may have a password.
+        toml::from_str(&text).map_err(|error| {
+            let before = text.bytes().take(error.span().map_or(0, |span| span.start));
+            anyhow::anyhow!(
+                "{} is not a file of profiles (a password belongs into no file: use password_command): line \
+                 {}: {}",
+                file.display(),
+                1 + before.filter(|byte| *byte == b'\n').count(),
+                error.message()
             )
         })
     }

@@ -21,6 +21,7 @@ mod table;
 mod tasks;
 mod widgets;
 
+use caskade_api::escape::is_unprintable;
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Constraint, Layout, Rect};
 
@@ -29,6 +30,16 @@ use crate::model::{Mode, Model, Screen};
 
 /// Draws the whole terminal. Returns the places to click on.
 pub fn draw(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
+    let hits = draw_panels(model, area, buf);
+    // Ratatui drops control characters, but keeps those that change the direction of writing.
+    for cell in buf.content.iter_mut().filter(|cell| cell.symbol().contains(is_unprintable)) {
+        let symbol = cell.symbol().replace(is_unprintable, "");
+        cell.set_symbol(if symbol.is_empty() { " " } else { &symbol });
+    }
+    hits
+}
+
+fn draw_panels(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
     let [top, body, bottom] =
         area.layout(&Layout::vertical([Constraint::Length(1), Constraint::Min(0), Constraint::Length(1)]));
     let mut hits = frame::tabs(model, top, buf);
