@@ -24,7 +24,7 @@ mod values;
 use std::path::PathBuf;
 
 use caskade_api::manual::Shell;
-use caskade_tui::target::TargetArgs;
+use caskade_tui::target::{TargetArgs, exit_with};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 pub(crate) use self::backup::{BackupCommand, BucketUrl, CreateArgs, Place, RestoreArgs, TransferArgs};
@@ -84,8 +84,8 @@ const GROUPS: [(&str, &[&str]); 6] = [
 
 /// Parses the command line; ends the program after a help text or an error.
 pub(crate) fn parse() -> Args {
-    let parsed = Args::from_arg_matches(&with_groups(Args::command()).get_matches());
-    parsed.unwrap_or_else(|error| error.exit())
+    let matches = with_groups(Args::command()).try_get_matches();
+    matches.and_then(|matches| Args::from_arg_matches(&matches)).unwrap_or_else(|error| exit_with(error))
 }
 
 /// Lists the commands in the help by their groups.

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use caskade_api::escape;
 use caskade_tui::login::Login;
 use caskade_tui::target::{Address, Target};
 use redis::aio::MultiplexedConnection;
@@ -102,7 +103,7 @@ pub(crate) enum ClientError {
         cause: String,
     },
     /// The node answered with an error.
-    #[error("{addr} refused: {answer}{hint}")]
+    #[error("{addr} refused: {}{hint}", escape::line(answer))]
     Refused {
         /// The node that answered.
         addr: Addr,
@@ -199,7 +200,7 @@ impl ClientError {
             Self::NoConnection { cause, .. }
             | Self::NoAnswer { cause, .. }
             | Self::Unreadable { cause, .. } => cause.clone(),
-            Self::Refused { answer, .. } => answer.clone(),
+            Self::Refused { answer, .. } => escape::line(answer).into_owned(),
         }
     }
 

@@ -3,6 +3,8 @@
 use std::io::{self, Write as _};
 use std::process::ExitCode;
 
+use caskade_tui::target::error_text;
+
 /// Result of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {
@@ -36,7 +38,7 @@ pub(crate) fn report(result: anyhow::Result<Exit>) -> ExitCode {
         Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
             // If standard error is closed too, only the exit code is left.
-            let _ = writeln!(io::stderr(), "caskctl: {error:#}");
+            let _ = writeln!(io::stderr(), "caskctl: {}", error_text(&error));
             ExitCode::from(2)
         }
     }

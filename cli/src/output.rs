@@ -1,10 +1,55 @@
 //! Standard output: raw values, lines, tables, JSON; and the number format of text output.
+//!
+//! Invariant: lines, reports and tables have no control characters of users, on a terminal and in a pipe.
+//! [`View`] decides about keys and values.
 
+use std::borrow::Cow;
 use std::io::{self, BufWriter, IsTerminal as _, Stdout, Write as _};
 
+use caskade_api::escape::{self, is_unprintable};
 use comfy_table::{CellAlignment, Table, presets};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::{Value, json};
+
+/// The form in which keys and values are printed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum View {
+    /// Byte for byte.
+    Exact,
+    /// Byte for byte, unless that breaks a line or controls a terminal, in which many pipes end.
+    Pipe,
+    /// Only printable text.
+    Terminal,
+}
+
+impl View {
+    /// Returns a key or value as one line of a list: unchanged, or else in quotes with escapes.
+    pub(crate) fn item(self, bytes: &[u8]) -> Cow<'_, [u8]> {
+        let is_unchanged = match self {
+            Self::Exact => true,
+            Self::Pipe => !has_effect(bytes, &[]),
+            Self::Terminal => !bytes.starts_with(b"\"") && escape::line(bytes).as_bytes() == bytes,
+        };
+        if is_unchanged { bytes.into() } else { escape::quoted(bytes).into_bytes().into() }
+    }
+
+    /// Returns a value that is printed alone: it keeps its line ends.
+    pub(crate) fn text(self, bytes: &[u8]) -> Cow<'_, [u8]> {
+        match self {
+            Self::Exact => bytes.into(),
+            Self::Pipe if !has_effect(bytes, &['\n']) => bytes.into(),
+            Self::Pipe | Self::Terminal => escape::lines(bytes).into_owned().into_bytes().into(),
+        }
+    }
+}
+
+/// Returns whether the bytes have a character, other than those of `allowed`, that breaks a line or controls
+/// a terminal. The characters by which programs separate the parts of keys do neither.
+fn has_effect(bytes: &[u8], allowed: &[char]) -> bool {
+    let separates = |letter: char| matches!(letter, '\0'..='\x04' | '\t' | '\x1c'..='\x1f');
+    let mut letters = bytes.utf8_chunks().flat_map(|chunk| chunk.valid().chars());
+    letters.any(|letter| is_unprintable(letter) && !separates(letter) && !allowed.contains(&letter))
+}
 
 /// Standard output and the requested form.
 pub(crate) struct Output {
@@ -61,15 +106,18 @@ impl Output {
         self.flush()
     }
 
-    /// Writes a value unchanged, and a line end after it on a terminal.
-    pub(crate) fn value(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.raw(bytes)?;
-        if self.is_terminal { self.raw(b"\n") } else { Ok(()) }
+    /// Returns the form of keys and values; `is_raw`: `--raw` was given.
+    pub(crate) fn view(&self, is_raw: bool) -> View {
+        match (is_raw, self.is_terminal) {
+            (true, _) => View::Exact,
+            (false, false) => View::Pipe,
+            (false, true) => View::Terminal,
+        }
     }
 
-    /// Writes one line.
+    /// Writes text or JSON with its control characters escaped, and a line end.
     pub(crate) fn line(&mut self, text: &str) -> io::Result<()> {
-        self.raw(text.as_bytes())?;
+        self.raw(escape::lines(text).as_bytes())?;
         self.raw(b"\n")
     }
 
@@ -79,7 +127,7 @@ impl Output {
         if !self.has_colours || self.frame.is_some() {
             return self.line(text);
         }
-        text.lines().try_for_each(|line| self.line(&painted(line)))
+        escape::lines(text).lines().try_for_each(|line| self.raw((painted(line) + "\n").as_bytes()))
     }
 
     /// Writes `json` if `--json` was given, else `text`.
@@ -162,7 +210,8 @@ pub(crate) fn json_bytes(bytes: &[u8]) -> Value {
 pub(crate) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING).set_header(header.iter().map(|name| name.trim_start_matches('>')));
-    table.add_rows(rows);
+    let cells = |row: Vec<String>| row.iter().map(|cell| escape::line(cell).into_owned()).collect::<Vec<_>>();
+    table.add_rows(rows.into_iter().map(cells));
     for (at, column) in table.column_iter_mut().enumerate() {
         column.set_padding((0, 2));
         if header.get(at).is_some_and(|name| name.starts_with('>')) {
@@ -174,7 +223,7 @@ pub(crate) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>
 
 /// Formats a line of a report: a label and, in a column of its own, a text.
 pub(crate) fn row(label: &str, text: impl std::fmt::Display) -> String {
-    format!("{label:<13}{text}\n")
+    format!("{label:<13}{}\n", escape::line(&text.to_string()))
 }
 
 /// Formats a number as `1,234,567`.
@@ -206,6 +255,18 @@ mod tests {
         assert_eq!(painted("warning: node is down"), "\x1b[33mwarning\x1b[0m: node is down");
         assert_eq!(painted("partitions  0 unavailable"), "partitions  0 unavailable");
         assert_eq!(painted(""), "");
+    }
+
+    #[test]
+    fn a_pipe_gets_more_keys_unchanged_than_a_terminal() {
+        let shown = |key: &[u8]| [View::Pipe, View::Terminal].map(|view| view.item(key).into_owned());
+        assert_eq!(shown("größe\\1".as_bytes()), ["größe\\1".as_bytes(); 2]);
+        assert_eq!(shown(b"a\nb"), [br#""a\nb""#; 2]);
+        assert_eq!(shown(b"a\x1f\xff"), [&b"a\x1f\xff"[..], br#""a\x1f\xff""#]);
+        assert_eq!(shown(br#""a\nb""#), [&br#""a\nb""#[..], br#""\"a\\nb\"""#]);
+        assert_eq!(View::Exact.item(b"a\n\x1b"), &b"a\n\x1b"[..]);
+        assert_eq!(View::Terminal.text(b"a\n\x1b[2J"), &b"a\n\\x1b[2J"[..]);
+        assert_eq!(table(&["A"], [vec!["b\nc".into()]]).lines().count(), 2);
     }
 
     #[test]

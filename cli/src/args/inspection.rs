@@ -68,6 +68,9 @@ pub(crate) struct CallArgs {
     /// Ask every node that is up. Exit code 1: a node returned an error.
     #[arg(long)]
     pub(crate) all: bool,
+    /// Print the exact bytes of each text, and a line end. Without this, control characters are escaped.
+    #[arg(long)]
+    pub(crate) raw: bool,
     /// The command and its arguments.
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true, value_name = "WORD")]
     pub(crate) words: Vec<OsString>,

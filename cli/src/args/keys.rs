@@ -10,11 +10,14 @@ use super::values::{RateOption, parse_ttl};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeysCommand {
-    /// Print the value of a key byte for byte; on a terminal, a line end follows.
+    /// Print the value of a key byte for byte; on a terminal, with control characters escaped.
     #[command(after_help = examples!("get greeting", "get greeting --json"))]
     Get {
         /// The key.
         key: OsString,
+        /// Print the exact bytes on a terminal, too.
+        #[arg(long)]
+        raw: bool,
     },
     /// Write the value of a key.
     #[command(after_help = examples!("set greeting hello", "set session --file data.bin --ex 5m --nx"))]
@@ -63,6 +66,9 @@ pub(crate) enum KeysCommand {
         /// The keys.
         #[arg(required = true)]
         keys: Vec<OsString>,
+        /// Print the exact bytes on a terminal, too.
+        #[arg(long)]
+        raw: bool,
     },
     /// Write the values of several keys.
     #[command(after_help = examples!("mset a 1 b 2", "--addr db1:7900 mset a 1 b 2"))]
@@ -161,6 +167,10 @@ pub(crate) struct ScanArgs {
     /// Stop after this number of keys.
     #[arg(long)]
     pub(crate) limit: Option<u64>,
+    /// Print the exact bytes. Without this, a key with a line break or an escape sequence is printed in
+    /// quotes, with escapes.
+    #[arg(long)]
+    pub(crate) raw: bool,
 }
 
 #[derive(Debug, ClapArgs)]

@@ -7,7 +7,7 @@ use crate::args::CallArgs;
 use crate::client::{Addr, Client};
 use crate::exit::Exit;
 use crate::members::{self, Answer};
-use crate::output::{Output, json_bytes};
+use crate::output::{Output, View, json_bytes};
 
 /// Sends the command, and prints the reply of each node that was asked.
 pub(crate) async fn run(addr: &Addr, args: &CallArgs, out: &mut Output) -> anyhow::Result<Exit> {
@@ -15,12 +15,13 @@ pub(crate) async fn run(addr: &Addr, args: &CallArgs, out: &mut Output) -> anyho
     for word in &args.words {
         command.arg(word.as_encoded_bytes());
     }
+    let view = out.view(args.raw);
     if !args.all {
         let reply: Value = Client::connect(addr).await?.ask(&command).await?;
         if out.json {
             out.line(&json_of(&reply).to_string())?
         } else {
-            out.raw(text_of(&reply).as_bytes())?
+            out.raw(&text_of(&reply, view))?
         }
         return Ok(Exit::Done);
     }
@@ -33,7 +34,10 @@ pub(crate) async fn run(addr: &Addr, args: &CallArgs, out: &mut Output) -> anyho
             continue;
         }
         out.line(&format!("# {} ({})", member.client_addr, member.id))?;
-        out.raw(answer.as_ref().map_or_else(|why| format!("error: {why}\n"), text_of).as_bytes())?;
+        match answer {
+            Ok(reply) => out.raw(&text_of(&reply, view))?,
+            Err(why) => out.line(&format!("error: {why}"))?,
+        }
     }
     Ok(if all_answered { Exit::Done } else { Exit::No })
 }
@@ -56,38 +60,60 @@ pub(crate) fn json_of(reply: &Value) -> serde_json::Value {
     }
 }
 
-/// Returns a reply as lines: one for each element, indented within other elements.
-fn text_of(reply: &Value) -> String {
-    fn add(reply: &Value, depth: usize, text: &mut String) {
-        let items: Vec<&Value> = match reply {
-            Value::Array(items) | Value::Set(items) => items.iter().collect(),
-            Value::Map(pairs) => pairs.iter().flat_map(|(name, value)| [name, value]).collect(),
-            single => {
-                let line = match single {
-                    Value::Nil => "(nil)".to_owned(),
-                    Value::BulkString(bytes) => String::from_utf8_lossy(bytes).trim_end().to_owned(),
-                    other => {
-                        json_of(other).as_str().map_or_else(|| json_of(other).to_string(), str::to_owned)
-                    }
-                };
-                text.extend([&"  ".repeat(depth), &line, "\n"]);
-                return;
+/// Returns a reply as lines: one for each element, indented within other elements. A reply that is one text,
+/// as that of INFO, keeps its lines.
+fn text_of(reply: &Value, view: View) -> Vec<u8> {
+    let mut text = Vec::new();
+    match elements_of(reply) {
+        Some(elements) => add_lines(&elements, 0, view, &mut text),
+        None => add_line(&view.text(&trimmed(&bytes_of(reply), view)), 0, view, &mut text),
+    }
+    text
+}
+
+fn add_lines(elements: &[&Value], depth: usize, view: View, text: &mut Vec<u8>) {
+    if elements.is_empty() {
+        add_line(b"(empty)", depth, view, text);
+    }
+    for element in elements {
+        match elements_of(element) {
+            Some(inner) => {
+                add_line(b"-", depth, view, text);
+                add_lines(&inner, depth + 1, view, text);
             }
-        };
-        if items.is_empty() {
-            text.extend([&"  ".repeat(depth), "(empty)\n"]);
-        }
-        for item in items {
-            let nested = matches!(item, Value::Array(_) | Value::Set(_) | Value::Map(_));
-            if nested {
-                text.extend([&"  ".repeat(depth), "-\n"]);
-            }
-            add(item, depth + usize::from(nested), text);
+            None => add_line(&view.item(&bytes_of(element)), depth, view, text),
         }
     }
-    let mut text = String::new();
-    add(reply, 0, &mut text);
-    text
+}
+
+fn add_line(line: &[u8], depth: usize, view: View, text: &mut Vec<u8>) {
+    text.extend("  ".repeat(depth).bytes().chain(trimmed(line, view)).chain([b'\n']));
+}
+
+/// Returns the bytes as text without blanks at its end, unless exact bytes are wanted.
+fn trimmed(bytes: &[u8], view: View) -> Vec<u8> {
+    match view {
+        View::Exact => bytes.to_vec(),
+        View::Pipe => String::from_utf8_lossy(bytes).trim_end().into(),
+        View::Terminal => bytes.trim_ascii_end().to_vec(),
+    }
+}
+
+/// Returns the elements of a reply; `None`: it is a single value.
+fn elements_of(reply: &Value) -> Option<Vec<&Value>> {
+    match reply {
+        Value::Array(items) | Value::Set(items) => Some(items.iter().collect()),
+        Value::Map(pairs) => Some(pairs.iter().flat_map(|(name, value)| [name, value]).collect()),
+        _ => None,
+    }
+}
+
+fn bytes_of(single: &Value) -> Vec<u8> {
+    match single {
+        Value::Nil => "(nil)".into(),
+        Value::BulkString(bytes) => bytes.clone(),
+        other => json_of(other).as_str().map_or_else(|| json_of(other).to_string(), str::to_owned).into(),
+    }
 }
 
 #[cfg(test)]
@@ -96,11 +122,14 @@ mod tests {
 
     #[test]
     fn nested_replies_are_indented() {
+        let text_of = |reply: &Value| String::from_utf8(text_of(reply, View::Pipe)).unwrap();
         let text = |text: &str| Value::BulkString(text.into());
         let reply = Value::Array(vec![text("a"), Value::Int(5), Value::Array(vec![Value::Nil, text("b")])]);
         assert_eq!(text_of(&reply), "a\n5\n-\n  (nil)\n  b\n");
         assert_eq!(json_of(&reply), json!(["a", 5, [null, "b"]]));
         assert_eq!(text_of(&Value::Okay), "OK\n");
         assert_eq!(text_of(&Value::Array(Vec::new())), "(empty)\n");
+        assert_eq!(text_of(&text("a:1\r\nb:2\r\n")), "a:1\r\nb:2\n");
+        assert_eq!(text_of(&Value::Array(vec![text("a\n"), text("a")])), "\"a\\n\"\na\n");
     }
 }

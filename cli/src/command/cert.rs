@@ -84,13 +84,15 @@ fn make_signed(
     usage: ExtendedKeyUsagePurpose,
 ) -> anyhow::Result<Made> {
     let path = dir.join("ca.key");
-    let ca_key = std::fs::read_to_string(&path).with_context(|| {
+    let ca_key = std::fs::read(&path).and_then(caskade_api::saved::decode_text).with_context(|| {
         format!(
             "cannot read {}; nothing was written; create a CA with: caskctl cert ca --dir DIR",
             path.display()
         )
     })?;
-    let ca_key = KeyPair::from_pem(&ca_key)
+    // The parser takes all lines before an empty one for headers.
+    let lines: Vec<&str> = ca_key.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+    let ca_key = KeyPair::from_pem(&lines.join("\n"))
         .with_context(|| format!("{} is not a key in PEM; nothing was written", path.display()))?;
     // A signed certificate depends only on the name and the key of the CA; both equal those in ca.crt.
     let ca = ca_params().self_signed(&ca_key).context("cannot use the CA; nothing was written")?;

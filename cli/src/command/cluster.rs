@@ -50,6 +50,9 @@ async fn order_task(addr: &Addr, order: &str, id: &str, out: &mut Output) -> any
     command.arg(order).arg(id);
     let answers = members::send::<String>(addr, command).await?;
     let found = answers.iter().any(|answer| answer.answer.as_deref() == Ok("true"));
+    if let Some(why) = answers.iter().find_map(|answer| answer.answer.as_ref().err()).filter(|_| !found) {
+        anyhow::bail!("a node did not take the order: {why}; the task may continue; see `caskctl tasks`");
+    }
     let text = if found { "done: it follows within a second" } else { "no backup or restore has this id" };
     out.either(text, &json!({ "found": found }))?;
     out.flush()?;

@@ -1,19 +1,19 @@
 //! Collects what an expert asks for after an incident, from all nodes, in one file.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
 
 use anyhow::Context as _;
 use caskade_tui::collected::{Collected, CollectedNode};
+use caskade_tui::private;
 use redis::Cmd;
 use serde_json::{Value, json};
 
 use crate::client::{Addr, Client, ClientError};
 use crate::clock::now_ms;
 use crate::command::call::json_of;
-use crate::command::redact::redact;
+use crate::command::redact::{redact, remove_passwords};
 use crate::exit::Exit;
 use crate::members::{self, Answer};
 use crate::output::Output;
@@ -47,8 +47,10 @@ pub(crate) async fn collect(
     redacts: bool,
     out: &mut Output,
 ) -> anyhow::Result<Exit> {
-    let mut file = File::create_new(path).with_context(|| format!("cannot create {}", path.display()))?;
-    let answers = members::ask(addr, members::up(addr).await?, ask).await;
+    // Before the file exists: a failure must leave no empty file in the way of the next attempt.
+    let up = members::up(addr).await?;
+    let mut file = private::create_new(path).with_context(|| format!("cannot create {}", path.display()))?;
+    let answers = members::ask(addr, up, ask).await;
     let node = |Answer { member, answer }: Answer<BTreeMap<String, Value>>| {
         let (answers, error) = match answer {
             Ok(answers) => (answers, None),
@@ -61,6 +63,7 @@ pub(crate) async fn collect(
         time_ms: now_ms(),
         nodes: answers.into_iter().map(node).collect(),
     };
+    remove_passwords(&mut collected);
     if redacts {
         redact(&mut collected);
     }

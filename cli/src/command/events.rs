@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::io::{self, Write as _};
 use std::time::Duration;
 
-use caskade_api::Event;
+use caskade_api::{Event, escape};
 use caskade_tui::units::{self, short};
 use clap::ValueEnum as _;
 
@@ -38,7 +38,7 @@ pub(crate) async fn run(addr: &Addr, args: &EventsArgs, out: &mut Output) -> any
                 let json = serde_json::to_string(event)?;
                 if !seen.contains(&json) {
                     let text = if out.json { json.clone() } else { line(event) };
-                    out.line(&text)?;
+                    out.line(&escape::line(&text))?;
                 }
                 present.insert(json);
             }

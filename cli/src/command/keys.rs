@@ -146,7 +146,7 @@ impl Joined {
 #[derive(Debug)]
 enum Answer {
     /// A value or nil.
-    Value,
+    Value { raw: bool },
     /// `OK`, or nil if a condition did not hold.
     Written,
     /// A number to print. With `zero_is_no`, 0 is exit code 1.
@@ -154,7 +154,7 @@ enum Answer {
     /// Milliseconds to live; -1: no expiry; -2: absent.
     TimeToLive,
     /// One value or nil for each of these keys.
-    Values(Vec<OsString>),
+    Values { keys: Vec<OsString>, raw: bool },
     /// A status line.
     Line,
 }
@@ -162,7 +162,7 @@ enum Answer {
 impl Request {
     fn new(command: KeysCommand) -> anyhow::Result<Self> {
         Ok(match command {
-            KeysCommand::Get { key } => Self::of_key(words("GET", [&key]), &key, Answer::Value),
+            KeysCommand::Get { key, raw } => Self::of_key(words("GET", [&key]), &key, Answer::Value { raw }),
             KeysCommand::Set(set) => {
                 let command = set_command(&set, &set_value(&set)?);
                 Self::of_key(command, &set.key, Answer::Written)
@@ -182,7 +182,9 @@ impl Request {
                 command.arg(ttl_ms);
                 Self::of_key(command, &key, Answer::Number { zero_is_no: true })
             }
-            KeysCommand::Mget { keys } => Self::of_keys("MGET", &keys, 1, Answer::Values(keys.clone())),
+            KeysCommand::Mget { keys, raw } => {
+                Self::of_keys("MGET", &keys, 1, Answer::Values { keys: keys.clone(), raw })
+            }
             KeysCommand::Mset { pairs } => {
                 if !pairs.len().is_multiple_of(2) {
                     bail!(
@@ -220,7 +222,7 @@ impl Request {
 
     async fn run(self, router: &mut Router, out: &mut Output) -> anyhow::Result<Exit> {
         match &self.answer {
-            Answer::Value => print_value(self.ask(router).await?, out),
+            Answer::Value { raw } => print_value(self.ask(router).await?, *raw, out),
             Answer::Written => {
                 let written: Option<String> = self.ask(router).await?;
                 let text = if written.is_some() { "OK" } else { "not written: the condition does not hold" };
@@ -233,7 +235,7 @@ impl Request {
                 Ok(Exit::yes(number != 0 || !zero_is_no))
             }
             Answer::TimeToLive => print_ttl(self.ask(router).await?, out),
-            Answer::Values(keys) => print_values(keys, self.ask(router).await?, out),
+            Answer::Values { keys, raw } => print_values(keys, self.ask(router).await?, *raw, out),
             Answer::Line => {
                 let line: String = self.ask(router).await?;
                 out.either(&line, &json!(line))?;
@@ -287,19 +289,26 @@ fn set_command(set: &SetArgs, value: &[u8]) -> Cmd {
     command
 }
 
-fn print_value(value: Option<Vec<u8>>, out: &mut Output) -> anyhow::Result<Exit> {
+fn print_value(value: Option<Vec<u8>>, raw: bool, out: &mut Output) -> anyhow::Result<Exit> {
     match &value {
         _ if out.json => {
             let json = json!({ "value": value.as_deref().map_or(Value::Null, json_bytes) });
             out.line(&json.to_string())?;
         }
-        Some(value) => out.value(value)?,
+        Some(value) if out.is_terminal => out.raw(&[&out.view(raw).text(value), &b"\n"[..]].concat())?,
+        Some(value) => out.raw(value)?,
         None => {}
     }
     Ok(Exit::yes(value.is_some()))
 }
 
-fn print_values(keys: &[OsString], values: Vec<Option<Vec<u8>>>, out: &mut Output) -> anyhow::Result<Exit> {
+fn print_values(
+    keys: &[OsString],
+    values: Vec<Option<Vec<u8>>>,
+    raw: bool,
+    out: &mut Output,
+) -> anyhow::Result<Exit> {
+    let view = out.view(raw || !out.is_terminal);
     let all = values.iter().all(Option::is_some);
     for (key, value) in keys.iter().zip(values) {
         if out.json {
@@ -307,7 +316,7 @@ fn print_values(keys: &[OsString], values: Vec<Option<Vec<u8>>>, out: &mut Outpu
             out.line(&json!({ "key": json_bytes(key.as_encoded_bytes()), "value": value }).to_string())?;
         } else {
             // Print an empty line for an absent key, so that line N belongs to key N.
-            out.raw(&value.unwrap_or_default())?;
+            out.raw(&view.item(&value.unwrap_or_default()))?;
             out.raw(b"\n")?;
         }
     }

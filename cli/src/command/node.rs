@@ -1,7 +1,7 @@
 //! `node` and `logs`: operations on one node, and its log.
 
 use anyhow::bail;
-use caskade_api::{Accepted, RingView, Status, Task, WorkAnswer};
+use caskade_api::{Accepted, RingView, Status, Task, WorkAnswer, escape};
 use caskade_tui::units;
 use redis::cmd;
 
@@ -135,7 +135,7 @@ pub(crate) async fn logs(addr: &Addr, args: &LogsArgs, out: &mut Output) -> anyh
     if out.json {
         out.line(&json)?;
     } else {
-        client.read::<Vec<String>>(&json)?.iter().try_for_each(|line| out.line(line))?;
+        client.read::<Vec<String>>(&json)?.iter().try_for_each(|line| out.line(&escape::line(line)))?;
     }
     out.flush()?;
     Ok(Exit::Done)

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
-use caskade_api::{PlanAnswer, PlanDone, PlanMove, PlanPreview, PlanShare, PlanStatus};
+use caskade_api::{PlanAnswer, PlanDone, PlanMove, PlanPreview, PlanShare, PlanStatus, saved};
 use caskade_tui::units::{self, short};
 
 use crate::args::{PlanArgs, PlanCommand, Throttle};
@@ -43,8 +43,9 @@ pub(crate) async fn run(addr: &Addr, args: &PlanArgs, out: &mut Output) -> anyho
     let plan: PlanPreview = client.read(&json)?;
     if saved.is_some_and(|saved| saved.token != plan.token) {
         anyhow::bail!(
-            "the nodes or their places have changed since the file was written, and the operation would lead \
-             to another plan; nothing was changed; write the file again, and compare"
+            "the file is of another cluster, or the nodes or their places have changed since the file was \
+             written, and the operation would lead to another plan; nothing was changed; write the file \
+             again, and compare"
         );
     }
     if !args.commit {
@@ -73,7 +74,8 @@ pub(crate) async fn run(addr: &Addr, args: &PlanArgs, out: &mut Output) -> anyho
 
 /// Reads a preview that `plan ... --json` wrote.
 fn read(file: &Path) -> anyhow::Result<PlanPreview> {
-    let text = fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+    let text =
+        fs::read(file).and_then(saved::decode).with_context(|| format!("cannot read {}", file.display()))?;
     let saved: PlanPreview = serde_json::from_slice(&text)
         .with_context(|| format!("{} is no plan: write one with plan ... --json", file.display()))?;
     ensure!(

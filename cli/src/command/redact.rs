@@ -22,6 +22,37 @@ const BEFORE_HOST: [&str; 3] = ["dns", "dns4", "dns6"];
 /// Settings that name hosts.
 const HOST_SETTINGS: [&str; 3] = ["advertise", "advertise_clients", "bootstrap"];
 
+/// Texts of events and log lines after which a node of an earlier version, or an event that it stored, may
+/// have a password.
+const BEFORE_PASSWORD: [&str; 5] =
+    [" sent acl setuser ", "log-in failed", "acl setuser modifier", " masterauth ", " requirepass "];
+/// Texts of log lines after which keys or other data of users follow.
+const BEFORE_DATA: [&str; 2] = [BEFORE_KEYS, "a script logs"];
+
+/// Removes the arguments of commands that may have had a password from events and log lines.
+pub(crate) fn remove_passwords(collected: &mut Collected) {
+    let answers = collected.nodes.iter_mut().flat_map(|node| &mut node.answers);
+    for (_, answer) in
+        answers.filter(|(name, _)| name.starts_with("CASK.LOGS") || name.starts_with("CASK.EVENTS"))
+    {
+        for item in answer.as_array_mut().into_iter().flatten() {
+            let text = if item.is_object() { item.get_mut("message") } else { Some(item) };
+            if let Some(Value::String(text)) = text {
+                cut_after(text, &BEFORE_PASSWORD);
+            }
+        }
+    }
+}
+
+/// Leaves out all that follows the first of the marks, which are in lower case.
+fn cut_after(text: &mut String, marks: &[&str]) {
+    let lower = text.to_ascii_lowercase();
+    if let Some(at) = marks.iter().filter_map(|mark| Some(lower.find(mark)? + mark.trim_end().len())).min() {
+        text.truncate(at);
+        text.extend([" ", LEFT_OUT]);
+    }
+}
+
 /// Removes the names from the answers.
 pub(crate) fn redact(collected: &mut Collected) {
     let mut names = Names::of(collected);
@@ -31,7 +62,7 @@ pub(crate) fn redact(collected: &mut Collected) {
         for (question, answer) in &mut node.answers {
             let change: fn(&mut Value) = match question.split(' ').next() {
                 Some("SLOWLOG") => without_arguments,
-                Some("CASK.LOGS") => without_line_about_key,
+                Some("CASK.LOGS") => without_data_of_line,
                 Some("CASK.EVENTS") => without_names_of_event,
                 Some("ACL") => without_patterns,
                 _ => |_| (),
@@ -48,22 +79,31 @@ fn without_arguments(entry: &mut Value) {
     words.skip(1).for_each(|word| *word = LEFT_OUT.into());
 }
 
-fn without_line_about_key(line: &mut Value) {
-    if line.as_str().is_some_and(|line| line.contains("key=") || line.contains("\"key\"")) {
+/// Leaves out a log line about a key. The log also has the events, with their keys and arguments.
+fn without_data_of_line(line: &mut Value) {
+    let Value::String(line) = line else { return };
+    if line.contains("key=") || line.contains("\"key\"") {
         *line = LEFT_OUT.into();
     }
+    // The kind of the event is at the end of the line, which may have been cut.
+    let is_admin = line.contains("user ");
+    without_data(line, is_admin);
 }
 
 fn without_names_of_event(event: &mut Value) {
     let is_admin = event["kind"] == "admin";
-    let Some(Value::String(message)) = event.get_mut("message") else { return };
-    let keys = message.find(BEFORE_KEYS).map(|at| at + BEFORE_KEYS.len());
-    let command = message.find(BEFORE_COMMAND).filter(|_| is_admin).map(|at| at + BEFORE_COMMAND.len());
-    let arguments = command.and_then(|at| Some(at + message.get(at..)?.find(' ')? + 1));
-    if let Some(at) = keys.or(arguments) {
-        message.truncate(at);
-        message.push_str(LEFT_OUT);
+    if let Some(Value::String(message)) = event.get_mut("message") {
+        without_data(message, is_admin);
     }
+}
+
+fn without_data(text: &mut String, is_admin: bool) {
+    let command = text.find(BEFORE_COMMAND).filter(|_| is_admin).map(|at| at + BEFORE_COMMAND.len());
+    if let Some(arguments) = command.and_then(|at| Some(at + text.get(at..)?.find(' ')? + 1)) {
+        text.truncate(arguments);
+        text.push_str(LEFT_OUT);
+    }
+    cut_after(text, &BEFORE_DATA);
 }
 
 /// Removes the patterns of keys and channels from a line of ACL LIST.
@@ -158,6 +198,20 @@ mod tests {
     use super::*;
     use caskade_tui::collected::CollectedNode;
     use serde_json::json;
+
+    #[test]
+    fn passwords_that_earlier_versions_logged_are_left_out() {
+        let sent = "user default at 10.0.0.7:5123 sent ACL SETUSER bob on hunter2";
+        let lines =
+            json!([format!("INFO {sent} kind=\"admin\""), "DEBUG log-in failed user=hunter2", "INFO up"]);
+        let answers = [("CASK.EVENTS 10000", json!([{ "message": sent }])), ("CASK.LOGS 1000", lines)];
+        let answers = answers.map(|(question, answer)| (question.to_owned(), answer)).into();
+        let nodes = vec![CollectedNode { answers, ..CollectedNode::default() }];
+        let mut collected = Collected { nodes, ..Collected::default() };
+        remove_passwords(&mut collected);
+        let text = serde_json::to_string(&collected).unwrap();
+        assert!(!text.contains("hunter2") && text.contains("sent ACL SETUSER") && text.contains("INFO up"));
+    }
 
     #[test]
     fn names_are_replaced_alike_in_all_answers_and_keys_are_left_out() {

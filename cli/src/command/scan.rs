@@ -1,11 +1,13 @@
 //! Prints all keys as a stream: memory holds one answer at a time.
 
+use std::io::{self, Write as _};
+
 use redis::Cmd;
 
 use crate::args::ScanArgs;
 use crate::client::{Addr, Client};
 use crate::exit::Exit;
-use crate::output::{Output, json_bytes};
+use crate::output::{Output, View, count, json_bytes};
 
 /// Prints keys until the node returns cursor 0 or the limit is reached.
 ///
@@ -14,6 +16,7 @@ pub(crate) async fn run(addr: &Addr, scan: &ScanArgs, out: &mut Output) -> anyho
     let mut client = Client::connect(addr).await?;
     let mut left = scan.limit.unwrap_or(u64::MAX);
     let mut cursor = "0".to_owned();
+    let (view, mut quoted) = (out.view(scan.raw), 0);
     while left > 0 {
         let (next, keys): (String, Vec<Vec<u8>>) = client.ask(&step(scan, &cursor)).await?;
         for key in keys {
@@ -21,13 +24,21 @@ pub(crate) async fn run(addr: &Addr, scan: &ScanArgs, out: &mut Output) -> anyho
                 break;
             }
             left -= 1;
-            print_key(&key, out)?;
+            quoted += u64::from(print_key(&key, view, out)?);
         }
         out.flush()?;
         if next == "0" {
             break;
         }
         cursor = next;
+    }
+    if quoted > 0 && view == View::Pipe {
+        let _ = writeln!(
+            io::stderr(),
+            "caskctl: {} keys have line breaks or control characters; they are printed in quotes, with \
+             escapes; --json and --raw print them exactly",
+            count(quoted)
+        );
     }
     Ok(Exit::Done)
 }
@@ -42,10 +53,13 @@ fn step(scan: &ScanArgs, cursor: &str) -> Cmd {
     command
 }
 
-fn print_key(key: &[u8], out: &mut Output) -> std::io::Result<()> {
+/// Prints a key, and returns whether it is in quotes.
+fn print_key(key: &[u8], view: View, out: &mut Output) -> io::Result<bool> {
     if out.json {
-        return out.line(&json_bytes(key).to_string());
+        return out.line(&json_bytes(key).to_string()).map(|()| false);
     }
-    out.raw(key)?;
-    out.raw(b"\n")
+    let shown = view.item(key);
+    out.raw(&shown)?;
+    out.raw(b"\n")?;
+    Ok(shown != key)
 }

@@ -191,7 +191,7 @@ impl Folder {
 
     fn remembered(&self) -> anyhow::Result<Plan> {
         let path = self.path().join(PLAN_FILE);
-        match fs::read(&path) {
+        match fs::read(&path).and_then(caskade_api::saved::decode) {
             Ok(text) => serde_json::from_slice(&text).with_context(|| {
                 format!("{} is damaged; nothing was started; name another directory", path.display())
             }),
