@@ -24,6 +24,9 @@ use parking_lot::Mutex;
 const MAGIC: [u8; 8] = *b"CKADLZ4\x01";
 /// Name of the compression in the description of a backup.
 pub(crate) const COMPRESSION: &str = "lz4";
+/// Name of the marker in a folder of backups. Listings leave it out: the engine makes a snapshot only in a
+/// folder that is empty.
+pub(crate) const OWNER_NAME: &str = "backup-owner";
 /// Bytes of the original file in one block.
 const BLOCK_BYTES: usize = 64 << 10;
 /// Longest block in bytes: LZ4 adds 0.4 % and some bytes to text that it cannot compress.
@@ -113,7 +116,9 @@ impl FileSystem for Compressing {
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
-        self.0.list(directory)
+        let mut names = self.0.list(directory)?;
+        names.retain(|name| name != OWNER_NAME);
+        Ok(names)
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {

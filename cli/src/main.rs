@@ -17,6 +17,7 @@ mod mirror;
 mod output;
 mod partitions;
 mod past;
+mod read_only;
 mod router;
 mod task;
 mod waiting;

@@ -74,6 +74,7 @@ pub mod inspect;
 mod iter;
 mod keydir;
 mod length;
+pub mod listed;
 mod log;
 mod merge;
 mod merge_state;

@@ -39,7 +39,9 @@ pub(crate) enum StoreCommand {
         #[arg(value_name = "FILE_ID")]
         file_id: u64,
     },
-    /// Copy a snapshot into a new store that can be opened.
+    /// Copy a snapshot into a new store that can be opened, and check the copy.
+    ///
+    /// Exit codes: 0 the copy is whole, 1 it has damaged records.
     #[command(after_help = examples!(
         "store restore /backup/db1 /var/lib/restored",
         "store restore /backup/db1 ./restored --json"

@@ -2,7 +2,6 @@
 //! and its report.
 
 use std::fmt::Display;
-use std::io::{self, Write as _};
 
 use anyhow::{bail, ensure};
 use caskade_api::Status;
@@ -13,6 +12,7 @@ use redis::cmd;
 use serde_json::{Map, Value, json};
 
 use super::description::{Description, FORMAT, PartitionState};
+use super::warn;
 use crate::client::{Addr, Client, ClientError};
 use crate::clock::now_ms;
 use crate::command::call::json_of;
@@ -73,6 +73,7 @@ impl Begun {
     }
 
     /// Checks that all `earlier` backups of a place are of this cluster.
+    #[allow(dead_code)]
     pub(super) fn check_cluster(
         &self,
         place: &impl Display,
@@ -145,8 +146,8 @@ pub(super) async fn finish(
 ) -> anyhow::Result<Exit> {
     if let Err(error) = record(addr, description.time_ms()).await {
         // The backup is complete: only alerts about old backups do not know of it.
-        let _ =
-            writeln!(io::stderr(), "caskctl: cannot record the time of this backup in the cluster: {error}");
+        let advice = if error.to_string().contains("NOPERM") { "; allow the user +cask.backup" } else { "" };
+        warn(&format!("cannot record the time of this backup in the cluster: {error}{advice}"));
     }
     print(number, description, copied, removed, out)
 }

@@ -3,19 +3,24 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::bail;
+use anyhow::{Context as _, bail};
+use caskade_engine::error::SnapshotError;
 use caskade_engine::inspect::Sample;
 use caskade_tui::target::TargetArgs;
 use tokio::task::block_in_place;
 
+use super::contents::{self, Checked};
 use super::create::{self, Begun, Contents};
-use super::folder::Folder;
-use super::{listing, restore};
-use crate::args::{BackupCommand, CreateArgs};
+use super::description::Description;
+use super::folder::{DamagedDescription, Folder, Survey};
+use super::newest::Newest;
+use super::purge::{self, purge};
+use super::restore::{self, Opened};
+use super::{listing, warn};
+use crate::args::{BackupCommand, CreateArgs, RestoreArgs};
 use crate::client::Addr;
-use crate::command::store;
+use crate::compressed::file_system;
 use crate::exit::Exit;
-use crate::mirror;
 use crate::output::Output;
 
 /// Runs one command on the backups in a directory.
@@ -27,28 +32,17 @@ pub(super) async fn run(
 ) -> anyhow::Result<Exit> {
     match command {
         BackupCommand::Create(args) => create(&Addr::of(target.read()?).await, path, args, out).await,
-        BackupCommand::Restore(args) => {
-            let folder = Folder::open(path)?;
-            let backup = folder.choose(args.number)?;
-            let (number, description) = (backup.number, &backup.description);
-            let (records, _copy, missing) = block_in_place(|| match args.damaged {
-                true => folder.open_damaged(number, description),
-                false => folder.open_backup(number, description).map(|(records, copy)| (records, copy, 0)),
-            })?;
-            let records = Arc::new((records, args.damaged));
-            let backup = restore::Opened { number, description, records, missing, notes: Vec::new() };
-            restore::run(&Addr::of(target.read()?).await, backup, args, out).await
+        BackupCommand::Restore(args) => restore(&Addr::of(target.read()?).await, path, args, out).await,
+        BackupCommand::List { .. } => {
+            let survey = Folder::open(path)?.survey()?;
+            listing::print(&survey.complete, &survey.damaged, out)
         }
-        BackupCommand::List { .. } => listing::print(&Folder::open(path)?.list()?, &[], out),
-        BackupCommand::Verify { number, sample, .. } => block_in_place(|| {
-            let backup = Folder::open(path)?.choose(*number)?;
+        BackupCommand::Verify { number, sample, .. } => {
             let sample = Sample { percent: *sample, seed: rand::random() };
-            let exit = store::verify(&backup.path, backup.description.keys, sample, out)?;
-            out.flush()?;
-            Ok(exit)
-        }),
+            block_in_place(|| verify(&Folder::open(path)?, *number, sample))?.print(out)
+        }
         BackupCommand::Purge { keep, .. } => {
-            listing::print_removed(&block_in_place(|| Folder::open(path)?.purge(*keep as usize))?, out)
+            listing::print_removed(&block_in_place(|| purge(&Folder::lock(path)?, *keep as usize))?, out)
         }
         BackupCommand::Upload { .. } | BackupCommand::Download { .. } => {
             bail!("a transfer needs a place in an object store")
@@ -57,14 +51,115 @@ pub(super) async fn run(
 }
 
 async fn create(addr: &Addr, path: &Path, args: &CreateArgs, out: &mut Output) -> anyhow::Result<Exit> {
-    let folder = Folder::create(path)?;
     let begun = Begun::at(addr).await?;
-    let earlier = folder.list()?;
-    begun.check_cluster(&path.display(), &earlier)?;
-    let records = block_in_place(|| folder.open_records())?;
-    let updated = mirror::update(addr, "backup", &records, args.rate.bytes_per_s).await?;
-    let description = begun.describe(addr, Contents::of(&records), &updated, &earlier).await?;
-    let number = block_in_place(|| folder.add(&records, &description))?;
-    let removed = args.keep.map_or(Ok(Vec::new()), |keep| folder.purge(keep as usize))?;
-    create::finish(addr, number, &description, updated.copied, &removed, out).await
+    let folder = Folder::create(path)?;
+    let survey = folder.survey()?;
+    folder.check_cluster(&survey, &begun.status.cluster_id)?;
+    let mut newest = block_in_place(|| Newest::open(&folder, &begun.status, &survey.complete))?;
+    let mut is_first_attempt = true;
+    let (number, description, copied) = loop {
+        let updated = newest.update(addr, &begun.status, args.rate.bytes_per_s).await?;
+        let description =
+            begun.describe(addr, Contents::of(&newest.store), &updated, &survey.complete).await?;
+        match block_in_place(|| add(&folder, &survey, &newest, &description))? {
+            Ok(number) => break (number, description, updated.copied),
+            Err(damage) if is_first_attempt => {
+                warn(&format!(
+                    "the records of earlier backups are damaged ({damage}); copying all keys again"
+                ));
+                (newest, is_first_attempt) = (block_in_place(|| newest.clear())?, false);
+            }
+            Err(damage) => bail!("the new files are damaged ({damage}); no backup was made; check the disk"),
+        }
+    };
+    drop(newest);
+    let removed = block_in_place(|| args.keep.map_or(Ok(Vec::new()), |keep| purge(&folder, keep as usize)));
+    let removed = removed.with_context(|| format!("backup {number} is complete, but older ones stay"))?;
+    create::finish(addr, number, &description, copied, &removed, out).await
+}
+
+/// Makes a backup of the newest records, and checks it. Returns its number or, inside `Ok`, the damage for
+/// which it was removed again.
+fn add(
+    folder: &Folder,
+    survey: &Survey,
+    newest: &Newest,
+    description: &Description,
+) -> anyhow::Result<Result<u32, String>> {
+    // If a data file is lost, its hint names the keys that it had.
+    newest.store.write_all_hints()?;
+    let new = folder.begin(survey, description)?;
+    let checked = match newest.store.snapshot(&new.path) {
+        Err(damage @ SnapshotError::Unreadable { .. }) => Checked::damaged(&damage),
+        Err(error) => return Err(error.into()),
+        Ok(_) => contents::check(&file_system(), &new.path, description, Sample::default())?,
+    };
+    if let Err(damage) = checked.whole() {
+        purge::remove(folder, new.number, None)?;
+        return Ok(Err(damage.to_string()));
+    }
+    folder.complete_checked(&new, description)?;
+    Ok(Ok(new.number))
+}
+
+fn verify(folder: &Folder, number: Option<u32>, sample: Sample) -> anyhow::Result<Checked> {
+    match folder.choose(number) {
+        Ok(backup) => contents::check(&file_system(), &backup.path, &backup.description, sample),
+        Err(error) => Ok(Checked::damaged(&error.downcast::<DamagedDescription>()?)),
+    }
+}
+
+async fn restore(addr: &Addr, path: &Path, args: &RestoreArgs, out: &mut Output) -> anyhow::Result<Exit> {
+    let folder = Folder::open(path)?;
+    let backup = match folder.choose(args.number) {
+        Ok(backup) => backup,
+        Err(error) => {
+            let damaged: DamagedDescription = error.downcast()?;
+            if !args.damaged {
+                bail!("{damaged}, or restore the files of this one with --damaged; nothing was written");
+            }
+            return restore_undescribed(addr, &folder, damaged.number, args, out).await;
+        }
+    };
+    let (number, description) = (backup.number, &backup.description);
+    let mut opened =
+        block_in_place(|| contents::open(&file_system(), &backup.path, number, description, args.damaged))?;
+    if opened.missing > 0 {
+        let complete = folder.survey()?.complete;
+        let is_older = |other: &Description| other.order_ms() < description.order_ms();
+        let older =
+            complete.iter().rfind(|(_, other)| other.cluster_id == description.cluster_id && is_older(other));
+        opened.notes.extend(older.map(|(older, _)| {
+            format!(
+                "a restore of backup {older} without --replace adds the other keys as they were then, also \
+                 those that were deleted since"
+            )
+        }));
+    }
+    restore::run(addr, opened, args, out).await
+}
+
+/// Restores a backup whose description is damaged. Without digests, only whole files prove that no record is
+/// outdated.
+async fn restore_undescribed(
+    addr: &Addr,
+    folder: &Folder,
+    number: u32,
+    args: &RestoreArgs,
+    out: &mut Output,
+) -> anyhow::Result<Exit> {
+    let _held = folder.hold(number)?;
+    let checked = block_in_place(|| {
+        contents::check_files(&file_system(), &folder.snapshot(number), Sample::default())
+    })?;
+    let store = checked.whole().with_context(|| {
+        format!(
+            "description and files of backup {number} are damaged; nothing was written; use another backup"
+        )
+    })?;
+    let note = "the files of the backup are whole, but its description is damaged and does not confirm them";
+    let description = &Description::default();
+    let opened =
+        Opened { number, description, records: Arc::new(store), missing: 0, notes: vec![note.to_owned()] };
+    restore::run(addr, opened, args, out).await
 }

@@ -1,55 +1,77 @@
-//! The directory of a cluster's backups.
+//! The directory of a cluster's backups, which may have other files too.
 //!
 //! ```text
 //! records/   a store with the newest records; the next backup continues it
 //! 7/         backup 7: a snapshot of that store, which shares its files, compressed, by hard links
 //! 7.json     its description, written last: without it, backup 7 is not complete
 //! ```
+//!
+//! A name alone proves nothing: see [`super::owner`]. One command at a time changes the directory, and none
+//! removes a backup that another one reads. Both are locks on folders, so a reader creates no file.
 
-use std::fs::{self, DirBuilder};
-use std::io::{self, Write as _};
+use std::collections::BTreeSet;
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, ensure};
-use caskade_engine::inspect::{InspectOptions, inspect_on};
-use caskade_engine::replicated::Store;
-use caskade_engine::slots::all_partitions;
-use caskade_engine::snapshot::{restore_on, restore_readable};
-use caskade_engine::{Options, SyncPolicy};
-use tempfile::{NamedTempFile, TempDir};
+use anyhow::{Context as _, bail, ensure};
+use caskade_engine::inspect::Sample;
+use caskade_engine::listed::snapshot_files;
 
-use super::description::{Description, sort_by_time};
+use super::description::{Description, is_sealed, sort_by_time};
+use super::owner::{Owner, is_real_folder, is_taken, read_document, write_document};
+use super::sums::Sums;
+use super::{contents, warn};
 use crate::compressed::file_system;
 
-const RECORDS: &str = "records";
-/// Bytes of records that are read together.
-const PAGE_BYTES: u64 = 1 << 20;
+/// A directory with backups.
+pub(super) struct Folder {
+    pub(super) path: PathBuf,
+    /// The lock of a command that changes it.
+    _lock: Option<File>,
+}
 
-/// A complete backup in a directory.
+/// The backups in a directory.
+#[derive(Default)]
+pub(super) struct Survey {
+    /// Those with a whole description, the newest last.
+    pub(super) complete: Vec<(u32, Description)>,
+    /// Those with a damaged description, and the damage.
+    pub(super) damaged: Vec<(u32, String)>,
+    /// Those with our marker and without a description.
+    pub(super) incomplete: Vec<(u32, Owner)>,
+}
+
+/// Error of a backup whose description is damaged.
+#[derive(Debug, thiserror::Error)]
+#[error("backup {number} has a damaged description ({reason}); name another backup by its number")]
+pub(super) struct DamagedDescription {
+    pub(super) number: u32,
+    reason: String,
+}
+
+/// A complete backup in a directory. No purge removes it while this value exists.
 pub(super) struct Backup {
     pub(super) number: u32,
     pub(super) description: Description,
     /// The folder with its files.
     pub(super) path: PathBuf,
+    _lock: Option<File>,
 }
 
 impl Backup {
     /// Reads all files, and compares them with the description.
     ///
     /// # Errors
-    /// The backup is damaged.
+    /// The backup is damaged, or cannot be read.
     pub(super) fn check(&self) -> anyhow::Result<()> {
-        let all = InspectOptions { verify: true, ..InspectOptions::default() };
-        ensure!(!inspect_on(&file_system(), &self.path, &all)?.is_damaged(), "the backup is damaged");
-        Ok(())
+        check(&self.path, &self.description).with_context(|| format!("backup {} is damaged", self.number))
     }
 
     /// Returns the names of its files, in order.
     pub(super) fn files(&self) -> anyhow::Result<Vec<String>> {
-        let mut names = file_system().list(&self.path)?;
-        names.sort_unstable();
-        Ok(names)
+        files_of(&self.path)
     }
 }
 
@@ -63,199 +85,254 @@ pub(super) struct Receiving {
     pub(super) is_complete: bool,
 }
 
-/// A directory with backups.
-pub(super) struct Folder(PathBuf);
-
 impl Folder {
-    /// Opens a directory, which must exist.
+    /// Opens a directory, which must exist, to read it.
     pub(super) fn open(path: &Path) -> anyhow::Result<Self> {
         fs::read_dir(path).with_context(|| format!("cannot read {}", path.display()))?;
-        Ok(Self(path.to_owned()))
+        Ok(Self { path: path.to_owned(), _lock: None })
     }
 
-    /// Opens a directory, or creates it for this user only.
+    /// Opens a directory, which must exist, to change it.
+    ///
+    /// # Errors
+    /// Another command changes it.
+    pub(super) fn lock(path: &Path) -> anyhow::Result<Self> {
+        let folder = Self::open(path)?;
+        let lock = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
+        match lock.try_lock() {
+            Ok(()) => Ok(Self { _lock: Some(lock), ..folder }),
+            Err(TryLockError::WouldBlock) => bail!(
+                "another `caskctl backup` is changing {}; nothing was changed; repeat the command after its end",
+                path.display()
+            ),
+            Err(error) => Err(error).with_context(|| format!("cannot lock {}", path.display())),
+        }
+    }
+
+    /// Opens a directory like [`Folder::lock`], or creates it for this user only.
     pub(super) fn create(path: &Path) -> anyhow::Result<Self> {
         let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
         created.with_context(|| format!("cannot create {}", path.display()))?;
-        Self::open(path)
+        Self::lock(path)
     }
 
-    /// Returns the complete backups, by number.
-    pub(super) fn list(&self) -> anyhow::Result<Vec<(u32, Description)>> {
-        let mut found = Vec::new();
-        for entry in fs::read_dir(&self.0)? {
-            let name = entry?.file_name();
-            let number = name.to_str().and_then(|name| name.strip_suffix(".json")?.parse().ok());
-            if let Some(number) = number {
-                found.push((number, self.describe(number)?));
+    /// Returns all backups. Ignores everything else in the directory.
+    pub(super) fn survey(&self) -> anyhow::Result<Survey> {
+        let mut numbers = BTreeSet::new();
+        for entry in fs::read_dir(&self.path)? {
+            numbers.extend(entry?.file_name().to_str().and_then(number_in));
+        }
+        let mut survey = Survey::default();
+        for number in numbers {
+            match self.describe(number) {
+                Ok(Some(description)) => survey.complete.push((number, description)),
+                Ok(None) => survey.incomplete.extend(self.owner(number).map(|owner| (number, owner))),
+                Err(damaged) => survey.damaged.push((number, damaged.reason)),
             }
         }
-        sort_by_time(&mut found, |(number, description)| (*number, description));
-        Ok(found)
+        sort_by_time(&mut survey.complete, |(number, description)| (*number, description));
+        Ok(survey)
+    }
+
+    /// Returns the description of a backup; `None` if there is no such file, or a foreign one.
+    fn describe(&self, number: u32) -> Result<Option<Description>, DamagedDescription> {
+        let path = self.description(number);
+        let (error, is_ours) = match read_document(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => (error.into(), path.is_file() && self.snapshot(number).is_dir()),
+            Ok(text) => match Description::decode(&text) {
+                Ok(description) => return Ok(Some(description)),
+                Err(error) => (error, is_sealed(&text) || self.looks_like_a_backup(number, &text)),
+            },
+        };
+        let reason = format!("{}: {error:#}", path.display());
+        if is_ours || self.owner(number).is_some() {
+            Err(DamagedDescription { number, reason })
+        } else {
+            Ok(None)
+        }
+    }
+
+    /// Returns whether a text may be the damaged description of a backup of release 8164da6, which has no
+    /// marker. That suffices to report the backup, and never to remove it.
+    fn looks_like_a_backup(&self, number: u32, text: &[u8]) -> bool {
+        let json = serde_json::from_slice::<serde_json::Value>(text);
+        let is_other = json.is_ok_and(|json| json["partitions"].is_null() && json["cluster_id"].is_null());
+        !is_other && snapshot_files(&*file_system(), &self.snapshot(number)).is_ok()
+    }
+
+    /// Returns the marker of a folder that we made for the backup of this number.
+    pub(super) fn owner(&self, number: u32) -> Option<Owner> {
+        let path = self.snapshot(number);
+        Owner::read(&path).filter(|owner| owner.number == Some(number) && is_real_folder(&path))
     }
 
     /// Returns a backup: the one of this number, or the newest.
+    ///
+    /// # Errors
+    /// There is none, or it has a [`DamagedDescription`].
     pub(super) fn choose(&self, number: Option<u32>) -> anyhow::Result<Backup> {
-        let (number, description) = match number {
-            Some(number) => (number, self.describe(number)?),
-            None => self.list()?.pop().with_context(|| {
-                format!("{} has no backup; `caskctl backup create` makes one", self.0.display())
-            })?,
-        };
-        Ok(Backup { number, description, path: self.snapshot(number) })
+        let number = number.map_or_else(|| self.newest(), Ok)?;
+        let _lock = self.hold(number)?;
+        let description = self.describe(number)?.with_context(|| {
+            format!("{} has no backup {number}; `caskctl backup list` shows its backups", self.path.display())
+        })?;
+        Ok(Backup { number, description, path: self.snapshot(number), _lock })
     }
 
-    fn describe(&self, number: u32) -> anyhow::Result<Description> {
-        let path = self.description(number);
-        let text = fs::read(&path)
-            .with_context(|| format!("there is no backup {number}: cannot read {}", path.display()))?;
-        Description::decode(&text).with_context(|| format!("cannot use {}", path.display()))
-    }
-
-    /// Makes a folder for a backup that has this number elsewhere.
-    pub(super) fn receive(&self, number: u32, description: &Description) -> anyhow::Result<Receiving> {
-        let is_complete = self.description(number).exists();
-        ensure!(
-            !is_complete || self.describe(number)?.identity() == description.identity(),
-            "the directory has a backup {number} already"
-        );
+    /// Keeps purges from removing a backup, until the returned value is dropped.
+    pub(super) fn hold(&self, number: u32) -> anyhow::Result<Option<File>> {
         let path = self.snapshot(number);
-        fs::create_dir_all(&path).with_context(|| format!("cannot create {}", path.display()))?;
-        Ok(Receiving { number, path, is_complete })
+        let folder = path.is_dir().then(|| File::open(&path).ok()).flatten();
+        let locked = folder.as_ref().map(File::try_lock_shared);
+        ensure!(
+            !matches!(locked, Some(Err(TryLockError::WouldBlock))),
+            "a purge is removing backup {number}"
+        );
+        Ok(folder)
     }
 
-    /// Completes a backup whose files are written and synced.
+    /// Returns the number of the newest backup. One with a damaged description counts, if it may be that.
+    fn newest(&self) -> anyhow::Result<u32> {
+        let Survey { complete, damaged, incomplete } = self.survey()?;
+        let shown = self.path.display();
+        let newest = complete.last().map(|(number, description)| (description.order_ms(), *number));
+        let may_be_newer = |number: &u32| match self.owner(*number) {
+            Some(owner) => Some((owner.order_ms, *number)) > newest,
+            // Release 8164da6 numbers the backups that it makes in the order of their time.
+            None => newest.is_none_or(|(_, newest)| *number > newest),
+        };
+        if let Some(number) = damaged.iter().map(|(number, _)| *number).rfind(may_be_newer) {
+            return Ok(number);
+        }
+        let (number, chosen) = complete
+            .last()
+            .with_context(|| format!("{shown} has no backup; `caskctl backup create` makes one"))?;
+        ensure!(
+            complete.iter().all(|(_, other)| other.cluster_id == chosen.cluster_id),
+            "{shown} has backups of several clusters; name one by its number"
+        );
+        for (older, reason) in damaged {
+            warn(&format!("the older backup {older} has a damaged description ({reason})"));
+        }
+        for (newer, _) in incomplete.iter().filter(|(_, owner)| owner.order_ms > chosen.order_ms()) {
+            warn(&format!("backup {newer} is not complete; backup {number} is the newest complete one"));
+        }
+        Ok(*number)
+    }
+
+    /// Checks that no backup is of another cluster than this one.
+    pub(super) fn check_cluster(&self, survey: &Survey, cluster_id: &str) -> anyhow::Result<()> {
+        let complete = survey.complete.iter().map(|(number, it)| (*number, it.cluster_id.clone()));
+        let marked = |(number, _): &(u32, String)| Some((*number, self.owner(*number)?.cluster_id));
+        let mut all = survey.damaged.iter().filter_map(marked).chain(complete);
+        match all.rfind(|(_, other)| other != cluster_id) {
+            None => Ok(()),
+            Some((number, other)) => bail!(
+                "backup {number} in {} is of another cluster ({other}, this one is {cluster_id}); nothing was \
+                 copied; use a directory for each cluster",
+                self.path.display()
+            ),
+        }
+    }
+
+    /// Returns the folder for a backup that has the number `wished` elsewhere. It gets another number if that
+    /// one is taken.
+    ///
+    /// # Errors
+    /// The directory has backups of another cluster.
+    pub(super) fn receive(&self, wished: u32, description: &Description) -> anyhow::Result<Receiving> {
+        let (survey, identity) = (self.survey()?, description.identity());
+        self.check_cluster(&survey, &description.cluster_id)?;
+        let found = |number, is_complete| Receiving { number, path: self.snapshot(number), is_complete };
+        for (number, other) in survey.complete.iter().filter(|(_, other)| other.identity() == identity) {
+            if other == description && check(&self.snapshot(*number), other).is_ok() {
+                return Ok(found(*number, true));
+            }
+        }
+        match survey.incomplete.iter().find(|(_, owner)| owner.identity == identity) {
+            Some((number, _)) => Ok(found(*number, false)),
+            None if self.is_free(wished) => self.begin_as(wished, description),
+            None => self.begin(&survey, description),
+        }
+    }
+
+    /// Makes the empty folder of a new backup, with the next free number.
+    pub(super) fn begin(&self, survey: &Survey, description: &Description) -> anyhow::Result<Receiving> {
+        let complete = survey.complete.iter().map(|(number, _)| *number);
+        let damaged = survey.damaged.iter().map(|(number, _)| *number);
+        let highest =
+            complete.chain(damaged).chain(survey.incomplete.iter().map(|(number, _)| *number)).max();
+        let number = (highest.unwrap_or(0)..=u32::MAX).skip(1).find(|number| self.is_free(*number));
+        self.begin_as(number.context("no number is left for a backup; use another directory")?, description)
+    }
+
+    fn begin_as(&self, number: u32, description: &Description) -> anyhow::Result<Receiving> {
+        let path = self.snapshot(number);
+        Owner::of(number, description).create(&path)?;
+        Ok(Receiving { number, path, is_complete: false })
+    }
+
+    fn is_free(&self, number: u32) -> bool {
+        !is_taken(&self.snapshot(number)) && !is_taken(&self.description(number))
+    }
+
+    /// Checks a backup whose files are written and synced, and completes it.
+    ///
+    /// # Errors
+    /// It is damaged, or the disk failed. It stays incomplete.
     pub(super) fn complete(&self, received: &Receiving, description: &Description) -> anyhow::Result<()> {
-        fs::File::open(&received.path)?.sync_all()?;
-        self.describe_as(received.number, description)
-    }
-
-    /// Opens the store with the newest records. A damaged one is removed: the backup then copies everything.
-    pub(super) fn open_records(&self) -> anyhow::Result<Store> {
-        let path = self.0.join(RECORDS);
-        if path.exists() && !is_sound(&path)? {
-            fs::remove_dir_all(&path).with_context(|| format!("cannot remove {}", path.display()))?;
+        if received.is_complete {
+            return Ok(());
         }
-        Ok(Store::open_on(file_system(), Options { sync: SyncPolicy::Never, ..Options::new(&path) })?.0)
+        check(&received.path, description).context("the backup is damaged, and was not completed")?;
+        self.complete_checked(received, description)
     }
 
-    /// Makes a backup of the present content of `records`, and returns its number.
-    pub(super) fn add(&self, records: &Store, description: &Description) -> anyhow::Result<u32> {
-        let number = self.numbers()?.into_iter().max().unwrap_or(0) + 1;
-        records.snapshot(&self.snapshot(number))?;
-        self.describe_as(number, description)?;
-        Ok(number)
-    }
-
-    /// Completes a backup whose snapshot is complete.
-    fn describe_as(&self, number: u32, description: &Description) -> anyhow::Result<()> {
-        let mut file = NamedTempFile::new_in(&self.0)?;
-        file.write_all(&description.encode()?)?;
-        file.as_file().sync_all()?;
-        file.persist(self.description(number))?;
-        fs::File::open(&self.0)?.sync_all()?;
-        Ok(())
-    }
-
-    /// Returns the numbers of all backups, complete or not.
-    fn numbers(&self) -> io::Result<Vec<u32>> {
-        let names = fs::read_dir(&self.0)?.map(|entry| Ok(entry?.file_name()));
-        let names = names.collect::<io::Result<Vec<_>>>()?;
-        Ok(names.iter().filter_map(|name| name.to_str()?.trim_end_matches(".json").parse().ok()).collect())
-    }
-
-    /// Opens the records of a backup. Those of an older one are copied first, into a directory that is
-    /// removed with the returned guard: a store writes to its files, which backups share.
-    pub(super) fn open_backup(
+    /// Completes a backup that has passed [`contents::check`].
+    pub(super) fn complete_checked(
         &self,
-        number: u32,
+        received: &Receiving,
         description: &Description,
-    ) -> anyhow::Result<(Store, Option<TempDir>)> {
-        let newest = self.0.join(RECORDS);
-        if newest.exists() && is_sound(&newest)? {
-            let (records, _) = Store::open_on(file_system(), Options::new(newest))?;
-            if description.has_the_keys_of(&records) {
-                return Ok((records, None));
-            }
-        }
-        let copy = TempDir::with_prefix_in("restoring-", &self.0)?;
-        let damaged = "the backup is damaged; nothing was written; `caskctl backup verify` names the places, \
-                       and --damaged restores the other keys";
-        restore_on(&file_system(), &self.snapshot(number), copy.path()).context(damaged)?;
-        ensure!(is_sound(copy.path())?, damaged);
-        let (records, _) = Store::open(Options::new(copy.path()))?;
-        ensure!(description.has_the_keys_of(&records), damaged);
-        Ok((records, Some(copy)))
-    }
-
-    /// Opens what is left of a damaged backup, like [`Folder::open_backup`]. Returns the number of missing
-    /// keys, too.
-    pub(super) fn open_damaged(
-        &self,
-        number: u32,
-        description: &Description,
-    ) -> anyhow::Result<(Store, Option<TempDir>, u64)> {
-        let copy = TempDir::with_prefix_in("restoring-", &self.0)?;
-        restore_readable(&file_system(), &self.snapshot(number), copy.path())?;
-        let (records, _) = Store::open(Options::new(copy.path()))?;
-        let mut keys = 0;
-        for partition in all_partitions() {
-            let mut after = Some(0);
-            while let Some(from) = after {
-                let (page, _) = records.readable_changes(partition, from, PAGE_BYTES);
-                keys += page.records.iter().filter(|record| record.value.is_some()).count() as u64;
-                after = page.more.then_some(page.up_to);
-            }
-        }
-        Ok((records, Some(copy), description.keys.saturating_sub(keys)))
-    }
-
-    /// Removes all backups but the newest `keep`, and what incomplete ones left. Returns their numbers.
-    pub(super) fn purge(&self, keep: usize) -> anyhow::Result<Vec<u32>> {
-        let complete: Vec<u32> = self.list()?.into_iter().map(|(number, _)| number).collect();
-        let kept = complete.get(complete.len().saturating_sub(keep)..).unwrap_or_default();
-        let mut removed: Vec<u32> =
-            self.numbers()?.into_iter().filter(|number| !kept.contains(number)).collect();
-        removed.sort_unstable();
-        removed.dedup();
-        for number in &removed {
-            // The description first: without it, the rest is no backup.
-            for removal in
-                [fs::remove_file(self.description(*number)), fs::remove_dir_all(self.snapshot(*number))]
-            {
-                if let Err(error) = removal
-                    && error.kind() != io::ErrorKind::NotFound
-                {
-                    return Err(error).with_context(|| format!("cannot remove backup {number}"));
-                }
-            }
-        }
-        Ok(removed)
+    ) -> anyhow::Result<()> {
+        let Receiving { number, path, .. } = received;
+        let files = Sums::default().of(path, &files_of(path)?)?;
+        Owner { files, ..Owner::of(*number, description) }.write(path)?;
+        let described = self.description(*number);
+        ensure!(
+            !is_taken(&described),
+            "another program has created {}; repeat the command",
+            described.display()
+        );
+        write_document(path, &described, &description.encode()?)
     }
 
     /// Returns the path of a backup's snapshot.
     pub(super) fn snapshot(&self, number: u32) -> PathBuf {
-        self.0.join(number.to_string())
+        self.path.join(number.to_string())
     }
 
-    fn description(&self, number: u32) -> PathBuf {
-        self.0.join(format!("{number}.json"))
-    }
-}
-
-impl Description {
-    /// Returns whether a store has exactly the keys and versions of this backup.
-    fn has_the_keys_of(&self, records: &Store) -> bool {
-        let digests = all_partitions().map(|partition| records.partition_stats(partition).digest);
-        digests.eq(self.partitions.iter().map(|state| state.digest))
+    /// Returns the path of a backup's description.
+    pub(super) fn description(&self, number: u32) -> PathBuf {
+        self.path.join(format!("{number}.json"))
     }
 }
 
-/// Returns whether every record of a store has a valid checksum.
-fn is_sound(path: &Path) -> anyhow::Result<bool> {
-    // Opening cuts off the torn tail of an interrupted backup, but it trusts hint files.
-    let (store, recovery) = Store::open_on(file_system(), Options::new(path))?;
-    store.close()?;
-    let all = InspectOptions { verify: true, ..InspectOptions::default() };
-    Ok(!recovery.is_damaged() && !inspect_on(&file_system(), path, &all)?.is_damaged())
+/// Checks all files of a backup.
+pub(super) fn check(path: &Path, description: &Description) -> anyhow::Result<()> {
+    contents::check(&file_system(), path, description, Sample::default())?.whole().map(drop)
+}
+
+/// Returns the names of the files that a snapshot has, in order.
+pub(super) fn files_of(path: &Path) -> anyhow::Result<Vec<String>> {
+    let mut names = snapshot_files(&*file_system(), path)?;
+    names.retain(|name| path.join(name).exists());
+    names.sort_unstable();
+    Ok(names)
+}
+
+/// Returns the number in a name such as `7` or `7.json`; `None` for any other spelling, such as `07`.
+fn number_in(name: &str) -> Option<u32> {
+    let digits = name.strip_suffix(".json").unwrap_or(name);
+    digits.parse().ok().filter(|number: &u32| number.to_string() == digits)
 }

@@ -1,13 +1,20 @@
 //! Backups of a whole cluster, in a directory on this machine or in an object store.
 
 mod bucket;
+mod contents;
 mod create;
 mod description;
 mod directory;
 mod folder;
 mod listing;
+mod newest;
+mod owner;
+mod purge;
 mod remote;
 mod restore;
+mod sums;
+
+use std::io::{self, Write as _};
 
 use caskade_tui::target::TargetArgs;
 
@@ -25,4 +32,10 @@ pub(crate) async fn run(
         Place::Directory(path) => directory::run(&path, command, target, out).await,
         Place::Bucket(url) => remote::run(&url, command, target, out).await,
     }
+}
+
+/// Prints a warning on standard error.
+fn warn(text: &str) {
+    // A closed standard error does not change the result.
+    let _ = writeln!(io::stderr(), "caskctl: {text}");
 }

@@ -7,10 +7,8 @@ use std::collections::HashMap;
 use std::ffi::OsString;
 use std::sync::Arc;
 
-use anyhow::Context as _;
 use caskade_api::glob;
 use caskade_engine::options::Budget;
-use caskade_engine::replicated::Store;
 use caskade_engine::slots::{Partition, is_reserved};
 use caskade_engine::{ContentSum, Record};
 use serde_json::json;
@@ -32,9 +30,6 @@ const CONNECTIONS: usize = 8;
 /// Bytes of records that are sent together.
 pub(super) const BATCH_BYTES: u64 = 256 << 10;
 
-const DAMAGED: &str = "the backup is damaged; the keys before this place are written; --damaged restores the \
-                       other ones, too";
-
 /// The pages of a partition. Each call of `next` may block.
 pub(super) type Pages<'a> = Box<dyn Iterator<Item = anyhow::Result<Vec<Record>>> + Send + 'a>;
 
@@ -43,22 +38,6 @@ pub(super) trait Records: Send + Sync {
     /// Returns the live records of a partition, each key once, in pages of about [`BATCH_BYTES`]. May block.
     /// A restore calls it up to three times for each partition.
     fn pages(&self, partition: Partition) -> Pages<'_>;
-}
-
-impl Records for (Store, bool) {
-    fn pages(&self, partition: Partition) -> Pages<'_> {
-        let mut after = Some(0);
-        Box::new(std::iter::from_fn(move || {
-            let page = match self.1 {
-                true => Ok(self.0.readable_changes(partition, after.take()?, BATCH_BYTES).0),
-                false => self.0.changes(partition, after.take()?, BATCH_BYTES).context(DAMAGED),
-            };
-            Some(page.map(|page| {
-                after = page.more.then_some(page.up_to);
-                page.records
-            }))
-        }))
-    }
 }
 
 /// A backup that was checked, and is ready to be restored.

@@ -7,9 +7,9 @@ use std::path::Path;
 use caskade_engine::inspect::{Damage, DamagedKey, Dumped, DumpedRecord, dump_on};
 use serde_json::{Value, json};
 
-use crate::compressed::file_system;
 use crate::exit::Exit;
 use crate::output::{Output, json_bytes};
+use crate::read_only::file_system;
 
 /// Prints everything in the file. Returns [`Exit::No`] if a part of it is damaged.
 pub(super) fn run(store: &Path, file_id: u64, out: &mut Output) -> anyhow::Result<Exit> {

@@ -4,49 +4,49 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::bail;
 use caskade_engine::inspect::{
-    Damage, DataFileKind, FileInspection, HintState, InspectOptions, Inspection, RecordStats, Sample,
-    inspect_on,
+    Damage, DataFileKind, FileInspection, HintState, InspectError, InspectOptions, Inspection, RecordStats,
+    Sample, inspect_on,
 };
 use caskade_engine::task::Progress;
+use caskade_engine::testing::FileSystem;
 use caskade_tui::units;
 use serde_json::{Value, json};
 
 use super::{dump, watched};
-use crate::compressed::file_system;
 use crate::exit::Exit;
 use crate::output::{Output, count, table};
+use crate::read_only;
 
 /// Maximum number of damaged ranges in text output, and of keys per range; JSON has more.
 const SHOWN_MAX: usize = 20;
 
-/// Prints the contents of the store. Returns [`Exit::No`] if something is damaged, or if it has another
-/// number of `keys`. `verified`: the data files to read as a whole.
-pub(super) fn run(
-    store: &Path,
-    verified: Option<Sample>,
-    keys: Option<u64>,
-    out: &mut Output,
-) -> anyhow::Result<Exit> {
-    let progress = Arc::new(Progress::default());
-    let (verify, sample) = (verified.is_some(), verified.unwrap_or_default());
-    let options = InspectOptions { verify, sample, progress: progress.clone() };
-    let what = if verify { "verify" } else { "inspect" };
-    let inspection = watched(what, &progress, || inspect_on(&file_system(), store, &options))?;
+/// Prints the contents of the store. Returns [`Exit::No`] if something is damaged.
+pub(super) fn run(store: &Path, verify: bool, out: &mut Output) -> anyhow::Result<Exit> {
+    let inspection = read(&read_only::file_system(), store, verify.then(Sample::default))?;
     if out.json {
         out.line(&json_of(&inspection).to_string())?;
     } else {
         out.line(text(&inspection, verify).trim_end())?;
     }
-    let found = inspection.totals.live_records;
-    if let Some(keys) = keys.filter(|keys| *keys != found && !inspection.is_damaged()) {
-        bail!("{} has {} keys instead of {}", store.display(), count(found), count(keys));
-    }
     Ok(Exit::yes(!inspection.is_damaged()))
 }
 
-fn text(found: &Inspection, verify: bool) -> String {
+/// Inspects a store, with a progress bar. `verified`: the data files to read as a whole.
+pub(crate) fn read(
+    files: &Arc<dyn FileSystem>,
+    store: &Path,
+    verified: Option<Sample>,
+) -> Result<Inspection, InspectError> {
+    let progress = Arc::new(Progress::default());
+    let (verify, sample) = (verified.is_some(), verified.unwrap_or_default());
+    let options = InspectOptions { verify, sample, progress: progress.clone() };
+    let what = if verify { "verify" } else { "inspect" };
+    watched(what, &progress, || inspect_on(files, store, &options))
+}
+
+/// Returns an inspection as lines of text.
+pub(crate) fn text(found: &Inspection, verify: bool) -> String {
     let mut text = String::new();
     let mut field = |name: &str, value: String| {
         // Writing to a string cannot fail.
@@ -183,7 +183,8 @@ fn damage_line(damage: &Damage) -> String {
     line
 }
 
-fn json_of(found: &Inspection) -> Value {
+/// Returns an inspection as JSON.
+pub(crate) fn json_of(found: &Inspection) -> Value {
     json!({
         "path": found.path.to_string_lossy(),
         "snapshot": found.snapshot,

@@ -1,9 +1,9 @@
 //! Commands on the files of a store that no process has open, and on snapshots.
 
 mod dump;
-mod inspect;
+pub(crate) mod inspect;
 
-use std::io::{self, IsTerminal as _};
+use std::io::{self, IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
@@ -21,6 +21,7 @@ use crate::client::{Addr, Client};
 use crate::compressed::file_system;
 use crate::exit::Exit;
 use crate::output::{Output, bytes_bar, count};
+use crate::read_only;
 
 /// Interval at which a progress bar is drawn.
 const REDRAW: Duration = Duration::from_millis(100);
@@ -28,9 +29,7 @@ const REDRAW: Duration = Duration::from_millis(100);
 /// Runs one command on files, without a connection to a node.
 pub(crate) fn run(command: &StoreCommand, out: &mut Output) -> anyhow::Result<Exit> {
     let exit = match command {
-        StoreCommand::Inspect { directory, verify } => {
-            inspect::run(&store_in(directory), verify.then(Sample::default), None, out)?
-        }
+        StoreCommand::Inspect { directory, verify } => inspect::run(&store_in(directory), *verify, out)?,
         StoreCommand::Dump { directory, file_id } => dump::run(&store_in(directory), *file_id, out)?,
         StoreCommand::Restore { snapshot, directory } => {
             let progress = Progress::default();
@@ -38,16 +37,22 @@ pub(crate) fn run(command: &StoreCommand, out: &mut Output) -> anyhow::Result<Ex
                 restore_watched(&file_system(), snapshot, directory, &progress)
             })?;
             print_snapshot(directory, &restored, out)?;
-            Exit::Done
+            check_copy(directory)?
         }
     };
     out.flush()?;
     Ok(exit)
 }
 
-/// Reads a sample of the files of a snapshot that must have this many keys, and prints their state.
-pub(crate) fn verify(snapshot: &Path, keys: u64, sample: Sample, out: &mut Output) -> anyhow::Result<Exit> {
-    inspect::run(snapshot, Some(sample), Some(keys), out)
+/// Reads a restored store, whose bytes were copied unchecked. Returns [`Exit::No`] if it is damaged.
+fn check_copy(directory: &Path) -> anyhow::Result<Exit> {
+    let is_damaged =
+        inspect::read(&read_only::file_system(), directory, Some(Sample::default()))?.is_damaged();
+    if is_damaged {
+        let advice = "`caskctl store inspect --verify` names the places";
+        writeln!(io::stderr(), "caskctl: the copy in {} has damaged records; {advice}", directory.display())?;
+    }
+    Ok(Exit::yes(!is_damaged))
 }
 
 /// Makes a snapshot of the store of a running node.

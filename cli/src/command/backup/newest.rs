@@ -1,0 +1,195 @@
+//! The store with a cluster's newest records, which each backup in a directory continues.
+//!
+//! Its folder is `records`, or `records-2` and so on if that name is not ours or of another cluster. An
+//! update compares keys and versions only. That suffices while a version has one content, so not across a
+//! takeover, and not after all nodes have started from older copies of their directories.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use caskade_api::Status;
+use caskade_engine::listed::{MARKER, files_by_name};
+use caskade_engine::replicated::Store;
+use caskade_engine::slots::Partition;
+use caskade_engine::{ContentSum, OpenError, Options, SyncPolicy};
+use tokio::task::block_in_place;
+
+use super::contents::difference;
+use super::description::Description;
+use super::folder::{Folder, files_of};
+use super::owner::{Owner, is_real_folder, is_taken, remove_files};
+use super::restore::Records as _;
+use crate::client::{Addr, Client};
+use crate::compressed::file_system;
+use crate::mirror::{self, Updated};
+use crate::partitions::Source;
+use crate::task::each_partition;
+use crate::{members, read_only};
+
+/// Maximum number of names that are tried for the folder.
+const NAMES_MAX: u32 = 100;
+/// Connections that compare partitions concurrently.
+const CONNECTIONS: usize = 8;
+
+/// The open store.
+pub(super) struct Newest {
+    pub(super) store: Store,
+    path: PathBuf,
+    owner: Owner,
+}
+
+impl Newest {
+    /// Opens the store of this cluster, or creates it. Empties one that is damaged or of another generation.
+    pub(super) fn open(
+        folder: &Folder,
+        status: &Status,
+        earlier: &[(u32, Description)],
+    ) -> anyhow::Result<Self> {
+        let name = |count| if count == 1 { "records".to_owned() } else { format!("records-{count}") };
+        let mut paths = (1..=NAMES_MAX).map(|count| folder.path.join(name(count)));
+        let ours = paths.clone().filter(|path| is_real_folder(path)).find_map(|path| {
+            let owner = Owner::read(&path).or_else(|| adopt(folder, &path, earlier))?;
+            (owner.number.is_none() && owner.cluster_id == status.cluster_id).then_some((path, owner))
+        });
+        let new = Owner {
+            cluster_id: status.cluster_id.clone(),
+            generation: status.generation,
+            ..Owner::default()
+        };
+        let Some((path, owner)) = ours else {
+            let path = paths.find(|path| !is_taken(path));
+            let path =
+                path.context("no name is left for the folder of the records; use another directory")?;
+            new.create(&path)?;
+            return Self::empty(path, new);
+        };
+        match Store::open_on(file_system(), options(&path)) {
+            Ok((store, recovery)) if !recovery.is_damaged() && owner.generation == status.generation => {
+                owner.write(&path)?;
+                return Ok(Self { store, path, owner });
+            }
+            Err(error @ (OpenError::Locked { .. } | OpenError::Io(_))) => return Err(error.into()),
+            unusable => drop(unusable),
+        }
+        Self::empty(path, new)
+    }
+
+    /// Removes all records, so that the next update copies everything. Backups keep the files they share.
+    pub(super) fn clear(self) -> anyhow::Result<Self> {
+        let Self { store, path, owner } = self;
+        drop(store);
+        Self::empty(path, owner)
+    }
+
+    fn empty(path: PathBuf, owner: Owner) -> anyhow::Result<Self> {
+        let removed = remove_files(&path, files_by_name(&*file_system(), &path)?);
+        removed.with_context(|| format!("cannot empty {}", path.display()))?;
+        owner.write(&path)?;
+        Ok(Self { store: Store::open_on(file_system(), options(&path))?.0, path, owner })
+    }
+
+    /// Makes the store equal to the cluster. `bytes_per_s` limits the rate, unless it is 0.
+    pub(super) async fn update(
+        &mut self,
+        addr: &Addr,
+        status: &Status,
+        bytes_per_s: u64,
+    ) -> anyhow::Result<Updated> {
+        let runs = runs(addr, status).await;
+        // A node that has run since the last update proves that the cluster has not gone back. A user who may
+        // not call INFO cannot find out.
+        let is_continued = runs.is_empty() || runs.iter().any(|run| self.owner.runs.contains(run));
+        let is_trusted = is_continued || self.store.stats().live_keys == 0;
+        if is_trusted {
+            self.trust(&runs)?;
+        }
+        let mut updated = mirror::update(addr, "backup", &self.store, bytes_per_s).await?;
+        if !is_trusted {
+            let other = partitions_of_other_content(addr, &self.store, bytes_per_s).await?;
+            if !other.is_empty() {
+                block_in_place(|| self.store.drop_partitions(&other))?;
+                let before = updated.copied;
+                updated = mirror::update(addr, "backup", &self.store, bytes_per_s).await?;
+                updated.copied.records += before.records;
+                updated.copied.bytes += before.bytes;
+            }
+            self.trust(&runs)?;
+        }
+        Ok(updated)
+    }
+
+    /// Notes that the store has no record which these runs of the nodes contradict.
+    fn trust(&mut self, runs: &[String]) -> anyhow::Result<()> {
+        if runs.is_empty() || self.owner.runs == runs {
+            return Ok(());
+        }
+        self.owner.runs = runs.to_vec();
+        block_in_place(|| self.owner.write(&self.path))
+    }
+}
+
+fn options(path: &Path) -> Options {
+    Options { sync: SyncPolicy::Never, ..Options::new(path) }
+}
+
+/// Returns a marker for a store of release 8164da6, which writes none: if the store shares a file with a
+/// backup, or has exactly its keys and versions.
+fn adopt(folder: &Folder, path: &Path, earlier: &[(u32, Description)]) -> Option<Owner> {
+    if path.join(MARKER).exists() {
+        return None;
+    }
+    let inode = |path: PathBuf| fs::symlink_metadata(path).ok().map(|found| (found.dev(), found.ino()));
+    let shares_a_file = |(number, _): &&(u32, Description)| {
+        let snapshot = folder.snapshot(*number);
+        let is_shared =
+            |name: &String| inode(path.join(name)).is_some_and(|it| Some(it) == inode(snapshot.join(name)));
+        files_of(&snapshot).is_ok_and(|names| names.iter().any(is_shared))
+    };
+    let (_, description) = earlier.iter().rfind(shares_a_file).or_else(|| {
+        let (_, newest) = earlier.last().filter(|(_, newest)| newest.keys > 0)?;
+        let (store, _) = read_only::open(path).ok()?;
+        earlier.last().filter(|_| difference(&store, newest).is_none())
+    })?;
+    Some(Owner {
+        cluster_id: description.cluster_id.clone(),
+        generation: description.generation,
+        ..Owner::default()
+    })
+}
+
+/// Returns the `run_id` of each node that reports it: a random name of its process.
+async fn runs(addr: &Addr, status: &Status) -> Vec<String> {
+    let up = status.members.iter().filter(|member| member.state == "up").cloned().collect();
+    let question =
+        |mut client: Client| async move { client.ask::<String>(redis::cmd("INFO").arg("server")).await };
+    let run_id = |info: String| info.lines().find_map(|line| Some(line.strip_prefix("run_id:")?.to_owned()));
+    let answers = members::ask(addr, up, question).await;
+    answers.into_iter().filter_map(|answer| run_id(answer.answer.ok()?)).collect()
+}
+
+/// Returns the partitions whose values in the store are not those in the cluster, or that clients change.
+async fn partitions_of_other_content(
+    addr: &Addr,
+    store: &Store,
+    bytes_per_s: u64,
+) -> anyhow::Result<Vec<Partition>> {
+    let store = store.clone();
+    let compare = move |mut source: Source, partition| {
+        let store = store.clone();
+        async move {
+            let (now_ms, mut sum) = (source.time_ms(partition).await?, ContentSum::default());
+            let is_readable = block_in_place(|| {
+                let mut pages = store.pages(partition);
+                pages.all(|page| {
+                    page.map(|page| page.iter().for_each(|record| sum.add(record, now_ms))).is_ok()
+                })
+            });
+            let is_equal = is_readable && source.sum(partition).await? == sum;
+            Ok((source, (!is_equal).then_some(partition)))
+        }
+    };
+    let sources = Source::several(addr, CONNECTIONS, bytes_per_s).await?;
+    Ok(each_partition(addr, "backup", sources, compare).await?.into_iter().flatten().collect())
+}
