@@ -74,6 +74,8 @@ impl Args {
             Some("ForgetfulVoter") => Some(Scene::ForgetfulVoter),
             Some("Gaps") => Some(Scene::BrokenConnections),
             Some("LeaseFromAnswer") => Some(Scene::SlowThenSilent),
+            Some("SplitBatch") => Some(Scene::SlowThenDead),
+            Some("HideAbandoned") => Some(Scene::DeposedThenLast),
             Some("LateLock") => Some(Scene::LateMessages),
             Some("WalkPastPrepared") => Some(Scene::WalkAfterRestart),
             Some("MomentWithoutPause" | "MomentWithoutShares" | "ShareAtOwnTime") => Some(Scene::SlowMoments),

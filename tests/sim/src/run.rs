@@ -292,7 +292,8 @@ fn has_walks(rng: &mut StdRng, Attack { profile, scene }: Attack) -> bool {
 
 /// Returns whether a seed has [`Moments`].
 fn has_moments(rng: &mut StdRng, Attack { profile, scene }: Attack) -> bool {
-    keeps_transactions(profile) && rng.random_ratio(1, 4) || scene == Some(Scene::SlowMoments)
+    keeps_transactions(profile) && rng.random_ratio(1, 4)
+        || matches!(scene, Some(Scene::SlowMoments | Scene::SlowThenDead))
 }
 
 /// Returns whether no transaction may lose a part under this kind of faults.

@@ -43,10 +43,14 @@ pub enum Scene {
     WalkAfterRestart,
     /// The messages of one node to another are held up again and again, while moments are taken.
     SlowMoments,
+    /// A node with slow messages dies during transactions: a part of its frames has arrived.
+    SlowThenDead,
+    /// A node is deposed with pending writes. Soon after its return all nodes restart, and it is the last.
+    DeposedThenLast,
 }
 
 impl Scene {
-    const ALL: [Self; 16] = [
+    const ALL: [Self; 18] = [
         Self::CutOff,
         Self::PausedReplica,
         Self::SlowThenSilent,
@@ -63,6 +67,8 @@ impl Scene {
         Self::LateMessages,
         Self::WalkAfterRestart,
         Self::SlowMoments,
+        Self::SlowThenDead,
+        Self::DeposedThenLast,
     ];
 
     /// Draws a scene.
@@ -96,6 +102,14 @@ impl Scene {
             }
             Self::LateMessages => late_messages(schedule, rng, nodes, now),
             Self::SlowMoments => held_up(schedule, rng, two, now),
+            Self::SlowThenDead => {
+                let dies = now + rng.random_range(200..800);
+                schedule.push((now, Fault::Slow(two.0, rng.random_range(20..80))));
+                schedule.push((dies, Fault::Slow(two.0, 1)));
+                kill(schedule, rng, two.0, dies);
+                dies - now
+            }
+            Self::DeposedThenLast => deposed_then_last(schedule, rng, nodes, two.0, now),
             Self::WalkAfterRestart => {
                 schedule.push((now, Fault::Kill(two.0)));
                 let later = rng.random_range(0..1_000);
@@ -297,4 +311,16 @@ fn held_up(schedule: &mut Schedule, rng: &mut StdRng, (node, other): (usize, usi
         due += rng.random_range(1..20);
     }
     due - now
+}
+
+/// The time is short, so that clients overwrite few of the keys whose writes the node has abandoned.
+fn deposed_then_last(schedule: &mut Schedule, rng: &mut StdRng, nodes: &Nodes, node: usize, now: u64) -> u64 {
+    let returns = now + rng.random_range(2_300..2_800);
+    let down = returns + rng.random_range(800..2_500);
+    cut_off(schedule, node, nodes.count(), (now, returns));
+    for each in 0..nodes.count() {
+        schedule.push((down, Fault::Kill(each)));
+        schedule.push((down + if each == node { 1_500 } else { 50 }, Fault::Restart(each)));
+    }
+    down + 1_500 - now
 }
