@@ -9,12 +9,14 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 
+use crate::active_hints::ActiveHints;
 use crate::data_file::{DataFile, FileTable, Location, Pin, Stored};
 use crate::directory::Directory;
 use crate::error::{AppendError, IoError, ReadError};
 use crate::file_stats::LiveBytes;
 use crate::file_system::Space;
 use crate::format::Eras;
+use crate::format::standing::ERA_MAX;
 use crate::history::History;
 use crate::keydir::{Candidate, Keydir, Published, position_of};
 use crate::log::Log;
@@ -40,6 +42,7 @@ pub(crate) struct Core {
     pub(crate) embedded: Embedded,
     pub(crate) merges: Merges,
     pub(crate) history: Arc<History>,
+    pub(crate) active_hints: ActiveHints,
     /// Whether an owner assigns versions, judges expiry and declares partitions clean; otherwise the store
     /// does all of this itself.
     pub(crate) replicated: bool,
@@ -107,6 +110,21 @@ impl Core {
     ) -> Result<Vec<Record>, ReadError> {
         self.read_at(partition, position, |entries| {
             entries.iter().map(|entry| Ok(self.read_entry(entry)?.into_record())).collect()
+        })
+    }
+
+    /// Returns the records at a position like [`Self::read_position`], each with its time.
+    pub(crate) fn read_timed(
+        &self,
+        partition: Partition,
+        position: u64,
+    ) -> Result<Vec<(Record, u64)>, ReadError> {
+        let timed = |stored: Stored| {
+            let written_ms = stored.header.written_ms;
+            (stored.into_record(), written_ms)
+        };
+        self.read_at(partition, position, |entries| {
+            entries.iter().map(|entry| self.read_entry(entry).map(timed)).collect()
         })
     }
 
@@ -220,7 +238,8 @@ impl Core {
         dropped.sort_unstable();
         dropped.dedup();
         for &partition in &dropped {
-            let era = self.keydir.era(partition).checked_add(1).ok_or(AppendError::ErasUsedUp(partition))?;
+            let era = self.keydir.era(partition).checked_add(1).filter(|era| *era <= ERA_MAX);
+            let era = era.ok_or(AppendError::ErasUsedUp(partition))?;
             if let Some(slot) = raised.eras.get_mut(usize::from(partition)) {
                 *slot = era;
             }

@@ -43,6 +43,8 @@ pub(crate) struct DataFile {
     pub(crate) kind: FileKind,
     /// Bytes of the file; of the active file the written ones, without preallocated space.
     len: AtomicU64,
+    /// Number of times that written records were taken back.
+    cuts: AtomicU64,
     content: ArcSwapOption<Content>,
     /// Value of the openings count at the last use.
     last_used: AtomicU64,
@@ -86,6 +88,7 @@ impl DataFile {
             salt: header.salt,
             kind: header.kind,
             len: AtomicU64::new(0),
+            cuts: AtomicU64::new(0),
             is_active: AtomicBool::new(content.is_some()),
             content: ArcSwapOption::from(content.map(Arc::new)),
             last_used: AtomicU64::new(0),
@@ -139,6 +142,17 @@ impl DataFile {
     /// Sets the length of the active file.
     pub(crate) fn grown_to(&self, len: u64) {
         self.len.store(len, Ordering::Release);
+    }
+
+    /// Notes that the records from this offset on were taken back.
+    pub(crate) fn cut_to(&self, len: u64) {
+        self.len.store(len, Ordering::Release);
+        self.cuts.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// Returns the number of times that written records were taken back.
+    pub(crate) fn cuts(&self) -> u64 {
+        self.cuts.load(Ordering::Acquire)
     }
 
     /// Returns whether records of the file may still be published.

@@ -142,7 +142,7 @@ pub enum AppendError {
     /// The engine was closed. Nothing was written.
     #[error("the store is closed; nothing was written")]
     Closed,
-    /// The partition was dropped 2^32 times, so no era is left for another drop.
+    /// The partition was dropped 2^30 times, so no era is left for another drop.
     #[error(
         "partition {0} cannot be dropped again: its eras are used up; copy the data into a new directory"
     )]

@@ -25,6 +25,8 @@
 //!                   value len includes it
 //!       bits 2 to 7  the highest bits of the user flags
 //!
+//! era   bits 30, 31  set in records that only the history has: see `standing`
+//!
 //! eras file
 //! | magic 8 | format version 4 | file id floor 8 | version floor 8 | era 4 x 1024 | removed file id 8 x n |
 //! | separator 8 | newest collected tombstone 8 x 1024 | crc 4 |
@@ -50,6 +52,7 @@ pub(crate) mod first_release;
 pub(crate) mod fix_checksums;
 pub(crate) mod hint;
 pub(crate) mod marker;
+pub(crate) mod standing;
 
 use std::fmt;
 

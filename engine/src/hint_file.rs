@@ -15,7 +15,7 @@ use crate::file_scan::{Bounds, End, Found, Scanner};
 use crate::file_system::{FileHandle, FileSystem};
 use crate::format::hint::{HINT_HEADER_LEN, HintEntry, HintHeader, SectionHead};
 use crate::format::{Bad, FILE_HEADER_LEN, FileHeader, Kind, Parsed, RECORD_HEADER_LEN, bound_of};
-use crate::slots::{PARTITIONS, partition_of};
+use crate::slots::{PARTITIONS, Partition, partition_of};
 
 /// Bytes of one section that are buffered before they are written.
 const SECTION_BUFFER_BYTES: usize = 4 << 10;
@@ -98,6 +98,11 @@ impl Sections {
             entry.encode(bytes);
             *entries += 1;
         }
+    }
+
+    /// Returns the encoded entries of a partition.
+    pub(crate) fn of(&self, partition: Partition) -> &[u8] {
+        self.bytes.get(usize::from(partition)).map_or(&[], Vec::as_slice)
     }
 
     fn heads(&self) -> Vec<SectionHead> {

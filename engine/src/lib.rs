@@ -48,6 +48,7 @@
 //! while the store is open; `conflict` finds records that contradict it; `changes` lists what is new
 //! since a version; `embedded` is the interface for a program that embeds the store.
 
+mod active_hints;
 mod background;
 mod budget;
 mod changes;
@@ -70,6 +71,7 @@ mod format;
 pub mod fuzz;
 mod hint_file;
 pub mod history;
+pub mod inheritance;
 pub mod inspect;
 mod iter;
 mod keydir;

@@ -28,7 +28,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use self::encoder::Encoder;
 use self::queue::{Group, Queue, Sink, reusable};
-use self::record::{Appended, AppendedRecord, Callback, Done, Place, Unwritten};
+use self::record::{Appended, AppendedRecord, Callback, Done, Place, Stamp, Unwritten};
 pub(crate) use self::writer::{Writer, create_active, too_many_files};
 use crate::data_file::{FileTable, Location, Pin};
 use crate::directory::Directory;
@@ -183,6 +183,17 @@ impl Log {
 
     /// Queues or writes the records; see [`Store::enqueue_at`](crate::replicated::Store::enqueue_at).
     pub(crate) fn enqueue(&self, records: &[Record], written_ms: Option<u64>, done: Done) {
+        self.enqueue_stamped(records, written_ms, &[], done);
+    }
+
+    /// Queues or writes the records like [`Self::enqueue`], the first ones with their own times and eras.
+    pub(crate) fn enqueue_stamped(
+        &self,
+        records: &[Record],
+        written_ms: Option<u64>,
+        stamps: &[Stamp],
+        done: Done,
+    ) {
         let shared = &*self.shared;
         let lens = records.iter().map(|record| Lens::of(&record.key, record.value.as_deref()));
         let bytes = match shared.encoded_bytes(lens) {
@@ -190,12 +201,17 @@ impl Log {
             Err(error) => return done(Err(error)),
         };
         shared.counters.appends.fetch_add(1, Ordering::Relaxed);
+        // An empty append needs no time: it must not end the history while the clock does not know one.
+        let written_ms = written_ms.or(records.is_empty().then_some(0));
         let prepared = records.iter().map(|record| AppendedRecord::new(record, &shared.keydir));
-        let callback = (Appended { records: prepared.collect(), pin: None }, done);
+        let mut appended = Appended { records: prepared.collect(), pin: None };
+        for (record, stamp) in appended.records.iter_mut().zip(stamps) {
+            record.era = stamp.era.unwrap_or(record.era);
+        }
         if shared.sync == SyncPolicy::Always {
-            shared.append_queued(records, written_ms, bytes, callback);
+            shared.append_queued(records, shared.encoder(written_ms, stamps), bytes, (appended, done));
         } else {
-            shared.append_inline(records, written_ms, callback);
+            shared.append_inline(records, (written_ms, stamps), (appended, done));
         }
     }
 
@@ -215,15 +231,15 @@ impl Log {
         let (base, pin) = if shared.sync == SyncPolicy::Always {
             // A callback that waited for room would wait for itself.
             let wait_for_room = self.thread_id != Some(thread::current().id());
-            let encoder = shared.encoder(None);
+            let encoder = shared.encoder(None, &[]);
             let encode = |buffer: &mut Vec<u8>| encoder.encode(buffer, records);
             if self.thread_id.is_none() {
                 self.commit_waiting();
             }
             shared.queue.append_and_wait(shared, bytes + APPEND_OVERHEAD, wait_for_room, encode)?
         } else {
-            let encode = |encoder: Encoder, buffer: &mut Vec<u8>| encoder.encode(buffer, records);
-            shared.write_inline(&mut shared.writer.lock(), None, encode)?.0
+            let encode = |encoder: Encoder<'_>, buffer: &mut Vec<u8>| encoder.encode(buffer, records);
+            shared.write_inline(&mut shared.writer.lock(), (None, &[]), encode)?.0
         };
         for record in &mut *records {
             place(&mut record.at, base);
@@ -343,8 +359,7 @@ impl Shared {
         if total > max { too_large("a set of records", total, max) } else { Ok(total) }
     }
 
-    fn append_queued(&self, records: &[Record], written_ms: Option<u64>, bytes: usize, callback: Callback) {
-        let encoder = self.encoder(written_ms);
+    fn append_queued(&self, records: &[Record], encoder: Encoder<'_>, bytes: usize, callback: Callback) {
         let encode =
             |(appended, done), buffer: &mut Vec<u8>| (encoder.encode_for(buffer, records, appended), done);
         if let Err((error, (_, done))) = self.queue.push(bytes + APPEND_OVERHEAD, callback, encode) {
@@ -352,8 +367,9 @@ impl Shared {
         }
     }
 
-    fn encoder(&self, written_ms: Option<u64>) -> Encoder {
-        Encoder { salt: self.salt, written_ms: self.history.stamp_ms(written_ms) }
+    fn encoder<'a>(&self, written_ms: Option<u64>, stamps: &'a [Stamp]) -> Encoder<'a> {
+        let stamps = if stamps.is_empty() || self.history.is_kept() { stamps } else { &[] };
+        Encoder { salt: self.salt, written_ms: self.history.stamp_ms(written_ms), stamps }
     }
 
     /// Commits groups until the log is closed and the queue is empty.
@@ -390,14 +406,15 @@ impl Shared {
         appended
     }
 
-    fn append_inline(&self, records: &[Record], written_ms: Option<u64>, (appended, done): Callback) {
+    fn append_inline(&self, records: &[Record], times: (Option<u64>, &[Stamp]), (appended, done): Callback) {
         let mut writer = self.writer.lock();
         if writer.deliveries.len() >= DELIVERIES_MAX {
             drop(writer);
             return done(Err(AppendError::Overloaded { waiting: DELIVERIES_MAX, max: DELIVERIES_MAX }));
         }
-        let encode = |encoder: Encoder, buffer: &mut Vec<u8>| encoder.encode_for(buffer, records, appended);
-        let written = self.write_inline(&mut writer, written_ms, encode);
+        let encode =
+            |encoder: Encoder<'_>, buffer: &mut Vec<u8>| encoder.encode_for(buffer, records, appended);
+        let written = self.write_inline(&mut writer, times, encode);
         let result = written.map(|(place, appended)| self.locate(appended, place));
         writer.deliveries.push_back((done, result));
         self.deliver(writer);
@@ -407,11 +424,11 @@ impl Shared {
     fn write_inline<T>(
         &self,
         writer: &mut Writer,
-        written_ms: Option<u64>,
-        encode: impl FnOnce(Encoder, &mut Vec<u8>) -> T,
+        (written_ms, stamps): (Option<u64>, &[Stamp]),
+        encode: impl FnOnce(Encoder<'_>, &mut Vec<u8>) -> T,
     ) -> Result<(Place, T), AppendError> {
         let mut buffer = std::mem::take(&mut writer.scratch);
-        let encoder = self.encoder(written_ms);
+        let encoder = self.encoder(written_ms, stamps);
         buffer.clear();
         buffer.resize(MARK_LEN, 0);
         let encoded = encode(encoder, &mut buffer);

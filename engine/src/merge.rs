@@ -51,6 +51,7 @@ use crate::task::{Merged, TaskKind, TaskState, TaskStatus};
 /// Merges the due files, if merging is allowed now, and writes the missing hints.
 pub(crate) fn run_once(core: &Core, merges: bool) -> Result<Merged, MergeError> {
     fit_file_limit(core);
+    core.active_hints.age();
     core.history.prune(core.merges.is_space_low());
     let merged = if merges { merge_while_due(core) } else { Ok(Merged::default()) };
     // Also after a failed merge, whose inputs stay.

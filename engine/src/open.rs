@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 
+use crate::active_hints::ActiveHints;
 use crate::background::Background;
 use crate::core::Core;
 use crate::data_file::FileTable;
@@ -80,6 +81,7 @@ pub(crate) fn open(
         merges: Merges::new(unreadable, eras.collected.clone()),
         eras: Mutex::new(eras),
         history,
+        active_hints: ActiveHints::default(),
         replicated,
         options,
         directory,

@@ -1,32 +1,28 @@
 //! Looks back: finds former records in the history files, and in the data files that no merge has read since.
 //!
-//! A lookup reads the hints of one partition, or the whole file where there is no hint. It takes no lock, so
-//! merges and writes continue. A merge puts records into the history before it removes them from the data
-//! files, and the history files are listed last: so a lookup misses none. When a file is gone before it was
-//! read, the lookup begins again.
+//! The state of a key at a time is its highest version that was written by then. An inherited value
+//! ([`crate::inheritance`]) counts until its end, and a void record never counts.
+
+pub(crate) mod sources;
 
 use std::collections::BTreeMap;
-use std::io;
-use std::path::PathBuf;
-use std::sync::Arc;
 
 use bytes::Bytes;
 
+use self::sources::{Place, Sources, retry};
 use crate::core::Core;
 use crate::data_file::open_to_read;
-use crate::error::{IoError, ReadError};
+use crate::error::ReadError;
 use crate::file_scan::{Bounds, Found};
-use crate::file_system::FileHandle;
-use crate::format::hint::{HintEntry, section_entries};
-use crate::format::{Era, FILE_HEADER_LEN, FileHeader, Kind, Parsed};
-use crate::hint_file::{HintSource, Visited, entry_of, scanner_of, visit};
+use crate::format::hint::HintEntry;
+use crate::format::standing::Standing;
+use crate::format::{Era, Kind};
+use crate::hint_file::scanner_of;
 use crate::keydir::position_of;
 use crate::merge::write_missing_hints;
 use crate::record::{Record, Version};
 use crate::slots::{Partition, partition_of};
 
-/// Limit of the attempts of a lookup whose files are removed meanwhile.
-const ATTEMPTS_MAX: u32 = 16;
 /// Limit of the versions that are listed of one key: the newest.
 pub const VERSIONS_MAX: usize = 1000;
 /// Limit of the keys that one page of changed keys examines, and of their bytes.
@@ -42,7 +38,7 @@ const READINGS_PER_WALK: usize = 16;
 pub struct KeyVersion {
     /// The version.
     pub version: Version,
-    /// Time of its append to this store, in milliseconds since 1970; 0: before the history began.
+    /// Time of its write, in milliseconds since 1970; 0: before the history began.
     pub written_ms: u64,
     /// Bytes of the record, with its header and key.
     pub bytes: u64,
@@ -83,52 +79,22 @@ pub struct ChangedKey {
     pub is_present: bool,
 }
 
-/// A file that may hold former records.
-#[derive(Debug)]
-struct Source {
-    path: PathBuf,
-    hint: PathBuf,
-    header: FileHeader,
-    len: u64,
-    bounds: Bounds,
-}
-
-/// Place of a record.
-#[derive(Clone, Debug)]
-struct Place {
-    source: Arc<Source>,
-    offset: u32,
-    len: u32,
-}
-
 /// Returns the known versions of a key, newest first, at most [`VERSIONS_MAX`].
 pub(crate) fn versions_of(core: &Core, key: &[u8]) -> Result<Vec<KeyVersion>, ReadError> {
-    retry(|| {
-        let sources = sources(core)?;
-        let versions = places_of(core, &sources, key)?;
-        Ok(versions.into_values().rev().map(|(version, _)| version).collect())
-    })
+    retry(|| Ok(places_of(core, key)?.into_values().rev().map(|(version, _)| version).collect()))
 }
 
 /// Returns this version of a key; `None` if it is not known.
 pub(crate) fn read_past(core: &Core, key: &[u8], version: Version) -> Result<Option<Record>, ReadError> {
-    retry(|| {
-        let sources = sources(core)?;
-        let places = places_of(core, &sources, key)?;
-        places.get(&version).map(|(_, place)| place.read(core)).transpose()
-    })
+    retry(|| places_of(core, key)?.get(&version).map(|(_, place)| place.read(core)).transpose())
 }
 
 /// Returns the newest versions of a key with their places.
-fn places_of(
-    core: &Core,
-    sources: &[Arc<Source>],
-    key: &[u8],
-) -> Result<BTreeMap<Version, (KeyVersion, Place)>, ReadError> {
-    let partition = partition_of(key);
-    let mut versions = BTreeMap::new();
-    visit_partition(core, sources, partition, |place, entry| {
-        if entry.key != key || is_unpublished(core, partition, entry) {
+fn places_of(core: &Core, key: &[u8]) -> Result<BTreeMap<Version, (KeyVersion, Place)>, ReadError> {
+    let sources = Sources::list(core, partition_of(key))?;
+    sources.fold(BTreeMap::new, |versions, place, entry, standing| {
+        let is_record = matches!(standing, Standing::Own | Standing::Inherited);
+        if entry.key != key || !is_record || sources.is_unpublished(entry, standing) {
             return;
         }
         let found = KeyVersion {
@@ -137,27 +103,41 @@ fn places_of(
             bytes: entry.len.into(),
             is_deletion: entry.bound.is_some(),
         };
-        versions.entry(entry.version).or_insert((found, place));
+        let (known, _) = versions.entry(entry.version).or_insert((found, place));
+        known.written_ms = known.written_ms.min(found.written_ms);
         if versions.len() > VERSIONS_MAX {
             versions.pop_first();
         }
-    })?;
-    Ok(versions)
-}
-
-/// Returns whether a record is newer than the published one of its key: it is not on all copies, and may
-/// never be acknowledged.
-fn is_unpublished(core: &Core, partition: Partition, entry: &HintEntry<'_>) -> bool {
-    let present = core.keydir.entries_at(partition, position_of(entry.key));
-    present.as_slice().iter().map(|entry| entry.version).max().is_some_and(|present| entry.version > present)
+    })
 }
 
 /// The records of a key that a page has seen.
 #[derive(Debug, Default)]
 struct Seen {
-    /// The newest record at the begin of the time: its version, whether it is a deletion, and its place.
+    /// The newest record at the begin of the time: its version, whether the key was absent, and its place.
     then: Option<(Version, bool, Place)>,
+    /// The newest version at the end of the time.
     newest: Version,
+    /// Whether the key was written after the time.
+    is_later: bool,
+}
+
+impl Seen {
+    fn note(&mut self, place: Place, entry: &HintEntry<'_>, standing: Standing, question: &ChangedKeys) {
+        match standing {
+            // A void tombstone may be the key's present record.
+            Standing::Void => return self.newest = self.newest.max(entry.version),
+            Standing::End => {}
+            _ if entry.written_ms > question.until_ms => return self.is_later = true,
+            _ => self.newest = self.newest.max(entry.version),
+        }
+        // The end of a value is a tombstone of its version, and goes before it.
+        let rank = (entry.version, entry.bound.is_some());
+        let is_newer = self.then.as_ref().is_none_or(|(version, is_absent, _)| (*version, *is_absent) < rank);
+        if entry.written_ms <= question.after_ms && is_newer {
+            self.then = Some((rank.0, rank.1, place));
+        }
+    }
 }
 
 /// The keys of the next pages by position: the first ones, within the limits.
@@ -173,16 +153,11 @@ struct Window {
 
 impl Window {
     /// Notes a record of a key at this position.
-    fn note(&mut self, position: u64, place: Place, entry: &HintEntry<'_>, after_ms: u64) {
-        let key = self.keys.entry((position, Bytes::copy_from_slice(entry.key))).or_insert_with(|| {
-            self.key_bytes += entry.key.len();
+    fn note(&mut self, position: u64, key: &[u8], note: impl FnOnce(&mut Seen)) {
+        note(self.keys.entry((position, Bytes::copy_from_slice(key))).or_insert_with(|| {
+            self.key_bytes += key.len();
             Seen::default()
-        });
-        key.newest = key.newest.max(entry.version);
-        let is_newer = key.then.as_ref().is_none_or(|(version, ..)| *version < entry.version);
-        if entry.written_ms <= after_ms && is_newer {
-            key.then = Some((entry.version, entry.bound.is_some(), place));
-        }
+        }));
         let (keys_max, bytes_max) = (self.pages * PAGE_KEYS_MAX, self.pages * PAGE_KEY_BYTES_MAX);
         while (self.keys.len() > keys_max || self.key_bytes > bytes_max) && self.keys.len() > 1 {
             self.remove_last();
@@ -211,12 +186,19 @@ pub struct ChangedWalk {
     window: Window,
     /// Number of the partition's records at the last reading.
     records: usize,
+    later: Vec<Bytes>,
 }
 
 impl ChangedWalk {
     /// Returns whether this question asks for the walk's next page.
     pub fn continues_with(&self, partition: Partition, question: &ChangedKeys) -> bool {
         self.next.as_ref().is_some_and(|next| next.0 == partition && next.1 == *question)
+    }
+
+    /// Removes and returns the keys that the last page has left out: they were written within the time, and
+    /// again after it.
+    pub fn take_later(&mut self) -> Vec<Bytes> {
+        std::mem::take(&mut self.later)
     }
 
     /// Reads the hints, and lists the first keys of a question: those of `pages` pages.
@@ -227,21 +209,18 @@ impl ChangedWalk {
         pages: usize,
     ) -> Result<Self, ReadError> {
         complete_files(core, question.until_ms)?;
-        let (era, mut window, mut records) =
-            (core.keydir.era(partition), Window { pages, ..Window::default() }, 0);
-        visit_partition(core, &sources(core)?, partition, |place, entry| {
-            records += 1;
+        let sources = Sources::list(core, partition)?;
+        let new =
+            || Self { era: sources.era, window: Window { pages, ..Window::default() }, ..Self::default() };
+        sources.fold(new, |Self { window, records, .. }, place, entry, standing| {
+            *records += 1;
             let position = position_of(entry.key);
             let is_here = position >= question.from && window.end.is_none_or(|end| position < end);
-            if is_here
-                && entry.written_ms <= question.until_ms
-                && entry.key.starts_with(&question.prefix)
-                && !is_unpublished(core, partition, entry)
+            if is_here && entry.key.starts_with(&question.prefix) && !sources.is_unpublished(entry, standing)
             {
-                window.note(position, place, entry, question.after_ms);
+                window.note(position, entry.key, |seen| seen.note(place, entry, standing, question));
             }
-        })?;
-        Ok(Self { next: None, era, window, records })
+        })
     }
 
     /// Takes the keys of one page from the list, and returns those that have changed.
@@ -253,6 +232,7 @@ impl ChangedWalk {
     ) -> Result<ChangedPage, ReadError> {
         let mut page = ChangedPage { keys: Vec::new(), next: self.window.end };
         let (mut bytes, mut examined, mut last) = (0, 0, question.from);
+        self.later.clear();
         while let Some(first) = self.window.keys.first_entry() {
             let position = first.key().0;
             if (bytes >= PAGE_BYTES || examined >= PAGE_KEYS_MAX) && position > last {
@@ -261,7 +241,18 @@ impl ChangedWalk {
             }
             (last, examined) = (position, examined + 1);
             let (key, seen) = first.remove_entry();
-            if let Some(changed) = changed_key(core, partition, key, &seen, question.after_ms)? {
+            if seen.newest == seen.then.as_ref().map_or(0, |(version, ..)| *version) {
+                continue;
+            }
+            let entries = core.keydir.entries_at(partition, position);
+            let present = entries.as_slice().iter().find(|entry| entry.version == seen.newest);
+            let is_newer =
+                present.is_none() && entries.as_slice().iter().any(|entry| entry.version > seen.newest);
+            let is_present = present.is_some_and(|entry| !entry.is_tombstone());
+            if is_newer || seen.is_later && present.is_none() {
+                bytes += key.1.len() as u64;
+                self.later.push(key.1);
+            } else if let Some(changed) = changed_key(core, key.1, &seen, is_present, question.after_ms)? {
                 bytes += changed.then.as_ref().map_or(0, Record::stored_bytes) + changed.key.len() as u64;
                 page.keys.push(changed);
             }
@@ -294,23 +285,15 @@ pub(crate) fn changed_keys(
     })
 }
 
-/// Compares the present record of a key with the one that it had; `None` if only their versions differ, or if
-/// the key has changed after the time.
+/// Compares the present record of a key with the one that it had; `None` if only their versions differ.
 fn changed_key(
     core: &Core,
-    partition: Partition,
-    (position, key): (u64, Bytes),
+    key: Bytes,
     seen: &Seen,
+    is_present: bool,
     after_ms: u64,
 ) -> Result<Option<ChangedKey>, ReadError> {
-    let entries = core.keydir.entries_at(partition, position);
-    let present = entries.as_slice().iter().find(|entry| entry.version == seen.newest);
-    if present.is_none() && !entries.as_slice().is_empty() {
-        return Ok(None);
-    }
-    let is_present = present.is_some_and(|entry| !entry.is_tombstone());
     let then = match &seen.then {
-        Some((version, ..)) if *version == seen.newest => return Ok(None),
         Some((_, false, place)) => Some(place.read(core)?),
         _ => None,
     };
@@ -346,132 +329,4 @@ fn complete_files(core: &Core, until_ms: u64) -> Result<(), ReadError> {
         }
     }
     Ok(())
-}
-
-/// Lists the files: first the data files, then the history files.
-fn sources(core: &Core) -> Result<Vec<Arc<Source>>, ReadError> {
-    let directory = &core.directory;
-    let data = core.files.all().into_iter().map(|file| Source {
-        path: file.path.clone(),
-        hint: directory.hint_path(file.id),
-        header: file.header(),
-        len: file.len(),
-        bounds: if file.is_active() { Bounds::Active } else { Bounds::Sealed },
-    });
-    let mut sources: Vec<Source> = data.collect();
-    for file in core.history.files() {
-        let path = directory.past_path(file.id);
-        let mut header = [0; FILE_HEADER_LEN];
-        let handle = open_to_read(&**directory.file_system(), &path)?;
-        handle.read_exact_at(&mut header, 0).map_err(|e| IoError::new("read", &path, e))?;
-        let Ok(header) = FileHeader::decode(&header) else {
-            tracing::error!(file = %path.display(), "a history file is damaged; lookups leave it out");
-            continue;
-        };
-        let hint = directory.past_hint_path(file.id);
-        sources.push(Source { path, hint, header, len: file.bytes, bounds: Bounds::Sealed });
-    }
-    Ok(sources.into_iter().map(Arc::new).collect())
-}
-
-/// Calls `show` with every record of the partition's present era.
-fn visit_partition(
-    core: &Core,
-    sources: &[Arc<Source>],
-    partition: Partition,
-    mut show: impl FnMut(Place, &HintEntry<'_>),
-) -> Result<(), ReadError> {
-    let era = core.keydir.era(partition);
-    for source in sources {
-        let mut show = |entry: &HintEntry<'_>| {
-            if entry.era == era {
-                show(Place { source: Arc::clone(source), offset: entry.offset, len: entry.len }, entry);
-            }
-        };
-        if !source.visit_hint(core, partition, &mut show) {
-            source.visit_records(core, partition, &mut show)?;
-        }
-    }
-    Ok(())
-}
-
-impl Source {
-    /// Calls `show` with the entries of a partition in the hint; returns `false` if there is no valid hint.
-    fn visit_hint(&self, core: &Core, partition: Partition, show: &mut impl FnMut(&HintEntry<'_>)) -> bool {
-        let file_system = &**core.directory.file_system();
-        let partition = usize::from(partition);
-        let Ok(hint) = HintSource::open(file_system, &self.hint, &self.header, self.len) else {
-            return false;
-        };
-        let Ok(sections) = hint.read(file_system, partition..partition + 1) else { return false };
-        let [(head, bytes)] = &sections[..] else { return false };
-        let entries = section_entries(head, bytes).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-        let Ok(entries) = entries else { return false };
-        let is_valid = entries.iter().all(|entry| hint.allows(entry));
-        if is_valid {
-            entries.iter().for_each(show);
-        }
-        is_valid
-    }
-
-    /// Calls `show` with the entries of a partition after reading the whole file.
-    ///
-    /// # Errors
-    /// A part of the file is damaged: a record of the partition may have been in it.
-    fn visit_records(
-        &self,
-        core: &Core,
-        partition: Partition,
-        show: &mut impl FnMut(&HintEntry<'_>),
-    ) -> Result<(), ReadError> {
-        let handle: Arc<dyn FileHandle> = open_to_read(&**core.directory.file_system(), &self.path)?;
-        let mut scanner = scanner_of(&handle, &self.path, &self.header, self.len);
-        visit(&mut scanner, &self.header, self.bounds, |visited| match visited {
-            Visited::Record(offset, record) => {
-                if partition_of(record.key) == partition {
-                    show(&entry_of(self.header.id, offset, record));
-                }
-                Ok(())
-            }
-            Visited::Bad { offset, reason, .. } => {
-                Err(ReadError::Damaged { path: self.path.clone(), offset, reason: reason.to_string() })
-            }
-        })
-        .map(drop)
-    }
-}
-
-impl Place {
-    /// Reads the record.
-    fn read(&self, core: &Core) -> Result<Record, ReadError> {
-        let (Source { path, header, .. }, offset, len) = (&*self.source, self.offset, self.len);
-        let handle = open_to_read(&**core.directory.file_system(), path)?;
-        let mut bytes = vec![0; len as usize];
-        handle.read_exact_at(&mut bytes, offset.into()).map_err(|e| IoError::new("read", path, e))?;
-        let Parsed { header, key, value } = Parsed::parse(&bytes, header.salt).map_err(|bad| {
-            ReadError::Damaged { path: path.clone(), offset: offset.into(), reason: bad.to_string() }
-        })?;
-        Ok(Record {
-            key: Bytes::copy_from_slice(key),
-            version: header.version,
-            expiry_ms: header.expiry_ms,
-            user_flags: header.user_flags,
-            value: (header.kind == Kind::Value).then(|| Bytes::copy_from_slice(value)),
-        })
-    }
-}
-
-/// Repeats a lookup while its files are removed before it has read them.
-fn retry<T>(mut look_up: impl FnMut() -> Result<T, ReadError>) -> Result<T, ReadError> {
-    let mut attempt = 1;
-    loop {
-        match look_up() {
-            Err(ReadError::Io(error))
-                if error.source.kind() == io::ErrorKind::NotFound && attempt < ATTEMPTS_MAX =>
-            {
-                attempt += 1;
-            }
-            result => return result,
-        }
-    }
 }

@@ -23,6 +23,7 @@ use crate::keydir::{self, position_of};
 pub use crate::keydir::{ChangesSearch, PREFETCH_GROUP};
 pub use crate::log::TakenGroup;
 pub use crate::log::record::Appended;
+use crate::log::record::Stamp;
 use crate::open::{self, OpenStore};
 use crate::options::{Budget, Options, SyncPolicy};
 use crate::past::{self, ChangedKeys, ChangedPage, ChangedWalk, KeyVersion};
@@ -112,6 +113,18 @@ impl Store {
         self.0.log.enqueue(records, written_ms, Box::new(done));
     }
 
+    /// Appends records like [`Store::append`], each with the time that another copy has for it; 0: before the
+    /// history began.
+    pub fn append_timed<F>(&self, timed: Vec<(Record, u64)>, done: F)
+    where
+        F: FnOnce(Result<Appended, AppendError>) + Send + 'static,
+    {
+        let stamped = timed.into_iter().map(|(record, written_ms)| (record, Stamp { written_ms, era: None }));
+        let (records, stamps): (Vec<_>, Vec<_>) = stamped.unzip();
+        self.0.log.enqueue_stamped(&records, Some(0), &stamps, Box::new(done));
+        self.0.log.begin_commit();
+    }
+
     /// Makes the log begin to write what is queued, if it does not write already.
     pub fn begin_commit(&self) {
         self.0.log.begin_commit();
@@ -191,6 +204,14 @@ impl Store {
     /// One damaged record fails the whole call; the other records can still be read one position at a time.
     pub fn read_positions(&self, partition: Partition, positions: &[u64]) -> Result<Vec<Record>, ReadError> {
         self.0.read_positions(partition, positions)
+    }
+
+    /// Returns the records at a position, each with its time in the history; 0: it has none.
+    ///
+    /// # Errors
+    /// A record is damaged.
+    pub fn read_timed(&self, partition: Partition, position: u64) -> Result<Vec<(Record, u64)>, ReadError> {
+        self.0.read_timed(partition, position)
     }
 
     /// Returns the records of a partition that were published after the one of version `after`, tombstones

@@ -19,7 +19,7 @@ use crate::core::Core;
 use crate::data_file::{DataFile, open_to_read};
 use crate::error::{AppendError, MergeError, ReadError};
 use crate::file_scan::{Bounds, Found};
-use crate::format::hint::section_entries;
+use crate::format::hint::{HintEntry, section_entries};
 use crate::hint_file::{HintSource, scanner_of};
 use crate::keydir::position_of;
 use crate::log::record::{Appended, AppendedRecord};
@@ -97,7 +97,8 @@ pub(crate) fn key_of_damaged(
     let entry = found.as_slice().iter().find(|entry| entry.version == version)?;
     let is_it = |key: &[u8]| position_of(key) == position && partition_of(key) == partition;
     let on_disk = core.files.read_key_unverified(entry.location()).ok().filter(|key| is_it(key));
-    let hinted = || key_in_hint(core, partition, entry).filter(|key| is_it(key));
+    let key_of = |hinted: HintEntry<'_>| Bytes::copy_from_slice(hinted.key);
+    let hinted = || from_hint(core, partition, entry, key_of).filter(|key| is_it(key));
     let in_order = || core.keydir.ordered_key_at(partition, position).map(Bytes::from);
     on_disk.map(Bytes::from).or_else(hinted).or_else(in_order)
 }
@@ -130,9 +131,10 @@ where
 {
     let restoring = core.merges.restores.begin();
     let (partition, position) = (partition_of(&record.key), position_of(&record.key));
-    if core.keydir.version_at(partition, position, record.version).1.is_none() {
+    let Some(entry) = core.keydir.version_at(partition, position, record.version).1 else {
         return done(Ok(false));
-    }
+    };
+    let written_ms = core.history.is_kept().then(|| time_of(core, partition, &entry)).flatten();
     let of_callback = core.clone();
     let appended = move |result: Result<Appended, AppendError>| {
         let core = of_callback;
@@ -146,7 +148,14 @@ where
         drop((restoring, core));
         done(restored);
     };
-    core.append(vec![record], Box::new(appended));
+    core.log.enqueue(&[record], written_ms, Box::new(appended));
+    core.log.begin_commit();
+}
+
+/// Returns the time of a record that need not be whole, from the record or its hint.
+fn time_of(core: &Core, partition: Partition, entry: &Entry) -> Option<u64> {
+    let stored = core.read_entry(entry).ok().map(|stored| stored.header.written_ms);
+    stored.or_else(|| from_hint(core, partition, entry, |hinted| hinted.written_ms))
 }
 
 /// Declares that all current records of a damaged file were restored; returns whether it may be removed.
@@ -158,7 +167,7 @@ pub(crate) fn retire(core: &Core, file_id: u64, stretches: &[DamagedStretch]) ->
         return false;
     }
     if file.is_healable() {
-        // The damaged stretches may have had former records, and those restored have a later time now.
+        // The damaged stretches may have had former records, and a restored one may have a later time now.
         core.history.restart();
     }
     file.set_healed()
@@ -199,8 +208,13 @@ pub(crate) fn give_up_lost(core: &Core) -> Result<(), MergeError> {
     Ok(())
 }
 
-/// Returns the key that the hint of an entry's data file names for it.
-fn key_in_hint(core: &Core, partition: Partition, entry: &Entry) -> Option<Bytes> {
+/// Returns a field that the hint of an entry's data file has for it.
+fn from_hint<T>(
+    core: &Core,
+    partition: Partition,
+    entry: &Entry,
+    field: impl Fn(HintEntry<'_>) -> T,
+) -> Option<T> {
     let at = entry.location();
     let file = core.files.all().into_iter().find(|file| file.slot == at.file)?;
     let (file_system, section) = (&**core.directory.file_system(), usize::from(partition));
@@ -211,7 +225,7 @@ fn key_in_hint(core: &Core, partition: Partition, entry: &Entry) -> Option<Bytes
         .ok()?
         .filter_map(Result::ok)
         .find(|hinted| hinted.offset == at.offset && hinted.version == entry.version)?;
-    Some(Bytes::copy_from_slice(found.key))
+    Some(field(found))
 }
 
 /// Verifies a part of a complete data file.

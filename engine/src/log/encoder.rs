@@ -4,24 +4,26 @@ use crate::data_file::Location;
 use crate::format::{
     BOUND_OF_LOG_FILE, FLAG_IN_BATCH, Header, Kind, Salt, begin_batch, encode_record, end_batch,
 };
-use crate::log::record::{Appended, Unwritten};
+use crate::log::record::{Appended, Stamp, Unwritten};
 use crate::record::Record;
 
 /// Encoder of the records of one store.
-pub(super) struct Encoder {
+pub(super) struct Encoder<'a> {
     /// Seed of the checksums.
     pub(super) salt: Salt,
     /// Time of writing that each record carries, in milliseconds since 1970; 0: none.
     pub(super) written_ms: u64,
+    /// The times of the first records, in place of that one.
+    pub(super) stamps: &'a [Stamp],
 }
 
-impl Encoder {
+impl Encoder<'_> {
     /// Appends the records to the buffer, as one batch if there are several; stores their offsets in them.
     pub(super) fn encode(&self, buffer: &mut Vec<u8>, records: &mut [Unwritten<'_>]) {
         let count = records.len();
         let batch = self.begin(buffer, count);
         for record in records {
-            record.at = self.encode_one(buffer, record, batch.is_some());
+            record.at = self.encode_one(buffer, record, self.written_ms, batch.is_some());
         }
         self.end(buffer, batch, count);
     }
@@ -35,8 +37,9 @@ impl Encoder {
         mut appended: Appended,
     ) -> Appended {
         let batch = self.begin(buffer, records.len());
-        for (record, appended) in records.iter().zip(&mut appended.records) {
-            appended.at = self.encode_one(buffer, &appended.unwritten(record), batch.is_some());
+        for (index, (record, appended)) in records.iter().zip(&mut appended.records).enumerate() {
+            let written_ms = self.stamps.get(index).map_or(self.written_ms, |stamp| stamp.written_ms);
+            appended.at = self.encode_one(buffer, &appended.unwritten(record), written_ms, batch.is_some());
         }
         self.end(buffer, batch, records.len());
         appended
@@ -53,7 +56,13 @@ impl Encoder {
         }
     }
 
-    fn encode_one(&self, buffer: &mut Vec<u8>, record: &Unwritten<'_>, in_batch: bool) -> Location {
+    fn encode_one(
+        &self,
+        buffer: &mut Vec<u8>,
+        record: &Unwritten<'_>,
+        written_ms: u64,
+        in_batch: bool,
+    ) -> Location {
         let offset = buffer.len();
         let header = Header {
             kind: if record.value.is_none() { Kind::Tombstone } else { Kind::Value },
@@ -64,7 +73,7 @@ impl Encoder {
             version: record.version,
             expiry_ms: record.expiry_ms,
             era: record.era,
-            written_ms: self.written_ms,
+            written_ms,
         };
         encode_record(buffer, self.salt, header, record.key, record.value.unwrap_or(&BOUND_OF_LOG_FILE));
         Location { file: 0, offset: offset as u32, len: (buffer.len() - offset) as u32 }

@@ -20,6 +20,15 @@ pub(crate) type Place = (Location, Pin);
 /// The callback of a queued append, and its records as they are in their group.
 pub(crate) type Callback = (Appended, Done);
 
+/// Time and era of one record of an append whose records differ in them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Stamp {
+    /// Time in milliseconds since 1970; 0: none.
+    pub(crate) written_ms: u64,
+    /// `None`: the present era of its partition.
+    pub(crate) era: Option<Era>,
+}
+
 /// Records that are in the log and not visible yet: pass it to [`Store::publish`].
 ///
 /// [`Store::publish`]: crate::replicated::Store::publish

@@ -396,7 +396,7 @@ impl Writer {
             return AppendError::Poisoned(self.poison(error));
         }
         self.end = self.durable;
-        self.active.grown_to(self.end);
+        self.active.cut_to(self.end);
         // The newest mark may have been cut as well: the next group writes it again.
         self.marked = FILE_HEADER_LEN as u64;
         self.ends_marked = false;

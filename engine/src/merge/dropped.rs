@@ -10,8 +10,9 @@ use crate::core::Core;
 use crate::data_file::DataFile;
 use crate::directory::PastId;
 use crate::error::IoError;
-use crate::format::Parsed;
 use crate::format::hint::section_entries;
+use crate::format::standing::Standing;
+use crate::format::{Era, Parsed};
 use crate::hint_file::{HintSource, write_hint};
 use crate::history::HistoryFile;
 use crate::recovery::load::blocks_of;
@@ -37,7 +38,7 @@ impl<'a> Dropped<'a> {
 
     /// Keeps a record, unless its partition was dropped since.
     pub(super) fn take(&mut self, record: &Parsed<'_>, bound: Option<u64>) {
-        if self.keeps && self.core.keydir.era(partition_of(record.key)) == record.header.era {
+        if self.keeps && is_of_present_partition(self.core, record.key, record.header.era) {
             let copied = self.copy(record, bound);
             self.note(copied);
         }
@@ -131,6 +132,11 @@ impl<'a> Dropped<'a> {
     }
 }
 
+/// Returns whether the partition of a record was not dropped since its append.
+fn is_of_present_partition(core: &Core, key: &[u8], era: Era) -> bool {
+    Standing::of(era, core.keydir.era(partition_of(key))).is_some()
+}
+
 /// Returns whether a file with a hint has a record of a partition that was not dropped since.
 fn has_present_records(core: &Core, file: &DataFile) -> bool {
     let file_system = &**core.directory.file_system();
@@ -141,8 +147,7 @@ fn has_present_records(core: &Core, file: &DataFile) -> bool {
         sections.iter().any(|(head, bytes)| {
             let Ok(mut entries) = section_entries(head, bytes) else { return true };
             // The records of a partition that is present again may follow those of an earlier era.
-            entries
-                .any(|entry| entry.is_ok_and(|entry| core.keydir.era(partition_of(entry.key)) == entry.era))
+            entries.any(|entry| entry.is_ok_and(|entry| is_of_present_partition(core, entry.key, entry.era)))
         })
     })
 }

@@ -8,6 +8,7 @@ mod crash_points;
 mod disk_full;
 mod embedded;
 mod file_errors;
+mod inheritance;
 mod inspect;
 mod merge;
 mod model;

@@ -1,0 +1,156 @@
+//! Inheritance: makes the history of one copy of a partition that of another copy.
+//!
+//! The source *offers* its versions with their times, a bounded part at once ([`Store::offer_history`]). The
+//! heir compares each offer with its own history ([`Store::compare_history`]). It receives the records that
+//! it lacks ([`Store::inherit`]), and declares those void that the source lacks ([`Store::void`]): writes
+//! that were never acknowledged, and values whose deletion the source has forgotten. Then both have the same
+//! state at every time from [`Comparison::equal_since_ms`] on.
+//!
+//! Invariant: neither step changes the keydir, now or at a later start. Their records have eras that no
+//! partition has.
+
+mod compare;
+mod offer;
+
+use xxhash_rust::xxh3::xxh3_128;
+
+pub use self::compare::{Comparison, Strays};
+pub use self::offer::{Offered, Start};
+use crate::error::{AppendError, ReadError};
+use crate::format::standing::Standing;
+use crate::log::record::Stamp;
+use crate::record::{Record, Version};
+use crate::replicated::Store;
+use crate::slots::{Partition, partition_of};
+
+/// Place of a version in the order of offers, which is equal in every store: by a hash of the key, and the
+/// newest version of a key first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Rank {
+    /// Hash of the key.
+    pub key: u128,
+    /// The version with all bits inverted.
+    pub age: u64,
+}
+
+impl Rank {
+    const LAST: Self = Self { key: u128::MAX, age: u64::MAX };
+
+    fn of(key: &[u8], version: Version) -> Self {
+        Self { key: xxh3_128(key), age: !version }
+    }
+
+    fn next(self) -> Option<Self> {
+        match self.age.checked_add(1) {
+            Some(age) => Some(Self { age, ..self }),
+            None => Some(Self { key: self.key.checked_add(1)?, age: 0 }),
+        }
+    }
+}
+
+/// The part of a partition's history that is passed on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Extent {
+    /// Its begin, in milliseconds since 1970: it has the versions that keys had then, and all later ones.
+    pub since_ms: u64,
+    /// Its newest version. The heir receives newer ones as writes.
+    pub up_to: Version,
+}
+
+/// All versions of an extent between two ranks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Offer {
+    /// The extent.
+    pub extent: Extent,
+    /// The first rank that the offer covers.
+    pub first: Rank,
+    /// The last rank that it covers.
+    pub last: Rank,
+    /// The versions, ascending, each with its time in milliseconds since 1970.
+    pub versions: Vec<(Version, u64)>,
+}
+
+/// A record that was replaced, or a tombstone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FormerRecord {
+    /// The record.
+    pub record: Record,
+    /// Time of its write, in milliseconds since 1970; 0: before the history began.
+    pub written_ms: u64,
+    /// Time at which a value was replaced; without meaning for a tombstone.
+    pub ended_ms: u64,
+}
+
+impl Store {
+    /// Lists the next versions of an extent, about `count_max`. Reads the partition's hints in all files.
+    ///
+    /// # Errors
+    /// A file is damaged, or could not be read.
+    pub fn offer_history(
+        &self,
+        partition: Partition,
+        extent: Extent,
+        start: Start,
+        count_max: usize,
+    ) -> Result<Offered, ReadError> {
+        offer::list(&self.0, partition, extent, start, count_max)
+    }
+
+    /// Returns the offered version with this index. `None`: there is none, or it is a key's present value,
+    /// which no heir may lack.
+    ///
+    /// # Errors
+    /// The record is damaged, or a merge has removed its file: then list the offer again.
+    pub fn read_offered(&self, offered: &Offered, index: usize) -> Result<Option<FormerRecord>, ReadError> {
+        offered.read(&self.0, index)
+    }
+
+    /// Compares another copy's offer with this store's history. `is_complete`: this store has every change of
+    /// the extent and of the time before, so that only its later versions can be strays.
+    ///
+    /// # Errors
+    /// A file is damaged, or could not be read.
+    pub fn compare_history(
+        &self,
+        partition: Partition,
+        offer: &Offer,
+        is_complete: bool,
+    ) -> Result<Comparison, ReadError> {
+        compare::compare(&self.0, partition, offer, is_complete)
+    }
+
+    /// Adds former records to the history, as one batch. Calls `done` like [`Store::append`].
+    pub fn inherit<F>(&self, former: Vec<FormerRecord>, done: F)
+    where
+        F: FnOnce(Result<(), AppendError>) + Send + 'static,
+    {
+        let (mut records, mut stamps) = (Vec::new(), Vec::new());
+        for FormerRecord { record, written_ms, ended_ms } in former {
+            let era = self.0.keydir.era(partition_of(&record.key));
+            if record.value.is_some() {
+                records.push(Record { value: None, ..record.clone() });
+                stamps.push(Stamp { written_ms: ended_ms, era: Some(Standing::End.era(era)) });
+            }
+            records.push(record);
+            stamps.push(Stamp { written_ms, era: Some(Standing::Inherited.era(era)) });
+        }
+        self.append_unpublished(&records, &stamps, done);
+    }
+
+    /// Removes the strays of a comparison from the history. Calls `done` like [`Store::append`].
+    pub fn void<F>(&self, strays: &Strays, done: F)
+    where
+        F: FnOnce(Result<(), AppendError>) + Send + 'static,
+    {
+        let stamp = Stamp { written_ms: 0, era: Some(Standing::Void.era(strays.era)) };
+        self.append_unpublished(&strays.tombstones, &vec![stamp; strays.tombstones.len()], done);
+    }
+
+    fn append_unpublished<F>(&self, records: &[Record], stamps: &[Stamp], done: F)
+    where
+        F: FnOnce(Result<(), AppendError>) + Send + 'static,
+    {
+        self.0.log.enqueue_stamped(records, Some(0), stamps, Box::new(|result| done(result.map(drop))));
+        self.0.log.begin_commit();
+    }
+}
