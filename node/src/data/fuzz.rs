@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::message::{
-    Answer, Bulk, BulkAction, BulkAnswer, Position, ReplicationFrame, Request, read_replication_answer,
-    replication_answer,
+    Answer, Bulk, BulkAction, BulkAnswer, InheritStep, Position, ReplicationFrame, Request,
+    read_replication_answer, replication_answer,
 };
 use crate::fuzz::same_again;
 use crate::kv::{
@@ -82,6 +82,8 @@ pub(crate) fn seeds() -> Vec<(u8, Vec<u8>)> {
         (1, wire::encode(&Answer::Outcome(together))),
         (1, wire::encode(&Answer::Keys { keys: vec!["a".into(), "b".into()], next: Some(1) })),
         (2, wire::encode(&bulk(BulkAction::Store(vec![record.clone()])))),
+        (2, wire::encode(&bulk(BulkAction::StoreTimed { records: vec![record.clone()], times_ms: vec![9] }))),
+        (2, wire::encode(&bulk(BulkAction::Inherit(InheritStep::Begin)))),
         (2, wire::encode(&bulk(BulkAction::Records(vec![1, 2, 300])))),
         (3, wire::encode(&BulkAnswer::Inventory(vec![(1, 2, true)]))),
         (3, wire::encode(&BulkAnswer::Records { records: vec![record.clone()], positions: 1 })),

@@ -5,17 +5,21 @@
 //! A new period of a copy is noted on disk before the copy receives anything in it, and the time of its begin
 //! only after the copy is in-sync. A crash between them makes the time later. All periods begin again
 //! after a start on a store that may have lost records. While this node does not know cluster time, the
-//! engine writes records without times, and lets its history begin again afterwards.
+//! engine writes records without times, and lets its history begin again afterwards. A copy that has
+//! inherited the history of its primary ([`heir`]) is complete since an earlier time.
 
-use std::collections::VecDeque;
+mod heir;
+
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use caskade_engine::history::HistoryLimits;
 use caskade_engine::past::{ChangedKeys, ChangedPage, ChangedWalk};
+use caskade_engine::replicated::Store;
 use caskade_engine::slots::{PARTITIONS, is_reserved, partition_of};
 use caskade_engine::{ReadError, Record, SyncPolicy, Version};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
 use super::numbers;
@@ -24,13 +28,16 @@ use crate::api::{KeyHistory, KeyVersion};
 use crate::cluster::events::Severity;
 use crate::cluster::state::{ClusterState, Replica, ReplicaRole};
 use crate::host::blocking;
-use crate::id::{Epoch, Partition};
+use crate::id::{Epoch, NodeId, Partition};
 use crate::kv::Failure;
 
 /// Name of the engine's metadata entry with the periods.
 const NAME: &str = "history";
 /// First bytes of the entry. Epoch and time of each partition follow.
 const MAGIC: [u8; 8] = *b"CASKHST1";
+/// First bytes of the entry once a copy has inherited, which needs protocol 2. Each partition has
+/// [`Period::store_ms`] as a third number.
+const MAGIC_INHERITED: [u8; 8] = *b"CASKHST2";
 /// Time of a copy that is not complete yet.
 const NOT_YET: u64 = u64::MAX;
 /// Time of a copy that is complete: it begins when this node knows cluster time.
@@ -49,9 +56,18 @@ struct Period {
     begun: Epoch,
     /// Cluster time from which on the copy has every change.
     since_ms: u64,
+    /// Time since which the store's history was complete when the copy inherited one; 0: it has not. While
+    /// the store keeps this time, it has lost nothing of the inheritance.
+    store_ms: u64,
 }
 
 impl Period {
+    /// Returns the time from which on the copy has every change, if its store has since `store_ms`.
+    fn complete_since_ms(&self, store_ms: u64) -> Option<u64> {
+        let lost_ms = if store_ms == self.store_ms { 0 } else { store_ms };
+        (self.since_ms < AT_ONCE).then_some(self.since_ms.max(lost_ms))
+    }
+
     /// Follows the committed state of the copy; returns whether the period is a new one, which must be noted
     /// before the copy receives anything. `now_ms`: cluster time, if it is known.
     fn follow(&mut self, replica: &Replica, now_ms: Option<u64>) -> bool {
@@ -60,7 +76,7 @@ impl Period {
         }
         let is_new = self.begun != replica.syncing_since && !replica.complete;
         if is_new {
-            self.since_ms = NOT_YET;
+            (self.since_ms, self.store_ms) = (NOT_YET, 0);
         }
         self.begun = replica.syncing_since;
         if replica.role == ReplicaRole::InSync && self.since_ms == NOT_YET {
@@ -75,6 +91,8 @@ struct Periods {
     of: Vec<Period>,
     /// Whether the disk has other ones.
     is_unsaved: bool,
+    /// Whether the disk lacks a period that was inherited.
+    has_inherited: bool,
     /// Whether this process has known cluster time.
     has_begun: bool,
     /// Whether the store may have lost records since the former process.
@@ -90,22 +108,50 @@ impl Periods {
         self.has_begun = true;
         let begins = |since_ms| since_ms == AT_ONCE || self.has_lost && since_ms != NOT_YET;
         for period in self.of.iter_mut().filter(|period| begins(period.since_ms)) {
-            period.since_ms = now_ms;
+            (period.since_ms, period.store_ms) = (now_ms, 0);
             self.is_unsaved = true;
         }
     }
 }
+
+/// Returns the periods of the metadata entry; `None` if it is damaged.
+fn decode(bytes: &[u8]) -> Option<Vec<Period>> {
+    let period = |numbers: &[u64]| match *numbers {
+        [begun, since_ms] => Some(Period { begun, since_ms, store_ms: 0 }),
+        [begun, since_ms, store_ms] => Some(Period { begun, since_ms, store_ms }),
+        _ => None,
+    };
+    [(MAGIC, 2), (MAGIC_INHERITED, 3)].into_iter().find_map(|(magic, each)| {
+        numbers::decode(magic, bytes, each * usize::from(PARTITIONS))?.chunks(each).map(period).collect()
+    })
+}
+
+fn encode(periods: &[Period]) -> Vec<u8> {
+    let has_inherited = periods.iter().any(|period| period.store_ms != 0);
+    let (magic, each) = if has_inherited { (MAGIC_INHERITED, 3) } else { (MAGIC, 2) };
+    let of = |period: &Period| [period.begun, period.since_ms, period.store_ms].into_iter().take(each);
+    numbers::encode(magic, periods.iter().flat_map(of))
+}
+
+/// Returns the limits of the history that the settings give under a committed state.
+type ConfiguredLimits = Box<dyn Fn(&ClusterState) -> HistoryLimits + Send + Sync>;
 
 /// The part of the data plane that looks back.
 pub struct LookBack {
     shared: Arc<Shared>,
     periods: Mutex<Periods>,
     lookups: Semaphore,
+    /// Permits of the lookups for inheritances, which never make a client wait.
+    inheritances: Semaphore,
     /// Walks that have a next page, newest first, each with the monotonic time of its last page.
     walks: Mutex<VecDeque<(u64, ChangedWalk)>>,
     /// [`HistoryStatus::given_up_bytes`](caskade_engine::history::HistoryStatus::given_up_bytes) that was
     /// reported.
     reported_bytes: Mutex<u64>,
+    /// The settings, until limits are set or this node is a member.
+    configured: Mutex<Option<ConfiguredLimits>>,
+    /// Members that were reported to keep no history.
+    without_history: Mutex<BTreeSet<NodeId>>,
 }
 
 impl LookBack {
@@ -115,20 +161,34 @@ impl LookBack {
             tracing::warn!(%error, "cannot read since when the copies are complete: it is from now on");
             None
         });
-        let noted = noted.and_then(|bytes| numbers::decode(MAGIC, &bytes, 2 * usize::from(PARTITIONS)));
-        let noted = noted.unwrap_or_else(|| [0, NOT_YET].repeat(PARTITIONS.into()));
-        let of = noted.as_chunks().0.iter().map(|&[begun, since_ms]| Period { begun, since_ms }).collect();
+        let none = || vec![Period { since_ms: NOT_YET, ..Period::default() }; PARTITIONS.into()];
+        let of = noted.and_then(|bytes| decode(&bytes)).unwrap_or_else(none);
         shared.engine.set_clock(clock_of(shared));
         // With weaker sync, a reboot may have taken records that were not synced.
         let has_rebooted = shared.time.with_clock(|clock, _| clock.is_guess());
         let has_lost = is_damaged || has_rebooted && shared.engine.sync_policy() != SyncPolicy::Always;
         Self {
             shared: Arc::clone(shared),
-            periods: Mutex::new(Periods { of, is_unsaved: false, has_begun: false, has_lost }),
+            periods: Mutex::new(Periods {
+                of,
+                is_unsaved: false,
+                has_inherited: false,
+                has_begun: false,
+                has_lost,
+            }),
             lookups: Semaphore::new(LOOKUPS_MAX),
+            inheritances: Semaphore::new(LOOKUPS_MAX),
             walks: Mutex::default(),
             reported_bytes: Mutex::default(),
+            configured: Mutex::default(),
+            without_history: Mutex::default(),
         }
+    }
+
+    /// Lets a node that joins begin its history by its settings. The front end applies them only after the
+    /// first records have arrived, and those must keep their times.
+    pub(crate) fn begin_by(&self, limits: impl Fn(&ClusterState) -> HistoryLimits + Send + Sync + 'static) {
+        *self.configured.lock() = Some(Box::new(limits));
     }
 
     /// Returns the limits of the history.
@@ -138,15 +198,27 @@ impl LookBack {
 
     /// Changes the limits of the history.
     pub fn set_limits(&self, limits: HistoryLimits) {
+        self.configured.lock().take();
+        self.store_limits(limits);
+        self.follow(&self.shared.state());
+    }
+
+    fn store_limits(&self, limits: HistoryLimits) {
         if let Err(error) = blocking(|| self.shared.engine.set_history(limits)) {
             tracing::warn!(%error, "cannot note the limits of the history: they hold until this node stops");
         }
-        self.follow(&self.shared.state());
     }
 
     /// Notes in which periods the copies of this node are by this state. Call it before the copies receive
     /// anything under it.
     pub(super) fn follow(&self, state: &ClusterState) {
+        let configured = self.configured.lock().take_if(|_| state.member(self.shared.node).is_some());
+        if let Some(limits) = configured.map(|configured| configured(state))
+            && limits.keep_ms > 0
+            && self.limits().keep_ms == 0
+        {
+            self.store_limits(limits);
+        }
         if self.limits().keep_ms == 0 {
             return;
         }
@@ -160,12 +232,13 @@ impl LookBack {
             }
         }
         periods.is_unsaved |= periods.of != before;
-        if !has_new {
-            return;
+        // The state may make an heir the only copy that has the history.
+        if has_new || periods.has_inherited {
+            self.save(&mut periods);
         }
-        self.save(&mut periods);
         // With the former periods, the next process would claim changes that a copy has missed.
-        if periods.is_unsaved
+        if has_new
+            && periods.is_unsaved
             && let Err(error) = blocking(|| self.shared.engine.remove_metadata(NAME))
         {
             tracing::error!(%error, "cannot remove outdated times of the history; after a restart an undo \
@@ -174,20 +247,15 @@ impl LookBack {
     }
 
     fn save(&self, periods: &mut Periods) {
-        let noted = periods.of.iter().flat_map(|period| [period.begun, period.since_ms]);
-        match blocking(|| self.shared.engine.write_metadata(NAME, &numbers::encode(MAGIC, noted))) {
-            Ok(()) => periods.is_unsaved = false,
+        match blocking(|| self.shared.engine.write_metadata(NAME, &encode(&periods.of))) {
+            Ok(()) => (periods.is_unsaved, periods.has_inherited) = (false, false),
             Err(error) => tracing::warn!(%error, "cannot note since when the copies are complete"),
         }
     }
 
     /// Does the periodic work: notes the periods, and reports history that was given up for lack of space.
     pub(super) fn maintain(&self) {
-        let now_ms = known_ms(&self.shared);
-        let mut periods = self.periods.lock();
-        if let Some(now_ms) = now_ms {
-            periods.begin(now_ms);
-        }
+        let mut periods = self.begun_periods();
         if periods.is_unsaved {
             self.save(&mut periods);
         }
@@ -214,14 +282,46 @@ impl LookBack {
         // Before this process is registered, the state may not show that the copy misses writes.
         view.takes_part?;
         let replica = view.state.partition(partition)?.replica(self.shared.node)?;
-        let periods = self.periods.lock();
-        let period = periods.of.get(usize::from(partition)).filter(|_| periods.has_begun).copied()?;
-        drop(periods);
-        let is_known = replica.role == ReplicaRole::InSync
-            && period.begun == replica.syncing_since
-            && period.since_ms < AT_ONCE;
-        let store_ms = self.shared.engine.history().complete_since_ms?;
-        is_known.then_some(period.since_ms.max(store_ms))
+        let period = self.period(partition)?;
+        let is_known = replica.role == ReplicaRole::InSync && period.begun == replica.syncing_since;
+        period.complete_since_ms(self.shared.engine.history().complete_since_ms?).filter(|_| is_known)
+    }
+
+    /// Locks the periods. They begin if cluster time is known by now.
+    fn begun_periods(&self) -> MutexGuard<'_, Periods> {
+        let now_ms = known_ms(&self.shared);
+        let mut periods = self.periods.lock();
+        if let Some(now_ms) = now_ms {
+            periods.begin(now_ms);
+        }
+        periods
+    }
+
+    /// Returns the period of a copy; `None` before this process has known cluster time.
+    fn period(&self, partition: Partition) -> Option<Period> {
+        let periods = self.begun_periods();
+        periods.of.get(usize::from(partition)).filter(|_| periods.has_begun).copied()
+    }
+
+    /// Reports once that a member receives copies without their history.
+    pub(super) fn report_without_history(&self, node: NodeId) {
+        let (state, mut reported) = (self.shared.state(), self.without_history.lock());
+        reported.retain(|node| state.member(*node).is_some());
+        if reported.insert(node) {
+            let message = format!(
+                "node {} keeps no history, but node {} does: keys cannot be set back once all their copies \
+                 are on nodes without one; set history_keep_s on all nodes (caskctl config set --all)",
+                node.short(),
+                self.shared.node.short()
+            );
+            self.shared.report(Severity::Warning, node, message);
+        }
+    }
+
+    /// Runs a lookup for an inheritance. It blocks the calling task, so that a simulation can run it.
+    pub(super) async fn read<T>(&self, read: impl FnOnce(&Store) -> T) -> T {
+        let _permit = self.inheritances.acquire().await;
+        blocking(|| read(&self.shared.engine))
     }
 
     /// Returns the versions of a key that this node has.
@@ -257,19 +357,34 @@ impl LookBack {
         partition: Partition,
         question: ChangedKeys,
     ) -> Result<(Option<u64>, ChangedPage), Failure> {
+        let (since_ms, page, _) = self.changed_and_later(partition, question).await?;
+        Ok((since_ms, page))
+    }
+
+    /// Returns keys like [`Self::changed`], and those that it leaves out because of a later change.
+    pub(crate) async fn changed_and_later(
+        self: Arc<Self>,
+        partition: Partition,
+        question: ChangedKeys,
+    ) -> Result<(Option<u64>, ChangedPage, Vec<Bytes>), Failure> {
+        // Read first, too: a copy that becomes complete meanwhile may have lacked records at first.
+        let before_ms = self.complete_since_ms(partition);
         let mut walk = self.take_walk(partition, &question).unwrap_or_default();
         let page = self.look_up(move |shared| {
             shared.engine.walk_changed_keys(partition, &question, &mut walk).map(|page| (page, walk))
         });
-        let (mut page, walk) = page.await?;
-        if page.next.is_some() {
+        let (mut page, mut walk) = page.await?;
+        let mut later = walk.take_later();
+        later.retain(|key| !is_reserved(key));
+        if page.next.is_some() && before_ms.is_some() {
             let mut walks = self.walks.lock();
             walks.push_front((self.shared.host.monotonic_ms(), walk));
             walks.truncate(WALKS_MAX);
         }
         page.keys.retain(|changed| !is_reserved(&changed.key));
         // Read last: what a merge removed during the lookup makes the time later.
-        Ok((self.complete_since_ms(partition), page))
+        let since_ms = before_ms.zip(self.complete_since_ms(partition));
+        Ok((since_ms.map(|(before_ms, after_ms)| before_ms.max(after_ms)), page, later))
     }
 
     /// Removes and returns the walk that a question continues.
@@ -342,18 +457,33 @@ mod tests {
             (InSync, 9, false, 99, true, 99),
         ] {
             assert_eq!(period.follow(&replica(role, begun, complete), Some(now_ms)), is_new, "at {now_ms}");
-            assert_eq!(period, Period { begun, since_ms }, "at {now_ms}");
+            assert_eq!(period, Period { begun, since_ms, store_ms: 0 }, "at {now_ms}");
+        }
+    }
+
+    #[test]
+    fn inherited_time_holds_until_the_store_loses_something_and_is_noted_in_a_layout_of_its_own() {
+        let heir = Period { begun: 3, since_ms: 100, store_ms: 500 };
+        assert_eq!([500, 501].map(|store_ms| heir.complete_since_ms(store_ms)), [Some(100), Some(501)]);
+        let plain = Period { store_ms: 0, ..heir };
+        assert_eq!([50, 500].map(|store_ms| plain.complete_since_ms(store_ms)), [Some(100), Some(500)]);
+        let mut periods = vec![plain; PARTITIONS.into()];
+        for magic in [MAGIC, MAGIC_INHERITED] {
+            assert!(encode(&periods).starts_with(&magic));
+            assert_eq!(decode(&encode(&periods)).as_ref(), Some(&periods));
+            periods[7] = heir;
         }
     }
 
     #[test]
     fn copies_that_became_in_sync_before_cluster_time_was_known_are_complete_from_then_on() {
-        let mut period = Period { begun: 3, since_ms: NOT_YET };
+        let mut period = Period { begun: 3, since_ms: NOT_YET, store_ms: 0 };
         assert!(!period.follow(&replica(ReplicaRole::InSync, 3, true), None));
         let since = [700, NOT_YET, period.since_ms];
         for (has_lost, expected) in [(false, [700, NOT_YET, 9_000]), (true, [9_000, NOT_YET, 9_000])] {
-            let of = since.map(|since_ms| Period { begun: 3, since_ms }).to_vec();
-            let mut periods = Periods { of, is_unsaved: false, has_begun: false, has_lost };
+            let of = since.map(|since_ms| Period { begun: 3, since_ms, store_ms: 0 }).to_vec();
+            let mut periods =
+                Periods { of, is_unsaved: false, has_inherited: false, has_begun: false, has_lost };
             periods.begin(9_000);
             periods.begin(10_000);
             assert_eq!(periods.of.iter().map(|period| period.since_ms).collect::<Vec<_>>(), expected);

@@ -20,6 +20,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use caskade_engine::inheritance::{Extent, Offer, Rank};
 use caskade_engine::slots::all_partitions;
 use caskade_engine::{Record, USER_FLAGS_MAX};
 use serde::{Deserialize, Serialize};
@@ -375,6 +376,63 @@ pub(super) enum BulkAction {
     Records(Vec<u64>),
     /// Lists like `Inventory` a bounded number of records, from this position on. Protocol 2.
     InventoryPage { from: u64 },
+    /// Stores these records like `Store`, with their times in the history. Protocol 2.
+    StoreTimed {
+        #[serde(with = "record_bytes")]
+        records: Vec<Record>,
+        times_ms: Vec<u64>,
+    },
+    /// Performs a step by which the replica inherits the primary's history. Protocol 2.
+    Inherit(InheritStep),
+}
+
+/// A step by which a replica inherits the history of its primary: see [`caskade_engine::inheritance`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum InheritStep {
+    /// Asks whether the replica keeps a history.
+    Begin,
+    /// Compares an offer with the replica's history, which drops the versions that only it has.
+    Compare(OfferedVersions),
+    /// Adds former records to the history; each has the times of its write and of its end.
+    Add {
+        #[serde(with = "record_bytes")]
+        records: Vec<Record>,
+        times_ms: Vec<(u64, u64)>,
+    },
+    /// Declares the history of the copy that is syncing since this epoch complete from `since_ms` on.
+    /// `store_ms` repeats the answer to `Begin`.
+    End { syncing_since: Epoch, since_ms: u64, store_ms: u64 },
+}
+
+/// An [`Offer`] in few bytes: each version and time is the difference to the one before it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct OfferedVersions {
+    since_ms: u64,
+    up_to: u64,
+    ranks: [(u128, u64); 2],
+    steps: Vec<(u64, i64)>,
+}
+
+impl From<&Offer> for OfferedVersions {
+    fn from(Offer { extent, first, last, versions }: &Offer) -> Self {
+        let before = [(0, 0)].iter().chain(versions);
+        let step = |(this, before): (&(u64, u64), &(u64, u64))| {
+            (this.0.wrapping_sub(before.0), this.1.wrapping_sub(before.1).cast_signed())
+        };
+        let (ranks, steps) = ([first, last].map(|rank| (rank.key, rank.age)), versions.iter().zip(before));
+        Self { since_ms: extent.since_ms, up_to: extent.up_to, ranks, steps: steps.map(step).collect() }
+    }
+}
+
+impl From<OfferedVersions> for Offer {
+    fn from(OfferedVersions { since_ms, up_to, ranks, steps }: OfferedVersions) -> Self {
+        let [first, last] = ranks.map(|(key, age)| Rank { key, age });
+        let versions = steps.into_iter().scan((0_u64, 0_u64), |sum, (version, time_ms)| {
+            *sum = (sum.0.wrapping_add(version), sum.1.wrapping_add_signed(time_ms));
+            Some(*sum)
+        });
+        Self { extent: Extent { since_ms, up_to }, first, last, versions: versions.collect() }
+    }
 }
 
 /// Answer to a [`Bulk`] request.
@@ -397,6 +455,21 @@ pub(super) enum BulkAnswer {
     InventoryPage {
         entries: Vec<(u64, u64, bool)>,
         next: Option<u64>,
+    },
+    /// To [`InheritStep::Begin`]: the replica keeps changes from `from_ms` on, and its store has lost none
+    /// since `store_ms`.
+    KeepsHistory {
+        from_ms: u64,
+        store_ms: u64,
+    },
+    /// To [`InheritStep::Begin`]: the replica's node keeps no history.
+    KeepsNoHistory,
+    /// To [`InheritStep::Compare`]: indices of the versions that the replica lacks, whether it has dropped
+    /// others, and the time from which on the histories are equal if neither is the case.
+    Compared {
+        missing: Vec<u32>,
+        has_dropped: bool,
+        equal_since_ms: u64,
     },
 }
 

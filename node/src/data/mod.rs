@@ -2,7 +2,7 @@
 //!
 //! [`plane`] assembles its parts. Each owns its fields, and none calls one of a later line:
 //! - [`shared`]: lease, committed state, disks, damage, limits; [`ask`], [`authorize`] and [`probe`] for
-//!   messages of peers;
+//!   messages of peers; [`look_back`]: former versions of keys;
 //! - [`cells`]: the partitions behind a lock each. [`execute`] executes operations, [`receive`] takes writes
 //!   of primaries, [`perform`] and [`store`] do what [`crate::partition`] decides;
 //! - [`walk`]: requests about many keys; [`heal`]: damaged records; [`route`]: the way of a request to its
@@ -10,7 +10,7 @@
 //! - [`copy`]: makes replicas equal to their primary;
 //! - [`roles`]: follows the committed state; [`maintenance`], [`clean`] and [`expire`]: periodic work;
 //!   [`serve`]: peers' calls; [`publish`] and [`notify`]: messages to subscribers; [`listen`] and
-//!   [`listeners`]: changes of keys, for clients that cache values; [`look_back`]: former versions of keys.
+//!   [`listeners`]: changes of keys, for clients that cache values.
 
 mod ask;
 mod authorize;

@@ -40,6 +40,7 @@ use crate::tracking::Tracking;
 /// this list.
 pub struct Plane {
     pub(super) shared: Arc<Shared>,
+    look_back: Arc<LookBack>,
     pub(super) cells: Arc<Cells>,
     tasks: Arc<TaskBoard>,
     pub(super) walker: Walker,
@@ -50,7 +51,6 @@ pub struct Plane {
     copier: Arc<Copier>,
     roles: Arc<Roles>,
     maintenance: Maintenance,
-    look_back: Arc<LookBack>,
     listener: Arc<Listener>,
 }
 
@@ -62,7 +62,8 @@ impl Plane {
         let cells = Cells::new(Arc::clone(&shared));
         let tasks = Arc::new(TaskBoard::default());
         let healer = Healer::new(&cells, &tasks);
-        let reconciler = Reconciler::new(&cells, &tasks);
+        let look_back = Arc::new(LookBack::new(&shared, is_damaged));
+        let reconciler = Reconciler::new(&cells, &tasks, &look_back);
         let copier = Copier::new(&cells, &reconciler, &tasks);
         Arc::new(Self {
             shared,
@@ -71,7 +72,7 @@ impl Plane {
             router: Router::new(&cells, &healer),
             roles: Roles::new(&cells, &copier, &reconciler),
             maintenance: Maintenance::new(&cells),
-            look_back: Arc::new(LookBack::new(&cells.shared, is_damaged)),
+            look_back,
             listener: Listener::new(&cells.shared),
             cells,
             tasks,

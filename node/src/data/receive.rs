@@ -12,6 +12,7 @@ use caskade_engine::slots::all_partitions;
 use caskade_engine::{AppendError, ReadError, Record};
 
 use super::cells::{Cells, Completion, Role};
+use super::look_back::LookBack;
 use super::message::{
     BULK_BYTES, Bulk, BulkAction, BulkAnswer, MESSAGE_BYTES_MAX, Position, ReplicationFrame,
     replication_answer,
@@ -70,7 +71,13 @@ impl Cells {
         if behind { Rejection::Behind } else { Rejection::Stale }
     }
 
-    pub(super) fn on_bulk(self: &Arc<Self>, from: NodeId, body: &[u8], reply: Responder) {
+    pub(super) fn on_bulk(
+        self: &Arc<Self>,
+        look_back: &Arc<LookBack>,
+        from: NodeId,
+        body: &[u8],
+        reply: Responder,
+    ) {
         let refuse = |reply: Responder, text: &str| {
             reply.send(wire::encode(&BulkAnswer::Refused(text.to_owned())).into());
         };
@@ -86,7 +93,7 @@ impl Cells {
         if !all_partitions().contains(&partition) {
             return refuse(reply, "there is no such partition");
         }
-        let stores = matches!(action, BulkAction::Store(_));
+        let stores = matches!(action, BulkAction::Store(_) | BulkAction::StoreTimed { .. });
         let admitted = self.with_role(partition, |role| match role {
             Role::Replica(log) => {
                 if let Err(rejection) = log.check_sender(from, term, assigned) {
@@ -109,6 +116,20 @@ impl Cells {
                  closed",
             );
         }
+        self.perform_bulk(look_back, partition, action, reply);
+    }
+
+    /// Performs the action of a bulk message that was admitted.
+    fn perform_bulk(
+        self: &Arc<Self>,
+        look_back: &Arc<LookBack>,
+        partition: Partition,
+        action: BulkAction,
+        reply: Responder,
+    ) {
+        let store = |records, times_ms: Vec<u64>, reply| {
+            self.store_bulk(partition, records, look_back.transferred_times(partition, times_ms), reply);
+        };
         match action {
             BulkAction::Inventory => {
                 let entries = listed(&self.shared.engine.inventory(partition));
@@ -126,12 +147,20 @@ impl Cells {
             BulkAction::Records(positions) => {
                 reply.send(wire::encode(&records_answer(&self.shared.engine, partition, &positions)).into());
             }
-            BulkAction::Store(records) => self.store_bulk(partition, records, reply),
+            BulkAction::Store(records) => store(records, Vec::new(), reply),
+            BulkAction::StoreTimed { records, times_ms } => store(records, times_ms, reply),
+            BulkAction::Inherit(step) => look_back.inherit(partition, step, reply),
         }
     }
 
     /// Appends records of a transfer, which the caller has counted in `storing`.
-    fn store_bulk(self: &Arc<Self>, partition: Partition, records: Vec<Record>, reply: Responder) {
+    fn store_bulk(
+        self: &Arc<Self>,
+        partition: Partition,
+        records: Vec<Record>,
+        times_ms: impl Iterator<Item = u64>,
+        reply: Responder,
+    ) {
         let cells = Arc::clone(self);
         self.shared.disks.note_appending(records_bytes(&records));
         if self.contradicts(&records) {
@@ -139,7 +168,7 @@ impl Cells {
             let text = "a record is held here with other content under the same version".to_owned();
             return reply.send(wire::encode(&BulkAnswer::Refused(text)).into());
         }
-        self.shared.engine.append(records, move |result| {
+        self.shared.engine.append_timed(records.into_iter().zip(times_ms).collect(), move |result| {
             let answer = match result {
                 Ok(appended) => {
                     cells.shared.engine.publish(appended);

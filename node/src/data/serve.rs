@@ -23,7 +23,7 @@ impl Plane {
             }
             Class::Requests => self.on_request(from, &body, reply),
             Class::Replication => self.cells.on_replication(from, body, reply),
-            Class::Bulk => self.cells.on_bulk(from, &body, reply),
+            Class::Bulk => self.cells.on_bulk(self.look_back(), from, &body, reply),
             // `runtime` answers control messages. Dropping the reply fails the peer's call.
             Class::Control => tracing::warn!(%from, "rejected a control message that reached the data plane"),
         }

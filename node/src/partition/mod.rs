@@ -24,6 +24,7 @@ mod locks;
 mod pending;
 mod primary;
 mod recovery;
+mod reorder;
 mod replica;
 mod role;
 #[cfg(test)]

@@ -2,10 +2,13 @@
 
 use caskade_api::STORE_FOLDER;
 use caskade_engine::Options;
+use caskade_engine::history::HistoryLimits;
 use caskade_engine::options::{AroundReports, Budget, OnFailure};
 
-use crate::config::Settings;
+use crate::cluster::state::ClusterState;
+use crate::config::{Settings, Source};
 use crate::data::DataLimits;
+use crate::documents::DocumentName;
 use crate::exchange;
 use crate::identity::{ClusterSecret, Identity};
 use crate::net::NetworkConfig;
@@ -71,6 +74,24 @@ pub(super) fn limits(settings: &Settings) -> DataLimits {
         repair_interval_ms: settings.repair_interval_ms,
         disk_low: settings.disk_low,
         disk_minimum: settings.disk_minimum,
+    }
+}
+
+/// Returns the limits of the history under a committed state: the node's own settings, or else the cluster's.
+pub(super) fn history_limits(settings: &Settings) -> impl Fn(&ClusterState) -> HistoryLimits + use<> {
+    let own = [("history_keep_s", settings.history_keep_s), ("history_bytes", settings.history_bytes)];
+    let own = own.map(|(key, value)| (key, value, settings.source(key) == Some(&Source::Default)));
+    move |state| {
+        let shared = state.documents.get(&DocumentName::Settings);
+        let shared = shared.and_then(|shared| serde_json::from_slice::<serde_json::Value>(&shared.text).ok());
+        let [keep_s, bytes_max] = own.map(|(key, value, is_default)| {
+            shared
+                .as_ref()
+                .filter(|_| is_default)
+                .and_then(|shared| shared.get(key)?.as_u64())
+                .unwrap_or(value)
+        });
+        HistoryLimits { keep_ms: keep_s.saturating_mul(1000), bytes_max }
     }
 }
 

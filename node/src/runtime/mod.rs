@@ -139,6 +139,7 @@ impl Node {
             host: parts.host.clone(),
         });
         plane.notifications().select(parts.settings.notify_keyspace_events);
+        plane.look_back().begin_by(from_settings::history_limits(&parts.settings));
         let context = Context {
             id: parts.id,
             cluster_id: parts.cluster_id,

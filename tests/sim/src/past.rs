@@ -3,7 +3,8 @@
 //! For moments of the run, the state that a restore would write must be one that the clients can have left:
 //! each key has the value of an operation that began before the moment, and no later operation had ended by
 //! then. (This is Lamport's regular register: unlike a client, a copy also has writes that are not published
-//! yet.)
+//! yet.) All copies that claim a moment must agree on it exactly. Where nodes only come, go and crash, some
+//! copy of each partition must claim all moments.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -11,6 +12,7 @@ use std::error::Error;
 use bytes::Bytes;
 use caskade_engine::past::ChangedKeys;
 use caskade_engine::slots::{Partition, partition_of};
+use caskade_node::data::Plane;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
@@ -23,12 +25,33 @@ const MOMENTS: usize = 4;
 /// Thousandths of a microsecond, the unit of the clients' stamps, in a millisecond.
 const STAMPS_PER_MS: u64 = 1_000_000;
 
+/// Runs all checks, and returns the number of values compared with the clients' operations. `must_reach`: the
+/// faults of the run are no reason to lose history.
+///
+/// # Errors
+/// A history is wrong, or was interrupted.
+pub(crate) fn check_all(
+    rng: &mut StdRng,
+    world: &World,
+    history: &History,
+    must_reach: bool,
+) -> Result<u64, String> {
+    let compared = check(rng, world, history)?;
+    if world.nodes.iter().filter_map(|node| node.process.as_ref()).any(|it| it.engine.keeps_history()) {
+        check_agreement(rng, world, history)?;
+        if must_reach {
+            check_reach(world, history)?;
+        }
+    }
+    Ok(compared)
+}
+
 /// Looks back at some moments on every copy whose history is complete since then. Returns the number of
 /// values compared.
 ///
 /// # Errors
 /// A value that the key did not have at that moment.
-pub(crate) fn check(rng: &mut StdRng, world: &World, history: &History) -> Result<u64, String> {
+fn check(rng: &mut StdRng, world: &World, history: &History) -> Result<u64, String> {
     // Cluster time changes with the generation.
     if world.taken_over.is_some() {
         return Ok(0);
@@ -64,6 +87,60 @@ pub(crate) fn check(rng: &mut StdRng, world: &World, history: &History) -> Resul
         }
     }
     Ok(compared)
+}
+
+/// Checks that all copies with a complete history have the same values at some times. A write that only one
+/// copy received lasts for a short time, so the times are those of writes.
+///
+/// # Errors
+/// Two copies differ.
+fn check_agreement(rng: &mut StdRng, world: &World, history: &History) -> Result<(), String> {
+    let keys = history.of_keys().map(|(key, _)| key).filter(|key| holds_value(key));
+    let processes = || world.nodes.iter().filter_map(|node| node.process.as_ref());
+    if world.taken_over.is_some() || world.flipping.is_some() {
+        return Ok(());
+    }
+    for key in keys {
+        let versions = processes().flat_map(|process| process.engine.versions_of(key).unwrap_or_default());
+        let mut holders = BTreeMap::<u64, usize>::new();
+        versions.for_each(|version| *holders.entry(version.written_ms).or_default() += 1);
+        // The version that the fewest copies have is the likeliest to be wrong.
+        let fewest = holders.values().min().copied();
+        let times: Vec<u64> = holders.into_iter().filter(|it| Some(it.1) == fewest).map(|it| it.0).collect();
+        let Some(&time_ms) = times.choose(rng) else { continue };
+        let at = |process| values_at(process, partition_of(key), [key].into_iter(), time_ms).ok().flatten();
+        let values: BTreeSet<_> = processes().filter_map(at).map(|mut values| values.remove(key)).collect();
+        if values.len() > 1 {
+            let known: Vec<_> = processes().map(|process| process.engine.versions_of(key)).collect();
+            return Err(format!("the copies disagree on {key:?} at {time_ms}: {values:?}\n{known:?}"));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that each partition has a copy whose history reaches back to the first moment.
+///
+/// # Errors
+/// The history of a partition was interrupted.
+fn check_reach(world: &World, history: &History) -> Result<(), String> {
+    let planes = || world.nodes.iter().filter_map(|node| Some(&node.process.as_ref()?.node.plane));
+    let Some(&(_, first_ms)) = world.moments.first() else { return Ok(()) };
+    let is_kept_whole = |plane: &Plane| {
+        let status = plane.engine().history();
+        status.limits.keep_ms > plane.cluster_ms().saturating_sub(first_ms) && status.given_up_bytes == 0
+    };
+    if !planes().all(|plane| is_kept_whole(plane)) {
+        return Ok(());
+    }
+    for partition in history.of_keys().map(|(key, _)| partition_of(key)) {
+        let since_ms = planes().filter_map(|plane| plane.look_back().complete_since_ms(partition)).min();
+        if since_ms.is_none_or(|since_ms| since_ms > first_ms + WRONG_MS) {
+            return Err(format!(
+                "the history of partition {partition} begins at {since_ms:?}, not {first_ms}"
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn explain(node: usize, (key, value): (&Bytes, Option<&Bytes>), at_us: u64, events: &[Event]) -> String {

@@ -263,7 +263,7 @@ async fn phases(
     }
     let history = clients.history();
     let world = world.lock();
-    let former = past::check(rng, &world, &history)?;
+    let former = past::check_all(rng, &world, &history, attack.profile == Profile::Membership)?;
     match &world.taken_over {
         None => history.check().map_err(|error| error.to_string())?,
         Some(taken) => sides::check_sides(&history, taken)?,

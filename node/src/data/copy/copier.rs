@@ -8,6 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use super::bequest::Bequest;
 use super::reconciler::Reconciler;
 use super::transfer::{Compared, CopyError, RETRY_PAUSE, Sent};
 use crate::cluster::state::{
@@ -115,7 +116,7 @@ impl Copier {
 
     async fn copy(self: Arc<Self>, copy: DueCopy) {
         let DueCopy { partition, term, node, .. } = copy;
-        let mut sent = Sent::default();
+        let (mut sent, mut bequest) = (Sent::default(), Bequest::default());
         while self.is_due(copy) {
             if self.must_wait(copy) {
                 // Waits without a permit, so that a paused plan does not block the copies of a returned node.
@@ -125,7 +126,12 @@ impl Copier {
             let Ok(permit) = self.permits.acquire().await else {
                 break;
             };
-            let result = self.reconciler.catch_up(partition, term, node, &mut sent).await;
+            let mut result = self.reconciler.catch_up(partition, term, node, &mut sent).await;
+            if let Ok(digests) = result {
+                // Before the flip: after it the copies that have the history may be released.
+                result =
+                    self.reconciler.bequeath(partition, term, node, &mut bequest).await.map(|()| digests);
+            }
             drop(permit);
             match result {
                 Ok(digests) => self.propose_caught_up(copy, digests, sent).await,

@@ -4,7 +4,9 @@
 //! to time. Both use [`reconciler`], which compares a replica with the primary and sends what [`differences`]
 //! finds; [`settle`] does so for in-sync replicas. [`rejoin`] merges data of an older generation first.
 //! [`transfer`] has the calls to the replica's node, [`listing`] the lists of records, [`pace`] the rate.
+//! [`bequest`] passes the history on.
 
+mod bequest;
 mod copier;
 mod differences;
 mod listing;

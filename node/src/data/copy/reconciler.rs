@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::replicated::PREFETCH_GROUP;
+use tokio::sync::Semaphore;
 
 use super::differences::{Differences, compare};
 use super::listing::{Stretch, scattered};
@@ -22,6 +23,7 @@ use super::transfer::{
     Compared, CopyError, POSITIONS_PER_ASK, ROUNDS_MAX, Sent, Transfer, Transfers, unexpected,
 };
 use crate::data::cells::Cells;
+use crate::data::look_back::LookBack;
 use crate::data::message::{BULK_BYTES, BulkAction, BulkAnswer};
 use crate::data::shared::Shared;
 use crate::data::tasks::TaskBoard;
@@ -40,11 +42,14 @@ pub(crate) struct Reconciler {
     pub(crate) rejoiner: Rejoiner,
     pub(crate) pace: Pace,
     pub(super) tasks: Arc<TaskBoard>,
+    pub(super) look_back: Arc<LookBack>,
+    /// Permit to pass a history on to an in-sync follower: one partition after the other.
+    pub(super) later_bequests: Semaphore,
 }
 
 impl Reconciler {
     /// Creates the reconciler of a node.
-    pub(crate) fn new(cells: &Arc<Cells>, tasks: &Arc<TaskBoard>) -> Arc<Self> {
+    pub(crate) fn new(cells: &Arc<Cells>, tasks: &Arc<TaskBoard>, look_back: &Arc<LookBack>) -> Arc<Self> {
         let transfers = Transfers::new(cells);
         Arc::new(Self {
             shared: Arc::clone(&cells.shared),
@@ -53,6 +58,8 @@ impl Reconciler {
             transfers,
             pace: Pace::new(&cells.shared),
             tasks: Arc::clone(tasks),
+            look_back: Arc::clone(look_back),
+            later_bequests: Semaphore::new(1),
         })
     }
 
@@ -152,11 +159,11 @@ impl Reconciler {
                 let group = &positions[index..positions.len().min(index + PREFETCH_GROUP)];
                 self.shared.engine.prefetch_positions(transfer.partition, group);
             }
-            let records = self.shared.engine.read_positions(transfer.partition, &[*position]);
-            for record in records.map_err(|error| CopyError::Damaged(error.to_string()))? {
+            let records = self.shared.engine.read_timed(transfer.partition, *position);
+            for (record, written_ms) in records.map_err(|error| CopyError::Damaged(error.to_string()))? {
                 // Counted as in plan previews, so that the two can be compared.
                 bytes += record.stored_bytes() as usize;
-                batch.push(record);
+                batch.push((record, written_ms));
                 if bytes >= BULK_BYTES {
                     self.send_batch(transfer, std::mem::take(&mut batch), bytes, sent).await?;
                     bytes = 0;
@@ -172,13 +179,17 @@ impl Reconciler {
     async fn send_batch(
         self: &Arc<Self>,
         transfer: Transfer,
-        batch: Vec<Record>,
+        batch: Vec<(Record, u64)>,
         bytes: usize,
         sent: &mut Sent,
     ) -> Result<(), CopyError> {
         let keys = batch.len() as u64;
         self.pace.wait(transfer.partition, transfer.node, bytes as u64).await?;
-        match self.transfers.bulk(transfer, BulkAction::Store(batch)).await? {
+        let (records, times_ms): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
+        let is_timed = times_ms.iter().any(|time_ms| *time_ms > 0) && self.shared.state().uses_protocol_2();
+        let action =
+            if is_timed { BulkAction::StoreTimed { records, times_ms } } else { BulkAction::Store(records) };
+        match self.transfers.bulk(transfer, action).await? {
             BulkAnswer::Stored => {
                 self.tasks.copied(transfer.node, keys, bytes as u64);
                 sent.keys += keys;
@@ -197,7 +208,7 @@ impl Reconciler {
                 return Err(CopyError::Void);
             }
             let record = self.transfers.newest_state(primary, &key)?;
-            primary.order(vec![record], self.shared.host.monotonic_ms(), None);
+            self.transfers.order(primary, vec![record]);
             Ok(())
         });
         done.unwrap_or(Err(CopyError::Void))

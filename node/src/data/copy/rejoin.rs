@@ -204,7 +204,7 @@ impl Rejoiner {
                 let verdict = verdict(current.as_ref(), &theirs, unmerged);
                 let verdict = across_branches(verdict, current.as_ref(), common);
                 if verdict == Verdict::Write {
-                    primary.order(vec![theirs.clone()], self.shared.host.monotonic_ms(), None);
+                    self.transfers.order(primary, vec![theirs.clone()]);
                 }
                 Ok(Some(verdict))
             });

@@ -75,7 +75,7 @@ impl Reconciler {
                 }
             }
             if !records.is_empty() {
-                primary.order(records, self.shared.host.monotonic_ms(), None);
+                self.transfers.order(primary, records);
             }
             Ok(())
         });

@@ -41,6 +41,8 @@ pub(crate) enum CopyError {
     Refused(String),
     #[error("this node cannot read a record that must be copied: {0}")]
     Damaged(String),
+    #[error("this node cannot read its history: {0}")]
+    History(String),
     #[error("the copies still differ after {ROUNDS_MAX} rounds")]
     Differ,
     #[error("the store of this node was found damaged: its state of a key may not be the newest")]
@@ -205,6 +207,15 @@ impl Transfers {
             return Ok(Some(pending.clone()));
         }
         self.shared.engine.read(key).map_err(|error| CopyError::Damaged(error.to_string()))
+    }
+
+    /// Orders records that make copies equal, as one write. It has the same time in every history, because
+    /// an heir claims nothing before a version whose time differs from its source's.
+    pub(super) fn order(&self, primary: &mut PrimaryState, records: Vec<Record>) {
+        let Shared { engine, time, host, .. } = &*self.shared;
+        let gives_times = engine.keeps_history() && self.shared.state().uses_protocol_2();
+        let known_ms = time.with_clock(|clock, now_ms| (!clock.is_guess()).then(|| clock.now_ms(now_ms)));
+        primary.order_timed(records, host.monotonic_ms(), known_ms.filter(|_| gives_times));
     }
 
     /// Sends a bulk message and returns the replica's answer.

@@ -71,7 +71,10 @@ impl Roles {
         node: NodeId,
     ) -> Result<(), StepFailure> {
         match self.reconciler.catch_up(partition, term, node, &mut Sent::default()).await {
-            Ok(_) => Ok(()),
+            Ok(_) => {
+                self.reconciler.bequeath_later(partition, term, node);
+                Ok(())
+            }
             Err(CopyError::TooMuch) => Err(StepFailure::TooMuch),
             Err(error) => {
                 tracing::debug!(partition, %node, %error, "cannot reconcile yet; retrying");

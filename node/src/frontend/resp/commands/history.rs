@@ -7,7 +7,8 @@
 //!   or flags have changed since the time `after`. The reply has the next `from` (null: this is the last
 //!   page), the time from which on it is complete (null: it is not), and the keys: the record as above
 //!   (version 0: the key was absent), and whether the key is present now. Keys that have changed after
-//!   `until` are left out.
+//!   `until` are left out. With a last argument `LATER`, a fourth element names those of them that have
+//!   changed before `until`, too.
 
 use bytes::Bytes;
 use caskade_engine::Record;
@@ -20,9 +21,9 @@ use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
 
 const USAGE: &str = "ERR CASK.HISTORY takes KEY key, GET key version, or CHANGED partition after until \
-                     prefix from";
+                     prefix from [LATER]";
 
-/// `CASK.HISTORY KEY key | GET key version | CHANGED partition after until prefix from`
+/// `CASK.HISTORY KEY key | GET key version | CHANGED partition after until prefix from [LATER]`
 pub(super) fn history(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let Some(look_back) = context.server.keyspace.look_back().cloned() else {
         return Err("ERR this node keeps no history".into());
@@ -49,7 +50,8 @@ pub(super) fn history(context: &mut Context<'_>, args: Args<'_>) -> Handled {
                 None => to.null(),
             })
         }
-        (b"changed", 7) => {
+        (b"changed", 7 | 8) if args.len() == 7 || args.get(7).eq_ignore_ascii_case(b"later") => {
+            let names_later = args.len() == 8;
             let partition = partition(args.get(2))?;
             let question = ChangedKeys {
                 after_ms: number(args.get(3))?,
@@ -58,12 +60,12 @@ pub(super) fn history(context: &mut Context<'_>, args: Args<'_>) -> Handled {
                 from: number(args.get(6))?,
             };
             let found = async move {
-                let found = look_back.changed(partition, question).await.map_err(Refusal::from)?;
+                let found = look_back.changed_and_later(partition, question).await.map_err(Refusal::from)?;
                 let bytes = |key: &caskade_engine::past::ChangedKey| {
                     key.key.len() + key.then.as_ref().map_or(0, |record| record.stored_bytes() as usize)
                 };
-                room.take(found.1.keys.iter().map(bytes).sum())?;
-                Ok(found)
+                room.take(found.1.keys.iter().map(bytes).chain(found.2.iter().map(Bytes::len)).sum())?;
+                Ok((found.0, found.1, names_later.then_some(found.2)))
             };
             later(context, found, write_changed)
         }
@@ -77,8 +79,11 @@ fn number(text: &[u8]) -> Result<u64, Refusal> {
     number.ok_or_else(|| "ERR versions, times and positions are integers from 0 on".into())
 }
 
-fn write_changed((since_ms, page): (Option<u64>, ChangedPage), to: &mut Encoder<'_>) {
-    to.array(3);
+fn write_changed(
+    (since_ms, page, later): (Option<u64>, ChangedPage, Option<Vec<Bytes>>),
+    to: &mut Encoder<'_>,
+) {
+    to.array(3 + usize::from(later.is_some()));
     // Positions have 64 bits, more than an integer of RESP.
     to.value_or_null(page.next.map(|next| next.to_string()).as_deref().map(str::as_bytes));
     to.value_or_null(since_ms.map(|since_ms| since_ms.to_string()).as_deref().map(str::as_bytes));
@@ -88,5 +93,9 @@ fn write_changed((since_ms, page): (Option<u64>, ChangedPage), to: &mut Encoder<
         to.array(2);
         write_record(&changed.then.unwrap_or(absent), to);
         to.integer(changed.is_present.into());
+    }
+    if let Some(later) = later {
+        to.array(later.len());
+        later.iter().for_each(|key| to.bulk(key));
     }
 }
