@@ -1,10 +1,12 @@
 //! Asks the copies of a partition what its keys were (`CASK.HISTORY`).
 //!
-//! Each node answers from its own history. The copy whose history is complete since the earliest time is
-//! asked; a node that does not answer is left out.
+//! Each node answers from its own history. The first copy whose history is long enough is asked; a node that
+//! does not answer is left out. When no copy can answer, the places of the copies are read again: the
+//! partition may have moved.
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use caskade_api::{KeyHistory, RingView, Status};
@@ -15,6 +17,14 @@ use redis::{Cmd, Value, cmd};
 use crate::client::{Addr, Client, ClientError};
 use crate::members::copies_of;
 use crate::partitions::{array, bytes, number, read_record};
+
+/// Time for which a question is repeated while no copy of its partition answers.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+/// Pause before a question is repeated.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// Time for which the places of the copies count as present after two readings were equal.
+const STABLE_FOR: Duration = Duration::from_secs(2);
 
 /// A time in which keys may have changed.
 #[derive(Clone, Copy, Debug)]
@@ -38,6 +48,15 @@ pub(crate) struct Page {
     /// Time from which on the answer is complete.
     pub(crate) since_ms: Option<u64>,
     pub(crate) keys: Vec<Changed>,
+    /// Keys that are left out: they have changed in the time, and again after it.
+    pub(crate) later: Vec<Vec<u8>>,
+}
+
+impl Page {
+    /// Returns whether the page has every change of the time. Otherwise it shows unknown keys as absent.
+    pub(crate) fn covers(&self, span: Span) -> bool {
+        self.since_ms.is_some_and(|since_ms| since_ms <= span.after_ms)
+    }
 }
 
 /// Connections to the nodes that hold the copies.
@@ -45,6 +64,10 @@ pub(crate) struct Page {
 pub(crate) struct Copies {
     /// The nodes of each partition, the primary first.
     nodes: Arc<[Vec<Addr>]>,
+    /// The nodes that can name these: the given one first.
+    members: Arc<[Addr]>,
+    /// Time at which a reading found all places unchanged.
+    confirmed: Option<Instant>,
     clients: HashMap<String, Client>,
 }
 
@@ -59,7 +82,27 @@ impl Copies {
             let copies = copies_of(partition, &ring, &status).into_iter();
             copies.filter_map(|copy| Some(addr.at(copy.addr.parse().ok()?))).collect()
         };
-        Ok(Self { nodes: ring.partitions.iter().map(nodes).collect(), clients: HashMap::new() })
+        let members =
+            status.members.iter().filter_map(|member| Some(addr.at(member.client_addr.parse().ok()?)));
+        Ok(Self {
+            nodes: ring.partitions.iter().map(nodes).collect(),
+            members: [addr.clone()].into_iter().chain(members).collect(),
+            confirmed: None,
+            clients: HashMap::new(),
+        })
+    }
+
+    /// Reads the places again from the first node that answers; returns whether those of a partition differ.
+    async fn has_moved(&mut self, partition: Partition) -> bool {
+        let before = self.of(partition);
+        for addr in Arc::clone(&self.members).iter() {
+            if let Ok(found) = Self::find(addr).await {
+                self.confirmed = (found.nodes == self.nodes).then(Instant::now);
+                (self.nodes, self.members) = (found.nodes, found.members);
+                break;
+            }
+        }
+        self.of(partition) != before
     }
 
     /// Returns what each copy knows of a key; leaves out nodes that do not answer.
@@ -87,28 +130,63 @@ impl Copies {
         read_record(found).context("the node has removed this version meanwhile; nothing was changed")
     }
 
-    /// Returns keys of a partition that have changed, from the position `from` on.
+    /// Returns the keys of a partition with a prefix that have changed in a time, from a position on. Waits
+    /// up to `patience` for a copy whose history is long enough.
+    ///
+    /// # Errors
+    /// No copy has answered within [`PATIENCE`].
     pub(crate) async fn changed(
         &mut self,
         partition: Partition,
-        span: Span,
-        prefix: &[u8],
-        from: u64,
+        (span, prefix, from): (Span, &[u8], u64),
+        patience: Duration,
     ) -> anyhow::Result<Page> {
         let mut command = cmd("CASK.HISTORY");
         command.arg("CHANGED").arg(partition).arg(span.after_ms).arg(span.until_ms).arg(prefix).arg(from);
-        let mut best: Option<Page> = None;
-        let mut failed = None;
+        let began = Instant::now();
+        loop {
+            let answer = self.best_page(partition, span, &command).await;
+            let is_patient = began.elapsed() < patience;
+            let (is_final, waits) = match &answer {
+                Ok(page) => (page.covers(span) || page.since_ms.is_some() && !is_patient, is_patient),
+                Err(error) => (false, error.downcast_ref().is_some_and(ClientError::may_pass)),
+            };
+            // Without any history, every partition would have the places read again.
+            let is_stable =
+                !waits && self.confirmed.is_some_and(|confirmed| confirmed.elapsed() < STABLE_FOR);
+            if is_final || is_stable || began.elapsed() >= PATIENCE {
+                return answer;
+            }
+            if !self.has_moved(partition).await {
+                if !waits {
+                    return answer;
+                }
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+
+    /// Returns the first page that covers the time, or else the one that is complete since the earliest time.
+    async fn best_page(&mut self, partition: Partition, span: Span, command: &Cmd) -> anyhow::Result<Page> {
+        let (mut best, mut failed, mut is_primary_silent) = (None::<Page>, None, false);
         for addr in self.of(partition) {
-            let page = match self.ask(&addr, &command).await {
+            let answer = match self.ask(&addr, command.clone().arg("LATER")).await {
+                // A node of an earlier release does not take that argument.
+                Err(ClientError::Refused { answer, .. }) if answer.contains("CASK.HISTORY takes") => {
+                    self.ask(&addr, command).await
+                }
+                answer => answer,
+            };
+            let page = match answer {
                 Ok(answer) => read_page(answer).context("the answer of CASK.HISTORY cannot be read")?,
                 Err(error) => {
+                    is_primary_silent |= best.is_none();
                     failed = Some(error);
                     continue;
                 }
             };
             let since_ms = |page: &Page| page.since_ms.unwrap_or(u64::MAX);
-            if since_ms(&page) <= span.after_ms {
+            if page.covers(span) {
                 return Ok(page);
             }
             if best.as_ref().is_none_or(|best| since_ms(&page) < since_ms(best)) {
@@ -116,6 +194,8 @@ impl Copies {
             }
         }
         match (best, failed) {
+            // A copy that is not in-sync cannot stand in for a primary that does not answer.
+            (Some(Page { since_ms: None, .. }), Some(error)) if is_primary_silent => Err(error.into()),
             (Some(page), _) => Ok(page),
             (None, Some(error)) => Err(error.into()),
             (None, None) => anyhow::bail!("no node has a copy of partition {partition}"),
@@ -142,7 +222,10 @@ impl Copies {
 }
 
 fn read_page(answer: Value) -> Option<Page> {
-    let [next, since_ms, keys] = <[Value; 3]>::try_from(array(answer)?).ok()?;
+    let mut parts = array(answer)?.into_iter();
+    let (next, since_ms, keys) = (parts.next()?, parts.next()?, parts.next()?);
+    let later =
+        parts.next().map_or(Some(Vec::new()), array)?.into_iter().map(bytes).collect::<Option<_>>()?;
     let optional = |value: Value| match value {
         Value::Nil => Some(None),
         text => std::str::from_utf8(&bytes(text)?).ok()?.parse().ok().map(Some),
@@ -152,7 +235,7 @@ fn read_page(answer: Value) -> Option<Page> {
         Some(Changed { then: read_record(then)?, is_present: number(&is_present)? == 1 })
     };
     let keys = array(keys)?.into_iter().map(changed).collect::<Option<_>>()?;
-    Some(Page { next: optional(next)?, since_ms: optional(since_ms)?, keys })
+    Some(Page { next: optional(next)?, since_ms: optional(since_ms)?, keys, later })
 }
 
 #[cfg(test)]

@@ -149,7 +149,8 @@ pub(crate) struct UndoArgs {
     /// Execute the plan.
     #[arg(long)]
     pub(crate) yes: bool,
-    /// Restore what is known, although the nodes do not know all changes since that time.
+    /// Restore the keys whose past is known, although that of others is not. Those stay as they are, and the
+    /// exit code is 1.
     #[arg(long)]
     pub(crate) incomplete: bool,
     #[command(flatten)]
