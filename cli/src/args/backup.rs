@@ -40,13 +40,14 @@ pub(crate) enum BackupCommand {
     /// Write the keys of a backup into a running cluster, which may have other nodes and other keys; then
     /// compare them with the backup.
     ///
-    /// Exit codes: 0 the cluster has all keys of the backup with the same values, 1 some differ.
+    /// Exit codes: 0 the cluster has all keys of the backup with the same values, 1 some differ, or are
+    /// missing from a damaged backup.
     #[command(after_help = examples!(
         "backup restore /backup/shop",
         "backup restore /backup/shop 7 --prefix cart: --replace"
     ))]
     Restore(RestoreArgs),
-    /// Remove all backups but the newest. Connects to no node.
+    /// Remove all backups but the newest whole ones. Removes nothing else. Connects to no node.
     #[command(after_help = examples!(
         "backup purge /backup/shop --keep 7",
         "backup purge s3://backups/shop --keep 30"
@@ -189,10 +190,20 @@ pub(crate) struct RestoreArgs {
     /// Write the keys under other names: with this text before them.
     #[arg(long, value_name = "TEXT", default_value = "")]
     pub(crate) under: OsString,
-    /// Restore the readable keys of a damaged backup. Without this, it is refused.
+    /// Restore those keys of a damaged backup that provably have their newest value. Without this, it is
+    /// refused.
     #[arg(long)]
     pub(crate) damaged: bool,
-    /// Overwrite keys that exist. Without this, they stay as they are.
+    /// Restore the users too, after everything else. Users that the backup lacks stay.
+    #[arg(long)]
+    pub(crate) users: bool,
+    /// Restore the libraries of functions too.
+    #[arg(long)]
+    pub(crate) functions: bool,
+    /// Restore the settings that all nodes share too.
+    #[arg(long)]
+    pub(crate) settings: bool,
+    /// Overwrite keys, users, libraries and settings that exist. Without this, they stay as they are.
     #[arg(long)]
     pub(crate) replace: bool,
     /// Only compare: print how many keys would be written.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use caskade_api::{RingView, Status};
-use caskade_engine::slots::{partition_of, slot_of};
+use caskade_engine::slots::{all_partitions, partition_of, slot_of};
 use caskade_tui::units::short;
 use redis::cmd;
 use serde_json::{Value, json};
@@ -66,15 +66,27 @@ pub(crate) async fn key(addr: &Addr, key: &OsStr, out: &mut Output) -> anyhow::R
     Ok(Exit::yes(found.is_some()))
 }
 
-/// Runs `verify`: compares the digests of all copies.
+/// The copies of all partitions, as far as their nodes can be asked.
+#[derive(Default)]
+struct Copies {
+    /// The in-sync copies on nodes that are up, by partition.
+    read: BTreeMap<usize, Vec<(String, Copy)>>,
+    /// Partitions with any other copy.
+    incomplete: Vec<usize>,
+    /// Client addresses of the members that are down.
+    down: Vec<String>,
+}
+
+/// Runs `verify`: compares the digests of all copies. The answer is yes only if none was left out.
 pub(crate) async fn verify(addr: &Addr, out: &mut Output) -> anyhow::Result<Exit> {
     let mut suspects: Option<BTreeMap<usize, Vec<(String, Copy)>>> = None;
-    let mut compared = 0;
+    let (mut compared, mut left_out) = (0, Copies::default());
     for comparison in 0..COMPARISONS {
         if comparison > 0 {
             tokio::time::sleep(PAUSE).await;
         }
-        let all = read_copies(addr).await?;
+        left_out = read_copies(addr).await?;
+        let all = std::mem::take(&mut left_out.read);
         compared = all.len();
         let unequal = all.into_iter().filter(|(partition, copies)| {
             let before = suspects.as_ref().is_none_or(|suspects| suspects.contains_key(partition));
@@ -88,11 +100,17 @@ pub(crate) async fn verify(addr: &Addr, out: &mut Output) -> anyhow::Result<Exit
         }
     }
     let unequal = suspects.unwrap_or_default();
+    let Copies { incomplete, down, .. } = left_out;
+    let is_complete = incomplete.is_empty() && down.is_empty();
     if out.json {
-        let partitions: Vec<usize> = unequal.keys().copied().collect();
-        out.line(&json!({ "partitions": compared, "different": partitions }).to_string())?;
-    } else if unequal.is_empty() {
+        let different: Vec<usize> = unequal.keys().copied().collect();
+        let json =
+            json!({ "partitions": compared, "different": different, "incomplete": incomplete, "down": down });
+        out.line(&json.to_string())?;
+    } else if unequal.is_empty() && is_complete {
         out.line(&format!("all copies of {} partitions are equal", count(compared as u64)))?;
+    } else if unequal.is_empty() {
+        out.line("the copies that were compared do not differ")?;
     } else {
         let rows = unequal.iter().flat_map(|(partition, copies)| {
             copies.iter().map(|(node, (role, keys, digest, _))| {
@@ -110,12 +128,23 @@ pub(crate) async fn verify(addr: &Addr, out: &mut Output) -> anyhow::Result<Exit
             "these copies differ; the nodes compare copies and repair them by themselves: `caskctl tasks`",
         )?;
     }
-    Ok(Exit::yes(unequal.is_empty()))
+    if !out.json && !is_complete {
+        let down: String = down.iter().map(|node| format!("; node {node} is down")).collect();
+        out.line(&format!(
+            "{} partitions have a copy that is away or syncing, and was not compared{down}; repeat the command \
+             after `caskctl wait healthy`",
+            count(incomplete.len() as u64)
+        ))?;
+    }
+    Ok(Exit::yes(unequal.is_empty() && is_complete))
 }
 
-/// Returns the in-sync copies of each partition on all nodes that are up.
-async fn read_copies(addr: &Addr) -> anyhow::Result<BTreeMap<usize, Vec<(String, Copy)>>> {
+/// Asks all nodes that are up for their copies.
+async fn read_copies(addr: &Addr) -> anyhow::Result<Copies> {
     let mut client = Client::connect(addr).await?;
+    let status = client.question(&cmd("CASK.STATUS")).await?;
+    let status: Status = client.read(&status)?;
+    let (up, down): (Vec<_>, Vec<_>) = status.members.into_iter().partition(|member| member.state == "up");
     let ring = client.question(&cmd("CASK.RING")).await?;
     let ring: RingView = client.read(&ring)?;
     let is_in_sync = |partition: usize, node: &str| {
@@ -130,7 +159,7 @@ async fn read_copies(addr: &Addr) -> anyhow::Result<BTreeMap<usize, Vec<(String,
         client.read::<Vec<Option<Copy>>>(&answer)
     };
     let mut all: BTreeMap<usize, Vec<(String, Copy)>> = BTreeMap::new();
-    for Answer { member, answer } in members::ask(addr, members::up(addr).await?, question).await {
+    for Answer { member, answer } in members::ask(addr, up, question).await {
         let copies = answer.map_err(anyhow::Error::msg);
         let copies = copies.with_context(|| format!("node {} does not answer", member.client_addr))?;
         for (partition, copy) in copies.into_iter().enumerate() {
@@ -138,7 +167,12 @@ async fn read_copies(addr: &Addr) -> anyhow::Result<BTreeMap<usize, Vec<(String,
             all.entry(partition).or_default().extend(copy.map(|copy| (member.id.clone(), copy)));
         }
     }
-    Ok(all)
+    let is_incomplete = |partition: &usize| {
+        let replicas = ring.partitions.get(*partition).map_or(0, |partition| partition.replicas.len());
+        all.get(partition).map_or(0, Vec::len) < replicas.max(1)
+    };
+    let incomplete = all_partitions().map(usize::from).filter(is_incomplete).collect();
+    Ok(Copies { read: all, incomplete, down: down.into_iter().map(|member| member.client_addr).collect() })
 }
 
 fn differ(copies: &[(String, Copy)]) -> bool {

@@ -4,17 +4,22 @@
 //! newer than those it printed last. So it prints every change at least once, also after a failover. If a key
 //! changes several times between two requests, it prints only the last change. If the nodes no longer know
 //! every change since its position, it prints a gap, and then all keys of that partition.
+//!
+//! A position is valid in one cluster only: `watch` rejects the state of another cluster, and ends if another
+//! one takes its addresses.
 
 use std::fs;
 use std::io::{ErrorKind, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
+use caskade_api::Status;
 use caskade_api::feed::Position;
 use caskade_engine::Record;
 use caskade_engine::slots::{Partition, all_partitions, is_reserved, partition_of};
 use redis::cmd;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
@@ -23,7 +28,6 @@ use crate::client::{Addr, Client};
 use crate::command::copies::Copy;
 use crate::command::export::line;
 use crate::exit::Exit;
-use crate::members;
 use crate::output::{Output, json_bytes};
 use crate::partitions::{Role, Source};
 
@@ -32,18 +36,35 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// Version above all others: the answer to it has the newest version of a partition.
 const NEWEST: &str = "$";
 
+/// The content of a state file.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[serde(untagged)]
+enum State {
+    /// The positions by partition, and the cluster in which they are valid.
+    Tied { cluster_id: String, positions: Vec<Position> },
+    /// The form of release 8164da6.
+    Untied(Vec<Position>),
+}
+
 /// Follows the changes until it is interrupted.
 pub(crate) async fn run(addr: &Addr, args: &WatchArgs, out: &mut Output) -> anyhow::Result<Exit> {
     let mut source = Source::several(addr, 1, 0).await?.pop().context("there is no node to read from")?;
-    let mut positions = match args.state.as_deref().map(read).transpose()?.flatten() {
-        Some(positions) => positions,
-        None if args.all => vec![Position::default(); all_partitions().len()],
-        None => newest(&mut source).await?,
-    };
+    let cluster_id = status(&mut Client::connect(addr).await?).await?.cluster_id;
+    ensure!(!cluster_id.is_empty(), "{addr} belongs to no cluster yet; repeat the command when it serves");
+    let mut positions =
+        match args.state.as_deref().map(|state| read(state, &cluster_id)).transpose()?.flatten() {
+            Some(positions) => reachable(&mut source, positions, out).await?,
+            None if args.all => vec![Position::default(); all_partitions().len()],
+            None => newest(&mut source).await?,
+        };
     let (mut nodes, mut saved) = (Vec::new(), Vec::new());
     loop {
-        match primaries(addr, &mut nodes).await {
-            Ok(copies) => {
+        match primaries(addr, &cluster_id, &mut nodes).await {
+            Ok(None) => bail!(
+                "another cluster has taken the address of cluster {cluster_id}; the position is not valid there; \
+                 begin again without the state"
+            ),
+            Ok(Some(copies)) => {
                 for (partition, newest) in copies {
                     let position = positions.get_mut(usize::from(partition));
                     if let Some(position) = position.filter(|position| position.after < newest) {
@@ -52,7 +73,7 @@ pub(crate) async fn run(addr: &Addr, args: &WatchArgs, out: &mut Output) -> anyh
                 }
                 out.flush()?;
                 if let Some(state) = args.state.as_ref().filter(|_| saved != positions) {
-                    write(state, &positions)?;
+                    write(state, &cluster_id, &positions)?;
                     saved.clone_from(&positions);
                 }
             }
@@ -73,10 +94,47 @@ async fn newest(source: &mut Source) -> anyhow::Result<Vec<Position>> {
     Ok(positions)
 }
 
-/// Returns the newest versions of the partitions on their primaries. `nodes` keeps the connections.
-async fn primaries(addr: &Addr, nodes: &mut Vec<Client>) -> anyhow::Result<Vec<(Partition, u64)>> {
+/// Returns the positions of an earlier run. Prints a gap for each one that is beyond all versions of its
+/// partition: the nodes have started from older directories, or a state without a cluster is of another one.
+async fn reachable(
+    source: &mut Source,
+    mut positions: Vec<Position>,
+    out: &mut Output,
+) -> anyhow::Result<Vec<Position>> {
+    for (partition, position) in
+        all_partitions().zip(&mut positions).filter(|(_, position)| position.after > 0)
+    {
+        let page = source.page(Role::Primary, partition, NEWEST).await?;
+        if position.after > page.up_to.max(page.horizon) {
+            out.line(&gap(partition))?;
+            *position = Position::default();
+        }
+    }
+    Ok(positions)
+}
+
+fn gap(partition: Partition) -> String {
+    json!({ "gap": true, "partition": partition }).to_string()
+}
+
+async fn status(client: &mut Client) -> anyhow::Result<Status> {
+    let status = client.question(&cmd("CASK.STATUS")).await?;
+    Ok(client.read(&status)?)
+}
+
+/// Returns the newest versions of the partitions on their primaries; `None` if the nodes are of another
+/// cluster. `nodes` keeps the connections.
+async fn primaries(
+    addr: &Addr,
+    cluster_id: &str,
+    nodes: &mut Vec<Client>,
+) -> anyhow::Result<Option<Vec<(Partition, u64)>>> {
     if nodes.is_empty() {
-        for member in members::up(addr).await? {
+        let status = status(&mut Client::connect(addr).await?).await?;
+        if !status.cluster_id.is_empty() && status.cluster_id != cluster_id {
+            return Ok(None);
+        }
+        for member in status.members.iter().filter(|member| member.state == "up") {
             let address = member.client_addr.parse().map_err(anyhow::Error::msg)?;
             nodes.push(Client::connect(&addr.at(address)).await?);
         }
@@ -93,7 +151,7 @@ async fn primaries(addr: &Addr, nodes: &mut Vec<Client>) -> anyhow::Result<Vec<(
         // A node that has joined or returned since may be the primary of the others.
         nodes.clear();
     }
-    Ok(found)
+    Ok(Some(found))
 }
 
 /// Prints the records of a partition that are newer than those printed.
@@ -107,7 +165,7 @@ async fn print(
     loop {
         let page = source.page(Role::Primary, partition, position.after).await?;
         let Some(next) = position.after_page(page.up_to, page.horizon) else {
-            out.line(&json!({ "gap": true, "partition": partition }).to_string())?;
+            out.line(&gap(partition))?;
             *position = Position::default();
             continue;
         };
@@ -134,21 +192,31 @@ fn change(record: &Record) -> Value {
 }
 
 /// Reads the positions of an earlier run; `None` if there was none.
-fn read(state: &Path) -> anyhow::Result<Option<Vec<Position>>> {
+fn read(state: &Path, own: &str) -> anyhow::Result<Option<Vec<Position>>> {
     let text = match fs::read(state) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         read => read.with_context(|| format!("cannot read {}", state.display()))?,
     };
-    let positions: Vec<Position> = serde_json::from_slice(&text)
+    let saved: State = serde_json::from_slice(&text)
         .with_context(|| format!("{} is no state of `caskctl watch`", state.display()))?;
+    let positions = match saved {
+        State::Tied { cluster_id, .. } if cluster_id != own => bail!(
+            "{} has a position in another cluster ({cluster_id}, this one is {own}); nothing was printed; use a \
+             state for each cluster",
+            state.display()
+        ),
+        State::Tied { positions, .. } | State::Untied(positions) => positions,
+    };
     ensure!(positions.len() == all_partitions().len(), "{} is damaged", state.display());
     Ok(Some(positions))
 }
 
-fn write(state: &Path, positions: &[Position]) -> anyhow::Result<()> {
+fn write(state: &Path, cluster_id: &str, positions: &[Position]) -> anyhow::Result<()> {
     let folder = state.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut file = NamedTempFile::new_in(folder)?;
-    file.write_all(&serde_json::to_vec(positions)?)?;
+    let tied = State::Tied { cluster_id: cluster_id.to_owned(), positions: positions.to_vec() };
+    file.write_all(&serde_json::to_vec(&tied)?)?;
+    file.as_file().sync_data()?;
     file.persist(state).with_context(|| format!("cannot write {}", state.display()))?;
     Ok(())
 }
@@ -161,13 +229,16 @@ mod tests {
     fn state_is_read_back_and_another_file_is_rejected() {
         let folder = tempfile::tempdir().unwrap();
         let state = folder.path().join("state");
-        assert_eq!(read(&state).unwrap(), None);
+        assert_eq!(read(&state, "a").unwrap(), None);
         let positions: Vec<Position> = all_partitions()
             .filter_map(|partition| Position::default().after_page(u64::from(partition) << 50, 7))
             .collect();
-        write(&state, &positions).unwrap();
-        assert_eq!(read(&state).unwrap(), Some(positions));
+        write(&state, "a", &positions).unwrap();
+        assert!(read(&state, "b").is_err());
+        assert_eq!(read(&state, "a").unwrap().as_ref(), Some(&positions));
+        fs::write(&state, serde_json::to_vec(&positions).unwrap()).unwrap();
+        assert_eq!(read(&state, "a").unwrap(), Some(positions));
         fs::write(&state, "[1]").unwrap();
-        assert!(read(&state).is_err());
+        assert!(read(&state, "a").is_err());
     }
 }

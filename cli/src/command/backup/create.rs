@@ -12,22 +12,13 @@ use redis::cmd;
 use serde_json::{Map, Value, json};
 
 use super::description::{Description, FORMAT, PartitionState};
-use super::warn;
+use super::{setup, warn};
 use crate::client::{Addr, Client, ClientError};
 use crate::clock::now_ms;
-use crate::command::call::json_of;
 use crate::compressed::COMPRESSION;
 use crate::exit::Exit;
 use crate::mirror::{Copied, Updated};
 use crate::output::{Output, count};
-
-/// The parts of a cluster's setup that a backup describes, and the commands that return them.
-const SETUP: [(&str, &[&str]); 4] = [
-    ("settings", &["CONFIG", "GET", "*"]),
-    ("users", &["ACL", "LIST"]),
-    ("functions", &["FUNCTION", "LIST", "WITHCODE"]),
-    ("ring", &["CLUSTER", "NODES"]),
-];
 
 /// The cluster at the begin of a backup.
 pub(super) struct Begun {
@@ -64,7 +55,7 @@ impl Begun {
         let mut client = Client::connect(addr).await?;
         let status = read_status(&mut client).await?;
         ensure!(!status.cluster_id.is_empty(), "{addr} belongs to no cluster yet; nothing was copied");
-        let setup = read_setup(&mut client).await?;
+        let setup = setup::read(&mut client, &status).await?;
         let cluster_ms = match client.time_ms().await {
             Err(ClientError::Refused { .. }) => None,
             time => Some(time?),
@@ -197,19 +188,6 @@ fn print(
 async fn read_status(client: &mut Client) -> Result<Status, ClientError> {
     let status = client.question(&cmd("CASK.STATUS")).await?;
     client.read(&status)
-}
-
-/// Returns the answers to [`SETUP`]. A part that the node refuses to this user has the error in its place.
-async fn read_setup(client: &mut Client) -> Result<Map<String, Value>, ClientError> {
-    let mut setup = Map::new();
-    for (name, words) in SETUP {
-        let answer = match client.ask(redis::Cmd::new().arg(words)).await {
-            Err(error @ ClientError::Refused { .. }) => json!({ "error": error.to_string() }),
-            answer => json_of(&answer?),
-        };
-        setup.insert(name.to_owned(), answer);
-    }
-    Ok(setup)
 }
 
 /// Records the time of a backup in the cluster.

@@ -12,6 +12,7 @@ mod owner;
 mod purge;
 mod remote;
 mod restore;
+mod setup;
 mod sums;
 
 use std::io::{self, Write as _};

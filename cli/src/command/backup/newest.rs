@@ -160,7 +160,7 @@ fn adopt(folder: &Folder, path: &Path, earlier: &[(u32, Description)]) -> Option
 }
 
 /// Returns the `run_id` of each node that reports it: a random name of its process.
-async fn runs(addr: &Addr, status: &Status) -> Vec<String> {
+pub(super) async fn runs(addr: &Addr, status: &Status) -> Vec<String> {
     let up = status.members.iter().filter(|member| member.state == "up").cloned().collect();
     let question =
         |mut client: Client| async move { client.ask::<String>(redis::cmd("INFO").arg("server")).await };

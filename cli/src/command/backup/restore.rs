@@ -6,15 +6,18 @@
 use std::collections::HashMap;
 use std::ffi::OsString;
 use std::sync::Arc;
+use std::time::Instant;
 
 use caskade_api::glob;
 use caskade_engine::options::Budget;
 use caskade_engine::slots::{Partition, is_reserved};
 use caskade_engine::{ContentSum, Record};
+use caskade_tui::units;
 use serde_json::json;
 use tokio::task::block_in_place;
 
 use super::description::Description;
+use super::setup;
 use crate::args::RestoreArgs;
 use crate::client::{Addr, Client};
 use crate::compare::{self, Compared};
@@ -27,6 +30,8 @@ use crate::write::write;
 
 /// Connections that write or compare partitions concurrently.
 const CONNECTIONS: usize = 8;
+/// Maximum number of comparisons of a page in which a key expires meanwhile, and so seems to be absent.
+const COMPARISONS_MAX: u32 = 5;
 /// Bytes of records that are sent together.
 pub(super) const BATCH_BYTES: u64 = 256 << 10;
 
@@ -135,6 +140,7 @@ pub(super) async fn run(
     out: &mut Output,
 ) -> anyhow::Result<Exit> {
     let Opened { number, description, records, missing, notes } = backup;
+    let mut setup = setup::Restore::plan(addr, &description.setup, args).await?;
     let bytes = |text: &OsString| Arc::from(text.as_encoded_bytes());
     let (prefix, pattern, under) = (bytes(&args.prefix), bytes(&args.pattern), bytes(&args.under));
     let budget = Budget::new(args.rate.bytes_per_s);
@@ -144,6 +150,7 @@ pub(super) async fn run(
         written = write_all(addr, &wanted, args).await?;
     }
     let compared = compare_all(addr, wanted).await?;
+    setup.run(addr).await?;
     let mut json = json!({
         "number": number,
         "written": written.keys,
@@ -153,14 +160,26 @@ pub(super) async fn run(
         "notes": notes,
     });
     compared.add_to(&mut json);
+    if args.dry_run {
+        json["would_write"] = (compared.absent + replaced(args, &compared)).into();
+    }
     let mut text = text(number, args, written, &compared);
+    setup.add_to(&mut text, &mut json);
+    if let Some(moment_ms) = description.moment_ms {
+        text.push_str(&format!("\nthe backup has the state of {} UTC", units::date_and_time(moment_ms)));
+    }
     if missing > 0 {
-        text.push_str(&format!("\n{} keys of the backup are damaged, and were left out", count(missing)));
+        text.push_str(&format!(
+            "\n{} keys of the backup are damaged or in doubt, and were left out",
+            count(missing)
+        ));
     }
     notes.iter().for_each(|note| text.push_str(&format!("\n{note}")));
     out.either(&text, &json)?;
     out.flush()?;
-    Ok(Exit::yes((args.dry_run || compared.is_equal()) && missing == 0 && notes.is_empty()))
+    Ok(Exit::yes(
+        (args.dry_run || compared.is_equal() && setup.is_equal()) && missing == 0 && notes.is_empty(),
+    ))
 }
 
 async fn routers(addr: &Addr) -> anyhow::Result<Vec<Router>> {
@@ -206,11 +225,12 @@ async fn compare_all(addr: &Addr, wanted: Wanted) -> anyhow::Result<Compared> {
         each_partition(addr, "compare", Source::several(addr, CONNECTIONS, bytes_per_s).await?, compare)
             .await?
     } else {
-        let now_ms = Client::connect(addr).await?.time_ms().await?;
+        let asked = Instant::now();
+        let clock = (asked, Client::connect(addr).await?.time_ms().await?);
         let compare = move |mut router: Router, partition| {
             let wanted = wanted.clone();
             async move {
-                let compared = compare_keys(&mut router, &wanted, partition, now_ms).await?;
+                let compared = compare_keys(&mut router, &wanted, partition, clock).await?;
                 Ok((router, compared))
             }
         };
@@ -232,7 +252,7 @@ async fn compare(source: &mut Source, wanted: &Wanted, partition: Partition) -> 
         let page = source.page(Role::Primary, partition, after).await?;
         for record in page.records {
             match record.value {
-                Some(_) => drop(there.insert(record.key.clone(), content(&record, now_ms))),
+                Some(_) => drop(there.insert(record.key.clone(), (content(&record), record.expiry_ms))),
                 None => drop(there.remove(&record.key)),
             }
         }
@@ -241,38 +261,56 @@ async fn compare(source: &mut Source, wanted: &Wanted, partition: Partition) -> 
             break;
         }
     }
-    let mut compared = Compared::default();
+    // A key that has expired during the reading may be gone already.
+    let (now_ms, mut compared) = (source.time_ms(partition).await?, Compared::default());
     wanted.each(partition, |record| {
-        let is_equal = there.get(&record.key).map(|there| *there == content(record, now_ms));
+        let there = there.get(&record.key).filter(|(_, expiry_ms)| *expiry_ms == 0 || *expiry_ms > now_ms);
+        let is_equal = there.map(|(there, _)| *there == content(record));
         compared.add(record, is_equal, now_ms);
     })?;
     Ok(compared)
 }
 
 /// Compares the wanted records of a partition key by key, without reading the other keys of the cluster.
+/// The last argument is an instant, and a cluster time that was read after it.
 async fn compare_keys(
     router: &mut Router,
     wanted: &Wanted,
     partition: Partition,
-    now_ms: u64,
+    (asked, time_ms): (Instant, u64),
 ) -> anyhow::Result<Compared> {
+    let now_ms = || time_ms + asked.elapsed().as_millis() as u64;
     let (mut compared, mut pages) = (Compared::default(), wanted.pages(partition));
     while let Some(records) = wanted.paced(&mut pages).await? {
-        compared = compared.plus(compare::compare(router, &records, 0, now_ms).await?);
+        for attempt in 1..=COMPARISONS_MAX {
+            let before_ms = now_ms();
+            let page = compare::compare(router, &records, 0, before_ms).await?;
+            let expires = |record: &Record| (before_ms + 1..=now_ms()).contains(&record.expiry_ms);
+            if page.is_equal() || attempt == COMPARISONS_MAX || !records.iter().any(expires) {
+                compared = compared.plus(page);
+                break;
+            }
+        }
     }
     Ok(compared)
 }
 
-/// Returns the sum of one record.
-fn content(record: &Record, now_ms: u64) -> ContentSum {
+/// Returns the sum of one record, expired or not.
+fn content(record: &Record) -> ContentSum {
     let mut sum = ContentSum::default();
-    sum.add(record, now_ms);
+    sum.add(record, 0);
     sum
+}
+
+/// Returns the number of existing keys that a restore overwrites.
+fn replaced(args: &RestoreArgs, compared: &Compared) -> u64 {
+    if args.replace { compared.different + compared.equal } else { 0 }
 }
 
 fn text(number: u32, args: &RestoreArgs, written: Written, compared: &Compared) -> String {
     let mut text = if args.dry_run {
-        format!("backup {number}: a restore would write {} absent keys", count(compared.absent))
+        let (absent, replaced) = (count(compared.absent), count(replaced(args, compared)));
+        format!("backup {number}: a restore would write {absent} absent keys, and overwrite {replaced}")
     } else {
         format!(
             "backup {number}: wrote {} keys; {} exist or have expired, and were left out",
