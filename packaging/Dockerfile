@@ -10,6 +10,9 @@ RUN cargo build --locked --profile dist && mkdir /programs \
     && cp target/dist/caskd target/dist/caskctl target/dist/casktop /programs/
 
 FROM debian:bookworm-slim
+# caskctl checks the certificates of object stores against these authorities. The newest list is the right one.
+# hadolint ignore=DL3008
+RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/*
 COPY --from=build /programs/ /usr/bin/
 RUN useradd --uid 10001 --user-group --no-create-home --home-dir /var/lib/caskade caskade \
     && install --directory --owner caskade --group caskade --mode 0700 /var/lib/caskade
