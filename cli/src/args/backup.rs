@@ -62,9 +62,9 @@ pub(crate) enum BackupCommand {
     },
     /// Copy a backup from a directory into an S3-compatible object store. Connects to no node.
     ///
-    /// Only files are sent that no earlier backup has there; an interrupted upload continues when it is
-    /// repeated. The environment has credentials and region as for other tools: AWS_ACCESS_KEY_ID,
-    /// AWS_SECRET_ACCESS_KEY, AWS_REGION, and AWS_ENDPOINT_URL for a store that is not Amazon's.
+    /// Only files are sent that the store lacks or has damaged; an interrupted upload continues when it is
+    /// repeated. Credentials and region are found as by AWS's tools: in variables, a profile or the role of
+    /// the machine. AWS_ENDPOINT_URL names a store that is not Amazon's.
     #[command(after_help = examples!(
         "backup upload /backup/shop s3://backups/shop",
         "backup upload /backup/shop s3://backups/shop 7 --rate 10M"
@@ -75,6 +75,9 @@ pub(crate) enum BackupCommand {
         directory: PathBuf,
         #[command(flatten)]
         transfer: TransferArgs,
+        /// Do not read the files that the store has already. The backup then inherits any damage of them.
+        #[arg(long)]
+        trust: bool,
     },
     /// Copy a backup from an object store into a directory, to restore it. Connects to no node.
     #[command(after_help = examples!(

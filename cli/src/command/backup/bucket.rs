@@ -1,193 +1,253 @@
-//! Client of an S3-compatible object store: requests that are signed and repeated.
+//! Client of an S3-compatible object store: requests that are signed, bounded in time and repeated.
+//!
+//! No request waits longer than the stall limit for its next bytes, in either direction. Every written object
+//! has a checksum, which the store compares, and a marker, which proves that this program wrote it. Errors of
+//! the network are returned as text: a broken socket must not pass for a closed standard output.
+
+mod answer;
+mod credentials;
+mod settings;
 
 use std::collections::BTreeMap;
-use std::env;
-use std::io::Read;
-use std::sync::Arc;
+use std::fmt;
+use std::io::{self, Read};
+use std::ops::Range;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow};
-use rusty_s3::actions::ListObjectsV2;
-use rusty_s3::{Credentials, S3Action, UrlStyle};
-use ureq::http::Response;
-use ureq::tls::{Certificate, RootCerts, TlsConfig};
+use anyhow::{Context as _, anyhow, ensure};
+use sha2::{Digest as _, Sha256};
+use ureq::http::{Method, Request, Response, StatusCode};
 use ureq::{Agent, Body, SendBody};
 
+pub(super) use self::answer::Listed;
+use self::answer::{Fault, accepted, read_page};
+use self::credentials::Signing;
+use self::settings::{Settings, encoded};
 use crate::args::BucketUrl;
 
-/// Time within which the server must receive a signed request.
-const SIGNED_FOR: Duration = Duration::from_secs(3600);
-/// Time within which the server must accept a connection, and answer a request that is complete.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(30);
-/// Number of times that a request is sent while the server or the network fails.
-const TRIES: u32 = 6;
 /// Time before the second try; it doubles before each further one.
 const FIRST_WAIT: Duration = Duration::from_millis(250);
-/// Longest answer that is kept in memory, in bytes.
-const ANSWER_BYTES_MAX: u64 = 64 << 20;
+/// Longest time between two tries.
+const WAIT_MAX: Duration = Duration::from_secs(20);
+/// The header with the marker of an object.
+const MARKER: &str = "x-amz-meta-caskade-backup";
 
-/// Reason why a request failed.
-enum Fault {
-    /// The same request can succeed later.
-    Passing(anyhow::Error),
-    Final(anyhow::Error),
+/// A SHA-256.
+pub(super) type Sum = [u8; 32];
+
+/// Returns bytes as lower-case hexadecimal digits.
+pub(super) fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-impl From<ureq::Error> for Fault {
-    fn from(error: ureq::Error) -> Self {
-        Self::Passing(error.into())
+/// An object to write.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Put<'a> {
+    pub(super) name: &'a str,
+    pub(super) bytes: u64,
+    pub(super) sum: Sum,
+    /// Text of its marker: letters, digits and hyphens.
+    pub(super) marker: &'a str,
+    /// Whether an object of this name must stay.
+    pub(super) only_new: bool,
+}
+
+impl<'a> Put<'a> {
+    /// Describes an object with this content, which replaces one of the same name.
+    pub(super) fn of(name: &'a str, marker: &'a str, content: &[u8]) -> Self {
+        let sum = Sha256::digest(content).into();
+        Self { name, bytes: content.len() as u64, sum, marker, only_new: false }
     }
 }
 
-/// A place in a bucket.
+/// A place in a bucket. Its methods block.
 pub(super) struct Bucket {
-    bucket: rusty_s3::Bucket,
-    credentials: Credentials,
+    url: BucketUrl,
+    settings: Settings,
+    signing: Signing,
     agent: Agent,
-    /// Begin of the names of all objects.
-    prefix: String,
+}
+
+impl fmt::Display for Bucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "s3://{}/{}", self.url.bucket, self.url.prefix)
+    }
 }
 
 impl Bucket {
     /// Returns the place, with the credentials, region and endpoint of the environment.
     pub(super) fn open(url: &BucketUrl) -> anyhow::Result<Self> {
-        let region =
-            variable(&["AWS_REGION", "AWS_DEFAULT_REGION"]).unwrap_or_else(|| "us-east-1".to_owned());
-        let own = variable(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]);
-        let style = if own.is_some() { UrlStyle::Path } else { UrlStyle::VirtualHost };
-        let endpoint = own.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"));
-        let wrong = || format!("AWS_ENDPOINT_URL is {endpoint}; write a URL such as http://storage:9000");
-        let parsed = endpoint.parse().with_context(wrong)?;
-        let bucket = rusty_s3::Bucket::new(parsed, style, url.bucket.clone(), region).with_context(wrong)?;
-        let credentials = Credentials::from_env()
-            .context("the object store needs credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")?;
-        Ok(Self { bucket, credentials, agent: agent(), prefix: url.prefix.clone() })
+        let context = credentials::context();
+        let settings = Settings::read(&context, &url.bucket)?;
+        let agent = settings.agent()?;
+        let signing = Signing::new(context, &settings, &agent)?;
+        Ok(Self { url: url.clone(), settings, signing, agent })
     }
 
-    /// Returns the bytes of the objects whose names begin with this text, by the rest of their names.
-    pub(super) fn list(&self, begin: &str) -> anyhow::Result<BTreeMap<String, u64>> {
-        let begin = format!("{}{begin}", self.prefix);
-        let (mut found, mut next) = (BTreeMap::new(), None::<String>);
+    /// Returns the objects directly in a folder, by their names in the place. `folder` is empty, or ends with
+    /// a slash.
+    pub(super) fn list(&self, folder: &str) -> anyhow::Result<BTreeMap<String, Listed>> {
+        let begin = encoded(&format!("{}{folder}", self.url.prefix));
+        let first =
+            format!("{}/?list-type=2&delimiter=%2F&encoding-type=url&prefix={begin}", self.settings.root);
+        let (mut found, mut url) = (BTreeMap::new(), first.clone());
         loop {
-            let mut action = self.bucket.list_objects_v2(Some(&self.credentials));
-            action.with_prefix(begin.as_str());
-            if let Some(token) = &next {
-                action.with_continuation_token(token.as_str());
-            }
-            let url = action.sign(SIGNED_FOR);
-            let text = self.ask("list", &begin, || text_of(self.agent.get(url.as_str()).call()?))?;
-            let page = ListObjectsV2::parse_response(&text).context("the object store sent a wrong list")?;
-            let names = page.contents.into_iter();
-            found.extend(names.filter_map(|it| Some((it.key.strip_prefix(&begin)?.to_owned(), it.size?))));
-            next = page.next_continuation_token;
-            if next.is_none() {
-                return Ok(found);
-            }
+            let page = self.ask("list", folder, || {
+                read_page(self.accepted(self.send(Method::GET, &url, &[], None)?)?, &self.url.prefix)
+            })?;
+            found.extend(page.objects);
+            let Some(token) = page.next else { return Ok(found) };
+            let next = format!("{first}&continuation-token={}", encoded(&token));
+            ensure!(next != url, "cannot list {self}{folder}: the object store repeats a page");
+            url = next;
         }
     }
 
-    /// Writes an object of this length. Each try reads the content that `open` returns.
+    /// Writes an object. Each try reads the content that `open` returns. Returns `false` if the object must
+    /// be new and the name is taken, possibly by an earlier try.
     pub(super) fn put<R: Read>(
         &self,
-        name: &str,
-        bytes: u64,
-        open: impl Fn() -> std::io::Result<R>,
-    ) -> anyhow::Result<()> {
-        let name = format!("{}{name}", self.prefix);
-        let url = self.bucket.put_object(Some(&self.credentials), &name).sign(SIGNED_FOR);
-        self.ask("write", &name, || {
+        put: Put<'_>,
+        open: impl Fn() -> io::Result<R>,
+    ) -> anyhow::Result<bool> {
+        // Without its length, the content would be sent in chunks, which object stores reject.
+        let mut headers = vec![
+            ("content-length", put.bytes.to_string()),
+            ("x-amz-content-sha256", hex(&put.sum)),
+            (MARKER, put.marker.to_owned()),
+        ];
+        if self.settings.sends_checksum {
+            headers.push(("x-amz-sdk-checksum-algorithm", "SHA256".to_owned()));
+            headers.push(("x-amz-checksum-sha256", reqsign_core::hash::base64_encode(&put.sum)));
+        }
+        let url = self.url_of(put.name);
+        let send = |headers: &[(&str, String)]| {
             let mut content = open().map_err(|error| Fault::Final(error.into()))?;
-            // Without its length, the content would be sent in chunks, which object stores reject.
-            let request = self.agent.put(url.as_str()).header("content-length", bytes.to_string());
-            text_of(request.send(SendBody::from_reader(&mut content))?).map(drop)
+            self.send(Method::PUT, &url, headers, Some(&mut content))
+        };
+        self.ask("write", put.name, || {
+            if put.only_new {
+                let answer = send(&[&headers[..], &[("if-none-match", "*".to_owned())]].concat())?;
+                match answer.status() {
+                    StatusCode::PRECONDITION_FAILED => return Ok(false),
+                    // A store without conditions: a look is the best that it offers.
+                    StatusCode::NOT_IMPLEMENTED if self.head(put.name)?.is_some() => return Ok(false),
+                    StatusCode::NOT_IMPLEMENTED => {}
+                    _ => return self.accepted(answer).map(|_| true),
+                }
+            }
+            self.accepted(send(&headers)?).map(|_| true)
         })
     }
 
-    /// Reads an object. `take` receives its content, for each try from the beginning.
+    /// Reads an object, or a range of its bytes. `take` receives the content, for each try from the
+    /// beginning. Returns `None` if there is no such object.
     pub(super) fn get<T>(
         &self,
         name: &str,
-        take: impl Fn(&mut dyn Read) -> std::io::Result<T>,
-    ) -> anyhow::Result<T> {
-        let name = format!("{}{name}", self.prefix);
-        let url = self.bucket.get_object(Some(&self.credentials), &name).sign(SIGNED_FOR);
-        self.ask("read", &name, || {
-            let mut answer = accepted(self.agent.get(url.as_str()).call()?)?;
-            take(&mut answer.body_mut().as_reader()).map_err(|error| Fault::Passing(error.into()))
+        range: Option<Range<u64>>,
+        take: impl Fn(&mut dyn Read) -> io::Result<T>,
+    ) -> anyhow::Result<Option<T>> {
+        let header = |range: Range<u64>| ("range", format!("bytes={}-{}", range.start, range.end - 1));
+        let (url, headers) = (self.url_of(name), Vec::from_iter(range.clone().map(header)));
+        self.ask("read", name, || {
+            let answer = self.send(Method::GET, &url, &headers, None)?;
+            if answer.status() == StatusCode::NOT_FOUND {
+                return Ok(None);
+            }
+            let mut answer = self.accepted(answer)?;
+            if range.as_ref().is_some_and(|range| range.start > 0) && answer.status() == StatusCode::OK {
+                return Err(Fault::Final(anyhow!("the object store does not send parts of objects")));
+            }
+            let mut content = Watched { inner: answer.body_mut().as_reader(), has_failed: false };
+            take(&mut content).map(Some).map_err(|error| match content.has_failed {
+                true => Fault::Passing(anyhow!("the transfer broke off: {error}")),
+                false => Fault::Final(error.into()),
+            })
         })
     }
 
-    /// Returns the content of a small object.
-    pub(super) fn read(&self, name: &str) -> anyhow::Result<Vec<u8>> {
-        self.get(name, |content| {
+    /// Returns at most `bytes_max` bytes of an object; `None` if there is no such object.
+    pub(super) fn read(&self, name: &str, bytes_max: u64) -> anyhow::Result<Option<Vec<u8>>> {
+        self.get(name, None, |content| {
             let mut bytes = Vec::new();
-            content.take(ANSWER_BYTES_MAX).read_to_end(&mut bytes).map(|_| bytes)
+            content.take(bytes_max).read_to_end(&mut bytes).map(|_| bytes)
         })
     }
 
+    /// Returns the marker of an object; `None` if it has none, or does not exist.
+    pub(super) fn marker(&self, name: &str) -> anyhow::Result<Option<String>> {
+        let answer = self.ask("look at", name, || self.head(name))?;
+        Ok(answer.and_then(|answer| Some(answer.headers().get(MARKER)?.to_str().ok()?.to_owned())))
+    }
+
+    /// Removes an object; succeeds if there is none.
     pub(super) fn remove(&self, name: &str) -> anyhow::Result<()> {
-        let name = format!("{}{name}", self.prefix);
-        let url = self.bucket.delete_object(Some(&self.credentials), &name).sign(SIGNED_FOR);
-        self.ask("remove", &name, || text_of(self.agent.delete(url.as_str()).call()?).map(drop))
+        self.ask("remove", name, || self.find(Method::DELETE, name).map(drop))
+    }
+
+    fn head(&self, name: &str) -> Result<Option<Response<Body>>, Fault> {
+        self.find(Method::HEAD, name)
+    }
+
+    /// Sends a request without content about an object; returns `None` if there is no such object.
+    fn find(&self, method: Method, name: &str) -> Result<Option<Response<Body>>, Fault> {
+        let answer = self.send(method, &self.url_of(name), &[], None)?;
+        (answer.status() != StatusCode::NOT_FOUND).then(|| self.accepted(answer)).transpose()
+    }
+
+    fn url_of(&self, name: &str) -> String {
+        self.settings.url_of(&format!("{}{name}", self.url.prefix))
+    }
+
+    /// Signs a request, with credentials that are valid now, and sends it once.
+    fn send(
+        &self,
+        method: Method,
+        url: &str,
+        headers: &[(&str, String)],
+        content: Option<&mut dyn Read>,
+    ) -> Result<Response<Body>, Fault> {
+        let request = Request::builder().method(method).uri(url);
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, value));
+        let (mut head, ()) = request.body(()).map_err(|error| Fault::Final(error.into()))?.into_parts();
+        self.signing.sign(&mut head)?;
+        Ok(match content {
+            Some(content) => self.agent.run(Request::from_parts(head, SendBody::from_reader(content))),
+            None => self.agent.run(Request::from_parts(head, ())),
+        }?)
+    }
+
+    fn accepted(&self, answer: Response<Body>) -> Result<Response<Body>, Fault> {
+        accepted(answer, &self.settings.region)
     }
 
     /// Sends a request until it succeeds or a further try is useless.
     fn ask<T>(&self, what: &str, name: &str, request: impl Fn() -> Result<T, Fault>) -> anyhow::Result<T> {
-        let failed = || format!("cannot {what} s3://{}/{name}", self.bucket.name());
-        let mut wait = FIRST_WAIT;
-        for _ in 1..TRIES {
+        let (mut wait, mut tries) = (FIRST_WAIT, 1);
+        loop {
             match request() {
                 Ok(done) => return Ok(done),
-                Err(Fault::Final(error)) => return Err(error).with_context(failed),
+                Err(Fault::Final(error)) => return Err(error).context(format!("cannot {what} {self}{name}")),
+                Err(Fault::Passing(error)) if tries >= self.settings.tries => {
+                    return Err(error).context(format!("cannot {what} {self}{name} in {tries} tries"));
+                }
                 Err(Fault::Passing(_)) => thread::sleep(wait),
             }
-            wait *= 2;
+            (wait, tries) = ((wait * 2).min(WAIT_MAX), tries + 1);
         }
-        request().map_err(|(Fault::Passing(error) | Fault::Final(error))| error).with_context(failed)
     }
 }
 
-fn variable(names: &[&str]) -> Option<String> {
-    names.iter().find_map(|name| env::var(name).ok()).filter(|value| !value.is_empty())
+/// Content that notes its errors, which tells them from those of its receiver, such as a full disk.
+struct Watched<R> {
+    inner: R,
+    has_failed: bool,
 }
 
-/// Returns a client that trusts the authorities that this machine trusts.
-fn agent() -> Agent {
-    let found = rustls_native_certs::load_native_certs().certs;
-    let trusted = found.iter().map(|certificate| Certificate::from_der(certificate).to_owned());
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let tls = TlsConfig::builder()
-        .root_certs(RootCerts::Specific(Arc::new(trusted.collect())))
-        .unversioned_rustls_crypto_provider(provider)
-        .build();
-    let config = Agent::config_builder()
-        .tls_config(tls)
-        .http_status_as_error(false)
-        .timeout_connect(Some(ANSWER_TIME_MAX))
-        .timeout_recv_response(Some(ANSWER_TIME_MAX))
-        .build();
-    config.new_agent()
-}
-
-/// Returns the answer if the server did what it was asked.
-fn accepted(mut answer: Response<Body>) -> Result<Response<Body>, Fault> {
-    let status = answer.status();
-    if status.is_success() {
-        return Ok(answer);
+impl<R: Read> Read for Watched<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.inner.read(buffer).inspect_err(|_| self.has_failed = true)
     }
-    let text = answer.body_mut().read_to_string().unwrap_or_default();
-    let part = |name: &str| {
-        let rest = text.split_once(&format!("<{name}>"))?.1;
-        Some(rest.split_once('<')?.0.to_owned())
-    };
-    let reason = part("Message").or_else(|| part("Code")).unwrap_or_default();
-    let error = anyhow!("the object store answers {status}: {reason}");
-    let is_passing = status.is_server_error() || matches!(status.as_u16(), 408 | 429);
-    Err(if is_passing { Fault::Passing(error) } else { Fault::Final(error) })
-}
-
-fn text_of(answer: Response<Body>) -> Result<String, Fault> {
-    let mut answer = accepted(answer)?;
-    Ok(answer.body_mut().with_config().limit(ANSWER_BYTES_MAX).read_to_string()?)
 }

@@ -1,9 +1,7 @@
 //! The steps of a new backup that are equal for a directory and an object store: its begin, its description
 //! and its report.
 
-use std::fmt::Display;
-
-use anyhow::{bail, ensure};
+use anyhow::ensure;
 use caskade_api::Status;
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::all_partitions;
@@ -61,24 +59,6 @@ impl Begun {
             time => Some(time?),
         };
         Ok(Self { status, setup, began_ms: now_ms(), cluster_ms })
-    }
-
-    /// Checks that all `earlier` backups of a place are of this cluster.
-    #[allow(dead_code)]
-    pub(super) fn check_cluster(
-        &self,
-        place: &impl Display,
-        earlier: &[(u32, Description)],
-    ) -> anyhow::Result<()> {
-        let own = &self.status.cluster_id;
-        if let Some((number, other)) = earlier.iter().rfind(|(_, other)| other.cluster_id != *own) {
-            bail!(
-                "backup {number} in {place} is of another cluster ({}, this one is {own}); nothing was \
-                 copied; use a place of its own for each cluster",
-                other.cluster_id
-            );
-        }
-        Ok(())
     }
 
     /// Describes the records that were copied since the begin, as a backup that follows the `earlier` ones.
