@@ -16,6 +16,7 @@ pub mod hostile;
 pub mod memcached;
 mod network;
 mod node;
+pub mod object_store;
 mod observe;
 pub mod oracle;
 pub mod paced;

@@ -56,6 +56,7 @@ impl Program {
         let (stdout, stderr) = (prefix.with_extension("out"), prefix.with_extension("err"));
         let create = |path: &Path| File::create(path).with_context(|| format!("creating {}", path.display()));
         command.stdin(Stdio::null()).stdout(create(&stdout)?).stderr(create(&stderr)?);
+        keep_from_aws(&mut command);
         let mut unread = None;
         match to {
             Stderr::File => {}
@@ -169,6 +170,25 @@ impl Drop for Program {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+/// Keeps a program from the credentials of this machine and from Amazon's hosts. The variables that the test
+/// has set stay.
+fn keep_from_aws(command: &mut Command) {
+    let own: Vec<_> = command.get_envs().map(|(name, _)| name.to_owned()).collect();
+    for (name, _) in std::env::vars_os() {
+        if name.to_string_lossy().starts_with("AWS_") && !own.contains(&name) {
+            command.env_remove(name);
+        }
+    }
+    let closed = [
+        ("AWS_EC2_METADATA_DISABLED", "true"),
+        ("AWS_CONFIG_FILE", "/dev/null"),
+        ("AWS_SHARED_CREDENTIALS_FILE", "/dev/null"),
+        // No URL, so a command on an object store is refused.
+        ("AWS_ENDPOINT_URL", "none in a test"),
+    ];
+    command.envs(closed.into_iter().filter(|(name, _)| !own.iter().any(|own| own == name)));
 }
 
 fn read_lossy(path: &Path) -> String {

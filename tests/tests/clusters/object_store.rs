@@ -1,11 +1,11 @@
-//! `caskctl backup upload` and `download`, against the S3 server of Python's moto.
+//! Backups in an object store, against the S3 server of Python's moto.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use caskade_tests::{Builder, Client, Program, Python, binary, run, with_cluster};
+use caskade_tests::object_store::caskctl_at;
+use caskade_tests::{Builder, Client, Program, Python, run, with_cluster};
 use serde_json::Value;
 
 const LIMIT: Duration = Duration::from_secs(300);
@@ -19,12 +19,8 @@ fn script() -> PathBuf {
 
 /// Runs `caskctl backup` with the credentials of the store at `endpoint`. Returns its answer and exit code.
 async fn backup(endpoint: &str, args: &[&str]) -> Result<(Value, Option<i32>)> {
-    let mut command = Command::new(binary("caskctl")?);
-    command.env("AWS_ENDPOINT_URL", endpoint).envs([
-        ("AWS_ACCESS_KEY_ID", "test"),
-        ("AWS_SECRET_ACCESS_KEY", "test"),
-        ("AWS_REGION", "us-east-1"),
-    ]);
+    let home = tempfile::tempdir()?;
+    let mut command = caskctl_at(endpoint, home.path())?;
     command.args(["--json", "backup"]).args(args);
     let finished = run(command).await?;
     let answer = serde_json::from_str(&finished.stdout);
@@ -35,6 +31,21 @@ async fn write(client: &mut Client, keys: usize, round: u32) -> Result<()> {
     let records: Vec<(String, String)> =
         (0..keys).map(|key| (format!("key-{key}"), format!("{key}-{round}").repeat(9))).collect();
     client.set_all(&records).await
+}
+
+/// Creates backups in the store and restores one, under a prefix whose characters need codes.
+async fn directly(endpoint: &str, addr: &str, client: &mut Client) -> Result<()> {
+    let (url, node) = ("s3://backups/a b+c&ü", ["--rate", "full", "--addr", addr]);
+    for (round, removed) in [(3, None), (4, Some(1))] {
+        write(client, 10, round).await?;
+        let (made, code) = backup(endpoint, &[&["create", url, "--keep", "1"], &node[..]].concat()).await?;
+        ensure!(code == Some(0) && made["removed"][0].as_u64() == removed, "{made}");
+    }
+    client.ask::<()>(&redis::cmd("FLUSHALL")).await?;
+    let restored = backup(endpoint, &[&["restore", url], &node[..]].concat()).await?;
+    ensure!(restored.1 == Some(0) && restored.0["equal"] == KEYS, "{restored:?}");
+    ensure!(client.get("key-3").await?.is_some_and(|value| value.starts_with("3-4")));
+    Ok(())
 }
 
 #[test]
@@ -81,6 +92,7 @@ fn backups_in_an_object_store_share_files_and_are_restored_and_damage_is_named()
         let damaged = python.run(&script(), ["damage".to_owned(), endpoint.to_owned()]).await?;
         let (found, code) = backup(endpoint, &["verify", URL]).await?;
         ensure!(code == Some(1) && found["damaged"] == serde_json::json!([damaged.trim()]), "{found}");
+        directly(endpoint, &addr, &mut client).await?;
         store.kill9()
     });
 }
