@@ -170,7 +170,7 @@ async fn read_moment(
     plane: Arc<Plane>,
     delay: Duration,
 ) -> Result<Result<BTreeMap<Bytes, Bytes>, String>, Failure> {
-    let moment = plane.moments().take().await?;
+    let moment = plane.moments().take(virtual_us()).await?;
     tokio::time::sleep(delay).await;
     let mut values = BTreeMap::new();
     let read = async {

@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use caskade_engine::Version;
@@ -22,9 +21,6 @@ use crate::data::shared::{PAUSE_MS_MAX, Shared, View};
 use crate::id::{NodeId, Partition};
 use crate::kv::{Failure, TransactionId};
 
-/// Bits of a moment's id that count the moments of one millisecond; the others are its time.
-const COUNT_BITS: u32 = 12;
-
 /// The partitions of each primary.
 type Primaries = BTreeMap<NodeId, Vec<Partition>>;
 
@@ -35,14 +31,13 @@ pub struct Moments {
     /// The moments that this node has taken: the view with their primaries, and the monotonic time at which
     /// each ends by itself.
     taken: Mutex<BTreeMap<u64, (Arc<View>, u64)>>,
-    count: AtomicU64,
 }
 
 impl Moments {
     /// Creates the part of a node that has no moment.
     pub(crate) fn new(cells: &Arc<Cells>) -> Arc<Self> {
         let (shared, local) = (Arc::clone(&cells.shared), LocalMoments::new(cells));
-        Arc::new(Self { shared, local, taken: Mutex::default(), count: AtomicU64::default() })
+        Arc::new(Self { shared, local, taken: Mutex::default() })
     }
 
     /// Returns whether the cluster can take moments: all nodes use version 2 of the peer protocol.
@@ -50,11 +45,12 @@ impl Moments {
         self.shared.state().uses_protocol_2()
     }
 
-    /// Takes a moment. Writes wait for one exchange with all primaries.
+    /// Takes a moment. Writes wait for one exchange with all primaries. The caller draws `id` at random, so
+    /// that no other client can end the moment.
     ///
     /// # Errors
     /// A partition is not served, or a node was too slow. A later attempt may succeed.
-    pub async fn take(self: &Arc<Self>) -> Result<Moment, Failure> {
+    pub async fn take(self: &Arc<Self>, id: u64) -> Result<Moment, Failure> {
         let view = self.shared.view.load_full();
         if !view.state.uses_protocol_2() {
             return Err(no_moment("not all nodes use version 2 of the peer protocol"));
@@ -63,8 +59,6 @@ impl Moments {
             return Err(no_moment("too many moments are open"));
         }
         let primaries = primaries_of(&view).map_err(|partition| self.shared.no_primary(partition, 0))?;
-        let count = self.count.fetch_add(1, Ordering::Relaxed) % (1 << COUNT_BITS);
-        let id = self.shared.time.now_ms() << COUNT_BITS | count;
         self.ask_all(id, &primaries, |partitions| Step::Check(partitions.to_vec())).await?;
         let moment = self.cut(id, &primaries).await.inspect_err(|_| self.end_on(id, primaries.keys()))?;
         self.taken.lock().insert(id, (view, self.shared.host.monotonic_ms() + UNUSED_MS));

@@ -28,7 +28,10 @@ pub(super) fn moment(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let moments = moments.cloned().ok_or(NOT_OFFERED)?;
     let (what, mut room) = (args.get(1).to_ascii_lowercase(), context.room());
     match (&what[..], args.len()) {
-        (b"take", 2) => later(context, async move { Ok(moments.take().await?) }, write_moment),
+        (b"take", 2) => {
+            let id = rand::random_range(0..=i64::MAX.cast_unsigned());
+            later(context, async move { Ok(moments.take(id).await?) }, write_moment)
+        }
         (b"read", 5) => {
             let (id, partition, after) =
                 (number(args.get(2))?, partition(args.get(3))?, number(args.get(4))?);
