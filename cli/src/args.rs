@@ -203,7 +203,8 @@ pub(crate) enum AskingCommand {
     Restore(UndoArgs),
     /// Compare all copies of the data.
     ///
-    /// Exit codes: 0 all are equal, 1 some differ.
+    /// Exit codes: 0 all are equal, 1 some differ, or could not be compared because a node is down or a copy
+    /// is syncing.
     #[command(after_help = examples!("verify", "--addr db1:7900 verify --json"))]
     Verify,
     /// Read and change the settings of running nodes.
