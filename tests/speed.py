@@ -27,6 +27,7 @@ UNLOCK = "if redis.call('get',KEYS[1]) == ARGV[1] then return redis.call('del',K
 START_S_MAX = 60
 RUN_S_MAX = 180
 IDLE_CPU_S = 0.05
+BACKUP_RECORDS_PER_S_MIN = 150_000
 
 
 @dataclass(frozen=True)
@@ -307,7 +308,32 @@ def idle(stack):
     print("| share of a core for each process | {:.2%} | {:.2%} | **{:.2f}** | |".format(*medians(rounds)))
 
 
-CASES = {case.__name__: case for case in (one, memcached, three, forwarded, counter, large, scripts, etcd, join, idle)}
+def backup(stack):
+    """A million records of 100 B on three nodes: backup and restore at full rate, in records a second."""
+
+    def records_per_s(port, words, field):
+        began = time.monotonic()
+        answer = json.loads(run(*caskctl(port, f"--json backup {words} --rate full"), check=True))
+        return answer[field] / (time.monotonic() - began)
+
+    rounds = []
+    for _ in range(ARGS.rounds):
+        with tempfile.TemporaryDirectory() as folder:
+            nodes = caskade(stack, 3)
+            run(*caskctl(nodes.ports[0], "bench -t W -s 100 -n 1000000 -c 16 -P 64 --seed 2"), check=True)
+            wait_until_idle(nodes)
+            created = records_per_s(nodes.ports[0], f"create {folder}", "keys")
+            stack.close()
+            rounds.append([created, records_per_s(caskade(stack, 3).ports[0], f"restore {folder}", "written")])
+            stack.close()
+    for name, rate in zip(("backup create", "backup restore"), medians(rounds)):
+        print(f"| {name} | | | | {rate:,.0f} |")
+    if min(medians(rounds)) < BACKUP_RECORDS_PER_S_MIN:
+        raise SystemExit(f"below {BACKUP_RECORDS_PER_S_MIN:,} records a second")
+
+
+CASES = (one, memcached, three, forwarded, counter, large, scripts, etcd, join, idle, backup)
+CASES = {case.__name__: case for case in CASES}
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
@@ -317,7 +343,7 @@ if __name__ == "__main__":
     parser.add_argument("--rounds", type=int, default=5)
     ARGS = parser.parse_args()
     for case in map(CASES.get, ARGS.cases):
-        columns = "before | now | p99" if case is join else "peer | caskd | CPU"
+        columns = "before | now | p99" if case is join else " | | " if case is backup else "peer | caskd | CPU"
         print(f"\n{case.__doc__}\n\n| | {columns} | throughput |\n|---|--:|--:|--:|--:|")
         with contextlib.ExitStack() as stack:
             case(stack)
