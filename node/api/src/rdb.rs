@@ -12,7 +12,7 @@ mod read;
 
 use std::borrow::Cow;
 
-pub use self::read::{RdbEntry, RdbReader, RdbValue};
+pub use self::read::{RdbEntry, RdbExtras, RdbReader, RdbValue};
 use crc::{CRC_64_REDIS, Crc, Digest, Table};
 
 pub(crate) static CRC_64: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);

@@ -1,7 +1,7 @@
 //! Reads an RDB file of any version as a stream: memory holds one value.
 //!
 //! Strings are returned. Values of other types are skipped by their structure, of which each version of Redis
-//! has added some. Rejects values that no Redis server of version 7.4 or older writes.
+//! has added some. Rejects values that neither Redis 8.8 nor Valkey 9.1 nor an older version writes.
 
 use std::io::{self, Read};
 
@@ -15,6 +15,10 @@ const SKIPPED_BYTES: usize = 64 << 10;
 const STREAM_ID_LEN: u64 = 16;
 /// First version with a checksum.
 const CHECKSUM_SINCE: u32 = 5;
+/// Newest known version of Redis's files: that of Redis 8.8.
+const REDIS_NEWEST: u32 = 14;
+/// Newest known version of the files that begin with `VALKEY`: that of Valkey 9.1.
+const VALKEY_NEWEST: u32 = 80;
 
 /// A key of a file, and its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,10 +42,27 @@ pub enum RdbValue {
     Other(&'static str),
 }
 
+/// The content of a file besides its entries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RdbExtras {
+    /// Number of libraries of functions.
+    pub libraries: u64,
+    /// Number of parts that modules saved outside of values.
+    pub module_parts: u64,
+    /// Number of keys whose name has more than 64 MiB; they are no entries.
+    pub long_keys: u64,
+    /// Whether the file names slots, as that of a server in a cluster does from Redis 7.4 and Valkey 8 on.
+    pub has_slots: bool,
+}
+
 /// Reader of a file.
 pub struct RdbReader<R> {
     input: R,
     version: u32,
+    /// Whether the file has Valkey's format, in which the numbers after 21 have other meanings.
+    is_valkey: bool,
+    extras: RdbExtras,
     /// Number of bytes that were read.
     offset: u64,
     checksum: Digest<'static, u64, Table<16>>,
@@ -54,48 +75,107 @@ impl<R: Read> RdbReader<R> {
     /// # Errors
     /// The input is no RDB file, or cannot be read.
     pub fn open(input: R) -> io::Result<Self> {
-        let mut file = Self { input, version: 0, offset: 0, checksum: CRC_64.digest(), database: 0 };
+        let (checksum, extras) = (CRC_64.digest(), RdbExtras::default());
+        let mut file = Self { input, version: 0, is_valkey: false, extras, offset: 0, checksum, database: 0 };
         let begin = file.take(9)?;
-        let version =
-            begin.strip_prefix(b"REDIS").and_then(|digits| std::str::from_utf8(digits).ok()?.parse().ok());
+        file.is_valkey = begin.starts_with(b"VALKEY");
+        let digits = begin.strip_prefix(b"REDIS").or_else(|| begin.strip_prefix(b"VALKEY"));
+        let version = digits.and_then(|digits| std::str::from_utf8(digits).ok()?.parse().ok());
         file.version = version.ok_or_else(|| file.wrong("no RDB file begins so"))?;
         Ok(file)
+    }
+
+    /// Returns what the file has had so far besides its entries.
+    pub fn extras(&self) -> RdbExtras {
+        self.extras
     }
 
     /// Returns the next key; `None` at the end of the file.
     ///
     /// # Errors
     /// The file is damaged, or has a value of an unknown type. A wrong checksum shows at the end only.
+    /// The kind of the error is `Unsupported` if the file may be sound.
     pub fn next_entry(&mut self) -> io::Result<Option<RdbEntry>> {
         let mut expiry_ms = 0;
         loop {
             match self.byte()? {
                 0xff => return self.end().map(|()| None),
                 0xfe => self.database = self.length()?,
-                0xfd => expiry_ms = u64::from(u32::from_le_bytes(self.chunk()?)) * 1000,
-                0xfc => expiry_ms = u64::from_le_bytes(self.chunk()?),
+                0xfd => expiry_ms = (u64::from(u32::from_le_bytes(self.chunk()?)) * 1000).max(1),
+                // A time up to 1970 has passed, too.
+                0xfc => expiry_ms = i64::from_le_bytes(self.chunk()?).max(1).unsigned_abs(),
                 0xfb => self.skip_lengths(2)?,
-                0xfa => self.skip_strings(2)?,
+                0xfa => {
+                    self.extras.has_slots |= self.string()?.is_some_and(|name| name == b"slot-info");
+                    self.skip_strings(1)?;
+                }
                 0xf9 => self.skip(1)?,
                 0xf8 => self.skip_lengths(1)?,
-                0xf7 => {
-                    self.skip_lengths(3)?;
-                    self.skip_module()?;
-                }
-                0xf5 => self.skip_strings(1)?,
-                0xf4 => self.skip_lengths(3)?,
+                kind @ (0xf3..=0xf5 | 0xf7) => self.skip_extra(kind)?,
+                kind if !self.is_known(kind) => return Err(self.unknown(kind)),
                 kind => {
-                    let key = self.string()?.ok_or_else(|| self.wrong("a key is too long"))?;
+                    let key = self.string()?;
                     let value = match kind {
                         STRING => {
                             self.string()?.map_or(RdbValue::Other("string over 64 MiB"), RdbValue::String)
                         }
                         _ => RdbValue::Other(self.skip_value(kind)?),
                     };
-                    return Ok(Some(RdbEntry { database: self.database, key, expiry_ms, value }));
+                    if let Some(key) = key {
+                        return Ok(Some(RdbEntry { database: self.database, key, expiry_ms, value }));
+                    }
+                    self.extras.long_keys += 1;
+                    expiry_ms = 0;
                 }
             }
         }
+    }
+
+    /// Skips and counts a part that is no key.
+    fn skip_extra(&mut self, kind: u8) -> io::Result<()> {
+        match kind {
+            0xf7 => {
+                self.extras.module_parts += 1;
+                self.skip_lengths(3)?;
+                self.skip_module()
+            }
+            0xf5 => {
+                self.extras.libraries += 1;
+                self.skip_strings(1)
+            }
+            0xf4 => {
+                self.extras.has_slots = true;
+                self.skip_lengths(3)
+            }
+            _ if self.is_valkey => Err(io::Error::new(
+                io::ErrorKind::Unsupported,
+                "the server was receiving slots when it saved the file, and had only a part of their keys",
+            )),
+            // Data that modules have attached to the next key.
+            _ => (0..self.length()?).try_for_each(|_| {
+                self.extras.module_parts += 1;
+                self.skip(4)?;
+                self.skip_module()
+            }),
+        }
+    }
+
+    fn is_known(&self, kind: u8) -> bool {
+        matches!(kind, 0..=5 | 7 | 9..=21)
+            || if self.is_valkey { kind == 22 } else { matches!(kind, 24..=28) }
+    }
+
+    /// Returns the error for an unknown type: damage, unless the file is of a later version.
+    fn unknown(&self, kind: u8) -> io::Error {
+        if self.version <= if self.is_valkey { VALKEY_NEWEST } else { REDIS_NEWEST } {
+            return self.wrong("a value has an unknown type");
+        }
+        let text = format!(
+            "the file has version {} of the format, which is newer than Redis 8.8 and Valkey 9.1, and a \
+             value of the unknown type {kind}, at byte {}",
+            self.version, self.offset
+        );
+        io::Error::new(io::ErrorKind::Unsupported, text)
     }
 
     /// Skips a value, and returns its type.
@@ -115,11 +195,18 @@ impl<R: Read> RdbReader<R> {
                 self.skip_module()?;
             }
             9..=13 | 16 | 17 | 20 => self.skip_strings(1)?,
-            15 | 19 | 21 => self.skip_stream(kind)?,
+            15 | 19 | 21 | 26 | 27 => self.skip_stream(kind)?,
             18 => {
                 for _ in 0..self.length()? {
                     self.skip_lengths(1)?;
                     self.skip_strings(1)?;
+                }
+            }
+            // Valkey's hash with an expiry for each field.
+            22 => {
+                for _ in 0..self.length()? {
+                    self.skip_strings(2)?;
+                    self.skip(8)?;
                 }
             }
             24 => {
@@ -133,13 +220,15 @@ impl<R: Read> RdbReader<R> {
                 self.skip(8)?;
                 self.skip_strings(1)?;
             }
-            _ => return Err(self.wrong("a value has an unknown type")),
+            28 => self.skip_array()?,
+            _ => return Err(self.unknown(kind)),
         }
         Ok(match kind {
             1 | 10 | 14 | 18 => "list",
             2 | 11 | 20 => "set",
             3 | 5 | 12 | 17 => "zset",
-            15 | 19 | 21 => "stream",
+            15 | 19 | 21 | 26 | 27 => "stream",
+            28 => "array",
             7 => "module",
             _ => "hash",
         })
@@ -158,6 +247,24 @@ impl<R: Read> RdbReader<R> {
                 // Not a number, and the infinities.
                 253..=255 => {}
                 len => self.skip(len.into())?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Skips a sparse array: an optional position of the next insertion, then index, tag and value of each
+    /// element.
+    fn skip_array(&mut self) -> io::Result<()> {
+        let elements = self.length()?;
+        if self.length()? != 0 {
+            self.skip_lengths(1)?;
+        }
+        for _ in 0..elements {
+            self.skip_lengths(1)?;
+            match self.length()? {
+                0 | 3 => self.skip_strings(1)?,
+                1 | 2 => self.skip(8)?,
+                _ => return Err(self.wrong("an element of an array has an unknown type")),
             }
         }
         Ok(())
@@ -193,8 +300,27 @@ impl<R: Read> RdbReader<R> {
                 let pending = self.length()?;
                 self.skip(pending.saturating_mul(STREAM_ID_LEN))?;
             }
+            if kind >= 27 {
+                // Entries that XNACK has released.
+                let released = self.length()?;
+                self.skip(released.saturating_mul(STREAM_ID_LEN))?;
+            }
         }
-        Ok(())
+        if kind >= 26 { self.skip_producers() } else { Ok(()) }
+    }
+
+    /// Skips the ids by which a stream recognises repeated entries: two settings, the ids of each producer,
+    /// two counters.
+    fn skip_producers(&mut self) -> io::Result<()> {
+        self.skip_lengths(2)?;
+        for _ in 0..self.length()? {
+            self.skip_strings(1)?;
+            for _ in 0..self.length()? {
+                self.skip_strings(1)?;
+                self.skip_lengths(2)?;
+            }
+        }
+        self.skip_lengths(2)
     }
 
     /// Compares the checksum of the file. Redis writes 0 where checksums are off.
