@@ -1,7 +1,7 @@
 //! Compares records, of a backup or of another server, with those of a cluster.
 
 use anyhow::Context as _;
-use caskade_api::dump;
+use caskade_api::{dump, escape};
 use caskade_engine::Record;
 use caskade_engine::slots::slot_of;
 use redis::Cmd;
@@ -74,8 +74,7 @@ impl Compared {
             count(self.expired)
         );
         if !self.examples.is_empty() {
-            let keys: Vec<String> =
-                self.examples.iter().map(|key| format!("\"{}\"", key.escape_ascii())).collect();
+            let keys: Vec<String> = self.examples.iter().map(|key| escape::quoted(key)).collect();
             text.push_str(&format!("\nnot equal: {}", keys.join(", ")));
         }
         text

@@ -66,13 +66,6 @@ impl Router {
         Ok(router)
     }
 
-    /// Returns the nodes that serve slots, as far as they are known.
-    pub(crate) fn primaries(&self) -> Vec<Addr> {
-        let known = self.slots.iter().flat_map(|slots| slots.primaries.iter().flatten());
-        let by_name: BTreeMap<String, Addr> = known.map(|addr| (addr.to_string(), addr.clone())).collect();
-        by_name.into_values().collect()
-    }
-
     /// Connects to the first node, if commands are sent there and no connection exists.
     pub(crate) async fn connect_first(&mut self) -> Result<(), ClientError> {
         if self.slots.is_none() {
@@ -286,7 +279,7 @@ struct Again {
 
 /// Parses `MOVED SLOT HOST:PORT`. An IPv6 address has no brackets. An empty host is the host of the node that
 /// answered.
-fn moved(answer: &str) -> Option<(u16, &str, u16)> {
+pub(crate) fn moved(answer: &str) -> Option<(u16, &str, u16)> {
     let (slot, place) = answer.strip_prefix("MOVED ")?.split_once(' ')?;
     let (host, port) = place.rsplit_once(':')?;
     let host = host.trim_start_matches('[').trim_end_matches(']');
@@ -295,7 +288,7 @@ fn moved(answer: &str) -> Option<(u16, &str, u16)> {
 
 /// Parses the answer to `CLUSTER SLOTS` into slots, host and port of their primary. Skips entries it cannot
 /// parse.
-fn ranges(answer: &Value) -> Vec<(std::ops::RangeInclusive<u16>, String, u16)> {
+pub(crate) fn ranges(answer: &Value) -> Vec<(std::ops::RangeInclusive<u16>, String, u16)> {
     let number = |value: &Value| match value {
         Value::Int(number) => u16::try_from(*number).ok(),
         _ => None,

@@ -8,6 +8,7 @@ use caskade_engine::Record;
 use caskade_engine::slots::{Partition, partition_of, slot_of};
 use redis::{Cmd, Value};
 
+use crate::client::ClientError;
 use crate::router::{Batch, Router};
 
 /// Maximum number of attempts per command.
@@ -19,18 +20,44 @@ const COMMAND_BYTES: u64 = 1 << 20;
 
 /// Records of one partition, which one command writes: values, or tombstones.
 type Group<'a> = Vec<&'a Record>;
+/// Records that a node has rejected, each with its answer.
+type Rejected<'a> = Vec<(&'a Record, String)>;
 
 /// Writes records, and returns the number of written ones. The others have expired or, without `replace`,
 /// their keys exist.
 pub(crate) async fn write(router: &mut Router, records: &[Record], replace: bool) -> anyhow::Result<u64> {
     let mut written = 0;
     for round in rounds(records) {
-        written += write_round(router, round, replace).await?;
+        written += write_round(router, round, replace, None).await?;
     }
     Ok(written)
 }
 
-async fn write_round(router: &mut Router, mut left: Vec<Group<'_>>, replace: bool) -> anyhow::Result<u64> {
+/// Writes records like [`write()`], but continues after keys that the user may not write. Returns these too.
+pub(crate) async fn write_accepted<'a>(
+    router: &mut Router,
+    records: &'a [Record],
+    replace: bool,
+) -> anyhow::Result<(u64, Rejected<'a>)> {
+    let (mut written, mut rejected) = (0, Vec::new());
+    for round in rounds(records) {
+        written += write_round(router, round, replace, Some(&mut rejected)).await?;
+    }
+    Ok((written, rejected))
+}
+
+/// Returns whether a node rejects a command for one of its keys, and would accept other keys.
+fn concerns_a_key(error: &ClientError) -> bool {
+    let ClientError::Refused { answer, .. } = error else { return false };
+    answer.starts_with("NOPERM") && answer.ends_with(" key")
+}
+
+async fn write_round<'a>(
+    router: &mut Router,
+    mut left: Vec<Group<'a>>,
+    replace: bool,
+    mut rejected: Option<&mut Rejected<'a>>,
+) -> anyhow::Result<u64> {
     let mut written = 0;
     for attempt in 1.. {
         let slots = left.iter().map(|group| group.first().map(|record| slot_of(&record.key))).collect();
@@ -41,6 +68,12 @@ async fn write_round(router: &mut Router, mut left: Vec<Group<'_>>, replace: boo
             match answer {
                 Ok(Value::Int(count)) => written += u64::try_from(count).unwrap_or(0),
                 Err(error) if error.may_pass() && attempt < ATTEMPTS_MAX => again.push(group),
+                Err(error) if let Some(rejected) = rejected.as_mut().filter(|_| concerns_a_key(&error)) => {
+                    match group.as_slice() {
+                        [record] => rejected.push((record, error.cause())),
+                        several => again.extend(several.iter().map(|record| vec![*record])),
+                    }
+                }
                 Err(error) => bail!(
                     "cannot write {} keys: {error}; the keys before them are written; repeat the command to \
                      continue",

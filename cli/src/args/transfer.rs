@@ -10,7 +10,8 @@ pub(crate) struct ExportArgs {
     /// Format of the output.
     #[arg(long, value_enum, default_value_t = Form::Jsonl)]
     pub(crate) format: Form,
-    /// File to write; by default standard output.
+    /// New file to write; by default standard output. It appears when it is complete. Until then the keys are
+    /// in the directory FILE.partial, with which the same command continues after an interruption.
     #[arg(long, value_name = "FILE")]
     pub(crate) output: Option<PathBuf>,
     /// Export only keys that begin with this text.
@@ -19,6 +20,10 @@ pub(crate) struct ExportArgs {
     /// Read the store in the data directory of a stopped node, instead of a running cluster.
     #[arg(long, value_name = "DIR")]
     pub(crate) store: Option<PathBuf>,
+    /// Write the cells of CSV byte for byte. Without this, a cell that a spreadsheet would evaluate as a
+    /// formula begins with an added apostrophe.
+    #[arg(long)]
+    pub(crate) exact: bool,
 }
 
 /// Format of exported records.
@@ -38,18 +43,34 @@ pub(crate) enum Form {
 #[derive(Debug, ClapArgs)]
 pub(crate) struct ImportArgs {
     /// A running server (redis://HOST:PORT, rediss://USER:PASSWORD@HOST:PORT, memcached://HOST:PORT), or a
-    /// file: of a Redis server (RDB), or JSON lines of `caskctl export`; - is standard input.
+    /// file, also compressed by gzip: a dump (RDB), an append-only file or an `appendonlydir` of Redis or
+    /// Valkey, or JSON lines of `caskctl export`; - is standard input.
     #[arg(value_name = "SOURCE")]
     pub(crate) source: String,
     /// Overwrite keys that exist. Without this, they stay as they are.
     #[arg(long)]
     pub(crate) replace: bool,
-    /// Write nothing: compare the keys of the source with those of the cluster. Exit code 1: some differ.
+    /// Delete the keys of the cluster that the source does not have, if the whole source was read.
+    #[arg(long, requires = "replace", conflicts_with = "verify")]
+    pub(crate) delete: bool,
+    /// Write nothing: compare the keys of the source and of the cluster, both ways. Exit code 1: some differ.
     #[arg(long, conflicts_with = "replace")]
     pub(crate) verify: bool,
-    /// Skip lists, sets and other types, which a node cannot hold, instead of failing at the end.
+    /// Accept that lists, sets and other types, functions, and the other databases of a file are left out.
+    /// Without this, they lead to exit code 1.
     #[arg(long)]
     pub(crate) skip_types: bool,
+    /// Import this database of the source, and accept that the others are left out. Without this, database 0
+    /// or that of the URL is imported, and keys in others lead to exit code 1.
+    #[arg(long, value_name = "N")]
+    pub(crate) database: Option<u64>,
+    /// Import, compare and delete only keys that begin with this text.
+    #[arg(long, value_name = "TEXT", default_value = "")]
+    pub(crate) prefix: OsString,
+    /// File that records the written keys until the import ends: after an interruption, the same command
+    /// skips them.
+    #[arg(long, value_name = "FILE", conflicts_with = "verify")]
+    pub(crate) state: Option<PathBuf>,
 }
 
 #[derive(Debug, ClapArgs)]

@@ -1,141 +1,156 @@
-//! Writes the keys of another server, or of a file, into a cluster.
+//! Writes the keys of another server, or of a file, into a cluster; or compares both.
 //!
-//! Memory holds some keys at a time. The source stays as it is. Keys that nodes cannot hold are counted.
+//! Exit code 0 means that every part of the source is imported, or is left out with the user's consent. A
+//! file is read to its end before the first write. Keys are deleted only with `--delete`, and only after the
+//! whole source was seen. The source stays as it is.
 
-mod entry;
+mod account;
+mod aof;
+mod bits;
+mod cluster;
+mod file;
 mod lines;
+mod manifest;
 mod memcached;
+mod other_types;
 mod rdb;
+mod replay;
 mod server;
+mod shards;
+mod stage;
+mod state;
 
-use std::fs::File;
-use std::io::{self, BufRead, BufReader};
+use std::io::{self, Write as _};
 
-use anyhow::{Context as _, bail};
-use caskade_engine::Record;
-use caskade_tui::target::{Target, TargetArgs};
+use anyhow::{Context as _, bail, ensure};
+use caskade_api::Status;
+use caskade_tui::target::TargetArgs;
 use serde_json::json;
 use tokio::task::block_in_place;
 
-use self::entry::Skipped;
+use self::account::{Counted, NAMED_MAX, shown};
+use self::cluster::{Import, Surplus};
+use self::state::{Job, State};
 use crate::args::ImportArgs;
-use crate::client::Addr;
-use crate::clock::now_ms;
-use crate::compare::{Compared, compare};
+use crate::client::{Addr, Client};
 use crate::exit::Exit;
 use crate::output::{Output, count};
-use crate::router::Router;
-use crate::write::write;
-
-/// Maximum number of records that are written together.
-const STEP: usize = 5000;
-/// Bytes of records after which they are written.
-const STEP_BYTES: u64 = 1 << 20;
-/// Largest difference between the expiry of a key here and that of an equal one in the source, which has
-/// seconds, or the time left by its own clock.
-const EXPIRY_OFF_MS: u64 = 5000;
-const MEMCACHED: &str = "memcached://";
-
-/// The cluster that receives the records, or is compared with them, and the results.
-struct Import {
-    router: Router,
-    replace: bool,
-    /// Result of the comparison; `None`: the records are written.
-    compared: Option<Compared>,
-    written: u64,
-    /// Number of keys that existed and stayed, or had expired.
-    left_out: u64,
-    skipped: Skipped,
-}
-
-impl Import {
-    async fn add(&mut self, records: &[Record]) -> anyhow::Result<()> {
-        if let Some(compared) = &mut self.compared {
-            let of_these = compare(&mut self.router, records, EXPIRY_OFF_MS, now_ms()).await?;
-            *compared = std::mem::take(compared).plus(of_these);
-            return Ok(());
-        }
-        let written = write(&mut self.router, records, self.replace).await?;
-        self.written += written;
-        self.left_out += (records.len() as u64).saturating_sub(written);
-        Ok(())
-    }
-
-    /// Adds the records that `next` returns, until that is `None`.
-    ///
-    /// # Errors
-    /// Those of `next`; the records before are written.
-    async fn add_all(
-        &mut self,
-        mut next: impl FnMut(&mut Skipped) -> anyhow::Result<Option<Record>>,
-    ) -> anyhow::Result<()> {
-        loop {
-            let (mut records, mut bytes) = (Vec::new(), 0);
-            let more = block_in_place(|| {
-                while records.len() < STEP && bytes < STEP_BYTES {
-                    let Some(record) = next(&mut self.skipped)? else { return Ok(false) };
-                    bytes += record.stored_bytes();
-                    records.push(record);
-                }
-                anyhow::Ok(true)
-            });
-            self.add(&records).await?;
-            let so_far = match self.compared {
-                Some(_) => "the comparison ended early; nothing was written",
-                None => "the import ended early; the keys before this place are written",
-            };
-            if !more.context(so_far)? {
-                return Ok(());
-            }
-        }
-    }
-
-    /// Adds the records of a file: Redis's or, if it does not begin as one, JSON lines.
-    async fn file(&mut self, mut file: impl BufRead) -> anyhow::Result<()> {
-        if block_in_place(|| Ok::<_, io::Error>(file.fill_buf()?.starts_with(b"REDIS")))? {
-            self.add_all(rdb::reader(file)?).await
-        } else {
-            self.add_all(lines::reader(file)).await
-        }
-    }
-}
 
 /// Imports the keys of the source.
 pub(crate) async fn run(args: &ImportArgs, target: &TargetArgs, out: &mut Output) -> anyhow::Result<Exit> {
     let addr = Addr::of(target.read()?).await;
-    let router = Router::to_primaries(&addr).await?;
-    let compared = args.verify.then(Compared::default);
-    let (replace, skipped) = (args.replace, Skipped::new());
-    let mut import = Import { router, replace, compared, written: 0, left_out: 0, skipped };
-    if let Some(address) = args.source.strip_prefix(MEMCACHED) {
-        import.add_all(memcached::reader(address)?).await?;
-    } else if args.source.contains("://") {
-        import.servers(&Addr::of(Target::of_url(&args.source)?).await).await?;
-    } else if args.source == "-" {
-        import.file(io::stdin().lock()).await?;
-    } else {
-        let file = File::open(&args.source).with_context(|| format!("cannot open {}", args.source))?;
-        import.file(BufReader::new(file)).await?;
+    let mut import = Import::connect(&addr, args).await?;
+    read(&mut import, &addr, args).await?;
+    let forbidden = import.account.forbids_deletion().filter(|_| args.delete);
+    let treatment = match (args.delete, args.verify) {
+        (true, _) if forbidden.is_none() => Surplus::Delete,
+        (_, true) => Surplus::Count,
+        _ => Surplus::Sample,
+    };
+    let surplus = match treatment {
+        // With a gap, a key that was not seen may be in the source nevertheless.
+        _ if import.account.has_gaps() || !(args.replace || args.verify) => Counted::default(),
+        // The import is done without this search, which needs further rights.
+        Surplus::Sample => import.surplus(treatment).await.unwrap_or_else(|error| {
+            import.account.notes.push(format!("keys that only the cluster has are unknown: {error:#}"));
+            Counted::default()
+        }),
+        _ => import.surplus(treatment).await.context("cannot find the keys that only the cluster has")?,
+    };
+    import.state.take().map_or(Ok(()), State::finish)?;
+    match report(&import, (&surplus, treatment), out) {
+        // The exit code counts also if nobody reads the report.
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
+        printed => printed?,
     }
-    let Import { written, left_out, skipped, compared, .. } = import;
-    let mut json = json!({ "written": written, "left_out": left_out, "skipped": skipped });
-    let mut text = if let Some(compared) = &compared {
+    let remedies = import.account.remedies();
+    if !remedies.is_empty() {
+        let verb = if args.verify { "compared" } else { "imported" };
+        let _ = writeln!(io::stderr(), "caskctl: not all keys are {verb}; {}", remedies.join("; "));
+    }
+    if let Some(reason) = forbidden {
+        let _ = writeln!(io::stderr(), "caskctl: no key was deleted, because {reason}");
+    }
+    let is_equal = import.compared.is_none_or(|compared| compared.is_equal() && surplus.count == 0);
+    Ok(Exit::yes(is_equal && remedies.is_empty() && forbidden.is_none()))
+}
+
+/// Passes every key of the source to the import.
+async fn read(import: &mut Import, addr: &Addr, args: &ImportArgs) -> anyhow::Result<()> {
+    match args.source.split_once("://") {
+        Some(("memcached", address)) => {
+            ensure!(import.account.database == 0, "memcached has no databases; leave --database out");
+            let address = memcached::address(address)?;
+            resume(import, addr, args, format!("memcached://{address}")).await?;
+            let opened = block_in_place(|| memcached::reader(address, &import.clock, &mut import.account));
+            let reader = opened.map_err(|error| import.ended(&error))?;
+            import.add_all(reader).await
+        }
+        Some(("redis" | "rediss" | "valkey" | "valkeys", _)) => {
+            let source = server::of_url(&args.source, &mut import.account).await?;
+            resume(import, addr, args, format!("redis://{source}")).await?;
+            server::read(import, &source).await
+        }
+        Some((scheme, _)) => bail!(
+            "{}:// is no known kind of source; nothing was written; name a file, redis://HOST:PORT, \
+             rediss://HOST:PORT or memcached://HOST:PORT",
+            shown(scheme.as_bytes())
+        ),
+        None => {
+            let loaded = block_in_place(|| file::load(&args.source, &import.clock, &mut import.account));
+            let (stage, identity) = loaded.map_err(|error| import.ended(&error))?;
+            resume(import, addr, args, identity).await?;
+            import.add_all(stage.into_reader()?).await
+        }
+    }
+}
+
+/// Opens the file of `--state`, if there is that flag.
+async fn resume(import: &mut Import, addr: &Addr, args: &ImportArgs, source: String) -> anyhow::Result<()> {
+    let Some(path) = &args.state else { return Ok(()) };
+    let mut client = Client::connect(addr).await?;
+    let status = client.question(&redis::cmd("CASK.STATUS")).await?;
+    let job = Job {
+        caskade_import_into: client.read::<Status>(&status)?.cluster_id,
+        source,
+        database: import.account.database,
+        prefix: import.account.prefix.clone(),
+        replace: args.replace,
+    };
+    let (state, done) = block_in_place(|| State::open(path, &job)).map_err(|error| import.ended(&error))?;
+    (import.state, import.account.done) = (Some(state), done);
+    Ok(())
+}
+
+fn report(import: &Import, (surplus, treatment): (&Counted, Surplus), out: &mut Output) -> io::Result<()> {
+    let Import { written, left_out, account, compared, .. } = import;
+    let mut json = json!({ "written": written, "left_out": left_out });
+    let mut text = if let Some(compared) = compared {
         compared.add_to(&mut json);
         compared.text()
     } else {
-        let (written, left_out) = (count(written), count(left_out));
-        format!("{written} keys imported; {left_out} exist or have expired, and were left out")
+        format!(
+            "{} keys imported; {} exist or have expired, and were left out",
+            count(*written),
+            count(*left_out)
+        )
     };
-    for (kind, keys) in &skipped {
-        text.push_str(&format!(
-            "\n{} keys of type {kind} were skipped: a node holds strings only, in one database",
-            count(*keys)
-        ));
+    if account.resumed > 0 {
+        text.push_str(&format!("\n{} keys were written by an earlier run", count(account.resumed)));
     }
-    out.either(&text, &json)?;
-    out.flush()?;
-    if !skipped.is_empty() && !args.skip_types {
-        bail!("not all keys are imported; --skip-types accepts that");
+    json["only_in_cluster"] = surplus.count.into();
+    json["only_in_cluster_examples"] = surplus.json();
+    json["deleted"] = if treatment == Surplus::Delete { surplus.count } else { 0 }.into();
+    if surplus.count > 0 {
+        let is_sample = treatment == Surplus::Sample && surplus.count > NAMED_MAX as u64;
+        let number = format!("{}{}", if is_sample { "at least " } else { "" }, count(surplus.count));
+        text.push_str(&match treatment {
+            Surplus::Delete => format!("\n{number} keys that the source does not have were deleted"),
+            _ => format!("\n{number} keys are only in the cluster; --replace --delete deletes them"),
+        });
+        text.push_str(&surplus.text());
     }
-    Ok(Exit::yes(compared.is_none_or(|compared| compared.is_equal())))
+    account.add_to(&mut json);
+    out.either(&(text + &account.text()), &json)?;
+    out.flush()
 }

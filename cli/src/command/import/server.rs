@@ -1,81 +1,246 @@
 //! Reads a running Redis server, or all primaries of a Redis cluster.
 //!
 //! SCAN returns each key that exists throughout; one that changes meanwhile is imported with its old or its
-//! new value. Stop the writers, and repeat the command with `--replace`, for a last pass.
+//! new value. Stop the writers, and repeat the command with `--replace --delete`, for a last pass. A server
+//! of a cluster that fails, and slots that move meanwhile, are gaps of the account.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
-use anyhow::Context as _;
-use caskade_engine::Record;
-use redis::{Pipeline, cmd};
+use anyhow::{Context as _, ensure};
+use caskade_tui::target::Target;
+use redis::{FromRedisValue, Pipeline, Value, cmd};
 
-use super::Import;
-use super::entry::record;
-use crate::client::{Addr, Client};
-use crate::router::Router;
+use super::account::{Account, NAMED_MAX, Why, record, shown};
+use super::cluster::{Import, STEP_BYTES, scan};
+use super::shards::{Shards, of_source};
+use crate::client::{Addr, Client, ClientError, words};
 
 /// Number of keys that are read and written together.
-const SCANNED: usize = 200;
+const SCANNED: usize = 1000;
+/// Databases that are tried one by one, for a user who may not run INFO.
+const DATABASES_MAX: u64 = 1024;
 
-impl Import {
-    /// Imports the keys of a running server and, if it is a cluster, of its other primaries.
-    pub(super) async fn servers(&mut self, first: &Addr) -> anyhow::Result<()> {
-        let mut nodes = Router::to_primaries(first).await?.primaries();
-        if nodes.is_empty() {
-            nodes.push(first.clone());
-        }
-        for node in nodes {
-            self.server(&mut Client::connect(&node).await?).await?;
-        }
-        Ok(())
+/// The side that has failed.
+enum Failure {
+    Source(ClientError),
+    Cluster(anyhow::Error),
+}
+
+impl From<ClientError> for Failure {
+    fn from(error: ClientError) -> Self {
+        Self::Source(error)
     }
+}
 
-    async fn server(&mut self, client: &mut Client) -> anyhow::Result<()> {
-        let mut cursor = "0".to_owned();
-        loop {
-            let (next, keys): (String, BTreeSet<Vec<u8>>) =
-                client.ask(cmd("SCAN").arg(&cursor).arg("COUNT").arg(SCANNED)).await?;
-            let records = self.read(client, keys).await?;
-            self.add(&records).await?;
-            if next == "0" {
-                return Ok(());
-            }
-            cursor = next;
+/// Returns the server of a URL, and selects the database that its path names.
+pub(super) async fn of_url(url: &str, account: &mut Account) -> anyhow::Result<Addr> {
+    // The URL may contain a password: no error repeats it.
+    let wrong = "the source is no URL such as redis://HOST:PORT or rediss://HOST:PORT/DATABASE; nothing was \
+                 written; write characters such as / and @ of a password as %2F and %40";
+    let (scheme, rest) = url.split_once("://").context(wrong)?;
+    let (server, path) = rest.split_once('/').unwrap_or((rest, ""));
+    let path = path.split('?').next().unwrap_or_default();
+    if !path.is_empty() {
+        let database = path.parse().ok().context(wrong)?;
+        let agrees = !account.has_chosen || database == account.database;
+        ensure!(agrees, "the URL and --database name different databases; nothing was written");
+        account.database = database;
+    }
+    let scheme = scheme.replace("valkey", "redis");
+    Ok(Addr::of(Target::of_url(&format!("{scheme}://{server}")).ok().context(wrong)?).await)
+}
+
+/// Imports the keys of a running server and, if it is a cluster, of its other primaries.
+pub(super) async fn read(import: &mut Import, first: &Addr) -> anyhow::Result<()> {
+    let prefix = import.account.prefix.clone();
+    let shards = Shards::of(first, &prefix).await.map_err(|error| import.ended(&error))?;
+    if shards.unserved() > 0 {
+        import.account.gap(format!("{} slots that no server of the source has", shards.unserved()));
+    }
+    let servers = shards.servers();
+    for addr in &servers {
+        match read_server(import, addr).await {
+            Ok(()) => {}
+            Err(Failure::Cluster(error)) => return Err(error),
+            Err(Failure::Source(error)) if servers.len() == 1 => return Err(import.ended(&of_source(error))),
+            Err(Failure::Source(error)) => import.account.gap(format!("a shard: {}", of_source(error))),
         }
     }
+    // A key that moves to a server which was read already is in no SCAN.
+    if servers.len() > 1 && Shards::of(first, &prefix).await.ok().as_ref() != Some(&shards) {
+        import
+            .account
+            .gap("slots of the source that may have moved meanwhile; repeat the command".to_owned());
+    }
+    Ok(())
+}
 
-    /// Reads the values of keys. Counts those that are no strings.
-    async fn read(&mut self, client: &mut Client, keys: BTreeSet<Vec<u8>>) -> anyhow::Result<Vec<Record>> {
-        let keys: Vec<Vec<u8>> = keys.into_iter().collect();
-        let mut questions = Pipeline::new();
-        for key in &keys {
-            questions.add_command(cmd("TYPE").arg(key).to_owned());
-            questions.add_command(cmd("PTTL").arg(key).to_owned());
-            questions.add_command(cmd("GET").arg(key).to_owned());
+async fn read_server(import: &mut Import, addr: &Addr) -> Result<(), Failure> {
+    let mut client = Client::connect(addr).await?;
+    if import.account.database != 0 {
+        client.ask::<()>(cmd("SELECT").arg(import.account.database)).await?;
+    }
+    let mut cursor = "0".to_owned();
+    loop {
+        let (next, mut keys): (String, Vec<Vec<u8>>) =
+            client.ask(&scan(&cursor, &import.account.prefix, SCANNED)).await?;
+        keys.retain(|key| import.account.wants(key));
+        for strings in strings_among(import, &mut client, keys).await? {
+            copy(import, &mut client, strings).await?;
         }
-        let mut answers = client.ask_all(&questions).await?.into_iter();
-        let now_ms = client.time_ms().await?;
-        let mut records = Vec::with_capacity(keys.len());
-        for key in keys {
-            let (kind, ttl, value) = (answers.next(), answers.next(), answers.next());
-            let (kind, ttl, value) =
-                kind.zip(ttl).zip(value).map(|((a, b), c)| (a, b, c)).context("no answer")?;
-            let kind: String = redis::from_redis_value(kind).context("the answer to TYPE")?;
-            match kind.as_str() {
-                // It was removed meanwhile.
-                "none" => {}
-                "string" => {
-                    let ttl_ms: i64 = redis::from_redis_value(ttl).context("the answer to PTTL")?;
-                    let value: Option<Vec<u8>> =
-                        redis::from_redis_value(value).context("the answer to GET")?;
-                    let expiry_ms = u64::try_from(ttl_ms).map_or(0, |left| now_ms + left.max(1));
-                    // -2: it was removed meanwhile.
-                    records
-                        .extend(value.filter(|_| ttl_ms != -2).map(|value| record(key, value, expiry_ms, 0)));
+        if next == "0" {
+            return Ok(count_the_rest(&mut import.account, &mut client).await?);
+        }
+        cursor = next;
+    }
+}
+
+/// Asks two questions about each key. A rejection is the error of that answer.
+async fn ask_each<A: FromRedisValue, B: FromRedisValue>(
+    client: &mut Client,
+    keys: &[Vec<u8>],
+    [first, second]: [&str; 2],
+) -> Result<Vec<(Result<A, String>, Result<B, String>)>, ClientError> {
+    fn read<T: FromRedisValue>(answer: Value) -> Result<T, String> {
+        let answer = answer.extract_error().map_err(|error| words(&error))?;
+        redis::from_redis_value(answer).map_err(|_| "something that Redis does not".to_owned())
+    }
+    // The library rejects an empty pipeline.
+    if keys.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut questions = Pipeline::new();
+    for key in keys {
+        questions.cmd(first).arg(key).cmd(second).arg(key);
+    }
+    let mut answers = client.ask_all(&questions).await?.into_iter();
+    Ok(std::iter::from_fn(|| Some((read(answers.next()?), read(answers.next()?)))).collect())
+}
+
+/// Counts a key that the source does not return, under the code of the error.
+fn unreadable(account: &mut Account, key: &[u8], answer: &str) {
+    let is_redirection = answer.starts_with("MOVED") || answer.starts_with("ASK");
+    let answer = if is_redirection { "with a redirection" } else { answer };
+    account.skip(Why::Key, &format!("the source answered {answer}"), key);
+}
+
+/// Returns the strings that the cluster can hold, in groups of a bounded size. Counts the other keys.
+async fn strings_among(
+    import: &mut Import,
+    client: &mut Client,
+    keys: Vec<Vec<u8>>,
+) -> Result<Vec<Vec<Vec<u8>>>, ClientError> {
+    let answers = ask_each::<String, usize>(client, &keys, ["TYPE", "STRLEN"]).await?;
+    let (mut groups, mut group, mut bytes) = (Vec::new(), Vec::new(), 0);
+    for (key, (kind, len)) in keys.into_iter().zip(answers) {
+        // A user may lack the right to STRLEN: the length is then checked with the value.
+        let len = len.unwrap_or(0);
+        match kind.as_deref() {
+            Err(answer) => unreadable(&mut import.account, &key, answer),
+            // It was removed meanwhile.
+            Ok("none") => {}
+            Ok("string") if !import.fits(&key, len) => {}
+            Ok("string") => {
+                bytes += len as u64;
+                group.push(key);
+                if bytes >= STEP_BYTES {
+                    groups.push(std::mem::take(&mut group));
+                    bytes = 0;
                 }
-                _ => *self.skipped.entry(kind).or_default() += 1,
+            }
+            Ok(kind) => import.account.skip(Why::Type, kind, &key),
+        }
+    }
+    groups.push(group);
+    Ok(groups)
+}
+
+/// Reads strings, and passes them to the import.
+async fn copy(import: &mut Import, client: &mut Client, keys: Vec<Vec<u8>>) -> Result<(), Failure> {
+    // Read before the times to live, so that a slow answer lengthens none of them.
+    let now_ms = import.clock.now_ms();
+    let answers = ask_each::<i64, Option<Vec<u8>>>(client, &keys, ["PTTL", "GET"]).await?;
+    let mut records = Vec::with_capacity(keys.len());
+    for (key, answers) in keys.into_iter().zip(answers) {
+        match answers {
+            (Err(answer), _) | (_, Err(answer)) => unreadable(&mut import.account, &key, &answer),
+            // It was removed meanwhile.
+            (Ok(-2), _) | (_, Ok(None)) => {}
+            (Ok(..0), Ok(Some(value))) => records.push(record(key, value, 0, 0)),
+            (Ok(left_ms), Ok(Some(value))) => {
+                let now_ms = now_ms.as_ref().map_err(|error| Failure::Cluster(import.ended(error)))?;
+                let expiry_ms = left_ms.max(1).saturating_add_unsigned(*now_ms);
+                records.push(record(key, value, expiry_ms.unsigned_abs(), 0));
             }
         }
-        Ok(records)
     }
+    import.add(records).await.map_err(Failure::Cluster)
+}
+
+/// Counts what a server has besides the keys of the imported database. Changes the selected database.
+async fn count_the_rest(account: &mut Account, client: &mut Client) -> Result<(), ClientError> {
+    let info = match client.ask::<String>(&cmd("INFO")).await {
+        Err(ClientError::Refused { .. }) => String::new(),
+        info => info?,
+    };
+    let fields: BTreeMap<&str, &str> = info.lines().filter_map(|line| line.split_once(':')).collect();
+    if fields.get("master_link_status") == Some(&"down") {
+        account.gap(format!("the newest writes: {} is a replica that has lost its primary", client.addr()));
+    }
+    if let Some(libraries @ 1..) = fields.get("number_of_libraries").and_then(|number| number.parse().ok()) {
+        // Each server of a cluster has all libraries.
+        account.kind(Why::NoKey, "library of functions").count = libraries;
+    }
+    let size = |(name, text): (&&str, &&str)| {
+        let keys = text.strip_prefix("keys=")?.split(',').next()?.parse().ok()?;
+        Some((name.strip_prefix("db")?.parse().ok()?, keys))
+    };
+    let sizes = match info.contains("# Keyspace") {
+        true => fields.iter().filter_map(size).collect(),
+        false => sizes_by_trial(account, client).await?,
+    };
+    let imported = account.database;
+    for (database, keys) in sizes.into_iter().filter(|(database, keys)| *database != imported && *keys > 0) {
+        let mut first = Vec::<Vec<u8>>::new();
+        // The names only illustrate the number, so a user without SELECT gets the number alone.
+        if client.ask::<()>(cmd("SELECT").arg(database)).await.is_ok() {
+            (_, first) = client.ask::<(String, _)>(&scan("0", b"", NAMED_MAX)).await?;
+        }
+        let counted = account.kind(Why::ServerDatabase, &format!("any in database {database}"));
+        first.iter().for_each(|key| counted.add(key));
+        counted.count += keys.saturating_sub(first.len() as u64);
+    }
+    Ok(())
+}
+
+/// Returns the number of keys in each database, by SELECT and DBSIZE.
+async fn sizes_by_trial(account: &mut Account, client: &mut Client) -> Result<Vec<(u64, u64)>, ClientError> {
+    let mut sizes = Vec::new();
+    let mut reason = "it has too many".to_owned();
+    let imported = account.database;
+    for database in (0..DATABASES_MAX).filter(|database| *database != imported) {
+        let selected = client.ask::<()>(cmd("SELECT").arg(database)).await;
+        let size = if selected.is_ok() { client.ask(&cmd("DBSIZE")).await } else { selected.map(|()| 0) };
+        match size {
+            Ok(size) => sizes.push((database, size)),
+            Err(ClientError::Refused { answer, .. }) if answer.starts_with("NOPERM") => {
+                reason = shown(answer.as_bytes());
+                break;
+            }
+            // The server has no further database.
+            Err(ClientError::Refused { .. }) => return Ok(sizes),
+            Err(error) => return Err(error),
+        }
+    }
+    // A server of Redis's cluster has database 0 only.
+    let hello: Vec<Value> = client.ask(cmd("HELLO").arg(2)).await.unwrap_or_default();
+    let has = |word: &str| hello.contains(&Value::BulkString(word.into()));
+    if !(account.has_chosen || has("cluster") && has("redis")) {
+        account.gap(format!(
+            "the other databases of {}, which may have keys: {reason}; allow the user of the source INFO, or \
+             pass --database {imported}",
+            client.addr()
+        ));
+    }
+    Ok(sizes)
 }

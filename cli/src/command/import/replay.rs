@@ -1,0 +1,377 @@
+//! Applies the commands of an append-only file to its keys, as Redis does when it loads the file.
+//!
+//! No key expires meanwhile: the server has logged each expiry as a deletion. The file has only commands that
+//! succeeded, so a string command on a value of another type shows that this value was emptied before. An
+//! unknown command is counted, and the strings that it names are left out instead of imported stale.
+
+use std::str::FromStr;
+
+use caskade_api::dump;
+
+use super::account::{Account, Why};
+use super::bits::{self, Bitop};
+use super::cluster::Clock;
+use super::other_types::{self, Effect};
+use super::stage::{Content, Entry, Stage};
+
+/// Longest string of Redis in bytes.
+pub(super) const STRING_BYTES_MAX: usize = 512 << 20;
+const AFTER_UNKNOWN: &str = "an unknown command may have changed the string";
+const NOT_COMPUTED: &str = "only Redis can compute the string from its commands; run BGREWRITEAOF there";
+
+/// Reason for which a command is not applied.
+pub(super) enum Fault {
+    /// The command, one of its arguments or its effect is unknown.
+    Unknown,
+    Failed(anyhow::Error),
+}
+
+impl From<anyhow::Error> for Fault {
+    fn from(error: anyhow::Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
+type Applied<T = ()> = Result<T, Fault>;
+
+pub(super) fn number<T: FromStr>(word: &[u8]) -> Applied<T> {
+    str::from_utf8(word).ok().and_then(|text| text.parse().ok()).ok_or(Fault::Unknown)
+}
+
+fn lower(word: &[u8]) -> String {
+    String::from_utf8_lossy(word).to_ascii_lowercase()
+}
+
+/// The options of SET and its relatives.
+#[derive(Default)]
+struct SetOptions<'a> {
+    /// Whether the key must exist, or must not.
+    exists: Option<bool>,
+    /// A value, and whether the key must have it, or must not.
+    equals: Option<(&'a [u8], bool)>,
+    keeps_expiry: bool,
+    expiry_ms: u64,
+}
+
+/// The keys of a file, and the state of the client that loads it.
+pub(super) struct Replay {
+    pub(super) stage: Stage,
+    pub(super) database: u64,
+    /// Number of libraries of functions.
+    pub(super) libraries: u64,
+    /// Whether an unknown command was skipped, which may have created keys.
+    has_skipped: bool,
+    clock: Clock,
+}
+
+impl Replay {
+    pub(super) fn new(stage: Stage, clock: Clock) -> Self {
+        Self { stage, database: 0, libraries: 0, has_skipped: false, clock }
+    }
+
+    /// Applies a command, or counts it as unknown.
+    pub(super) fn apply(&mut self, words: &[Vec<u8>], account: &mut Account) -> anyhow::Result<()> {
+        let Some((name, args)) = words.split_first() else { return Ok(()) };
+        let name = lower(name);
+        match self.on_strings(&name, args) {
+            Ok(()) => return Ok(()),
+            Err(Fault::Failed(error)) => return Err(error),
+            Err(Fault::Unknown) => {}
+        }
+        self.has_skipped = true;
+        let name: String = name.chars().take(64).collect();
+        account.kind(Why::Command, &format!("command {}", name.to_ascii_uppercase())).count += 1;
+        for key in args {
+            if let Some(mut entry) = self.stage.take(self.database, key)? {
+                if matches!(entry.content, Content::String(_)) {
+                    entry.content = Content::Unknown(AFTER_UNKNOWN);
+                }
+                self.stage.put(self.database, &entry)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn on_strings(&mut self, name: &str, args: &[Vec<u8>]) -> Applied {
+        let if_absent = SetOptions { exists: Some(false), ..SetOptions::default() };
+        match (name, args) {
+            ("set", [key, value, options @ ..]) => self.set(&[(key, value)], &self.options(options)?),
+            ("getset", [key, value]) => self.set(&[(key, value)], &SetOptions::default()),
+            ("setnx", [key, value]) => self.set(&[(key, value)], &if_absent),
+            ("setex" | "psetex", [key, time, value]) => {
+                let expiry_ms = self.expiry_ms(if name == "setex" { "ex" } else { "px" }, time)?;
+                self.set(&[(key, value)], &SetOptions { expiry_ms, ..SetOptions::default() })
+            }
+            ("mset", _) => self.set(&pairs(args)?, &SetOptions::default()),
+            ("msetnx", _) => self.set(&pairs(args)?, &if_absent),
+            ("msetex", [count, rest @ ..]) => {
+                let words = number::<usize>(count)?.saturating_mul(2);
+                let (keys, options) = rest.split_at_checked(words).ok_or(Fault::Unknown)?;
+                self.set(&pairs(keys)?, &self.options(options)?)
+            }
+            ("append", [key, more]) => self.edit(key, |value| write_at(value, value.len(), more)),
+            ("setrange", [_, _, part]) if part.is_empty() => Ok(()),
+            ("setrange", [key, offset, part]) => {
+                let offset = number(offset)?;
+                self.edit(key, |value| write_at(value, offset, part))
+            }
+            ("incr", [key]) => self.add(key, 1),
+            ("decr", [key]) => self.add(key, -1),
+            ("incrby", [key, step]) => self.add(key, number::<i64>(step)?.into()),
+            ("decrby", [key, step]) => self.add(key, -i128::from(number::<i64>(step)?)),
+            ("setbit", [key, offset, bit]) => self.edit(key, |value| bits::setbit(value, offset, bit)),
+            ("bitfield", [key, operations @ ..]) => self.edit(key, |value| bits::bitfield(value, operations)),
+            ("bitop", [operation, key, sources @ ..]) => self.bitop(operation, key, sources),
+            ("pfadd" | "pfcount" | "pfmerge", [key, ..]) | ("pfdebug", [_, key, ..]) => {
+                let entry = self.take_string(key)?;
+                self.put_back(Entry { content: Content::Unknown(NOT_COMPUTED), ..entry })
+            }
+            _ => self.on_keys(name, args),
+        }
+    }
+
+    fn on_keys(&mut self, name: &str, args: &[Vec<u8>]) -> Applied {
+        let here = self.database;
+        match (name, args) {
+            ("select", [database]) => self.database = number(database)?,
+            ("del" | "unlink", _) | ("getdel", [_]) => {
+                for key in args {
+                    self.stage.remove(here, key);
+                }
+            }
+            ("flushdb", _) => self.stage.flush(Some(here)),
+            ("flushall", _) => self.stage.flush(None),
+            ("swapdb", [one, other]) => self.stage.swap(number(one)?, number(other)?),
+            ("expire", [key, time, rule @ ..]) => self.expire(key, self.expiry_ms("ex", time)?, rule)?,
+            ("pexpire", [key, time, rule @ ..]) => self.expire(key, self.expiry_ms("px", time)?, rule)?,
+            ("expireat", [key, time, rule @ ..]) => self.expire(key, self.expiry_ms("exat", time)?, rule)?,
+            ("pexpireat", [key, time, rule @ ..]) => self.expire(key, self.expiry_ms("pxat", time)?, rule)?,
+            ("persist", [key]) => self.expire(key, 0, &[])?,
+            ("rename" | "renamenx", [from, to]) => {
+                self.transfer(from, (here, to), name == "rename", false)?
+            }
+            ("move", [key, database]) => self.transfer(key, (number(database)?, key), false, false)?,
+            ("copy", [from, to, options @ ..]) => {
+                let named = options.iter().skip_while(|word| lower(word) != "db").nth(1);
+                let database = named.map_or(Ok(here), |database| number(database))?;
+                let replaces = options.iter().any(|word| lower(word) == "replace");
+                self.transfer(from, (database, to), replaces, true)?;
+            }
+            ("restore" | "restore-asking", [key, time, payload, options @ ..]) => {
+                self.restore(key, time, payload, options)?;
+            }
+            ("function", [action, rest @ ..]) => {
+                self.libraries = match lower(action).as_str() {
+                    "flush" => 0,
+                    "delete" => self.libraries.saturating_sub(1),
+                    "load" if rest.len() == 1 => self.libraries + 1,
+                    _ => self.libraries.max(1),
+                };
+            }
+            ("ping" | "publish" | "spublish" | "script", _) => {}
+            _ => {
+                for (key, kind, effect) in other_types::writes(name, args).ok_or(Fault::Unknown)? {
+                    self.on_other_type(key, kind, effect)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn on_other_type(&mut self, key: &[u8], kind: &'static str, effect: Effect) -> Applied {
+        let content = Content::Other { kind, may_be_gone: effect != Effect::Keeps };
+        match self.stage.take(self.database, key)?.filter(|_| effect != Effect::Overwrites) {
+            Some(entry @ Entry { content: Content::Other { .. }, .. }) => {
+                self.put_back(Entry { content, ..entry })
+            }
+            // Redis rejects the command.
+            Some(string) => self.put_back(string),
+            None => self.put_back(Entry::new(key, content)),
+        }
+    }
+
+    fn put_back(&mut self, entry: Entry) -> Applied {
+        Ok(self.stage.put_back(self.database, entry)?)
+    }
+
+    /// Returns an expiry in milliseconds since 1970 for a time in the unit of this option of SET.
+    fn expiry_ms(&self, unit: &str, time: &[u8]) -> Applied<u64> {
+        let factor = if unit.starts_with("ex") { 1000 } else { 1 };
+        let since_ms = if unit.ends_with("at") { 0 } else { self.clock.now_ms()? };
+        let expiry_ms = number::<i64>(time)?.saturating_mul(factor).saturating_add_unsigned(since_ms);
+        Ok(expiry_ms.max(1).unsigned_abs())
+    }
+
+    fn options<'a>(&self, words: &'a [Vec<u8>]) -> Applied<SetOptions<'a>> {
+        let (mut options, mut words) = (SetOptions::default(), words.iter());
+        while let Some(word) = words.next().map(|word| lower(word)) {
+            let mut argument = || words.next().ok_or(Fault::Unknown);
+            match word.as_str() {
+                "nx" | "xx" => options.exists = Some(word == "xx"),
+                "ifeq" | "ifne" => options.equals = Some((argument()?, word == "ifeq")),
+                // The digest has matched, because the command is in the file.
+                "ifdeq" | "ifdne" => drop(argument()?),
+                "keepttl" => options.keeps_expiry = true,
+                "ex" | "px" | "exat" | "pxat" => options.expiry_ms = self.expiry_ms(&word, argument()?)?,
+                "get" => {}
+                _ => return Err(Fault::Unknown),
+            }
+        }
+        Ok(options)
+    }
+
+    /// Returns a result of the entry of a key.
+    fn look<T>(&mut self, database: u64, key: &[u8], at: impl FnOnce(Option<&Entry>) -> T) -> Applied<T> {
+        let entry = self.stage.take(database, key)?;
+        let result = at(entry.as_ref());
+        entry.map_or(Ok(()), |entry| self.stage.put_back(database, entry))?;
+        Ok(result)
+    }
+
+    fn set(&mut self, pairs: &[(&Vec<u8>, &Vec<u8>)], options: &SetOptions<'_>) -> Applied {
+        for (key, _) in pairs.iter().filter(|_| options.exists.is_some() || options.equals.is_some()) {
+            if !self.look(self.database, key, |entry| options.allow(entry))? {
+                return Ok(());
+            }
+        }
+        for (key, value) in pairs {
+            let mut entry = Entry::new(key, Content::String(value.to_vec()));
+            entry.expiry_ms = options.expiry_ms;
+            if options.keeps_expiry
+                && let Some(former) = self.stage.take(self.database, key)?
+            {
+                entry.expiry_ms = former.expiry_ms;
+                // A value of another type has lost its expiry if it was emptied at any time.
+                if former.expiry_ms != 0 && matches!(former.content, Content::Other { .. }) {
+                    entry = Entry::new(key, Content::Unknown(NOT_COMPUTED));
+                }
+            }
+            self.stage.put(self.database, &entry)?;
+        }
+        Ok(())
+    }
+
+    /// Removes and returns the string of a key; an empty one if there is none.
+    fn take_string(&mut self, key: &[u8]) -> Applied<Entry> {
+        let entry = self.stage.take(self.database, key)?;
+        let string = entry.filter(|entry| !matches!(entry.content, Content::Other { .. }));
+        Ok(string.unwrap_or_else(|| Entry::new(key, Content::String(Vec::new()))))
+    }
+
+    fn edit(&mut self, key: &[u8], change: impl FnOnce(&mut Vec<u8>) -> Option<()>) -> Applied {
+        let mut entry = self.take_string(key)?;
+        let changed = if let Content::String(value) = &mut entry.content { change(value) } else { Some(()) };
+        self.put_back(entry)?;
+        changed.ok_or(Fault::Unknown)
+    }
+
+    fn add(&mut self, key: &[u8], step: i128) -> Applied {
+        self.edit(key, |value| {
+            let former: i64 = if value.is_empty() { 0 } else { number(value).ok()? };
+            *value = i64::try_from(i128::from(former) + step).ok()?.to_string().into_bytes();
+            Some(())
+        })
+    }
+
+    fn bitop(&mut self, operation: &[u8], key: &[u8], sources: &[Vec<u8>]) -> Applied {
+        let (mut bitop, mut unknown) = (Bitop::default(), None);
+        for source in sources {
+            self.look(self.database, source, |entry| match entry.map(|entry| &entry.content) {
+                Some(Content::String(value)) => bitop.add(value),
+                Some(content @ Content::Unknown(_)) => unknown = Some(content.clone()),
+                _ => bitop.add(&[]),
+            })?;
+        }
+        let result = bitop.result(operation).ok_or(Fault::Unknown)?;
+        self.stage.remove(self.database, key);
+        match unknown.or((!result.is_empty()).then_some(Content::String(result))) {
+            Some(content) => self.put_back(Entry::new(key, content)),
+            None => Ok(()),
+        }
+    }
+
+    /// Sets or, with 0, removes an expiry, if the rules NX, XX, GT and LT allow it.
+    fn expire(&mut self, key: &[u8], expiry_ms: u64, rules: &[Vec<u8>]) -> Applied {
+        let Some(mut entry) = self.stage.take(self.database, key)? else { return Ok(()) };
+        let former_ms = entry.expiry_ms;
+        let allows = |rule: &Vec<u8>| match lower(rule).as_str() {
+            "nx" => Some(former_ms == 0),
+            "xx" => Some(former_ms != 0),
+            "gt" => Some(former_ms != 0 && expiry_ms > former_ms),
+            "lt" => Some(former_ms == 0 || expiry_ms < former_ms),
+            _ => None,
+        };
+        let allowed = rules.iter().try_fold(true, |all, rule| Some(all & allows(rule)?));
+        if allowed == Some(true) {
+            entry.expiry_ms = expiry_ms;
+        }
+        self.put_back(entry)?;
+        allowed.map(drop).ok_or(Fault::Unknown)
+    }
+
+    /// Moves or copies a key to a name in a database.
+    fn transfer(
+        &mut self,
+        from: &[u8],
+        (database, to): (u64, &[u8]),
+        replaces: bool,
+        copies: bool,
+    ) -> Applied {
+        if !replaces && self.look(database, to, surely_exists)? {
+            return Ok(());
+        }
+        let unknown = self.has_skipped.then(|| Entry::new(from, Content::Unknown(AFTER_UNKNOWN)));
+        let Some(entry) = self.stage.take(self.database, from)?.or(unknown) else { return Ok(()) };
+        if copies {
+            self.put_back(entry.clone())?;
+        }
+        Ok(self.stage.put_back(database, Entry { key: to.to_vec(), ..entry })?)
+    }
+
+    fn restore(&mut self, key: &[u8], time: &[u8], payload: &[u8], options: &[Vec<u8>]) -> Applied {
+        let has = |option: &str| options.iter().any(|word| lower(word) == option);
+        if !has("replace") && self.look(self.database, key, surely_exists)? {
+            return Ok(());
+        }
+        let content = match (dump::decode(payload), payload.first()) {
+            (Some((value, _)), _) => Content::String(value.into_owned()),
+            // The first byte is the type; higher ones announce data of modules, before any type.
+            (None, Some(1..0x80)) => Content::Other { kind: "restored collection", may_be_gone: false },
+            (None, _) => Content::Unknown(NOT_COMPUTED),
+        };
+        let unit = if has("absttl") { "pxat" } else { "px" };
+        let expiry_ms = if time == b"0" { 0 } else { self.expiry_ms(unit, time)? };
+        self.put_back(Entry { expiry_ms, ..Entry::new(key, content) })
+    }
+}
+
+impl SetOptions<'_> {
+    /// Returns whether the conditions hold for the present entry of a key.
+    fn allow(&self, entry: Option<&Entry>) -> bool {
+        let exists =
+            self.exists.is_none_or(|must| if must { entry.is_some() } else { !surely_exists(entry) });
+        let equals = self.equals.is_none_or(|(other, must)| match entry.map(|entry| &entry.content) {
+            Some(Content::String(value)) => (value == other) == must,
+            Some(_) => true,
+            None => !must,
+        });
+        exists && equals
+    }
+}
+
+fn surely_exists(entry: Option<&Entry>) -> bool {
+    entry.is_some_and(|entry| !matches!(entry.content, Content::Other { may_be_gone: true, .. }))
+}
+
+fn pairs(words: &[Vec<u8>]) -> Applied<Vec<(&Vec<u8>, &Vec<u8>)>> {
+    let (pairs, []) = words.as_chunks() else { return Err(Fault::Unknown) };
+    Ok(pairs.iter().map(|[key, value]| (key, value)).collect())
+}
+
+/// Overwrites a part of a string, which grows by zeros as needed.
+fn write_at(value: &mut Vec<u8>, offset: usize, part: &[u8]) -> Option<()> {
+    let end = offset.checked_add(part.len()).filter(|end| *end <= STRING_BYTES_MAX)?;
+    value.resize(value.len().max(end), 0);
+    value.get_mut(offset..end)?.copy_from_slice(part);
+    Some(())
+}
