@@ -137,9 +137,9 @@ pub(crate) async fn update<M: Mirror>(
             Err(NoMoment::NotOffered(why)) => {
                 let _ = writeln!(
                     io::stderr(),
-                    "caskctl: this {what} is one moment of each partition, not of the whole cluster, so it may \
-                     hold a part of a transaction over several slots; the nodes are of an older release, or \
-                     this user may not run CASK.MOMENT ({why})"
+                    "caskctl: this {what} is one moment of each partition, not of the whole cluster, so it \
+                     may hold a part of a transaction over several slots; the nodes are of an older \
+                     release, or this user may not run CASK.MOMENT ({why})"
                 );
                 return Ok(Updated { copied, moment_ms: None });
             }
@@ -154,8 +154,8 @@ pub(crate) async fn update<M: Mirror>(
             }
             Err(NoMoment::Failed(error)) => return Err(error),
             Err(why) => bail!(
-                "the cluster gave no moment for this {what}: {why}; it is not complete; check `caskctl status`, \
-                 and repeat the command to continue"
+                "the cluster gave no moment for this {what}: {why}; it is not complete; check \
+                 `caskctl status`, and repeat the command to continue"
             ),
         }
     }

@@ -46,8 +46,8 @@ impl Report<'_> {
             IS_FORBIDDEN.store(true, Ordering::Relaxed);
             let _ = writeln!(
                 io::stderr(),
-                "caskctl: this user may not report tasks (+cask.task|report): `caskctl tasks` does not show this \
-                 one, and cannot pause or cancel it"
+                "caskctl: this user may not report tasks (+cask.task|report): `caskctl tasks` does not show \
+                 this one, and cannot pause or cancel it"
             );
         }
         let answer = answer.ok().and_then(Result::ok);

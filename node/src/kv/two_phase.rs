@@ -37,8 +37,8 @@ impl Share {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TwoPhase {
     /// Locks these keys against writes, and reads them. Answers [`Outcome::Transaction`] with an
-    /// [`Outcome::Entry`] for each, or [`Outcome::Unmet`] if another transaction has locked one. A primary that
-    /// gives writes their time in the history adds the earliest one, as an [`Outcome::Integer`].
+    /// [`Outcome::Entry`] for each, or [`Outcome::Unmet`] if another transaction has locked one. A primary
+    /// that gives writes their time in the history adds the earliest one, as an [`Outcome::Integer`].
     Lock {
         /// The keys.
         keys: Vec<Bytes>,

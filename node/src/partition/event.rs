@@ -68,8 +68,8 @@ pub(crate) enum PrimaryEvent<A> {
 /// Content of a frame of the replication stream.
 #[derive(Debug)]
 pub(crate) enum Frame {
-    /// The next write: its records, at least one, whose sequences follow the frame's place, and its time in the
-    /// history.
+    /// The next write: its records, at least one, whose sequences follow the frame's place, and its time in
+    /// the history.
     Replicate(Vec<Record>, Option<u64>),
     /// Request for the digest after all writes before the frame.
     Digest,

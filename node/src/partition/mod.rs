@@ -10,9 +10,9 @@
 //! writes and hands the partition over, [`recovery`] has the steps before it serves, [`execute`] decides what
 //! an operation writes and answers ([`transaction`] for several keys, [`two_phase`] for several
 //! partitions, whose [`locks`] it keeps), [`cut`] is its part of a moment, [`pending`] is a write that waits
-//! for its copies, [`follower`] is a replica as its primary sees it, [`replica`] accepts frames, [`event`] has
-//! the inputs and [`action`] the outputs, [`mod@version`] is the layout of a record's version. The traces in
-//! `node/tests/scripts/partition` show each machine.
+//! for its copies, [`follower`] is a replica as its primary sees it, [`replica`] accepts frames, [`event`]
+//! has the inputs and [`action`] the outputs, [`mod@version`] is the layout of a record's version. The traces
+//! in `node/tests/scripts/partition` show each machine.
 
 mod action;
 mod assignment;

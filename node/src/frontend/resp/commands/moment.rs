@@ -19,8 +19,8 @@ use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
 
 const USAGE: &str = "ERR CASK.MOMENT takes TAKE, READ id partition version, or END id";
-const NOT_OFFERED: &str = "ERR the cluster takes no moments until all nodes use version 2 of the peer protocol; \
-                           nothing was done; finish the upgrade";
+const NOT_OFFERED: &str = "ERR the cluster takes no moments until all nodes use version 2 of the peer \
+                           protocol; nothing was done; finish the upgrade";
 
 /// `CASK.MOMENT TAKE | READ id partition version | END id`
 pub(super) fn moment(context: &mut Context<'_>, args: Args<'_>) -> Handled {
