@@ -131,8 +131,8 @@ pub(crate) async fn verify(addr: &Addr, out: &mut Output) -> anyhow::Result<Exit
     if !out.json && !is_complete {
         let down: String = down.iter().map(|node| format!("; node {node} is down")).collect();
         out.line(&format!(
-            "{} partitions have a copy that is away or syncing, and was not compared{down}; repeat the command \
-             after `caskctl wait healthy`",
+            "{} partitions have a copy that is away or syncing, and was not compared{down}; repeat the \
+             command after `caskctl wait healthy`",
             count(incomplete.len() as u64)
         ))?;
     }

@@ -61,8 +61,8 @@ pub(crate) async fn run(addr: &Addr, args: &WatchArgs, out: &mut Output) -> anyh
     loop {
         match primaries(addr, &cluster_id, &mut nodes).await {
             Ok(None) => bail!(
-                "another cluster has taken the address of cluster {cluster_id}; the position is not valid there; \
-                 begin again without the state"
+                "another cluster has taken the address of cluster {cluster_id}; the position is not valid \
+                 there; begin again without the state"
             ),
             Ok(Some(copies)) => {
                 for (partition, newest) in copies {
@@ -201,8 +201,8 @@ fn read(state: &Path, own: &str) -> anyhow::Result<Option<Vec<Position>>> {
         .with_context(|| format!("{} is no state of `caskctl watch`", state.display()))?;
     let positions = match saved {
         State::Tied { cluster_id, .. } if cluster_id != own => bail!(
-            "{} has a position in another cluster ({cluster_id}, this one is {own}); nothing was printed; use a \
-             state for each cluster",
+            "{} has a position in another cluster ({cluster_id}, this one is {own}); nothing was printed; \
+             use a state for each cluster",
             state.display()
         ),
         State::Tied { positions, .. } | State::Untied(positions) => positions,

@@ -184,7 +184,7 @@ fn rescue<'a>(
     let mut notes = Vec::new();
     if unknown > 0 {
         notes.push(format!(
-            "{} partitions were left out, because a lost record may have changed or deleted any of their keys",
+            "{} partitions were left out: a lost record may have changed or deleted any of their keys",
             count(unknown)
         ));
     }

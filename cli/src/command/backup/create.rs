@@ -10,7 +10,8 @@ use redis::cmd;
 use serde_json::{Map, Value, json};
 
 use super::description::{Description, FORMAT, PartitionState};
-use super::{setup, warn};
+use super::setup;
+use super::warning::warn;
 use crate::client::{Addr, Client, ClientError};
 use crate::clock::now_ms;
 use crate::compressed::COMPRESSION;

@@ -19,10 +19,11 @@ use anyhow::{Context as _, bail, ensure};
 use caskade_engine::inspect::Sample;
 use caskade_engine::listed::snapshot_files;
 
+use super::contents;
 use super::description::{Description, is_sealed, sort_by_time};
 use super::owner::{Owner, is_real_folder, is_taken, read_document, write_document};
 use super::sums::Sums;
-use super::{contents, warn};
+use super::warning::warn;
 use crate::compressed::file_system;
 
 /// A directory with backups.
@@ -102,7 +103,7 @@ impl Folder {
         match lock.try_lock() {
             Ok(()) => Ok(Self { _lock: Some(lock), ..folder }),
             Err(TryLockError::WouldBlock) => bail!(
-                "another `caskctl backup` is changing {}; nothing was changed; repeat the command after its end",
+                "another `caskctl backup` is changing {}; nothing was changed; repeat the command later",
                 path.display()
             ),
             Err(error) => Err(error).with_context(|| format!("cannot lock {}", path.display())),
@@ -229,8 +230,8 @@ impl Folder {
         match all.rfind(|(_, other)| other != cluster_id) {
             None => Ok(()),
             Some((number, other)) => bail!(
-                "backup {number} in {} is of another cluster ({other}, this one is {cluster_id}); nothing was \
-                 copied; use a directory for each cluster",
+                "backup {number} in {} is of another cluster ({other}, this one is {cluster_id}); nothing \
+                 was copied; use a directory for each cluster",
                 self.path.display()
             ),
         }

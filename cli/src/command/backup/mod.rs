@@ -14,8 +14,7 @@ mod remote;
 mod restore;
 mod setup;
 mod sums;
-
-use std::io::{self, Write as _};
+mod warning;
 
 use caskade_tui::target::TargetArgs;
 
@@ -33,10 +32,4 @@ pub(crate) async fn run(
         Place::Directory(path) => directory::run(&path, command, target, out).await,
         Place::Bucket(url) => remote::run(&url, command, target, out).await,
     }
-}
-
-/// Prints a warning on standard error.
-fn warn(text: &str) {
-    // A closed standard error does not change the result.
-    let _ = writeln!(io::stderr(), "caskctl: {text}");
 }

@@ -15,7 +15,7 @@ use super::description::Description;
 use super::folder::{Folder, check, files_of};
 use super::owner::{Owner, give_up, is_real_folder, is_taken, remove_files};
 use super::sums::Sums;
-use super::warn;
+use super::warning::warn;
 use crate::compressed::file_system;
 use crate::read_only;
 

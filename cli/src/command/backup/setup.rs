@@ -27,7 +27,7 @@ const ANSWERED: [(&str, &[&str]); 4] = [
 ];
 /// The part with the settings that all nodes share.
 const SHARED: &str = "shared_settings";
-/// The settings that nodes of release 8164da6 can share. Its backups have their values, and not their sources.
+/// The settings that nodes of release 8164da6 can share. Its backups have their values, not their sources.
 const SHAREABLE_IN_8164DA6: [&str; 8] = [
     "history_bytes",
     "history_keep_s",

@@ -99,6 +99,11 @@ fn directory_of_8164da6_is_continued_and_purged() {
         let second = desk.backup("create b", 0).await?;
         ensure!(second["keys"] == keys && !desk.path("b/records-2").exists(), "{second}");
         ensure!(desk.backup("restore b --dry-run", 0).await?["equal"] == keys);
+        desk.copy("b", "taken-over")?;
+        fs::remove_file(desk.path("taken-over/records/backup-owner"))?;
+        desk.describe_as_8164da6("taken-over/2.json", |description| description["generation"] = 1.into())?;
+        let third = desk.backup("create taken-over", 0).await?;
+        ensure!(third["copied_records"] == keys, "records of another generation were continued: {third}");
         desk.backup("verify b 1", 0).await?;
         ensure!(desk.backup("purge b --keep 1", 0).await?["removed"] == json!([1]));
         ensure!(!desk.path("b/1").exists());
