@@ -5,28 +5,24 @@
 //! [`terminal`] do I/O; the rest is pure and tested on buffers. The dashboard reads (`CASK.*`), and sends an
 //! [`order`] only after the operator has confirmed it.
 
-pub mod collected;
 pub mod consequence;
 pub mod details;
 pub mod feed;
 pub mod health;
 pub mod keymap;
-pub mod login;
 pub mod look;
 pub mod model;
 pub mod order;
-pub mod private;
 pub mod recording;
 pub mod shell;
 pub mod source;
 pub mod svg;
 pub mod table;
 pub mod table_state;
-pub mod target;
 pub mod terminal;
 pub mod theme;
-pub mod units;
 pub mod update;
 pub mod view;
 
+pub use caskade_client::{collected, login, private, target, units};
 pub use shell::{Options, frame, once, run};

@@ -3,10 +3,18 @@
 //! Counts use powers of 1000 (`12.3k`), bytes powers of 1024 (`4.50 MiB`). No function fails: a value that is
 //! not a number (such as a division by zero) is shown as `-`.
 
+use std::str::FromStr;
+
 pub use caskade_api::{seconds, short};
+use jiff::SignedDuration;
+use jiff::civil::{self, DateTime};
 
 /// Milliseconds per day.
 const DAY_MS: u64 = 86_400_000;
+/// Milliseconds in 400 years, after which the calendar repeats.
+const ERA_MS: u64 = 146_097 * DAY_MS;
+/// Time 0.
+const EPOCH: DateTime = civil::datetime(1970, 1, 1, 0, 0, 0, 0);
 
 /// Formats a count: `0`, `999`, `12.3k`, `4.57M`. At most five columns.
 pub fn count(value: u64) -> String {
@@ -82,8 +90,7 @@ pub fn age(value_s: u64) -> String {
 
 /// Formats the time of day in UTC: `07:31:05`.
 pub fn clock(time_ms: u64) -> String {
-    let second = time_ms / 1000 % 86_400;
-    format!("{:02}:{:02}:{:02}", second / 3600, second % 3600 / 60, second % 60)
+    within_era(time_ms).strftime("%T").to_string()
 }
 
 /// Formats the time of day on the day of `now_ms`, else month, day and minute, in UTC: `07:31:05`, `01-31
@@ -92,51 +99,39 @@ pub fn clock_or_date(time_ms: u64, now_ms: u64) -> String {
     if time_ms / DAY_MS == now_ms / DAY_MS {
         return clock(time_ms);
     }
-    let (_, month, day) = date(time_ms / DAY_MS);
-    let minute = time_ms % DAY_MS / 60_000;
-    format!("{month:02}-{day:02} {:02}:{:02}", minute / 60, minute % 60)
+    within_era(time_ms).strftime("%m-%d %R").to_string()
 }
 
 /// Formats date and time in UTC: `2026-01-31 23:59:59.123`.
 pub fn date_and_time(time_ms: u64) -> String {
-    let (year, month, day) = date(time_ms / DAY_MS);
-    format!("{year:04}-{month:02}-{day:02} {}.{:03}", clock(time_ms), time_ms % 1000)
+    let time = within_era(time_ms);
+    let year = u64::from(time.year().unsigned_abs()) + time_ms / ERA_MS * 400;
+    format!("{year}-{}", time.strftime("%m-%d %T%.3f"))
 }
 
 /// Parses the form of [`date_and_time`]; seconds and their parts may be missing, `T` may replace the space,
 /// and `Z` may follow. `None`: it is no time since 1970.
 pub fn read_date_and_time(text: &str) -> Option<u64> {
     let (date, time) = text.strip_suffix('Z').unwrap_or(text).split_once([' ', 'T'])?;
-    let number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok())?;
-    let mut date = date.splitn(3, '-').map(number);
-    let (year, month, day): (u64, u64, u64) = (date.next()??, date.next()??, date.next()??);
+    // jiff's parsers accept other forms: a leap second and an offset, but no field of one digit.
+    let mut date = date.splitn(3, '-');
+    let (year, month, day) = (number(date.next()?)?, number(date.next()?)?, number(date.next()?)?);
     let (time, millis) = time.split_once('.').unwrap_or((time, "0"));
     let mut time = time.splitn(3, ':').map(number);
     let (hour, minute, second) = (time.next()??, time.next()??, time.next().unwrap_or(Some(0))?);
-    let millis = number(&format!("{millis:0<3}")).filter(|millis| *millis < 1000)?;
-    if !(1970..10_000).contains(&year) || hour > 23 || minute > 59 || second > 59 {
-        return None;
-    }
-    // The inverse of `date`.
-    let (years, months) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
-    let day_of_year = (153 * months + 2) / 5 + day.checked_sub(1)?;
-    let days = (365 * years + years / 4 - years / 100 + years / 400 + day_of_year).checked_sub(719_468)?;
-    let is_date = self::date(days) == (year, month, day);
-    is_date.then_some((days * 86_400 + hour * 3600 + minute * 60 + second) * 1000 + millis)
+    let nanos = number::<i32>(&format!("{millis:0<3}"))?.checked_mul(1_000_000)?;
+    let time = DateTime::new(year, month, day, hour, minute, second, nanos).ok()?;
+    time.duration_since(EPOCH).as_millis().try_into().ok()
 }
 
-/// Returns year, month and day for a number of days after 1970-01-01 (Howard Hinnant, "chrono-compatible
-/// low-level date algorithms").
-fn date(days: u64) -> (u64, u64, u64) {
-    let days = days + 719_468;
-    let era = days / 146_097;
-    let day_of_era = days % 146_097;
-    let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month + 2) / 5 + 1;
-    let month = if month < 10 { month + 3 } else { month - 9 };
-    (year_of_era + era * 400 + u64::from(month <= 2), month, day)
+/// Parses digits without a sign.
+fn number<T: FromStr>(text: &str) -> Option<T> {
+    text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok())?
+}
+
+/// Returns the same day and time in the 400 years from 1970, because jiff's calendar ends with the year 9999.
+fn within_era(time_ms: u64) -> DateTime {
+    EPOCH.saturating_add(SignedDuration::from_millis((time_ms % ERA_MS).cast_signed()))
 }
 
 /// Formats `value` divided by `base` until it is below 1000, with the unit of that step.
@@ -175,6 +170,18 @@ mod tests {
         for text in
             ["", "2000-02-29", "2001-02-29 00:00", "2000-13-01 00:00", "1969-12-31 23:59", "2000-1-1 24:00"]
         {
+            assert_eq!(read_date_and_time(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn times_at_the_ends_of_the_calendar_are_shown_and_read() {
+        assert_eq!(date_and_time(253_402_300_799_999), "9999-12-31 23:59:59.999");
+        assert_eq!(date_and_time(253_402_300_800_000), "10000-01-01 00:00:00.000");
+        assert_eq!(date_and_time(u64::MAX), "584556019-04-03 14:25:51.615");
+        assert_eq!(read_date_and_time("9999-12-31 23:59:59.999"), Some(253_402_300_799_999));
+        assert_eq!(read_date_and_time("1970-1-1 0:0:1."), Some(1000));
+        for text in ["10000-01-01 00:00", "2000-01-01 00:00:60", "2000-01-01 00:00:00.1000", "2000-1-1 +1:00"] {
             assert_eq!(read_date_and_time(text), None, "{text}");
         }
     }

@@ -1,0 +1,11 @@
+//! The client side that `caskctl` and `casktop` share.
+//!
+//! [`target`] chooses the addresses, and [`login`] connects to a node or to a [`collected`] file. [`units`]
+//! formats numbers and times, and [`ring`] judges a partition. [`private`] writes files for their owner only.
+
+pub mod collected;
+pub mod login;
+pub mod private;
+pub mod ring;
+pub mod target;
+pub mod units;
