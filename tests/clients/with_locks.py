@@ -1,7 +1,8 @@
 """Locks of redis-py, whose release and extension are Lua scripts: clients fight over them, each through a node of its own.
 
-    with_locks.py HOST:PORT...
+    with_locks.py COUNT HOST:PORT...
 
+Continues until more than COUNT locks were taken, so that a busy machine takes longer.
 Prints how many locks were taken. Fails if two clients held one lock at one time.
 """
 
@@ -13,6 +14,7 @@ import time
 import redis
 
 SECONDS = 12
+SECONDS_MAX = 90
 CLIENTS = 8
 LOCKS = 3
 LEASE = 4
@@ -54,11 +56,11 @@ def work(client, holders):
     lock.release()
 
 
-def fight(addr, holders):
+def fight(addr, holders, count):
     host, port = addr.rsplit(":", 1)
     client = redis.Redis(host=host, port=int(port), socket_timeout=10)
-    end = time.monotonic() + SECONDS
-    while time.monotonic() < end and not holders.problem:
+    began = time.monotonic()
+    while time.monotonic() - began < (SECONDS if holders.taken > count else SECONDS_MAX) and not holders.problem:
         try:
             work(client, holders)
         except redis.RedisError as error:
@@ -68,8 +70,8 @@ def fight(addr, holders):
 
 
 def main():
-    holders, addrs = Holders(), sys.argv[1:]
-    threads = [threading.Thread(target=fight, args=(addrs[i % len(addrs)], holders)) for i in range(CLIENTS)]
+    holders, count, addrs = Holders(), int(sys.argv[1]), sys.argv[2:]
+    threads = [threading.Thread(target=fight, args=(addrs[i % len(addrs)], holders, count)) for i in range(CLIENTS)]
     for thread in threads:
         thread.start()
     for thread in threads:

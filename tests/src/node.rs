@@ -6,11 +6,12 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use caskade_api::Status;
 use rustix::process::Signal;
 
 use crate::client::Client;
+use crate::eventually;
 use crate::network::Place;
 use crate::ports::free_port;
 use crate::program::{Finished, Program, Stderr, own_command};
@@ -21,6 +22,9 @@ const STOP_MAX: Duration = Duration::from_secs(20);
 /// Maximum number of tried port sets, if another process takes a port first.
 const PORT_TRIES: usize = 3;
 const LOG_TAIL_LINES: usize = 60;
+const LOGGED_MAX: Duration = Duration::from_secs(30);
+/// The line that a node logs at SIGHUP.
+const RELOADED: &str = "SIGHUP: adopted the changed settings";
 
 /// The ports of one node, all on loopback or in its own namespace.
 #[derive(Clone, Copy, Debug)]
@@ -373,10 +377,27 @@ impl Node {
     }
 
     /// Returns the log of the last start. While the node runs, its newest lines may be missing: see
-    /// [`wait_for_log`](crate::wait_for_log).
+    /// [`wait_for_log`](crate::wait_for_log) and [`Self::complete_log`].
     pub fn log(&self) -> String {
         let path = self.folder.join(format!("start-{}.err", self.starts));
         String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned()
+    }
+
+    /// Returns the log with every line of the events so far, so that a test can count lines or find none. A
+    /// running node gets SIGHUP, and logs that after them; it needs the level `info`.
+    ///
+    /// # Errors
+    /// The node does not log the signal within 30 s.
+    pub async fn complete_log(&self) -> Result<String> {
+        let Some(program) = &self.program else { return Ok(self.log()) };
+        let earlier = self.log().matches(RELOADED).count();
+        program.signal(Signal::HUP)?;
+        eventually("the node logs SIGHUP", LOGGED_MAX, async || {
+            let log = self.log();
+            ensure!(log.matches(RELOADED).count() > earlier, "{log}");
+            Ok(log)
+        })
+        .await
     }
 
     /// Returns the last lines of the output and the log of the last start.

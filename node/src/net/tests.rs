@@ -245,7 +245,13 @@ async fn calls_work_again(from: &Node, to: &Node, class: Class) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_call_ends_once_when_the_peer_dies_and_calls_work_when_it_is_back() {
-    let (a, b) = pair().await;
+    // Bound without listening, so that no other test gets the port while the peer is away.
+    let kept = tokio::net::TcpSocket::new_v4().unwrap();
+    kept.set_reuseaddr(true).unwrap();
+    kept.bind(loopback()).unwrap();
+    let a = node(Some(SECRET)).await;
+    let b = node_with(Keypair::generate_ed25519(), kept.local_addr().unwrap(), Some(SECRET)).await;
+    know(&a, &[&b]);
     assert_eq!(a.network.peers().call(b.id(), Class::Requests, numbered(0)).await, Ok(numbered(0)));
     b.echo.hold.store(true, Ordering::Relaxed);
     let ends: Arc<Vec<AtomicUsize>> = Arc::new((0..5_000).map(|_| AtomicUsize::new(0)).collect());

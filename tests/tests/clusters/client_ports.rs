@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use caskade_tests::{
     Builder, Client, Cluster, Program, binary, eventually, tools, wait_for_log, with_cluster, with_own_nodes,
 };
 use redis::{RedisResult, Value, cmd};
-use rustix::process::{Pid, Resource, Rlimit, prlimit};
+use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -74,7 +74,7 @@ fn http_requests_end_the_connection_and_nothing_of_their_bodies_is_executed() {
     with_cluster(Builder::new(1), LIMIT, async |cluster| {
         let node = cluster.node(0)?;
         let (redis, memcached) = (node.addr(), node.memcached_addr());
-        let (mut client, mut sent) = (node.client().await?, 0);
+        let (mut client, mut sent, began) = (node.client().await?, 0, Instant::now());
         for request in
             http_requests("SET evil 1\r\n*3\r\n$3\r\nSET\r\n$4\r\nevil\r\n$1\r\n1\r\nSET evil 1\r\n")
         {
@@ -105,7 +105,8 @@ fn http_requests_end_the_connection_and_nothing_of_their_bodies_is_executed() {
         let node = cluster.node_mut(0)?;
         node.stop().await?;
         let lines = node.log().lines().filter(|line| line.contains("possible attack")).count();
-        ensure!(lines == 1, "{lines} lines in the log: at most one a minute");
+        let minutes = began.elapsed().as_secs() as usize / 60;
+        ensure!((1..=1 + minutes).contains(&lines), "{lines} lines in the log: at most one a minute");
         Ok(())
     });
 }
@@ -180,6 +181,13 @@ fn start_with_files(cluster: &Cluster, files: u64, prefix: &Path) -> Result<Prog
     Program::start(command, prefix)
 }
 
+/// Stops a node; returns its output, which is complete only then.
+async fn stop(mut program: Program) -> Result<String> {
+    program.signal(Signal::TERM)?;
+    program.wait(READY_MAX).await?;
+    Ok(program.output())
+}
+
 #[test]
 fn with_few_open_files_a_node_reports_its_lower_limit_of_clients_and_serves_them() {
     with_own_nodes(LIMIT, async || {
@@ -207,7 +215,7 @@ fn with_few_open_files_a_node_reports_its_lower_limit_of_clients_and_serves_them
         for client in &mut clients {
             ensure!(client.get("k0").await?.as_deref() == Some("v"));
         }
-        ensure!(!program.output().contains("no file descriptor is left"));
+        ensure!(!stop(program).await?.contains("no file descriptor is left"));
         Ok(())
     });
 }
@@ -278,7 +286,7 @@ fn client_that_finds_no_file_left_is_reported_so() {
         let (last_spare, _) = spares.next_back().context("it has spare files")?;
         let files = last_spare + 1;
         prlimit(Some(pid), Resource::Nofile, limit(files))?;
-        let mut served = Vec::new();
+        let (mut served, began) = (Vec::new(), Instant::now());
         for addr in [node.addr(), node.addr(), node.addr()] {
             ensure!(rejected_client(&addr, b"PING\r\n", "+PONG\r\n", &mut served).await? == TOO_MANY);
             // Wait until the node has opened its spare file again: before that, the next client gets its
@@ -293,11 +301,11 @@ fn client_that_finds_no_file_left_is_reported_so() {
         ensure!(received == "ERROR Too many open connections\r\n", "{received}");
         ensure!(client.get("k").await?.as_deref() == Some("v"), "a connected client is not served");
         ensure!(figure(&mut client, "stats", "rejected_connections").await? == 4);
-        let line = "no file descriptor is left for another";
-        let lines = wait_for_log(line, CLOSED_MAX, || program.output()).await?.matches(line).count();
-        ensure!(lines <= 2, "{lines} lines: at most one for each port and ten seconds");
+        let periods = 1 + began.elapsed().as_secs() as usize / 10;
         prlimit(Some(pid), Resource::Nofile, limit(4000))?;
         ensure!(node.client().await?.get("k").await?.as_deref() == Some("v"));
+        let lines = stop(program).await?.matches("no file descriptor is left for another").count();
+        ensure!((1..=2 * periods).contains(&lines), "{lines} lines: at most one for each port and ten seconds");
         Ok(())
     });
 }

@@ -92,8 +92,16 @@ fn changes_are_printed_through_a_failover_a_join_and_an_interruption() {
             Ok(())
         })
         .await?;
-        // The state is written after the lines.
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        // The state is written after the lines of a round, and before those of the next. The first of these
+        // changes may still be printed in the same round.
+        for value in ["2", "3"] {
+            client.set("w-end", value).await?;
+            eventually("a later change is printed", Duration::from_secs(20), async || {
+                ensure!(applied(&first.stdout())?.get("w-end").is_some_and(|found| found == value));
+                Ok(())
+            })
+            .await?;
+        }
         first.kill9()?;
         client.set("w1", "later").await?;
         client.ask::<()>(cmd("DEL").arg("w2")).await?;

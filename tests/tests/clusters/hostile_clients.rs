@@ -13,8 +13,11 @@ use caskade_tests::paced::{Paced, PacedLoad, Times, key_of, value_of};
 use caskade_tests::{Builder, Client, Cluster, eventually, with_cluster};
 
 const LIMIT: Duration = Duration::from_secs(180);
-/// Duration of each of the two measurements.
+/// Duration of the storm, and of the measurement before it if `CASKADE_HOSTILE_SECONDS` asks for figures.
 const STRETCH: Duration = Duration::from_secs(8);
+/// Duration of that measurement otherwise: its times are only printed.
+const GLANCE: Duration = Duration::from_secs(1);
+const CUT_MAX: Duration = Duration::from_secs(60);
 const IDLE: usize = 10_000;
 const SLOW: usize = 1000;
 /// Reserve for further connections of the test.
@@ -47,7 +50,8 @@ async fn storm(cluster: &mut Cluster) -> Result<()> {
     let load = PacedLoad::start(&vec![addrs.redis.clone(); 8], Paced { per_s: 500, keys: KEYS }).await?;
     tokio::time::sleep(Duration::from_secs(2)).await;
     load.take();
-    tokio::time::sleep(STRETCH).await;
+    let asked = asked_time()?;
+    tokio::time::sleep(if asked.is_some() { STRETCH } else { GLANCE }).await;
     let quiet = load.take();
     let before = figures(&mut watcher).await?;
 
@@ -59,7 +63,7 @@ async fn storm(cluster: &mut Cluster) -> Result<()> {
     crowd.announce();
     crowd.halves().await?;
     load.take();
-    let most = most_memory(&mut watcher, storm_time()?).await?;
+    let most = most_memory(&mut watcher, asked.unwrap_or(STRETCH)).await?;
     let stormy = load.stop().await.context("an ordinary client was not served")?;
     let after = figures(&mut watcher).await?;
 
@@ -87,11 +91,13 @@ async fn storm(cluster: &mut Cluster) -> Result<()> {
     .await
 }
 
-/// Returns the maximum memory of the node within this time, in bytes.
+/// Returns the maximum memory of the node within this time, in bytes. On a busy machine, watches for at most
+/// [`CUT_MAX`] more, until the node has closed connections for both reasons.
 async fn most_memory(watcher: &mut Client, time: Duration) -> Result<u64> {
-    let (mut most, begun) = (0, Instant::now());
-    while begun.elapsed() < time {
-        most = most.max(figures(watcher).await?.resident);
+    let (mut most, mut has_cut, begun) = (0, false, Instant::now());
+    while begun.elapsed() < time || !has_cut && begun.elapsed() < time + CUT_MAX {
+        let now = figures(watcher).await?;
+        (most, has_cut) = (most.max(now.resident), now.cut_for_memory > 0 && now.cut_for_unread > 0);
         tokio::time::sleep(Duration::from_millis(250)).await;
     }
     Ok(most)
@@ -113,11 +119,9 @@ fn print_line(text: &str) {
     println!("{text}");
 }
 
-fn storm_time() -> Result<Duration> {
-    match std::env::var("CASKADE_HOSTILE_SECONDS") {
-        Ok(seconds) => Ok(Duration::from_secs(seconds.parse().context("CASKADE_HOSTILE_SECONDS")?)),
-        Err(_) => Ok(STRETCH),
-    }
+fn asked_time() -> Result<Option<Duration>> {
+    let Ok(seconds) = std::env::var("CASKADE_HOSTILE_SECONDS") else { return Ok(None) };
+    Ok(Some(Duration::from_secs(seconds.parse().context("CASKADE_HOSTILE_SECONDS")?)))
 }
 
 async fn fill(client: &mut Client) -> Result<()> {

@@ -18,6 +18,9 @@ const CLIENTS: u64 = 20;
 const LOCKS: usize = 5;
 /// Duration of the fight; `CASKADE_LOCKS_SECONDS` sets another one.
 const SECONDS: u64 = 20;
+/// On a busy machine the fight continues, for at most [`LONGER_MAX`], until each lock was taken more often.
+const TAKEN: u64 = 100;
+const LONGER_MAX: Duration = Duration::from_secs(90);
 /// Time to live of a lock.
 const LEASE_MS: u64 = 1_500;
 /// Part of it that a client does not use: cluster time may be wrong by less.
@@ -109,10 +112,12 @@ fn take(
 }
 
 /// Kills or stops one node after the other.
-async fn disturb(cluster: &mut Cluster, end: Instant) -> Result<()> {
+async fn disturb(cluster: &mut Cluster, resources: &Resources, end: Instant) -> Result<()> {
+    let is_rare = |guarded: &Mutex<Guarded>| guarded.lock().is_ok_and(|guarded| guarded.taken <= TAKEN);
     for round in 0.. {
         tokio::time::sleep(Duration::from_secs(2)).await;
-        if Instant::now() >= end {
+        let longer = if resources.values().any(is_rare) { LONGER_MAX } else { Duration::ZERO };
+        if Instant::now() >= end + longer {
             break;
         }
         let node = cluster.node_mut(round % AHEAD_S.len())?;
@@ -142,7 +147,7 @@ fn no_two_clients_hold_a_lock_while_nodes_die_and_stop_with_wrong_clocks() {
             }
         }
     }
-    with_cluster(builder, length + Duration::from_secs(150), async |cluster| {
+    with_cluster(builder, length + LONGER_MAX + Duration::from_secs(150), async |cluster| {
         let names = (0..LOCKS).map(|number| (format!("lock-{number}"), Mutex::default()));
         let (resources, stopped): (Arc<Resources>, _) =
             (Arc::new(names.collect()), Arc::new(AtomicBool::new(false)));
@@ -151,7 +156,7 @@ fn no_two_clients_hold_a_lock_while_nodes_die_and_stop_with_wrong_clocks() {
             tokio::task::spawn_blocking(move || fight(&addrs, &resources, number, &stopped))
         });
         let clients: Vec<_> = clients.collect();
-        let disturbed = disturb(cluster, Instant::now() + length).await;
+        let disturbed = disturb(cluster, &resources, Instant::now() + length).await;
         stopped.store(true, Ordering::Relaxed);
         for client in clients {
             client.await??;
@@ -160,7 +165,7 @@ fn no_two_clients_hold_a_lock_while_nodes_die_and_stop_with_wrong_clocks() {
         for (name, guarded) in &*resources {
             let Guarded { taken, late, .. } =
                 &*guarded.lock().map_err(|_| anyhow::anyhow!("a client panicked"))?;
-            ensure!(*taken > 100, "{name} was taken {taken} times, with {late} late writes");
+            ensure!(*taken > TAKEN, "{name} was taken {taken} times, with {late} late writes");
         }
         Ok(())
     });

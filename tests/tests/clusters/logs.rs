@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use caskade_tests::{Builder, Cluster, Node, Stderr, binary, wait_for_log, with_cluster, with_limit};
+use caskade_tests::{Builder, Cluster, Node, Stderr, binary, eventually, wait_for_log, with_cluster, with_limit};
 use rustix::process::Signal;
 
 const LIMIT: Duration = Duration::from_secs(120);
@@ -75,8 +75,11 @@ fn coordinator_with_a_full_log_disk_handles_a_failover() {
         }
         fails_over(cluster).await?;
         let coordinator = cluster.coordinator().await?;
-        ensure!(cluster.node(coordinator)?.status().await?.log_lines_dropped > 0);
-        Ok(())
+        eventually("the log's thread drops a line", SOON, async || {
+            ensure!(cluster.node(coordinator)?.status().await?.log_lines_dropped > 0);
+            Ok(())
+        })
+        .await
     });
 }
 
@@ -115,7 +118,7 @@ fn healthy_start_join_and_stop_log_no_warning() {
         cluster.node_mut(2)?.stop().await?;
         cluster.wait_member_state(&id, "down", SOON).await?;
         for node in cluster.nodes() {
-            let log = node.log();
+            let log = node.complete_log().await?;
             let warnings: Vec<&str> =
                 log.lines().filter(|line| line.contains(" WARN ") || line.contains("ERROR ")).collect();
             ensure!(warnings.is_empty(), "{}: {warnings:#?}", node.addr());

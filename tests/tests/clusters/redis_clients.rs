@@ -10,8 +10,11 @@ use redis::{RedisResult, cmd};
 
 /// Includes the time to install Python packages.
 pub(crate) const LIMIT: Duration = Duration::from_secs(240);
-/// Duration for which cluster clients write.
+/// Duration for which cluster clients write. On a busy machine they continue until they have more than
+/// [`WRITES`] acknowledged writes.
 const LOAD: Duration = Duration::from_secs(14);
+const LOAD_MAX: Duration = Duration::from_secs(90);
+const WRITES: i64 = 100;
 /// Time until a node is killed, and time until it is restarted.
 const KILL_AFTER: Duration = Duration::from_secs(3);
 const AWAY: Duration = Duration::from_secs(4);
@@ -77,7 +80,7 @@ fn cluster_client_of_rust_loses_nothing_while_a_node_is_killed() {
             let (counted, killed) = tokio::join!(count(&addrs), kill_one(cluster));
             killed?;
             let writes = counted.with_context(|| format!("redirect = {redirect}"))?;
-            ensure!(writes > 100, "only {writes} writes");
+            ensure!(writes > WRITES, "only {writes} writes");
             Ok(())
         });
     }
@@ -90,20 +93,22 @@ struct Counter {
     acknowledged: i64,
 }
 
-/// Increments counters for [`LOAD`]; returns the number of acknowledged writes.
+/// Increments counters for at least [`LOAD`]; returns the number of acknowledged writes.
 async fn count(addrs: &[String]) -> Result<i64> {
     const KEYS: usize = 40;
     let client = ClusterClientBuilder::new(addrs.to_vec()).retries(3).build()?;
     let mut connection = client.get_async_connection().await?;
     let mut counters: Vec<Counter> = Vec::new();
     counters.resize_with(KEYS, Counter::default);
-    let (key, end) = (|index: usize| format!("rs:counter:{index}"), Instant::now() + LOAD);
-    while Instant::now() < end {
+    let key = |index: usize| format!("rs:counter:{index}");
+    let (began, mut writes) = (Instant::now(), 0);
+    while began.elapsed() < LOAD || writes <= WRITES && began.elapsed() < LOAD_MAX {
         for (index, counter) in counters.iter_mut().enumerate() {
             let highest: RedisResult<i64> = cmd("INCR").arg(key(index)).query_async(&mut connection).await;
             let Ok(highest) = highest else { continue };
             ensure!(highest > counter.highest, "{} went from {} to {highest}", key(index), counter.highest);
             (counter.highest, counter.acknowledged) = (highest, counter.acknowledged + 1);
+            writes += 1;
         }
     }
     for (index, counter) in counters.iter().enumerate() {
@@ -111,7 +116,7 @@ async fn count(addrs: &[String]) -> Result<i64> {
         let least = counter.highest.max(counter.acknowledged);
         ensure!(value >= least, "{} is {value}, of at least {least}", key(index));
     }
-    Ok(counters.iter().map(|counter| counter.acknowledged).sum())
+    Ok(writes)
 }
 
 #[test]

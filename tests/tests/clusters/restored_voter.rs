@@ -130,7 +130,8 @@ fn crashes_and_restarts_are_never_taken_for_an_older_copy() {
             expect(node, &names("key"), Some("value")).await?;
             let events = node.client().await?.events().await?;
             ensure!(!events.iter().any(|event| event.message.contains(WENT_BACK)), "{events:#?}");
-            ensure!(!node.log().contains("forked"), "{}", node.log());
+            let log = node.complete_log().await?;
+            ensure!(!log.contains("forked"), "{log}");
         }
         Ok(())
     });

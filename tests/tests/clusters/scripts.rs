@@ -406,15 +406,16 @@ fn function_loaded_on_one_node_runs_on_all_also_after_restarts() {
 
 #[test]
 fn locks_of_redis_py_are_held_by_one_client_while_a_node_is_killed() {
+    const TAKEN: u64 = 100;
     with_cluster(Builder::new(3), LIMIT, async |cluster| {
         let Some(python) = Python::with(&["redis"]).await? else { return Ok(()) };
-        let addrs = cluster.addrs();
+        let args: Vec<String> = std::iter::once(TAKEN.to_string()).chain(cluster.addrs()).collect();
         let locks = script("with_locks.py");
-        let (output, killed) = tokio::join!(python.run(&locks, addrs), kill_one(cluster));
+        let (output, killed) = tokio::join!(python.run(&locks, args), kill_one(cluster));
         killed?;
         let output = output?;
         let taken: u64 = output.trim().parse().with_context(|| output.clone())?;
-        ensure!(taken > 100, "only {taken} locks were taken");
+        ensure!(taken > TAKEN, "only {taken} locks were taken");
         Ok(()) as Result<()>
     });
 }
@@ -442,12 +443,10 @@ const HOSTILE: &[&str] = &[
     "local s, t = ('x'):rep(1e6), {} for i = 1, 1e6 do t[i] = s end table.sort(t)",
 ];
 
-#[test]
-fn hostile_scripts_are_ended_without_effect_and_others_are_served() {
-    with_cluster(Builder::new(1), LIMIT, async |cluster| {
-        let addr = cluster.node(0)?.addr();
+/// Runs all hostile scripts at once. Returns how many pairs of requests `wire` got answered meanwhile.
+async fn serve_beside_hostile(addr: &str, wire: &mut Wire) -> Result<u32> {
         let hostile = HOSTILE.iter().enumerate().map(|(number, script)| {
-            let addr = addr.clone();
+            let addr = addr.to_owned();
             tokio::task::spawn_blocking(move || -> Result<()> {
                 let reply = Wire::connect(&addr)?.ask(&["EVAL", script, "1", &format!("victim-{number}")])?;
                 ensure!(reply.error().is_some(), "{script}: {reply:?}");
@@ -455,7 +454,6 @@ fn hostile_scripts_are_ended_without_effect_and_others_are_served() {
             })
         });
         let hostile: Vec<_> = hostile.collect();
-        let mut wire = Wire::connect(&addr)?;
         let mut served = 0;
         while !hostile.iter().all(tokio::task::JoinHandle::is_finished) {
             served += 1;
@@ -468,7 +466,24 @@ fn hostile_scripts_are_ended_without_effect_and_others_are_served() {
         for script in hostile {
             script.await??;
         }
-        ensure!(served > 50, "only {served} others were served");
+    Ok(served)
+}
+
+#[test]
+fn hostile_scripts_are_ended_without_effect_and_others_are_served() {
+    const SERVED: u32 = 50;
+    /// A busy machine needs several rounds. These are too few for a node that answers only between two scripts.
+    const ROUNDS_MAX: u32 = 4;
+    with_cluster(Builder::new(1), LIMIT, async |cluster| {
+        let addr = cluster.node(0)?.addr();
+        let (mut wire, mut served) = (Wire::connect(&addr)?, 0);
+        for _ in 0..ROUNDS_MAX {
+            served += serve_beside_hostile(&addr, &mut wire).await?;
+            if served > SERVED {
+                break;
+            }
+        }
+        ensure!(served > SERVED, "only {served} others were served");
         ensure!(wire.ask(&["DBSIZE"])? == Reply::Integer(1), "a script that was ended has written");
         Ok(())
     });

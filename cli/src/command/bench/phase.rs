@@ -340,10 +340,11 @@ mod tests {
 
     #[tokio::test]
     async fn node_that_is_gone_ends_the_phase_with_what_was_not_sent() {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap().to_string().parse().unwrap();
+        // Bound without listening: it refuses connections, and no other test's server gets the port.
+        let closed = tokio::net::TcpSocket::new_v4().unwrap();
+        closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = closed.local_addr().unwrap().to_string().parse().unwrap();
         let addr = Addr::new(address, Login::default());
-        drop(listener);
         let outcome = Phase { addr, ..phase(Mix::Write, 10) }.run(Counters::new()).await;
         assert_eq!((outcome.done, outcome.unsent), (0, 10));
         assert!(!outcome.is_good() && outcome.first_error.is_some());

@@ -1,11 +1,11 @@
 //! Escape sequences and line breaks of users reach no terminal and no log.
 
 use anyhow::{Result, ensure};
-use caskade_tests::{Builder, Cluster, binary, run, tools, wait_for_log, with_cluster};
+use caskade_tests::{Builder, Cluster, binary, run, tools, with_cluster};
 use redis::cmd;
 use serde_json::Value;
 
-use super::{LIMIT, SOON, ask, caskctl, program};
+use super::{LIMIT, ask, caskctl, program};
 
 /// Clears the screen in two ways, rings, and reverses the direction of writing. Has no white space.
 const CONTROLS: &str = "\x1b[2J\u{9b}2J\x07\x7f\u{202e}";
@@ -86,7 +86,8 @@ fn log_has_one_line_for_each_event_in_both_formats() {
         let builder = Builder::new(1).arg("--log-level", "debug").arg("--log-format", format);
         with_cluster(builder, LIMIT, async |cluster| {
             let (text, node) = (plant(cluster).await?, cluster.node(0)?);
-            let log = wait_for_log("a script logs", SOON, || node.log()).await?;
+            let log = node.complete_log().await?;
+            ensure!(log.contains("a script logs"), "{log}");
             ensure_harmless(format, &log)?;
             if format == "json" {
                 let mut lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
