@@ -97,10 +97,11 @@ fn read(input: impl Read, replay: &mut Replay, account: &mut Account) -> anyhow:
     // Byte order marks, the zeros of UTF-16 and empty lines may precede the first record.
     let first = head.iter().find(|byte| !b"\xef\xbb\xbf\xff\xfe\0 \t\r\n".contains(byte));
     let is_text = |byte: &u8| !byte.is_ascii_control() || b"\0\t\r\n".contains(byte);
+    let mut first_line = head.iter().take_while(|byte| !b"\n{".contains(byte));
     match first {
         None | Some(b'{') => {}
         Some(b'[') => bail!("it is an array of JSON: use `jq -c '.[]' FILE | caskctl import -`"),
-        _ if head.iter().all(is_text) && head.iter().any(|byte| b",;\t".contains(byte)) => {
+        _ if head.iter().all(is_text) && first_line.any(|byte| b",;\t".contains(byte)) => {
             bail!("it seems to be CSV, which only other programs read: export with `--format jsonl`")
         }
         _ => bail!(
