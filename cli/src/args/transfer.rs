@@ -57,11 +57,11 @@ pub(crate) struct ImportArgs {
     #[arg(long, conflicts_with = "replace")]
     pub(crate) verify: bool,
     /// Accept that lists, sets and other types, functions, and the other databases of a file are left out.
-    /// Without this, they lead to exit code 1.
+    /// Without this, the command fails at its end.
     #[arg(long)]
     pub(crate) skip_types: bool,
     /// Import this database of the source, and accept that the others are left out. Without this, database 0
-    /// or that of the URL is imported, and keys in others lead to exit code 1.
+    /// or that of the URL is imported, and keys in others make the command fail at its end.
     #[arg(long, value_name = "N")]
     pub(crate) database: Option<u64>,
     /// Import, compare and delete only keys that begin with this text.

@@ -213,6 +213,11 @@ impl Account {
         remedies.into_iter().filter_map(|(applies, remedy)| applies.then_some(remedy)).collect()
     }
 
+    /// Returns whether keys were left out that `--skip-types` accepts. Scripts rely on exit code 2 for these.
+    pub(super) fn lacks_skippable(&self) -> bool {
+        self.lacks(&[Why::Type, Why::FileDatabase])
+    }
+
     /// Returns the lines of the report, each after a line break.
     pub(super) fn text(&self) -> String {
         let mut text = String::new();

@@ -71,6 +71,9 @@ pub(crate) async fn run(args: &ImportArgs, target: &TargetArgs, out: &mut Output
     if let Some(reason) = forbidden {
         let _ = writeln!(io::stderr(), "caskctl: no key was deleted, because {reason}");
     }
+    if import.account.lacks_skippable() {
+        return Ok(Exit::Failed);
+    }
     let is_equal = import.compared.is_none_or(|compared| compared.is_equal() && surplus.count == 0);
     Ok(Exit::yes(is_equal && remedies.is_empty() && forbidden.is_none()))
 }

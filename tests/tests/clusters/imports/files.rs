@@ -27,7 +27,7 @@ fn dumps_of_redis_8_8_and_valkey_9_1_are_read() {
         ensure!(report["skipped"] == skipped, "{report}");
         has_strings_of_the_dumps(node).await?;
         (skipped["array"], skipped["module"]) = (2.into(), 1.into());
-        let report = node.import(1, &[&folder.file("redis", REDIS)?]).await?;
+        let report = node.import(2, &[&folder.file("redis", REDIS)?]).await?;
         ensure!(
             report["skipped"] == skipped && report["skipped_examples"]["list"] == json!(["list"]),
             "{report}"
