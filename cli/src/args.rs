@@ -24,7 +24,7 @@ mod values;
 use std::path::PathBuf;
 
 use caskade_api::manual::Shell;
-use caskade_tui::target::{TargetArgs, exit_with};
+use caskade_client::target::{TargetArgs, exit_with};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 pub(crate) use self::backup::{BackupCommand, BucketUrl, CreateArgs, Place, RestoreArgs, TransferArgs};

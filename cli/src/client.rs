@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caskade_api::escape;
-use caskade_tui::login::Login;
-use caskade_tui::target::{Address, Target};
+use caskade_client::login::Login;
+use caskade_client::target::{Address, Target};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Cmd, FromRedisValue, RedisError, Value};
 use serde::de::DeserializeOwned;

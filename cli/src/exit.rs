@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 use std::process::ExitCode;
 
-use caskade_tui::target::error_text;
+use caskade_client::target::error_text;
 
 /// Result of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

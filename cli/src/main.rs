@@ -28,8 +28,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use caskade_api::manual;
-use caskade_tui::collected::Collected;
-use caskade_tui::target::TargetArgs;
+use caskade_client::collected::Collected;
+use caskade_client::target::TargetArgs;
 use clap::CommandFactory as _;
 
 use crate::args::{Args, AskingCommand, Command, DebugCommand, KeyCommand, LocalCommand, UpgradeCommand};

@@ -11,8 +11,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use caskade_client::target::Address;
 use caskade_engine::slots::SLOTS;
-use caskade_tui::target::Address;
 use redis::{Cmd, Pipeline, Value};
 use tokio::task::JoinSet;
 

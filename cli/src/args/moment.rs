@@ -4,7 +4,7 @@
 //! in the future, and times that a change of daylight saving time makes ambiguous.
 
 use anyhow::bail;
-use caskade_tui::units::{date_and_time, read_date_and_time};
+use caskade_client::units::{date_and_time, read_date_and_time};
 use jiff::Timestamp;
 use jiff::fmt::temporal::Pieces;
 use jiff::tz::{Offset, OffsetConflict, TimeZone};

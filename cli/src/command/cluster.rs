@@ -4,8 +4,8 @@ use caskade_api::{
     DiskStatus, MemberStatus, NodeRow, Nodes, PartitionView, PeerStats, RingShare, RingView, Status,
     TakeoverAnswer, Task,
 };
-use caskade_tui::health::is_in_place;
-use caskade_tui::units::{self, short};
+use caskade_client::ring::is_in_place;
+use caskade_client::units::{self, short};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::bail;
 use caskade_api::SettingValue;
-use caskade_tui::units::short;
+use caskade_client::units::short;
 use redis::cmd;
 use serde_json::json;
 

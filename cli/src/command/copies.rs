@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use caskade_api::{RingView, Status};
+use caskade_client::units::short;
 use caskade_engine::slots::{all_partitions, partition_of, slot_of};
-use caskade_tui::units::short;
 use redis::cmd;
 use serde_json::{Value, json};
 

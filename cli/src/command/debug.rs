@@ -5,8 +5,8 @@ use std::io::Write as _;
 use std::path::Path;
 
 use anyhow::Context as _;
-use caskade_tui::collected::{Collected, CollectedNode};
-use caskade_tui::private;
+use caskade_client::collected::{Collected, CollectedNode};
+use caskade_client::private;
 use redis::Cmd;
 use serde_json::{Value, json};
 

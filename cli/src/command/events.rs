@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use std::time::Duration;
 
 use caskade_api::{Event, escape};
-use caskade_tui::units::{self, short};
+use caskade_client::units::{self, short};
 use clap::ValueEnum as _;
 
 use crate::args::{EventsArgs, Severity};

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, anyhow};
 use caskade_api::password::Secret;
-use caskade_tui::login::Login;
+use caskade_client::login::Login;
 use serde_json::json;
 
 use crate::exit::Exit;

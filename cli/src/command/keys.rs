@@ -338,7 +338,7 @@ fn print_ttl(ms: i64, out: &mut Output) -> anyhow::Result<Exit> {
 mod tests {
     use super::*;
     use crate::args::{Args, AskingCommand, Command};
-    use caskade_tui::login::Login;
+    use caskade_client::login::Login;
     use clap::Parser as _;
 
     fn sent(words: &[&str]) -> anyhow::Result<Vec<u8>> {

@@ -2,7 +2,7 @@
 
 use anyhow::bail;
 use caskade_api::{Accepted, RingView, Status, Task, WorkAnswer, escape};
-use caskade_tui::units;
+use caskade_client::units;
 use redis::cmd;
 
 use crate::args::{LogsArgs, NodeCommand, WorkArgs};

@@ -2,8 +2,8 @@
 
 use anyhow::Context as _;
 use caskade_api::{HotKey, HotKeys};
+use caskade_client::units::{self, short};
 use caskade_engine::slots::{partition_of, slot_of};
-use caskade_tui::units::{self, short};
 use redis::cmd;
 use serde_json::json;
 

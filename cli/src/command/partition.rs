@@ -2,7 +2,7 @@
 //! the loss; changes nothing until the operator confirms it.
 
 use caskade_api::{GiveUpAnswer, GivenUpPartition};
-use caskade_tui::units::{self, short};
+use caskade_client::units::{self, short};
 
 use crate::args::PartitionCommand;
 use crate::client::{Addr, Client};

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use caskade_api::{PlanAnswer, PlanDone, PlanMove, PlanPreview, PlanShare, PlanStatus, saved};
-use caskade_tui::units::{self, short};
+use caskade_client::units::{self, short};
 
 use crate::args::{PlanArgs, PlanCommand, Throttle};
 use crate::client::{Addr, Client};

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use caskade_tui::collected::Collected;
+use caskade_client::collected::Collected;
 use serde_json::Value;
 
 /// Stands for what is left out.
@@ -196,7 +196,7 @@ impl Names {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use caskade_tui::collected::CollectedNode;
+    use caskade_client::collected::CollectedNode;
     use serde_json::json;
 
     #[test]

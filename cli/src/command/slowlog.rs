@@ -2,7 +2,7 @@
 
 use std::io::{self, Write as _};
 
-use caskade_tui::units::{self, short};
+use caskade_client::units::{self, short};
 use redis::cmd;
 use serde_json::json;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use caskade_api::doctor::{Finding, Severity};
 use caskade_api::{Condition, Health, NodeRow, Nodes, PROTOCOL_MAX, PROTOCOL_MIN, RingView, Status};
-use caskade_tui::units::short;
+use caskade_client::units::short;
 use redis::cmd;
 use serde_json::json;
 

@@ -305,7 +305,10 @@ fn client_that_finds_no_file_left_is_reported_so() {
         prlimit(Some(pid), Resource::Nofile, limit(4000))?;
         ensure!(node.client().await?.get("k").await?.as_deref() == Some("v"));
         let lines = stop(program).await?.matches("no file descriptor is left for another").count();
-        ensure!((1..=2 * periods).contains(&lines), "{lines} lines: at most one for each port and ten seconds");
+        ensure!(
+            (1..=2 * periods).contains(&lines),
+            "{lines} lines: at most one for each port and ten seconds"
+        );
         Ok(())
     });
 }

@@ -8,7 +8,9 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use caskade_tests::{Builder, Cluster, Node, Stderr, binary, eventually, wait_for_log, with_cluster, with_limit};
+use caskade_tests::{
+    Builder, Cluster, Node, Stderr, binary, eventually, wait_for_log, with_cluster, with_limit,
+};
 use rustix::process::Signal;
 
 const LIMIT: Duration = Duration::from_secs(120);

@@ -445,27 +445,27 @@ const HOSTILE: &[&str] = &[
 
 /// Runs all hostile scripts at once. Returns how many pairs of requests `wire` got answered meanwhile.
 async fn serve_beside_hostile(addr: &str, wire: &mut Wire) -> Result<u32> {
-        let hostile = HOSTILE.iter().enumerate().map(|(number, script)| {
-            let addr = addr.to_owned();
-            tokio::task::spawn_blocking(move || -> Result<()> {
-                let reply = Wire::connect(&addr)?.ask(&["EVAL", script, "1", &format!("victim-{number}")])?;
-                ensure!(reply.error().is_some(), "{script}: {reply:?}");
-                Ok(())
-            })
-        });
-        let hostile: Vec<_> = hostile.collect();
-        let mut served = 0;
-        while !hostile.iter().all(tokio::task::JoinHandle::is_finished) {
-            served += 1;
-            let value = served.to_string();
-            ensure!(wire.ask(&["SET", "other", &value])? == Reply::Status(b"OK".to_vec()));
-            let script = "return redis.call('GET', KEYS[1])";
-            ensure!(wire.ask(&["EVAL", script, "1", "other"])? == Reply::Bulk(value.into()));
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-        for script in hostile {
-            script.await??;
-        }
+    let hostile = HOSTILE.iter().enumerate().map(|(number, script)| {
+        let addr = addr.to_owned();
+        tokio::task::spawn_blocking(move || -> Result<()> {
+            let reply = Wire::connect(&addr)?.ask(&["EVAL", script, "1", &format!("victim-{number}")])?;
+            ensure!(reply.error().is_some(), "{script}: {reply:?}");
+            Ok(())
+        })
+    });
+    let hostile: Vec<_> = hostile.collect();
+    let mut served = 0;
+    while !hostile.iter().all(tokio::task::JoinHandle::is_finished) {
+        served += 1;
+        let value = served.to_string();
+        ensure!(wire.ask(&["SET", "other", &value])? == Reply::Status(b"OK".to_vec()));
+        let script = "return redis.call('GET', KEYS[1])";
+        ensure!(wire.ask(&["EVAL", script, "1", "other"])? == Reply::Bulk(value.into()));
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    for script in hostile {
+        script.await??;
+    }
     Ok(served)
 }
 

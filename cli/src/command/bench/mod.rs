@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::bail;
-use caskade_tui::target::Target;
+use caskade_client::target::Target;
 
 use self::dataset::Dataset;
 use self::phase::{Mix, Outcome, Phase};

@@ -283,7 +283,7 @@ async fn pipeline(
 
 #[cfg(test)]
 mod tests {
-    use caskade_tui::login::Login;
+    use caskade_client::login::Login;
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! The report of a phase, as text and as JSON.
 
-use caskade_tui::units;
+use caskade_client::units;
 use serde_json::{Value, json};
 
 use super::phase::{Mix, Outcome};

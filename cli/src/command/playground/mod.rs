@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use caskade_api::Status;
+use caskade_client::login::Login;
 use caskade_tui::Options;
-use caskade_tui::login::Login;
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 

@@ -40,7 +40,7 @@ impl NodeProcess {
         node: &PlannedNode,
     ) -> anyhow::Result<Self> {
         let log = folder.join(format!("{}.log", node.name));
-        let file = caskade_tui::private::options()
+        let file = caskade_client::private::options()
             .create(true)
             .append(true)
             .open(&log)

@@ -4,13 +4,13 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::sync::Arc;
 
+use caskade_client::units;
 use caskade_engine::inspect::{
     Damage, DataFileKind, FileInspection, HintState, InspectError, InspectOptions, Inspection, RecordStats,
     Sample, inspect_on,
 };
 use caskade_engine::task::Progress;
 use caskade_engine::testing::FileSystem;
-use caskade_tui::units;
 use serde_json::{Value, json};
 
 use super::{dump, watched};

@@ -9,11 +9,11 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use caskade_api::{STORE_FOLDER, SnapshotMade};
+use caskade_client::units;
 use caskade_engine::Snapshot;
 use caskade_engine::inspect::Sample;
 use caskade_engine::snapshot::restore_watched;
 use caskade_engine::task::Progress;
-use caskade_tui::units;
 use serde_json::json;
 
 use crate::args::{SnapshotArgs, StoreCommand};

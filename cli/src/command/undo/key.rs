@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use caskade_api::KeyVersion;
+use caskade_client::units::date_and_time;
 use caskade_engine::Record;
 use caskade_engine::slots::{partition_of, slot_of};
-use caskade_tui::units::date_and_time;
 use serde_json::json;
 
 use super::outcome::{HOW_TO_KEEP, has_expired, known_since};
