@@ -28,7 +28,7 @@ fn stalled_transfer_is_repeated_and_given_up_and_a_slow_one_is_not() {
         answer(0, run(impatient(scene, "download first URL", 6)?).await?)?;
         scene.fail("GET", "/files/", vec![Fault::StalledContent]);
         refused(impatient(scene, "download second URL", 1)?, "timeout").await?;
-        ensure!(scene.numbers("second").await?.is_empty());
+        ensure!(!scene.path("second/1.json").exists());
         // Each try would take longer than the limit.
         scene.store.disturb(|request| {
             request.is("GET", "1.json").then(|| Fault::SlowContent(150, Duration::from_millis(10)))
@@ -178,6 +178,10 @@ fn credentials_are_those_of_the_first_source_and_are_renewed() {
         refused(listing(scene, &[("AWS_PROFILE", "typo"), instance])?, "no profile typo").await?;
         refused(listing(scene, &[])?, "needs credentials").await?;
         ensure!(scene.store.requests().iter().all(|request| request.path == "/denied"));
+        // Most machines have no metadata service, and must not wait for it in many tries.
+        let seen = scene.fail("PUT", "/latest/api/token", vec![Fault::LostAnswer; 9]);
+        refused(listing(scene, &[instance])?, "no credentials").await?;
+        ensure!(seen.load(Ordering::SeqCst) == 1);
         Ok(())
     });
 }

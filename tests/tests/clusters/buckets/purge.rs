@@ -24,20 +24,19 @@ fn objects_of_other_programs_stay() {
         let sum = sha256(b"theirs");
         let (file, segment) = (format!("app/files/{sum}"), format!("app/segments/{sum}"));
         let note = format!("app/notes/{}", &sum[..32]);
-        let mut foreign =
-            vec!["app/files/invoice.pdf", &file, &segment, &note, "app/007.json", "app2/1.json"];
+        let mut foreign = vec!["app/files/invoice.pdf", &file, &segment, &note, "app2/1.json"];
         foreign.iter().for_each(|key| scene.store.put(key, b"theirs"));
         ensure!(scene.run(0, "purge URL --keep 14").await?["removed"] == json!([]));
         ensure!(scene.store.list("").len() == foreign.len(), "{:?}", scene.store.list(""));
 
         let theirs = br#"{"description": "invoice", "files": []}"#;
-        ["app/1.json", "app/7.json"].iter().for_each(|key| scene.store.put(key, theirs));
+        ["app/1.json", "app/7.json", "app/007.json"].iter().for_each(|key| scene.store.put(key, theirs));
         // A sibling within the place, and an interrupted upload.
         scene.run(0, "upload old s3://backups/app/files").await?;
         let sibling = scene.store.list("app/files/files/");
         drop(scene.hold("upload old URL", "PUT", "/files/", 2).await?);
         ensure!(scene.run(0, "purge URL --keep 1").await?["removed_files"] == 2);
-        foreign.extend(["app/1.json", "app/7.json", "app/files/1.json"]);
+        foreign.extend(["app/007.json", "app/1.json", "app/7.json", "app/files/1.json"]);
         foreign.extend(sibling.iter().map(String::as_str));
         foreign.sort_unstable();
         ensure!(scene.store.list("") == foreign, "{:?}", scene.store.list(""));

@@ -9,6 +9,7 @@ use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
@@ -46,6 +47,7 @@ const ROLES_MAX: u32 = 8;
 const POLL: Duration = Duration::from_millis(10);
 /// Name of this program in the logs of a role.
 const SESSION: &str = "caskctl";
+const INSTANCE: &str = "the role of the instance";
 
 const ADVICE: &str =
     "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE, or give the machine a role";
@@ -69,6 +71,8 @@ pub(super) struct Signing {
     signer: Signer<Credential>,
     /// Name of the source of the credentials.
     source: String,
+    /// Whether the source is known to exist. The instance's role is a guess until it has answered.
+    exists: AtomicBool,
 }
 
 impl Signing {
@@ -82,15 +86,18 @@ impl Signing {
         };
         let Source { name, provider, context } = sources.choose(&settings.profile)?;
         let signer = Signer::new(context, provider, RequestSigner::new("s3", &settings.region));
-        Ok(Self { signer, source: name })
+        Ok(Self { signer, exists: AtomicBool::new(name != INSTANCE), source: name })
     }
 
     pub(super) fn sign(&self, request: &mut Parts) -> Result<(), Fault> {
         block_on(self.signer.sign(request, None)).map_err(|error| {
             let cause = std::error::Error::source(&error).map(|it| format!(": {it}")).unwrap_or_default();
             let text = anyhow!("no credentials from {}: {error}{cause}; {ADVICE}", self.source);
-            if error.is_retryable() { Fault::Passing(text) } else { Fault::Final(text) }
-        })
+            let may_pass = error.is_retryable() && self.exists.load(Ordering::Relaxed);
+            if may_pass { Fault::Passing(text) } else { Fault::Final(text) }
+        })?;
+        self.exists.store(true, Ordering::Relaxed);
+        Ok(())
     }
 }
 
@@ -219,7 +226,7 @@ impl Sources<'_> {
             bail!("the object store needs credentials: {ADVICE}");
         }
         let provider = Arc::new(IMDSv2CredentialProvider::new());
-        Ok(Source { context: self.local.clone(), ..self.source("the role of the instance", provider) })
+        Ok(Source { context: self.local.clone(), ..self.source(INSTANCE, provider) })
     }
 
     fn source(&self, name: &str, provider: Provider) -> Source {
