@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use caskade_engine::replicated::digest_of;
+use caskade_engine::slots::is_reserved;
 use caskade_engine::{Record, Version};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
@@ -30,7 +31,7 @@ pub(super) struct Index {
     entries: HashMap<[u32; 3], Entry>,
     pub(super) highest_version: Version,
     pub(super) digest: u64,
-    /// Number of live keys, and bytes of their records.
+    /// Number of the live keys of clients, and bytes of all live records.
     pub(super) keys: u64,
     pub(super) bytes: u64,
 }
@@ -40,6 +41,7 @@ impl Index {
     pub(super) fn add(&mut self, record: &Record) -> bool {
         let bytes = if record.value.is_some() { record.stored_bytes() as u32 } else { 0 };
         let (hash, entry) = (hash_of(&record.key), Entry { version: record.version.to_le_bytes(), bytes });
+        let key = u64::from(!is_reserved(&record.key));
         if let Some(former) = self.entries.insert(hash, entry) {
             let version = Version::from_le_bytes(former.version);
             if version >= record.version {
@@ -48,12 +50,12 @@ impl Index {
             }
             if former.bytes > 0 {
                 self.digest = self.digest.wrapping_sub(digest_of([&Record { version, ..record.clone() }]));
-                (self.keys, self.bytes) = (self.keys - 1, self.bytes - u64::from(former.bytes));
+                (self.keys, self.bytes) = (self.keys - key, self.bytes - u64::from(former.bytes));
             }
         }
         if bytes > 0 {
             self.digest = self.digest.wrapping_add(digest_of([record]));
-            (self.keys, self.bytes) = (self.keys + 1, self.bytes + u64::from(bytes));
+            (self.keys, self.bytes) = (self.keys + key, self.bytes + u64::from(bytes));
         }
         self.highest_version = self.highest_version.max(record.version);
         true
@@ -70,6 +72,7 @@ impl Index {
 mod tests {
     use std::collections::BTreeMap;
 
+    use caskade_engine::slots::reserved_key;
     use rand::rngs::StdRng;
     use rand::{RngExt as _, SeedableRng as _};
 
@@ -93,5 +96,9 @@ mod tests {
             assert_eq!((index.digest, index.keys, index.bytes), expected);
             assert!(model.values().all(|record| index.is_live(record) == record.value.is_some()));
         }
+        let (keys, digest) = (index.keys, index.digest);
+        let (key, value) = (reserved_key(7, "journal").into(), Some(Vec::new().into()));
+        index.add(&Record { key, version: 1, expiry_ms: 0, user_flags: 0, value });
+        assert!(index.keys == keys && index.digest != digest, "a record of the nodes is no key");
     }
 }
