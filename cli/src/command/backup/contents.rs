@@ -14,7 +14,7 @@ use caskade_engine::error::SnapshotError;
 use caskade_engine::inspect::{InspectError, Inspection, Sample};
 use caskade_engine::listed::{Hints, files_by_name, snapshot_files};
 use caskade_engine::replicated::{InventoryEntry, Store};
-use caskade_engine::slots::{Partition, all_partitions};
+use caskade_engine::slots::{Partition, all_partitions, is_reserved, reserved_key};
 use caskade_engine::testing::FileSystem;
 use serde_json::json;
 
@@ -24,6 +24,9 @@ use crate::command::store::inspect;
 use crate::exit::Exit;
 use crate::output::{Output, count};
 use crate::read_only;
+
+/// Name of the one reserved key that nodes write in a partition.
+const JOURNAL: &str = "transactions";
 
 /// Result of checking a backup.
 #[derive(Default)]
@@ -120,12 +123,18 @@ pub(super) fn check_files(
     Ok(Checked { inspection: Some(inspection), ..checked })
 }
 
+/// Returns the number of live keys of a store, without the journals of transactions.
+pub(super) fn client_keys(store: &Store) -> u64 {
+    let journals = all_partitions().flat_map(|partition| store.entries_of(&reserved_key(partition, JOURNAL)));
+    store.stats().live_keys.saturating_sub(journals.filter(|entry| !entry.tombstone).count() as u64)
+}
+
 /// Returns how the keys and versions of a store differ from a description; `None` if they do not.
 pub(super) fn difference(store: &Store, description: &Description) -> Option<String> {
     let digests = all_partitions().map(|partition| store.partition_stats(partition).digest);
     let other =
         digests.zip(&description.partitions).filter(|(digest, state)| *digest != state.digest).count();
-    let keys = store.stats().live_keys;
+    let keys = if description.counts_reserved_keys() { store.stats().live_keys } else { client_keys(store) };
     if other > 0 {
         Some(format!("the keys of {} partitions are not those in its description", count(other as u64)))
     } else {
@@ -178,7 +187,8 @@ fn rescue<'a>(
             continue;
         };
         for page in pages_of(&remains.store, partition, entries, true) {
-            keys += page?.len() as u64;
+            let counts = |key: &[u8]| description.counts_reserved_keys() || !is_reserved(key);
+            keys += page?.iter().filter(|record| counts(&record.key)).count() as u64;
         }
     }
     let mut notes = Vec::new();
@@ -261,4 +271,31 @@ fn pages_of(
         }
         (!page.is_empty()).then_some(Ok(page))
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use caskade_engine::{Options, Record};
+
+    use super::super::description::PartitionState;
+    use super::*;
+
+    #[test]
+    fn journal_of_transactions_counts_as_a_key_only_in_a_description_of_8164da6() {
+        let folder = tempfile::tempdir().unwrap();
+        let (store, _) = Store::open(Options::new(folder.path())).unwrap();
+        for key in [b"a".to_vec(), reserved_key(7, JOURNAL)] {
+            let value = Some(b"x".as_slice().into());
+            store
+                .apply(vec![Record { key: key.into(), version: 1, expiry_ms: 0, user_flags: 0, value }])
+                .unwrap();
+        }
+        let state =
+            |partition| PartitionState { version: 0, digest: store.partition_stats(partition).digest };
+        let fits = |id: &str, keys| {
+            let (id, partitions) = (id.to_owned(), all_partitions().map(state).collect());
+            difference(&store, &Description { id, keys, partitions, ..Description::default() }).is_none()
+        };
+        assert_eq!([fits("a1", 1), fits("a1", 2), fits("", 1), fits("", 2)], [true, false, false, true]);
+    }
 }

@@ -9,6 +9,7 @@ use caskade_tui::units;
 use redis::cmd;
 use serde_json::{Map, Value, json};
 
+use super::contents::client_keys;
 use super::description::{Description, FORMAT, PartitionState};
 use super::setup;
 use super::warning::warn;
@@ -32,7 +33,7 @@ pub(super) struct Begun {
 pub(super) struct Contents {
     /// The state of each partition.
     pub(super) partitions: Vec<PartitionState>,
-    /// Number of live keys, and bytes of their records.
+    /// Number of live keys of clients, and bytes of their records.
     pub(super) keys: u64,
     pub(super) bytes: u64,
 }
@@ -44,7 +45,7 @@ impl Contents {
         let partitions =
             partitions.map(|it| PartitionState { version: it.highest_version, digest: it.digest });
         let stats = records.stats();
-        Self { partitions: partitions.collect(), keys: stats.live_keys, bytes: stats.live_bytes }
+        Self { partitions: partitions.collect(), keys: client_keys(records), bytes: stats.live_bytes }
     }
 }
 

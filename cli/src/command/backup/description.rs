@@ -48,6 +48,7 @@ pub(super) struct Description {
     /// Settings, users, functions and ring, each as a node answered it.
     #[serde(default)]
     pub(super) setup: serde_json::Map<String, serde_json::Value>,
+    /// Number of live keys of clients: see [`Description::counts_reserved_keys`].
     pub(super) keys: u64,
     /// Bytes of the keys' records.
     pub(super) bytes: u64,
@@ -95,6 +96,11 @@ impl Description {
         } else {
             self.id.clone()
         }
+    }
+
+    /// Returns whether `keys` includes the records that only nodes use, as in backups of release 8164da6.
+    pub(super) fn counts_reserved_keys(&self) -> bool {
+        self.id.is_empty()
     }
 
     /// Returns the time of the backup in milliseconds since 1970: cluster time, if the backup has it.
