@@ -91,8 +91,8 @@ struct Periods {
     of: Vec<Period>,
     /// Whether the disk has other ones.
     is_unsaved: bool,
-    /// Whether the disk lacks a period that was inherited.
-    has_inherited: bool,
+    /// Whether the disk lacks a period that a primary has changed: it is noted before the next state.
+    is_urgent: bool,
     /// Whether this process has known cluster time.
     has_begun: bool,
     /// Whether the store may have lost records since the former process.
@@ -172,7 +172,7 @@ impl LookBack {
             periods: Mutex::new(Periods {
                 of,
                 is_unsaved: false,
-                has_inherited: false,
+                is_urgent: false,
                 has_begun: false,
                 has_lost,
             }),
@@ -233,7 +233,7 @@ impl LookBack {
         }
         periods.is_unsaved |= periods.of != before;
         // The state may make an heir the only copy that has the history.
-        if has_new || periods.has_inherited {
+        if has_new || periods.is_urgent {
             self.save(&mut periods);
         }
         // With the former periods, the next process would claim changes that a copy has missed.
@@ -248,7 +248,7 @@ impl LookBack {
 
     fn save(&self, periods: &mut Periods) {
         match blocking(|| self.shared.engine.write_metadata(NAME, &encode(&periods.of))) {
-            Ok(()) => (periods.is_unsaved, periods.has_inherited) = (false, false),
+            Ok(()) => (periods.is_unsaved, periods.is_urgent) = (false, false),
             Err(error) => tracing::warn!(%error, "cannot note since when the copies are complete"),
         }
     }
@@ -482,8 +482,7 @@ mod tests {
         let since = [700, NOT_YET, period.since_ms];
         for (has_lost, expected) in [(false, [700, NOT_YET, 9_000]), (true, [9_000, NOT_YET, 9_000])] {
             let of = since.map(|since_ms| Period { begun: 3, since_ms, store_ms: 0 }).to_vec();
-            let mut periods =
-                Periods { of, is_unsaved: false, has_inherited: false, has_begun: false, has_lost };
+            let mut periods = Periods { of, is_unsaved: false, is_urgent: false, has_begun: false, has_lost };
             periods.begin(9_000);
             periods.begin(10_000);
             assert_eq!(periods.of.iter().map(|period| period.since_ms).collect::<Vec<_>>(), expected);

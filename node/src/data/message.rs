@@ -402,6 +402,8 @@ pub(super) enum InheritStep {
     /// Declares the history of the copy that is syncing since this epoch complete from `since_ms` on.
     /// `store_ms` repeats the answer to `Begin`.
     End { syncing_since: Epoch, since_ms: u64, store_ms: u64 },
+    /// Declares that an in-sync replica has other writes than the primary: it claims no past until `End`.
+    Doubt,
 }
 
 /// An [`Offer`] in few bytes: each version and time is the difference to the one before it.

@@ -5,18 +5,22 @@
 //! continue meanwhile: the replica receives them itself. Invariant: a history never keeps a copy from
 //! becoming in-sync. After [`FAILURES_MAX`] failures the replica's history begins at its flip.
 
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::Arc;
+use std::time::Duration;
 
 use caskade_engine::inheritance::{Extent, FormerRecord, Offered, Start};
 use caskade_engine::replicated::Store;
 use caskade_engine::{ReadError, Version};
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
 use super::reconciler::Reconciler;
 use super::transfer::{CopyError, RETRY_PAUSE, Transfer, unexpected};
 use crate::data::message::{BULK_BYTES, BulkAction, BulkAnswer, InheritStep};
 use crate::id::{Epoch, NodeId, Partition, Term};
-use crate::partition::version;
+use crate::partition::{Phase, version};
 
 /// Failed attempts after which a copy continues without the history.
 const FAILURES_MAX: u32 = 5;
@@ -24,6 +28,8 @@ const FAILURES_MAX: u32 = 5;
 const OFFERED_MAX: usize = 128 << 10;
 /// Upper bound of the comparisons of one offer.
 const COMPARISONS_MAX: u32 = 64;
+/// Upper bound of the time for which a hand-over waits for the histories of in-sync followers.
+const HEIRS_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Bytes that an offered version counts in the rate of copies.
 const OFFERED_BYTES: u64 = 4;
 
@@ -32,6 +38,27 @@ const OFFERED_BYTES: u64 = 4;
 pub(super) struct Bequest {
     failures: u32,
     is_done: bool,
+}
+
+/// The histories that are passed on to in-sync followers.
+pub(super) struct LaterBequests {
+    /// Permit of the one that runs.
+    turn: Semaphore,
+    /// Number of those that wait or run, by partition.
+    pending: Mutex<BTreeMap<Partition, u32>>,
+}
+
+impl LaterBequests {
+    pub(super) fn new() -> Self {
+        Self { turn: Semaphore::new(1), pending: Mutex::default() }
+    }
+
+    fn finish(&self, partition: Partition) {
+        let mut pending = self.pending.lock();
+        if let Some(count) = pending.remove(&partition).filter(|count| *count > 1) {
+            pending.insert(partition, count - 1);
+        }
+    }
 }
 
 impl Reconciler {
@@ -60,7 +87,7 @@ impl Reconciler {
             }
             Err(error) => {
                 tracing::warn!(partition, %node, %error, "cannot pass the history of this partition \
-                on; no present data is affected; the other copy can set keys back only to later times")
+                    on; no present data is affected; the other copy can set keys back only to later times");
             }
         }
         bequest.is_done = true;
@@ -73,16 +100,41 @@ impl Reconciler {
         if self.look_back.limits().keep_ms == 0 {
             return;
         }
+        *self.later.pending.lock().entry(partition).or_default() += 1;
         let reconciler = Arc::clone(self);
         self.shared.host.spawn(async move {
-            let _permit = reconciler.later_bequests.acquire().await;
+            let _permit = reconciler.later.turn.acquire().await;
             let mut bequest = Bequest::default();
             while let Err(error) = reconciler.bequeath(partition, term, node, &mut bequest).await
                 && !matches!(error, CopyError::Paused | CopyError::Void)
             {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
+            reconciler.later.finish(partition);
+            reconciler.shared.progress.note();
         });
+    }
+
+    /// Waits for a bounded time until the in-sync followers have inherited after a failover. A hand-over
+    /// would end that, and could make a copy the primary whose history begins now.
+    pub(crate) async fn wait_for_heirs(&self, partition: Partition, term: Term) {
+        if !self.shared.engine.keeps_history() {
+            return;
+        }
+        let is_done = || {
+            let phase = self.cells.with_primary(partition, term, |primary| primary.phase());
+            let is_pending = || self.later.pending.lock().contains_key(&partition);
+            phase.is_none_or(|phase| phase != Phase::Recovering && !is_pending())
+        };
+        self.shared.progress.wait_until(HEIRS_WAIT_MAX, is_done).await;
+    }
+
+    /// Makes an in-sync follower that has other writes than this primary give up its claim to the past.
+    pub(super) async fn doubt_history(&self, transfer: Transfer) -> Result<(), CopyError> {
+        if !self.shared.engine.keeps_history() || !self.shared.state().uses_protocol_2() {
+            return Ok(());
+        }
+        self.store(transfer, InheritStep::Doubt).await
     }
 
     async fn pass_history(&self, transfer: Transfer, own_ms: u64) -> Result<(), CopyError> {

@@ -13,8 +13,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::replicated::PREFETCH_GROUP;
-use tokio::sync::Semaphore;
 
+use super::bequest::LaterBequests;
 use super::differences::{Differences, compare};
 use super::listing::{Stretch, scattered};
 use super::pace::Pace;
@@ -43,8 +43,7 @@ pub(crate) struct Reconciler {
     pub(crate) pace: Pace,
     pub(super) tasks: Arc<TaskBoard>,
     pub(super) look_back: Arc<LookBack>,
-    /// Permit to pass a history on to an in-sync follower: one partition after the other.
-    pub(super) later_bequests: Semaphore,
+    pub(super) later: LaterBequests,
 }
 
 impl Reconciler {
@@ -59,7 +58,7 @@ impl Reconciler {
             pace: Pace::new(&cells.shared),
             tasks: Arc::clone(tasks),
             look_back: Arc::clone(look_back),
-            later_bequests: Semaphore::new(1),
+            later: LaterBequests::new(),
         })
     }
 

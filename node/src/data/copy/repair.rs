@@ -91,6 +91,7 @@ impl Copier {
         let stats = self.shared.engine.partition_stats(partition);
         self.tasks.add(node, "repair", "copies differ", stats.live_keys, stats.live_bytes);
         let result = self.reconciler.catch_up(partition, term, node, &mut Sent::default()).await;
+        self.reconciler.bequeath_later(partition, term, node);
         self.tasks.finish(node);
         match result {
             Ok(_) => self.shared.report(

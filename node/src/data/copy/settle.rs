@@ -29,6 +29,9 @@ impl Reconciler {
         while self.shared.in_flight.is_full() {
             tokio::time::sleep(ROOM_PAUSE).await;
         }
+        if !keys.is_empty() {
+            self.doubt_history(transfer).await?;
+        }
         self.order_again(partition, term, &keys)
     }
 

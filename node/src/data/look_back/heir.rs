@@ -9,11 +9,15 @@ use caskade_engine::inheritance::{FormerRecord, Offer};
 use caskade_engine::slots::partition_of;
 use caskade_engine::{AppendError, Record};
 
-use super::{LookBack, Period, known_ms};
+use super::{AT_ONCE, LookBack, Period, known_ms};
 use crate::data::message::{BulkAnswer, InheritStep};
 use crate::id::Partition;
 use crate::net::{Responder, wire};
 use crate::partition::records_bytes;
+
+/// Time after [`InheritStep::Doubt`] within which the primary orders its write: it waits no longer for the
+/// answer.
+const SETTLED_WITHIN_MS: u64 = 20_000;
 
 fn send(reply: Responder, answer: &BulkAnswer) {
     reply.send(wire::encode(answer).into());
@@ -58,6 +62,10 @@ impl LookBack {
     ) {
         match step {
             InheritStep::Begin => send(reply, &self.begin_inheritance(partition)),
+            InheritStep::Doubt => {
+                self.doubt(partition);
+                send(reply, &BulkAnswer::Stored);
+            }
             InheritStep::Compare(offer) => {
                 self.shared.host.spawn(Arc::clone(self).compare(partition, offer.into(), reply));
             }
@@ -66,6 +74,16 @@ impl LookBack {
                 let period = Period { begun: syncing_since, since_ms, store_ms };
                 send(reply, &self.end_inheritance(partition, period));
             }
+        }
+    }
+
+    /// Lets the history of a copy begin after the write by which its primary settles their differences.
+    fn doubt(&self, partition: Partition) {
+        let since_ms = known_ms(&self.shared).map_or(AT_ONCE, |now_ms| now_ms + SETTLED_WITHIN_MS);
+        let mut periods = self.periods.lock();
+        if let Some(period) = periods.of.get_mut(usize::from(partition)) {
+            (period.since_ms, period.store_ms) = (period.since_ms.max(since_ms), 0);
+            (periods.is_unsaved, periods.is_urgent) = (true, true);
         }
     }
 
@@ -124,7 +142,7 @@ impl LookBack {
         let since_ms = |period: &Period| period.complete_since_ms(store_ms).unwrap_or(u64::MAX);
         if since_ms(&inherited) < since_ms(period) {
             *period = inherited;
-            (periods.is_unsaved, periods.has_inherited) = (true, true);
+            (periods.is_unsaved, periods.is_urgent) = (true, true);
         }
         BulkAnswer::Stored
     }

@@ -28,6 +28,7 @@ impl Roles {
     }
 
     async fn hand_over(self: Arc<Self>, partition: Partition, term: Term) {
+        self.reconciler.wait_for_heirs(partition, term).await;
         if let Ok(_permit) = self.hand_overs.acquire().await {
             let now_ms = self.shared.host.monotonic_ms();
             self.cells.with_primary(partition, term, |primary| {
