@@ -9,7 +9,7 @@ mod outcome;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use caskade_engine::Record;
@@ -31,6 +31,8 @@ use crate::write::write;
 
 /// Partitions that are read at one time.
 const CONNECTIONS: usize = 4;
+/// Maximum number of times that the keys of one page are written, each time with several attempts.
+const WRITES_MAX: u32 = 3;
 
 /// A restore of many keys.
 struct Undo {
@@ -112,7 +114,9 @@ impl Undo {
         }
         // At once: clients may change the keys meanwhile. One that they have created stays.
         for (records, is_present) in [(&present, true), (&absent, false)] {
-            if self.execution.is_some() && write(router, records, is_present).await? != records.len() as u64 {
+            if self.execution.is_some()
+                && write_patiently(router, records, is_present).await? != records.len() as u64
+            {
                 recount(router, records, is_present, undone).await?;
             } else {
                 records.iter().for_each(|record| undone.note(record, is_present));
@@ -122,6 +126,31 @@ impl Undo {
             tokio::time::sleep(execution.budget.take(cost(&present) + cost(&absent))).await;
         }
         Ok(())
+    }
+}
+
+/// Writes records of one partition like [`write()`]. After a failure it waits until a node serves it.
+async fn write_patiently(router: &mut Router, records: &[Record], replace: bool) -> anyhow::Result<u64> {
+    let (began, mut attempts) = (Instant::now(), 1);
+    loop {
+        let written = write(router, records, replace).await;
+        let repeats = written.is_err() && attempts < WRITES_MAX;
+        let Some(Record { key, .. }) = records.first().filter(|_| repeats) else { return written };
+        while let Err(error) = router.ask(cmd("EXISTS").arg(&key[..]), Some(slot_of(key))).await
+            && error.may_pass()
+        {
+            if began.elapsed() >= PATIENCE {
+                return written;
+            }
+            // The router may have no connection to another node than the one that is down.
+            for addr in router.primaries() {
+                if let Ok(other) = Router::to_primaries(&addr).await {
+                    *router = other;
+                    break;
+                }
+            }
+        }
+        attempts += 1;
     }
 }
 
@@ -136,7 +165,7 @@ async fn recount(
     let slots = records.iter().map(|record| Some(slot_of(&record.key))).collect();
     let command = |at: usize| cmd("GET").arg(records.get(at).map(|record| &record.key[..])).to_owned();
     let answers = router.ask_all(&Batch { slots, command: &command }).await;
-    let time = router.ask(&cmd("TIME"), None).await?;
+    let time = router.ask(&cmd("TIME"), records.first().map(|record| slot_of(&record.key))).await?;
     let (seconds, micros): (u64, u64) = redis::from_redis_value(time)?;
     for (record, answer) in records.iter().zip(answers) {
         let value = match answer.context("cannot check the keys that were written")? {

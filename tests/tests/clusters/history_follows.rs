@@ -6,7 +6,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use caskade_tests::{Builder, Client, Cluster, Finished, binary, run_for, with_cluster};
+use caskade_engine::slots::partition_of;
+use caskade_tests::{Builder, Client, Cluster, Finished, binary, eventually, run_for, with_cluster};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redis::cmd;
@@ -149,6 +150,40 @@ fn key_with_more_versions_than_its_list_has_is_set_back_and_not_deleted() {
     });
 }
 
+#[test]
+fn undo_continues_after_a_failover_and_names_a_key_that_a_client_wrote_meanwhile() {
+    with_cluster(Builder::new(3).variable(KEEP, "3600"), LIMIT, async |cluster| {
+        let mut model = fill(cluster).await?;
+        let at = now(cluster).await?;
+        let mut keys: Vec<String> = model.keys().cloned().collect();
+        keys.sort_by_key(|key| partition_of(key.as_bytes()));
+        let mut client = client(cluster).await?;
+        client.set_all(&keys.iter().map(|key| (key, "changed")).collect::<Vec<_>>()).await?;
+        let (first, last) = keys.first().zip(keys.last()).context("there are keys")?;
+
+        // At this rate it reaches the last partition 20 s after the first one.
+        let mut command = Command::new(binary("caskctl")?);
+        command.args(["--json", "--addr", &cluster.node(0)?.addr(), "restore", "--prefix", "", "--yes"]);
+        command.args(["--at", &at, "--rate", "8K"]);
+        let meanwhile = async {
+            eventually("the undo begins", HEAL_MAX, async || {
+                ensure!(client.get(first).await?.as_ref() == model.get(first));
+                Ok(())
+            })
+            .await?;
+            client.set(last, "meanwhile").await?;
+            // The node that the command was given.
+            cluster.node_mut(0)?.kill9()
+        };
+        let (done, ()) = tokio::try_join!(run_for(command, LIMIT), meanwhile)?;
+        let undone: Value = serde_json::from_str(&done.stdout).with_context(|| format!("{done:?}"))?;
+        ensure!(done.code == Some(1) && undone["set_back"] == KEYS - 1, "{done:?}");
+        ensure!(undone["changed_meanwhile_keys"] == serde_json::json!([last]), "{undone}");
+        model.insert(last.clone(), "meanwhile".to_owned());
+        check(cluster, &model).await
+    });
+}
+
 /// The states of a cluster at earlier times.
 struct Past {
     rng: StdRng,
@@ -173,7 +208,7 @@ impl Past {
         }
         let write = async || client(cluster).await?.pipeline::<()>(&pipeline).await;
         // The writes fail until a killed node is declared down. A repetition leaves the same state.
-        caskade_tests::eventually("the writes", HEAL_MAX, write).await?;
+        eventually("the writes", HEAL_MAX, write).await?;
         self.moments.push((now(cluster).await?, self.present.clone()));
         Ok(())
     }
