@@ -32,7 +32,9 @@ use caskade_tui::collected::Collected;
 use caskade_tui::target::TargetArgs;
 use clap::CommandFactory as _;
 
-use crate::args::{Args, AskingCommand, Command, DebugCommand, KeyCommand, LocalCommand, UpgradeCommand};
+use crate::args::{
+    Args, AskingCommand, Command, DebugCommand, KeyCommand, LocalCommand, StoreCommand, UpgradeCommand,
+};
 use crate::client::Addr;
 use crate::exit::Exit;
 use crate::output::Output;
@@ -50,6 +52,9 @@ fn main() -> ExitCode {
 
 async fn run(args: Args) -> anyhow::Result<Exit> {
     let out = &mut Output::new(args.json);
+    if is_job(&args.command) {
+        out.outlast_reader();
+    }
     match args.command {
         Command::Asking(command) => {
             let target = match &args.collected {
@@ -64,6 +69,23 @@ async fn run(args: Args) -> anyhow::Result<Exit> {
             bail!("this command asks no cluster, and so cannot use --from")
         }
         Command::Local(command) => run_here(command, &args.target, out).await,
+    }
+}
+
+/// Returns whether the exit code of a command vouches for work or a check, and its output only reports on it.
+fn is_job(command: &Command) -> bool {
+    match command {
+        Command::Asking(command) => matches!(
+            command,
+            AskingCommand::Doctor { .. }
+                | AskingCommand::Key { command: KeyCommand::Restore { .. } }
+                | AskingCommand::Restore(_)
+                | AskingCommand::Snapshot(_)
+                | AskingCommand::Upgrade { .. }
+                | AskingCommand::Verify
+        ),
+        Command::Local(LocalCommand::Store { command }) => !matches!(command, StoreCommand::Dump { .. }),
+        Command::Local(command) => matches!(command, LocalCommand::Backup { .. } | LocalCommand::Import(_)),
     }
 }
 
@@ -122,12 +144,7 @@ async fn run_here(command: LocalCommand, target: &TargetArgs, out: &mut Output) 
         LocalCommand::Backup { command } => command::backup::run(&command, target, out).await,
         LocalCommand::Export(args) => command::export::run(&args, target).await,
         LocalCommand::Import(args) => command::import::run(&args, target, out).await,
-        LocalCommand::Store { command } => {
-            let json = out.json;
-            tokio::task::spawn_blocking(move || command::store::run(&command, &mut Output::new(json)))
-                .await
-                .context("the command ended by a panic; this is a bug of caskctl")?
-        }
+        LocalCommand::Store { command } => tokio::task::block_in_place(|| command::store::run(&command, out)),
         LocalCommand::Cert { command } => command::cert::run(&command, out),
         LocalCommand::HashPassword => command::hash_password::run(&target.read_login()?, out),
         LocalCommand::Playground(playground) => command::playground::run(&playground, out).await,

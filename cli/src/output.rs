@@ -63,6 +63,8 @@ pub(crate) struct Output {
     pub(crate) is_terminal: bool,
     /// Whether reports have colours: on a terminal, unless NO_COLOR is set.
     has_colours: bool,
+    /// Whether the command continues if nobody reads its output.
+    outlasts_reader: bool,
 }
 
 impl Output {
@@ -72,7 +74,27 @@ impl Output {
         let no_colour = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         let has_colours =
             is_terminal && !no_colour && std::env::var_os("TERM").is_none_or(|term| term != "dumb");
-        Self { stdout: BufWriter::new(stdout), frame: None, json, is_terminal, has_colours }
+        Self {
+            stdout: BufWriter::new(stdout),
+            frame: None,
+            json,
+            is_terminal,
+            has_colours,
+            outlasts_reader: false,
+        }
+    }
+
+    /// Makes a closed pipe no error, for a command whose exit code is its result: an early end would be
+    /// exit code 0.
+    pub(crate) fn outlast_reader(&mut self) {
+        self.outlasts_reader = true;
+    }
+
+    fn unless_unread(&self, written: io::Result<()>) -> io::Result<()> {
+        match written {
+            Err(error) if self.outlasts_reader && error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+            written => written,
+        }
     }
 
     /// Writes bytes unchanged.
@@ -82,7 +104,10 @@ impl Output {
                 frame.extend_from_slice(bytes);
                 Ok(())
             }
-            None => self.stdout.write_all(bytes),
+            None => {
+                let written = self.stdout.write_all(bytes);
+                self.unless_unread(written)
+            }
         }
     }
 
@@ -137,7 +162,8 @@ impl Output {
 
     /// Writes the buffered bytes. Those of a frame wait for its end.
     pub(crate) fn flush(&mut self) -> io::Result<()> {
-        self.stdout.flush()
+        let flushed = self.stdout.flush();
+        self.unless_unread(flushed)
     }
 }
 

@@ -58,11 +58,7 @@ pub(crate) async fn run(args: &ImportArgs, target: &TargetArgs, out: &mut Output
         _ => import.surplus(treatment).await.context("cannot find the keys that only the cluster has")?,
     };
     import.state.take().map_or(Ok(()), State::finish)?;
-    match report(&import, (&surplus, treatment), out) {
-        // The exit code counts also if nobody reads the report.
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
-        printed => printed?,
-    }
+    report(&import, (&surplus, treatment), out)?;
     let remedies = import.account.remedies();
     if !remedies.is_empty() {
         let verb = if args.verify { "compared" } else { "imported" };

@@ -152,3 +152,25 @@ fn damaged_description_stops_only_its_own_backup_and_is_never_passed_over() {
         Ok(())
     });
 }
+
+#[test]
+fn exit_code_tells_of_damage_although_nobody_reads_the_output() {
+    with_cluster(Builder::new(1), LIMIT, async |cluster| {
+        let desk = Desk::at(cluster)?;
+        cluster.node(0)?.client().await?.set("key", "value").await?;
+        desk.backup("create b", 0).await?;
+        for entry in fs::read_dir(desk.path("b/1"))? {
+            let path = entry?.path();
+            if path.extension().is_some_and(|extension| extension == "data") {
+                fs::remove_file(path)?;
+            }
+        }
+        for words in ["backup verify b", "backup restore b --damaged"] {
+            let (reader, writer) = std::io::pipe()?;
+            drop(reader);
+            let ended = desk.command(words)?.stdout(writer).output()?;
+            ensure!(ended.status.code() == Some(1), "{words}: {ended:?}");
+        }
+        Ok(())
+    });
+}
