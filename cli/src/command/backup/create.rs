@@ -3,9 +3,9 @@
 
 use anyhow::ensure;
 use caskade_api::Status;
+use caskade_client::units;
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::all_partitions;
-use caskade_tui::units;
 use redis::cmd;
 use serde_json::{Map, Value, json};
 

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
+use caskade_client::target::TargetArgs;
 use caskade_engine::error::SnapshotError;
 use caskade_engine::inspect::Sample;
-use caskade_tui::target::TargetArgs;
 use tokio::task::block_in_place;
 
 use super::contents::{self, Checked};

@@ -1,6 +1,6 @@
 //! Prints the backups of a place, and the result of a purge.
 
-use caskade_tui::units;
+use caskade_client::units;
 use serde_json::{Value, json};
 
 use super::description::Description;

@@ -16,7 +16,7 @@ mod setup;
 mod sums;
 mod warning;
 
-use caskade_tui::target::TargetArgs;
+use caskade_client::target::TargetArgs;
 
 use crate::args::{BackupCommand, Place};
 use crate::exit::Exit;

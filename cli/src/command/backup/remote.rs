@@ -27,10 +27,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use caskade_client::target::TargetArgs;
+use caskade_client::units;
 use caskade_engine::inspect::Sample;
 use caskade_engine::options::Budget;
-use caskade_tui::target::TargetArgs;
-use caskade_tui::units;
 use serde_json::json;
 use tokio::task::block_in_place;
 

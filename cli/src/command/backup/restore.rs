@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use caskade_api::glob;
+use caskade_client::units;
 use caskade_engine::options::Budget;
 use caskade_engine::slots::{Partition, is_reserved};
 use caskade_engine::{ContentSum, Record};
-use caskade_tui::units;
 use serde_json::json;
 use tokio::task::block_in_place;
 

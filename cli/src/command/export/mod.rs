@@ -15,10 +15,10 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use caskade_api::{Status, escape};
+use caskade_client::target::TargetArgs;
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::{Partition, all_partitions, is_reserved};
 use caskade_engine::{Record, Version};
-use caskade_tui::target::TargetArgs;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tokio::task::block_in_place;

@@ -12,8 +12,8 @@ use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+use caskade_client::target::Address;
 use caskade_engine::Record;
-use caskade_tui::target::Address;
 
 use super::account::{Account, BINARY_KEY, LONG_VALUE, Why, record, shown};
 use super::cluster::{Clock, VALUE_BYTES_MAX};

@@ -24,7 +24,7 @@ use std::io::{self, Write as _};
 
 use anyhow::{Context as _, bail, ensure};
 use caskade_api::Status;
-use caskade_tui::target::TargetArgs;
+use caskade_client::target::TargetArgs;
 use serde_json::json;
 use tokio::task::block_in_place;
 

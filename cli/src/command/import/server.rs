@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, ensure};
-use caskade_tui::target::Target;
+use caskade_client::target::Target;
 use redis::{FromRedisValue, Pipeline, Value, cmd};
 
 use super::account::{Account, NAMED_MAX, Why, record, shown};

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::{anyhow, bail};
+use caskade_client::target::Address;
 use caskade_engine::slots::{SLOTS, slot_of};
-use caskade_tui::target::Address;
 use redis::{Pipeline, Value, cmd};
 
 use super::account::shown;
