@@ -6,16 +6,10 @@
 //! encoded, and the encoding decodes to the same message.
 //!
 //! The first byte of an input selects how the rest is cut, or the kind of message.
-#![allow(clippy::expect_used, reason = "a promise that does not hold is to panic")]
 
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+pub(crate) use caskade_cluster::fuzz::same_again;
 
-use crate::net::wire;
 use crate::{data, frontend, net, runtime, script, topology};
-
-/// Upper bound of the bytes of one message.
-const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
 /// Parses the input as commands of Redis's protocol.
 pub fn resp(input: &[u8]) {
@@ -62,35 +56,14 @@ pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
     seeds
 }
 
-/// Cuts the input into pieces, all of one size (`cut` below 128) or of changing sizes.
-pub(crate) fn pieces(cut: u8, mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let mut size = usize::from(cut % 128) + 1;
-    std::iter::from_fn(move || {
-        let (piece, rest) = bytes.split_at_checked(size).unwrap_or((bytes, &[]));
-        bytes = rest;
-        if cut >= 128 {
-            size = size * 7 % 61 + 1;
-        }
-        (!piece.is_empty()).then_some(piece)
-    })
-}
-
-/// Decodes a message and asserts that its encoding decodes to the same message. Returns `None` if the input
-/// does not decode.
-pub(crate) fn same_again<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    let message = wire::decode::<T, MESSAGE_BYTES_MAX>(bytes).ok()?;
-    let encoded = wire::encode(&message);
-    let again = wire::decode::<T, MESSAGE_BYTES_MAX>(&encoded).expect("an encoded message decodes");
-    assert_eq!(wire::encode(&again), encoded);
-    Some(message)
-}
-
 #[cfg(test)]
 mod tests {
+    use caskade_cluster::fuzz::MESSAGE_BYTES_MAX;
     use proptest::prelude::*;
     use proptest::sample::Index;
 
     use super::*;
+    use crate::net::wire;
 
     type Target = fn(&[u8]);
     const TARGETS: [(&str, Target); 5] = [

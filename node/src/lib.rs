@@ -10,45 +10,35 @@
 //! assembles them, and [`program`] is `caskd`. The crate [`api`] has what `caskctl` and `casktop` share with
 //! the node.
 
-pub mod access;
 pub mod admin;
-pub mod channels;
-pub mod clock;
-pub mod cluster;
-pub mod config;
 mod context;
 pub mod control;
 pub mod coordinator;
-pub mod data;
-pub mod disk;
-pub mod documents;
-mod durable;
-pub mod exchange;
 mod first_release;
-pub mod frontend;
 #[cfg(any(test, feature = "internals"))]
 #[doc(hidden)]
 pub mod fuzz;
-pub mod host;
-pub mod id;
-pub mod identity;
-pub mod kv;
 pub mod lifecycle;
-pub mod logging;
-pub mod machine;
 pub mod member;
-pub mod mutation;
-mod nesting;
-pub mod net;
-pub(crate) mod partition;
 pub mod program;
-mod reserve;
 pub mod runtime;
-mod script;
-pub mod supervise;
+#[cfg(test)]
+mod settings_tests;
 pub mod takeover;
-pub mod topology;
-pub mod tracking;
 
 pub use caskade_api as api;
-use caskade_api::glob;
+#[doc(inline)]
+pub use caskade_kv as kv;
+use caskade_base::{durable, reserve};
+#[cfg(any(test, feature = "internals"))]
+use caskade_frontend::script;
+#[doc(inline)]
+pub use caskade_base::{channels, clock, disk, documents, exchange, host, id, identity, machine, mutation, supervise, tracking};
+#[doc(inline)]
+pub use caskade_config::{config, logging};
+#[doc(inline)]
+pub use caskade_cluster::{cluster, net, topology};
+#[doc(inline)]
+pub use caskade_data::{data};
+#[doc(inline)]
+pub use caskade_frontend::{access, frontend};

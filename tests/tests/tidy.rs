@@ -35,9 +35,9 @@ const MANUAL_WORDS_MAX: usize = 50_000;
 const BANNED: [&str; 9] =
     ["tells", "says", "goes", "comes", "is none", "does without", "is told", "anew", "afresh"];
 /// Files whose doc comments are help texts.
-const HELP: [&str; 2] = ["node/src/config/table.rs", "cli/src/args.rs"];
+const HELP: [&str; 2] = ["node/config/src/config/table.rs", "cli/src/args.rs"];
 /// Folders whose code reads no clock, does no I/O and does not depend on the order of a hash table.
-const PURE: [&str; 3] = ["node/src/kv/", "node/src/cluster/", "node/src/partition/"];
+const PURE: [&str; 3] = ["node/kv/src/", "node/cluster/src/cluster/", "node/data/src/partition/"];
 const IMPURE: [&str; 7] =
     ["tokio", "std::fs", "Instant", "SystemTime", "HashMap", "crate::clock", "crate::host"];
 

@@ -1,7 +1,7 @@
 //! Names of the parts of a node in messages, and the exit code of `caskd` after one of them ended.
 //!
 //! The names stand in error texts, in events and in `DEBUG END-PART`. The node watches the parts; see
-//! `node/src/supervise/mod.rs`.
+//! `node/base/src/supervise/mod.rs`.
 
 /// Exit code of `caskd` after a part of the node ended unexpectedly (EX_SOFTWARE of sysexits.h). A service
 /// manager should start the node again.

@@ -51,7 +51,7 @@ fn encoded(partition: Partition) -> Vec<u8> {
 }
 
 /// Returns the records of a transaction after its decision and before its participant has applied its share.
-/// The journals have layout 1 of `node/src/partition/locks.rs`.
+/// The journals have layout 1 of `node/data/src/partition/locks.rs`.
 fn records(id: u8, Transaction { keys: [first, second], is_committed }: &Transaction) -> Vec<Record> {
     let record = |key: Vec<u8>, version, value: Vec<u8>| Record {
         key: key.into(),

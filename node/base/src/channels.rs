@@ -1,0 +1,404 @@
+//! Publish and subscribe: the subscribers on this node, and the messages that they have not taken yet.
+//!
+//! A message reaches the subscribers of its channel that are connected at that moment, at most once; nothing
+//! is stored. A subscriber gets messages in the order in which this node received them. A subscriber that may
+//! have missed a message must end, so that its client notices the gap.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use crate::glob;
+
+/// Bytes of messages that may wait for one subscriber, as in Redis. Above it, its connection ends.
+const WAITING_BYTES_MAX: usize = 32 << 20;
+/// Bytes that a waiting message takes beside its text.
+const OVERHEAD_BYTES: usize = 64;
+/// Subscriptions of one subscriber.
+pub const TOPICS_MAX: usize = 100_000;
+/// Sharded channel on which nodes report gaps. A node that does not know it finds no subscriber for it,
+/// because no pattern matches a sharded channel.
+const GAPS: &[u8] = b"\0caskade:gap";
+
+/// A message to all subscribers of a channel.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Message {
+    /// Whether it is for the subscribers of a sharded channel, which are apart from the others.
+    pub sharded: bool,
+    /// Name of the channel.
+    pub channel: Bytes,
+    /// The text.
+    pub text: Bytes,
+}
+
+impl Message {
+    /// Creates the report that a node did not get a message which was published `age` ago.
+    #[doc(hidden)]
+    pub fn gap(age: Duration) -> Self {
+        Self { sharded: true, channel: Bytes::from_static(GAPS), text: age.as_millis().to_string().into() }
+    }
+
+    /// Returns whether this is such a report, which only nodes may send.
+    #[doc(hidden)]
+    pub fn is_gap(&self) -> bool {
+        self.sharded && self.channel == GAPS
+    }
+}
+
+/// The subject of a subscription.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Topic {
+    /// The sharded channel of this name.
+    Shard(Bytes),
+    /// The channel of this name.
+    Channel(Bytes),
+    /// All channels, except sharded ones, whose names match this pattern. The last in the order.
+    Pattern(Bytes),
+}
+
+impl Topic {
+    /// Returns the name or the pattern.
+    pub fn name(&self) -> &Bytes {
+        match self {
+            Self::Shard(name) | Self::Channel(name) | Self::Pattern(name) => name,
+        }
+    }
+}
+
+/// A message for one subscription.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Delivery {
+    /// The pattern, if the subscription is to one.
+    pub pattern: Option<Bytes>,
+    /// The message.
+    pub message: Arc<Message>,
+}
+
+/// The subscriptions of all subscribers of a node.
+#[derive(Debug, Default)]
+pub struct Channels(Mutex<Subscriptions>);
+
+#[derive(Debug, Default)]
+struct Subscriptions {
+    /// Subscribers by topic and number. No topic is without a subscriber.
+    by_topic: BTreeMap<Topic, BTreeMap<u64, Arc<Inbox>>>,
+    next: u64,
+}
+
+impl Subscriptions {
+    fn channels(&self, sharded: bool) -> impl Iterator<Item = &Bytes> {
+        let none = Bytes::new;
+        let range = match sharded {
+            true => Topic::Shard(none())..Topic::Channel(none()),
+            false => Topic::Channel(none())..Topic::Pattern(none()),
+        };
+        self.by_topic.range(range).map(|(topic, _)| topic.name())
+    }
+}
+
+#[derive(Debug)]
+struct Inbox {
+    /// Time of the first subscription.
+    since: Instant,
+    waiting: Mutex<Waiting>,
+    arrived: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Waiting {
+    deliveries: VecDeque<Delivery>,
+    bytes: usize,
+    is_overrun: bool,
+}
+
+impl Inbox {
+    fn end(&self) {
+        *self.waiting.lock() = Waiting { is_overrun: true, ..Waiting::default() };
+        self.arrived.notify_one();
+    }
+
+    fn push(&self, delivery: Delivery) {
+        let mut waiting = self.waiting.lock();
+        waiting.bytes += delivery.bytes();
+        waiting.is_overrun |= waiting.bytes > WAITING_BYTES_MAX;
+        if waiting.is_overrun {
+            (waiting.deliveries, waiting.bytes) = (VecDeque::new(), 0);
+        } else {
+            waiting.deliveries.push_back(delivery);
+        }
+        drop(waiting);
+        self.arrived.notify_one();
+    }
+}
+
+impl Delivery {
+    fn bytes(&self) -> usize {
+        self.message.channel.len() + self.message.text.len() + OVERHEAD_BYTES
+    }
+}
+
+impl Channels {
+    /// Gives a message to its subscribers on this node; returns to how many subscriptions.
+    pub fn deliver(&self, message: Message) -> u64 {
+        if message.is_gap() {
+            let age_ms = str::from_utf8(&message.text).ok().and_then(|text| text.parse().ok());
+            self.end_subscribers(Duration::from_millis(age_ms.unwrap_or(0)));
+            return 0;
+        }
+        let message = Arc::new(message);
+        let subscriptions = self.0.lock();
+        let topic = if message.sharded { Topic::Shard } else { Topic::Channel };
+        let channel = subscriptions.by_topic.get(&topic(message.channel.clone()));
+        let direct = channel.into_iter().flatten().map(|(_, inbox)| (None, inbox));
+        let patterns = subscriptions.by_topic.range(Topic::Pattern(Bytes::new())..);
+        let matched = patterns.filter_map(|(topic, inboxes)| match topic {
+            Topic::Pattern(pattern)
+                if !message.sharded && glob::matches(pattern, &message.channel, false) =>
+            {
+                Some(inboxes.values().map(move |inbox| (Some(pattern.clone()), inbox)))
+            }
+            _ => None,
+        });
+        let mut count = 0;
+        for (pattern, inbox) in direct.chain(matched.flatten()) {
+            inbox.push(Delivery { pattern, message: Arc::clone(&message) });
+            count += 1;
+        }
+        count
+    }
+
+    /// Ends the subscribers that may have missed a message which was published `age` ago.
+    #[doc(hidden)]
+    pub fn end_subscribers(&self, age: Duration) {
+        let (now, subscriptions) = (Instant::now(), self.0.lock());
+        let inboxes = subscriptions.by_topic.values().flat_map(BTreeMap::values);
+        inboxes
+            .filter(|inbox| now.saturating_duration_since(inbox.since) >= age)
+            .for_each(|inbox| inbox.end());
+    }
+
+    /// Returns the channels, sharded or others, that have subscribers on this node and whose names match the
+    /// pattern.
+    pub fn names(&self, sharded: bool, pattern: &[u8]) -> Vec<Bytes> {
+        let subscriptions = self.0.lock();
+        subscriptions.channels(sharded).filter(|name| glob::matches(pattern, name, false)).cloned().collect()
+    }
+
+    /// Returns the number of channels, sharded or others, that have subscribers on this node.
+    pub fn count(&self, sharded: bool) -> usize {
+        self.0.lock().channels(sharded).count()
+    }
+
+    /// Returns the number of subscribers of a topic on this node.
+    pub fn subscribers(&self, topic: &Topic) -> usize {
+        self.0.lock().by_topic.get(topic).map_or(0, BTreeMap::len)
+    }
+
+    /// Returns the number of patterns that have subscribers on this node.
+    pub fn patterns(&self) -> usize {
+        self.0.lock().by_topic.range(Topic::Pattern(Bytes::new())..).count()
+    }
+}
+
+/// A subscriber. Dropping it ends its subscriptions.
+#[derive(Debug)]
+pub struct Subscriber {
+    channels: Arc<Channels>,
+    number: u64,
+    inbox: Arc<Inbox>,
+    topics: BTreeSet<Topic>,
+    /// Number of the patterns, and of the sharded channels, among them.
+    patterns: usize,
+    shards: usize,
+}
+
+impl Subscriber {
+    /// Creates a subscriber without subscriptions.
+    pub fn new(channels: &Arc<Channels>) -> Self {
+        let mut subscriptions = channels.0.lock();
+        subscriptions.next += 1;
+        Self {
+            number: subscriptions.next,
+            channels: Arc::clone(channels),
+            inbox: Arc::new(Inbox {
+                since: Instant::now(),
+                waiting: Mutex::default(),
+                arrived: Notify::new(),
+            }),
+            topics: BTreeSet::new(),
+            patterns: 0,
+            shards: 0,
+        }
+    }
+
+    /// Subscribes to a topic. Returns whether that is new.
+    pub fn subscribe(&mut self, topic: Topic) -> bool {
+        let mut subscriptions = self.channels.0.lock();
+        let subscribers = subscriptions.by_topic.entry(topic.clone()).or_default();
+        subscribers.insert(self.number, Arc::clone(&self.inbox));
+        drop(subscriptions);
+        let is_new = self.topics.insert(topic.clone());
+        if is_new && let Some(count) = self.count_of(&topic) {
+            *count += 1;
+        }
+        is_new
+    }
+
+    /// Ends the subscription to a topic, if there is one.
+    pub fn unsubscribe(&mut self, topic: &Topic) {
+        if self.topics.remove(topic) {
+            if let Some(count) = self.count_of(topic) {
+                *count -= 1;
+            }
+            self.forget(topic);
+        }
+    }
+
+    fn count_of(&mut self, topic: &Topic) -> Option<&mut usize> {
+        match topic {
+            Topic::Shard(_) => Some(&mut self.shards),
+            Topic::Channel(_) => None,
+            Topic::Pattern(_) => Some(&mut self.patterns),
+        }
+    }
+
+    fn forget(&self, topic: &Topic) {
+        let mut subscriptions = self.channels.0.lock();
+        if let Some(subscribers) = subscriptions.by_topic.get_mut(topic) {
+            subscribers.remove(&self.number);
+            if subscribers.is_empty() {
+                subscriptions.by_topic.remove(topic);
+            }
+        }
+    }
+
+    /// Returns the topics of the subscriptions.
+    pub fn topics(&self) -> &BTreeSet<Topic> {
+        &self.topics
+    }
+
+    /// Returns the number of patterns among the topics.
+    pub fn patterns(&self) -> usize {
+        self.patterns
+    }
+
+    /// Returns the number of sharded channels among the topics.
+    pub fn shards(&self) -> usize {
+        self.shards
+    }
+
+    /// Takes the oldest message that has not been taken.
+    pub fn take(&self) -> Option<Delivery> {
+        let mut waiting = self.inbox.waiting.lock();
+        let delivery = waiting.deliveries.pop_front()?;
+        waiting.bytes -= delivery.bytes();
+        Some(delivery)
+    }
+
+    /// Returns the bytes of the messages that have not been taken.
+    pub fn waiting_bytes(&self) -> usize {
+        self.inbox.waiting.lock().bytes
+    }
+
+    /// Returns whether the subscriber must end: too many messages waited, or this node may have missed one.
+    pub fn is_overrun(&self) -> bool {
+        self.inbox.waiting.lock().is_overrun
+    }
+
+    /// Waits until a message can be taken, or the subscriber must end. Cancel safe.
+    pub async fn arrived(&self) {
+        while self.waiting_bytes() == 0 && !self.is_overrun() {
+            self.inbox.arrived.notified().await;
+        }
+    }
+
+    /// Waits until the subscriber must end. Cancel safe.
+    pub async fn overrun(&self) {
+        while !self.is_overrun() {
+            self.inbox.arrived.notified().await;
+        }
+    }
+}
+
+impl Drop for Subscriber {
+    fn drop(&mut self) {
+        self.topics.iter().for_each(|topic| self.forget(topic));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn message(channel: &'static str, text: impl Into<Bytes>) -> Message {
+        Message { sharded: false, channel: Bytes::from(channel), text: text.into() }
+    }
+
+    fn taken(subscriber: &Subscriber) -> Vec<(Option<Bytes>, Bytes)> {
+        let deliveries = std::iter::from_fn(|| subscriber.take());
+        deliveries.map(|delivery| (delivery.pattern, delivery.message.text.clone())).collect()
+    }
+
+    #[test]
+    fn messages_reach_subscribers_by_channel_and_pattern_until_they_unsubscribe() {
+        let channels: Arc<Channels> = Arc::default();
+        let (mut one, mut other) = (Subscriber::new(&channels), Subscriber::new(&channels));
+        let (name, pattern) = (Topic::Channel("news".into()), Topic::Pattern("n*".into()));
+        assert!(one.subscribe(name.clone()) && !one.subscribe(name.clone()));
+        assert!(one.subscribe(pattern.clone()) && other.subscribe(name.clone()));
+        assert_eq!(channels.deliver(message("news", "a")), 3);
+        assert_eq!(channels.deliver(message("none", "b")), 1);
+        assert_eq!(channels.deliver(message("else", "c")), 0);
+        let by_pattern = Some(Bytes::from("n*"));
+        assert_eq!(
+            taken(&one),
+            [(None, "a".into()), (by_pattern.clone(), "a".into()), (by_pattern, "b".into())]
+        );
+        assert_eq!((channels.names(false, b"*"), channels.patterns()), (vec![Bytes::from("news")], 1));
+        one.subscribe(Topic::Shard("news".into()));
+        assert_eq!(channels.deliver(Message { sharded: true, ..message("news", "d") }), 1, "sharded");
+        assert_eq!((taken(&one).len(), one.shards(), channels.count(false)), (1, 1, 1));
+        one.unsubscribe(&name);
+        assert_eq!(channels.subscribers(&name), 1);
+        drop((one, other));
+        assert!(channels.0.lock().by_topic.is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn gap_ends_the_subscribers_that_are_older_than_it() {
+        let channels: Arc<Channels> = Arc::default();
+        let subscribe = |topic| {
+            let mut subscriber = Subscriber::new(&channels);
+            subscriber.subscribe(topic);
+            subscriber
+        };
+        let old = [Topic::Channel, Topic::Pattern, Topic::Shard].map(|topic| subscribe(topic("*".into())));
+        tokio::time::advance(Duration::from_secs(2)).await;
+        let young = subscribe(Topic::Pattern("*".into()));
+        assert_eq!(channels.deliver(Message::gap(Duration::from_secs(1))), 0);
+        channels.deliver(message("*", "after the gap"));
+        assert!(old.iter().all(|subscriber| subscriber.is_overrun() && subscriber.take().is_none()));
+        assert!(!young.is_overrun() && taken(&young).len() == 1);
+    }
+
+    #[test]
+    fn subscriber_that_takes_nothing_is_overrun_and_holds_no_memory() {
+        let channels: Arc<Channels> = Arc::default();
+        let mut subscriber = Subscriber::new(&channels);
+        subscriber.subscribe(Topic::Channel("a".into()));
+        let text = Bytes::from(vec![0; 1 << 20]);
+        for _ in 0..31 {
+            channels.deliver(message("a", text.clone()));
+        }
+        assert!(!subscriber.is_overrun() && subscriber.waiting_bytes() > 31 << 20);
+        channels.deliver(message("a", text.clone()));
+        channels.deliver(message("a", text));
+        assert!(subscriber.is_overrun() && subscriber.waiting_bytes() == 0 && subscriber.take().is_none());
+    }
+}

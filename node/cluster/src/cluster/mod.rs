@@ -1,0 +1,29 @@
+//! Decisions about the cluster, apart from their execution: pure functions and state machines, without I/O or
+//! clock.
+
+mod apply;
+pub mod branch;
+mod drain;
+pub mod events;
+pub mod give_up;
+pub mod lease;
+pub mod lineage;
+pub mod operations;
+mod parts;
+pub mod plan;
+pub mod protocol;
+mod query;
+pub mod report;
+pub mod ring;
+#[cfg(any(test, feature = "internals"))]
+#[doc(hidden)]
+pub mod samples;
+mod stand_in;
+pub mod started;
+pub mod starts;
+pub mod state;
+pub mod takeover;
+pub mod terms;
+pub mod time;
+pub mod view;
+mod words;

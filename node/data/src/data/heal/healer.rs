@@ -1,0 +1,238 @@
+//! Restores damaged records from another copy (promise P5).
+//!
+//! Invariants: a version has the same content on every copy (rule R1). So any node that holds the record
+//! whole may be its source, in any role. A node with a damaged record cannot be, because every read verifies
+//! the checksum. A restored record keeps its version, so digests do not change. A record that no node holds
+//! whole stays damaged, unless it is a tombstone whose key is known. Requests for its key fail with an error:
+//! the answer is never "absent" or older (rule R4).
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use caskade_engine::replicated::DamagedStretch;
+use caskade_engine::slots::partition_of;
+use caskade_engine::{AppendError, Record};
+use futures::StreamExt as _;
+use tokio::sync::oneshot;
+
+use super::missing::Missing;
+use crate::api::HealStats;
+use crate::cluster::events::Severity;
+use crate::cluster::state::ReplicaRole;
+use crate::data::cells::Cells;
+use crate::data::message::Answer;
+use crate::data::shared::Shared;
+use crate::data::tasks::{TaskBoard, Work};
+use crate::id::{NodeId, Partition};
+
+/// Upper bound of the records restored at once.
+const RESTORES_MAX: usize = 16;
+
+/// Result of healing one record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Healed {
+    /// The record was restored from this node's copy.
+    From(NodeId),
+    /// The record was written again from what this node has: it was whole, or a tombstone whose key is known.
+    Rewritten,
+    /// The key has another version now, or none.
+    Overtaken,
+    /// No other node that answers has the record, or it could not be written.
+    NoCopy,
+}
+
+/// Counters of [`HealStats`].
+#[derive(Debug, Default)]
+pub(super) struct HealCounters {
+    pub(super) scrubbed_bytes: AtomicU64,
+    pub(super) damaged_stretches: AtomicU64,
+    restored_records: AtomicU64,
+    missing_records: AtomicU64,
+}
+
+/// Restores the damaged records of this node's store.
+#[doc(hidden)]
+pub struct Healer {
+    pub(super) shared: Arc<Shared>,
+    pub(super) cells: Arc<Cells>,
+    pub(super) tasks: Arc<TaskBoard>,
+    pub(super) counters: HealCounters,
+    /// Damaged records that no copy that answers has whole.
+    pub(super) missing: Missing,
+    /// Whether an operator has asked for a verification of all data files that has not ended.
+    pub(super) scrub_asked: AtomicBool,
+}
+
+impl Healer {
+    /// Creates the healer of a node's store.
+    pub(crate) fn new(cells: &Arc<Cells>, tasks: &Arc<TaskBoard>) -> Arc<Self> {
+        Arc::new(Self {
+            shared: Arc::clone(&cells.shared),
+            cells: Arc::clone(cells),
+            tasks: Arc::clone(tasks),
+            counters: HealCounters::default(),
+            missing: Missing::default(),
+            scrub_asked: AtomicBool::default(),
+        })
+    }
+
+    /// Returns the counters of damaged and restored records.
+    pub fn stats(&self) -> HealStats {
+        let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        HealStats {
+            scrubbed_bytes: read(&self.counters.scrubbed_bytes),
+            damaged_stretches: read(&self.counters.damaged_stretches),
+            restored_records: read(&self.counters.restored_records),
+            missing_records: read(&self.counters.missing_records),
+        }
+    }
+
+    /// Writes the record of this position and version again, from another copy if it is damaged here.
+    pub(crate) async fn heal_record(&self, partition: Partition, position: u64, version: u64) -> Healed {
+        let (record, source) = match self.shared.engine.read_version(partition, position, version) {
+            Ok(None) => {
+                self.missing.is_there(partition, position);
+                return Healed::Overtaken;
+            }
+            Ok(Some(record)) => (record, None),
+            Err(_) => match self.replacement(partition, position, version).await {
+                Some(found) => found,
+                None => {
+                    self.counters.missing_records.fetch_add(1, Ordering::Relaxed);
+                    self.missing.is_missing(partition, position, version);
+                    return Healed::NoCopy;
+                }
+            },
+        };
+        match (self.restore(record).await, source) {
+            (Ok(true), Some(node)) => {
+                self.missing.is_there(partition, position);
+                self.counters.restored_records.fetch_add(1, Ordering::Relaxed);
+                Healed::From(node)
+            }
+            (Ok(written), _) => {
+                self.missing.is_there(partition, position);
+                if written { Healed::Rewritten } else { Healed::Overtaken }
+            }
+            (Err(error), _) => {
+                self.cells.on_append_error(partition, &error);
+                Healed::NoCopy
+            }
+        }
+    }
+
+    /// Returns a whole record in place of a damaged one, and the node it is from. The other copies may have
+    /// dropped a tombstone already: it is made again from its key.
+    async fn replacement(
+        &self,
+        partition: Partition,
+        position: u64,
+        version: u64,
+    ) -> Option<(Record, Option<NodeId>)> {
+        if let Some((record, node)) = self.fetch(partition, position, version).await {
+            return Some((record, Some(node)));
+        }
+        Some((self.shared.engine.tombstone_of_damaged(partition, position, version)?, None))
+    }
+
+    /// Fetches the record of this position and version from another node, in-sync replicas first. Returns the
+    /// record and its source.
+    async fn fetch(&self, partition: Partition, position: u64, version: u64) -> Option<(Record, NodeId)> {
+        let state = self.shared.state();
+        let mut replicas = state.partitions.get(usize::from(partition))?.replicas.clone();
+        replicas.retain(|replica| replica.node != self.shared.node && state.is_up(replica.node));
+        replicas.sort_by_key(|replica| replica.role != ReplicaRole::InSync);
+        for replica in replicas {
+            if let Some(record) = self.shared.fetch_from(replica.node, partition, position, version).await {
+                return Some((record, replica.node));
+            }
+        }
+        None
+    }
+
+    /// Returns the answer to another node's request for a record.
+    pub(crate) fn fetch_answer(&self, partition: Partition, position: u64, version: u64) -> Answer {
+        match self.shared.engine.read_version(partition, position, version) {
+            Ok(record) => Answer::Record(record),
+            // The record is damaged on this node, too.
+            Err(_) => Answer::Record(None),
+        }
+    }
+
+    async fn restore(&self, record: Record) -> Result<bool, AppendError> {
+        let (sender, restored) = oneshot::channel();
+        self.shared.engine.restore(record, move |result| drop(sender.send(result)));
+        restored.await.unwrap_or(Err(AppendError::Closed))
+    }
+
+    /// Restores the damaged records at a key's position, and reports them to the operator.
+    pub(crate) async fn heal_key(&self, key: &[u8]) {
+        let partition = partition_of(key);
+        for entry in self.shared.engine.entries_of(key) {
+            if self.shared.engine.read_version(partition, entry.position, entry.version).is_ok() {
+                continue;
+            }
+            let (version, here) = (entry.version, self.shared.node.short());
+            match self.heal_record(partition, entry.position, version).await {
+                Healed::From(node) => self.shared.report(
+                    Severity::Warning,
+                    self.shared.node,
+                    format!(
+                        "a read found a damaged record on node {here} (partition {partition}, version \
+                         {version}); it was restored from node {}",
+                        node.short()
+                    ),
+                ),
+                Healed::NoCopy => self.report_missing(partition, version),
+                Healed::Rewritten | Healed::Overtaken => {}
+            }
+        }
+    }
+
+    fn report_missing(&self, partition: Partition, version: u64) {
+        let message = format!(
+            "a record on node {} (partition {partition}, version {version}) is damaged, and no other node \
+             that answers has it whole: requests for its key fail with DAMAGED until the key is overwritten, \
+             a node that has the record returns, or the loss is accepted (caskctl partition give-up \
+             {partition})",
+            self.shared.node.short()
+        );
+        self.shared.report(Severity::Error, self.shared.node, message);
+    }
+
+    /// Restores all live records in damaged stretches of a data file, then marks the file for replacement.
+    /// Returns whether the file is marked.
+    pub(crate) async fn heal_file(&self, file_id: u64, stretches: &[DamagedStretch]) -> bool {
+        let within = |stretch: &DamagedStretch| {
+            self.shared.engine.records_within(file_id, stretch.offset, stretch.bytes)
+        };
+        let records: Vec<_> = stretches.iter().flat_map(within).collect();
+        self.tasks.add_work(Work::Heal, "heal", "damaged data file", records.len() as u64, 0);
+        let heal = |(partition, entry): (Partition, caskade_engine::replicated::InventoryEntry)| async move {
+            let healed = self.heal_record(partition, entry.position, entry.version).await;
+            if healed == Healed::NoCopy {
+                self.report_missing(partition, entry.version);
+            }
+            self.tasks.advance(Work::Heal, 1, 0);
+            healed
+        };
+        let healed: Vec<Healed> =
+            futures::stream::iter(records).map(heal).buffered(RESTORES_MAX).collect().await;
+        self.tasks.finish_work(Work::Heal);
+        let restored = healed.iter().filter(|healed| matches!(healed, Healed::From(_))).count();
+        let retired = !healed.contains(&Healed::NoCopy) && self.shared.engine.retire(file_id, stretches);
+        if let Some(first) = stretches.first().filter(|_| retired) {
+            let message = format!(
+                "data file {file_id} of node {} was damaged at {} places, the first at byte {} ({}): \
+                 {restored} records were restored from other copies, and the file will be replaced by the \
+                 next merge",
+                self.shared.node.short(),
+                stretches.len(),
+                first.offset,
+                first.reason
+            );
+            self.shared.report(Severity::Warning, self.shared.node, message);
+        }
+        retired
+    }
+}

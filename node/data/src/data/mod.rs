@@ -1,0 +1,63 @@
+//! The data plane: orders, replicates and copies the records of this node's partitions, and routes requests.
+//!
+//! [`plane`] assembles its parts. Each owns its fields, and none calls one of a later line:
+//! - [`shared`]: lease, committed state, disks, damage, limits; [`ask`], [`authorize`] and [`probe`] for
+//!   messages of peers; [`look_back`]: former versions of keys;
+//! - [`cells`]: the partitions behind a lock each. [`execute`] executes operations, [`receive`] takes writes
+//!   of primaries, [`perform`] and [`store`] do what [`crate::partition`] decides;
+//! - [`walk`]: requests about many keys; [`heal`]: damaged records; [`route`]: the way of a request to its
+//!   primary; [`moment`]: all partitions at one point in time;
+//! - [`copy`]: makes replicas equal to their primary;
+//! - [`roles`]: follows the committed state; [`maintenance`], [`clean`] and [`expire`]: periodic work;
+//!   [`serve`]: peers' calls; [`publish`] and [`notify`]: messages to subscribers; [`listen`] and
+//!   [`listeners`]: changes of keys, for clients that cache values.
+
+mod ask;
+mod authorize;
+mod cells;
+mod clean;
+mod copy;
+mod execute;
+mod expire;
+#[cfg(any(test, feature = "internals"))]
+#[doc(hidden)]
+pub mod fuzz;
+mod heal;
+mod key_range;
+mod listen;
+mod listeners;
+mod look_back;
+mod maintenance;
+mod message;
+mod moment;
+mod notify;
+mod numbers;
+mod perform;
+mod plane;
+mod probe;
+mod publish;
+mod receive;
+mod retention;
+mod roles;
+mod route;
+mod serve;
+mod shared;
+mod store;
+mod tasks;
+mod tool_tasks;
+mod walk;
+
+pub use key_range::KeyRange;
+pub use look_back::LookBack;
+pub use message::{ChangesQuery, NewRecords};
+pub use message::{DamagedPartition, DamagedRecord};
+pub use moment::{Moment, MomentPage, Moments};
+pub use notify::Notifications;
+pub use plane::Plane;
+#[cfg(any(test, feature = "internals"))]
+#[doc(hidden)]
+pub use plane::samples::serving_alone;
+#[doc(hidden)]
+pub use shared::Waited;
+pub use shared::{DamageFound, DataLimits, DiskStats, Notice, Parts, Proposals};
+pub use walk::KeysInOrder;

@@ -1,0 +1,457 @@
+//! The data plane of one node: the interface for the node's loops, the front ends and the simulator.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use caskade_engine::SyncPolicy;
+use caskade_engine::options::Budget;
+use caskade_engine::replicated::Store;
+use caskade_engine::slots::all_partitions;
+use caskade_engine::stats::{DataFileStats, Durations};
+
+use super::cells::Cells;
+use super::copy::{Copier, Reconciler};
+use super::heal::Healer;
+use super::listen::Listener;
+use super::look_back::LookBack;
+use super::maintenance::Maintenance;
+use super::message::{ChangesQuery, NewRecords};
+use super::moment::Moments;
+use super::notify::Notifications;
+use super::roles::Roles;
+use super::route::Router;
+use super::shared::{ClusterTime, DataLimits, DiskWaits, Disks, Notice, OwnLease, Parts, Shared, Waited};
+use super::tasks::TaskBoard;
+use super::walk::Walker;
+use crate::api::{HotKeys, PartitionLoads, StoreFile, Task};
+use crate::channels::Channels;
+use crate::cluster::state::ClusterState;
+use crate::cluster::time::TimeReport;
+use crate::disk::DiskState;
+use crate::exchange::Ticket;
+use crate::id::{Incarnation, NodeId, Partition};
+use crate::kv::{Failure, Newest, Operation, ScanPage};
+use crate::net::Refusals;
+use crate::tracking::Tracking;
+
+/// The data plane of one node. Its parts are in the order of their layers: none calls one that is below it in
+/// this list.
+pub struct Plane {
+    pub(super) shared: Arc<Shared>,
+    look_back: Arc<LookBack>,
+    pub(super) cells: Arc<Cells>,
+    tasks: Arc<TaskBoard>,
+    pub(super) walker: Walker,
+    moments: Arc<Moments>,
+    pub(super) healer: Arc<Healer>,
+    pub(super) router: Arc<Router>,
+    reconciler: Arc<Reconciler>,
+    copier: Arc<Copier>,
+    roles: Arc<Roles>,
+    maintenance: Maintenance,
+    listener: Arc<Listener>,
+}
+
+impl Plane {
+    /// Creates a data plane that holds no role yet.
+    pub fn new(parts: Parts) -> Arc<Self> {
+        let is_damaged = parts.damage.is_some();
+        let shared = Shared::new(parts);
+        let cells = Cells::new(Arc::clone(&shared));
+        let tasks = Arc::new(TaskBoard::default());
+        let healer = Healer::new(&cells, &tasks);
+        let look_back = Arc::new(LookBack::new(&shared, is_damaged));
+        let reconciler = Reconciler::new(&cells, &tasks, &look_back);
+        let copier = Copier::new(&cells, &reconciler, &tasks);
+        Arc::new(Self {
+            shared,
+            walker: Walker::new(&cells),
+            moments: Moments::new(&cells),
+            router: Router::new(&cells, &healer),
+            roles: Roles::new(&cells, &copier, &reconciler),
+            maintenance: Maintenance::new(&cells),
+            look_back,
+            listener: Listener::new(&cells.shared),
+            cells,
+            tasks,
+            healer,
+            reconciler,
+            copier,
+        })
+    }
+
+    /// Takes on the roles of a newly committed state. `incarnation` is this process's: while the state names
+    /// another one, this node holds no role (rule R2).
+    pub fn follow(&self, state: Arc<ClusterState>, incarnation: Incarnation) {
+        self.router.set_incarnation(incarnation);
+        self.look_back.follow(&state);
+        self.listener.begin_change(&state, incarnation);
+        self.roles.follow(state, incarnation);
+        self.listener.end_change();
+    }
+
+    /// Returns whether the last followed state is to be followed again: the disk had no room to adopt all of
+    /// it.
+    pub fn follows_again(&self) -> bool {
+        self.roles.follows_again()
+    }
+
+    /// Prepares a planned stop: stops serving all partitions, and waits at most `timeout` for pending writes.
+    pub async fn stop_all(&self, timeout: Duration) {
+        self.roles.stop_all(timeout).await;
+    }
+
+    /// Returns the committed state that this node has applied.
+    pub fn state(&self) -> Arc<ClusterState> {
+        self.shared.state()
+    }
+
+    /// Returns the store.
+    pub fn engine(&self) -> &Store {
+        &self.shared.engine
+    }
+
+    /// Returns the limits.
+    pub fn limits(&self) -> &DataLimits {
+        &self.shared.limits
+    }
+
+    /// Returns the rate budget of copies and verifications.
+    #[doc(hidden)]
+    pub fn copies_budget(&self) -> &Budget {
+        &self.shared.background
+    }
+
+    /// Returns this node's lease.
+    #[doc(hidden)]
+    pub fn lease(&self) -> &OwnLease {
+        &self.shared.lease
+    }
+
+    /// Returns whether this node may answer as a primary now.
+    pub fn has_lease(&self) -> bool {
+        self.shared.lease.is_held()
+    }
+
+    /// Returns the times that were left of the lease when it was extended, since the start.
+    pub fn lease_margins(&self) -> Durations {
+        self.shared.lease.margins()
+    }
+
+    /// Returns whether the store failed a write: the node must not stay in any in-sync set (rule R8).
+    pub fn store_failed(&self) -> bool {
+        self.cells.store_failed()
+    }
+
+    /// Returns the partitions that this node serves now.
+    pub fn serving(&self) -> Vec<Partition> {
+        self.cells.serving()
+    }
+
+    /// Returns the bytes of pending writes and waiting requests, and the number of waiting requests.
+    pub fn in_flight(&self) -> (u64, usize) {
+        self.shared.in_flight.counts()
+    }
+
+    /// Removes and returns the queued notices.
+    pub fn take_notices(&self) -> Vec<Notice> {
+        self.shared.notices.take()
+    }
+
+    /// Returns the counters of rejected messages.
+    pub fn refusals(&self) -> &Arc<Refusals> {
+        &self.shared.refusals
+    }
+
+    /// Returns this node's estimate of cluster time, in milliseconds since 1970, which expiries are compared
+    /// with. It never decreases while the node has a lease.
+    pub fn cluster_ms(&self) -> u64 {
+        self.shared.time.now_ms()
+    }
+
+    /// Returns this node's estimate of cluster time.
+    #[doc(hidden)]
+    pub fn time(&self) -> &ClusterTime {
+        &self.shared.time
+    }
+
+    /// Returns whether a restart of this process would remember cluster time: it has a record of this boot.
+    pub fn has_recorded_time(&self) -> bool {
+        self.shared.time.with_clock(|clock, _| !clock.is_guess() && !clock.lacks_record())
+    }
+
+    /// Returns this node's report about its clocks.
+    pub fn time_report(&self) -> TimeReport {
+        self.shared.time.report()
+    }
+
+    /// Starts an operation; never blocks.
+    pub fn submit(&self, operation: Operation) -> Ticket {
+        self.router.submit(operation)
+    }
+
+    /// Starts an operation like [`Plane::submit`], but answers reads from this node's own copy while it has
+    /// no lease.
+    pub fn submit_stale(&self, operation: Operation) -> Ticket {
+        self.router.submit_stale(operation)
+    }
+
+    /// Begins to load those of the keys into the processor's cache whose primary this node is.
+    /// `with_records`: the next operations read their keys.
+    pub fn prefetch(&self, keys: &[&[u8]], with_records: bool) {
+        self.cells.prefetch(keys, with_records);
+    }
+
+    /// Returns the newest states of keys, published or pending; `None`: read them by [`Plane::submit`].
+    pub fn newest(&self, keys: &[Bytes]) -> Option<Newest> {
+        self.router.newest(keys)
+    }
+
+    /// Returns the number of keys that this node, as their primary, found expired and removed or replaced
+    /// since its start. A plain SET does not read the key, so it is not counted.
+    pub fn expired_keys(&self) -> u64 {
+        self.shared.expired_keys.load(Ordering::Relaxed)
+    }
+
+    /// Returns at most `count` of the hottest keys that this node is primary of, the hottest first.
+    pub fn hot_keys(&self, count: usize) -> HotKeys {
+        self.shared.heat.hottest(count, &self.shared.host)
+    }
+
+    /// Returns the data files of this node's store, the oldest first.
+    pub fn data_files(&self) -> Vec<StoreFile> {
+        let file = |file: DataFileStats| StoreFile {
+            name: file.name,
+            state: match (file.is_damaged, file.is_active) {
+                (true, _) => "damaged",
+                (_, true) => "active",
+                _ => "complete",
+            }
+            .to_owned(),
+            bytes: file.bytes,
+            live_bytes: file.live_bytes,
+            tombstone_bytes: file.tombstone_bytes,
+        };
+        self.shared.engine.data_files().into_iter().map(file).collect()
+    }
+
+    /// Returns load and size of the partitions that this node is primary of.
+    pub fn partition_loads(&self) -> PartitionLoads {
+        let (host, mut loads) = (&self.shared.host, PartitionLoads::default());
+        let ops_per_s = self.shared.heat.by_partition(host);
+        for partition in all_partitions() {
+            let Some(write_age_ms) = self.cells.oldest_write_ms(partition) else { continue };
+            let stats = self.shared.engine.partition_stats(partition);
+            loads.partitions.push(partition);
+            loads.keys.push(stats.live_keys);
+            loads.bytes.push(stats.live_bytes);
+            loads.ops_per_s.push(ops_per_s.get(usize::from(partition)).copied().unwrap_or(0.0));
+            loads.write_age_ms.push(write_age_ms);
+        }
+        loads
+    }
+
+    /// Returns this node's role for a partition, its number of keys and its digest; `None` if it has no copy.
+    pub fn copy_of(&self, partition: Partition) -> Option<(&'static str, u64, u64)> {
+        self.cells.copy_of(partition)
+    }
+
+    /// Returns the tasks of this node, and the merge of its store if one is running.
+    pub fn report_tasks(&self) -> Vec<Task> {
+        self.tasks.report(&self.shared)
+    }
+
+    /// Returns the board of these tasks.
+    #[doc(hidden)]
+    pub fn tasks(&self) -> &TaskBoard {
+        &self.tasks
+    }
+
+    /// Returns the subscribers on this node.
+    pub fn channels(&self) -> &Arc<Channels> {
+        &self.shared.channels
+    }
+
+    /// Returns the clients of this node that cache values.
+    pub fn tracking(&self) -> &Arc<Tracking> {
+        &self.shared.tracking
+    }
+
+    /// Listens to the changes on other nodes for the clients of this node that cache values. Call it after
+    /// such a client or its prefixes were added.
+    pub fn listen(&self) {
+        self.listener.listen();
+    }
+
+    /// Notes that a client that caches values reads these keys next.
+    pub fn note_reads(&self, keys: &[Bytes]) {
+        self.listener.note_reads(keys);
+    }
+
+    /// Returns the events that subscribers are notified of.
+    pub fn notifications(&self) -> &Notifications {
+        &self.shared.notifications
+    }
+
+    /// Returns the part that answers what keys were.
+    pub fn look_back(&self) -> &Arc<LookBack> {
+        &self.look_back
+    }
+
+    /// Returns the part that takes and reads moments of the whole cluster.
+    pub fn moments(&self) -> &Arc<Moments> {
+        &self.moments
+    }
+
+    /// Returns the part that answers requests about many keys.
+    #[doc(hidden)]
+    pub fn walker(&self) -> &Walker {
+        &self.walker
+    }
+
+    /// Returns the records of a partition that are newer than a version, from its primary.
+    ///
+    /// # Errors
+    /// No node serves the partition, or a record is damaged.
+    pub async fn changes(&self, query: ChangesQuery) -> Result<NewRecords, Failure> {
+        self.walker.changes(query).await
+    }
+
+    /// Returns a page of live keys from a SCAN cursor on.
+    ///
+    /// # Errors
+    /// No node serves the partition of the cursor.
+    pub async fn scan(&self, cursor: u64, limit: usize) -> Result<ScanPage, Failure> {
+        self.walker.scan(cursor, limit).await
+    }
+
+    /// Returns the SCAN cursors for a partition: the first one, and the one after the last.
+    pub fn cursors_of(partition: Partition) -> (u64, u64) {
+        Walker::cursors_of(partition)
+    }
+
+    /// Returns the free disk space of this node and of others.
+    #[doc(hidden)]
+    pub fn disks(&self) -> &Disks {
+        &self.shared.disks
+    }
+
+    /// Returns the waits of this node for its own disk.
+    #[doc(hidden)]
+    pub fn disk_waits(&self) -> &DiskWaits {
+        &self.shared.disk_waits
+    }
+
+    /// Samples these waits; one of `limit_ms` makes the disk overdue.
+    #[doc(hidden)]
+    pub fn sample_disk(&self, limit_ms: u64) -> Waited {
+        let Shared { engine, disks, disk_waits, host, .. } = &*self.shared;
+        // Appends to a full disk fail quickly, and add no bytes.
+        let is_busy = engine.waiting_bytes() > 0 && disks.own_state() != DiskState::Full;
+        let waited =
+            disk_waits.sample(is_busy.then(|| engine.appended_bytes()), host.monotonic_ms(), limit_ms);
+        if waited.overdue_since_ms.is_some() && !is_busy && engine.sync_policy() == SyncPolicy::Always {
+            // A node that has resigned receives no writes: its log must prove its speed with empty groups.
+            engine.append(Vec::new(), drop);
+        }
+        waited
+    }
+
+    /// Answers the requests that have waited too long for a pending write.
+    #[doc(hidden)]
+    pub fn answer_overdue_writes(&self) {
+        if self.in_flight().0 > 0 {
+            self.maintenance.answer_overdue_writes();
+        }
+    }
+
+    /// Returns whether another node proves that it is quick. Needs version 2 of the peer protocol.
+    #[doc(hidden)]
+    pub async fn probe(&self, node: NodeId) -> bool {
+        self.shared.probe(node, 0).await
+    }
+
+    /// Notes whether another node reports an overdue disk. Returns whether that has changed.
+    #[doc(hidden)]
+    pub fn note_overdue(&self, node: NodeId, is_overdue: bool) -> bool {
+        self.shared.probations.lock().note_overdue(node, is_overdue)
+    }
+
+    /// Returns whether another node reports an overdue disk.
+    #[doc(hidden)]
+    pub fn is_overdue(&self, node: NodeId) -> bool {
+        self.shared.probations.lock().is_overdue(node)
+    }
+
+    /// Measures this node's disk, for as long as the node runs.
+    #[doc(hidden)]
+    pub async fn run_measurements(self: Arc<Self>) {
+        self.shared.disks.run_measurements().await;
+    }
+
+    /// Returns whether the store was found damaged at its opening and is not healed yet.
+    pub fn is_damaged(&self) -> bool {
+        self.shared.damage.is_anywhere()
+    }
+
+    /// Returns the part that restores damaged records.
+    #[doc(hidden)]
+    pub fn healer(&self) -> &Arc<Healer> {
+        &self.healer
+    }
+
+    /// Begins to compare all partitions that this node serves now with their copies. Returns `false` if such
+    /// a comparison is running.
+    #[doc(hidden)]
+    pub fn begin_comparison(&self) -> bool {
+        self.copier.begin_comparison()
+    }
+
+    /// Returns whether a comparison that [`Plane::begin_comparison`] has begun is running.
+    #[doc(hidden)]
+    pub fn is_comparing(&self) -> bool {
+        self.copier.is_comparing()
+    }
+
+    /// Verifies the store's data files and restores damaged records, for as long as the node runs.
+    pub async fn run_scrub(self: Arc<Self>) {
+        self.healer.run_scrub().await;
+    }
+
+    /// Compares the in-sync copies of this node's partitions, for as long as the node runs.
+    pub async fn run_repair(self: Arc<Self>) {
+        self.copier.run_repair().await;
+    }
+
+    /// Does the periodic work on this node's partitions. `cleans`: also marks the clean ones.
+    pub fn maintain(&self, cleans: bool) {
+        self.maintenance.run(cleans);
+        self.look_back.maintain();
+        self.moments.maintain();
+        self.copier.resume_replicas();
+        self.router.finish_transactions();
+        self.shared.damage.give_up_lost_files(&self.shared.engine, &self.shared.notices);
+    }
+
+    /// Reports returned nodes whose data of an older generation are merged.
+    pub fn report_merged(&self) {
+        self.reconciler.rejoiner.report_merged();
+    }
+
+    /// Returns the present rate limit of all copies from this node, bytes per second.
+    pub fn pace_bytes_per_s(&self) -> u64 {
+        self.reconciler.pace.bytes_per_s()
+    }
+
+    /// Drops the data of partitions in which this node has held no role for `grace_ms`.
+    pub fn drop_released(&self, grace_ms: u64) {
+        self.cells.drop_released(grace_ms);
+    }
+}
+
+#[cfg(any(test, feature = "internals"))]
+pub(super) mod samples;
+#[cfg(test)]
+pub(super) mod tests;

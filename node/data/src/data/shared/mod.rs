@@ -1,0 +1,185 @@
+//! What all parts of the data plane use, whatever partition they work on: the store, the peers, the clocks,
+//! and the state of this node. Each part of that state keeps its fields to itself. Nothing here knows a
+//! partition's role.
+
+mod cluster_time;
+mod damage;
+mod disk_waits;
+mod disks;
+mod frozen;
+mod heat;
+mod in_flight;
+mod lease;
+mod limits;
+mod notices;
+mod pause;
+mod probation;
+mod progress;
+mod view;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use caskade_engine::options::Budget;
+use caskade_engine::replicated::Store;
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+
+pub(crate) use self::cluster_time::ClusterTime;
+pub(crate) use self::damage::Damage;
+pub use self::damage::DamageFound;
+pub(crate) use self::disk_waits::DiskWaits;
+pub use self::disk_waits::Waited;
+pub use self::disks::DiskStats;
+pub(crate) use self::disks::Disks;
+pub(crate) use self::frozen::Frozen;
+use self::frozen::FrozenList;
+use self::heat::Heat;
+pub(crate) use self::in_flight::{InFlight, Waiting, full};
+pub(crate) use self::lease::{Lease, OwnLease};
+pub use self::limits::DataLimits;
+pub use self::notices::Notice;
+pub(crate) use self::notices::Notices;
+use self::pause::Pause;
+pub(crate) use self::pause::{PAUSE_MS_MAX, is_near_whole_second};
+use self::probation::Probations;
+pub(crate) use self::probation::RESUME_PAUSE_MS;
+pub(crate) use self::progress::Progress;
+pub(crate) use self::view::{Committed, View};
+use super::listeners::Listeners;
+use super::notify::Notifications;
+use crate::channels::Channels;
+use crate::cluster::events::Severity;
+use crate::cluster::state::{Change, ClusterState};
+use crate::host::Host;
+use crate::id::NodeId;
+use crate::net::{Peers, Refusals};
+use crate::tracking::Tracking;
+
+/// Queues of the data plane's proposals to the coordinator. A proposal that finds its queue full is dropped,
+/// and made again while it is due.
+pub struct Proposals {
+    /// Queue of the proposals that a caller waits for.
+    pub urgent: mpsc::Sender<Change>,
+    /// Queue of the others ([`Change::can_wait`]), so that they never delay urgent ones.
+    pub patient: mpsc::Sender<Change>,
+}
+
+/// Dependencies of the data plane.
+pub struct Parts {
+    /// This node.
+    pub node: NodeId,
+    /// Its store.
+    pub engine: Store,
+    /// Damage that was found when the store was opened; `None` if there is none.
+    pub damage: Option<DamageFound>,
+    /// Sends calls to other nodes.
+    pub peers: Peers,
+    /// Queues of proposals to the coordinator.
+    pub proposals: Proposals,
+    /// Limits of pending writes, waiting requests, background rates and free disk space.
+    pub limits: DataLimits,
+    /// Clocks and task starter.
+    pub host: Host,
+}
+
+/// The store, peers and clocks of this node, and its state beside the roles of its partitions.
+pub(crate) struct Shared {
+    pub(crate) node: NodeId,
+    pub(crate) engine: Store,
+    pub(crate) peers: Peers,
+    pub(crate) host: Host,
+    pub(crate) limits: DataLimits,
+    /// The committed state that this node has applied.
+    pub(crate) view: Committed,
+    pub(crate) lease: OwnLease,
+    pub(crate) time: ClusterTime,
+    /// Free disk space of this node and of other nodes.
+    pub(crate) disks: Disks,
+    /// Time for which this node has waited for its own disk.
+    pub(crate) disk_waits: DiskWaits,
+    /// Followers that were too slow.
+    pub(crate) probations: Mutex<Probations>,
+    pub(crate) damage: Damage,
+    /// The pause of all writes for a moment.
+    pub(crate) pause: Pause,
+    /// The partitions as they were at the open moments.
+    pub(crate) frozen: FrozenList,
+    /// Pending writes and waiting requests.
+    pub(crate) in_flight: Arc<InFlight>,
+    /// The subscribers on this node.
+    pub(crate) channels: Arc<Channels>,
+    /// The clients of this node that cache values.
+    pub(crate) tracking: Arc<Tracking>,
+    /// The nodes that listen to the changes of this node's keys.
+    pub(crate) listeners: Listeners,
+    /// The events that subscribers are notified of.
+    pub(crate) notifications: Notifications,
+    /// Keys that this node, as their primary, found expired.
+    pub(crate) expired_keys: AtomicU64,
+    /// Counts of the operations on the keys that this node is primary of.
+    pub(crate) heat: Heat,
+    /// Rate budget of copies and verifications: a part of that of all background work, which includes merges.
+    pub(crate) background: Budget,
+    pub(crate) notices: Notices,
+    pub(crate) progress: Progress,
+    /// Counters of rejected messages.
+    pub(crate) refusals: Arc<Refusals>,
+    proposals: Proposals,
+}
+
+impl Shared {
+    /// Creates the state of a node that knows no committed state and has no lease.
+    pub(crate) fn new(parts: Parts) -> Arc<Self> {
+        let Parts { node, engine, damage, peers, proposals, limits, host } = parts;
+        let (notices, progress) = (Notices::default(), Progress::default());
+        let marks = (limits.disk_low, limits.disk_minimum);
+        Arc::new(Self {
+            node,
+            view: Committed::default(),
+            lease: OwnLease::new(&host, &progress),
+            time: ClusterTime::restore(&engine, &host),
+            disks: Disks::new(node, &engine, &host, marks, &notices, &progress),
+            disk_waits: DiskWaits::default(),
+            probations: Mutex::default(),
+            damage: Damage::load(node, &engine, damage, &notices),
+            pause: Pause::default(),
+            frozen: FrozenList::default(),
+            in_flight: InFlight::new(limits.in_flight_bytes_max, limits.waiting_max),
+            channels: Arc::default(),
+            tracking: Arc::default(),
+            listeners: Listeners::default(),
+            notifications: Notifications::default(),
+            expired_keys: AtomicU64::default(),
+            heat: Heat::default(),
+            background: engine.budget().whole().part(0),
+            notices,
+            progress,
+            refusals: peers.refusals(),
+            proposals,
+            engine,
+            peers,
+            host,
+            limits,
+        })
+    }
+
+    /// Returns the committed state that this node has applied.
+    pub(crate) fn state(&self) -> Arc<ClusterState> {
+        self.view.state()
+    }
+
+    /// Queues a proposal to the coordinator.
+    pub(crate) fn propose(&self, change: Change) {
+        let Proposals { urgent, patient } = &self.proposals;
+        let queue = if change.can_wait() { patient } else { urgent };
+        if let Err(error) = queue.try_send(change) {
+            tracing::debug!(%error, "dropped a proposal: its queue is full; it is repeated while it is due");
+        }
+    }
+
+    /// Reports an event for the operator.
+    pub(crate) fn report(&self, severity: Severity, node: NodeId, message: String) {
+        self.notices.report(severity, node, message);
+    }
+}

@@ -1,0 +1,126 @@
+//! Pages of the cluster's keys in key-hash order (SCAN).
+
+use bytes::Bytes;
+use caskade_engine::scan::POSITION_STEP;
+use caskade_engine::slots::{PARTITIONS, all_partitions};
+
+use super::walker::Walker;
+use crate::data::ask::damaged;
+use crate::data::message::{Answer, Request};
+use crate::id::Partition;
+use crate::kv::{CURSOR_MAX, Failure, ScanPage};
+
+/// Bits of a SCAN cursor that hold the position within a partition. With the bits of the partition they are
+/// 53, the precision of a double: clients in JavaScript and PHP read cursors as doubles.
+const CURSOR_PLACE_BITS: u32 = 43;
+/// Low bits of a position that a cursor omits: pages end at multiples of [`POSITION_STEP`].
+const CURSOR_DROPPED_BITS: u32 = POSITION_STEP.trailing_zeros();
+const _: () = assert!(CURSOR_PLACE_BITS + CURSOR_DROPPED_BITS == u64::BITS);
+const _: () = assert!((PARTITIONS as u64) << CURSOR_PLACE_BITS == CURSOR_MAX + 1);
+/// Upper bound of the partitions that one SCAN call visits before it answers.
+const SCAN_PARTITIONS_MAX: u16 = 128;
+
+impl Walker {
+    /// Returns a page of live keys in key-hash order; a cursor stays valid across failover and migration.
+    ///
+    /// # Errors
+    /// No node serves the partition of the cursor.
+    pub async fn scan(&self, cursor: u64, limit: usize) -> Result<ScanPage, Failure> {
+        let (mut partition, mut from) = place_of(cursor);
+        let mut keys = Vec::new();
+        let last = partition.saturating_add(SCAN_PARTITIONS_MAX).min(all_partitions().end);
+        while partition < last && keys.len() < limit {
+            let (page, next) = self.keys_page(partition, from, limit - keys.len()).await?;
+            keys.extend(page);
+            if next.is_some() && keys.len() < limit {
+                // A large partition may have many pages without a live key.
+                tokio::task::yield_now().await;
+            }
+            (partition, from) = next.map_or((partition + 1, 0), |next| (partition, next));
+        }
+        let next = if partition >= all_partitions().end { 0 } else { cursor_at(partition, from) };
+        Ok(ScanPage { next, keys })
+    }
+
+    /// Returns the cursors of [`Walker::scan`] for a partition: the first one, and the one after the last.
+    pub(crate) fn cursors_of(partition: Partition) -> (u64, u64) {
+        let begin = cursor_at(partition, 0);
+        (begin, begin + (1 << CURSOR_PLACE_BITS))
+    }
+
+    async fn keys_page(
+        &self,
+        partition: Partition,
+        from: u64,
+        limit: usize,
+    ) -> Result<(Vec<Bytes>, Option<u64>), Failure> {
+        let limit = u32::try_from(limit).unwrap_or(u32::MAX);
+        let request = Request::KeysPage { partition, from, limit };
+        let partitions = [partition];
+        let local = || self.after_shares(&partitions, move || self.local_keys_page(partition, from, limit));
+        match self.ask_primary(partition, &request, local).await? {
+            Answer::Keys { keys, next } => Ok((keys, next)),
+            _ => Err(self.shared.no_primary(partition, 0)),
+        }
+    }
+
+    /// Returns keys of a partition from this position on, if this node serves it.
+    pub(crate) fn local_keys_page(&self, partition: Partition, from: u64, limit: u32) -> Answer {
+        if !self.cells.serves(partition) {
+            return self.shared.not_primary();
+        }
+        if self.shared.damage.is_in(partition) {
+            return Answer::Failed(self.shared.damage.lost(partition));
+        }
+        let page = match self.shared.engine.keys_page(partition, from, limit as usize) {
+            Ok(page) => page,
+            Err(error) => return Answer::Failed(damaged(&error)),
+        };
+        let keys = self.visible(page.keys);
+        // The partition may have moved, and its data been dropped, during the read.
+        if self.cells.serves(partition) {
+            Answer::Keys { keys, next: page.next }
+        } else {
+            self.shared.not_primary()
+        }
+    }
+}
+
+/// Returns the partition and the position of a cursor. The partition is beyond all partitions for a cursor
+/// that no scan returned.
+fn place_of(cursor: u64) -> (Partition, u64) {
+    let partition = Partition::try_from(cursor >> CURSOR_PLACE_BITS).unwrap_or(PARTITIONS);
+    (partition, cursor << (u64::BITS - CURSOR_PLACE_BITS))
+}
+
+/// Returns the cursor of this position, a multiple of [`POSITION_STEP`].
+fn cursor_at(partition: Partition, position: u64) -> u64 {
+    u64::from(partition) << CURSOR_PLACE_BITS | position >> CURSOR_DROPPED_BITS
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn cursors_that_no_scan_returned_are_after_all_keys() {
+        assert_eq!(place_of(0), (0, 0));
+        for cursor in [CURSOR_MAX + 1, 1 << 60, u64::MAX] {
+            assert_eq!(place_of(cursor).0.min(PARTITIONS), PARTITIONS, "{cursor}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn cursors_are_exact_in_a_double_and_lead_back(partition in 0..PARTITIONS, step in 0..1_u64 << 43) {
+            let position = step * POSITION_STEP;
+            let cursor = cursor_at(partition, position);
+            prop_assert!(cursor <= CURSOR_MAX && cursor as f64 as u64 == cursor);
+            prop_assert_eq!(place_of(cursor), (partition, position));
+            let (begin, end) = Walker::cursors_of(partition);
+            prop_assert!((begin..end).contains(&cursor));
+        }
+    }
+}

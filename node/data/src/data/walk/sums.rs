@@ -1,0 +1,176 @@
+//! Numbers of keys and sizes of partitions, as their primaries count them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use caskade_engine::slots::all_partitions;
+use futures::future::join_all;
+use tokio::time::Instant;
+
+use super::walker::{UNSERVED_PAUSE, Walker};
+use crate::cluster::plan::{PartitionSize, SizesByPartition};
+use crate::data::cells::Role;
+use crate::data::message::{Answer, Counted, Request};
+use crate::id::{NodeId, Partition};
+use crate::kv::Failure;
+use crate::partition::{Phase, entry, journal_key};
+
+/// Longest time for which a count waits for a primary that does not serve. Shorter than the time limit of a
+/// request, because INFO counts, too, and must answer during a failure.
+const UNSERVED_MS_MAX: u64 = 1_000;
+
+impl Walker {
+    /// Returns the number of keys of the cluster, each counted once, at its primary.
+    ///
+    /// # Errors
+    /// A partition is not served, or a transaction in it is not finished: the sum would be wrong.
+    pub async fn count(&self) -> Result<u64, Failure> {
+        self.sum_of_partitions(Counted::Live).await
+    }
+
+    /// Returns the number of keys that have an expiry.
+    ///
+    /// # Errors
+    /// As [`Walker::count`].
+    pub async fn count_expiring(&self) -> Result<u64, Failure> {
+        self.sum_of_partitions(Counted::Expiring).await
+    }
+
+    /// Asks the primaries until each partition is counted.
+    async fn sum_of_partitions(&self, counted: Counted) -> Result<u64, Failure> {
+        let (began, timeout_ms) = (Instant::now(), self.shared.limits.request_timeout_ms);
+        let has_waited = |ms| began.elapsed() >= Duration::from_millis(ms);
+        let names_partitions = self.shared.state().uses_protocol_2();
+        let (mut total, mut left) = (0, BTreeSet::from_iter(all_partitions()));
+        loop {
+            let by_node = self.by_primary(left.iter().copied());
+            let by_node = by_node.map_err(|partition| self.shared.no_primary(partition, 0))?;
+            let ask = |(node, partitions): (&NodeId, &Vec<Partition>)| {
+                self.ask_count(*node, partitions.clone(), counted, names_partitions)
+            };
+            let answers = join_all(by_node.iter().map(ask)).await;
+            let mut is_blocked = false;
+            for (partitions, answer) in by_node.values().zip(answers) {
+                match answer {
+                    Answer::CountOf { partitions: done, count } => {
+                        total += count;
+                        left.retain(|partition| done.binary_search(partition).is_err());
+                    }
+                    Answer::Count(count) => {
+                        total += count;
+                        left.retain(|partition| partitions.binary_search(partition).is_err());
+                    }
+                    Answer::Failed(failure) => return Err(failure),
+                    Answer::Locked => is_blocked = true,
+                    _ => {}
+                }
+            }
+            let Some(&unserved) = left.first() else { return Ok(total) };
+            if is_blocked && has_waited(timeout_ms) {
+                return Err(self.blocked());
+            }
+            if !is_blocked && has_waited(UNSERVED_MS_MAX.min(timeout_ms)) {
+                return Err(self.shared.no_primary(unserved, began.elapsed().as_millis() as u64));
+            }
+            if !names_partitions {
+                // A node counts all its partitions, so a second answer would count some of them twice.
+                (total, left) = (0, all_partitions().collect());
+            }
+            tokio::time::sleep(UNSERVED_PAUSE).await;
+        }
+    }
+
+    /// Asks a node for the keys of these partitions; without `names_partitions`, of all that it leads.
+    async fn ask_count(
+        &self,
+        node: NodeId,
+        partitions: Vec<Partition>,
+        counted: Counted,
+        names_partitions: bool,
+    ) -> Answer {
+        let request = match counted {
+            _ if node == self.shared.node => return self.local_count_of(partitions, counted).await,
+            _ if names_partitions => Request::CountOf { partitions, counted },
+            Counted::Live => Request::Count,
+            Counted::Expiring => Request::CountExpiring,
+        };
+        self.shared.ask(node, &request).await
+    }
+
+    /// Counts the keys of all partitions that this node is primary of, if it serves them all in time.
+    pub(crate) async fn local_count(&self, counted: Counted) -> Answer {
+        let wait_ms = UNSERVED_MS_MAX.min(self.shared.limits.request_timeout_ms / 2);
+        let deadline = Instant::now() + Duration::from_millis(wait_ms);
+        loop {
+            let (view, own) = (self.shared.view.load_full(), Some(self.shared.node));
+            let is_own = |partition: &Partition| view.primaries.get(usize::from(*partition)) == Some(&own);
+            let led: Vec<Partition> = all_partitions().filter(is_own).collect();
+            match self.local_count_of(led.clone(), counted).await {
+                // Without any partition, this node has an older or a newer state than the sender.
+                Answer::CountOf { partitions, count } if partitions == led && !led.is_empty() => {
+                    return Answer::Count(count);
+                }
+                answer @ (Answer::Failed(_) | Answer::Locked) => return answer,
+                _ if Instant::now() >= deadline => return self.shared.not_primary(),
+                _ => tokio::time::sleep(UNSERVED_PAUSE).await,
+            }
+        }
+    }
+
+    /// Counts the keys of those of these partitions that this node serves.
+    pub(crate) async fn local_count_of(&self, mut partitions: Vec<Partition>, counted: Counted) -> Answer {
+        partitions.retain(|partition| all_partitions().contains(partition) && self.cells.serves(*partition));
+        if let Err(answer) = self.wait_for_shares(&partitions).await {
+            return answer;
+        }
+        let mut count = 0;
+        partitions
+            .retain(|partition| self.keys_of(*partition, counted).inspect(|keys| count += keys).is_some());
+        Answer::CountOf { partitions, count }
+    }
+
+    /// Returns the number of keys of a partition that this node serves. Nothing is published meanwhile.
+    fn keys_of(&self, partition: Partition, counted: Counted) -> Option<u64> {
+        let engine = &self.shared.engine;
+        let has_journal =
+            || engine.read(&journal_key(partition)).is_ok_and(|found| found.and_then(entry).is_some());
+        self.cells.with_role(partition, |role| {
+            let serves = matches!(role, Role::Primary(primary) if primary.phase() == Phase::Serving);
+            serves.then(|| match counted {
+                Counted::Live => engine.partition_stats(partition).live_keys - u64::from(has_journal()),
+                Counted::Expiring => engine.partition_stats(partition).expiring_keys,
+            })
+        })
+    }
+
+    /// Returns live keys and bytes, the input of plan previews, of every partition whose primary answers.
+    /// Asks the nodes one after the other, each once.
+    pub async fn sizes(&self) -> SizesByPartition {
+        let view = self.shared.view.load_full();
+        let mut figures = SizesByPartition::new();
+        let nodes: BTreeSet<NodeId> = view.primaries.iter().flatten().copied().collect();
+        for node in nodes {
+            let answer = match node == self.shared.node {
+                true => Answer::Sizes(self.local_sizes()),
+                false => self.shared.ask(node, &Request::Sizes).await,
+            };
+            if let Answer::Sizes(sizes) = answer {
+                figures.extend(
+                    sizes
+                        .into_iter()
+                        .map(|(partition, keys, bytes)| (partition, PartitionSize { keys, bytes })),
+                );
+            }
+        }
+        figures
+    }
+
+    /// Returns live keys and bytes of each partition this node is primary of.
+    pub(crate) fn local_sizes(&self) -> Vec<(Partition, u64, u64)> {
+        let figure = |partition| {
+            let stats = self.shared.engine.partition_stats(partition);
+            (partition, stats.live_keys, stats.live_bytes)
+        };
+        all_partitions().filter(|partition| self.cells.is_primary_of(*partition)).map(figure).collect()
+    }
+}

@@ -1,0 +1,15 @@
+//! The data plane: `partition` decides for one partition, without I/O or clock; [`data`] performs it, routes
+//! requests and copies records.
+//!
+//! Internal: `caskade_node` is the interface, and only what it shows stays compatible. The root imports the
+//! modules of lower crates, so that `crate::` paths are the same in all crates of the node.
+
+pub mod data;
+mod partition;
+
+use caskade_base::{channels, disk, exchange, host, id, mutation, tracking};
+use caskade_cluster::{cluster, net};
+use caskade_api as api;
+use caskade_kv as kv;
+#[cfg(any(test, feature = "internals"))]
+use caskade_cluster::fuzz;

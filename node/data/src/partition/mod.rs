@@ -1,0 +1,50 @@
+//! The protocol of one partition as pure state machines: events in, actions out.
+//!
+//! Invariants: a machine reads no clock, does no I/O, takes no lock and knows neither the engine nor the
+//! network. Times are arguments; where the time decides nothing, an event carries none. A machine's
+//! fields are private: only its methods, named by the protocol, change them. `crate::data` holds the
+//! locks, the links and the engine. It passes each event on under the partition's lock and performs the
+//! actions in their order before it unlocks.
+//!
+//! [`assignment`] is what the committed state assigns, and [`role`] what follows from it. [`primary`] orders
+//! writes and hands the partition over, [`recovery`] has the steps before it serves, [`execute`] decides what
+//! an operation writes and answers ([`transaction`] for several keys, [`two_phase`] for several
+//! partitions, whose [`locks`] it keeps), [`cut`] is its part of a moment, [`pending`] is a write that waits
+//! for its copies, [`follower`] is a replica as its primary sees it, [`replica`] accepts frames, [`event`] has
+//! the inputs and [`action`] the outputs, [`mod@version`] is the layout of a record's version. The traces in
+//! `node/data/tests/scripts/partition` show each machine.
+
+mod action;
+mod assignment;
+mod cut;
+mod event;
+mod execute;
+mod follower;
+mod locks;
+mod pending;
+mod primary;
+mod recovery;
+mod reorder;
+mod replica;
+mod role;
+#[cfg(test)]
+mod tests;
+mod transaction;
+mod two_phase;
+mod version;
+
+pub(crate) use action::{PrimaryAction, ReplicaAction, Writes};
+pub(crate) use assignment::Assignment;
+pub(crate) use cut::Cut;
+pub(crate) use event::{AppendFailure, Appends, Frame, PrimaryEvent, Rejection, ReplicaEvent};
+pub(crate) use execute::{Conditions, Executed, Surroundings, Unknown, Waiter, entry, record};
+pub(crate) use follower::{AssignedFollower, Follower, Place};
+pub(crate) use locks::journal_key;
+pub(crate) use pending::records_bytes;
+pub(crate) use primary::{Phase, Primary};
+pub(crate) use recovery::{RecoveryStep, StepFailure};
+pub(crate) use replica::ReplicaLog;
+pub(crate) use role::{LocalCopy, Role};
+pub(crate) use transaction::{BATCH_BYTES_MAX, OUTCOME_BYTES_MAX, READ_BYTES_MAX, batch_bytes, check_size};
+pub(crate) use two_phase::Unfinished;
+pub(crate) use version::{SEQUENCE_MAX, version};

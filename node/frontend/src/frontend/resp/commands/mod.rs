@@ -1,0 +1,56 @@
+//! The commands: their table (name, arity, keys, handler), the checks before a command runs, and the
+//! handlers.
+//!
+//! Names, arities, flags and error texts are those of Redis 7.2, which clients expect.
+
+mod acl;
+mod admit;
+mod all_keys;
+mod audit;
+mod auth;
+mod backup;
+mod bits;
+mod cask;
+mod changes;
+mod client;
+mod client_list;
+mod cluster;
+mod command;
+mod config;
+mod context;
+mod copies;
+mod describe;
+mod errors;
+mod expiry;
+mod functions;
+mod history;
+mod increase;
+mod info;
+mod keys;
+mod latency;
+mod memory;
+mod migrate;
+mod moment;
+mod optimistic;
+mod properties;
+mod pubsub;
+mod range;
+mod scripting;
+mod strings;
+mod subcommands;
+mod table;
+mod tracking;
+mod transactions;
+mod tuning;
+mod values;
+mod wait;
+
+pub(super) use self::admit::handle;
+pub(super) use self::command::{Command, Keys};
+#[cfg(feature = "internals")]
+pub use self::config::parameter_of;
+pub(super) use self::context::{Context, Handled, Reply};
+pub(super) use self::pubsub::write as write_message;
+pub(super) use self::table::TABLE;
+pub(super) use self::tracking::write_invalid;
+pub(super) use self::tuning::follow as follow_settings;

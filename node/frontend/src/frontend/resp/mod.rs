@@ -1,0 +1,42 @@
+//! The Redis front end: RESP2 and RESP3, pipelined.
+//!
+//! `protocol` is what `frontend::connection` needs of RESP to run one client, `parser` and `encoder` read and
+//! write RESP, `commands` is the table of commands with their handlers, `reply` encodes outcomes.
+
+mod caching;
+mod client;
+mod commands;
+mod encoder;
+#[cfg(any(test, feature = "internals"))]
+#[doc(hidden)]
+pub mod fuzz;
+
+mod inline;
+mod lcs;
+mod libraries;
+mod number;
+mod operator;
+mod parser;
+mod protocol;
+mod reply;
+mod reply_tree;
+mod scripts;
+mod state;
+#[cfg(test)]
+mod tests;
+mod tuned;
+mod written;
+
+#[cfg(feature = "internals")]
+#[doc(hidden)]
+pub use self::commands::parameter_of;
+pub use self::protocol::serve;
+
+/// The Redis release whose behaviour this front end has, as reported to clients.
+const REDIS_VERSION: &str = "7.4.0";
+
+/// Returns the wall clock in milliseconds since 1970, for texts that operators read. Expiries do not use it:
+/// the primary compares them with cluster time.
+fn now_ms() -> u64 {
+    crate::clock::wall_ms()
+}

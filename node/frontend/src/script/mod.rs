@@ -1,0 +1,67 @@
+//! Lua scripts of Redis clients: an interpreter for Lua 5.1 with Redis's environment (`redis.call`, `cjson`,
+//! `cmsgpack`, `struct`, `bit`), and the replies that pass between a script and the commands it calls.
+//!
+//! Scripts change nothing by themselves: [`Commands`] decides what a command does. Each run has an end of its
+//! time, a maximum of memory, and an environment that no other run sees.
+
+mod arguments;
+#[cfg(any(test, feature = "internals"))]
+#[allow(clippy::expect_used, reason = "a promise that does not hold is to panic")]
+pub mod fuzz;
+mod interpreter;
+mod json;
+mod lists;
+mod message_pack;
+mod native;
+mod number;
+mod patterns;
+mod run;
+mod string_table;
+mod strings;
+mod structs;
+mod values;
+
+use bytes::Bytes;
+
+pub(crate) use self::interpreter::{Interpreter, Program, Registered, Script};
+pub(crate) use self::run::Watch;
+pub(crate) use self::values::Argument;
+
+/// A reply to a command, or of a script.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Reply {
+    /// A status such as `OK`.
+    Status(Bytes),
+    /// An error; its text begins with the code.
+    Error(Bytes),
+    Integer(i64),
+    Bulk(Bytes),
+    Null,
+    Array(Vec<Self>),
+    /// Types of RESP3.
+    Boolean(bool),
+    Double(f64),
+    BigNumber(Bytes),
+    /// A text with its format, of three letters.
+    Verbatim(Bytes, Bytes),
+    Map(Vec<(Self, Self)>),
+    Set(Vec<Self>),
+}
+
+/// Reason why a script had no effect: the text of an error reply.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Void(pub(crate) String);
+
+impl Reply {
+    /// Creates an error reply; `text` begins with the code.
+    pub(crate) fn error(text: impl Into<String>) -> Self {
+        Self::Error(text.into().into())
+    }
+}
+
+/// The commands that a script can call.
+pub(crate) trait Commands: Send + 'static {
+    /// Runs a command with its arguments, the name first. `resp3`: the script wants replies of RESP3.
+    fn run(&mut self, args: &[Argument], resp3: bool) -> Reply;
+}

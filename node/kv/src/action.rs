@@ -1,0 +1,296 @@
+//! Commands on one key. Nodes exchange these enumerations in bincode: after the first release, new variants
+//! are added at their end.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    BitRange, Deadline, Entry, ExpiryPolicy, Fetch, Field, Fresh, Increase, Recache, Transaction,
+    TransactionId, TwoPhase,
+};
+
+/// Comparison of the present value of a key, as in Redis 8.4 (IFEQ, IFNE, IFDEQ, IFDNE).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Comparison {
+    /// The key is present and has this value.
+    Equal(Bytes),
+    /// The key is absent or has another value.
+    NotEqual(Bytes),
+    /// The key is present and its value has this [`digest`].
+    DigestEqual(u64),
+    /// The key is absent or its value has another [`digest`].
+    DigestNotEqual(u64),
+}
+
+impl Comparison {
+    /// Returns whether the value fits; `None`: the key is absent.
+    pub fn holds(&self, value: Option<&Bytes>) -> bool {
+        match self {
+            Self::Equal(wanted) => value == Some(wanted),
+            Self::NotEqual(unwanted) => value != Some(unwanted),
+            Self::DigestEqual(wanted) => value.is_some_and(|value| digest(value) == *wanted),
+            Self::DigestNotEqual(unwanted) => value.is_none_or(|value| digest(value) != *unwanted),
+        }
+    }
+
+    fn bytes(&self) -> u64 {
+        match self {
+            Self::Equal(value) | Self::NotEqual(value) => value.len() as u64,
+            Self::DigestEqual(_) | Self::DigestNotEqual(_) => 0,
+        }
+    }
+}
+
+/// Returns the digest of a value, XXH3 of 64 bits, as the command DIGEST does.
+pub fn digest(value: &[u8]) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(value)
+}
+
+/// Condition of a write.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Condition {
+    /// None: the write always happens.
+    Always,
+    /// The key is absent (NX).
+    Absent,
+    /// The key is present (XX).
+    Present,
+    /// The present value fits.
+    Value(Comparison),
+}
+
+/// A command on one key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Action {
+    /// Reads the value. Answers [`Outcome::Entry`](super::Outcome::Entry).
+    Read,
+    /// Reads everything but the value. Answers [`Outcome::Meta`](super::Outcome::Meta).
+    Inspect,
+    /// Writes a value. Answers its version, [`Outcome::Set`](super::Outcome::Set).
+    Set {
+        /// The new value.
+        value: Bytes,
+        /// The new flags.
+        user_flags: u64,
+        /// The new expiry.
+        expiry: ExpiryPolicy,
+        /// Condition of the write.
+        condition: Condition,
+        /// Whether to answer the former value.
+        return_old: bool,
+    },
+    /// Removes the key. Answers [`Outcome::Changed`](super::Outcome::Changed).
+    Delete,
+    /// Adds to the value, a decimal integer; an absent key counts as 0; keeps the expiry. Answers
+    /// [`Outcome::Integer`](super::Outcome::Integer).
+    Add(i64),
+    /// Sets the expiry of a present key on a condition; a time not in the future removes it. Answers
+    /// [`Outcome::Changed`](super::Outcome::Changed).
+    Expire(Deadline, ExpireCondition),
+    /// Removes the expiry of a present key. Answers [`Outcome::Changed`](super::Outcome::Changed).
+    Persist,
+    /// Executes the inner action if the key's record has this version (compare-and-set). Else answers
+    /// [`Outcome::Unmet`](super::Outcome::Unmet), or [`Outcome::Absent`](super::Outcome::Absent).
+    IfVersion(u64, #[serde(deserialize_with = "crate::nesting::bounded")] Box<Action>),
+    /// Reads the value and removes the key. Answers [`Outcome::Entry`](super::Outcome::Entry).
+    Take,
+    /// Reads the value and sets its expiry. Answers [`Outcome::Entry`](super::Outcome::Entry).
+    ReadUntil(ExpiryPolicy),
+    /// Adds bytes to the value, at its end or its beginning; keeps flags and expiry. Answers
+    /// [`Outcome::Wrote`](super::Outcome::Wrote), or [`Outcome::Absent`](super::Outcome::Absent) if the key
+    /// is absent and `fresh` is `None`.
+    Extend {
+        /// The added bytes.
+        value: Bytes,
+        /// Whether to add them before the present value.
+        before: bool,
+        /// Flags and expiry of an absent key that the action creates; `None`: it creates none.
+        fresh: Option<Fresh>,
+    },
+    /// Overwrites a part of the value, which grows with zeros as needed. Answers the length of the value,
+    /// [`Outcome::Integer`](super::Outcome::Integer).
+    SetRange {
+        /// Bytes before the part.
+        offset: u64,
+        /// The part.
+        value: Bytes,
+    },
+    /// Adds to the value, a decimal number, in x87's extended precision as Redis does. Answers
+    /// [`Outcome::Value`](super::Outcome::Value).
+    AddFloat(Bytes),
+    /// Adds to the value, an unsigned integer, or subtracts from it, as memcached does. Answers the new
+    /// state, [`Outcome::Entry`](super::Outcome::Entry), or [`Outcome::Absent`](super::Outcome::Absent).
+    Count {
+        /// The added or subtracted number.
+        delta: u64,
+        /// Whether to subtract; the result is at least 0.
+        down: bool,
+        /// Initial number, flags and expiry of an absent key that the action creates; `None`: it creates
+        /// none.
+        fresh: Option<(u64, Fresh)>,
+    },
+    /// Reads the bytes from a first to a last index, both inclusive; negative indices count from the end.
+    /// Answers [`Outcome::Value`](super::Outcome::Value).
+    ReadRange(i64, i64),
+    /// Sets or clears a bit of the value, which grows with zeros as needed. Answers the former bit,
+    /// [`Outcome::Integer`](super::Outcome::Integer).
+    SetBit(u64, bool),
+    /// Reads a bit. Answers [`Outcome::Integer`](super::Outcome::Integer).
+    ReadBit(u64),
+    /// Counts the set bits of the whole value or of a range. Answers
+    /// [`Outcome::Integer`](super::Outcome::Integer).
+    CountBits(Option<BitRange>),
+    /// Finds the first set or first clear bit. Answers its index,
+    /// [`Outcome::Integer`](super::Outcome::Integer), or -1 if there is no such bit.
+    FindBit {
+        /// Whether to find a set bit.
+        bit: bool,
+        /// Range of the search; `None`: the whole value.
+        range: Option<BitRange>,
+        /// Whether the search ends with the range; else the bits after it count as clear.
+        bounded: bool,
+    },
+    /// Reads and writes integers of 1 to 64 bits, one after the other. Answers
+    /// [`Outcome::Integers`](super::Outcome::Integers).
+    Fields(Vec<Field>),
+    /// Several actions, as one. Answers [`Outcome::Transaction`](super::Outcome::Transaction).
+    Transaction(Transaction),
+    /// Removes the key if it is present and its value fits. Answers
+    /// [`Outcome::Changed`](super::Outcome::Changed).
+    DeleteIf(Comparison),
+    /// A message of a transaction over several partitions, to the partition of this key, which is reserved
+    /// for it.
+    TwoPhase(TransactionId, TwoPhase),
+    /// Adds to the value within bounds. Answers [`Outcome::Sum`](super::Outcome::Sum).
+    Increase(Increase),
+    /// Reads the value or its metadata, and may win the right to recache it. Answers the state after it, with
+    /// the marks in the flags.
+    Fetch(Fetch),
+    /// Marks the value as stale and sets its expiry. Answers [`Outcome::Changed`](super::Outcome::Changed).
+    Invalidate(ExpiryPolicy),
+    /// Writes a value if the key's record has a version. If the record is newer, writes it as a stale one.
+    /// Answers as [`Action::IfVersion`] with [`Action::Set`].
+    Recache(Recache),
+}
+
+/// Condition for setting an expiry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ExpireCondition {
+    /// None: the expiry is always set.
+    Always,
+    /// The key has no expiry (NX).
+    None,
+    /// The key has an expiry (XX).
+    Some,
+    /// The new expiry is later than the key's (GT); a key without expiry counts as the latest.
+    Later,
+    /// The new expiry is sooner than the key's (LT), or the key has none.
+    Sooner,
+    /// The key has an expiry, and the new one is sooner (XX LT).
+    SoonerThanSome,
+}
+
+impl Action {
+    /// Returns whether the action can write.
+    pub fn writes(&self) -> bool {
+        match self {
+            Self::Read
+            | Self::Inspect
+            | Self::ReadRange(..)
+            | Self::ReadBit(_)
+            | Self::CountBits(_)
+            | Self::FindBit { .. } => false,
+            Self::IfVersion(_, action) => action.writes(),
+            Self::Fields(fields) => fields.iter().any(Field::writes),
+            Self::Transaction(transaction) => transaction.writes(),
+            Self::TwoPhase(_, message) => message.writes(),
+            Self::Fetch(fetch) => fetch.writes(),
+            _ => true,
+        }
+    }
+
+    /// Returns whether the action concerns the key of its operation only.
+    #[doc(hidden)]
+    pub fn is_of_one_key(&self) -> bool {
+        !matches!(self, Self::Transaction(_) | Self::TwoPhase(..))
+    }
+
+    /// Returns whether the action concerns one key and never writes.
+    #[doc(hidden)]
+    pub fn reads_one_key(&self) -> bool {
+        self.is_of_one_key() && !self.writes()
+    }
+
+    /// Returns whether one record may have the effects of this write and of others. Not where the client uses
+    /// the version of the record later: as a fencing token, or for a compare-and-set.
+    #[doc(hidden)]
+    pub fn shares_record(&self) -> bool {
+        matches!(
+            self,
+            Self::Set { condition: Condition::Always, .. }
+                | Self::Add(_)
+                | Self::AddFloat(_)
+                | Self::Delete
+                | Self::DeleteIf(_)
+                | Self::Expire(..)
+                | Self::Fields(_)
+                | Self::Increase(_)
+                | Self::Persist
+                | Self::SetBit(..)
+                | Self::SetRange { .. }
+                | Self::Take
+        )
+    }
+
+    /// Returns whether a reading action writes all the same if it finds the key in this state.
+    #[doc(hidden)]
+    pub fn marks(&self, entry: &Entry) -> bool {
+        matches!(self, Self::Fetch(_)) && Fetch::wins_stale(entry)
+    }
+
+    /// Returns the action with every relative time made absolute by adding it to `now_ms`.
+    ///
+    /// Only the planted bug `EntryNodeClock` calls this: normally the primary adds relative times.
+    #[doc(hidden)]
+    pub fn anchored(mut self, now_ms: u64) -> Self {
+        let anchor = |deadline: &mut Deadline| *deadline = Deadline::At(deadline.at_ms(now_ms));
+        match &mut self {
+            Self::Set { expiry: ExpiryPolicy::Until(deadline), .. }
+            | Self::ReadUntil(ExpiryPolicy::Until(deadline))
+            | Self::Increase(Increase { expiry: ExpiryPolicy::Until(deadline), .. })
+            | Self::Expire(deadline, _) => anchor(deadline),
+            _ => {}
+        }
+        self
+    }
+
+    /// Returns the bytes of its values and of keys other than the operation's.
+    pub fn bytes(&self) -> u64 {
+        match self {
+            Self::Set { value, condition: Condition::Value(comparison), .. } => {
+                value.len() as u64 + comparison.bytes()
+            }
+            Self::DeleteIf(comparison) => comparison.bytes(),
+            Self::Increase(increase) => increase.bytes(),
+            Self::Set { value, .. }
+            | Self::Extend { value, .. }
+            | Self::SetRange { value, .. }
+            | Self::Recache(Recache { value, .. })
+            | Self::AddFloat(value) => value.len() as u64,
+            Self::IfVersion(_, action) => action.bytes(),
+            Self::Fields(fields) => size_of_val(fields.as_slice()) as u64,
+            Self::Transaction(transaction) => transaction.bytes(),
+            Self::TwoPhase(_, message) => message.bytes(),
+            _ => 0,
+        }
+    }
+}
+
+/// An action and its key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Operation {
+    /// Up to 65535 bytes. Redis allows the empty key.
+    pub key: Bytes,
+    /// The command.
+    pub action: Action,
+}

@@ -1,0 +1,40 @@
+//! The effect of commands on keys. Pure: the primary evaluates commands under the partition's lock.
+//!
+//! An [`Action`] is a command on one key, and [`evaluate()`] returns its effect and its answer. A
+//! [`Transaction`] has several actions on keys, and [`conclude`] evaluates it as one. If the keys lie in
+//! several partitions, [`TwoPhase`] has the messages to them.
+//!
+//! The crate `caskade-kv` is internal: `caskade_node::kv` is the interface.
+
+mod action;
+mod bits;
+mod effects;
+mod evaluate;
+mod event;
+mod expiry;
+mod float;
+mod increase;
+mod marks;
+mod nesting;
+mod number;
+mod outcome;
+mod results;
+mod transaction;
+mod two_phase;
+
+pub use action::{Action, Comparison, Condition, ExpireCondition, Operation, digest};
+pub use bits::{BitRange, BitRangeUnit, Bitwise, Field, FieldAction, Overflow};
+pub use effects::At;
+pub use evaluate::evaluate;
+#[doc(hidden)]
+pub use evaluate::events;
+pub use event::{Event, EventClasses, KeyEvent};
+pub use expiry::{Deadline, ExpiryPolicy, Fresh};
+pub use float::compare as compare_decimals;
+pub use increase::{Amount, Increase};
+pub use marks::{CLIENT_FLAGS, Fetch, Recache, STALE, WIN_SENT, WON};
+pub use number::parse_integer;
+pub use outcome::{ActionError, Effect, Entry, Failure, Meta, Outcome};
+pub use results::{Answer, CURSOR_MAX, Newest, ScanPage};
+pub use transaction::{Concluded, NewEntry, STEPS_MAX, Step, Transaction, check_created, conclude};
+pub use two_phase::{Share, TransactionId, TwoPhase};

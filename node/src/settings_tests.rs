@@ -1,0 +1,67 @@
+//! The settings against the crates that use them: the page that lists them, and bounds that must agree.
+
+use clap::Parser;
+
+use crate::config::{SETTINGS, ServerArgs, Settings, load};
+use crate::net::wire::BODY_BYTES_MAX;
+
+#[derive(Parser)]
+struct Caskd {
+    #[command(flatten)]
+    server: ServerArgs,
+}
+
+#[test]
+fn no_value_is_allowed_that_a_message_cannot_carry() {
+    let is_allowed = |bytes: usize| {
+        let args = Caskd::parse_from(["caskd", "--max-value-bytes", &bytes.to_string()]);
+        load(&args.server, std::iter::empty()).is_ok()
+    };
+    assert!(is_allowed(64 << 20));
+    // A message carries a value together with its key (at most 65,535 bytes) and some fields.
+    assert!(!is_allowed(BODY_BYTES_MAX - 128 * 1024 + 1));
+}
+
+const PAGE_HEAD: &str = "\
+<!-- Rendered by a test: CASKADE_BLESS=1 cargo test -p caskade-node --lib settings_tests -->
+# Settings
+
+All settings of `caskd`. Each is a key of the settings file (TOML), a variable (`max_clients`:
+`CASKADE_MAX_CLIENTS`) and a flag (`--max-clients`); of several values the flag counts, then the variable,
+then the file. `caskd config` prints the values in use with their sources, and is itself a settings file.
+`caskd check` examines them before a start.
+
+The column *while it runs* has the ways to change a setting without a restart: `SIGHUP` reads the settings
+file again (`systemctl reload caskd`); a name is that of the parameter for `caskctl config set`, which
+[operating.md](operating.md#change-settings-while-it-runs) describes. All others need a restart. Sizes take
+the units K, M and G, which are powers of 1024.
+
+| setting | default | allowed | while it runs | meaning |
+|---|---|---|---|---|
+";
+
+/// Returns the list of settings as a page.
+fn page() -> String {
+    let cell = |text: String| text.replace('|', "\\|").replace('<', "&lt;");
+    let rows = SETTINGS.iter().zip(Settings::default().shown()).map(|(setting, default)| {
+        let default = default.map_or_else(|| "not set".to_owned(), |value| format!("`{value}`"));
+        let reloaded = crate::runtime::reload::RELOADED.contains(&setting.key).then(|| "SIGHUP".to_owned());
+        let tuned = crate::frontend::resp::parameter_of(setting.key).map(|name| format!("`{name}`"));
+        let changes = reloaded.into_iter().chain(tuned).collect::<Vec<_>>().join(", ");
+        let (allowed, help) = (cell(setting.allowed()), cell(setting.help()));
+        format!("| `{}` | {default} | {allowed} | {changes} | {help} |\n", setting.key)
+    });
+    PAGE_HEAD.to_owned() + &rows.collect::<String>()
+}
+
+#[test]
+fn the_page_of_settings_is_what_the_table_has() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/settings.md");
+    if std::env::var_os("CASKADE_BLESS").is_some() {
+        std::fs::write(path, page()).unwrap();
+    }
+    assert!(
+        std::fs::read_to_string(path).unwrap_or_default() == page(),
+        "docs/settings.md is out of date; rewrite it with CASKADE_BLESS=1, and read the diff"
+    );
+}
