@@ -28,17 +28,19 @@ pub mod takeover;
 
 pub use caskade_api as api;
 #[doc(inline)]
-pub use caskade_kv as kv;
+pub use caskade_base::{
+    channels, clock, disk, documents, exchange, host, id, identity, machine, mutation, supervise, tracking,
+};
 use caskade_base::{durable, reserve};
-#[cfg(any(test, feature = "internals"))]
-use caskade_frontend::script;
-#[doc(inline)]
-pub use caskade_base::{channels, clock, disk, documents, exchange, host, id, identity, machine, mutation, supervise, tracking};
-#[doc(inline)]
-pub use caskade_config::{config, logging};
 #[doc(inline)]
 pub use caskade_cluster::{cluster, net, topology};
 #[doc(inline)]
-pub use caskade_data::{data};
+pub use caskade_config::{config, logging};
+#[doc(inline)]
+pub use caskade_data::data;
+#[cfg(any(test, feature = "internals"))]
+use caskade_frontend::script;
 #[doc(inline)]
 pub use caskade_frontend::{access, frontend};
+#[doc(inline)]
+pub use caskade_kv as kv;

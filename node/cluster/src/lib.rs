@@ -10,5 +10,5 @@ pub mod fuzz;
 pub mod net;
 pub mod topology;
 
-use caskade_base::{clock, documents, durable, exchange, id, identity, mutation, reserve, supervise};
 use caskade_api as api;
+use caskade_base::{clock, documents, durable, exchange, id, identity, mutation, reserve, supervise};

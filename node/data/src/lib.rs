@@ -7,9 +7,9 @@
 pub mod data;
 mod partition;
 
-use caskade_base::{channels, disk, exchange, host, id, mutation, tracking};
-use caskade_cluster::{cluster, net};
 use caskade_api as api;
-use caskade_kv as kv;
+use caskade_base::{channels, disk, exchange, host, id, mutation, tracking};
 #[cfg(any(test, feature = "internals"))]
 use caskade_cluster::fuzz;
+use caskade_cluster::{cluster, net};
+use caskade_kv as kv;

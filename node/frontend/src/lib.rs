@@ -8,11 +8,11 @@ pub mod access;
 pub mod frontend;
 pub mod script;
 
-use caskade_base::{channels, clock, documents, durable, exchange, id, machine, supervise, tracking};
-use caskade_config::{config, logging};
-use caskade_data::{data};
 use caskade_api as api;
 use caskade_api::glob;
-use caskade_kv as kv;
+use caskade_base::{channels, clock, documents, durable, exchange, id, machine, supervise, tracking};
 #[cfg(any(test, feature = "internals"))]
 use caskade_cluster::fuzz;
+use caskade_config::{config, logging};
+use caskade_data::data;
+use caskade_kv as kv;

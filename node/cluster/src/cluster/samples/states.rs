@@ -4,9 +4,7 @@ use caskade_engine::slots::all_partitions;
 use proptest::prelude::ProptestConfig;
 
 use super::{announcement, node};
-use crate::cluster::state::{
-    Change, ClusterState, PrimaryRef, Replica, ReplicaRef, ReplicaRole, Verdict,
-};
+use crate::cluster::state::{Change, ClusterState, PrimaryRef, Replica, ReplicaRef, ReplicaRole, Verdict};
 use crate::id::{ClusterId, Incarnation, NodeId, Partition};
 
 /// Returns the number of cases of a property test: `PROPTEST_CASES`, or a default that keeps the build fast.

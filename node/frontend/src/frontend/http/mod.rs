@@ -60,11 +60,7 @@ pub async fn serve(
 
 /// Answers health checks on `listener` until `started` is `true`, and then those that it has accepted.
 #[doc(hidden)]
-pub async fn serve_while_starting(
-    security: Security,
-    listener: TcpListener,
-    started: watch::Receiver<bool>,
-) {
+pub async fn serve_while_starting(security: Security, listener: TcpListener, started: watch::Receiver<bool>) {
     let mut connections = accept(Arc::new(Site { security, pages: None }), listener, started).await;
     while connections.join_next().await.is_some() {}
 }
