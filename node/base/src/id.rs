@@ -24,6 +24,16 @@ pub type Partition = caskade_engine::slots::Partition;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct NodeId([u8; 32]);
 
+/// For tests: openraft's storage suite makes node ids from numbers.
+#[cfg(feature = "internals")]
+impl From<u64> for NodeId {
+    fn from(number: u64) -> Self {
+        let mut bytes = [0; 32];
+        bytes[..8].copy_from_slice(&number.to_be_bytes());
+        Self(bytes)
+    }
+}
+
 /// First bytes of the `PeerId` of an ed25519 key: the head of an identity multihash of 36 bytes, which hold
 /// the key in protobuf.
 const PEER_ID_HEAD: [u8; 6] = [0, 36, 8, 1, 18, 32];
@@ -35,6 +45,7 @@ impl NodeId {
     }
 
     /// Returns the 32 bytes of the public key.
+    #[inline]
     pub const fn as_bytes(&self) -> &[u8; 32] {
         &self.0
     }

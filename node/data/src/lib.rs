@@ -8,6 +8,8 @@ pub mod data;
 mod partition;
 
 use caskade_api as api;
+#[cfg(test)]
+use caskade_base::supervise;
 use caskade_base::{channels, disk, exchange, host, id, mutation, tracking};
 #[cfg(any(test, feature = "internals"))]
 use caskade_cluster::fuzz;

@@ -1,5 +1,5 @@
-//! The fuzz target `scripts`: see `caskade_node::fuzz`. Scripts pass bytes of clients to the functions of their
-//! environment, and run them as code. Or they call any function of the environment with extreme values.
+//! The fuzz target `scripts`: see `caskade_node::fuzz`. Scripts pass bytes of clients to the functions of
+//! their environment, and run them as code. Or they call any function of the environment with extreme values.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

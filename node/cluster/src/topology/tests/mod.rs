@@ -8,17 +8,8 @@ mod voters;
 use crate::cluster::state::{Announcement, Change, StoreCondition};
 use crate::id::{ClusterId, NodeId};
 
-/// openraft's storage suite makes node ids from numbers.
-impl From<u64> for NodeId {
-    fn from(number: u64) -> Self {
-        node(number)
-    }
-}
-
 fn node(number: u64) -> NodeId {
-    let mut bytes = [0; 32];
-    bytes[..8].copy_from_slice(&number.to_be_bytes());
-    NodeId::from_bytes(bytes)
+    NodeId::from(number)
 }
 
 fn announcement(number: u64) -> Announcement {

@@ -13,14 +13,13 @@ use parking_lot::Mutex;
 
 use super::samples::*;
 use super::*;
-use crate::cluster::samples::{announcement, node};
-use crate::cluster::state::{Change, ClusterState};
+use crate::cluster::samples::node;
 use crate::data::cells::Completion;
 use crate::data::message::{Answer, MESSAGE_BYTES_MAX, Request};
 use crate::data::route::RUN_BYTES_MAX;
-use crate::id::{ClusterId, NodeId};
+use crate::id::NodeId;
 use crate::kv::{self, Action, Condition, ExpiryPolicy, Failure, Outcome, Step, Transaction};
-use crate::net::{CallError, Class, Done, NetStats, Peers, Refusals, Transport, wire};
+use crate::net::{Class, Done, NetStats, Refusals, Transport, wire};
 
 mod former_appends;
 mod history;
