@@ -9,6 +9,9 @@
 //! [`control`] for messages between nodes, and [`lifecycle`] for the end of the process. [`runtime`]
 //! assembles them, and [`program`] is `caskd`. The crate [`api`] has what `caskctl` and `casktop` share with
 //! the node.
+//!
+//! The lower layers are crates of their own. They are internal: this crate is the interface, and what it does
+//! not document may change.
 
 pub mod admin;
 mod context;

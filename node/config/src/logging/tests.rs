@@ -206,3 +206,30 @@ fn dropped_lines_are_reported_in_the_format_of_the_log() {
     assert_eq!(report["level"], "WARN");
     assert!(report["fields"]["message"].as_str().unwrap().starts_with("7 log lines were dropped"));
 }
+
+/// Returns what the log has of one event of this module, which lives in an inner crate.
+fn logged_under(log_level: &str) -> String {
+    let disk = Disk::default();
+    disk.room.store(usize::MAX, Ordering::SeqCst);
+    let writer = disk.clone();
+    let lines = tracing_subscriber::fmt::layer().with_writer(move || writer.clone()).with_ansi(false);
+    let subscriber = tracing_subscriber::registry().with(filter(log_level).unwrap()).with(lines);
+    tracing::upstream::subscriber::with_default(subscriber, || tracing::debug!(count = 1, "an event"));
+    String::from_utf8(disk.written.lock().clone()).unwrap()
+}
+
+#[test]
+fn filters_and_lines_name_a_module_by_its_path_in_caskade_node() {
+    for selects in ["debug", "caskade_node=debug", "info,caskade_node::logging=debug"] {
+        let line = logged_under(selects);
+        assert!(
+            line.ends_with("DEBUG caskade_node::logging::tests: an event count=1\n"),
+            "{selects}: {line}"
+        );
+    }
+    for other in
+        ["info", "caskade_node::net=debug", "debug,caskade_node::logging=info", "caskade_config=debug"]
+    {
+        assert_eq!(logged_under(other), "", "{other}");
+    }
+}
