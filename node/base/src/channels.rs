@@ -307,6 +307,7 @@ impl Subscriber {
     }
 
     /// Returns whether the subscriber must end: too many messages waited, or this node may have missed one.
+    #[inline]
     pub fn is_overrun(&self) -> bool {
         self.inbox.waiting.lock().is_overrun
     }

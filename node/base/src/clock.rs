@@ -5,6 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Returns milliseconds of a clock that never runs backwards and counts suspended time (rule R9). `Instant`
 /// does not count suspended time.
+#[inline]
 pub fn monotonic_ms() -> u64 {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     (now.tv_sec as u64) * 1000 + (now.tv_nsec as u64) / 1_000_000

@@ -151,6 +151,7 @@ pub struct AnswerSender {
 impl AnswerSender {
     /// Creates a sender for a task of this thread.
     #[doc(hidden)]
+    #[inline]
     pub fn new() -> (Self, oneshot::Receiver<Answer>) {
         let (channel, answer) = SPARE.take().unwrap_or_else(oneshot::channel);
         (Self { channel, home: HOME.with_borrow(Clone::clone) }, answer)
@@ -158,6 +159,7 @@ impl AnswerSender {
 
     /// Takes back a sender that was not used, with its receiver.
     #[doc(hidden)]
+    #[inline]
     pub fn give_back(self, answer: oneshot::Receiver<Answer>) {
         SPARE.set(Some((self.channel, answer)));
     }
@@ -192,6 +194,7 @@ pub enum Ticket {
 
 impl Ticket {
     /// Returns the bytes of the answer; 0 while it is outstanding.
+    #[inline]
     pub fn bytes(&self) -> usize {
         match self {
             Self::Ready(Ok(outcome)) => outcome.bytes(),

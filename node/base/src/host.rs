@@ -55,6 +55,7 @@ impl Host {
 
     /// Returns milliseconds of a clock that never runs backwards and counts suspended time (rule R9).
     /// `Instant` does not count suspended time, and leases depend on it.
+    #[inline]
     pub fn monotonic_ms(&self) -> u64 {
         match &self.machine {
             None => clock::monotonic_ms(),

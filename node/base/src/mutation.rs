@@ -164,6 +164,7 @@ pub fn plant(mutation: Mutation) {
 /// Returns whether [`plant`] has activated the bug.
 #[cfg(all(feature = "mutations", debug_assertions))]
 #[doc(hidden)]
+#[inline]
 pub fn planted(mutation: Mutation) -> bool {
     PLANTED.load(std::sync::atomic::Ordering::Relaxed) == mutation as u8
 }
@@ -171,6 +172,7 @@ pub fn planted(mutation: Mutation) -> bool {
 /// Returns false: this build has no planted bugs.
 #[cfg(not(all(feature = "mutations", debug_assertions)))]
 #[doc(hidden)]
+#[inline]
 pub const fn planted(_: Mutation) -> bool {
     false
 }

@@ -77,6 +77,7 @@ impl Invalid {
 
 impl Inbox {
     /// Returns whether invalidations wait.
+    #[inline]
     pub fn has_some(&self) -> bool {
         self.has_some.load(Ordering::Acquire)
     }
@@ -222,6 +223,7 @@ impl Table {
 
 impl Tracking {
     /// Returns whether no client caches values.
+    #[inline]
     pub fn is_idle(&self) -> bool {
         self.count() == 0
     }

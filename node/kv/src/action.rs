@@ -24,6 +24,7 @@ pub enum Comparison {
 
 impl Comparison {
     /// Returns whether the value fits; `None`: the key is absent.
+    #[inline]
     pub fn holds(&self, value: Option<&Bytes>) -> bool {
         match self {
             Self::Equal(wanted) => value == Some(wanted),
@@ -211,12 +212,14 @@ impl Action {
 
     /// Returns whether the action concerns the key of its operation only.
     #[doc(hidden)]
+    #[inline]
     pub fn is_of_one_key(&self) -> bool {
         !matches!(self, Self::Transaction(_) | Self::TwoPhase(..))
     }
 
     /// Returns whether the action concerns one key and never writes.
     #[doc(hidden)]
+    #[inline]
     pub fn reads_one_key(&self) -> bool {
         self.is_of_one_key() && !self.writes()
     }
@@ -224,6 +227,7 @@ impl Action {
     /// Returns whether one record may have the effects of this write and of others. Not where the client uses
     /// the version of the record later: as a fencing token, or for a compare-and-set.
     #[doc(hidden)]
+    #[inline]
     pub fn shares_record(&self) -> bool {
         matches!(
             self,
@@ -244,6 +248,7 @@ impl Action {
 
     /// Returns whether a reading action writes all the same if it finds the key in this state.
     #[doc(hidden)]
+    #[inline]
     pub fn marks(&self, entry: &Entry) -> bool {
         matches!(self, Self::Fetch(_)) && Fetch::wins_stale(entry)
     }
@@ -252,6 +257,7 @@ impl Action {
     ///
     /// Only the planted bug `EntryNodeClock` calls this: normally the primary adds relative times.
     #[doc(hidden)]
+    #[inline]
     pub fn anchored(mut self, now_ms: u64) -> Self {
         let anchor = |deadline: &mut Deadline| *deadline = Deadline::At(deadline.at_ms(now_ms));
         match &mut self {

@@ -107,31 +107,37 @@ impl EventClasses {
     }
 
     /// Returns the bits of a former [`EventClasses::bits`].
+    #[inline]
     pub fn from_bits(bits: u16) -> Self {
         Self(bits)
     }
 
     /// Returns the classes as bits.
+    #[inline]
     pub fn bits(self) -> u16 {
         self.0
     }
 
     /// Returns whether events go to the channels of their keys, `__keyspace@0__:key`.
+    #[inline]
     pub fn by_key(self) -> bool {
         self.has(b'K')
     }
 
     /// Returns whether events go to the channels of their names, `__keyevent@0__:event`.
+    #[inline]
     pub fn by_event(self) -> bool {
         self.has(b'E')
     }
 
     /// Returns whether clients are notified of this event.
+    #[inline]
     pub fn select(self, event: Event) -> bool {
         self.has(event.class()) && (self.by_key() || self.by_event())
     }
 
     /// Returns whether clients are notified of any event.
+    #[inline]
     pub fn select_any(self) -> bool {
         self.by_key() || self.by_event()
     }

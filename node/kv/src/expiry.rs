@@ -29,6 +29,7 @@ impl Deadline {
     const AT_MS_MAX: u64 = i64::MAX as u64;
 
     /// Returns the deadline of a write that is ordered at `now_ms`, in milliseconds since 1970.
+    #[inline]
     pub fn at_ms(self, now_ms: u64) -> u64 {
         match self {
             Self::At(at_ms) => at_ms,

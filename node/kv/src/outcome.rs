@@ -81,6 +81,7 @@ pub enum Outcome {
 
 impl Outcome {
     /// Returns the bytes of the values it holds.
+    #[inline]
     pub fn bytes(&self) -> usize {
         match self {
             Self::Entry(Some(entry)) | Self::Set { old: Some(entry), .. } => entry.value.len(),

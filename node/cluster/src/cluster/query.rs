@@ -18,6 +18,7 @@ impl ReplicaRole {
 
 impl PartitionState {
     /// Returns the node that orders the partition's writes: that of the first in-sync replica.
+    #[inline]
     pub fn primary(&self) -> Option<NodeId> {
         self.in_sync().next().map(|replica| replica.node)
     }
@@ -60,6 +61,7 @@ impl ClusterState {
     }
 
     /// Returns the state of a partition; `None` before the founding.
+    #[inline]
     pub fn partition(&self, partition: Partition) -> Option<&PartitionState> {
         self.partitions.get(usize::from(partition)).map(Arc::as_ref)
     }
@@ -81,6 +83,7 @@ impl ClusterState {
     }
 
     /// Returns the node that orders the partition's writes, whether it is up or down.
+    #[inline]
     pub fn primary(&self, partition: Partition) -> Option<NodeId> {
         self.partition(partition)?.primary()
     }

@@ -159,6 +159,7 @@ impl ClusterClock {
     }
 
     /// Returns the estimate, in microseconds since 1970. It is never less than an earlier result.
+    #[inline]
     pub fn now_us(&self, monotonic_ms: u64) -> u64 {
         let passed_us = monotonic_ms.saturating_sub(self.base_ms) * 1000;
         let slewed_us = share(passed_us, self.rate_ppm.unsigned_abs());
@@ -167,6 +168,7 @@ impl ClusterClock {
     }
 
     /// Returns the estimate, in milliseconds since 1970.
+    #[inline]
     pub fn now_ms(&self, monotonic_ms: u64) -> u64 {
         self.now_us(monotonic_ms) / 1000
     }

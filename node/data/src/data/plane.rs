@@ -131,6 +131,7 @@ impl Plane {
     }
 
     /// Returns whether this node may answer as a primary now.
+    #[inline]
     pub fn has_lease(&self) -> bool {
         self.shared.lease.is_held()
     }
@@ -188,6 +189,7 @@ impl Plane {
     }
 
     /// Starts an operation; never blocks.
+    #[inline]
     pub fn submit(&self, operation: Operation) -> Ticket {
         self.router.submit(operation)
     }
@@ -200,11 +202,13 @@ impl Plane {
 
     /// Begins to load those of the keys into the processor's cache whose primary this node is.
     /// `with_records`: the next operations read their keys.
+    #[inline]
     pub fn prefetch(&self, keys: &[&[u8]], with_records: bool) {
         self.cells.prefetch(keys, with_records);
     }
 
     /// Returns the newest states of keys, published or pending; `None`: read them by [`Plane::submit`].
+    #[inline]
     pub fn newest(&self, keys: &[Bytes]) -> Option<Newest> {
         self.router.newest(keys)
     }
@@ -275,6 +279,7 @@ impl Plane {
     }
 
     /// Returns the clients of this node that cache values.
+    #[inline]
     pub fn tracking(&self) -> &Arc<Tracking> {
         &self.shared.tracking
     }
