@@ -38,8 +38,8 @@ const BANNED: [&str; 9] =
 const HELP: [&str; 2] = ["node/config/src/config/table.rs", "cli/src/args.rs"];
 /// Folders whose code reads no clock, does no I/O and does not depend on the order of a hash table.
 const PURE: [&str; 3] = ["node/kv/src/", "node/cluster/src/cluster/", "node/data/src/partition/"];
-const IMPURE: [&str; 7] =
-    ["tokio", "std::fs", "Instant", "SystemTime", "HashMap", "crate::clock", "crate::host"];
+const IMPURE: [&str; 8] =
+    ["tokio", "std::fs", "Instant", "SystemTime", "HashMap", "crate::clock", "crate::host", "caskade_base"];
 
 #[test]
 fn names_in_documents_exist() -> Result<()> {
@@ -157,6 +157,30 @@ fn product_texts_have_no_banned_words() -> Result<()> {
 }
 
 #[test]
+fn the_files_and_folders_that_rules_name_exist() -> Result<()> {
+    for path in HELP.iter().chain(&PURE) {
+        ensure!(FILES.iter().any(|file| file.starts_with(path)), "{path} does not exist");
+    }
+    Ok(())
+}
+
+#[test]
+fn inner_crates_of_the_node_log_under_its_name() -> Result<()> {
+    let others = ["node/Cargo.toml", "node/tracing/Cargo.toml", "node/client/Cargo.toml"];
+    let inner = |path: &&String| {
+        path.starts_with("node/") && path.ends_with("/Cargo.toml") && !others.contains(&path.as_str())
+    };
+    for path in FILES.iter().filter(inner) {
+        let named = |line: &str| line.starts_with("tracing.") || line.starts_with("tracing = { workspace");
+        ensure!(
+            !read(path)?.lines().any(named),
+            "{path}: take `tracing` from node/tracing, as node/base does"
+        );
+    }
+    Ok(())
+}
+
+#[test]
 fn pure_folders_do_no_io() -> Result<()> {
     let found = pieces(|source, piece| {
         let pure =
@@ -192,10 +216,10 @@ fn at_most_three_files_of_a_folder_import_each_other_in_a_circle() -> Result<()>
 #[test]
 fn folders_of_the_node_import_only_what_they_may() -> Result<()> {
     let without = imports::without_row();
-    ensure!(without.is_empty(), "MAY_IMPORT of tidy/imports.rs has no row for {without:?} of node/src");
+    ensure!(without.is_empty(), "MAY_IMPORT of tidy/imports.rs has no row for {without:?} of the node");
     check(
         "imports",
-        "a folder of node/src imports only the folders of its row in MAY_IMPORT (tidy/imports.rs)",
+        "a folder of the node imports only the folders of its row in MAY_IMPORT (tidy/imports.rs)",
         imports::not_allowed(),
     )
 }

@@ -10,48 +10,40 @@ use super::exceptions::Found;
 use super::paths::{Names, names};
 use super::source::{SOURCES, Source};
 
-const CRATES: [&str; 7] =
-    ["engine/src/", "node/src/", "node/api/src/", "cli/src/", "tui/src/", "tests/src/", "tests/sim/src/"];
+const CRATES: [&str; 5] = ["engine/src/", "cli/src/", "tui/src/", "tests/src/", "tests/sim/src/"];
+/// Crates of the node that name each other's folders under `crate::`, so that they have one tree of modules.
+/// The compiler keeps a crate from importing a higher one.
+const NODE: [&str; 6] = [
+    "node/src/",
+    "node/base/src/",
+    "node/config/src/",
+    "node/cluster/src/",
+    "node/data/src/",
+    "node/frontend/src/",
+];
 /// Files of one folder that may import each other in a circle.
 const CIRCLE_FILES_MAX: usize = 3;
 /// Maximum number of re-exports through which a path is followed to its definition.
 const PASSED_ON_MAX: usize = 8;
 /// For each folder of the node, the others that it may import, beside `FOUNDATION`. `exceptions.txt` counts
 /// the folders that one imports at present beyond its row.
-const MAY_IMPORT: [(&str, &[&str]); 20] = [
-    ("kv", &["nesting"]),
+const MAY_IMPORT: [(&str, &[&str]); 19] = [
     ("cluster", &["documents"]),
     ("net", &["exchange", "identity", "supervise", "reserve"]),
     ("topology", &["cluster", "durable", "identity", "reserve", "supervise"]),
     ("first_release", &["cluster", "documents"]),
-    ("partition", &["kv", "cluster"]),
-    (
-        "data",
-        &[
-            "channels",
-            "partition",
-            "kv",
-            "cluster",
-            "exchange",
-            "net",
-            "disk",
-            "supervise",
-            "glob",
-            "tracking",
-        ],
-    ),
-    ("access", &["channels", "durable", "glob", "supervise"]),
+    ("partition", &["cluster"]),
+    ("data", &["channels", "partition", "cluster", "exchange", "net", "disk", "supervise", "tracking"]),
+    ("access", &["channels", "durable", "supervise"]),
     (
         "frontend",
         &[
             "access",
             "channels",
             "config",
-            "kv",
             "data",
             "documents",
             "exchange",
-            "glob",
             "logging",
             "script",
             "supervise",
@@ -60,7 +52,7 @@ const MAY_IMPORT: [(&str, &[&str]); 20] = [
         ],
     ),
     ("script", &[]),
-    ("config", &["net", "disk", "kv"]),
+    ("config", &["disk"]),
     ("logging", &["config", "supervise"]),
     ("supervise", &[]),
     ("lifecycle", &["data"]),
@@ -123,16 +115,15 @@ const MAY_IMPORT: [(&str, &[&str]); 20] = [
 ];
 /// Files at the root of the node that every folder but the pure ones may import.
 const FOUNDATION: [&str; 4] = ["id", "clock", "host", "mutation"];
-const PURE: [&str; 3] = ["kv", "cluster", "partition"];
+const PURE: [&str; 2] = ["cluster", "partition"];
 /// Folders and files that may import all others.
 const ASSEMBLY: [&str; 4] = ["runtime", "program", "lib", "fuzz"];
 
 type Module = Vec<String>;
 type Edges = BTreeMap<usize, BTreeMap<usize, usize>>;
 
-/// The files of one crate, and the imports among them.
+/// The files of one tree of modules, and the imports among them.
 struct Graph {
-    root: &'static str,
     files: Vec<(Module, &'static str)>,
     /// From a file to the files it imports, with the line of the first import of each.
     edges: Edges,
@@ -141,7 +132,7 @@ struct Graph {
 /// Returns a violation for each file of a circle of too many files within one folder, by folder.
 pub(crate) fn circles_of_files() -> Vec<Found> {
     let mut found = Vec::new();
-    for graph in CRATES.map(Graph::of) {
+    for graph in Graph::all() {
         let inside = graph.edges_between(|from, to| graph.unit(from) == graph.unit(to));
         for circle in circles(&inside).into_iter().filter(|circle| circle.len() > CIRCLE_FILES_MAX) {
             let members: BTreeSet<usize> = circle.iter().copied().collect();
@@ -159,7 +150,7 @@ pub(crate) fn circles_of_files() -> Vec<Found> {
 /// Returns a violation for each import from a folder to another one of the same circle, by folder.
 pub(crate) fn circles_of_folders() -> Vec<Found> {
     let mut found = Vec::new();
-    for graph in CRATES.map(Graph::of) {
+    for graph in Graph::all() {
         let (units, edges) = graph.units();
         for circle in circles(&edges.iter().map(|(from, to)| (*from, lines(to))).collect()) {
             let files = circle.iter().map(|unit| units[*unit].1).sum::<usize>();
@@ -169,7 +160,7 @@ pub(crate) fn circles_of_folders() -> Vec<Found> {
             for (from, to) in pairs(&circle) {
                 if let Some((file, line)) = edges.get(&from).and_then(|to_of| to_of.get(&to)) {
                     let what = format!("{file} imports {}", units[to].0);
-                    found.push(Found { path: format!("{}{}", graph.root, units[from].0), line: *line, what });
+                    found.push(Found { path: graph.folder_of(&units[from].0), line: *line, what });
                 }
             }
         }
@@ -179,7 +170,7 @@ pub(crate) fn circles_of_folders() -> Vec<Found> {
 
 /// Returns a violation for each folder of the node that another one must not import, by the importing one.
 pub(crate) fn not_allowed() -> Vec<Found> {
-    let graph = Graph::of("node/src/");
+    let graph = Graph::of(&NODE);
     let (units, edges) = graph.units();
     let mut found = Vec::new();
     for (from, targets) in &edges {
@@ -191,7 +182,7 @@ pub(crate) fn not_allowed() -> Vec<Found> {
                 && (!PURE.contains(&name) || ["id", "mutation"].contains(&target));
             if !may.contains(&target) && !foundation {
                 let what = format!("{file} imports {target}");
-                found.push(Found { path: format!("{}{name}", graph.root), line: *line, what });
+                found.push(Found { path: graph.folder_of(name), line: *line, what });
             }
         }
     }
@@ -200,25 +191,37 @@ pub(crate) fn not_allowed() -> Vec<Found> {
 
 /// Returns the folders of the node that have no row in [`MAY_IMPORT`].
 pub(crate) fn without_row() -> Vec<String> {
-    let graph = Graph::of("node/src/");
+    let graph = Graph::of(&NODE);
     let known = |name: &str| MAY_IMPORT.iter().any(|(folder, _)| *folder == name) || ASSEMBLY.contains(&name);
     let (units, _) = graph.units();
     units.into_iter().filter(|(name, files)| *files > 1 && !known(name)).map(|(name, _)| name).collect()
 }
 
 impl Graph {
-    fn of(root: &'static str) -> Self {
-        let path = |name: &str| format!("{root}{name}");
-        let library = SOURCES.iter().any(|source| source.path == path("lib.rs"));
-        // A program beside a library is a crate of its own.
-        let counts = |source: &&Source| {
-            let of_program = library && source.path == path("main.rs");
-            source.path.starts_with(root) && !of_program && !source.is_test_at(1)
-        };
-        let sources = SOURCES.iter().filter(counts);
-        let read =
-            |source: &'static Source| (module(&source.path[root.len()..]), source, source_names(source));
-        let all: Vec<(Module, &'static Source, Names)> = sources.map(read).collect();
+    /// Returns the graphs of all crates, those that share the node's modules as one.
+    fn all() -> Vec<Self> {
+        let roots = SOURCES.iter().filter_map(|source| source.path.strip_suffix("lib.rs"));
+        let apart = roots.filter(|root| root.starts_with("node/") && !NODE.contains(root));
+        apart.chain(CRATES).map(|root| Self::of(&[root])).chain([Self::of(&NODE)]).collect()
+    }
+
+    /// Reads the crates with these roots. The first one has the root module.
+    fn of(roots: &[&str]) -> Self {
+        let mut all: Vec<(Module, &'static Source, Names)> = Vec::new();
+        for root in roots {
+            let below = |source: &'static Source| Some((source.path.strip_prefix(root)?, source));
+            let files: Vec<_> = SOURCES.iter().filter_map(below).collect();
+            assert!(!files.is_empty(), "{root} has no files");
+            let library = files.iter().any(|(path, _)| *path == "lib.rs");
+            for (path, source) in files {
+                // A program beside a library is a crate of its own.
+                let of_program = library && path == "main.rs";
+                let module = module(path);
+                if !of_program && !source.is_test_at(1) && all.iter().all(|(known, ..)| *known != module) {
+                    all.push((module, source, source_names(source)));
+                }
+            }
+        }
         let tests: Vec<Module> = all
             .iter()
             .flat_map(|(module, _, names)| {
@@ -243,7 +246,7 @@ impl Graph {
             }
         }
         let files = kept.iter().map(|(module, source, _)| (module.clone(), source.path.as_str())).collect();
-        Self { root, files, edges }
+        Self { files, edges }
     }
 
     /// Returns the folder or file below the root of the crate that a file belongs to.
@@ -252,7 +255,13 @@ impl Graph {
     }
 
     fn folder(&self, file: usize) -> String {
-        format!("{}{}", self.root, self.unit(file))
+        let krate = self.files[file].1.split("src/").next().unwrap_or_default();
+        format!("{krate}src/{}", self.unit(file))
+    }
+
+    fn folder_of(&self, unit: &str) -> String {
+        let file = (0..self.files.len()).find(|file| self.unit(*file) == unit);
+        file.map_or_else(|| unit.to_owned(), |file| self.folder(file))
     }
 
     fn edges_between(&self, counts: impl Fn(usize, usize) -> bool) -> Edges {

@@ -49,9 +49,9 @@ pub(crate) fn without_row() -> Result<Vec<Found>> {
         rows.iter().any(|row| row.starts_with(&name) && row.contains(&path))
     };
     let mut found = Vec::new();
-    let folders = ["engine/src/", "node/src/", "node/api/src/"];
     let looked_at = |source: &&Source| {
-        folders.iter().any(|folder| source.path.starts_with(folder)) && !source.path.contains("fuzz")
+        let is_in = |folder: &str| source.path.starts_with(folder);
+        (is_in("engine/src/") || is_in("node/")) && !is_in("node/client/") && !source.path.contains("fuzz")
     };
     for source in SOURCES.iter().filter(looked_at) {
         for (line, number) in source.text.lines().zip(1..) {
