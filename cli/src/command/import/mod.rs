@@ -58,11 +58,7 @@ pub(crate) async fn run(args: &ImportArgs, target: &TargetArgs, out: &mut Output
         _ => import.surplus(treatment).await.context("cannot find the keys that only the cluster has")?,
     };
     import.state.take().map_or(Ok(()), State::finish)?;
-    match report(&import, (&surplus, treatment), out) {
-        // The exit code counts also if nobody reads the report.
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
-        printed => printed?,
-    }
+    report(&import, (&surplus, treatment), out)?;
     let remedies = import.account.remedies();
     if !remedies.is_empty() {
         let verb = if args.verify { "compared" } else { "imported" };
@@ -70,6 +66,9 @@ pub(crate) async fn run(args: &ImportArgs, target: &TargetArgs, out: &mut Output
     }
     if let Some(reason) = forbidden {
         let _ = writeln!(io::stderr(), "caskctl: no key was deleted, because {reason}");
+    }
+    if import.account.lacks_skippable() {
+        return Ok(Exit::Failed);
     }
     let is_equal = import.compared.is_none_or(|compared| compared.is_equal() && surplus.count == 0);
     Ok(Exit::yes(is_equal && remedies.is_empty() && forbidden.is_none()))
