@@ -66,6 +66,13 @@ impl Router {
         Ok(router)
     }
 
+    /// Returns the nodes that serve slots, as far as they are known.
+    pub(crate) fn primaries(&self) -> Vec<Addr> {
+        let known = self.slots.iter().flat_map(|slots| slots.primaries.iter().flatten());
+        let by_name: BTreeMap<String, Addr> = known.map(|addr| (addr.to_string(), addr.clone())).collect();
+        by_name.into_values().collect()
+    }
+
     /// Connects to the first node, if commands are sent there and no connection exists.
     pub(crate) async fn connect_first(&mut self) -> Result<(), ClientError> {
         if self.slots.is_none() {
