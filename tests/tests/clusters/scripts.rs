@@ -472,7 +472,7 @@ async fn serve_beside_hostile(addr: &str, wire: &mut Wire) -> Result<u32> {
 #[test]
 fn hostile_scripts_are_ended_without_effect_and_others_are_served() {
     const SERVED: u32 = 50;
-    /// A busy machine needs several rounds. These are too few for a node that answers only between two scripts.
+    /// A busy machine needs several rounds. A node that answers only between scripts needs more.
     const ROUNDS_MAX: u32 = 4;
     with_cluster(Builder::new(1), LIMIT, async |cluster| {
         let addr = cluster.node(0)?.addr();
