@@ -11,7 +11,7 @@ use crate::kv::{Action, Outcome};
 /// Memory of the hash index for one key, in bytes (the figure in README.md).
 const INDEX_BYTES: i64 = 29;
 /// Bytes of a record on disk in addition to key and value.
-const RECORD_BYTES: i64 = 40;
+const RECORD_BYTES: i64 = 36;
 /// Longest DEBUG SLEEP.
 const SLEEP_MAX_S: f64 = 600.0;
 
