@@ -37,7 +37,8 @@ const BANNED: [&str; 9] =
 /// Files whose doc comments are help texts.
 const HELP: [&str; 2] = ["node/config/src/config/table.rs", "cli/src/args.rs"];
 /// Folders whose code reads no clock, does no I/O and does not depend on the order of a hash table.
-const PURE: [&str; 3] = ["node/kv/src/", "node/cluster/src/cluster/", "node/data/src/partition/"];
+const PURE: [&str; 4] =
+    ["node/kv/src/", "node/commands/src/", "node/cluster/src/cluster/", "node/data/src/partition/"];
 const IMPURE: [&str; 8] =
     ["tokio", "std::fs", "Instant", "SystemTime", "HashMap", "crate::clock", "crate::host", "caskade_base"];
 

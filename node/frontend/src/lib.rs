@@ -6,6 +6,7 @@
 
 pub mod access;
 pub mod frontend;
+mod rows;
 pub mod script;
 
 use caskade_api as api;

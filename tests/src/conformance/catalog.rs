@@ -290,8 +290,8 @@ pub struct Apart {
 pub const APART: &[Apart] = &[
     Apart {
         commands: &["WATCH"],
-        why: "drawn only as a part of transactions, with a key of their slot: a node rejects a transaction \
-              that watches a key of another slot",
+        why: "drawn only as a part of transactions, with a key of their slot: with `redirect = moved`, a \
+              node rejects others",
         tests: "`conformance` (in transactions), `redis_clients`",
     },
     Apart { commands: &["MIGRATE"], why: "it needs a second server", tests: "`migrate`" },
@@ -349,19 +349,9 @@ pub const APART: &[Apart] = &[
     },
     Apart { commands: &["DEBUG"], why: "blocks the server for a while", tests: "`frontend::resp::tests`" },
     Apart {
-        commands: &["WAITAOF"],
-        why: "Redis waits for its append-only file",
-        tests: "`frontend::resp::tests`",
-    },
-    Apart {
-        commands: &["CLUSTER*"],
+        commands: &["CLUSTER|MYSHARDID"],
         why: "the servers belong to different clusters",
         tests: "`redis_clients`: cluster clients of three kinds route by them",
-    },
-    Apart {
-        commands: &["CLIENT", "CLUSTER", "CONFIG", "LATENCY", "MEMORY", "MODULE", "OBJECT", "SLOWLOG", "ACL"],
-        why: "has only subcommands",
-        tests: "those of its subcommands",
     },
 ];
 

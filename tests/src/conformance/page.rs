@@ -1,11 +1,12 @@
-//! Renders `docs/commands.md`: every command, whether the node has it, and its tests. Asks a running node.
+//! Renders `docs/commands.md`: every command with its syntax, its summary and its comparison with Redis. Asks
+//! a running node, so that a new command needs no line here.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail};
 
-use super::catalog::{ABSENT, GROUPS, NEWER, apart};
+use super::catalog::{ABSENT, APART, GROUPS, NEWER, apart};
 use super::differences::DIFFERENCES;
 use super::forms::{FORMS, Rule};
 use super::reply::Reply;
@@ -14,18 +15,24 @@ use super::wire::Wire;
 const HEAD: &str = "\
 # Commands
 
-The commands of the RESP port. Read the [known differences](#known-differences) from Redis first;
-[clients.md](clients.md#caskades-own-commands) has the syntax of Caskade's own commands on keys.
-`cargo test --workspace --test clusters conformance::` renders this page from a running node and fails if
-the page differs (`CASKADE_BLESS=1` rewrites it).
-
-*Compared*: the test sends random sequences of commands, valid and invalid, alone and within transactions, in
-RESP2 and RESP3, to a node and to a `redis-server` (Debian's, 7.0, with `cluster-enabled yes`). It compares
-the replies **byte for byte**. For some commands it compares replies that are not errors by a weaker rule,
-which the table names. Every run of the gate sends 200,000 commands; `CASKADE_CONFORMANCE_COMMANDS=N` and
-`CASKADE_CONFORMANCE_SEED=N` run more and others. The gate does not compare the commands marked \"if it is 7.2
-or newer\", which its Redis lacks. Of these, DELEX and DIGEST need Redis 8.4, and INCREX needs 8.8.
+The commands of the RESP port, as COMMAND DOCS describes them. Those with subcommands also have HELP. An
+unsupported command is rejected as unknown.
+`CASKADE_BLESS=1 cargo test --workspace --test clusters the_page_of_commands` rewrites this page.
 ";
+
+const COMPARISON: &str = "
+## Comparison with Redis
+
+Every run of the gate sends 200,000 random commands, valid and invalid, alone and within transactions, in
+RESP2 and RESP3, to a node and to Debian's `redis-server` 7.0. `CASKADE_CONFORMANCE_COMMANDS=N` and
+`CASKADE_CONFORMANCE_SEED=N` run more and others. Replies must be equal **byte for byte**, except:
+
+| commands | compared |
+|---|---|
+";
+
+/// The texts of COMMAND DOCS about a command, by field.
+type Docs = BTreeMap<String, String>;
 
 /// Returns the commands of a node, by upper-case name with `|` before a subcommand.
 pub fn commands_of(wire: &mut Wire) -> Result<BTreeSet<String>> {
@@ -42,84 +49,119 @@ pub fn commands_of(wire: &mut Wire) -> Result<BTreeSet<String>> {
         .collect())
 }
 
+/// Adds the commands and subcommands of a reply to COMMAND DOCS, by their names in upper case.
+fn add_docs(reply: &Reply, all: &mut BTreeMap<String, Docs>) {
+    fn pairs(reply: &Reply) -> impl Iterator<Item = (String, &Reply)> {
+        let (pairs, _) = reply.elements().unwrap_or_default().as_chunks();
+        pairs.iter().map(|[name, value]| (text(name), value))
+    }
+    fn text(reply: &Reply) -> String {
+        if let Reply::Bulk(text) = reply { String::from_utf8_lossy(text).into_owned() } else { String::new() }
+    }
+    for (name, fields) in pairs(reply) {
+        pairs(fields).filter(|(field, _)| field == "subcommands").for_each(|(_, subs)| add_docs(subs, all));
+        all.insert(
+            name.to_ascii_uppercase(),
+            pairs(fields).map(|(field, value)| (field, text(value))).collect(),
+        );
+    }
+}
+
+fn field<'a>(docs: &'a Docs, name: &str) -> &'a str {
+    docs.get(name).map_or("", String::as_str)
+}
+
 /// Renders the page about the node at the other end of `wire`.
 ///
 /// # Errors
-/// The node cannot be reached, or it has a command that is neither compared nor in the catalog.
+/// The node cannot be reached, or it has a command of Redis 7.2 that is neither compared nor in the catalog.
 pub fn render(wire: &mut Wire) -> Result<String> {
-    let has = commands_of(wire)?;
-    let known: BTreeSet<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
-    let containers: BTreeSet<&str> = known.iter().filter_map(|name| Some(name.split_once('|')?.0)).collect();
-    let own: Vec<&str> = has
-        .iter()
-        .map(String::as_str)
-        .filter(|name| !known.contains(name) && !containers.contains(name))
-        .collect();
+    let mut has = BTreeMap::new();
+    add_docs(&wire.ask(&["COMMAND", "DOCS"])?, &mut has);
     let mut page = HEAD.to_owned();
-    for (group, names) in GROUPS {
-        write!(page, "\n## Group {group}\n\n{TABLE}")?;
-        for name in *names {
-            page.push_str(&row(wire, name, has.contains(*name))?);
-        }
-    }
-    write!(page, "\n## Caskade's own\n\n{TABLE}")?;
-    for name in own {
-        page.push_str(&row(wire, name, true)?);
-    }
-    page.push_str("\n## Groups without a command\n\n| group | example | answer | why |\n|---|---|---|---|\n");
-    for (group, name, why) in ABSENT {
-        ensure!(!has.contains(*name), "the node has {name}: add its group to the catalog");
-        writeln!(page, "| {group} | `{name}` | {} | {why} |", refusal(wire, name)?)?;
-    }
     page.push_str("\n## Known differences\n\n| commands | what differs from Redis | why |\n|---|---|---|\n");
     for difference in DIFFERENCES {
-        let commands: Vec<String> = difference.commands.iter().map(|name| shown(name)).collect();
-        writeln!(page, "| {} | {} | {} |", commands.join(", "), difference.what, difference.why)?;
+        writeln!(page, "| {} | {} | {} |", listed(difference.commands), difference.what, difference.why)?;
+    }
+    let of_node: BTreeSet<&str> = has.values().map(|docs| field(docs, "group")).collect();
+    let further = of_node.iter().filter(|group| GROUPS.iter().all(|(known, _)| known != *group));
+    for (group, of_redis) in GROUPS.iter().copied().chain(further.map(|group| (*group, &[][..]))) {
+        writeln!(page, "\n## Group {group}\n")?;
+        for (name, docs) in shown_commands(&has).filter(|(_, docs)| field(docs, "group") == group) {
+            let syntax = format!("{} {}", name.replace('|', " "), field(docs, "syntax"));
+            writeln!(page, "- `{}`: {}", syntax.trim_end(), field(docs, "summary").replace(['<', '>'], ""))?;
+        }
+        let missing: Vec<&str> = of_redis.iter().copied().filter(|name| !has.contains_key(*name)).collect();
+        if !missing.is_empty() {
+            writeln!(page, "\nUnsupported: {}.", rejected(wire, &missing)?)?;
+        }
+    }
+    page.push_str("\n## Groups without a command\n\n");
+    for (group, name, why) in ABSENT.iter().filter(|(group, ..)| !of_node.contains(group)) {
+        writeln!(page, "- {group}, such as {}: {why}", rejected(wire, &[name])?)?;
+    }
+    page.push_str(COMPARISON);
+    let mut by_rule: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for (name, docs) in shown_commands(&has) {
+        if let Some(rule) = exception(name, docs)? {
+            by_rule.entry(rule).or_default().push(name);
+        }
+    }
+    for (rule, names) in by_rule {
+        writeln!(page, "| {} | {rule} |", listed(&names))?;
+    }
+    page.push_str("\n| not in these sequences | why | tests |\n|---|---|---|\n");
+    for row in APART {
+        writeln!(page, "| {} | {} | {} |", listed(row.commands), row.why, row.tests)?;
     }
     Ok(page)
 }
 
-const TABLE: &str = "| command | supported | compared with redis-server | tests |\n|---|---|---|---|\n";
+/// Returns the commands without HELP, and without those that only have subcommands.
+fn shown_commands(all: &BTreeMap<String, Docs>) -> impl Iterator<Item = (&String, &Docs)> {
+    all.iter().filter(|(name, docs)| !name.ends_with("|HELP") && field(docs, "syntax") != "subcommand")
+}
 
-fn row(wire: &mut Wire, name: &str, supported: bool) -> Result<String> {
-    if !supported {
-        return Ok(format!("| {} | no: {} | | |\n", shown(name), refusal(wire, name)?));
-    }
-    let form = FORMS.iter().find(|form| form.name == name);
-    let (compared, tests) = match (form, apart(name)) {
-        (Some(_), _) if NEWER.contains(&name) => ("if it is 7.2 or newer", "`conformance`"),
-        (Some(form), _) => (rule(form.rule), "`conformance`"),
-        (None, Some(apart)) => {
-            return Ok(format!("| {} | yes | no: {} | {} |\n", shown(name), apart.why, apart.tests));
-        }
-        (None, None) => anyhow::bail!(
+/// Returns how a command is compared with Redis; `None`: byte for byte, or the catalog has the reason.
+fn exception(name: &str, docs: &Docs) -> Result<Option<String>> {
+    Ok(match (FORMS.iter().find(|form| form.name == name), field(docs, "since")) {
+        (Some(_), "") if NEWER.contains(&name) => Some("only with Redis 7.2 or newer".to_owned()),
+        (Some(form), "") => rule(form.rule).map(str::to_owned),
+        (None, "") if apart(name).is_some() => None,
+        (None, "") => bail!(
             "the node has {name}, which is not compared: add a form (tests/src/conformance/forms.rs) or a \
              reason (catalog.rs)"
         ),
-    };
-    Ok(format!("| {} | yes | {compared} | {tests} |\n", shown(name)))
+        (Some(_), since) => Some(format!("only with Redis {since} or newer")),
+        (None, since) => Some(format!("no: new in Redis {since}")),
+    })
 }
 
-fn rule(rule: Rule) -> &'static str {
-    match rule {
-        Rule::Exact => "yes",
-        Rule::Near => "yes; times may differ by up to 20 s",
-        Rule::Unordered => "yes; in any order",
+fn rule(rule: Rule) -> Option<&'static str> {
+    Some(match rule {
+        Rule::Exact => return None,
+        Rule::Near => "times may differ by up to 20 s",
+        Rule::Unordered => "in any order",
         Rule::Page => "errors; the keys of whole walks, in any order",
         Rule::Presence => "whether it is null",
         Rule::Type => "the type of the reply, and errors",
         Rule::Names => "names, and all values except version, id and mode",
-    }
+    })
 }
 
-/// Returns the node's answer to a command that it does not have.
-fn refusal(wire: &mut Wire, name: &str) -> Result<String> {
-    let words: Vec<&str> = name.split('|').collect();
-    let reply = wire.ask(&words)?;
-    let text = reply
-        .error()
-        .with_context(|| format!("COMMAND LIST does not contain {name}, but it is answered {reply:?}"))?;
-    Ok(format!("`{}`", String::from_utf8_lossy(text).trim_end()))
+/// Lists commands that the node does not have, and checks that it rejects them.
+fn rejected(wire: &mut Wire, names: &[&str]) -> Result<String> {
+    for name in names {
+        let reply = wire.ask(&name.split('|').collect::<Vec<_>>())?;
+        if !reply.is_error("ERR unknown") {
+            bail!("COMMAND DOCS does not contain {name}, but it is answered {reply:?}");
+        }
+    }
+    Ok(listed(names))
+}
+
+fn listed(names: &[&str]) -> String {
+    names.iter().map(|name| shown(name)).collect::<Vec<_>>().join(", ")
 }
 
 fn shown(name: &str) -> String {

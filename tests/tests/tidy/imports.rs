@@ -27,14 +27,15 @@ const CIRCLE_FILES_MAX: usize = 3;
 const PASSED_ON_MAX: usize = 8;
 /// For each folder of the node, the others that it may import, beside `FOUNDATION`. `exceptions.txt` counts
 /// the folders that one imports at present beyond its row.
-const MAY_IMPORT: [(&str, &[&str]); 19] = [
+const MAY_IMPORT: [(&str, &[&str]); 20] = [
     ("cluster", &["documents"]),
     ("net", &["exchange", "identity", "supervise", "reserve"]),
     ("topology", &["cluster", "durable", "identity", "reserve", "supervise"]),
     ("first_release", &["cluster", "documents"]),
     ("partition", &["cluster"]),
     ("data", &["channels", "partition", "cluster", "exchange", "net", "disk", "supervise", "tracking"]),
-    ("access", &["channels", "durable", "supervise"]),
+    ("rows", &[]),
+    ("access", &["channels", "durable", "rows", "supervise"]),
     (
         "frontend",
         &[
@@ -45,6 +46,7 @@ const MAY_IMPORT: [(&str, &[&str]); 19] = [
             "documents",
             "exchange",
             "logging",
+            "rows",
             "script",
             "supervise",
             "machine",

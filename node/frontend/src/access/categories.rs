@@ -1,49 +1,6 @@
 //! Redis's categories of commands, as a set of bits.
 
-/// One bit for each category, in the order of [`NAMES`].
-pub(super) mod bits {
-    pub(in crate::access) const KEY: u32 = 1 << 0;
-    pub(in crate::access) const READ: u32 = 1 << 1;
-    pub(in crate::access) const WRITE: u32 = 1 << 2;
-    /// Sets, sorted sets and lists: the types that SORT sorts.
-    pub(in crate::access) const TYPES: u32 = 0b111 << 3;
-    pub(in crate::access) const STR: u32 = 1 << 7;
-    pub(in crate::access) const BITS: u32 = 1 << 8;
-    pub(in crate::access) const PUBSUB: u32 = 1 << 12;
-    pub(in crate::access) const ADMIN: u32 = 1 << 13;
-    pub(in crate::access) const FAST: u32 = 1 << 14;
-    pub(in crate::access) const SLOW: u32 = 1 << 15;
-    pub(in crate::access) const DANGER: u32 = 1 << 17;
-    pub(in crate::access) const CONN: u32 = 1 << 18;
-    pub(in crate::access) const TX: u32 = 1 << 19;
-    pub(in crate::access) const SCRIPT: u32 = 1 << 20;
-}
-
-/// Names of the categories, in the order of ACL CAT. Categories of unsupported data types have no commands,
-/// but rules may name them.
-pub const NAMES: [&str; 21] = [
-    "keyspace",
-    "read",
-    "write",
-    "set",
-    "sortedset",
-    "list",
-    "hash",
-    "string",
-    "bitmap",
-    "hyperloglog",
-    "geo",
-    "stream",
-    "pubsub",
-    "admin",
-    "fast",
-    "slow",
-    "blocking",
-    "dangerous",
-    "connection",
-    "transaction",
-    "scripting",
-];
+pub use caskade_commands::acl::NAMES;
 
 /// A set of categories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,24 +30,26 @@ impl Categories {
 
 #[cfg(test)]
 mod tests {
+    use caskade_commands::acl;
+
     use super::*;
 
     #[test]
     fn every_bit_has_the_place_of_its_name() {
         let named = [
-            (bits::KEY, "keyspace"),
-            (bits::READ, "read"),
-            (bits::WRITE, "write"),
-            (bits::STR, "string"),
-            (bits::BITS, "bitmap"),
-            (bits::PUBSUB, "pubsub"),
-            (bits::ADMIN, "admin"),
-            (bits::FAST, "fast"),
-            (bits::SLOW, "slow"),
-            (bits::DANGER, "dangerous"),
-            (bits::CONN, "connection"),
-            (bits::TX, "transaction"),
-            (bits::SCRIPT, "scripting"),
+            (acl::KEYSPACE, "keyspace"),
+            (acl::READ, "read"),
+            (acl::WRITE, "write"),
+            (acl::STRING, "string"),
+            (acl::BITMAP, "bitmap"),
+            (acl::PUBSUB, "pubsub"),
+            (acl::ADMIN, "admin"),
+            (acl::FAST, "fast"),
+            (acl::SLOW, "slow"),
+            (acl::DANGEROUS, "dangerous"),
+            (acl::CONNECTION, "connection"),
+            (acl::TRANSACTION, "transaction"),
+            (acl::SCRIPTING, "scripting"),
         ];
         for (bit, name) in named {
             assert_eq!(Categories(bit).names().collect::<Vec<_>>(), [name]);

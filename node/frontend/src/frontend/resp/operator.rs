@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use caskade_commands::flags;
 use tokio::time::{Instant, sleep_until};
 
 use super::commands::Command;
@@ -42,7 +43,7 @@ impl Operator {
         let Some(command) = command else { return true };
         let asked = Asked::new(command.name, args.get(1));
         let is = |category| Categories::named(category).is_some_and(|known| asked.categories().meets(known));
-        let administers = is("admin") || command.name == "info";
+        let administers = is("admin") || command.has(flags::ADMINISTERS);
         if administers && self.unproven_until.is_some() {
             let may = session.user().may(&asked, std::iter::empty()).is_ok();
             if may && server.access().is_admitted(session) {
@@ -50,8 +51,7 @@ impl Operator {
                 server.front_end.stats.connection_admitted();
             }
         }
-        // The catalogue has categories only for some subcommands of these commands, so their names decide.
-        let introduces = matches!(command.name, "client" | "cluster" | "command");
+        let introduces = command.has(flags::INTRODUCES);
         administers || introduces || is("connection")
     }
 }

@@ -7,6 +7,7 @@
 //! Rejects, with Redis's texts, lengths that are not numbers or exceed their limit, and lines without an end.
 
 use bytes::{Bytes, BytesMut};
+use caskade_commands::keys::Arguments;
 
 use super::inline;
 use crate::frontend::limits::ClientLimits;
@@ -183,6 +184,16 @@ impl<'a> Args<'a> {
     /// Returns the arguments from `index` on.
     pub(super) fn from(self, index: usize) -> impl Iterator<Item = &'a [u8]> + Clone {
         (index..self.len()).map(move |index| self.get(index))
+    }
+}
+
+impl Arguments for Args<'_> {
+    fn count(self) -> usize {
+        self.len()
+    }
+
+    fn at(&self, index: usize) -> &[u8] {
+        self.get(index)
     }
 }
 

@@ -14,7 +14,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::caching::Seen;
 use super::client::{Client, Executed, Fate, Replies, Watched};
-use super::commands::{self, Command, Context, Handled, Keys, Reply, TABLE};
+use super::commands::{self, Command, Context, Handled, Reply, TABLE};
 use super::encoder::{Encoder, Protocol};
 use super::operator::{Operator, unproven};
 use super::parser::{Args, Batch, Bounds, Parser};
@@ -228,7 +228,7 @@ impl ClientProtocol for Resp {
             self.refuse_client(pipeline);
             return ControlFlow::Continue(());
         }
-        if self.pause.is_some_and(|pause| pause.holds(command.is_some_and(Command::writes))) {
+        if self.pause.is_some_and(|pause| pause.holds(command.is_some_and(|command| command.writes()))) {
             return ControlFlow::Break(Halt::Paused);
         }
         // A barrier runs while no other command is in flight. With a wrong arity it only gets its error.
@@ -604,7 +604,7 @@ fn are_ordered(tickets: &[Ticket]) -> Option<bool> {
 /// Adds claims for a command whose operations are in flight. Returns how many.
 fn claim(claims: &mut Claims, command: &Command, args: Args<'_>, writes: bool, ordered: bool) -> usize {
     let mut count = 0;
-    for index in Keys::of(&command.keys, args) {
+    for index in command.keys.of(args) {
         claims.push(KeyHash::of(args.get(index)), writes, ordered);
         count += 1;
     }

@@ -286,19 +286,6 @@ mod tests {
     use super::*;
     use crate::frontend::resp::commands::TABLE;
 
-    /// Only users with all permissions may run a command that is not in the catalogue: add its row to
-    /// `access/catalogue/table.rs`, with Redis's categories.
-    #[test]
-    fn every_command_has_its_categories() {
-        let missing: Vec<_> = TABLE
-            .commands
-            .iter()
-            .map(|command| command.name)
-            .filter(|name| catalogue::find(name).is_none())
-            .collect();
-        assert!(missing.is_empty(), "{missing:?}");
-    }
-
     #[test]
     fn subcommands_of_acl_are_those_of_the_catalogue() {
         let known: Vec<_> =

@@ -1,5 +1,6 @@
 //! The checks before a command runs or is queued.
 
+use caskade_commands::flags;
 use caskade_engine::slots::{partition_of, slot_of};
 
 use super::command::Command;
@@ -52,7 +53,7 @@ fn admit(
         return Err(wrong_arity(command.name));
     }
     admit_subcommand(command, context, args)?;
-    if context.client.queue.is_some() && is_barred(command) {
+    if context.client.queue.is_some() && command.has(flags::NO_MULTI) {
         return Err("ERR Command not allowed inside a transaction".into());
     }
     auth::check(command, context, args)?;
@@ -73,7 +74,7 @@ fn admit(
     let Some(first) = keys().next() else { return Ok(command) };
     let keyspace = &context.server.keyspace;
     // Clients that are redirected expect the rules of Redis Cluster. CASK.LOAD has its own.
-    let group = if command.name == "cask.load" { partition_of } else { slot_of };
+    let group = if command.has(flags::BY_PARTITION) { partition_of } else { slot_of };
     if keyspace.redirects() && keys().skip(1).any(|key| group(key) != group(first)) {
         return Err(cross_slot());
     }
@@ -84,11 +85,6 @@ fn admit(
     }
 }
 
-/// Returns whether a transaction cannot contain the command, because it changes the form of the connection.
-fn is_barred(command: &Command) -> bool {
-    command.name.ends_with("subscribe")
-}
-
 /// Checks the subcommand before the command is run or queued.
 ///
 /// # Errors
@@ -96,12 +92,9 @@ fn is_barred(command: &Command) -> bool {
 fn admit_subcommand(command: &Command, context: &Context<'_>, args: Args<'_>) -> Result<(), Refusal> {
     let table = context.table;
     // COMMAND is valid without a subcommand.
-    if !command.may_have_subcommands()
-        || args.len() < 2
-        || table.subcommands_of(command.name).next().is_none()
-    {
+    if !command.may_have_subcommands() || args.len() < 2 {
         return Ok(());
     }
     let sub = table.subcommand(args.get(0), args.get(1)).ok_or_else(|| unknown_subcommand(args))?;
-    if sub.arity_fits(args.len()) { Ok(()) } else { Err(wrong_arity(sub.name)) }
+    if sub.arity_fits(args) { Ok(()) } else { Err(wrong_arity(sub.name)) }
 }

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use bytes::Bytes;
+use caskade_commands::flags;
 
 use super::command::Command;
 use super::context::{Collected, Context, Handled, Within, later};
@@ -27,7 +28,7 @@ const SCAN_COUNT: usize = 10;
 /// Returns whether a command needs the keys of its transaction. SCAN does not: it has to return only keys
 /// that exist during the whole walk.
 pub(super) fn concerns(command: &Command) -> bool {
-    matches!(command.name, "dbsize" | "flushall" | "flushdb" | "keys" | "randomkey")
+    command.has(flags::ALL_KEYS)
 }
 
 /// Prepares the steps of a transaction of these commands.

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use caskade_commands::flags;
+
 use super::client_list::{describe, printable};
 use super::command::Command;
 use super::context::{Context, Handled, Reply};
@@ -53,7 +55,7 @@ pub(super) fn keys_of<'a>(
             .iter()
             .any(|name| option.eq_ignore_ascii_case(name.as_bytes()))
     };
-    let only_writes = command.name == "set" && !args.from(3).any(reads);
+    let only_writes = command.has(flags::READS_BY_OPTION) && !args.from(3).any(reads);
     let accesses = [asked.key_access(0), asked.key_access(1)];
     let places: Vec<usize> = command.keys.of(args).collect();
     places.into_iter().enumerate().map(move |(number, place)| {

@@ -1,9 +1,10 @@
-//! `COMMAND`: descriptions of the commands, from the tables.
+//! `COMMAND`: descriptions of the commands, from their rows.
 
-use super::command::{Command, CommandTable, Keys, Kind, Subcommand, run_subcommand};
+use caskade_commands::keys::{KeyPlace, KeySpec, Keys};
+
+use super::command::{Command, CommandTable, Kind, run_subcommand};
 use super::context::{Context, Handled, Reply};
 use super::errors::syntax_error;
-use super::properties::{self, KeyPlace, KeySpec};
 use crate::access::catalogue;
 use crate::access::categories::Categories;
 use crate::frontend::resp::encoder::Encoder;
@@ -11,20 +12,15 @@ use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
 use crate::glob;
 
-/// A command, or a subcommand (`command|subcommand`), found by name.
-enum Named {
-    Command(&'static Command),
-    Subcommand(&'static Subcommand),
-}
-
-fn named(table: &CommandTable, name: &[u8]) -> Option<Named> {
+/// Returns a command, or a subcommand (`command|subcommand`).
+fn named(table: &'static CommandTable, name: &[u8]) -> Option<&'static Command> {
     let (first, second) = match name.iter().position(|byte| *byte == b'|') {
         Some(at) => (name.get(..at)?, name.get(at + 1..)),
         None => (name, None),
     };
     match second {
-        Some(second) => table.subcommand(first, second).map(Named::Subcommand),
-        None => table.by_name(first).map(Named::Command),
+        Some(second) => table.subcommand(first, second),
+        None => table.by_name(first),
     }
 }
 
@@ -33,7 +29,7 @@ pub(super) fn command(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     if args.len() > 1 {
         return run_subcommand(context, args);
     }
-    write_all(context, context.table.commands.iter().map(|command| Some(Named::Command(command))));
+    write_all(context, context.table.commands.iter().map(Some));
     Ok(Reply::Written)
 }
 
@@ -44,25 +40,21 @@ pub(super) fn count(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
 
 pub(super) fn info(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     if args.len() == 2 {
-        write_all(context, context.table.commands.iter().map(|command| Some(Named::Command(command))));
+        write_all(context, context.table.commands.iter().map(Some));
     } else {
-        write_all(context, args.from(2).map(|name| named(context.table, name)));
+        let table = context.table;
+        write_all(context, args.from(2).map(|name| named(table, name)));
     }
     Ok(Reply::Written)
 }
 
 pub(super) fn docs(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    let asked: Vec<Named> = match args.len() {
-        2 => context.table.commands.iter().map(Named::Command).collect(),
+    let asked: Vec<&Command> = match args.len() {
+        2 => context.table.commands.iter().collect(),
         _ => args.from(2).filter_map(|name| named(context.table, name)).collect(),
     };
     context.to.map(asked.len());
-    for one in asked {
-        match one {
-            Named::Command(command) => write_docs(&mut context.to, context.table, command),
-            Named::Subcommand(sub) => write_sub_docs(&mut context.to, context.table, sub),
-        }
-    }
+    asked.into_iter().for_each(|command| write_docs(&mut context.to, context.table, command));
     Ok(Reply::Written)
 }
 
@@ -95,61 +87,42 @@ fn has_category(name: &str, category: &[u8]) -> bool {
     entry.zip(category).is_some_and(|(entry, category)| entry.categories.meets(category))
 }
 
-fn write_all(context: &mut Context<'_>, asked: impl Iterator<Item = Option<Named>>) {
+fn write_all(context: &mut Context<'_>, asked: impl Iterator<Item = Option<&'static Command>>) {
     let asked: Vec<_> = asked.collect();
     let (to, table) = (&mut context.to, context.table);
     to.array(asked.len());
     for one in asked {
         match one {
-            Some(Named::Command(command)) => write_command(to, table, command),
-            Some(Named::Subcommand(sub)) => write_subcommand(to, table, sub),
+            Some(command) => write_entry(to, table, command),
             None => to.null(),
         }
     }
 }
 
-fn write_command(to: &mut Encoder<'_>, table: &CommandTable, command: &Command) {
+/// Writes one element of the reply to COMMAND INFO, in the format of Redis 7.
+fn write_entry(to: &mut Encoder<'_>, table: &'static CommandTable, command: &Command) {
     let subs: Vec<_> = table.subcommands_of(command.name).collect();
     // COMMAND also runs without a subcommand, but has no keys either way.
     let keys = if subs.is_empty() { command.keys } else { Keys::NONE };
-    write_entry(to, table, (command.name, command.arity, keys), &subs);
-}
-
-fn write_subcommand(to: &mut Encoder<'_>, table: &CommandTable, sub: &Subcommand) {
-    let keys = match properties::of(sub.name).keys {
-        [] => Keys::NONE,
-        _ => table.by_name(sub.command().as_bytes()).map_or(Keys::NONE, |command| command.keys),
-    };
-    write_entry(to, table, (sub.name, sub.arity, keys), &[]);
-}
-
-/// Writes one element of the reply to COMMAND INFO, in the format of Redis 7.
-fn write_entry(
-    to: &mut Encoder<'_>,
-    table: &CommandTable,
-    (name, arity, keys): (&str, i32, Keys),
-    subs: &[&Subcommand],
-) {
-    let properties = properties::of(name);
     to.array(10);
-    to.bulk(name.as_bytes());
-    to.integer(arity.into());
-    write_statuses(to, &properties.flags());
+    to.name(command.name);
+    to.integer(command.arity.into());
+    write_statuses(to, &command.flag_names());
     to.integer(keys.first.into());
     to.integer(keys.last.into());
     to.integer(keys.step.into());
-    write_categories(to, name);
-    to.set(properties.tips.len());
-    properties.tips.iter().for_each(|tip| to.name(tip));
-    to.set(properties.keys.len());
-    properties.keys.iter().for_each(|keys| write_key_spec(to, keys));
+    write_categories(to, command.name);
+    to.set(command.tips.len());
+    command.tips.iter().for_each(|tip| to.name(tip));
+    to.set(command.key_specs.len());
+    command.key_specs.iter().for_each(|keys| write_key_spec(to, keys));
     // Like Redis: an empty set without subcommands, an array with some.
     if subs.is_empty() {
         to.set(0)
     } else {
         to.array(subs.len())
     }
-    subs.iter().for_each(|sub| write_subcommand(to, table, sub));
+    subs.iter().for_each(|sub| write_entry(to, table, sub));
 }
 
 fn write_statuses(to: &mut Encoder<'_>, texts: &[&str]) {
@@ -172,9 +145,9 @@ fn write_key_spec(to: &mut Encoder<'_>, keys: &KeySpec) {
             let find = [("lastkey", last), ("keystep", step), ("limit", 0)];
             write_spec_part(to, "find_keys", "range", &find);
         }
-        KeyPlace::Counted { begin } => {
+        KeyPlace::Counted { begin, step } => {
             write_spec_part(to, "begin_search", known, &[("index", begin)]);
-            let find = [("keynumidx", 0), ("firstkey", 1), ("keystep", 1)];
+            let find = [("keynumidx", 0), ("firstkey", 1), ("keystep", step)];
             write_spec_part(to, "find_keys", "keynum", &find);
         }
         KeyPlace::Listed => {
@@ -199,11 +172,11 @@ fn begin_spec_part(to: &mut Encoder<'_>, name: &str, kind: &str, fields: usize) 
     to.map(fields);
 }
 
-fn write_spec_part(to: &mut Encoder<'_>, name: &str, kind: &str, spec: &[(&str, i64)]) {
+fn write_spec_part(to: &mut Encoder<'_>, name: &str, kind: &str, spec: &[(&str, i32)]) {
     begin_spec_part(to, name, kind, spec.len());
     for (name, value) in spec {
         to.name(name);
-        to.integer(*value);
+        to.integer((*value).into());
     }
 }
 
@@ -214,35 +187,31 @@ fn write_categories(to: &mut Encoder<'_>, name: &str) {
     names.iter().for_each(|name| to.status(&format!("@{name}")));
 }
 
-fn write_docs(to: &mut Encoder<'_>, table: &CommandTable, command: &Command) {
+/// Writes one pair of the reply to COMMAND DOCS. Where Redis has a tree of `arguments`, a node has `syntax`.
+fn write_docs(to: &mut Encoder<'_>, table: &'static CommandTable, command: &Command) {
     let subs: Vec<_> = table.subcommands_of(command.name).collect();
+    let texts = [
+        ("summary", command.summary),
+        ("since", command.since),
+        ("group", command.group),
+        ("syntax", command.syntax),
+    ];
+    let texts = texts.into_iter().filter(|(_, text)| !text.is_empty());
     to.name(command.name);
-    to.map(if subs.is_empty() { 2 } else { 3 });
-    to.name("summary");
-    to.name(command.summary);
-    to.name("group");
-    to.name(command.group);
+    to.map(texts.clone().count() + usize::from(!subs.is_empty()));
+    texts.flat_map(|(name, text)| [name, text]).for_each(|text| to.name(text));
     if !subs.is_empty() {
         to.name("subcommands");
         to.map(subs.len());
-        subs.into_iter().for_each(|sub| write_sub_docs(to, table, sub));
+        subs.into_iter().for_each(|sub| write_docs(to, table, sub));
     }
-}
-
-fn write_sub_docs(to: &mut Encoder<'_>, table: &CommandTable, sub: &Subcommand) {
-    to.name(sub.name);
-    to.map(2);
-    to.name("summary");
-    to.name(sub.summary);
-    to.name("group");
-    to.name(table.by_name(sub.command().as_bytes()).map_or("server", |command| command.group));
 }
 
 /// Returns the command in the arguments from the third on, and the positions of its keys.
 ///
 /// # Errors
 /// Redis's error for a command that is unknown, has no keys, or has wrong arguments.
-fn keys_of(table: &CommandTable, args: Args<'_>) -> Result<(&'static Command, Vec<usize>), Refusal> {
+fn keys_of(table: &'static CommandTable, args: Args<'_>) -> Result<(&'static Command, Vec<usize>), Refusal> {
     let asked = args.skip(2);
     let command = table.by_name(asked.get(0)).ok_or("ERR Invalid command specified")?;
     let has_subcommands = table.subcommands_of(command.name).next().is_some();
@@ -250,7 +219,7 @@ fn keys_of(table: &CommandTable, args: Args<'_>) -> Result<(&'static Command, Ve
         return Err("ERR Invalid command specified".into());
     }
     let keys: Vec<usize> = command.keys.of(asked).collect();
-    if command.keys.first == 0 && !command.keys.counted {
+    if !command.keys.are_any() {
         return Err("ERR The command has no key arguments".into());
     }
     if !command.arity_fits(asked) {
@@ -282,6 +251,24 @@ pub(super) fn get_keys_and_flags(context: &mut Context<'_>, args: Args<'_>) -> H
         context.to.bulk(args.get(2 + index));
         context.to.set(flags.len());
         flags.iter().for_each(|flag| context.to.status(flag));
+    }
+    Ok(Reply::Written)
+}
+
+/// The subcommand HELP of every command that has subcommands.
+pub(super) fn help(context: &mut Context<'_>, args: Args<'_>) -> Handled {
+    let name = String::from_utf8_lossy(args.get(0)).to_ascii_lowercase();
+    // As in Redis, HELP is the last entry.
+    let (last, others): (Vec<_>, Vec<_>) =
+        context.table.subcommands_of(&name).partition(|sub| sub.own_name() == "help");
+    context.to.array(1 + 2 * (others.len() + last.len()));
+    let first =
+        format!("{} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:", name.to_ascii_uppercase());
+    context.to.status(&first);
+    for sub in others.iter().chain(&last) {
+        let line = format!("{} {}", sub.own_name().to_ascii_uppercase(), sub.syntax);
+        context.to.status(line.trim_end());
+        context.to.status(&format!("    {}", sub.summary));
     }
     Ok(Reply::Written)
 }

@@ -7,11 +7,11 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_commands::keys::Keys;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::command::Keys;
 use super::context::{Context, Handled, later};
 use super::errors::{integer, syntax_error};
 use crate::api::dump;
@@ -44,12 +44,13 @@ pub(super) fn migrate(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     if context.within.is_some() {
         return Err("ERR MIGRATE cannot be a part of a transaction or script; no key was moved".into());
     }
-    let (migration, keyspace) = (Migration::parse(args)?, context.server.keyspace.clone());
+    let keys = context.table.find(args).map_or(Keys::NONE, |command| command.keys);
+    let (migration, keyspace) = (Migration::parse(args, keys)?, context.server.keyspace.clone());
     later(context, async move { migration.run(&*keyspace).await }, |status, to| to.status(status))
 }
 
 impl Migration {
-    fn parse(args: Args<'_>) -> Result<Self, Refusal> {
+    fn parse(args: Args<'_>, keys: Keys) -> Result<Self, Refusal> {
         let (mut migration, mut index) = (Self::default(), 6);
         while index < args.len() {
             match &args.get(index).to_ascii_lowercase()[..] {
@@ -78,7 +79,7 @@ impl Migration {
             address: (String::from_utf8_lossy(args.get(1)).into_owned(), port),
             database: integer(args.get(4))?,
             timeout: Duration::from_millis(timeout_ms.unwrap_or(TIMEOUT_MS).min(TIMEOUT_MS_MAX)),
-            keys: Keys::MIGRATED.of(args).map(|index| args.bytes(index)).collect(),
+            keys: keys.of(args).map(|index| args.bytes(index)).collect(),
             ..migration
         })
     }

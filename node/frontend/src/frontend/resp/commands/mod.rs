@@ -1,4 +1,4 @@
-//! The commands: their table (name, arity, keys, handler), the checks before a command runs, and the
+//! The commands: their table, the checks before a command runs, and the
 //! handlers.
 //!
 //! Names, arities, flags and error texts are those of Redis 7.2, which clients expect.
@@ -32,12 +32,10 @@ mod memory;
 mod migrate;
 mod moment;
 mod optimistic;
-mod properties;
 mod pubsub;
 mod range;
 mod scripting;
 mod strings;
-mod subcommands;
 mod table;
 mod tracking;
 mod transactions;
@@ -46,7 +44,7 @@ mod values;
 mod wait;
 
 pub(super) use self::admit::handle;
-pub(super) use self::command::{Command, Keys};
+pub(super) use self::command::Command;
 #[cfg(feature = "internals")]
 pub use self::config::parameter_of;
 pub(super) use self::context::{Context, Handled, Reply};

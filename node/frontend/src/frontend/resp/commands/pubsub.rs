@@ -4,6 +4,7 @@
 //! commands about them, PING, QUIT and RESET; one of RESP3 may send any.
 
 use bytes::Bytes;
+use caskade_commands::flags;
 
 use super::command::Command;
 use super::context::{Context, Handled, Reply, later};
@@ -23,19 +24,7 @@ pub(super) fn is_subscribed(client: &Client) -> bool {
 /// # Errors
 /// It may not.
 pub(super) fn check(context: &Context<'_>, command: &Command, args: Args<'_>) -> Result<(), Refusal> {
-    let fits = matches!(
-        command.name,
-        "subscribe"
-            | "psubscribe"
-            | "ssubscribe"
-            | "unsubscribe"
-            | "punsubscribe"
-            | "sunsubscribe"
-            | "ping"
-            | "quit"
-            | "reset"
-    );
-    if fits || !is_subscribed(context.client) {
+    if command.has(flags::WHILE_SUBSCRIBED) || !is_subscribed(context.client) {
         return Ok(());
     }
     Err(format!(

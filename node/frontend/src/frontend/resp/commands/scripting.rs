@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use caskade_commands::flags;
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -20,7 +21,6 @@ use super::context::{Collected, Context, Handled, Later, Reply as Handle, Within
 use super::copies::Copies;
 use super::errors::{integer, syntax_error};
 use super::optimistic::{CONTENDED, QueuedScript, REPEAT_MAX, read, versions};
-use super::properties;
 use super::transactions::{self, Part};
 use crate::exchange::Ticket;
 use crate::frontend::resp::client::Client;
@@ -428,11 +428,11 @@ impl Calls {
         }
         let sub =
             command.may_have_subcommands().then(|| self.table.subcommand(args.get(0), args.get(1))).flatten();
-        if !command.arity_fits(args) || sub.is_some_and(|sub| !sub.arity_fits(args.len())) {
+        if !command.arity_fits(args) || sub.is_some_and(|sub| !sub.arity_fits(args)) {
             return Err("ERR Wrong number of args calling Redis command from script".into());
         }
         let is_on_keys = command.writes() || command.kind == Kind::Read;
-        if !is_on_keys && properties::of(self.table.name_of(command, args)).is_barred_from_scripts() {
+        if !is_on_keys && sub.unwrap_or(command).has(flags::NOSCRIPT) {
             return Err(BARRED.into());
         }
         if self.read_only && command.writes() {

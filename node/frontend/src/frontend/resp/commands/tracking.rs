@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use caskade_commands::flags;
 
 use super::command::{Command, Kind};
 use super::context::{Context, Handled, Reply};
@@ -231,7 +232,7 @@ pub(super) fn note_keys(context: &mut Context<'_>, command: &Command, args: Args
     let Some(caching) = &mut client.caching else { return };
     let mut seen = Seen::default();
     match &client.queue {
-        Some(queue) if command.name == "exec" => {
+        Some(queue) if command.has(flags::EXECUTES) => {
             queue.commands.iter().for_each(|(command, args)| add_keys(&mut seen, command, args.as_args()));
         }
         _ => add_keys(&mut seen, command, args),
@@ -243,7 +244,7 @@ pub(super) fn note_keys(context: &mut Context<'_>, command: &Command, args: Args
         seen.writes.clear();
     }
     // CLIENT CACHING before MULTI concerns the whole transaction.
-    caching.chosen &= matches!(command.name, "client" | "multi");
+    caching.chosen &= command.has(flags::KEEPS_CACHING);
     if !seen.reads.is_empty() {
         seen.read_at = caching.tracker.remember(&seen.reads);
         if caching.mode != Mode::Broadcast {
@@ -260,10 +261,10 @@ fn add_keys(seen: &mut Seen, command: &Command, args: Args<'_>) {
     // Copied, so that a remembered key does not keep the input in memory.
     let keys = || command.keys.of(args).map(|index| Bytes::copy_from_slice(args.get(index)));
     // A script may read and write its keys.
-    if command.kind == Kind::Read || command.keys.counted {
+    if command.kind == Kind::Read || command.runs_script() {
         seen.reads.extend(keys());
     }
-    if command.writes() || command.keys.counted {
+    if command.writes() || command.runs_script() {
         seen.writes.extend(keys());
     }
 }

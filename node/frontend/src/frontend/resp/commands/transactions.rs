@@ -8,6 +8,7 @@
 //! had changed. Those on all keys are in `all_keys`, transactions with scripts in `optimistic`.
 
 use bytes::Bytes;
+use caskade_commands::flags;
 use caskade_engine::slots::slot_of;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -60,7 +61,7 @@ pub(super) fn not_admitted(
     command: Option<&'static Command>,
     refusal: Refusal,
 ) -> Refusal {
-    if command.is_none_or(|command| command.name != "exec") {
+    if command.is_none_or(|command| !command.has(flags::EXECUTES)) {
         if let Some(queue) = &mut context.client.queue {
             queue.spoiled = true;
         }
@@ -74,7 +75,7 @@ pub(super) fn not_admitted(
 
 /// Returns whether a command runs at once even if a transaction is open.
 pub(super) fn is_immediate(command: &Command) -> bool {
-    matches!(command.name, "multi" | "exec" | "discard" | "watch" | "quit" | "reset")
+    command.has(flags::IMMEDIATE)
 }
 
 pub(super) fn multi(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
@@ -210,7 +211,7 @@ impl Execution {
     fn begin(mut self, context: &mut Context<'_>) -> Handled {
         while let Some((command, args)) = self.waiting.next() {
             let is_now = command.keys.of(args.as_args()).next().is_some()
-                || matches!(command.name, "auth" | "hello")
+                || command.has(flags::LOGS_IN)
                 || command.runs_script()
                 || all_keys::concerns(command);
             let part =

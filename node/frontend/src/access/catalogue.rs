@@ -3,36 +3,29 @@
 //! A command that is not in the table counts as most dangerous, so that no new command is allowed by
 //! accident.
 
-mod table;
+use std::sync::LazyLock;
 
-use self::table::ENTRIES;
+pub use caskade_commands::keys::KeyAccess;
+use caskade_commands::{Spec, acl, flags};
+
 use super::categories::Categories;
-use super::categories::bits::{ADMIN, DANGER, SLOW};
+use crate::rows;
 
-/// Access of a command to a key, for patterns that allow only reading or only writing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KeyAccess {
-    /// The command neither returns nor changes the value (EXISTS): every matching pattern allows it.
-    None,
-    /// The command returns the value or a part of it.
-    Read,
-    /// The command changes or removes the value.
-    Write,
-    /// The command both returns and changes the value.
-    Both,
-}
+/// The rows of all commands and subcommands, sorted by name.
+static SPECS: LazyLock<Vec<&Spec>> = LazyLock::new(|| {
+    let mut specs: Vec<_> = rows::specs().collect();
+    specs.sort_by_key(|spec| spec.name);
+    specs
+});
 
-impl KeyAccess {
-    /// Returns whether the pattern must allow reading.
-    pub(super) fn reads(self) -> bool {
-        matches!(self, Self::Read | Self::Both)
-    }
-
-    /// Returns whether the pattern must allow writing.
-    pub(super) fn writes(self) -> bool {
-        matches!(self, Self::Write | Self::Both)
-    }
-}
+/// The entries of `SPECS`, in the same order.
+static ENTRIES: LazyLock<Vec<Entry>> = LazyLock::new(|| {
+    let entry = |spec: &&Spec| {
+        let (first, rest) = spec.access;
+        Entry { name: spec.name, categories: Categories(spec.categories), first, rest }
+    };
+    SPECS.iter().map(entry).collect()
+});
 
 /// One command or subcommand.
 #[derive(Debug)]
@@ -49,26 +42,24 @@ pub struct Entry {
 
 static UNKNOWN: Entry = Entry {
     name: "",
-    categories: Categories(ADMIN | SLOW | DANGER),
+    categories: Categories(acl::ADMIN | acl::SLOW | acl::DANGEROUS),
     first: KeyAccess::Both,
     rest: KeyAccess::Both,
 };
 
-/// Commands of `@read` that have several forms, with the first arguments of the forms that only read. Every
-/// other form counts as an unknown command. The forms are no subcommands of the table: stored rules may name
-/// any first argument of these commands, and nodes of every version must read the same rules.
-const READING_FORMS: [(&str, &[&str]); 2] =
-    [("cask.backup", &[""]), ("cask.history", &["changed", "get", "key"])];
-
 /// Returns whether a command of `@read` has a form that is not known to only read.
-fn may_change(command: &str, argument: &[u8]) -> bool {
+fn may_change(spec: &Spec, argument: &[u8]) -> bool {
     let is_asked = |form: &&str| form.as_bytes().eq_ignore_ascii_case(argument);
-    READING_FORMS.iter().any(|(name, forms)| *name == command && !forms.iter().any(is_asked))
+    !spec.reading_forms.is_empty() && !spec.reading_forms.iter().any(is_asked)
+}
+
+fn place_of(name: &str) -> Option<usize> {
+    ENTRIES.binary_search_by(|entry| entry.name.cmp(name)).ok()
 }
 
 /// Returns the entry of `name`, which must be in lower case.
 pub fn find(name: &str) -> Option<&'static Entry> {
-    ENTRIES.binary_search_by(|entry| entry.name.cmp(name)).ok().and_then(|place| ENTRIES.get(place))
+    ENTRIES.get(place_of(name)?)
 }
 
 /// Returns the entry of the subcommand `argument` of `command`.
@@ -99,7 +90,7 @@ fn less(entry: &Entry, command: &str) -> bool {
 
 /// Returns all entries, sorted by name.
 pub fn all() -> &'static [Entry] {
-    ENTRIES
+    &ENTRIES
 }
 
 /// A requested command, with the properties that rules check.
@@ -111,17 +102,21 @@ pub struct Asked<'a> {
     pub argument: &'a [u8],
     entry: &'static Entry,
     is_sub: bool,
+    /// Flags of the command.
+    flags: u32,
 }
 
 impl<'a> Asked<'a> {
     /// Creates the request for the command with this lower-case name and this first argument.
     pub fn new(command: &'a str, argument: &'a [u8]) -> Self {
-        let plain = find(command).filter(|_| !may_change(command, argument));
+        let found = place_of(command).and_then(|place| SPECS.get(place).zip(ENTRIES.get(place)));
+        let flags = found.map_or(0, |(spec, _)| spec.flags);
+        let plain = found.filter(|(spec, _)| !may_change(spec, argument)).map(|(_, entry)| entry);
         let sub = match plain {
             Some(_) if !argument.is_empty() => find_sub(command, argument),
             _ => None,
         };
-        Self { command, argument, entry: sub.or(plain).unwrap_or(&UNKNOWN), is_sub: sub.is_some() }
+        Self { command, argument, entry: sub.or(plain).unwrap_or(&UNKNOWN), is_sub: sub.is_some(), flags }
     }
 
     /// Returns the name with the subcommand, as in replies.
@@ -142,11 +137,11 @@ impl<'a> Asked<'a> {
     /// Returns whether the command may return values of keys that it does not name, so that only a user with
     /// access to all keys may run it.
     pub fn returns_any_key(&self) -> bool {
-        matches!(self.command, "cask.changes" | "cask.history" | "cask.moment" | "cask.range" | "cask.prefix")
+        self.flags & flags::RETURNS_ANY_KEY != 0
     }
 
     /// Returns whether clients may send the command before they log in.
     pub fn needs_no_user(&self) -> bool {
-        matches!(self.command, "auth" | "hello" | "quit" | "reset")
+        self.flags & flags::NO_AUTH != 0
     }
 }

@@ -1,0 +1,299 @@
+//! The keys of a command: their specifications as Redis reports them, and their positions among arguments.
+
+use std::iter::StepBy;
+use std::ops::Range;
+
+use caskade_kv::parse_integer;
+
+use crate::flags::names_of;
+
+/// Flags of key specifications, in the order of their bits, in which Redis lists them.
+const NAMES: [&str; 11] = [
+    "RO",
+    "RW",
+    "OW",
+    "RM",
+    "access",
+    "update",
+    "insert",
+    "delete",
+    "not_key",
+    "incomplete",
+    "variable_flags",
+];
+/// The command only reads the key.
+pub const RO: u32 = 1 << 0;
+/// The command reads and changes the key.
+pub const RW: u32 = 1 << 1;
+/// The command overwrites the key.
+pub const OW: u32 = 1 << 2;
+/// The command removes the key.
+pub const RM: u32 = 1 << 3;
+/// The command returns or copies data of the value.
+pub const ACCESS: u32 = 1 << 4;
+/// The command changes data of the value.
+pub const UPDATE: u32 = 1 << 5;
+/// The command only adds data to the value.
+pub const INSERT: u32 = 1 << 6;
+/// The command removes data of the value.
+pub const DELETE: u32 = 1 << 7;
+/// The argument is a sharded channel.
+pub const NOT_KEY: u32 = 1 << 8;
+const INCOMPLETE: u32 = 1 << 9;
+/// The other flags depend on the arguments.
+pub const VARIABLE: u32 = 1 << 10;
+
+/// Access of a command to a key, for patterns that allow only reading or only writing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyAccess {
+    /// The command neither returns nor changes the value (EXISTS): every matching pattern allows it.
+    None,
+    /// The command returns the value or a part of it.
+    Read,
+    /// The command changes or removes the value.
+    Write,
+    /// The command both returns and changes the value.
+    Both,
+}
+
+impl KeyAccess {
+    /// Returns whether the pattern must allow reading.
+    pub fn reads(self) -> bool {
+        matches!(self, Self::Read | Self::Both)
+    }
+
+    /// Returns whether the pattern must allow writing.
+    pub fn writes(self) -> bool {
+        matches!(self, Self::Write | Self::Both)
+    }
+}
+
+/// Arguments that are keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyPlace {
+    /// Arguments at fixed positions.
+    Range {
+        /// Position of the first key.
+        begin: i32,
+        /// Distance of the last key from the first. Negative: counted from the end.
+        last: i32,
+        /// Distance between two keys.
+        step: i32,
+    },
+    /// The keys follow their number.
+    Counted {
+        /// Position of the number.
+        begin: i32,
+        /// Distance between two keys.
+        step: i32,
+    },
+    /// All arguments after the option KEYS.
+    Listed,
+    /// The arguments alone do not determine it.
+    Unknown,
+}
+
+/// One key specification.
+#[derive(Clone, Copy, Debug)]
+pub struct KeySpec {
+    flags: u32,
+    /// Position among the arguments.
+    pub place: KeyPlace,
+    /// Redis's remark.
+    pub note: Option<&'static str>,
+}
+
+impl KeySpec {
+    /// Sets the remark.
+    pub const fn note(self, note: &'static str) -> Self {
+        Self { note: Some(note), ..self }
+    }
+
+    /// Returns the names of the flags.
+    pub fn flags(&self) -> Vec<&'static str> {
+        names_of(&NAMES, self.flags)
+    }
+
+    pub(crate) const fn access(&self) -> KeyAccess {
+        match (self.flags & ACCESS != 0, self.flags & (UPDATE | INSERT | DELETE) != 0) {
+            (false, false) => KeyAccess::None,
+            (true, false) => KeyAccess::Read,
+            (false, true) => KeyAccess::Write,
+            (true, true) => KeyAccess::Both,
+        }
+    }
+}
+
+/// Specifies the keys of a [`KeyPlace::Range`].
+pub const fn many(begin: i32, last: i32, step: i32, flags: u32) -> KeySpec {
+    KeySpec { flags, place: KeyPlace::Range { begin, last, step }, note: None }
+}
+
+/// Specifies one key.
+pub const fn one(begin: i32, flags: u32) -> KeySpec {
+    many(begin, 0, 1, flags)
+}
+
+/// Specifies keys that follow their number, which is argument `begin`.
+pub const fn counted(begin: i32, step: i32, flags: u32) -> KeySpec {
+    KeySpec { flags, place: KeyPlace::Counted { begin, step }, note: None }
+}
+
+/// Specifies the keys after MIGRATE's option KEYS.
+pub const fn listed(flags: u32) -> KeySpec {
+    KeySpec { flags: flags | INCOMPLETE, place: KeyPlace::Listed, note: None }
+}
+
+/// Specifies keys that the arguments do not determine.
+pub const fn unknown(flags: u32) -> KeySpec {
+    KeySpec { flags, place: KeyPlace::Unknown, note: None }
+}
+
+/// The arguments of a command, its name first.
+pub trait Arguments: Copy {
+    /// Returns their number.
+    fn count(self) -> usize;
+
+    /// Returns argument `index`; empty if it does not exist.
+    fn at(&self, index: usize) -> &[u8];
+}
+
+impl<T: AsRef<[u8]>> Arguments for &[T] {
+    fn count(self) -> usize {
+        self.len()
+    }
+
+    fn at(&self, index: usize) -> &[u8] {
+        self.get(index).map_or(&[], T::as_ref)
+    }
+}
+
+/// Positions among the arguments, in ascending order.
+pub type Positions = StepBy<Range<usize>>;
+
+/// Positions of the keys of all specifications of a command.
+#[derive(Clone, Copy, Debug)]
+pub struct Keys {
+    /// Position of the first key, as in Redis's COMMAND reply; 0 if no key has a fixed position.
+    pub first: i32,
+    /// Position of the last such key. Negative: counted from the end.
+    pub last: i32,
+    /// Distance between two such keys.
+    pub step: i32,
+    /// Keys without a fixed position.
+    movable: KeyPlace,
+    /// Whether these arguments are channels, which only COMMAND lists like keys.
+    channels: bool,
+}
+
+impl Keys {
+    /// No key.
+    pub const NONE: Self = Self::at(0, 0, 0);
+
+    pub(crate) const fn at(first: i32, last: i32, step: i32) -> Self {
+        Self { first, last, step, movable: KeyPlace::Unknown, channels: false }
+    }
+
+    /// Joins specifications. Panics, and so fails to compile a row, if its keys are not evenly spaced: a key
+    /// that is missed would escape the ACLs.
+    pub(crate) const fn of_specs(mut specs: &[KeySpec]) -> Self {
+        let mut keys = Self::NONE;
+        while let [spec, rest @ ..] = specs {
+            let is_first = keys.first == 0 && matches!(keys.movable, KeyPlace::Unknown);
+            match spec.place {
+                KeyPlace::Range { begin, last, step } => {
+                    assert!(is_first || keys.last + 1 == begin && keys.step == 1 && step == 1);
+                    keys.first = if is_first { begin } else { keys.first };
+                    (keys.last, keys.step) = (if last < 0 { last } else { begin + last }, step);
+                }
+                KeyPlace::Counted { .. } => {
+                    assert!(is_first && rest.is_empty());
+                    keys.movable = spec.place;
+                }
+                KeyPlace::Listed => keys.movable = spec.place,
+                KeyPlace::Unknown => {}
+            }
+            keys.channels = spec.flags & NOT_KEY != 0;
+            specs = rest;
+        }
+        keys
+    }
+
+    /// Returns whether the command can have keys.
+    pub fn are_any(&self) -> bool {
+        self.first != 0 || self.movable != KeyPlace::Unknown
+    }
+
+    /// Returns the positions of a command's keys among its arguments.
+    #[inline]
+    pub fn of(&self, args: impl Arguments) -> Positions {
+        if self.channels { (0..0).step_by(1) } else { self.places(args) }
+    }
+
+    /// Returns the positions of a command's sharded channels among its arguments.
+    #[inline]
+    pub fn channels_of(&self, args: impl Arguments) -> Positions {
+        if self.channels { self.places(args) } else { (0..0).step_by(1) }
+    }
+
+    #[inline]
+    fn places(&self, args: impl Arguments) -> Positions {
+        let count = args.count();
+        match self.movable {
+            KeyPlace::Counted { begin, step } => return after_number(args, begin as usize, step as usize),
+            KeyPlace::Listed if let Some(option) = keys_option(args) => {
+                return (option + 1..count).step_by(1);
+            }
+            _ => {}
+        }
+        let last = if self.last < 0 { count as i32 + self.last } else { self.last };
+        let end = if self.first > 0 { ((last + 1).max(0) as usize).min(count) } else { 0 };
+        (self.first as usize..end).step_by(self.step.max(1) as usize)
+    }
+}
+
+/// Returns the positions of the keys that follow their number; none if the arguments lack one of them.
+fn after_number(args: impl Arguments, begin: usize, step: usize) -> Positions {
+    let (first, number) = (begin + 1, parse_integer(args.at(begin)).and_then(|n| usize::try_from(n).ok()));
+    let number = number.filter(|number| *number <= args.count().saturating_sub(first).div_ceil(step));
+    (first..first + number.unwrap_or(0) * step).step_by(step)
+}
+
+/// Returns the position of MIGRATE's option KEYS. A user or password of that name is not the option.
+fn keys_option(args: impl Arguments) -> Option<usize> {
+    let mut index = 6;
+    while index < args.count() {
+        index += match &args.at(index).to_ascii_lowercase()[..] {
+            b"keys" => return Some(index),
+            b"auth" => 2,
+            b"auth2" => 3,
+            _ => 1,
+        };
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn keys(specs: &[KeySpec], line: &str) -> String {
+        let args: Vec<&str> = line.split(' ').collect();
+        Keys::of_specs(specs).of(&args[..]).map(|index| args[index]).collect()
+    }
+
+    #[test]
+    fn keys_are_found_at_fixed_positions_after_their_number_and_after_an_option() {
+        assert_eq!(keys(&[], "x a"), "");
+        assert_eq!(keys(&[one(1, RO), one(2, OW)], "x a b c"), "ab");
+        assert_eq!(keys(&[many(1, -1, 2, OW)], "x a 1 b 2"), "ab");
+        assert_eq!(keys(&[many(1, -2, 1, RW)], "x a b 0"), "ab");
+        assert_eq!(keys(&[one(1, NOT_KEY)], "x a"), "");
+        assert_eq!(keys(&[counted(1, 2, OW)], "x 2 a 1 b 2 c 3"), "ab");
+        for wrong in ["x 3 a 1 b 2", "x -1 a", "x y a", "x 9223372036854775807 a", "x"] {
+            assert_eq!(keys(&[counted(1, 2, OW)], wrong), "", "{wrong}");
+        }
+        assert_eq!(keys(&[one(3, RW), listed(RW)], "x h p a 0 9 auth keys"), "a");
+        assert_eq!(keys(&[one(3, RW), listed(RW)], "x h p - 0 9 keys b c"), "bc");
+    }
+}

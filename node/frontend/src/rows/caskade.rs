@@ -1,0 +1,91 @@
+//! The rows of Caskade's own commands.
+
+use caskade_commands::row::*;
+
+const GROUP: &str = "caskade";
+
+rows! {
+    backup::backup => spec("cask.backup", -1, GROUP, 0).acl(acl::KEYSPACE | acl::READ | acl::DANGEROUS)
+        .reading_forms(&[""])
+        .docs("[ended_ms]", "Returns the time of the last backup in milliseconds, or records it."),
+    values::cas => spec("cask.cas", -4, GROUP, WRITE | DENYOOM | FAST).on(&[one(1, RW | ACCESS | UPDATE)])
+        .acl(acl::STRING)
+        .docs("key version value [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL]",
+              "Writes a value if the key has the given version, and returns the new version."),
+    changes::changes => spec("cask.changes", -4, GROUP, READONLY | RETURNS_ANY_KEY)
+        .acl(acl::KEYSPACE | acl::DANGEROUS)
+        .docs("partition FROM version [COUNT n] [BLOCK ms] [SUM]",
+              "Returns the records of a partition that are newer than a version."),
+    cask::commit => spec("cask.commit", -3, GROUP, OF_ADMIN)
+        .docs("operation... token", "Executes the plan with the given token, and returns the plan as JSON."),
+    tuning::config => spec("cask.config", -2, GROUP, OF_ADMIN)
+        .docs("GET [pattern...]|SET (name value)...|RESET name...",
+              "Returns settings with their sources, or changes those of the cluster."),
+    cask::digests => spec("cask.digests", 1, GROUP, OF_ADMIN)
+        .docs("", "Returns role, keys and digest of every partition of which this node has a copy, as JSON."),
+    cask::drain => spec("cask.drain", 2, GROUP, OF_ADMIN)
+        .docs("node", "Makes a node hand over every partition of which it is primary."),
+    cask::events => spec("cask.events", -1, GROUP, OF_ADMIN)
+        .docs("[count]", "Returns the latest events of this node, as JSON."),
+    cask::figures => spec("cask.figures", -1, GROUP, OF_ADMIN)
+        .docs("[SECONDS|MINUTES]", "Returns the load of this node in the last minutes or hours, as JSON."),
+    cask::files => spec("cask.files", 1, GROUP, OF_ADMIN)
+        .docs("", "Returns size and live bytes of the data files of this node, as JSON."),
+    values::getv => spec("cask.getv", 2, GROUP, READONLY | FAST | SHOWS_VERSION).on(&[one(1, RO | ACCESS)])
+        .acl(acl::STRING)
+        .docs("key", "Returns the value of a key and its version."),
+    cask::giveup => spec("cask.giveup", -2, GROUP, OF_ADMIN)
+        .docs("partitions [CONFIRM word...]",
+              "Lists the loss of giving up last copies, or gives them up, as JSON."),
+    history::history => spec("cask.history", -3, GROUP, READONLY | RETURNS_ANY_KEY)
+        .acl(acl::KEYSPACE | acl::DANGEROUS).reading_forms(&["changed", "get", "key"])
+        .docs("KEY key|GET key version|CHANGED partition after until prefix from [LATER]",
+              "Returns former versions of keys, as this node has them."),
+    cask::hot => spec("cask.hot", -1, GROUP, OF_ADMIN)
+        .docs("[count]", "Returns the hottest keys that this node is primary of, as JSON."),
+    values::load => spec("cask.load", -6, GROUP, WRITE | DENYOOM | BY_PARTITION)
+        .on(&[many(2, -1, 4, OW | UPDATE)]).acl(acl::STRING)
+        .docs("KEEP|REPLACE (key expiry_ms flags value)...",
+              "Writes several values with expiry and flags. Returns how many."),
+    cask::logs => spec("cask.logs", -1, GROUP, OF_ADMIN)
+        .docs("[count]", "Returns the newest log lines of this node, as JSON."),
+    moment::moment => spec("cask.moment", -2, GROUP, READONLY | NOSCRIPT | RETURNS_ANY_KEY)
+        .acl(acl::KEYSPACE | acl::DANGEROUS)
+        .docs("TAKE|READ id partition version|END id", "Takes, reads or ends a moment of the whole cluster."),
+    cask::nodes => spec("cask.nodes", 1, GROUP, OF_ADMIN)
+        .docs("", "Returns the statistics of every node, as JSON."),
+    cask::partitions => spec("cask.partitions", 1, GROUP, OF_ADMIN)
+        .docs("", "Returns load and size of the partitions that this node is primary of, as JSON."),
+    cask::plan => spec("cask.plan", -2, GROUP, OF_ADMIN)
+        .docs("operation [argument...]",
+              "Previews an operation on the topology, or returns or controls the running plan, as JSON."),
+    range::prefix => spec("cask.prefix", -2, GROUP, READONLY | RETURNS_ANY_KEY)
+        .acl(acl::KEYSPACE | acl::DANGEROUS)
+        .docs("prefix [LIMIT n] [AFTER key] [WITHVALUES]",
+              "Lists the keys with a prefix in order, with their values if requested."),
+    range::range => spec("cask.range", -3, GROUP, READONLY | RETURNS_ANY_KEY)
+        .acl(acl::KEYSPACE | acl::DANGEROUS)
+        .docs("start end [LIMIT n] [AFTER key] [WITHVALUES]",
+              "Lists the keys of a range in order, with their values if requested."),
+    cask::rebuild => spec("cask.rebuild", 2, GROUP, OF_ADMIN)
+        .docs("node", "Rebuilds the copies of an absent node on other nodes."),
+    cask::ring => spec("cask.ring", 1, GROUP, OF_ADMIN)
+        .docs("", "Returns the placement of partitions and its balance, as JSON."),
+    cask::snapshot => spec("cask.snapshot", 2, GROUP, OF_ADMIN)
+        .docs("directory",
+              "Makes a snapshot of this node's store in a directory, and returns its size as JSON."),
+    cask::status => spec("cask.status", 1, GROUP, OF_ADMIN)
+        .docs("", "Returns the state of the cluster as this node sees it, as JSON."),
+    cask::takeover => spec("cask.takeover", -1, GROUP, OF_ADMIN)
+        .docs("[YES]", "Previews a takeover by this node, or takes over with YES."),
+    cask::task => spec("cask.task", -3, GROUP, OF_ADMIN)
+        .docs("REPORT kind id done total|(PAUSE|RESUME|CANCEL) id",
+              "Reports the progress of a backup or restore; pauses, resumes or cancels it."),
+    cask::tasks => spec("cask.tasks", 1, GROUP, OF_ADMIN)
+        .docs("", "Returns the background work of all nodes, as JSON."),
+    cask::undrain => spec("cask.undrain", 2, GROUP, OF_ADMIN)
+        .docs("node", "Ends the draining of a node."),
+    cask::work => spec("cask.work", -2, GROUP, OF_ADMIN)
+        .docs("MERGE|SCRUB|REPAIR [NOW]",
+              "Describes a merge, scrub or repair of this node, or begins it, as JSON."),
+}

@@ -1,0 +1,38 @@
+//! The rows of the group `cluster`.
+
+use caskade_commands::row::*;
+
+const GROUP: &str = "cluster";
+
+rows! {
+    client::asking => spec("asking", 1, GROUP, FAST).acl(acl::CONNECTION).kind(Kind::Other)
+        .docs("", "Has no effect: every node serves every key."),
+    command::run_subcommand => spec("cluster", -2, GROUP, INTRODUCES | SUBCOMMANDS)
+        .docs("subcommand", "Returns the nodes and their slots."),
+    cluster::count_keys_in_slot => spec("cluster|countkeysinslot", 3, GROUP, STALE)
+        .docs("<slot>", "Return the number of keys in <slot>."),
+    cluster::keys_in_slot => spec("cluster|getkeysinslot", 4, GROUP, STALE).tips(&[VARYING])
+        .docs("<slot> <count>", "Return key names in <slot>."),
+    describe::help => spec("cluster|help", 2, GROUP, LOADING | STALE)
+        .docs("", "Print this help."),
+    cluster::cluster => spec("cluster|info", 2, GROUP, STALE).tips(&[VARYING])
+        .docs("", "Return information about the cluster."),
+    cluster::cluster => spec("cluster|keyslot", 3, GROUP, STALE)
+        .docs("<key>", "Return the hash slot for <key>."),
+    cluster::cluster => spec("cluster|links", 2, GROUP, STALE).tips(&[VARYING])
+        .docs("", "Return information about all network links between this node and its peers."),
+    cluster::cluster => spec("cluster|myid", 2, GROUP, STALE)
+        .docs("", "Return the node id."),
+    cluster::cluster => spec("cluster|myshardid", 2, GROUP, STALE).tips(&[VARYING])
+        .docs("", "Return the shard id: that of the node."),
+    cluster::cluster => spec("cluster|nodes", 2, GROUP, STALE).tips(&[VARYING])
+        .docs("", "Return cluster configuration seen by node."),
+    cluster::cluster => spec("cluster|shards", 2, GROUP, STALE).tips(&[VARYING])
+        .docs("", "Return information about slot range mappings and the nodes associated with them."),
+    cluster::cluster => spec("cluster|slots", 2, GROUP, STALE).tips(&[VARYING])
+        .docs("", "Return information about slots range mappings."),
+    client::readonly => spec("readonly", 1, GROUP, LOADING | STALE | FAST).acl(acl::CONNECTION)
+        .docs("", "Allows stale reads while the node has no lease."),
+    client::readwrite => spec("readwrite", 1, GROUP, LOADING | STALE | FAST).acl(acl::CONNECTION)
+        .docs("", "Ends READONLY."),
+}

@@ -1,0 +1,112 @@
+//! The rows of the group `generic`.
+
+use caskade_commands::row::*;
+
+const GROUP: &str = "generic";
+const BY_GET: &str = "For the optional BY/GET keyword. It is marked 'unknown' because the key names \
+    derive from the content of the key we sort";
+const STORE: &str = "For the optional STORE keyword. It is marked 'unknown' because the keyword can \
+    appear anywhere in the argument array";
+
+rows! {
+    values::copy => spec("copy", -3, GROUP, WRITE | DENYOOM).on(&[one(1, RO | ACCESS), one(2, OW | UPDATE)])
+        .acl(acl::KEYSPACE)
+        .docs("source destination [REPLACE]", "Copies a key."),
+    keys::del => spec("del", -2, GROUP, WRITE).on(&[many(1, -1, 1, RM | DELETE)]).acl(acl::KEYSPACE)
+        .kind(Kind::Delete).tips(&[MULTI_SHARD, AGG_SUM])
+        .docs("key...", "Removes keys."),
+    values::dump => spec("dump", 2, GROUP, READONLY).on(&[one(1, RO | ACCESS)]).acl(acl::KEYSPACE)
+        .tips(&[VARYING])
+        .docs("key", "Returns a key in the format of RESTORE."),
+    keys::exists => spec("exists", -2, GROUP, READONLY | FAST).on(&[many(1, -1, 1, RO)]).acl(acl::KEYSPACE)
+        .tips(&[MULTI_SHARD, AGG_SUM])
+        .docs("key...", "Counts the keys that exist."),
+    expiry::expire => spec("expire", -3, GROUP, WRITE | FAST).on(&[one(1, RW | UPDATE)]).acl(acl::KEYSPACE)
+        .docs("key s [NX|XX] [GT|LT]", "Sets the time to live of a key in seconds."),
+    expiry::expireat => spec("expireat", -3, GROUP, WRITE | FAST).on(&[one(1, RW | UPDATE)])
+        .acl(acl::KEYSPACE)
+        .docs("key s [NX|XX] [GT|LT]", "Sets the expiry of a key as seconds since 1970."),
+    expiry::expiretime => spec("expiretime", 2, GROUP, READONLY | FAST).on(&[one(1, RO | ACCESS)])
+        .acl(acl::KEYSPACE)
+        .docs("key", "Returns the expiry of a key as seconds since 1970."),
+    all_keys::keys => spec("keys", 2, GROUP, READONLY | ALL_KEYS).acl(acl::KEYSPACE | acl::DANGEROUS)
+        .tips(&[ALL_SHARDS, UNORDERED])
+        .docs("pattern", "Lists the keys of the cluster that match a pattern."),
+    migrate::migrate => spec("migrate", -6, GROUP, WRITE | MOVABLEKEYS)
+        .on(&[one(3, RW | ACCESS | DELETE), listed(RW | ACCESS | DELETE)]).acl(acl::KEYSPACE | acl::DANGEROUS)
+        .tips(&[VARYING])
+        .docs("host port key db timeout_ms [COPY] [REPLACE] [AUTH password|AUTH2 username password] [KEYS \
+               key...]",
+              "Moves keys to another server."),
+    values::move_key => spec("move", 3, GROUP, WRITE | FAST).on(&[one(1, RW | ACCESS | UPDATE)])
+        .acl(acl::KEYSPACE).kind(Kind::Other)
+        .docs("key db", "Rejected: there is only one database."),
+    command::run_subcommand => spec("object", -2, GROUP, SUBCOMMANDS).kind(Kind::Read).key_at(2)
+        .docs("subcommand", "Returns the encoding that Redis would use for a value."),
+    values::object => spec("object|encoding", 3, GROUP, READONLY).on(&[one(2, RO)]).acl(acl::KEYSPACE)
+        .tips(&[VARYING])
+        .docs("<key>", "Return the kind of internal representation used in order to store the value."),
+    values::object => spec("object|freq", 3, GROUP, READONLY).on(&[one(2, RO)]).acl(acl::KEYSPACE)
+        .tips(&[VARYING])
+        .docs("<key>", "Rejected: the use of keys is not tracked."),
+    describe::help => spec("object|help", 2, GROUP, LOADING | STALE).acl(acl::KEYSPACE)
+        .docs("", "Print this help."),
+    values::object => spec("object|idletime", 3, GROUP, READONLY).on(&[one(2, RO)]).acl(acl::KEYSPACE)
+        .tips(&[VARYING])
+        .docs("<key>", "Rejected: the use of keys is not tracked."),
+    values::object => spec("object|refcount", 3, GROUP, READONLY).on(&[one(2, RO)]).acl(acl::KEYSPACE)
+        .tips(&[VARYING])
+        .docs("<key>", "Return the number of references of the value."),
+    expiry::persist => spec("persist", 2, GROUP, WRITE | FAST).on(&[one(1, RW | UPDATE)]).acl(acl::KEYSPACE)
+        .docs("key", "Removes the expiry of a key."),
+    expiry::pexpire => spec("pexpire", -3, GROUP, WRITE | FAST).on(&[one(1, RW | UPDATE)]).acl(acl::KEYSPACE)
+        .docs("key ms [NX|XX] [GT|LT]", "Sets the time to live of a key in milliseconds."),
+    expiry::pexpireat => spec("pexpireat", -3, GROUP, WRITE | FAST).on(&[one(1, RW | UPDATE)])
+        .acl(acl::KEYSPACE)
+        .docs("key ms [NX|XX] [GT|LT]", "Sets the expiry of a key as milliseconds since 1970."),
+    expiry::pexpiretime => spec("pexpiretime", 2, GROUP, READONLY | FAST).on(&[one(1, RO | ACCESS)])
+        .acl(acl::KEYSPACE)
+        .docs("key", "Returns the expiry of a key as milliseconds since 1970."),
+    expiry::pttl => spec("pttl", 2, GROUP, READONLY | FAST).on(&[one(1, RO | ACCESS)]).acl(acl::KEYSPACE)
+        .tips(&[VARYING])
+        .docs("key", "Returns the time to live of a key in milliseconds."),
+    all_keys::randomkey => spec("randomkey", 1, GROUP, READONLY | ALL_KEYS).acl(acl::KEYSPACE)
+        .tips(&[ALL_SHARDS, VARYING])
+        .docs("", "Returns a random key."),
+    values::rename => spec("rename", 3, GROUP, WRITE).on(&[one(1, RW | ACCESS | DELETE), one(2, OW | UPDATE)])
+        .acl(acl::KEYSPACE)
+        .docs("key newkey", "Renames a key."),
+    values::renamenx => spec("renamenx", 3, GROUP, WRITE | FAST)
+        .on(&[one(1, RW | ACCESS | DELETE), one(2, OW | INSERT)]).acl(acl::KEYSPACE)
+        .docs("key newkey", "Renames a key if no key has the new name."),
+    values::restore => spec("restore", -4, GROUP, WRITE | DENYOOM).on(&[one(1, OW | UPDATE)])
+        .acl(acl::KEYSPACE | acl::DANGEROUS)
+        .docs("key ms dump [REPLACE] [ABSTTL] [IDLETIME s|FREQ n]", "Writes a key in the format of DUMP."),
+    all_keys::scan => spec("scan", -2, GROUP, READONLY).acl(acl::KEYSPACE)
+        .tips(&[VARYING, "request_policy:special"])
+        .docs("cursor [MATCH pattern] [COUNT n] [TYPE type]",
+              "Returns the keys of the cluster, a page at a time."),
+    values::sort => spec("sort", -2, GROUP, WRITE | DENYOOM | MOVABLEKEYS)
+        .on(&[one(1, RO | ACCESS), unknown(RO | ACCESS).note(BY_GET), unknown(OW | UPDATE).note(STORE)])
+        .acl(acl::SET | acl::SORTEDSET | acl::LIST | acl::DANGEROUS)
+        .docs("key [LIMIT offset count] [ASC|DESC] [ALPHA]",
+              "Rejected: there are no lists, sets or sorted sets."),
+    values::sort => spec("sort_ro", -2, GROUP, READONLY | MOVABLEKEYS)
+        .on(&[one(1, RO | ACCESS), unknown(RO | ACCESS).note(BY_GET)])
+        .acl(acl::SET | acl::SORTEDSET | acl::LIST | acl::DANGEROUS)
+        .docs("key [LIMIT offset count] [ASC|DESC] [ALPHA]",
+              "Rejected: there are no lists, sets or sorted sets."),
+    keys::exists => spec("touch", -2, GROUP, READONLY | FAST).on(&[many(1, -1, 1, RO)]).acl(acl::KEYSPACE)
+        .tips(&[MULTI_SHARD, AGG_SUM])
+        .docs("key...", "Counts the keys that exist."),
+    expiry::ttl => spec("ttl", 2, GROUP, READONLY | FAST).on(&[one(1, RO | ACCESS)]).acl(acl::KEYSPACE)
+        .tips(&[VARYING])
+        .docs("key", "Returns the time to live of a key in seconds."),
+    keys::kind => spec("type", 2, GROUP, READONLY | FAST).on(&[one(1, RO)]).acl(acl::KEYSPACE)
+        .docs("key", "Returns the type of a value: string."),
+    keys::del => spec("unlink", -2, GROUP, WRITE | FAST).on(&[many(1, -1, 1, RM | DELETE)]).acl(acl::KEYSPACE)
+        .kind(Kind::Delete).tips(&[MULTI_SHARD, AGG_SUM])
+        .docs("key...", "Removes keys."),
+    wait::wait => spec("wait", 3, GROUP, NOSCRIPT).acl(acl::CONNECTION).tips(&[ALL_SHARDS, AGG_MIN])
+        .docs("replicas timeout_ms", "Returns how many further copies have the writes of the connection."),
+}

@@ -1,0 +1,38 @@
+//! The rows of the group `pubsub`.
+
+use caskade_commands::row::*;
+
+const GROUP: &str = "pubsub";
+
+rows! {
+    pubsub::psubscribe => spec("psubscribe", -2, GROUP, LISTENS)
+        .docs("pattern...", "Subscribes to the channels that match patterns."),
+    pubsub::publish => spec("publish", 3, GROUP, PUBSUB | LOADING | STALE | FAST)
+        .docs("channel message", "Sends a message to the subscribers of a channel, on all nodes."),
+    command::run_subcommand => spec("pubsub", -2, GROUP, SUBCOMMANDS)
+        .docs("subcommand", "Returns the channels with subscribers on this node."),
+    pubsub::channels => spec("pubsub|channels", -2, GROUP, PUBSUB | LOADING | STALE)
+        .docs("[<pattern>]", "Return the currently active channels matching a <pattern> (default: '*')."),
+    describe::help => spec("pubsub|help", 2, GROUP, LOADING | STALE)
+        .docs("", "Print this help."),
+    pubsub::numpat => spec("pubsub|numpat", 2, GROUP, PUBSUB | LOADING | STALE)
+        .docs("", "Return number of subscriptions to patterns."),
+    pubsub::numsub => spec("pubsub|numsub", -2, GROUP, PUBSUB | LOADING | STALE)
+        .docs("[<channel> ...]", "Return the number of subscribers of channels, without patterns."),
+    pubsub::shardchannels => spec("pubsub|shardchannels", -2, GROUP, PUBSUB | LOADING | STALE)
+        .docs("[<pattern>]", "Return the sharded channels with subscribers that match a <pattern>."),
+    pubsub::shardnumsub => spec("pubsub|shardnumsub", -2, GROUP, PUBSUB | LOADING | STALE)
+        .docs("[<channel> ...]", "Return the number of subscribers of sharded channels."),
+    pubsub::punsubscribe => spec("punsubscribe", -1, GROUP, LISTENS)
+        .docs("[pattern...]", "Ends subscriptions to patterns."),
+    pubsub::spublish => spec("spublish", 3, GROUP, PUBSUB | LOADING | STALE | FAST).on(&[one(1, NOT_KEY)])
+        .docs("channel message", "Sends a message to the subscribers of a sharded channel, on all nodes."),
+    pubsub::ssubscribe => spec("ssubscribe", -2, GROUP, LISTENS).on(&[many(1, -1, 1, NOT_KEY)])
+        .docs("channel...", "Subscribes to sharded channels."),
+    pubsub::subscribe => spec("subscribe", -2, GROUP, LISTENS)
+        .docs("channel...", "Subscribes to channels."),
+    pubsub::sunsubscribe => spec("sunsubscribe", -1, GROUP, LISTENS).on(&[many(1, -1, 1, NOT_KEY)])
+        .docs("[channel...]", "Ends subscriptions to sharded channels."),
+    pubsub::unsubscribe => spec("unsubscribe", -1, GROUP, LISTENS)
+        .docs("[channel...]", "Ends subscriptions to channels."),
+}

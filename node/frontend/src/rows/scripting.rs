@@ -1,0 +1,72 @@
+//! The rows of the group `scripting`.
+
+use caskade_commands::row::*;
+
+const GROUP: &str = "scripting";
+const ANY_KEY: &str = "We cannot tell how the keys will be used so we assume the worst, RW and UPDATE";
+const ANY_READ: &str = "We cannot tell how the keys will be used so we assume the worst, RO and ACCESS";
+
+rows! {
+    scripting::eval => spec("eval", -3, GROUP, RUNS_SCRIPT)
+        .on(&[counted(2, 1, RW | ACCESS | UPDATE).note(ANY_KEY)]).acl(acl::SCRIPTING)
+        .docs("script numkeys [key...] [argument...]", "Runs a Lua script on its keys."),
+    scripting::eval_ro => spec("eval_ro", -3, GROUP, READONLY | RUNS_SCRIPT)
+        .on(&[counted(2, 1, RO | ACCESS).note(ANY_READ)]).acl(acl::SCRIPTING)
+        .docs("script numkeys [key...] [argument...]", "Runs a script that reads."),
+    scripting::evalsha => spec("evalsha", -3, GROUP, RUNS_SCRIPT).on(&[counted(2, 1, RW | ACCESS | UPDATE)])
+        .acl(acl::SCRIPTING)
+        .docs("sha1 numkeys [key...] [argument...]", "Runs a cached script."),
+    scripting::evalsha_ro => spec("evalsha_ro", -3, GROUP, READONLY | RUNS_SCRIPT)
+        .on(&[counted(2, 1, RO | ACCESS)]).acl(acl::SCRIPTING)
+        .docs("sha1 numkeys [key...] [argument...]", "Runs a cached script."),
+    functions::fcall => spec("fcall", -3, GROUP, RUNS_SCRIPT)
+        .on(&[counted(2, 1, RW | ACCESS | UPDATE).note(ANY_KEY)]).acl(acl::SCRIPTING)
+        .docs("function numkeys [key...] [argument...]", "Calls a function on its keys."),
+    functions::fcall_ro => spec("fcall_ro", -3, GROUP, READONLY | RUNS_SCRIPT)
+        .on(&[counted(2, 1, RO | ACCESS).note(ANY_READ)]).acl(acl::SCRIPTING)
+        .docs("function numkeys [key...] [argument...]", "Calls a function that reads."),
+    command::run_subcommand => spec("function", -2, GROUP, SUBCOMMANDS)
+        .docs("subcommand", "Loads, lists and removes functions."),
+    functions::delete => spec("function|delete", 3, GROUP, WRITE | NOSCRIPT).acl(acl::SCRIPTING)
+        .tips(&[ALL_SHARDS, ALL_SUCCEEDED])
+        .docs("<LIBRARY NAME>", "Delete the given library."),
+    functions::dump => spec("function|dump", 2, GROUP, NOSCRIPT).acl(acl::SCRIPTING)
+        .docs("", "Return the libraries in the form that RESTORE reads."),
+    functions::flush => spec("function|flush", -2, GROUP, WRITE | NOSCRIPT).acl(acl::SCRIPTING)
+        .tips(&[ALL_SHARDS, ALL_SUCCEEDED])
+        .docs("[ASYNC|SYNC]", "Delete all the libraries."),
+    describe::help => spec("function|help", 2, GROUP, LOADING | STALE).acl(acl::SCRIPTING)
+        .docs("", "Print this help."),
+    scripting::kill => spec("function|kill", 2, GROUP, NOSCRIPT | ALLOW_BUSY).acl(acl::SCRIPTING)
+        .tips(&[ALL_SHARDS, ONE_SUCCEEDED])
+        .docs("", "End the running functions and scripts of this node."),
+    functions::list => spec("function|list", -2, GROUP, NOSCRIPT).acl(acl::SCRIPTING).tips(&[UNORDERED])
+        .docs("[LIBRARYNAME PATTERN] [WITHCODE]", "Return the libraries and their functions."),
+    functions::load => spec("function|load", -3, GROUP, WRITE | DENYOOM | NOSCRIPT).acl(acl::SCRIPTING)
+        .tips(&[ALL_SHARDS, ALL_SUCCEEDED])
+        .docs("[REPLACE] <FUNCTION CODE>", "Create a library, on all nodes."),
+    functions::restore => spec("function|restore", -3, GROUP, WRITE | DENYOOM | NOSCRIPT).acl(acl::SCRIPTING)
+        .tips(&[ALL_SHARDS, ALL_SUCCEEDED])
+        .docs("<PAYLOAD> [FLUSH|APPEND|REPLACE]", "Add the libraries that DUMP returned."),
+    functions::stats => spec("function|stats", 2, GROUP, NOSCRIPT | ALLOW_BUSY).acl(acl::SCRIPTING)
+        .tips(&[VARYING, ALL_SHARDS, SPECIAL])
+        .docs("", "Return the running function, and the number of functions."),
+    command::run_subcommand => spec("script", -2, GROUP, SUBCOMMANDS)
+        .docs("subcommand", "Loads, lists and ends scripts."),
+    scripting::debug => spec("script|debug", 3, GROUP, NOSCRIPT).acl(acl::SCRIPTING)
+        .docs("<NO>", "Accept the only debug mode, NO."),
+    scripting::exists => spec("script|exists", -3, GROUP, NOSCRIPT).acl(acl::SCRIPTING)
+        .tips(&[ALL_SHARDS, AGG_AND])
+        .docs("<sha1> [<sha1> ...]", "Return which scripts are cached."),
+    scripting::flush => spec("script|flush", -2, GROUP, NOSCRIPT).acl(acl::SCRIPTING)
+        .tips(&[ALL_NODES, ALL_SUCCEEDED])
+        .docs("[ASYNC|SYNC]", "Forget the scripts that this node cached."),
+    describe::help => spec("script|help", 2, GROUP, LOADING | STALE).acl(acl::SCRIPTING)
+        .docs("", "Print this help."),
+    scripting::kill => spec("script|kill", 2, GROUP, NOSCRIPT | ALLOW_BUSY).acl(acl::SCRIPTING)
+        .tips(&[ALL_SHARDS, ONE_SUCCEEDED])
+        .docs("", "End the running Lua scripts of this node."),
+    scripting::load => spec("script|load", 3, GROUP, NOSCRIPT | STALE).acl(acl::SCRIPTING)
+        .tips(&[ALL_NODES, ALL_SUCCEEDED])
+        .docs("<script>", "Cache a script without executing it."),
+}

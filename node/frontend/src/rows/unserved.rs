@@ -1,0 +1,31 @@
+//! Commands of Redis that a node does not serve. ACL rules may name them, so they have categories.
+
+use caskade_commands::row::*;
+
+pub(super) const SPECS: &[Spec] = &[
+    spec("bgrewriteaof", -1, "", ADMIN),
+    spec("bgsave", -1, "", ADMIN),
+    spec("cluster|addslots", -1, "", ADMIN),
+    spec("cluster|addslotsrange", -1, "", ADMIN),
+    spec("cluster|bumpepoch", -1, "", ADMIN),
+    spec("cluster|count-failure-reports", -1, "", ADMIN),
+    spec("cluster|delslots", -1, "", ADMIN),
+    spec("cluster|delslotsrange", -1, "", ADMIN),
+    spec("cluster|failover", -1, "", ADMIN),
+    spec("cluster|flushslots", -1, "", ADMIN),
+    spec("cluster|forget", -1, "", ADMIN),
+    spec("cluster|meet", -1, "", ADMIN),
+    spec("cluster|replicas", -1, "", ADMIN),
+    spec("cluster|replicate", -1, "", ADMIN),
+    spec("cluster|reset", -1, "", ADMIN),
+    spec("cluster|saveconfig", -1, "", ADMIN),
+    spec("cluster|set-config-epoch", -1, "", ADMIN),
+    spec("cluster|setslot", -1, "", ADMIN),
+    spec("cluster|slaves", -1, "", ADMIN),
+    spec("latency|graph", -1, "", ADMIN),
+    spec("memory|malloc-stats", -1, "", 0),
+    spec("memory|purge", -1, "", 0),
+    spec("save", -1, "", ADMIN),
+    spec("shutdown", -1, "", ADMIN),
+    spec("swapdb", -1, "", WRITE | FAST).acl(acl::KEYSPACE | acl::DANGEROUS),
+];
