@@ -1,18 +1,27 @@
-//! The descriptions of commands ([`Spec`]). Pure: no I/O, no clock.
+//! The descriptions of commands ([`Spec`]), and the commands that are pure functions of their arguments and a
+//! view of their keys. No I/O, no clock.
+//!
+//! A family, such as `string`, is one file with its rows, functions and tests. The data plane does not know
+//! this crate: the node passes it [`function`].
 //!
 //! Internal: `caskade_node` is the interface, and only what it shows stays compatible.
 
 pub mod acl;
+pub mod arguments;
+mod families;
 pub mod flags;
 pub mod keys;
 mod spec;
+mod string;
+pub mod testing;
 
-pub use self::spec::{Kind, Spec};
+pub use self::families::{all, function};
+pub use self::spec::{Command, Kind, Spec};
 
 /// The words of a row.
 pub mod row {
     pub use crate::acl;
     pub use crate::flags::*;
     pub use crate::keys::*;
-    pub use crate::spec::{Kind, Spec, spec};
+    pub use crate::spec::{Command, Kind, Spec, spec};
 }

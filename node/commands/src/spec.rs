@@ -4,6 +4,9 @@
 //! categories, the positions of keys and the access to them follow by Redis's rules. A row overrides them
 //! where its command is an exception.
 
+use bytes::Bytes;
+use caskade_kv::{Call, Function};
+
 use crate::acl;
 use crate::flags::{self, ADMIN, FAST, PUBSUB, READONLY, SCRIPT, WRITE};
 use crate::keys::{KeyAccess, KeySpec, Keys};
@@ -56,6 +59,15 @@ pub struct Spec {
     pub summary: &'static str,
     /// The release of Redis that added the command, if it is newer than 7.2; else empty.
     pub since: &'static str,
+}
+
+/// A command that is a pure function of its arguments and a view of its keys.
+#[derive(Clone, Copy, Debug)]
+pub struct Command {
+    /// The description.
+    pub spec: Spec,
+    /// The function.
+    pub function: Function,
 }
 
 /// Begins a row: a command without keys, which runs alone.
@@ -146,6 +158,20 @@ impl Spec {
     /// Sets the position of the key of its subcommands.
     pub const fn key_at(self, index: i32) -> Self {
         Self { keys: Keys::at(index, index, 1), ..self }
+    }
+
+    /// Ends the row of a pure command.
+    pub const fn runs(self, function: Function) -> Command {
+        Command { spec: self, function }
+    }
+
+    /// Returns the call of a pure command with these arguments, its name first.
+    pub fn call(&self, mut args: Vec<Bytes>) -> Call {
+        if let Some(name) = args.first_mut() {
+            *name = self.name.into();
+        }
+        let key_places = self.keys.of(&args[..]).map(|place| place as u32).collect();
+        Call { args, key_places, writes: self.writes(), now_ms: None }
     }
 
     /// Returns whether the command has one of these flags.

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BitRange, Deadline, Entry, ExpiryPolicy, Fetch, Field, Fresh, Increase, Recache, Transaction,
+    BitRange, Call, Deadline, Entry, ExpiryPolicy, Fetch, Field, Fresh, Increase, Recache, Transaction,
     TransactionId, TwoPhase,
 };
 
@@ -172,6 +172,9 @@ pub enum Action {
     /// Writes a value if the key's record has a version. If the record is newer, writes it as a stale one.
     /// Answers as [`Action::IfVersion`] with [`Action::Set`].
     Recache(Recache),
+    /// A command that is a pure function, on the keys that it names. Only as a step of a transaction. Answers
+    /// [`Outcome::Reply`](super::Outcome::Reply). Protocol 2.
+    Call(Box<Call>),
 }
 
 /// Condition for setting an expiry.
@@ -206,6 +209,7 @@ impl Action {
             Self::Transaction(transaction) => transaction.writes(),
             Self::TwoPhase(_, message) => message.writes(),
             Self::Fetch(fetch) => fetch.writes(),
+            Self::Call(call) => call.writes,
             _ => true,
         }
     }
@@ -214,7 +218,7 @@ impl Action {
     #[doc(hidden)]
     #[inline]
     pub fn is_of_one_key(&self) -> bool {
-        !matches!(self, Self::Transaction(_) | Self::TwoPhase(..))
+        !matches!(self, Self::Transaction(_) | Self::TwoPhase(..) | Self::Call(_))
     }
 
     /// Returns whether the action concerns one key and never writes.
@@ -287,6 +291,7 @@ impl Action {
             Self::Fields(fields) => size_of_val(fields.as_slice()) as u64,
             Self::Transaction(transaction) => transaction.bytes(),
             Self::TwoPhase(_, message) => message.bytes(),
+            Self::Call(call) => call.bytes(),
             _ => 0,
         }
     }

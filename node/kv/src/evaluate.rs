@@ -83,7 +83,9 @@ pub fn evaluate(action: &Action, current: Option<&Entry>, at: &At) -> Evaluated 
         Action::Fetch(fetch) => fetch.evaluate(live, at),
         Action::Invalidate(expiry) => marks::invalidate(*expiry, live, now_ms),
         Action::Recache(recache) => recache.evaluate(current, live, at),
-        Action::Transaction(_) | Action::TwoPhase(..) => return Err(ActionError::Impossible),
+        Action::Transaction(_) | Action::TwoPhase(..) | Action::Call(_) => {
+            return Err(ActionError::Impossible);
+        }
     })
 }
 

@@ -2,12 +2,15 @@
 //!
 //! An [`Action`] is a command on one key, and [`evaluate()`] returns its effect and its answer. A
 //! [`Transaction`] has several actions on keys, and [`conclude`] evaluates it as one. If the keys lie in
-//! several partitions, [`TwoPhase`] has the messages to them.
+//! several partitions, [`TwoPhase`] has the messages to them. A [`Call`] is a step that runs a [`Function`].
 //!
 //! The crate `caskade-kv` is internal: `caskade_node::kv` is the interface.
 
 mod action;
 mod bits;
+mod call;
+#[cfg(test)]
+mod call_tests;
 mod effects;
 mod evaluate;
 mod event;
@@ -24,6 +27,7 @@ mod two_phase;
 
 pub use action::{Action, Comparison, Condition, ExpireCondition, Operation, digest};
 pub use bits::{BitRange, BitRangeUnit, Bitwise, Field, FieldAction, Overflow};
+pub use call::{Call, Function, Functions, Stop, View};
 pub use effects::At;
 pub use evaluate::evaluate;
 #[doc(hidden)]
@@ -34,7 +38,7 @@ pub use float::compare as compare_decimals;
 pub use increase::{Amount, Increase};
 pub use marks::{CLIENT_FLAGS, Fetch, Recache, STALE, WIN_SENT, WON};
 pub use number::parse_integer;
-pub use outcome::{ActionError, Effect, Entry, Failure, Meta, Outcome};
+pub use outcome::{ActionError, Effect, Entry, Failure, Meta, NewEntry, Outcome, Reply};
 pub use results::{Answer, CURSOR_MAX, Newest, ScanPage};
-pub use transaction::{Concluded, NewEntry, STEPS_MAX, Step, Transaction, check_created, conclude};
+pub use transaction::{Concluded, STEPS_MAX, Step, Transaction, check_created, conclude, conclude_with};
 pub use two_phase::{Share, TransactionId, TwoPhase};

@@ -16,6 +16,17 @@ pub struct Entry {
     pub version: u64,
 }
 
+/// A value with its flags and expiry, without a version.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewEntry {
+    /// The value.
+    pub value: Bytes,
+    /// Flags of a memcached client.
+    pub user_flags: u64,
+    /// Expiry in milliseconds since 1970; 0: none.
+    pub expiry_ms: u64,
+}
+
 /// The live record of a key without its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meta {
@@ -77,6 +88,47 @@ pub enum Outcome {
         /// The number that was added; 0 if the sum was beyond a bound.
         added: Bytes,
     },
+    /// To [`Action::Call`](super::Action::Call). Protocol 2.
+    Reply(Reply),
+}
+
+/// The reply of a command, in the types of RESP3. The front end encodes them for RESP2 as Redis does.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Reply {
+    /// A status, such as `OK`.
+    Status(Bytes),
+    /// An error, code first.
+    Error(Bytes),
+    /// An integer.
+    Integer(i64),
+    /// A string.
+    Bulk(Bytes),
+    /// A double, as decimal digits.
+    Decimal(String),
+    /// No string.
+    Null,
+    /// No array, which differs from `Null` in RESP2.
+    NullArray,
+    /// Replies in order.
+    Array(#[serde(deserialize_with = "crate::nesting::bounded")] Vec<Reply>),
+    /// Replies without order.
+    Set(#[serde(deserialize_with = "crate::nesting::bounded")] Vec<Reply>),
+    /// Names with values.
+    Map(#[serde(deserialize_with = "crate::nesting::bounded")] Vec<(Reply, Reply)>),
+}
+
+impl Reply {
+    /// Returns its bytes in memory.
+    fn bytes(&self) -> usize {
+        size_of::<Self>()
+            + match self {
+                Self::Status(text) | Self::Error(text) | Self::Bulk(text) => text.len(),
+                Self::Decimal(digits) => digits.len(),
+                Self::Integer(_) | Self::Null | Self::NullArray => 0,
+                Self::Array(replies) | Self::Set(replies) => replies.iter().map(Self::bytes).sum(),
+                Self::Map(pairs) => pairs.iter().map(|(name, value)| name.bytes() + value.bytes()).sum(),
+            }
+    }
 }
 
 impl Outcome {
@@ -87,6 +139,7 @@ impl Outcome {
             Self::Entry(Some(entry)) | Self::Set { old: Some(entry), .. } => entry.value.len(),
             Self::Value(Some(value)) => value.len(),
             Self::Sum { value, added } => value.len() + added.len(),
+            Self::Reply(reply) => reply.bytes(),
             Self::Integers(numbers) => size_of_val(numbers.as_slice()),
             Self::Transaction(Some(outcomes)) => outcomes.iter().flatten().map(Self::bytes).sum(),
             _ => 0,

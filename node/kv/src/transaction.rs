@@ -10,8 +10,12 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::call::{Call, Called, Functions};
 use super::event::{Event, KeyEvent};
-use super::{ActionError, At, Bitwise, Effect, Entry, Failure, Operation, Outcome, bits, evaluate, events};
+use super::{
+    Action, ActionError, At, Bitwise, Effect, Entry, Failure, NewEntry, Operation, Outcome, bits, evaluate,
+    events,
+};
 
 /// Maximum number of steps of one transaction.
 pub const STEPS_MAX: usize = 16 * 1024;
@@ -67,26 +71,35 @@ pub enum Step {
     },
 }
 
-/// A value that [`Step::Load`] writes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NewEntry {
-    /// The value.
-    pub value: Bytes,
-    /// Flags of a memcached client.
-    pub user_flags: u64,
-    /// Expiry in milliseconds since 1970; 0: none.
-    pub expiry_ms: u64,
+impl From<Call> for Step {
+    fn from(call: Call) -> Self {
+        let key = call.keys().next().cloned().unwrap_or_default();
+        Self::One(Operation { key, action: Action::Call(Box::new(call)) })
+    }
 }
 
 impl Step {
     /// Returns the keys that the step reads or writes.
     pub fn keys(&self) -> Vec<&Bytes> {
         match self {
+            Self::One(Operation { action: Action::Call(call), .. }) => call.keys().collect(),
             Self::One(operation) => vec![&operation.key],
             Self::Give { from, to, .. } => vec![from, to],
             Self::SetAllIfAbsent(pairs) => pairs.iter().map(|(key, _)| key).collect(),
             Self::Load { entries, .. } => entries.iter().map(|(key, _)| key).collect(),
             Self::Combine { from, to, .. } => from.iter().chain([to]).collect(),
+        }
+    }
+
+    /// Returns whether the step is a call.
+    pub fn is_call(&self) -> bool {
+        matches!(self, Self::One(Operation { action: Action::Call(_), .. }))
+    }
+
+    /// Makes a call see this cluster time in every evaluation, unless it has a time already.
+    pub fn fix_time(&mut self, now_ms: u64) {
+        if let Self::One(Operation { action: Action::Call(call), .. }) = self {
+            call.now_ms.get_or_insert(now_ms);
         }
     }
 
@@ -120,6 +133,11 @@ impl Transaction {
         watched.chain(self.steps.iter().flat_map(Step::keys))
     }
 
+    /// Returns whether it has a call, and so needs version 2 of the peer protocol.
+    pub fn has_calls(&self) -> bool {
+        self.steps.iter().any(Step::is_call)
+    }
+
     /// Returns whether it can write.
     pub fn writes(&self) -> bool {
         self.steps.iter().any(Step::writes)
@@ -148,14 +166,27 @@ pub struct Concluded {
 /// newest record of a key, published or pending, or `None` if it is a tombstone, as for [`evaluate()`].
 ///
 /// # Errors
-/// Those of `read` and of [`check_created`].
+/// Those of `read` and of [`check_created`]. Refuses a transaction with a call: see [`conclude_with`].
 pub fn conclude<E: From<Failure>>(
     transaction: &Transaction,
     at: &At,
     read: impl FnMut(&Bytes) -> Result<Option<Entry>, E>,
 ) -> Result<Concluded, E> {
+    conclude_with(|_| None, transaction, at, read)
+}
+
+/// Evaluates a transaction as [`conclude`] does, and its calls by these functions.
+///
+/// # Errors
+/// Those of `read` and of [`check_created`]. Refuses a transaction with a call that has no function.
+pub fn conclude_with<E: From<Failure>>(
+    functions: Functions,
+    transaction: &Transaction,
+    at: &At,
+    read: impl FnMut(&Bytes) -> Result<Option<Entry>, E>,
+) -> Result<Concluded, E> {
     let (keys, written, events) = Default::default();
-    let mut run = Run { at: *at, read, keys, written, events, created_bytes: 0 };
+    let mut run = Run { at: *at, functions, read, keys, written, events, created_bytes: 0 };
     for (key, version) in &transaction.watched {
         if run.live(key)?.map_or(0, |entry| entry.version) != *version {
             return Ok(run.concluded(None));
@@ -189,6 +220,7 @@ struct Key {
 
 struct Run<R> {
     at: At,
+    functions: Functions,
     read: R,
     keys: BTreeMap<Bytes, Key>,
     written: Vec<Bytes>,
@@ -197,7 +229,7 @@ struct Run<R> {
     created_bytes: usize,
 }
 
-impl<E, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<R> {
+impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<R> {
     /// Returns the present state of the key. Removes an expired key at once: only an ordered tombstone
     /// expires a key (rule R13).
     fn live(&mut self, key: &Bytes) -> Result<Option<Entry>, E> {
@@ -248,6 +280,7 @@ impl<E, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<R> {
 
     fn step(&mut self, step: &Step) -> Result<Result<Outcome, ActionError>, E> {
         match step {
+            Step::One(Operation { action: Action::Call(call), .. }) => self.call(call).map(Ok),
             Step::One(operation) => self.one(operation),
             Step::Give { from, to, remove, replace } => self.give(from, to, *remove, *replace).map(Ok),
             Step::SetAllIfAbsent(pairs) => self.set_all_if_absent(pairs).map(Ok),
@@ -264,6 +297,29 @@ impl<E, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<R> {
             self.write(&operation.key, effect);
             outcome
         }))
+    }
+
+    fn call(&mut self, call: &Call) -> Result<Outcome, E> {
+        let Some(function) = call.args.first().and_then(|name| (self.functions)(name)) else {
+            let text =
+                "the node that executes this command does not have it; nothing was done; upgrade all nodes";
+            return Err(Failure::Refused(text.into()).into());
+        };
+        let mut entries = BTreeMap::new();
+        for key in call.keys() {
+            // Without its version, which differs between a script's copy and the primary.
+            let entry =
+                |Entry { value, user_flags, expiry_ms, .. }| NewEntry { value, user_flags, expiry_ms };
+            entries.insert(key.clone(), self.live(key)?.map(entry));
+        }
+        let Called { reply, writes, events } = call.run(function, entries, &self.at);
+        for (key, entry) in writes {
+            let write =
+                |NewEntry { value, user_flags, expiry_ms }| Effect::Write { value, user_flags, expiry_ms };
+            self.write(&key, entry.map_or(Effect::Remove, write));
+        }
+        self.events.extend(events);
+        Ok(Outcome::Reply(reply))
     }
 
     fn give(&mut self, from: &Bytes, to: &Bytes, remove: bool, replace: bool) -> Result<Outcome, E> {
@@ -361,7 +417,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::{Action, Condition, Deadline, ExpireCondition, ExpiryPolicy};
+    use crate::{Condition, Deadline, ExpireCondition, ExpiryPolicy};
 
     const AT: At = At { now_ms: 1000, version: 50, value_bytes_max: 1 << 20 };
 

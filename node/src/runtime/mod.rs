@@ -138,6 +138,7 @@ impl Node {
             limits: limits(&parts.settings),
             host: parts.host.clone(),
         });
+        plane.set_functions(caskade_commands::function);
         plane.notifications().select(parts.settings.notify_keyspace_events);
         plane.look_back().begin_by(from_settings::history_limits(&parts.settings));
         let context = Context {

@@ -12,7 +12,7 @@ use super::ask::damaged;
 use super::cells::{Cells, PrimaryState, Reply, Role};
 use super::shared::{Lease, Shared, full, is_near_whole_second};
 use crate::id::Partition;
-use crate::kv::{Action, Failure, Newest, Operation, Outcome, Step, TransactionId};
+use crate::kv::{Action, Failure, Functions, Newest, Operation, Outcome, Step, TransactionId};
 use crate::mutation::{Mutation, planted};
 use crate::partition::{self, Conditions, Cut, Primary, Surroundings, Unfinished, Unknown, entry};
 
@@ -36,6 +36,10 @@ impl Surroundings for Here<'_> {
             return Err(Unknown::Lost(self.shared.damage.lost(self.partition)));
         }
         Ok(found)
+    }
+
+    fn functions(&self) -> Functions {
+        self.shared.functions()
     }
 
     fn kept_lease(&self) -> bool {

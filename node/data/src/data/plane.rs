@@ -32,7 +32,7 @@ use crate::cluster::time::TimeReport;
 use crate::disk::DiskState;
 use crate::exchange::Ticket;
 use crate::id::{Incarnation, NodeId, Partition};
-use crate::kv::{Failure, Newest, Operation, ScanPage};
+use crate::kv::{Failure, Functions, Newest, Operation, ScanPage};
 use crate::net::Refusals;
 use crate::tracking::Tracking;
 
@@ -80,6 +80,11 @@ impl Plane {
             reconciler,
             copier,
         })
+    }
+
+    /// Sets, once, the lookup of the functions that calls name. Without it, every call is refused.
+    pub fn set_functions(&self, functions: Functions) {
+        self.shared.functions.get_or_init(|| functions);
     }
 
     /// Takes on the roles of a newly committed state. `incarnation` is this process's: while the state names

@@ -15,8 +15,8 @@ use super::pending::Records;
 use super::primary::{Phase, Primary};
 use super::version::{SEQUENCE_MAX, version};
 use crate::kv::{
-    Action, At, Condition, Effect, Entry, Event, EventClasses, ExpiryPolicy, Failure, KeyEvent, Operation,
-    Outcome, evaluate, events,
+    Action, At, Condition, Effect, Entry, Event, EventClasses, ExpiryPolicy, Failure, Functions, KeyEvent,
+    Operation, Outcome, evaluate, events,
 };
 use crate::mutation::{Mutation, planted};
 
@@ -28,6 +28,9 @@ pub(crate) trait Surroundings {
 
     /// Returns the newest published record of a key.
     fn published(&self, key: &[u8]) -> Result<Option<Record>, Unknown<Self::Damage>>;
+
+    /// Returns the lookup of the functions that calls name.
+    fn functions(&self) -> Functions;
 
     /// Returns whether the node has held its lease, without a gap, since the execution began.
     fn kept_lease(&self) -> bool;

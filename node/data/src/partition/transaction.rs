@@ -16,7 +16,7 @@ use super::pending::{Records, records_bytes};
 use super::primary::{Phase, Primary};
 use super::version::SEQUENCE_MAX;
 use crate::id::Partition;
-use crate::kv::{Concluded, Entry, Failure, Newest, STEPS_MAX, Transaction, conclude};
+use crate::kv::{Concluded, Entry, Failure, Newest, STEPS_MAX, Transaction, conclude_with};
 
 /// Upper bound of the keys of one transaction, and so of the records of one write.
 const KEYS_MAX: usize = 1024;
@@ -49,14 +49,16 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             ));
         }
         let (mut saw_pending, mut room) = (false, READ_BYTES_MAX);
-        let Concluded { effects, outcome, mut events } = conclude(transaction, &self.next_at(now), |key| {
+        let read = |key: &Bytes| {
             let (found, is_pending) = self.newest(node, key).map_err(|unknown| Stopped::by(key, unknown))?;
             saw_pending |= is_pending;
             let found = found.and_then(entry);
             let bytes = found.as_ref().map_or(0, |entry| entry.value.len());
             room = room.checked_sub(bytes).ok_or_else(|| refused(TOO_MUCH))?;
             Ok::<_, Stopped<N::Damage>>(found)
-        })?;
+        };
+        let Concluded { effects, outcome, mut events } =
+            conclude_with(node.functions(), transaction, &self.next_at(now), read)?;
         if outcome.bytes() > OUTCOME_BYTES_MAX {
             return Err(refused(TOO_MUCH));
         }

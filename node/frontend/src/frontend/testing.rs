@@ -27,7 +27,8 @@ use crate::documents::{Document, DocumentName, Documents};
 use crate::exchange::Ticket;
 use crate::id::{Epoch, NodeId};
 use crate::kv::{
-    Action, At, Concluded, Effect, Entry, Failure, Newest, Operation, Outcome, ScanPage, conclude, evaluate,
+    Action, At, Concluded, Effect, Entry, Failure, Newest, Operation, Outcome, ScanPage, conclude_with,
+    evaluate,
 };
 use crate::tracking::Tracking;
 
@@ -65,7 +66,8 @@ impl Memory {
         let (effects, outcome) = match &operation.action {
             Action::Transaction(transaction) => {
                 let read = |key: &Bytes| Ok::<_, Failure>(entries.get(key).cloned());
-                let Concluded { effects, outcome, .. } = conclude(transaction, &at, read)?;
+                let Concluded { effects, outcome, .. } =
+                    conclude_with(caskade_commands::function, transaction, &at, read)?;
                 (effects, outcome)
             }
             action => {

@@ -1,7 +1,8 @@
 //! One row for each command that has a handler in the front end, in one file for each group of Redis.
 //!
 //! A row names its handler, in `frontend::resp::commands`, and describes the command. Flags, categories, key
-//! specifications and tips are those of `redis-server` 7.0; a test in `tests/` compares them with one.
+//! specifications and tips are those of `redis-server` 7.0; a test in `tests/` compares them with one. The
+//! rows of pure commands are in `caskade_commands`.
 
 use caskade_commands::Spec;
 
@@ -44,5 +45,5 @@ pub(crate) fn specs() -> impl Iterator<Item = &'static Spec> {
         transactions::SPECS,
         unserved::SPECS,
     ];
-    GROUPS.iter().copied().flatten()
+    GROUPS.iter().copied().flatten().chain(caskade_commands::all().map(|command| &command.spec))
 }

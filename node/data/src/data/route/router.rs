@@ -96,6 +96,12 @@ impl Router {
         let primary = self.shared.view.load().primaries[usize::from(partition)];
         let elsewhere = primary.filter(|node| *node != self.shared.node);
         let operation = match operation {
+            // Also if this node is the primary: the operation may still be sent to another one.
+            Operation { action: Action::Transaction(transaction), .. }
+                if transaction.has_calls() && !self.shared.state().uses_protocol_2() =>
+            {
+                return Ticket::Ready(Err(needs_protocol_2()));
+            }
             Operation { action: Action::Transaction(transaction), .. } if spans_partitions(&transaction) => {
                 return self.begin_over_partitions(transaction);
             }
@@ -363,6 +369,14 @@ fn locked(waited_ms: u64) -> Failure {
         "a transaction over several slots has locked this key (waited {waited_ms} ms); nothing was done; \
          retry; if that lasts, `caskctl status` shows which nodes are down"
     ))
+}
+
+fn needs_protocol_2() -> Failure {
+    Failure::Refused(
+        "this command needs version 2 of the peer protocol, and the cluster uses version 1; nothing was \
+         done; upgrade all nodes, and remove their setting protocol_max"
+            .into(),
+    )
 }
 
 fn stopped() -> Failure {

@@ -21,7 +21,7 @@ use crate::exchange::{AnswerSender, Ticket};
 use crate::id::{Incarnation, Partition};
 use crate::kv::{
     Action, At, Concluded, Entry, Failure, Operation, Outcome, Share, Transaction, TransactionId, TwoPhase,
-    conclude,
+    conclude_with,
 };
 use crate::mutation::{Mutation, planted};
 use crate::partition::{OUTCOME_BYTES_MAX, READ_BYTES_MAX, Unfinished, check_size, journal_key};
@@ -239,7 +239,8 @@ impl Router {
         };
         // Each key is read once.
         let read = |key: &Bytes| Ok::<_, Failure>(entries.remove(key));
-        let Concluded { effects, outcome, events } = conclude(transaction, &at, read)?;
+        let Concluded { effects, outcome, events } =
+            conclude_with(self.shared.functions(), transaction, &at, read)?;
         let mut shares: BTreeMap<Partition, Share> =
             keys.keys().map(|part| (*part, Share::default())).collect();
         let mut places = Vec::with_capacity(effects.len());

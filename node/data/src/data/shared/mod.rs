@@ -17,8 +17,8 @@ mod probation;
 mod progress;
 mod view;
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
 
 use caskade_engine::options::Budget;
 use caskade_engine::replicated::Store;
@@ -53,6 +53,7 @@ use crate::cluster::events::Severity;
 use crate::cluster::state::{Change, ClusterState};
 use crate::host::Host;
 use crate::id::NodeId;
+use crate::kv::Functions;
 use crate::net::{Peers, Refusals};
 use crate::tracking::Tracking;
 
@@ -125,6 +126,8 @@ pub(crate) struct Shared {
     pub(crate) progress: Progress,
     /// Counters of rejected messages.
     pub(crate) refusals: Arc<Refusals>,
+    /// The lookup of the commands that are pure functions.
+    pub(crate) functions: OnceLock<Functions>,
     proposals: Proposals,
 }
 
@@ -144,6 +147,7 @@ impl Shared {
             probations: Mutex::default(),
             damage: Damage::load(node, &engine, damage, &notices),
             pause: Pause::default(),
+            functions: OnceLock::new(),
             frozen: FrozenList::default(),
             in_flight: InFlight::new(limits.in_flight_bytes_max, limits.waiting_max),
             channels: Arc::default(),
@@ -162,6 +166,11 @@ impl Shared {
             host,
             limits,
         })
+    }
+
+    /// Returns the lookup of the commands that are pure functions; one that finds none if it is not set.
+    pub(crate) fn functions(&self) -> Functions {
+        self.functions.get().copied().unwrap_or(|_| None)
     }
 
     /// Returns the committed state that this node has applied.

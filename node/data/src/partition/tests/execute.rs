@@ -38,6 +38,10 @@ impl Surroundings for Map {
         Ok(self.published.get(key).cloned())
     }
 
+    fn functions(&self) -> crate::kv::Functions {
+        |_| None
+    }
+
     fn kept_lease(&self) -> bool {
         !self.lost_lease.get()
     }

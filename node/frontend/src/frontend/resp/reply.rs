@@ -25,7 +25,7 @@ use crate::exchange::{Ticket, abandoned};
 use crate::frontend::order::of_only_step;
 use crate::frontend::pipeline::{LARGE_BYTES, PendingReply, answer_of, poll_settled, settle};
 use crate::frontend::stats::Tally;
-use crate::kv::{Answer, Entry, Failure, Outcome, digest, parse_integer};
+use crate::kv::{Answer, Entry, Failure, Outcome, Reply, Stop, digest, parse_integer};
 
 /// Longest value that Redis keeps within its object.
 const EMBEDDED_BYTES_MAX: usize = 44;
@@ -57,6 +57,12 @@ impl From<String> for Refusal {
 impl From<crate::script::Void> for Refusal {
     fn from(why: crate::script::Void) -> Self {
         why.0.into()
+    }
+}
+
+impl From<Stop> for Refusal {
+    fn from(stop: Stop) -> Self {
+        stop.to_string().into()
     }
 }
 
@@ -177,6 +183,10 @@ pub(super) enum Shape {
     Sum,
     /// As `Sum`, for decimal numbers.
     DecimalSum,
+    /// The reply of a pure command that only reads.
+    ReadingCall,
+    /// The reply of a pure command that may write.
+    WritingCall,
 }
 
 impl Shape {
@@ -199,6 +209,7 @@ impl Shape {
                 | Self::IdleTime
                 | Self::Versioned
                 | Self::NoList
+                | Self::ReadingCall
         )
     }
 }
@@ -280,6 +291,7 @@ pub(super) fn encode_one(answer: Answer, shape: Shape, to: &mut Encoder<'_>, tal
         }
         (Shape::NewVersion, Outcome::Set { version: Some(version), .. }) => to.integer(version as i64),
         (Shape::NewVersion, Outcome::Set { .. } | Outcome::Unmet | Outcome::Absent) => to.null(),
+        (_, Outcome::Reply(reply)) => encode_reply(&reply, to, tally),
         (shape, Outcome::Sum { value, added }) => encode_sum([value, added], shape, to),
         (Shape::Frequency | Shape::IdleTime, Outcome::Meta(meta)) => {
             encode_use(meta.is_some(), shape, to, tally);
@@ -309,6 +321,33 @@ pub(super) fn encode_one(answer: Answer, shape: Shape, to: &mut Encoder<'_>, tal
 pub(super) fn write_error(text: &[u8], to: &mut Encoder<'_>, tally: &mut Tally) {
     tally.count_error(text);
     to.error(text);
+}
+
+fn encode_reply(reply: &Reply, to: &mut Encoder<'_>, tally: &mut Tally) {
+    match reply {
+        Reply::Status(text) => to.status(text),
+        Reply::Error(text) => write_error(text, to, tally),
+        Reply::Integer(number) => to.integer(*number),
+        Reply::Bulk(text) => to.bulk(text),
+        Reply::Decimal(digits) => to.decimal(digits),
+        Reply::Null => to.null(),
+        Reply::NullArray => to.null_array(),
+        Reply::Array(replies) => {
+            to.array(replies.len());
+            replies.iter().for_each(|reply| encode_reply(reply, to, tally));
+        }
+        Reply::Set(replies) => {
+            to.set(replies.len());
+            replies.iter().for_each(|reply| encode_reply(reply, to, tally));
+        }
+        Reply::Map(pairs) => {
+            to.map(pairs.len());
+            pairs
+                .iter()
+                .flat_map(|(name, value)| [name, value])
+                .for_each(|reply| encode_reply(reply, to, tally));
+        }
+    }
 }
 
 fn encode_sum(numbers: [Bytes; 2], shape: Shape, to: &mut Encoder<'_>) {
@@ -584,6 +623,25 @@ impl What {
                 tally.merge(counted);
             }
             Self::Task(_) | Self::Soon(_) => encode_one(Err(abandoned()), Shape::Stored, to, tally),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reply_of_a_call_is_encoded_in_the_protocol_of_its_client() {
+        let map = Reply::Map(vec![(Reply::Bulk("k".into()), Reply::Decimal("1.5".into()))]);
+        let reply = Reply::Array(vec![map, Reply::Set(vec![Reply::Null]), Reply::NullArray]);
+        for (protocol, expected) in
+            [(Protocol::Resp2, "*3 *2 $1 k $3 1.5 *1 $-1 *-1 "), (Protocol::Resp3, "*3 %1 $1 k ,1.5 ~1 _ _ ")]
+        {
+            let (mut out, mut tally) = Later::default();
+            let answer = Ok(Outcome::Reply(reply.clone()));
+            encode_one(answer, Shape::ReadingCall, &mut Encoder::new(&mut out, protocol), &mut tally);
+            assert_eq!(String::from_utf8_lossy(&out).replace("\r\n", " "), expected);
         }
     }
 }

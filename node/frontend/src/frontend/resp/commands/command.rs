@@ -15,10 +15,19 @@ pub(super) const IN_FLIGHT_MAX: usize = 512;
 /// Function that runs a command.
 pub(in crate::frontend::resp) type Handler = fn(&mut Context<'_>, Args<'_>) -> Handled;
 
+/// The place where a command is evaluated.
+#[derive(Clone, Copy)]
+pub(super) enum Runs {
+    /// In the front end.
+    Handler(Handler),
+    /// Where its keys are, as a pure function.
+    Call,
+}
+
 /// A command or subcommand: its row, which it dereferences to, and its handler.
 pub(in crate::frontend::resp) struct Command {
     spec: Spec,
-    handler: Handler,
+    runs: Runs,
 }
 
 impl Deref for Command {
@@ -36,8 +45,8 @@ impl std::fmt::Debug for Command {
 }
 
 impl Command {
-    pub(super) fn new(spec: Spec, handler: Handler) -> Self {
-        Self { spec, handler }
+    pub(super) fn of(spec: Spec, runs: Runs) -> Self {
+        Self { spec, runs }
     }
 
     /// Returns whether the command has to run alone.
@@ -78,7 +87,16 @@ impl Command {
             Kind::Delete => context.tally.deletes += 1,
             Kind::Other | Kind::Barrier => {}
         }
-        (self.handler)(context, args)
+        self.start(context, args)
+    }
+
+    fn start(&self, context: &mut Context<'_>, args: Args<'_>) -> Handled {
+        match self.runs {
+            Runs::Handler(handler) => handler(context, args),
+            Runs::Call => {
+                Ok(context.call(self.call((0..args.len()).map(|index| args.bytes(index)).collect())))
+            }
+        }
     }
 }
 
@@ -147,5 +165,5 @@ impl CommandTable {
 pub(super) fn run_subcommand(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let sub = context.table.subcommand(args.get(0), args.get(1)).ok_or_else(|| unknown_subcommand(args))?;
     context.client.last_command = sub.name;
-    (sub.handler)(context, args)
+    sub.start(context, args)
 }

@@ -19,7 +19,7 @@ pub(super) use crate::frontend::resp::reply::Later;
 use crate::frontend::resp::reply::{Gather, Refusal, Room, Shape, write_error};
 use crate::frontend::resp::state::ServerState;
 use crate::frontend::stats::Tally;
-use crate::kv::{Action, Answer, Operation, Step, Transaction};
+use crate::kv::{Action, Answer, Call, Newest, Operation, Step, Transaction};
 
 /// State of server and connection for a handler.
 pub(in crate::frontend::resp) struct Context<'a> {
@@ -73,6 +73,19 @@ impl Context<'_> {
         let operation = Operation { key, action: Action::Transaction(Transaction::of(step)) };
         self.note_write(&operation);
         self.server.keyspace.submit(operation)
+    }
+
+    /// Starts a pure command.
+    pub(super) fn call(&self, call: Call) -> Reply {
+        let shape = if call.writes { Shape::WritingCall } else { Shape::ReadingCall };
+        call.keys().filter(|_| call.writes).for_each(|key| self.client.written.note(key));
+        if call.keys().next().is_some() {
+            return Reply::One(self.submit_step(call.into()), shape);
+        }
+        // Without keys it has no primary. Mostly its arguments are wrong, and the function has the error.
+        let mut nothing = Copies::new(0);
+        nothing.begin(&Newest::default(), self.server.keyspace.cluster_ms());
+        Reply::One(Ticket::Ready(nothing.execute(call.into())), shape)
     }
 
     /// Notes, for WAIT, the partition to which this connection writes.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::kv::{
     Answer, At, Concluded, Effect, Entry, Failure, Newest, Outcome, Step, Transaction, check_created,
-    conclude, evaluate,
+    conclude_with, evaluate,
 };
 
 /// Copies of the keys of a script.
@@ -60,7 +60,9 @@ impl Copies {
         let has_expired = |entry: &Entry| entry.expiry_ms != 0 && entry.expiry_ms <= self.at.now_ms;
         let operation = match &step {
             // Even a read of an expired key is a change: it needs a tombstone (R13).
-            Step::One(operation) if !self.get(&operation.key).is_some_and(has_expired) => operation,
+            Step::One(operation) if !step.is_call() && !self.get(&operation.key).is_some_and(has_expired) => {
+                operation
+            }
             _ => return self.execute_as_transaction(step),
         };
         let evaluated = evaluate(&operation.action, self.get(&operation.key), &self.at);
@@ -72,10 +74,12 @@ impl Copies {
         Ok(outcome)
     }
 
-    fn execute_as_transaction(&mut self, step: Step) -> Answer {
+    fn execute_as_transaction(&mut self, mut step: Step) -> Answer {
+        step.fix_time(self.at.now_ms);
         let mut transaction = Transaction::of(step);
         let read = |key: &Bytes| Ok::<_, Failure>(self.get(key).cloned());
-        let Concluded { effects, outcome, .. } = conclude(&transaction, &self.at, read)?;
+        let Concluded { effects, outcome, .. } =
+            conclude_with(caskade_commands::function, &transaction, &self.at, read)?;
         if !effects.is_empty() {
             self.steps.append(&mut transaction.steps);
         }

@@ -1,5 +1,7 @@
 //! Commands on the expiry of keys, and the parsing of times.
 
+use caskade_commands::arguments::{Unit, invalid_expiry};
+
 use super::context::{Context, Handled, Reply};
 use super::errors::integer;
 use crate::frontend::resp::now_ms;
@@ -7,64 +9,12 @@ use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::{Refusal, Shape};
 use crate::kv::{Action, Deadline, ExpireCondition};
 
-/// Unit and origin of an expiry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Unit {
-    /// Seconds from now.
-    Seconds,
-    /// Milliseconds from now.
-    Millis,
-    /// Seconds since 1970.
-    UnixSeconds,
-    /// Milliseconds since 1970.
-    UnixMillis,
-}
-
-impl Unit {
-    /// Returns the unit that an option of SET names.
-    pub(super) fn of_option(text: &[u8]) -> Option<Self> {
-        let options: [(&[u8], Self); 4] = [
-            (b"ex", Self::Seconds),
-            (b"px", Self::Millis),
-            (b"exat", Self::UnixSeconds),
-            (b"pxat", Self::UnixMillis),
-        ];
-        options.into_iter().find(|(name, _)| text.eq_ignore_ascii_case(name)).map(|(_, unit)| unit)
-    }
-
-    /// Returns the deadline that a number means; it may be in the past. `None` if it is out of Redis's range.
-    ///
-    /// A relative time stays relative: only the primary adds it to cluster time. This node's clock is used
-    /// only to detect sums that do not fit 64 bits, as in Redis.
-    fn deadline(self, number: i64) -> Option<Deadline> {
-        let millis = match self {
-            Self::Seconds | Self::UnixSeconds => number.checked_mul(1000)?,
-            Self::Millis | Self::UnixMillis => number,
-        };
-        match self {
-            Self::Seconds | Self::Millis => {
-                millis.checked_add(i64::try_from(now_ms()).ok()?)?;
-                Some(Deadline::In(u64::try_from(millis).unwrap_or(0)))
-            }
-            // A negative time means the same as the first millisecond of 1970: it is in the past.
-            Self::UnixSeconds | Self::UnixMillis => {
-                Some(Deadline::At(u64::try_from(millis).unwrap_or(1).max(1)))
-            }
-        }
-    }
-
-    /// Parses the deadline of a written value.
-    ///
-    /// # Errors
-    /// The number is not positive or out of range.
-    pub(super) fn positive(self, text: &[u8], command: &str) -> Result<Deadline, Refusal> {
-        let number = integer(text)?;
-        self.deadline(number).filter(|_| number > 0).ok_or_else(|| invalid(command))
-    }
-}
-
-fn invalid(command: &str) -> Refusal {
-    format!("ERR invalid expire time in '{command}' command").into()
+/// Parses the deadline of a written value. Only the primary adds a relative time to cluster time.
+///
+/// # Errors
+/// The number is not positive or out of range.
+pub(super) fn positive(unit: Unit, text: &[u8], command: &str) -> Result<Deadline, Refusal> {
+    Ok(unit.positive(text, command, now_ms())?)
 }
 
 pub(super) fn expire(context: &mut Context<'_>, args: Args<'_>) -> Handled {
@@ -86,7 +36,7 @@ pub(super) fn pexpireat(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 fn expire_at(context: &mut Context<'_>, args: Args<'_>, unit: Unit, command: &str) -> Handled {
     let condition = condition(args)?;
     // A deadline in the past removes the key.
-    let deadline = unit.deadline(integer(args.get(2))?).ok_or_else(|| invalid(command))?;
+    let deadline = unit.deadline(integer(args.get(2))?, now_ms()).ok_or_else(|| invalid_expiry(command))?;
     Ok(Reply::One(context.submit(args.bytes(1), Action::Expire(deadline, condition)), Shape::Changed))
 }
 

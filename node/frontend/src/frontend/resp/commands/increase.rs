@@ -3,10 +3,11 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
+use caskade_commands::arguments::Unit;
 
 use super::context::{Context, Handled, Reply};
 use super::errors::syntax_error;
-use super::expiry::Unit;
+use super::expiry::positive;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::{Refusal, Shape};
 use crate::kv::{Action, Amount, ExpiryPolicy, Increase, compare_decimals, parse_integer};
@@ -99,7 +100,7 @@ impl Options {
             }
         };
         let expiry = match self.time {
-            Some((unit, text)) => ExpiryPolicy::Until(unit.positive(&text, "increx")?),
+            Some((unit, text)) => ExpiryPolicy::Until(positive(unit, &text, "increx")?),
             None if self.keeps_expiry => return Err("ERR ENX flag requires an expiration".into()),
             None if self.persist => ExpiryPolicy::Clear,
             None => ExpiryPolicy::Keep,

@@ -81,7 +81,8 @@ pub(super) async fn execute(
     while Instant::now() < end {
         let newest = read(server, &keys).await?;
         let mut copies = Copies::new(server.front_end.limits.value_bytes_max as u64);
-        copies.begin(&newest, server.keyspace.cluster_ms());
+        let now_ms = server.keyspace.cluster_ms();
+        copies.begin(&newest, now_ms);
         if own
             .watched
             .iter()
@@ -89,7 +90,9 @@ pub(super) async fn execute(
         {
             return Ok(None);
         }
-        let (steps, runs) = run_scripts(copies, &own.steps, &scripts).await;
+        let (mut steps, runs) = run_scripts(copies, &own.steps, &scripts).await;
+        // The scripts have seen the effects of the calls at this time.
+        steps.iter_mut().for_each(|step| step.fix_time(now_ms));
         let whole = Transaction { watched: versions(newest).collect(), steps };
         let Some(mut outcomes) = commit(server, whole).await? else { continue };
         // From the end, so that the places of earlier scripts stay valid.

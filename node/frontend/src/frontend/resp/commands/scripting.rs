@@ -367,6 +367,7 @@ fn if_unchanged(read: Newest, mut steps: Vec<Step>) -> Action {
     // One command on one present key, as in the release of a lock, costs less without a transaction.
     if let ([(_, Some(entry))], [Step::One(operation)]) = (&read.entries[..], &mut steps[..])
         && operation.action.writes()
+        && !matches!(operation.action, Action::Call(_))
     {
         return Action::IfVersion(
             entry.version,

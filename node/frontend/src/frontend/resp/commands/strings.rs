@@ -3,11 +3,12 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use caskade_commands::arguments::Unit;
 
 use super::command::IN_FLIGHT_MAX;
 use super::context::{Context, Handled, Reply};
 use super::errors::{integer, syntax_error, wrong_arity};
-use super::expiry::Unit;
+use super::expiry::positive;
 use super::keys;
 use crate::frontend::resp::lcs::{Lcs, What};
 use crate::frontend::resp::parser::Args;
@@ -74,7 +75,7 @@ impl SetOptions {
             index += 1;
         }
         if let Some((unit, text)) = time {
-            options.expiry = Some(ExpiryPolicy::Until(unit.positive(text, "set")?));
+            options.expiry = Some(ExpiryPolicy::Until(positive(unit, text, "set")?));
         }
         Ok(options)
     }
@@ -157,11 +158,11 @@ pub(super) fn setnx(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 }
 
 pub(super) fn setex(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    set_for(context, args, Unit::Seconds.positive(args.get(2), "setex")?)
+    set_for(context, args, positive(Unit::Seconds, args.get(2), "setex")?)
 }
 
 pub(super) fn psetex(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    set_for(context, args, Unit::Millis.positive(args.get(2), "psetex")?)
+    set_for(context, args, positive(Unit::Millis, args.get(2), "psetex")?)
 }
 
 fn set_for(context: &mut Context<'_>, args: Args<'_>, deadline: Deadline) -> Handled {
@@ -214,7 +215,7 @@ pub(super) fn getex(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         }
     }
     let action = match time {
-        Some((unit, text)) => Action::ReadUntil(ExpiryPolicy::Until(unit.positive(text, "getex")?)),
+        Some((unit, text)) => Action::ReadUntil(ExpiryPolicy::Until(positive(unit, text, "getex")?)),
         None if persist => Action::ReadUntil(ExpiryPolicy::Clear),
         None => Action::Read,
     };

@@ -1,10 +1,10 @@
-//! Joins the rows of all groups with their handlers, and sorts them by name.
+//! Joins the rows of all groups with their handlers, adds the pure commands, and sorts them by name.
 
 use std::sync::LazyLock;
 
 use caskade_commands::Spec;
 
-use super::command::{self, Command, CommandTable, Handler};
+use super::command::{self, Command, CommandTable, Handler, Runs};
 use super::{
     acl, all_keys, auth, backup, bits, cask, changes, client, client_list, cluster, config, describe, expiry,
     functions, history, increase, info, keys, latency, memory, migrate, moment, pubsub, range, scripting,
@@ -28,7 +28,8 @@ const GROUPS: &[(&[Spec], &[Handler])] = &[
 /// All commands and subcommands.
 pub(in crate::frontend::resp) static TABLE: LazyLock<CommandTable> = LazyLock::new(|| {
     let rows = GROUPS.iter().flat_map(|(specs, handlers)| specs.iter().zip(*handlers));
-    let mut all: Vec<_> = rows.map(|(spec, handler)| Command::new(*spec, *handler)).collect();
+    let mut all: Vec<_> = rows.map(|(spec, handler)| Command::of(*spec, Runs::Handler(*handler))).collect();
+    all.extend(caskade_commands::all().map(|command| Command::of(command.spec, Runs::Call)));
     all.sort_by_key(|command| command.name);
     let (subcommands, commands) = all.into_iter().partition(|command| command.name.contains('|'));
     CommandTable { commands, subcommands }

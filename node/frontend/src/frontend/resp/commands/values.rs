@@ -2,11 +2,12 @@
 
 use std::borrow::Cow;
 
+use caskade_commands::arguments::Unit;
 use caskade_engine::USER_FLAGS_MAX;
 
 use super::context::{Context, Handled, Reply};
 use super::errors::{integer, syntax_error, unknown_subcommand, wrong_arity};
-use super::expiry::Unit;
+use super::expiry::positive;
 use crate::api::dump;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
@@ -90,7 +91,7 @@ pub(super) fn restore(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         ..0 => return Err("ERR Invalid TTL value, must be >= 0".into()),
         _ => {
             let unit = if absolute { Unit::UnixMillis } else { Unit::Millis };
-            ExpiryPolicy::Until(unit.positive(args.get(2), "restore")?)
+            ExpiryPolicy::Until(positive(unit, args.get(2), "restore")?)
         }
     };
     let dump = args.bytes(3);
@@ -171,7 +172,7 @@ pub(super) fn cas(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let expiry = match (args.len(), Unit::of_option(args.get(4))) {
         (4, _) => ExpiryPolicy::Clear,
         (5, _) if args.get(4).eq_ignore_ascii_case(b"keepttl") => ExpiryPolicy::Keep,
-        (6, Some(unit)) => ExpiryPolicy::Until(unit.positive(args.get(5), "cask.cas")?),
+        (6, Some(unit)) => ExpiryPolicy::Until(positive(unit, args.get(5), "cask.cas")?),
         _ => return Err(syntax_error()),
     };
     let value = args.bytes(3);

@@ -1,0 +1,76 @@
+//! Arguments that many commands have: numbers and times, with Redis's errors.
+
+use caskade_kv::{Deadline, Stop, parse_integer};
+
+/// Returns Redis's error for options that do not fit.
+pub fn syntax_error() -> Stop {
+    "ERR syntax error".into()
+}
+
+/// Parses an integer.
+///
+/// # Errors
+/// The text is no integer of 64 bits.
+pub fn integer(text: &[u8]) -> Result<i64, Stop> {
+    parse_integer(text).ok_or_else(|| "ERR value is not an integer or out of range".into())
+}
+
+/// Returns Redis's error for a time that is out of range.
+pub fn invalid_expiry(command: &str) -> Stop {
+    format!("ERR invalid expire time in '{command}' command").into()
+}
+
+/// Unit and origin of an expiry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unit {
+    /// Seconds from now.
+    Seconds,
+    /// Milliseconds from now.
+    Millis,
+    /// Seconds since 1970.
+    UnixSeconds,
+    /// Milliseconds since 1970.
+    UnixMillis,
+}
+
+impl Unit {
+    /// Returns the unit that an option of SET names.
+    pub fn of_option(text: &[u8]) -> Option<Self> {
+        let options: [(&[u8], Self); 4] = [
+            (b"ex", Self::Seconds),
+            (b"px", Self::Millis),
+            (b"exat", Self::UnixSeconds),
+            (b"pxat", Self::UnixMillis),
+        ];
+        options.into_iter().find(|(name, _)| text.eq_ignore_ascii_case(name)).map(|(_, unit)| unit)
+    }
+
+    /// Returns the deadline that a number means; it may be in the past. `None` if it is out of Redis's range.
+    ///
+    /// A relative time stays relative. `now_ms` only detects sums that do not fit 64 bits, as in Redis.
+    pub fn deadline(self, number: i64, now_ms: u64) -> Option<Deadline> {
+        let millis = match self {
+            Self::Seconds | Self::UnixSeconds => number.checked_mul(1000)?,
+            Self::Millis | Self::UnixMillis => number,
+        };
+        match self {
+            Self::Seconds | Self::Millis => {
+                millis.checked_add(i64::try_from(now_ms).ok()?)?;
+                Some(Deadline::In(u64::try_from(millis).unwrap_or(0)))
+            }
+            // A negative time means the same as the first millisecond of 1970: it is in the past.
+            Self::UnixSeconds | Self::UnixMillis => {
+                Some(Deadline::At(u64::try_from(millis).unwrap_or(1).max(1)))
+            }
+        }
+    }
+
+    /// Parses the deadline of a written value.
+    ///
+    /// # Errors
+    /// The number is not positive or out of range.
+    pub fn positive(self, text: &[u8], command: &str, now_ms: u64) -> Result<Deadline, Stop> {
+        let number = integer(text)?;
+        self.deadline(number, now_ms).filter(|_| number > 0).ok_or_else(|| invalid_expiry(command))
+    }
+}

@@ -1,0 +1,23 @@
+//! The list of the families of pure commands, and the lookup in their rows.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use caskade_kv::Function;
+
+use crate::spec::Command;
+use crate::string;
+
+const FAMILIES: &[&[Command]] = &[string::COMMANDS];
+
+/// Returns all pure commands.
+pub fn all() -> impl Iterator<Item = &'static Command> {
+    FAMILIES.iter().copied().flatten()
+}
+
+/// Returns the function of the command with this lower-case name.
+pub fn function(name: &[u8]) -> Option<Function> {
+    static BY_NAME: LazyLock<BTreeMap<&[u8], Function>> =
+        LazyLock::new(|| all().map(|command| (command.spec.name.as_bytes(), command.function)).collect());
+    BY_NAME.get(name).copied()
+}
