@@ -11,6 +11,7 @@ mod backup_safety;
 mod big_join;
 mod bootstrap;
 mod buckets;
+mod calls;
 mod caskctl;
 mod casktop;
 mod chaos;
