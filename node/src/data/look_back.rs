@@ -191,6 +191,13 @@ impl LookBack {
         *self.configured.lock() = Some(Box::new(limits));
     }
 
+    /// Lets a history begin that waits for cluster time. Call it before the first client writes.
+    pub(crate) fn begin(&self) {
+        drop(self.begun_periods());
+        // The store's own time begins when its status is read.
+        self.shared.engine.history();
+    }
+
     /// Returns the limits of the history.
     pub fn limits(&self) -> HistoryLimits {
         self.shared.engine.history().limits

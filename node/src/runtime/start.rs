@@ -130,7 +130,9 @@ impl Node {
         node.report_last_words(&data_dir);
         let reserve = node.host.spawn_essential(Part::Reserve, node.clone().run_reserve());
         node.tasks.lock().push(reserve);
-        node.wait_for_lease(supervisor).await
+        let node = node.wait_for_lease(supervisor).await?;
+        node.plane.look_back().begin();
+        Ok(node)
     }
 
     /// Waits for the first lease, at most [`STRANDED_AFTER`] if the node is a member. Stops the node if it
