@@ -67,7 +67,7 @@ impl Router {
     }
 
     /// Returns the nodes that serve slots, as far as they are known.
-    pub(crate) fn primaries(&self) -> Vec<Addr> {
+    fn primaries(&self) -> Vec<Addr> {
         let known = self.slots.iter().flat_map(|slots| slots.primaries.iter().flatten());
         let by_name: BTreeMap<String, Addr> = known.map(|addr| (addr.to_string(), addr.clone())).collect();
         by_name.into_values().collect()
@@ -242,6 +242,8 @@ impl Router {
     async fn read_slots(&mut self) {
         let mut asked: Vec<Addr> = vec![self.first.clone()];
         asked.extend(self.nodes.values().map(|client| client.addr().clone()));
+        // The only node with a connection may be the one that is down.
+        asked.extend(self.primaries().into_iter().filter(|addr| !self.nodes.contains_key(&addr.to_string())));
         for addr in asked {
             let Ok(mut client) = self.client(&addr).await else { continue };
             let mut command = redis::cmd("CLUSTER");

@@ -142,13 +142,6 @@ async fn write_patiently(router: &mut Router, records: &[Record], replace: bool)
             if began.elapsed() >= PATIENCE {
                 return written;
             }
-            // The router may have no connection to another node than the one that is down.
-            for addr in router.primaries() {
-                if let Ok(other) = Router::to_primaries(&addr).await {
-                    *router = other;
-                    break;
-                }
-            }
         }
         attempts += 1;
     }
