@@ -97,6 +97,19 @@ pub(crate) async fn compare(
     expiry_off_ms: u64,
     now_ms: u64,
 ) -> anyhow::Result<Compared> {
+    let mut compared = Compared::default();
+    for (record, is_equal) in records.iter().zip(equalities(router, records, expiry_off_ms).await?) {
+        compared.add(record, is_equal, now_ms);
+    }
+    Ok(compared)
+}
+
+/// Returns for each record whether the cluster has the same content; `None`: it does not have the key.
+pub(crate) async fn equalities(
+    router: &mut Router,
+    records: &[Record],
+    expiry_off_ms: u64,
+) -> anyhow::Result<Vec<Option<bool>>> {
     let asked: Vec<(&Record, &str)> =
         records.iter().flat_map(|record| QUESTIONS.map(|name| (record, name))).collect();
     let slots = asked.iter().map(|(record, _)| Some(slot_of(&record.key))).collect();
@@ -106,7 +119,7 @@ pub(crate) async fn compare(
     };
     let answers = router.ask_all(&Batch { slots, command: &command }).await;
     let mut answers = answers.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter();
-    let mut compared = Compared::default();
+    let mut equalities = Vec::with_capacity(records.len());
     for record in records {
         let (dump, expiry) = answers.next().zip(answers.next()).context("no answer")?;
         let dump: Option<Vec<u8>> = redis::from_redis_value(dump)?;
@@ -118,9 +131,9 @@ pub(crate) async fn compare(
                 && (record.expiry_ms == 0) == (expiry_ms == 0)
                 && record.expiry_ms.abs_diff(expiry_ms) <= expiry_off_ms
         });
-        compared.add(record, is_equal, now_ms);
+        equalities.push(is_equal);
     }
-    Ok(compared)
+    Ok(equalities)
 }
 
 #[cfg(test)]

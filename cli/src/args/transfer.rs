@@ -68,7 +68,7 @@ pub(crate) struct ImportArgs {
     #[arg(long, value_name = "TEXT", default_value = "")]
     pub(crate) prefix: OsString,
     /// File that records the written keys until the import ends: after an interruption, the same command
-    /// skips them.
+    /// skips those that are still equal.
     #[arg(long, value_name = "FILE", conflicts_with = "verify")]
     pub(crate) state: Option<PathBuf>,
 }

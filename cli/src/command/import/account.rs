@@ -101,7 +101,7 @@ pub(super) struct Account {
     seen: HashSet<Name>,
     /// Keys that an earlier run has written, and this one has not met yet.
     pub(super) done: HashSet<Name>,
-    /// Number of keys that an earlier run has written.
+    /// Number of keys that an earlier run has written, and that still equal those of the source.
     pub(super) resumed: u64,
     skipped: BTreeMap<String, (Why, Counted)>,
     /// Parts of the source whose keys are unknown, each as a sentence.
@@ -123,17 +123,13 @@ impl Account {
         }
     }
 
-    /// Returns whether a key is selected, and neither this run nor an earlier one has handled it.
+    /// Returns whether a key is selected, and this run has not handled it.
     pub(super) fn wants(&mut self, key: &[u8]) -> bool {
         key.starts_with(&self.prefix) && self.is_new(name_of(key))
     }
 
-    /// Returns whether no run has handled this key. Counts a key of an earlier run as seen.
-    pub(super) fn is_new(&mut self, name: Name) -> bool {
-        if self.done.remove(&name) {
-            self.resumed += 1;
-            self.seen.insert(name);
-        }
+    /// Returns whether this run has not handled a key.
+    pub(super) fn is_new(&self, name: Name) -> bool {
         !self.seen.contains(&name)
     }
 

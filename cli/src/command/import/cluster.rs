@@ -14,7 +14,7 @@ use super::account::{Account, Counted, LONG_VALUE, NAMED_MAX, Why, name_of};
 use super::state::State;
 use crate::args::ImportArgs;
 use crate::client::{Addr, Client, ClientError};
-use crate::compare::{Compared, compare};
+use crate::compare::{Compared, compare, equalities};
 use crate::router::{Batch, Router};
 use crate::write::{write, write_accepted};
 
@@ -112,7 +112,7 @@ impl Import {
 
     /// Writes or compares the records that are selected and new.
     pub(super) async fn add(&mut self, found: Vec<Record>) -> anyhow::Result<()> {
-        let (mut records, mut names) = (Vec::new(), Vec::new());
+        let (mut records, mut earlier, mut names) = (Vec::new(), Vec::new(), Vec::new());
         let now_ms = self.clock.now_ms().unwrap_or(0);
         for record in found {
             let (name, len) = (name_of(&record.key), record.value.as_deref().map_or(0, <[u8]>::len));
@@ -123,10 +123,15 @@ impl Import {
             // A key that has expired is not in the source: a value that the cluster has for it is stale.
             if record.is_present(now_ms) {
                 self.account.see(name);
+                if self.account.done.remove(&name) {
+                    earlier.push(record);
+                    continue;
+                }
                 names.push(name);
             }
             records.push(record);
         }
+        records.extend(self.changed(earlier).await);
         if let Some(compared) = &mut self.compared {
             // A key whose end is that near may be gone on one side already.
             let of_these = compare(&mut self.router, &records, EXPIRY_OFF_MS, now_ms + EXPIRY_OFF_MS).await?;
@@ -142,6 +147,19 @@ impl Import {
             names.retain(|other| *other != name);
         }
         self.state.as_mut().map_or(Ok(()), |state| block_in_place(|| state.note(&names)))
+    }
+
+    /// Returns the records of an earlier run that the cluster does not have as they are, and counts the rest.
+    async fn changed(&mut self, mut earlier: Vec<Record>) -> Vec<Record> {
+        if earlier.is_empty() {
+            return earlier;
+        }
+        // For a user who may not read the keys, all are written again.
+        let found = equalities(&mut self.router, &earlier, EXPIRY_OFF_MS).await.unwrap_or_default();
+        let (before, mut found) = (earlier.len(), found.into_iter());
+        earlier.retain(|_| found.next().flatten() != Some(true));
+        self.account.resumed += (before - earlier.len()) as u64;
+        earlier
     }
 
     /// Adds the records that `next` returns, until that is `None`.

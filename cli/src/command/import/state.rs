@@ -4,7 +4,8 @@
 //! line of JSON: the `Job` | name of a key, 16 bytes ...
 //! ```
 //! A name is appended after the cluster has acknowledged its key, so a lost end only repeats writes. A later
-//! run lists the whole source again, and skips these keys. Rejects every file of another job or program.
+//! run reads the whole source again, and skips those of these keys that are equal in the cluster. Rejects
+//! every file of another job or program.
 
 use std::collections::HashSet;
 use std::fs::{self, File};

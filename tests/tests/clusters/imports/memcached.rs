@@ -94,10 +94,10 @@ fn interrupted_import_continues_with_its_own_state_only() {
 
         // A power failure can tear the last name.
         std::fs::write(&state, &bytes[..bytes.len() - 3])?;
-        node.run("SET surplus 1").await?;
+        node.run("SET surplus 1; SET k0 stale; DEL k1").await?;
         let report = node.import(0, &[&url, "--replace", "--delete", "--state", &state]).await?;
-        ensure!(report["resumed"] == 99 && report["written"] == 151 && report["deleted"] == 1, "{report}");
-        ensure!(mock.values.load(SeqCst) == KEYS + 1 && node.ask::<usize>("DBSIZE").await? == KEYS);
+        ensure!(report["resumed"] == 97 && report["written"] == 153 && report["deleted"] == 1, "{report}");
+        ensure!(node.ask::<String>("GET k0").await? == "v" && node.ask::<usize>("DBSIZE").await? == KEYS);
         ensure!(!std::fs::exists(&state)?);
         Ok(())
     });
