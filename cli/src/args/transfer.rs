@@ -50,7 +50,8 @@ pub(crate) struct ImportArgs {
     /// Overwrite keys that exist. Without this, they stay as they are.
     #[arg(long)]
     pub(crate) replace: bool,
-    /// Delete the keys of the cluster that the source does not have, if the whole source was read.
+    /// Delete the keys of the cluster that the source does not have, if the whole source was read. Not for
+    /// JSON lines, which have no mark at their end.
     #[arg(long, requires = "replace", conflicts_with = "verify")]
     pub(crate) delete: bool,
     /// Write nothing: compare the keys of the source and of the cluster, both ways. Exit code 1: some differ.

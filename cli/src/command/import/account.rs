@@ -108,6 +108,8 @@ pub(super) struct Account {
     gaps: Vec<String>,
     /// Whether the source is the file of one server of a cluster.
     pub(super) is_shard: bool,
+    /// Whether the source is JSON lines, which look whole if they are cut between two lines.
+    pub(super) is_lines: bool,
     /// Facts for the report that are no failure.
     pub(super) notes: Vec<String>,
 }

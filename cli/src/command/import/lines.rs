@@ -31,6 +31,7 @@ pub(super) fn load(
         [0xfe, 0xff, ..] | [0, 1..=0xff, ..] => Some(u16::from_be_bytes),
         _ => None,
     };
+    account.is_lines = true;
     let mut repeated = Counted::default();
     for number in 1_u64.. {
         let wrong = || format!("line {number} is not a record of `caskctl export`");

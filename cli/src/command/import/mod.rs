@@ -98,6 +98,12 @@ async fn read(import: &mut Import, addr: &Addr, args: &ImportArgs) -> anyhow::Re
         None => {
             let loaded = block_in_place(|| file::load(&args.source, &import.clock, &mut import.account));
             let (stage, identity) = loaded.map_err(|error| import.ended(&error))?;
+            ensure!(
+                !(args.delete && import.account.is_lines),
+                "--delete needs a source that is known to be whole, and JSON lines have no mark at their \
+                 end; nothing was written; import a file of `caskctl export --format rdb`, or leave \
+                 --delete out: --verify names the keys that only the cluster has"
+            );
             resume(import, addr, args, identity).await?;
             import.add_all(stage.into_reader()?).await
         }
@@ -145,6 +151,7 @@ fn report(import: &Import, (surplus, treatment): (&Counted, Surplus), out: &mut 
         let number = format!("{}{}", if is_sample { "at least " } else { "" }, count(surplus.count));
         text.push_str(&match treatment {
             Surplus::Delete => format!("\n{number} keys that the source does not have were deleted"),
+            _ if account.is_lines => format!("\n{number} keys are only in the cluster"),
             _ => format!("\n{number} keys are only in the cluster; --replace --delete deletes them"),
         });
         text.push_str(&surplus.text());

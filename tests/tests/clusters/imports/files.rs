@@ -144,7 +144,12 @@ fn file_is_compared_both_ways_and_an_expired_key_is_not_in_it() {
         node.run("MSET a 1 expired old b 3").await?;
         ensure!(node.import(1, &[&file, "--verify"]).await?["only_in_cluster"] == 2);
         node.import(0, &[&file, "--verify", "--prefix", "a"]).await?;
-        node.import(0, &[&file, "--replace", "--delete"]).await?;
+        // Lines may be the first part of a file.
+        node.refuses(&["import", &file, "--replace", "--delete"], "--format rdb").await?;
+        node.has("a=1 b=3 expired=old").await?;
+        let set = |words: &[&str]| redis::cmd("SET").arg(words).get_packed_command();
+        let commands = [set(&["a", "1"]), set(&["expired", "2", "PXAT", "5"])].concat();
+        node.import(0, &[&folder.file("commands", commands)?, "--replace", "--delete"]).await?;
         node.has("a=1").await
     });
 }
