@@ -86,14 +86,17 @@ fn standard_output_that_ends_early_neither_imports_nor_counts_as_done() {
             ensure!(deaf.wait()?.code() == Some(2), "a closed pipe counts as done");
         }
 
-        let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
-        let mut command = std::process::Command::new(binary("caskctl")?);
-        command.args(["--addr", &silent.local_addr()?.to_string(), "export"]);
-        let mut export = Program::start(command, folder.path("export").as_ref())?;
-        let _connection = silent.accept().await?;
-        export.signal(Signal::INT)?;
-        export.wait(LIMIT).await?;
-        node.refuses(&["import", &folder.file("part", export.stdout())?], "cut").await.map(drop)
+        for (name, signal) in [("interrupted", Signal::INT), ("hung-up", Signal::HUP)] {
+            let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+            let mut command = std::process::Command::new(binary("caskctl")?);
+            command.args(["--addr", &silent.local_addr()?.to_string(), "export"]);
+            let mut export = Program::start(command, folder.path(name).as_ref())?;
+            let _connection = silent.accept().await?;
+            export.signal(signal)?;
+            export.wait(LIMIT).await?;
+            node.refuses(&["import", &folder.file("part", export.stdout())?], "cut").await?;
+        }
+        Ok(())
     });
 }
 
