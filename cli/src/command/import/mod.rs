@@ -21,6 +21,7 @@ mod stage;
 mod state;
 
 use std::io::{self, Write as _};
+use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
 use caskade_api::Status;
@@ -90,12 +91,14 @@ async fn read(import: &mut Import, addr: &Addr, args: &ImportArgs) -> anyhow::Re
             resume(import, addr, args, format!("redis://{source}")).await?;
             server::read(import, &source).await
         }
-        Some((scheme, _)) => bail!(
+        // A colon may begin a password.
+        Some((scheme, _)) if !scheme.contains(':') => bail!(
             "{}:// is no known kind of source; nothing was written; name a file, redis://HOST:PORT, \
              rediss://HOST:PORT or memcached://HOST:PORT",
             shown(scheme.as_bytes())
         ),
-        None => {
+        _ => {
+            refuse_address(&args.source)?;
             let loaded = block_in_place(|| file::load(&args.source, &import.clock, &mut import.account));
             let (stage, identity) = loaded.map_err(|error| import.ended(&error))?;
             ensure!(
@@ -108,6 +111,18 @@ async fn read(import: &mut Import, addr: &Addr, args: &ImportArgs) -> anyhow::Re
             import.add_all(stage.into_reader()?).await
         }
     }
+}
+
+/// Fails for a source that is no file and resembles the address of a server. Repeats no password.
+fn refuse_address(source: &str) -> anyhow::Result<()> {
+    let Some((_, port)) = source.split_once(':').filter(|_| !Path::new(source).exists()) else {
+        return Ok(());
+    };
+    let address = if port.parse::<u16>().is_ok() { source } else { "HOST:PORT" };
+    bail!(
+        "the source is neither a URL nor a file that exists; nothing was written; a server is named as \
+         redis://{address} or memcached://{address}"
+    )
 }
 
 /// Opens the file of `--state`, if there is that flag.

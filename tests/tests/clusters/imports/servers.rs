@@ -141,6 +141,9 @@ fn errors_of_the_source_give_advice_about_the_source() {
             (url.replace("://", "://:hidden@"), "USER:PASSWORD@ before the host"),
             (url.replace("://", "://:hidden/x@"), "%2F"),
             (format!("ftp://u:hidden@{closed}"), "no known kind of source"),
+            (format!("rediss:/u:hidden@{closed}"), "redis://HOST:PORT"),
+            (format!("u:hidden@redis://{closed}"), "redis://HOST:PORT"),
+            (closed.clone(), "redis://127.0.0.1:"),
         ] {
             let error = node.refuses(&["import", &source], advice).await?;
             let wrong = ["caskd", "--addr", "--askpass", "hidden"];
