@@ -94,6 +94,10 @@ pub(super) struct Account {
     /// Number of the database that is imported.
     pub(super) database: u64,
     pub(super) prefix: Vec<u8>,
+    /// Whether a key of the imported database has the prefix.
+    has_match: bool,
+    /// Whether the imported database is known to have keys.
+    pub(super) has_keys: bool,
     /// Whether the user has chosen the database, and so accepts that the others are left out.
     pub(super) has_chosen: bool,
     skips_types: bool,
@@ -125,9 +129,22 @@ impl Account {
         }
     }
 
+    /// Returns whether a key of the imported database has the prefix.
+    pub(super) fn selects(&mut self, key: &[u8]) -> bool {
+        let is_selected = key.starts_with(&self.prefix);
+        self.has_keys = true;
+        self.has_match |= is_selected;
+        is_selected
+    }
+
+    /// Returns whether the source has keys, and none with the prefix.
+    pub(super) fn prefix_misses(&self) -> bool {
+        self.has_keys && !self.has_match
+    }
+
     /// Returns whether a key is selected, and this run has not handled it.
     pub(super) fn wants(&mut self, key: &[u8]) -> bool {
-        key.starts_with(&self.prefix) && self.is_new(name_of(key))
+        self.selects(key) && self.is_new(name_of(key))
     }
 
     /// Returns whether this run has not handled a key.
@@ -146,7 +163,9 @@ impl Account {
 
     /// Counts a key that is left out, unless it is not selected.
     pub(super) fn skip(&mut self, why: Why, kind: &str, key: &[u8]) {
-        if !key.starts_with(&self.prefix) {
+        let is_selected =
+            if why == Why::FileDatabase { key.starts_with(&self.prefix) } else { self.selects(key) };
+        if !is_selected {
             return;
         }
         // The source has this string, so the cluster's key of that name is not superfluous.

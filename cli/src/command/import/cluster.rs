@@ -116,7 +116,7 @@ impl Import {
         let now_ms = self.clock.now_ms().unwrap_or(0);
         for record in found {
             let (name, len) = (name_of(&record.key), record.value.as_deref().map_or(0, <[u8]>::len));
-            let is_selected = record.key.starts_with(&self.account.prefix);
+            let is_selected = self.account.selects(&record.key);
             if !(is_selected && self.account.is_new(name) && self.fits(&record.key, len)) {
                 continue;
             }

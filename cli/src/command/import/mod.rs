@@ -68,11 +68,16 @@ pub(crate) async fn run(args: &ImportArgs, target: &TargetArgs, out: &mut Output
     if let Some(reason) = forbidden {
         let _ = writeln!(io::stderr(), "caskctl: no key was deleted, because {reason}");
     }
+    let misses = import.account.prefix_misses();
+    if misses {
+        let prefix = shown(&import.account.prefix);
+        let _ = writeln!(io::stderr(), "caskctl: no key of the source begins with {prefix}; check --prefix");
+    }
     if import.account.lacks_skippable() {
         return Ok(Exit::Failed);
     }
     let is_equal = import.compared.is_none_or(|compared| compared.is_equal() && surplus.count == 0);
-    Ok(Exit::yes(is_equal && remedies.is_empty() && forbidden.is_none()))
+    Ok(Exit::yes(is_equal && remedies.is_empty() && forbidden.is_none() && !misses))
 }
 
 /// Passes every key of the source to the import.

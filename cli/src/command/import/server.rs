@@ -89,6 +89,10 @@ async fn read_server(import: &mut Import, addr: &Addr) -> Result<(), Failure> {
             copy(import, &mut client, strings).await?;
         }
         if next == "0" {
+            // SCAN has returned no key without the prefix. A user without DBSIZE is likely to have some.
+            if !(import.account.prefix.is_empty() || import.account.has_keys) {
+                import.account.has_keys = client.ask::<u64>(&cmd("DBSIZE")).await.unwrap_or(1) > 0;
+            }
             return Ok(count_the_rest(&mut import.account, &mut client).await?);
         }
         cursor = next;

@@ -144,6 +144,9 @@ fn file_is_compared_both_ways_and_an_expired_key_is_not_in_it() {
         node.run("MSET a 1 expired old b 3").await?;
         ensure!(node.import(1, &[&file, "--verify"]).await?["only_in_cluster"] == 2);
         node.import(0, &[&file, "--verify", "--prefix", "a"]).await?;
+        node.import(1, &[&file, "--verify", "--prefix", "typo"]).await?;
+        let error = node.caskctl(1, &["import", &file, "--prefix", "typo"]).await?.stderr;
+        ensure!(error.contains("begins with typo"), "{error}");
         // Lines may be the first part of a file.
         node.refuses(&["import", &file, "--replace", "--delete"], "--format rdb").await?;
         node.has("a=1 b=3 expired=old").await?;

@@ -100,7 +100,9 @@ fn empty_server_and_empty_pages_end_no_import() {
         let Redis { server, url, .. } = &mut Redis::start("--enable-debug-command yes").await?;
         ensure!(node.import(0, &[url]).await?["written"] == 0);
         node.import(0, &[url, "--verify"]).await?;
+        node.import(0, &[url, "--prefix", "typo"]).await?;
         server.run("DEBUG POPULATE 5000 other; SET wanted 1").await?;
+        node.import(1, &[url, "--prefix", "typo"]).await?;
         node.import(0, &[url, "--prefix", "wanted"]).await?;
         node.has("wanted=1").await
     });
