@@ -70,6 +70,8 @@ pub(super) struct Import {
     pub(super) written: u64,
     /// Number of keys that existed and stayed, or had expired.
     pub(super) left_out: u64,
+    /// Those of them that had expired.
+    pub(super) expired: Counted,
 }
 
 impl Import {
@@ -89,6 +91,7 @@ impl Import {
             compared: args.verify.then(Compared::default),
             written: 0,
             left_out: 0,
+            expired: Counted::default(),
         })
     }
 
@@ -128,6 +131,8 @@ impl Import {
                     continue;
                 }
                 names.push(name);
+            } else {
+                self.expired.add(&record.key);
             }
             records.push(record);
         }

@@ -148,18 +148,24 @@ async fn resume(import: &mut Import, addr: &Addr, args: &ImportArgs, source: Str
 }
 
 fn report(import: &Import, (surplus, treatment): (&Counted, Surplus), out: &mut Output) -> io::Result<()> {
-    let Import { written, left_out, account, compared, .. } = import;
+    let Import { written, left_out, expired, account, compared, .. } = import;
     let mut json = json!({ "written": written, "left_out": left_out });
     let mut text = if let Some(compared) = compared {
         compared.add_to(&mut json);
         compared.text()
     } else {
+        json["expired"] = expired.count.into();
+        json["expired_examples"] = expired.json();
         format!(
             "{} keys imported; {} exist or have expired, and were left out",
             count(*written),
             count(*left_out)
         )
     };
+    if compared.is_none() && expired.count > 0 {
+        let unit = if account.is_lines { "; expires_ms is in milliseconds since 1970" } else { "" };
+        text.push_str(&format!("\n{} of them have expired{unit}{}", count(expired.count), expired.text()));
+    }
     if account.resumed > 0 {
         text.push_str(&format!("\n{} keys were written by an earlier run", count(account.resumed)));
     }

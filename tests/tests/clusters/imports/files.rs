@@ -147,6 +147,8 @@ fn file_is_compared_both_ways_and_an_expired_key_is_not_in_it() {
         node.import(1, &[&file, "--verify", "--prefix", "typo"]).await?;
         let error = node.caskctl(1, &["import", &file, "--prefix", "typo"]).await?.stderr;
         ensure!(error.contains("begins with typo"), "{error}");
+        let report = node.import(0, &[&file]).await?;
+        ensure!(report["left_out"] == 2 && report["expired_examples"] == json!(["expired"]), "{report}");
         // Lines may be the first part of a file.
         node.refuses(&["import", &file, "--replace", "--delete"], "--format rdb").await?;
         node.has("a=1 b=3 expired=old").await?;
