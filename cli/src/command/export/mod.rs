@@ -27,7 +27,7 @@ pub(crate) use self::encoder::line;
 use self::encoder::{Encoder, torso};
 use self::sink::Sink;
 use self::workplace::{Job, Workplace};
-use crate::args::ExportArgs;
+use crate::args::{ExportArgs, Form};
 use crate::client::{Addr, Client};
 use crate::command::store::store_in;
 use crate::exit::Exit;
@@ -99,6 +99,11 @@ pub(crate) async fn run(args: &ExportArgs, target: &TargetArgs) -> anyhow::Resul
     say(&format!("{} keys exported", count(encoder.keys)));
     if let Some(changes) = encoder.changes() {
         say(&format!("caskctl: {changes}"));
+    }
+    let extension = args.output.as_ref().and_then(|output| output.extension()?.to_str());
+    let named = extension.unwrap_or_default().to_ascii_lowercase();
+    if args.format == Form::Jsonl && ["csv", "resp", "rdb"].contains(&named.as_str()) {
+        say(&format!("caskctl: the file has JSON lines, despite its name; you may want --format {named}"));
     }
     if let Some(workplace) = progress.workplace {
         let path = workplace.path.clone();

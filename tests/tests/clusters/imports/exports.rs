@@ -63,6 +63,8 @@ fn export_is_private_and_touches_no_other_file() {
         let foreign = folder.file("other.partial/records/invoice", "x")?;
         node.refuses(&["export", "--output", &folder.path("other")], "no export").await?;
         ensure!(fs::exists(foreign)?);
+        let note = node.caskctl(0, &["export", "--output", &folder.path("keys.csv")]).await?.stderr;
+        ensure!(note.contains("--format csv"), "{note}");
         Ok(())
     });
 }
