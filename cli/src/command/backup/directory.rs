@@ -57,11 +57,13 @@ async fn create(addr: &Addr, path: &Path, args: &CreateArgs, out: &mut Output) -
     let survey = folder.survey()?;
     folder.check_cluster(&survey, &begun.status.cluster_id)?;
     let mut newest = block_in_place(|| Newest::open(&folder, &begun.status, &survey.complete))?;
+    let damaged_ms = survey.damaged.iter().filter_map(|it| folder.owner(it.0)).map(|it| it.order_ms).max();
     let mut is_first_attempt = true;
     let (number, description, copied) = loop {
         let updated = newest.update(addr, &begun.status, args.rate.bytes_per_s).await?;
-        let description =
+        let mut description =
             begun.describe(addr, Contents::of(&newest.store), &updated, &survey.complete).await?;
+        description.follows_ms = description.follows_ms.max(damaged_ms);
         match block_in_place(|| add(&folder, &survey, &newest, &description))? {
             Ok(number) => break (number, description, updated.copied),
             Err(damage) if is_first_attempt => {

@@ -3,8 +3,11 @@
 //! ```text
 //! records/   a store with the newest records; the next backup continues it
 //! 7/         backup 7: a snapshot of that store, which shares its files, compressed, by hard links
-//! 7.json     its description, written last: without it, backup 7 is not complete
+//! 7.json     its description
 //! ```
+//!
+//! A rename of the description out of `7/` completes the backup, and one into it begins its removal. So an
+//! interrupted command leaves a state that differs from a complete backup whose description is lost.
 //!
 //! A name alone proves nothing: see [`super::owner`]. One command at a time changes the directory, and none
 //! removes a backup that another one reads. Both are locks on folders, so a reader creates no file.
@@ -21,7 +24,7 @@ use caskade_engine::listed::snapshot_files;
 
 use super::contents;
 use super::description::{Description, is_sealed, sort_by_time};
-use super::owner::{Owner, is_real_folder, is_taken, read_document, write_document};
+use super::owner::{Owner, PENDING_NAME, is_real_folder, is_taken, read_document, write_document};
 use super::sums::Sums;
 use super::warning::warn;
 use crate::compressed::file_system;
@@ -38,9 +41,9 @@ pub(super) struct Folder {
 pub(super) struct Survey {
     /// Those with a whole description, the newest last.
     pub(super) complete: Vec<(u32, Description)>,
-    /// Those with a damaged description, and the damage.
+    /// Those with a damaged or lost description, and the damage.
     pub(super) damaged: Vec<(u32, String)>,
-    /// Those with our marker and without a description.
+    /// Those with our marker that an interrupted command has left.
     pub(super) incomplete: Vec<(u32, Owner)>,
 }
 
@@ -135,11 +138,16 @@ impl Folder {
         Ok(survey)
     }
 
-    /// Returns the description of a backup; `None` if there is no such file, or a foreign one.
+    /// Returns the description of a backup; `None` if it is incomplete, or the file is foreign.
     fn describe(&self, number: u32) -> Result<Option<Description>, DamagedDescription> {
         let path = self.description(number);
         let (error, is_ours) = match read_document(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                if !self.has_lost_description(number) {
+                    return Ok(None);
+                }
+                (anyhow::anyhow!("it is missing"), true)
+            }
             Err(error) => (error.into(), path.is_file() && self.snapshot(number).is_dir()),
             Ok(text) => match Description::decode(&text) {
                 Ok(description) => return Ok(Some(description)),
@@ -152,6 +160,17 @@ impl Folder {
         } else {
             Ok(None)
         }
+    }
+
+    /// Returns whether a backup was completed, and has no description although nothing began to remove it.
+    fn has_lost_description(&self, number: u32) -> bool {
+        let path = self.snapshot(number);
+        // In this order, a command that completes or removes the backup meanwhile cannot make it true.
+        self.owner(number).is_some_and(|owner| {
+            !is_taken(&path.join(PENDING_NAME))
+                && owner.files.keys().any(|name| is_taken(&path.join(name)))
+                && !is_taken(&self.description(number))
+        })
     }
 
     /// Returns whether a text may be the damaged description of a backup of release 8164da6, which has no
@@ -251,8 +270,10 @@ impl Folder {
                 return Ok(found(*number, true));
             }
         }
-        match survey.incomplete.iter().find(|(_, owner)| owner.identity == identity) {
-            Some((number, _)) => Ok(found(*number, false)),
+        let lost = survey.damaged.iter().map(|it| it.0).filter(|number| self.has_lost_description(*number));
+        let mut undescribed = survey.incomplete.iter().map(|it| it.0).chain(lost);
+        match undescribed.find(|number| self.owner(*number).is_some_and(|owner| owner.identity == identity)) {
+            Some(number) => Ok(found(number, false)),
             None if self.is_free(wished) => self.begin_as(wished, description),
             None => self.begin(&survey, description),
         }
@@ -298,6 +319,8 @@ impl Folder {
     ) -> anyhow::Result<()> {
         let Receiving { number, path, .. } = received;
         let files = Sums::default().of(path, &files_of(path)?)?;
+        let pending = path.join(PENDING_NAME);
+        write_document(path, &pending, &description.encode()?)?;
         Owner { files, ..Owner::of(*number, description) }.write(path)?;
         let described = self.description(*number);
         ensure!(
@@ -305,7 +328,8 @@ impl Folder {
             "another program has created {}; repeat the command",
             described.display()
         );
-        write_document(path, &described, &description.encode()?)
+        let renamed = fs::rename(&pending, &described).and_then(|()| File::open(&self.path)?.sync_all());
+        renamed.with_context(|| format!("cannot write {}", described.display()))
     }
 
     /// Returns the path of a backup's snapshot.

@@ -52,7 +52,14 @@ pub(super) fn print(
 
 /// Prints the numbers of the backups that a purge has removed.
 pub(super) fn print_removed(removed: &[u32], out: &mut Output) -> anyhow::Result<Exit> {
-    out.either(&format!("{} backups removed", removed.len()), &json!({ "removed": removed }))?;
+    out.either(&removed_text(removed), &json!({ "removed": removed }))?;
     out.flush()?;
     Ok(Exit::Done)
+}
+
+/// Returns the count and the numbers of removed backups, in words.
+pub(super) fn removed_text(removed: &[u32]) -> String {
+    let numbers: Vec<String> = removed.iter().map(u32::to_string).collect();
+    let named = if numbers.is_empty() { String::new() } else { format!(" ({})", numbers.join(", ")) };
+    format!("{} backups removed{named}", removed.len())
 }

@@ -17,6 +17,9 @@ use crate::compressed::OWNER_NAME;
 
 /// Name of a small file while it is written.
 const TEMPORARY_NAME: &str = "backup-owner.tmp";
+/// Name of a description inside the folder of its backup: before the backup is complete, and during its
+/// removal.
+pub(super) const PENDING_NAME: &str = "backup-description.tmp";
 /// Longest description or marker, in bytes.
 const DOCUMENT_BYTES_MAX: u64 = 64 << 20;
 
@@ -122,7 +125,7 @@ pub(super) fn remove_files(folder: &Path, names: impl IntoIterator<Item: AsRef<P
 
 /// Removes the marker of a folder, and the folder if that is empty then. Returns whether it is gone.
 pub(super) fn give_up(folder: &Path) -> io::Result<bool> {
-    remove_files(folder, [TEMPORARY_NAME, OWNER_NAME])?;
+    remove_files(folder, [TEMPORARY_NAME, PENDING_NAME, OWNER_NAME])?;
     match fs::remove_dir(folder) {
         Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => Ok(false),
         removed => removed.map(|()| true),

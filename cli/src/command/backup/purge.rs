@@ -13,7 +13,7 @@ use caskade_engine::listed::{MARKER, files_by_name, snapshot_files};
 use super::contents::difference;
 use super::description::Description;
 use super::folder::{Folder, check, files_of};
-use super::owner::{Owner, give_up, is_real_folder, is_taken, remove_files};
+use super::owner::{Owner, PENDING_NAME, give_up, is_real_folder, is_taken, remove_files};
 use super::sums::Sums;
 use super::warning::warn;
 use crate::compressed::file_system;
@@ -45,7 +45,7 @@ pub(super) fn purge(folder: &Folder, keep: usize) -> anyhow::Result<Vec<u32>> {
             removed.push(*number);
         }
     }
-    // Without any complete backup, a folder that has lost its description is all that is left of a cluster.
+    // Without any complete backup, an incomplete one is all that is left of a cluster.
     for (number, _) in survey.incomplete.iter().filter(|(_, owner)| clusters.contains(&owner.cluster_id)) {
         if remove(folder, *number, None)? {
             removed.push(*number);
@@ -126,8 +126,9 @@ pub(super) fn remove(
                 // The marker lets the next purge continue an interrupted one. A full disk must not stop this.
                 let _ = Owner::of(number, description).write(&path);
             }
-            // Without its description, the rest is no backup.
-            fs::remove_file(folder.description(number))?;
+            // The rest is an incomplete backup then. The rename fails if the folder is gone.
+            let described = folder.description(number);
+            fs::rename(&described, path.join(PENDING_NAME)).or_else(|_| fs::remove_file(&described))?;
             File::open(&folder.path)?.sync_all()?;
         }
         if is_taken(&path) && !remove_snapshot(&path)? {

@@ -202,7 +202,7 @@ fn print_transferred(done: &str, transferred: &Transferred, out: &mut Output) ->
 fn print_purged(purged: Purged, out: &mut Output) -> anyhow::Result<Exit> {
     let Purged { backups, files, bytes, waiting, notes, failure } = purged;
     let size = units::bytes(bytes as f64);
-    let mut text = format!("{} backups removed, and {files} files, {size}", backups.len());
+    let mut text = format!("{}, and {files} files, {size}", listing::removed_text(&backups));
     notes.iter().for_each(|note| text.push_str(&format!("\n{note}")));
     let json = json!({
         "removed": backups,

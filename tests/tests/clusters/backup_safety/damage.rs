@@ -36,7 +36,7 @@ fn newest_file(desk: &Desk) -> Result<PathBuf> {
 type Change = fn(&Desk) -> Result<()>;
 
 /// The changes: name, whether the backup is still whole, and the fewest keys that a rescue restores.
-const CHANGES: [(&str, Change, bool, usize); 11] = [
+const CHANGES: [(&str, Change, bool, usize); 12] = [
     ("foreign data file", |desk| desk.write("c/2/0000000099.data", "foreign"), true, 0),
     ("damaged hint", |desk| Ok(fs::write(newest_file(desk)?.with_extension("hint"), "x")?), true, 0),
     ("newest file gone", |desk| Ok(fs::remove_file(newest_file(desk)?)?), false, KEYS - CHANGED - DELETED),
@@ -53,6 +53,7 @@ const CHANGES: [(&str, Change, bool, usize); 11] = [
     ("flipped bit", |desk| flip_a_bit(&newest_file(desk)?), false, KEYS - CHANGED - DELETED),
     ("marker gone", |desk| Ok(fs::remove_file(desk.path("c/2/snapshot"))?), false, KEYS - DELETED),
     ("damaged eras", |desk| flip_a_bit(&desk.path("c/2/eras")), false, KEYS - DELETED),
+    ("description gone", |desk| Ok(fs::remove_file(desk.path("c/2.json"))?), false, KEYS - DELETED),
     ("empty description", |desk| desk.write("c/2.json", ""), false, KEYS - DELETED),
     (
         "changed digest",
@@ -149,6 +150,23 @@ fn damaged_description_stops_only_its_own_backup_and_is_never_passed_over() {
         ensure!(desk.backup("purge b --keep 1", 0).await?["removed"] == json!([]));
         ensure!(desk.backup("create b --keep 1", 0).await?["removed"] == json!([2]));
         ensure!(desk.backup("restore b", 0).await?["number"] == 4);
+        Ok(())
+    });
+}
+
+#[test]
+fn backup_whose_description_is_lost_is_listed_and_outlives_a_purge() {
+    with_cluster(Builder::new(1), LIMIT, async |cluster| {
+        let (desk, mut client) = (Desk::at(cluster)?, cluster.node(0)?.client().await?);
+        two_backups(&desk, &mut client).await?;
+        fs::remove_file(desk.path("b/2.json"))?;
+        let listed = desk.backup("list b", 0).await?;
+        ensure!(listed[1]["number"] == 2 && listed[1]["damaged"].is_string(), "{listed}");
+        desk.refused("backup restore b", "2.json: it is missing").await?;
+        ensure!(desk.backup("purge b --keep 14", 0).await?["removed"] == json!([]));
+        ensure!(desk.backup("create b --keep 1", 0).await?["removed"] == json!([1]));
+        ensure!(desk.backup("restore b", 0).await?["number"] == 3);
+        ensure!(desk.backup("restore b 2 --damaged", 1).await?["equal"] == KEYS - DELETED);
         Ok(())
     });
 }

@@ -44,7 +44,7 @@ fn foreign_files_stay_whatever_their_names_and_an_incomplete_backup_is_removed()
         let before = trees(&foreign)?;
         ensure!(desk.backup("create b", 0).await?["number"] == 3);
         // The state after a kill before the last step.
-        fs::remove_file(desk.path("b/3.json"))?;
+        fs::rename(desk.path("b/3.json"), desk.path("b/3/backup-description.tmp"))?;
         let last = desk.backup("create b --keep 1", 0).await?;
         ensure!(
             last["number"] == 6 && last["removed"] == json!([1, 3]) && last["copied_records"] == 0,
