@@ -37,7 +37,7 @@ use tokio::task::block_in_place;
 use self::catalog::{Catalog, Chosen};
 use self::manifest::{Manifest, Origin, name_of};
 use self::objects::Objects;
-use self::purge::{Purged, purge};
+use self::purge::{NewIsDamaged, Purged, purge};
 use self::sink::Sink;
 use self::transfer::Transferred;
 use self::verify::Verified;
@@ -138,7 +138,11 @@ async fn create(
     let (number, description, copied) =
         made.context("no backup was made; former ones are unchanged; repeat the command to continue")?;
     let purged = args.keep.map(|keep| block_in_place(|| purge(bucket, keep as usize, Some(number))));
-    let purged = purged.transpose().unwrap_or_else(|error| Some(Purged::failed(error))).unwrap_or_default();
+    let purged = match purged.transpose() {
+        Ok(purged) => purged.unwrap_or_default(),
+        Err(error) if error.is::<NewIsDamaged>() => return Err(error),
+        Err(error) => Purged::failed(error),
+    };
     let exit = create::finish(addr, number, &description, copied, &purged.backups, out).await?;
     purged.notes.iter().for_each(|note| warn(note));
     let failed = format!("backup {number} is complete, but older ones are not removed");

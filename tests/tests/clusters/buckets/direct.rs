@@ -129,6 +129,23 @@ fn interrupted_backup_continues_and_dead_segments_are_dropped() {
 }
 
 #[test]
+fn backup_fails_if_the_store_acknowledges_an_object_and_loses_it() {
+    with_node(async |scene, client| {
+        write(client, 0..10, "old").await?;
+        scene.run(0, "create here").await?;
+        let create = "create URL --keep 1";
+        for (words, part) in [(create, "/segments/"), (create, ".json"), ("upload here URL", "/files/")] {
+            scene.fail("PUT", part, vec![Fault::Answer(200, String::new())]);
+            scene.refused(words, "has lost").await?;
+            ensure!(scene.numbers("URL").await?.is_empty(), "{words}: {part}");
+        }
+        scene.run(0, "create URL").await?;
+        ensure!(scene.run(0, "restore URL --dry-run").await?["equal"] == 10);
+        Ok(())
+    });
+}
+
+#[test]
 fn chain_is_not_continued_after_all_nodes_may_have_gone_back() {
     with_cluster(Builder::new(1), LIMIT, async |cluster| {
         let scene = Scene::new(Some(cluster.node(0)?.addr()))?;

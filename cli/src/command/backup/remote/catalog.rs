@@ -13,6 +13,7 @@ use super::super::bucket::{Bucket, Put, hex};
 use super::super::description::{Description, seal, sort_by_time};
 use super::manifest::{Manifest, name_of};
 use super::notes::Claim;
+use super::objects;
 
 /// Longest manifest, in bytes. It names about a million segments.
 const MANIFEST_BYTES_MAX: u64 = 256 << 20;
@@ -158,6 +159,19 @@ impl Catalog {
     }
 }
 
+/// Checks that the store lists each object of a backup, with its length.
+fn check_objects(bucket: &Bucket, claim: &Claim, manifest: &Manifest) -> anyhow::Result<()> {
+    let there = objects::list(bucket)?;
+    for object in manifest.objects() {
+        if there.get(&object.name).is_none_or(|listed| listed.bytes != object.bytes) {
+            // A purge that took the claim is the better explanation.
+            claim.confirm()?;
+            bail!("the object store has lost {bucket}{}, or a part of it; check the store", object.name);
+        }
+    }
+    Ok(())
+}
+
 /// Completes a backup whose objects were written or checked under this claim, and returns its number.
 pub(super) fn publish(
     bucket: &Bucket,
@@ -167,6 +181,7 @@ pub(super) fn publish(
 ) -> anyhow::Result<u32> {
     let (text, description) = (seal(manifest)?, &manifest.description);
     ensure!(text.len() as u64 <= MANIFEST_BYTES_MAX, "the backup has too many objects for one manifest");
+    check_objects(bucket, claim, manifest)?;
     let marker = marker_of(description);
     for _ in 0..NUMBERS_MAX {
         let catalog = Catalog::read(bucket)?;
@@ -189,7 +204,13 @@ pub(super) fn publish(
         if own.is_none() && !claim.holds()? {
             bucket.remove(&name)?;
         }
-        return claim.confirm().map(|()| number);
+        claim.confirm()?;
+        let is_stored = match read_one(bucket, number)? {
+            Some(Chosen::Whole(_, there)) => there.description.identity() == description.identity(),
+            _ => false,
+        };
+        ensure!(is_stored, "the object store has lost {bucket}{name}, or a part of it; check the store");
+        return Ok(number);
     }
     bail!("other commands took {NUMBERS_MAX} numbers in {bucket}, one after another; repeat the command")
 }

@@ -38,11 +38,17 @@ impl Purged {
     }
 }
 
-/// Removes all backups of each cluster but the newest `keep` whole ones. Backup `checked` is known to be
-/// whole.
+/// Error of a purge that finds damage in the backup that its command has just made.
+#[derive(Debug, thiserror::Error)]
+#[error("the object store has lost a part of the new backup {0}; older ones stay; repeat the command")]
+pub(super) struct NewIsDamaged(u32);
+
+/// Removes all backups of each cluster but the newest `keep` whole ones. Backup `checked` is new, and is not
+/// read again.
 ///
 /// # Errors
-/// The place cannot be read; nothing was removed. A later failure is part of the result.
+/// The place cannot be read, or [`NewIsDamaged`]; nothing was removed. A later failure is part of the
+/// result.
 pub(super) fn purge(bucket: &Arc<Bucket>, keep: usize, checked: Option<u32>) -> anyhow::Result<Purged> {
     let (catalog, there, found) = (Catalog::read(bucket)?, objects::list(bucket)?, notes::read(bucket)?);
     let mut purged = Purged::default();
@@ -133,6 +139,9 @@ fn outdated(
         let objects = manifest.objects();
         let mut is_whole =
             objects.iter().all(|it| there.get(&it.name).is_some_and(|at| at.bytes == it.bytes));
+        if !is_whole && checked == Some(*number) {
+            return Err(NewIsDamaged(*number).into());
+        }
         if is_whole && *count == 0 && checked != Some(*number) {
             let objects = Objects::open(bucket, objects, Budget::default())?;
             is_whole = verify(&objects, *number, manifest, Sample::default())?.damaged.is_empty();
