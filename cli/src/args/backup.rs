@@ -146,7 +146,7 @@ fn parse_percent(text: &str) -> Result<u8, &'static str> {
 fn parse_place(path: PathBuf) -> Result<Place, String> {
     match path.to_str() {
         Some(url) if url.contains("://") => url.parse().map(Place::Bucket),
-        _ => Ok(Place::Directory(path)),
+        _ => parse_folder(path).map(Place::Directory),
     }
 }
 
@@ -219,6 +219,14 @@ pub(crate) struct RestoreArgs {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn url_that_lacks_a_slash_is_no_directory() {
+        for wrong in ["s3:/backups/shop", "s3:backups", "S3:/backups"] {
+            assert!(parse_place(wrong.into()).is_err(), "{wrong}");
+        }
+        assert!(matches!(parse_place("./s3:/backups".into()), Ok(Place::Directory(_))));
+    }
 
     #[test]
     fn place_in_an_object_store_is_a_bucket_and_the_begin_of_names() {

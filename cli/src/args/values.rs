@@ -43,6 +43,9 @@ pub(super) fn parse_folder(path: PathBuf) -> Result<PathBuf, String> {
             "{url} is no directory; name a directory on this machine; `caskctl backup upload` and `download` \
              copy backups between it and an object store"
         )),
+        Some(url) if url.to_ascii_lowercase().starts_with("s3:") => Err(format!(
+            "{url} is no place in an object store; write s3://BUCKET/PREFIX, or ./{url} for a directory"
+        )),
         _ => Ok(path),
     }
 }
