@@ -320,6 +320,10 @@ fn text(number: u32, args: &RestoreArgs, written: Written, compared: &Compared) 
     };
     text.push('\n');
     text.push_str(&compared.text());
+    let is_selection = !args.prefix.is_empty() || args.pattern != "*";
+    if is_selection && compared.equal + compared.different + compared.absent + compared.expired == 0 {
+        text.push_str("\nno key of the backup fits --prefix and --match, so none is restored");
+    }
     if compared.different > 0 && !args.replace {
         text.push_str("\n--replace overwrites keys that exist");
     }
