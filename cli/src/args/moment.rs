@@ -129,7 +129,7 @@ fn parse_date_and_time(text: &str) -> Result<Moment, String> {
     let text = with_attached_zone(text);
     let Ok(pieces) = Pieces::parse(&text) else {
         // Numbers without leading zeros, which ISO 8601 forbids.
-        let ms = read_date_and_time(&text).ok_or("is no time in the past")?;
+        let ms = read_date_and_time(&text).ok_or("is in none of the forms of a time")?;
         return Ok(Moment::Time { ms, has_zone: text.ends_with('Z') });
     };
     let shown = pieces.date().to_datetime(pieces.time().ok_or("has no time of day")?);

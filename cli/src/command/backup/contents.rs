@@ -27,6 +27,10 @@ use crate::read_only;
 
 /// Name of the one reserved key that nodes write in a partition.
 const JOURNAL: &str = "transactions";
+/// Begin of the line of an inspection that has found no damaged record.
+const NO_DAMAGE: &str = "damage       none";
+/// Begins of the remarks of an inspection that hold for the directory of a node only.
+const FOR_NODES: [&str; 2] = ["; put the file back", "; a node refuses"];
 
 /// Result of checking a backup.
 #[derive(Default)]
@@ -67,10 +71,18 @@ impl Checked {
         json["problems"] = json!(self.problems);
         let mut lines = Vec::from_iter(self.inspection.as_ref().map(|found| inspect::text(found, true)));
         lines.extend(self.problems.iter().map(|problem| format!("the backup is damaged: {problem}")));
+        let text = lines.join("\n");
+        // Records with valid checksums do not make a backup whole.
+        let fits = |line: &&str| self.is_whole() || !line.starts_with(NO_DAMAGE);
+        let lines: Vec<&str> = text.lines().filter(fits).map(without_advice_for_nodes).collect();
         out.either(lines.join("\n").trim_end(), &json)?;
         out.flush()?;
         Ok(Exit::yes(self.is_whole()))
     }
+}
+
+fn without_advice_for_nodes(line: &str) -> &str {
+    FOR_NODES.iter().find_map(|begin| line.split_once(*begin)).map_or(line, |(fact, _)| fact)
 }
 
 /// Reads a sample of the data files of a backup, and compares all its keys with its description.

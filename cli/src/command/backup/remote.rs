@@ -185,6 +185,12 @@ fn verify(
     if damaged.contains(&name_of(number)) {
         text.push_str(" cannot be read, or the records are not those that it describes");
     }
+    if !damaged.is_empty() {
+        text.push_str(
+            "\nthis backup cannot be restored in full; `caskctl backup create` makes a whole one, and a new \
+             `upload` mends one that was uploaded",
+        );
+    }
     out.either(&text, &json!({ "number": number, "files": files, "bytes": bytes, "damaged": damaged }))?;
     out.flush()?;
     Ok(Exit::yes(damaged.is_empty()))

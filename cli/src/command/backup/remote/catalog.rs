@@ -33,8 +33,8 @@ impl Chosen {
         match self {
             Self::Whole(number, manifest) => Ok((number, *manifest)),
             Self::Damaged(number, reason) => Err(anyhow!(
-                "cannot use {bucket}{}: {reason}; nothing was written; `caskctl backup list` shows the other \
-                 backups: name one by its number",
+                "cannot use {bucket}{}: {reason}; nothing was written; even --damaged needs this manifest; \
+                 choose another backup from `caskctl backup list`, by its number",
                 name_of(number)
             )),
         }
