@@ -37,7 +37,7 @@ use tokio::task::block_in_place;
 use self::catalog::{Catalog, Chosen};
 use self::manifest::{Manifest, Origin, name_of};
 use self::objects::Objects;
-use self::purge::{Purged, purge};
+use self::purge::{NewIsDamaged, Purged, purge};
 use self::sink::Sink;
 use self::transfer::Transferred;
 use self::verify::Verified;
@@ -138,7 +138,11 @@ async fn create(
     let (number, description, copied) =
         made.context("no backup was made; former ones are unchanged; repeat the command to continue")?;
     let purged = args.keep.map(|keep| block_in_place(|| purge(bucket, keep as usize, Some(number))));
-    let purged = purged.transpose().unwrap_or_else(|error| Some(Purged::failed(error))).unwrap_or_default();
+    let purged = match purged.transpose() {
+        Ok(purged) => purged.unwrap_or_default(),
+        Err(error) if error.is::<NewIsDamaged>() => return Err(error),
+        Err(error) => Purged::failed(error),
+    };
     let exit = create::finish(addr, number, &description, copied, &purged.backups, out).await?;
     purged.notes.iter().for_each(|note| warn(note));
     let failed = format!("backup {number} is complete, but older ones are not removed");
@@ -181,6 +185,12 @@ fn verify(
     if damaged.contains(&name_of(number)) {
         text.push_str(" cannot be read, or the records are not those that it describes");
     }
+    if !damaged.is_empty() {
+        text.push_str(
+            "\nthis backup cannot be restored in full; `caskctl backup create` makes a whole one, and a new \
+             `upload` mends one that was uploaded",
+        );
+    }
     out.either(&text, &json!({ "number": number, "files": files, "bytes": bytes, "damaged": damaged }))?;
     out.flush()?;
     Ok(Exit::yes(damaged.is_empty()))
@@ -202,7 +212,7 @@ fn print_transferred(done: &str, transferred: &Transferred, out: &mut Output) ->
 fn print_purged(purged: Purged, out: &mut Output) -> anyhow::Result<Exit> {
     let Purged { backups, files, bytes, waiting, notes, failure } = purged;
     let size = units::bytes(bytes as f64);
-    let mut text = format!("{} backups removed, and {files} files, {size}", backups.len());
+    let mut text = format!("{}, and {files} files, {size}", listing::removed_text(&backups));
     notes.iter().for_each(|note| text.push_str(&format!("\n{note}")));
     let json = json!({
         "removed": backups,

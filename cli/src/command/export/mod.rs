@@ -27,7 +27,7 @@ pub(crate) use self::encoder::line;
 use self::encoder::{Encoder, torso};
 use self::sink::Sink;
 use self::workplace::{Job, Workplace};
-use crate::args::ExportArgs;
+use crate::args::{ExportArgs, Form};
 use crate::client::{Addr, Client};
 use crate::command::store::store_in;
 use crate::exit::Exit;
@@ -100,6 +100,11 @@ pub(crate) async fn run(args: &ExportArgs, target: &TargetArgs) -> anyhow::Resul
     if let Some(changes) = encoder.changes() {
         say(&format!("caskctl: {changes}"));
     }
+    let extension = args.output.as_ref().and_then(|output| output.extension()?.to_str());
+    let named = extension.unwrap_or_default().to_ascii_lowercase();
+    if args.format == Form::Jsonl && ["csv", "resp", "rdb"].contains(&named.as_str()) {
+        say(&format!("caskctl: the file has JSON lines, despite its name; you may want --format {named}"));
+    }
     if let Some(workplace) = progress.workplace {
         let path = workplace.path.clone();
         if let Err(error) = block_in_place(|| workplace.remove()) {
@@ -119,9 +124,22 @@ async fn interruption() -> anyhow::Error {
         (Ok(mut interrupt), Ok(mut terminate)) => tokio::select! {
             _ = interrupt.recv() => anyhow!("interrupted"),
             _ = terminate.recv() => anyhow!("terminated"),
+            _ = hangup() => anyhow!("the terminal was closed"),
         },
         _ => std::future::pending().await,
     }
+}
+
+/// Returns at SIGHUP, unless that may be ignored, as under `nohup`: a handler would end the ignoring.
+async fn hangup() -> Option<()> {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    // SIGHUP has the lowest bit.
+    let is_heard = ignored.is_some_and(|mask| u128::from_str_radix(mask.trim(), 16).unwrap_or(1) & 1 == 0);
+    if is_heard && let Ok(mut hangup) = signal(SignalKind::hangup()) {
+        return hangup.recv().await;
+    }
+    std::future::pending().await
 }
 
 /// Returns an error with its meaning for the output. The result is text only: an export into a closed pipe

@@ -94,6 +94,10 @@ pub(super) struct Account {
     /// Number of the database that is imported.
     pub(super) database: u64,
     pub(super) prefix: Vec<u8>,
+    /// Whether a key of the imported database has the prefix.
+    has_match: bool,
+    /// Whether the imported database is known to have keys.
+    pub(super) has_keys: bool,
     /// Whether the user has chosen the database, and so accepts that the others are left out.
     pub(super) has_chosen: bool,
     skips_types: bool,
@@ -101,13 +105,15 @@ pub(super) struct Account {
     seen: HashSet<Name>,
     /// Keys that an earlier run has written, and this one has not met yet.
     pub(super) done: HashSet<Name>,
-    /// Number of keys that an earlier run has written.
+    /// Number of keys that an earlier run has written, and that still equal those of the source.
     pub(super) resumed: u64,
     skipped: BTreeMap<String, (Why, Counted)>,
     /// Parts of the source whose keys are unknown, each as a sentence.
     gaps: Vec<String>,
     /// Whether the source is the file of one server of a cluster.
     pub(super) is_shard: bool,
+    /// Whether the source is JSON lines, which look whole if they are cut between two lines.
+    pub(super) is_lines: bool,
     /// Facts for the report that are no failure.
     pub(super) notes: Vec<String>,
 }
@@ -123,17 +129,26 @@ impl Account {
         }
     }
 
-    /// Returns whether a key is selected, and neither this run nor an earlier one has handled it.
-    pub(super) fn wants(&mut self, key: &[u8]) -> bool {
-        key.starts_with(&self.prefix) && self.is_new(name_of(key))
+    /// Returns whether a key of the imported database has the prefix.
+    pub(super) fn selects(&mut self, key: &[u8]) -> bool {
+        let is_selected = key.starts_with(&self.prefix);
+        self.has_keys = true;
+        self.has_match |= is_selected;
+        is_selected
     }
 
-    /// Returns whether no run has handled this key. Counts a key of an earlier run as seen.
-    pub(super) fn is_new(&mut self, name: Name) -> bool {
-        if self.done.remove(&name) {
-            self.resumed += 1;
-            self.seen.insert(name);
-        }
+    /// Returns whether the source has keys, and none with the prefix.
+    pub(super) fn prefix_misses(&self) -> bool {
+        self.has_keys && !self.has_match
+    }
+
+    /// Returns whether a key is selected, and this run has not handled it.
+    pub(super) fn wants(&mut self, key: &[u8]) -> bool {
+        self.selects(key) && self.is_new(name_of(key))
+    }
+
+    /// Returns whether this run has not handled a key.
+    pub(super) fn is_new(&self, name: Name) -> bool {
         !self.seen.contains(&name)
     }
 
@@ -148,7 +163,9 @@ impl Account {
 
     /// Counts a key that is left out, unless it is not selected.
     pub(super) fn skip(&mut self, why: Why, kind: &str, key: &[u8]) {
-        if !key.starts_with(&self.prefix) {
+        let is_selected =
+            if why == Why::FileDatabase { key.starts_with(&self.prefix) } else { self.selects(key) };
+        if !is_selected {
             return;
         }
         // The source has this string, so the cluster's key of that name is not superfluous.

@@ -21,6 +21,7 @@ mod stage;
 mod state;
 
 use std::io::{self, Write as _};
+use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
 use caskade_api::Status;
@@ -67,11 +68,16 @@ pub(crate) async fn run(args: &ImportArgs, target: &TargetArgs, out: &mut Output
     if let Some(reason) = forbidden {
         let _ = writeln!(io::stderr(), "caskctl: no key was deleted, because {reason}");
     }
+    let misses = import.account.prefix_misses();
+    if misses {
+        let prefix = shown(&import.account.prefix);
+        let _ = writeln!(io::stderr(), "caskctl: no key of the source begins with {prefix}; check --prefix");
+    }
     if import.account.lacks_skippable() {
         return Ok(Exit::Failed);
     }
     let is_equal = import.compared.is_none_or(|compared| compared.is_equal() && surplus.count == 0);
-    Ok(Exit::yes(is_equal && remedies.is_empty() && forbidden.is_none()))
+    Ok(Exit::yes(is_equal && remedies.is_empty() && forbidden.is_none() && !misses))
 }
 
 /// Passes every key of the source to the import.
@@ -90,18 +96,38 @@ async fn read(import: &mut Import, addr: &Addr, args: &ImportArgs) -> anyhow::Re
             resume(import, addr, args, format!("redis://{source}")).await?;
             server::read(import, &source).await
         }
-        Some((scheme, _)) => bail!(
+        // A colon may begin a password.
+        Some((scheme, _)) if !scheme.contains(':') => bail!(
             "{}:// is no known kind of source; nothing was written; name a file, redis://HOST:PORT, \
              rediss://HOST:PORT or memcached://HOST:PORT",
             shown(scheme.as_bytes())
         ),
-        None => {
+        _ => {
+            refuse_address(&args.source)?;
             let loaded = block_in_place(|| file::load(&args.source, &import.clock, &mut import.account));
             let (stage, identity) = loaded.map_err(|error| import.ended(&error))?;
+            ensure!(
+                !(args.delete && import.account.is_lines),
+                "--delete needs a source that is known to be whole, and JSON lines have no mark at their \
+                 end; nothing was written; import a file of `caskctl export --format rdb`, or leave \
+                 --delete out: --verify names the keys that only the cluster has"
+            );
             resume(import, addr, args, identity).await?;
             import.add_all(stage.into_reader()?).await
         }
     }
+}
+
+/// Fails for a source that is no file and resembles the address of a server. Repeats no password.
+fn refuse_address(source: &str) -> anyhow::Result<()> {
+    let Some((_, port)) = source.split_once(':').filter(|_| !Path::new(source).exists()) else {
+        return Ok(());
+    };
+    let address = if port.parse::<u16>().is_ok() { source } else { "HOST:PORT" };
+    bail!(
+        "the source is neither a URL nor a file that exists; nothing was written; a server is named as \
+         redis://{address} or memcached://{address}"
+    )
 }
 
 /// Opens the file of `--state`, if there is that flag.
@@ -122,18 +148,24 @@ async fn resume(import: &mut Import, addr: &Addr, args: &ImportArgs, source: Str
 }
 
 fn report(import: &Import, (surplus, treatment): (&Counted, Surplus), out: &mut Output) -> io::Result<()> {
-    let Import { written, left_out, account, compared, .. } = import;
+    let Import { written, left_out, expired, account, compared, .. } = import;
     let mut json = json!({ "written": written, "left_out": left_out });
     let mut text = if let Some(compared) = compared {
         compared.add_to(&mut json);
         compared.text()
     } else {
+        json["expired"] = expired.count.into();
+        json["expired_examples"] = expired.json();
         format!(
             "{} keys imported; {} exist or have expired, and were left out",
             count(*written),
             count(*left_out)
         )
     };
+    if compared.is_none() && expired.count > 0 {
+        let unit = if account.is_lines { "; expires_ms is in milliseconds since 1970" } else { "" };
+        text.push_str(&format!("\n{} of them have expired{unit}{}", count(expired.count), expired.text()));
+    }
     if account.resumed > 0 {
         text.push_str(&format!("\n{} keys were written by an earlier run", count(account.resumed)));
     }
@@ -145,6 +177,7 @@ fn report(import: &Import, (surplus, treatment): (&Counted, Surplus), out: &mut 
         let number = format!("{}{}", if is_sample { "at least " } else { "" }, count(surplus.count));
         text.push_str(&match treatment {
             Surplus::Delete => format!("\n{number} keys that the source does not have were deleted"),
+            _ if account.is_lines => format!("\n{number} keys are only in the cluster"),
             _ => format!("\n{number} keys are only in the cluster; --replace --delete deletes them"),
         });
         text.push_str(&surplus.text());

@@ -100,7 +100,9 @@ fn empty_server_and_empty_pages_end_no_import() {
         let Redis { server, url, .. } = &mut Redis::start("--enable-debug-command yes").await?;
         ensure!(node.import(0, &[url]).await?["written"] == 0);
         node.import(0, &[url, "--verify"]).await?;
+        node.import(0, &[url, "--prefix", "typo"]).await?;
         server.run("DEBUG POPULATE 5000 other; SET wanted 1").await?;
+        node.import(1, &[url, "--prefix", "typo"]).await?;
         node.import(0, &[url, "--prefix", "wanted"]).await?;
         node.has("wanted=1").await
     });
@@ -141,6 +143,9 @@ fn errors_of_the_source_give_advice_about_the_source() {
             (url.replace("://", "://:hidden@"), "USER:PASSWORD@ before the host"),
             (url.replace("://", "://:hidden/x@"), "%2F"),
             (format!("ftp://u:hidden@{closed}"), "no known kind of source"),
+            (format!("rediss:/u:hidden@{closed}"), "redis://HOST:PORT"),
+            (format!("u:hidden@redis://{closed}"), "redis://HOST:PORT"),
+            (closed.clone(), "redis://127.0.0.1:"),
         ] {
             let error = node.refuses(&["import", &source], advice).await?;
             let wrong = ["caskd", "--addr", "--askpass", "hidden"];
