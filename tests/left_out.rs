@@ -6,8 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Tests that run a bounded share of what they can run.
-const SHARES: [(&str, &str); 14] = [
+const SHARES: [(&str, &str); 15] = [
     ("backups", "CASKADE_BACKUP_KEYS=1000000 cargo test --workspace --test clusters backup::"),
+    (
+        "backups against a model",
+        "CASKADE_BACKUP_SEED=2 CASKADE_BACKUP_STEPS=99 cargo test --workspace --test clusters backup_model::",
+    ),
     ("imports", "CASKADE_MIGRATE_KEYS=200000 cargo test --workspace --test clusters migrate::"),
     ("stopped readers", "CASKADE_FEED_PAUSE_SECONDS=600 cargo test --workspace --test clusters feed::"),
     ("simulated clusters with faults", "cargo run -p caskade-sim --profile seeds -- --seeds 20000"),
