@@ -193,7 +193,8 @@ impl LookBack {
     }
 
     /// Lets a history begin that waits for cluster time. Call it before the first client writes.
-    pub(crate) fn begin(&self) {
+    #[doc(hidden)]
+    pub fn begin(&self) {
         drop(self.begun_periods());
         // The store's own time begins when its status is read.
         self.shared.engine.history();
