@@ -65,7 +65,7 @@ impl Host {
 
     /// Returns the wall clock, milliseconds since 1970. It may be wrong, so it serves only for texts that
     /// people read and as one of the inputs of cluster time. No expiry may depend on it: see
-    /// [`crate::cluster::time`].
+    /// `cluster::time`.
     pub fn wall_ms(&self) -> u64 {
         match &self.machine {
             None => clock::wall_ms(),

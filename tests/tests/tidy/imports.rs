@@ -182,7 +182,8 @@ pub(crate) fn not_allowed() -> Vec<Found> {
             let target = units[*to].0.as_str();
             let foundation = FOUNDATION.contains(&target)
                 && (!PURE.contains(&name) || ["id", "mutation"].contains(&target));
-            if !may.contains(&target) && !foundation {
+            // The roots define nothing: a name that ends there is one of another crate.
+            if !may.contains(&target) && !foundation && target != "lib" {
                 let what = format!("{file} imports {target}");
                 found.push(Found { path: graph.folder_of(name), line: *line, what });
             }

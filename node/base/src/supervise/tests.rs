@@ -47,7 +47,8 @@ fn sources() -> BTreeMap<String, String> {
         for entry in std::fs::read_dir(folder).unwrap() {
             let path = entry.unwrap().path();
             let name = path.file_name().unwrap().to_str().unwrap().to_owned();
-            if path.is_dir() && name != "tests" && !path.ends_with("node/api") {
+            let of_tools = path.ends_with("node/api") || path.ends_with("node/client");
+            if path.is_dir() && name != "tests" && !of_tools {
                 read(root, &path, sources);
             } else if name.ends_with(".rs") && !NOT_SOURCES.iter().any(|end| name.ends_with(end)) {
                 let text = std::fs::read_to_string(&path).unwrap();
