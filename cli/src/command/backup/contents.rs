@@ -27,8 +27,6 @@ use crate::read_only;
 
 /// Name of the one reserved key that nodes write in a partition.
 const JOURNAL: &str = "transactions";
-/// Begin of the line of an inspection that has found no damaged record.
-const NO_DAMAGE: &str = "damage       none";
 /// Begins of the remarks of an inspection that hold for the directory of a node only.
 const FOR_NODES: [&str; 2] = ["; put the file back", "; a node refuses"];
 
@@ -73,12 +71,16 @@ impl Checked {
         lines.extend(self.problems.iter().map(|problem| format!("the backup is damaged: {problem}")));
         let text = lines.join("\n");
         // Records with valid checksums do not make a backup whole.
-        let fits = |line: &&str| self.is_whole() || !line.starts_with(NO_DAMAGE);
+        let fits = |line: &&str| self.is_whole() || !tells_of_no_damage(line);
         let lines: Vec<&str> = text.lines().filter(fits).map(without_advice_for_nodes).collect();
         out.either(lines.join("\n").trim_end(), &json)?;
         out.flush()?;
         Ok(Exit::yes(self.is_whole()))
     }
+}
+
+fn tells_of_no_damage(line: &str) -> bool {
+    line.strip_prefix("damage ").is_some_and(|verdict| verdict.trim_start().starts_with("none"))
 }
 
 fn without_advice_for_nodes(line: &str) -> &str {

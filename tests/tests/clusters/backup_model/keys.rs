@@ -72,7 +72,8 @@ pub(super) async fn read(cluster: &Cluster) -> Result<Keys> {
         reads.get(name).cmd("PEXPIRETIME").arg(name);
     }
     let found: Vec<(Option<Vec<u8>>, i64)> = client.pipeline(&reads).await?;
-    let record = |(name, (value, expiry_ms))| Some((name, Record { value: Option::from(value)?, expiry_ms }));
+    let record =
+        |(name, (value, expiry_ms)): (_, (Option<_>, _))| Some((name, Record { value: value?, expiry_ms }));
     Ok(names.into_iter().zip(found).filter_map(record).collect())
 }
 
