@@ -89,14 +89,18 @@ fn large_partition_is_backed_up_emptied_and_set_back() {
     with_cluster(builder(1).arg("--history-keep-s", "86400"), 6 * stage_max(), async |cluster| {
         let folder = tempfile::tempdir()?;
         let directory = folder.path().to_str().context("a path")?;
+        let mut client = cluster.node(0)?.client().await?;
+        let (seconds, _): (i64, i64) = client.ask(&cmd("TIME")).await?;
+        let empty_at = jiff::Timestamp::from_second(seconds + 1)?.to_string();
+        // The first write is later than that second.
+        tokio::time::sleep(Duration::from_millis(1100)).await;
         change(cluster, 0, 0..*KEYS, Some("first")).await?;
         let first = caskctl(cluster, &["backup", "create", directory]).await?;
         ensure!(first["keys"] == *KEYS && first["copied_records"] == *KEYS, "{first}");
-        let plan = caskctl(cluster, &["restore", "--prefix", "{one}", "--at", "1d", "--incomplete"]).await?;
+        let plan = caskctl(cluster, &["restore", "--prefix", "{one}", "--at", &empty_at]).await?;
         ensure!(plan["deleted"] == *KEYS, "{plan}");
 
         // The tombstones have the order of the positions, as after FLUSHALL.
-        let mut client = cluster.node(0)?.client().await?;
         ensure!(scan(&mut client, true).await? == *KEYS, "a scan has missed keys");
         change(cluster, 0, 0..3, Some("second")).await?;
         ensure!(scan(&mut client, false).await? == 3, "a scan among tombstones has missed keys");

@@ -130,8 +130,12 @@ async fn changed_keys(addr: &str, keys: &BTreeSet<String>) -> Result<usize> {
     Ok(try_join_all(keys.iter().map(is_listed)).await?.into_iter().filter(|listed| *listed).count())
 }
 
-/// Returns how many keys each kind of walk finds; all begin at the same time.
-async fn found_by_walks(cluster: &Cluster, keys: &BTreeSet<String>) -> Result<Vec<(&'static str, usize)>> {
+/// Returns how many keys each kind of walk finds; all begin at the same time. At `empty_at` there was no key.
+async fn found_by_walks(
+    cluster: &Cluster,
+    keys: &BTreeSet<String>,
+    empty_at: &str,
+) -> Result<Vec<(&'static str, usize)>> {
     let (addr, folder) = (&cluster.node(0)?.addr(), tempfile::tempdir()?);
     let directory = folder.path().to_str().context("a path")?;
     let field = |text: String, name: &str| {
@@ -141,6 +145,7 @@ async fn found_by_walks(cluster: &Cluster, keys: &BTreeSet<String>) -> Result<Ve
     let (all, size) = (cmd("KEYS").arg("*").clone(), cmd("DBSIZE"));
     let prefix = cmd("CASK.PREFIX").arg("key-").clone();
     let backup = ["backup", "create", directory];
+    let undo = ["restore", "--prefix", "key-", "--at", empty_at];
     let (all, size, (_, in_order), changed, listing, _, export, undo) = tokio::try_join!(
         first_reply::<Vec<String>>(addr, &all),
         first_reply::<usize>(addr, &size),
@@ -149,7 +154,7 @@ async fn found_by_walks(cluster: &Cluster, keys: &BTreeSet<String>) -> Result<Ve
         first_answer(cluster.node(1)?.memcached_addr(), "lru_crawler metadump all", "END"),
         first_output(addr, &backup),
         first_output(addr, &["export", "--format", "jsonl"]),
-        first_output(addr, &["restore", "--prefix", "key-", "--at", "1h", "--incomplete"]),
+        first_output(addr, &undo),
     )?;
     let records = format!("{directory}/records");
     let backup = first_output(addr, &["export", "--format", "jsonl", "--store", &records]).await?;
@@ -172,8 +177,12 @@ fn three_copies() -> Builder {
 #[test]
 fn every_walk_right_after_a_restart_sees_the_prepared_shares_of_committed_transactions() {
     with_cluster(three_copies(), LIMIT, async |cluster| {
+        let (seconds, _): (i64, i64) = cluster.node(0)?.client().await?.ask(&cmd("TIME")).await?;
+        let empty_at = jiff::Timestamp::from_second(seconds + 1)?.to_string();
+        // The first write is later than that second.
+        tokio::time::sleep(Duration::from_millis(1100)).await;
         let keys = restart_with_shares(cluster, 0).await?;
-        let found = found_by_walks(cluster, &keys).await?;
+        let found = found_by_walks(cluster, &keys, &empty_at).await?;
         ensure!(found.iter().all(|(_, count)| *count == keys.len()), "of {} keys: {found:?}", keys.len());
         Ok(())
     });
