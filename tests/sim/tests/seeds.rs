@@ -18,7 +18,13 @@ const HALF: u64 = 40;
 const BUG_SEEDS_MAX: u64 = 2_000;
 /// Bugs that few seeds show, each with the first such seed, which is tried before the search. A change of the
 /// node's timing moves these seeds: the search then takes minutes, and prints the new ones.
-const RARE_BUGS: [(&str, u64); 3] = [("NoFencing", 89), ("RevealPrepared", 87), ("ForgetEarly", 27)];
+const RARE_BUGS: [(&str, u64); 5] = [
+    ("OverwriteUnmerged", 207),
+    ("NoFencing", 56),
+    ("RevealPrepared", 54),
+    ("HideAbandoned", 54),
+    ("SplitBatch", 40),
+];
 
 fn simulate(args: &[&str]) -> (bool, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_caskade-sim")).args(args).output();
