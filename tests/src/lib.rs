@@ -28,6 +28,7 @@ mod python;
 pub mod relay;
 mod slow_disk;
 mod steady;
+mod terminal;
 pub mod text;
 pub mod tools;
 mod workload;
@@ -50,6 +51,7 @@ pub use program::{Finished, Program, Stderr, run, run_for};
 pub use python::Python;
 pub use slow_disk::SlowDisks;
 pub use steady::SteadyLoad;
+pub use terminal::Terminal;
 pub use workload::{Load, Workload};
 
 /// Starts the cluster that `builder` describes, waits until it converges and runs `test`. `limit` bounds

@@ -174,7 +174,7 @@ impl Drop for Program {
 
 /// Keeps a program from the credentials of this machine and from Amazon's hosts. The variables that the test
 /// has set stay.
-fn keep_from_aws(command: &mut Command) {
+pub(crate) fn keep_from_aws(command: &mut Command) {
     let own: Vec<_> = command.get_envs().map(|(name, _)| name.to_owned()).collect();
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("AWS_") && !own.contains(&name) {
