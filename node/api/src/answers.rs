@@ -126,6 +126,8 @@ pub struct PeerStats {
 pub struct MemberStatus {
     /// PeerId.
     pub id: String,
+    /// Name for people; empty in the answer of a node that knows no names.
+    pub name: String,
     /// `up` or `down`.
     pub state: String,
     /// Whether it is drained: it keeps its copies and is primary of no partition.
@@ -174,6 +176,8 @@ pub struct Nodes {
 pub struct NodeRow {
     /// PeerId.
     pub id: String,
+    /// As [`MemberStatus::name`].
+    pub name: String,
     /// `up`, `down`, or `joining`.
     pub state: String,
     /// Whether it is the coordinator.

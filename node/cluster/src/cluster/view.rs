@@ -77,6 +77,7 @@ fn member(state: &ClusterState, member: &Member) -> api::MemberStatus {
     let announced = &member.announcement;
     api::MemberStatus {
         id: announced.node.to_string(),
+        name: String::new(),
         state: match member.status {
             MemberStatus::Up => "up",
             MemberStatus::Down => "down",

@@ -155,6 +155,8 @@ settings! {
     /// listen. Not set: listen; if that is all addresses (0.0.0.0), the host of advertise, or else the
     /// address at which the client, or the node that replies, sees this node.
     advertise_clients: Option<ReachedAt>, Reachable, None;
+    /// Name of this node on screens, in events and in logs. Not set: made of its host and the port of listen.
+    name: String, Name, String::new();
     /// Failure zone of this node (rack, room, region). The cluster keeps the copies of a key in different
     /// zones where that is possible. Not set: a node that returns keeps the zone that it has in the cluster.
     zone: String, Name, String::new();
