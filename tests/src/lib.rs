@@ -184,6 +184,26 @@ pub async fn eventually<T>(
     }
 }
 
+/// Waits until a reading stays the same for `period`, and returns it. Work in flight may take any time to
+/// end after a pause, so a test of a pause waits for this, and then checks that work is left.
+///
+/// # Errors
+/// `limit` passes; the error has the last readings.
+pub async fn standstill<T: PartialEq + std::fmt::Debug>(
+    period: Duration,
+    limit: Duration,
+    mut read: impl AsyncFnMut() -> Result<T>,
+) -> Result<T> {
+    eventually("a standstill", limit, async || {
+        let first = read().await?;
+        tokio::time::sleep(period).await;
+        let second = read().await?;
+        ensure!(first == second, "{first:?} became {second:?}");
+        Ok(second)
+    })
+    .await
+}
+
 /// Reads a node's log until it contains `text`; returns the log. A thread of its own writes the log, so a
 /// line can arrive after the reply or the "ready" that followed its event.
 ///

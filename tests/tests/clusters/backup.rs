@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use caskade_tests::{
-    Builder, Client, Cluster, Finished, Program, Workload, binary, eventually, run_for, with_cluster,
+    Builder, Client, Cluster, Finished, Program, Workload, binary, eventually, run_for, standstill,
+    with_cluster,
 };
 use redis::cmd;
 use serde_json::Value;
@@ -278,10 +279,9 @@ fn restore_is_complete_although_a_node_and_caskctl_were_killed_during_it() {
         });
         let id = id.await?;
         ensure!(json(&addr, &["tasks", "--pause", &id]).await?["found"] == true);
-        tokio::time::sleep(Duration::from_secs(2)).await;
-        let paused = client.ask::<usize>(&cmd("DBSIZE")).await?;
-        tokio::time::sleep(Duration::from_secs(2)).await;
-        ensure!(client.ask::<usize>(&cmd("DBSIZE")).await? == paused && paused < *KEYS, "{paused} keys");
+        let count = async || client.ask::<usize>(&cmd("DBSIZE")).await.map_err(Into::into);
+        let paused = standstill(Duration::from_secs(2), Duration::from_secs(30), count).await?;
+        ensure!(paused < *KEYS, "the restore went on to its end");
         ensure!(json(&addr, &["tasks", "--resume", &id]).await?["found"] == true);
         eventually("the restore continues", Duration::from_secs(10), async || {
             ensure!(client.clone().ask::<usize>(&cmd("DBSIZE")).await? > paused);

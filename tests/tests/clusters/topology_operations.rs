@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use caskade_api::{EXIT_NO_MEMBER, PROTOCOL_MAX};
-use caskade_tests::{Builder, Cluster, Workload, copies_moved, eventually, with_cluster};
+use caskade_tests::{Builder, Cluster, Workload, copies_moved, eventually, standstill, with_cluster};
 
 const LIMIT: Duration = Duration::from_secs(150);
 const CONVERGE_MAX: Duration = Duration::from_secs(60);
@@ -164,12 +164,8 @@ fn plan_is_slowed_paused_resumed_and_aborted_while_it_runs() {
         })
         .await?;
         client.plan(&["PAUSE"]).await?;
-        // Copies in flight at the pause may still end within a second.
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        let paused = made(&mut client).await?;
+        let paused = standstill(Duration::from_secs(2), SOON, async || made(&mut client).await).await?;
         ensure!(paused.1, "the status does not report the pause");
-        tokio::time::sleep(Duration::from_secs(2)).await;
-        ensure!(made(&mut client).await? == paused, "copies were made while the plan was paused");
         let warnings = cluster.node(joined)?.status().await?.warnings;
         ensure!(warnings.iter().any(|warning| warning.contains("is paused")), "{warnings:?}");
         client.plan(&["RESUME"]).await?;

@@ -243,30 +243,25 @@ fn no_client_reads_a_new_value_before_the_others_of_its_node_are_told() {
             Watchers::connect(&addrs[number % 2], &addrs[(number + 1) % 2], options[number % 3])
         };
         let mut watchers = (0..6).map(connect).collect::<Result<Vec<_>>>()?;
-        let mut cached = 0;
-        block_in_place(|| {
-            for round in 0..200 {
-                for (number, watchers) in watchers.iter_mut().enumerate() {
-                    cached += usize::from(
-                        watchers.check(&format!("k{number}-{}", round % 50), &round.to_string())?,
-                    );
-                }
-            }
-            ensure!(cached > 1100, "only {cached} of 1200 reads could be cached");
-            anyhow::Ok(())
-        })?;
-        cluster.node_mut(2)?.kill9()?;
-        block_in_place(|| {
-            let (began, mut cached) = (Instant::now(), 0);
-            for round in 200..500 {
+        // A node allows no caching while it is unsure that it hears of all changes; such rounds do not count.
+        let mut rounds = 0..;
+        let mut check = |reads: usize| {
+            let (mut cached, began) = (0, Instant::now());
+            for round in rounds.by_ref() {
                 for (number, watchers) in watchers.iter_mut().enumerate() {
                     let key = format!("k{number}-{}", round % 50);
                     cached += usize::from(watchers.check(&key, &round.to_string())?);
                 }
+                if cached >= reads {
+                    break;
+                }
+                ensure!(began.elapsed() < LIMIT, "clients cannot cache: only {cached} reads were cached");
             }
-            ensure!(cached > 1000, "only {cached} of 1800 reads could be cached in {:?}", began.elapsed());
-            Ok(())
-        })
+            anyhow::Ok(())
+        };
+        block_in_place(|| check(1200))?;
+        cluster.node_mut(2)?.kill9()?;
+        block_in_place(|| check(1800))
     });
 }
 

@@ -11,6 +11,7 @@ use caskade_engine::SyncPolicy;
 use caskade_node::cluster::ring::{Ring, RingMember};
 use caskade_node::cluster::state::{ClusterState, MemberStatus};
 use caskade_node::id::NodeId;
+use rustix::time::{ClockId, clock_gettime};
 use tokio::time::Instant;
 
 use crate::world::{Shape, World};
@@ -43,7 +44,7 @@ pub struct Seen {
     pub complete: Duration,
     /// Copies that the join moved.
     pub copies_moved: u32,
-    /// Computing time of the ring, by the wall clock.
+    /// Processor time that the computation of the ring takes.
     pub ring: Duration,
 }
 
@@ -139,9 +140,14 @@ fn ring_time(state: &Arc<ClusterState>, joining: NodeId) -> Duration {
     let member = |node: &NodeId| RingMember { node: *node, weight: 100, zone: String::new() };
     let mut members: Vec<RingMember> = state.members.keys().map(member).collect();
     members.push(member(&joining));
-    let clock = std::time::Instant::now();
+    let began = thread_time();
     let ring = Ring::compute(&state.ring, &members, state.replication_factor);
-    let took = clock.elapsed();
+    let took = thread_time().saturating_sub(began);
     assert!(ring.names(joining), "the new node has its share");
     took
+}
+
+/// Returns the processor time of this thread, to which other work on the machine adds nothing.
+fn thread_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
