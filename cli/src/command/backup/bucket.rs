@@ -36,11 +36,6 @@ const MARKER: &str = "x-amz-meta-caskade-backup";
 /// A SHA-256.
 pub(super) type Sum = [u8; 32];
 
-/// Returns bytes as lower-case hexadecimal digits.
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// An object to write.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Put<'a> {
@@ -114,7 +109,7 @@ impl Bucket {
         // Without its length, the content would be sent in chunks, which object stores reject.
         let mut headers = vec![
             ("content-length", put.bytes.to_string()),
-            ("x-amz-content-sha256", hex(&put.sum)),
+            ("x-amz-content-sha256", hex::encode(put.sum)),
             (MARKER, put.marker.to_owned()),
         ];
         if self.settings.sends_checksum {

@@ -155,7 +155,7 @@ pub(super) fn check_seal(text: &[u8]) -> anyhow::Result<bool> {
 }
 
 fn sha256(bytes: &[u8]) -> String {
-    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha256::digest(bytes))
 }
 
 #[cfg(test)]

@@ -183,7 +183,7 @@ fn fields(answer: &Value) -> Option<BTreeMap<&str, &Value>> {
 /// Returns the bytes of a text, or of `{"hex": ...}`.
 fn bytes(value: &Value) -> Option<Vec<u8>> {
     let Some(hex) = value["hex"].as_str() else { return Some(value.as_str()?.into()) };
-    (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok()).collect()
+    hex::decode(hex).ok()
 }
 
 /// The requested parts of a backup's setup, and what their restore has done.

@@ -114,11 +114,7 @@ fn bytes(json: Value) -> anyhow::Result<Vec<u8>> {
     let hex = hex.context(
         "it is neither a string nor {\"hex\":\"00ff\"}; to store JSON, write it as a string (`tojson` of jq)",
     )?;
-    let digit = |digit: u8| char::from(digit).to_digit(16);
-    let (pairs, odd) = hex.as_bytes().as_chunks();
-    let bytes = pairs.iter().map(|[high, low]| Some((digit(*high)? << 4 | digit(*low)?) as u8));
-    let bytes = bytes.collect::<Option<_>>().filter(|_| odd.is_empty());
-    bytes.context("hex does not have two hexadecimal digits for each byte")
+    hex::decode(hex).ok().context("hex does not have two hexadecimal digits for each byte")
 }
 
 #[cfg(test)]

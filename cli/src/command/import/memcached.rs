@@ -199,12 +199,11 @@ fn read_line(from: &mut impl BufRead) -> anyhow::Result<Vec<u8>> {
 /// milliseconds since 1970; 0: none.
 fn read_item(item: &[u8]) -> Option<(Vec<u8>, u64)> {
     let mut words = std::str::from_utf8(item).ok()?.split(' ');
-    let mut parts = words.next()?.split('%');
-    let mut key = parts.next()?.as_bytes().to_vec();
-    for part in parts {
-        let (digits, rest) = part.split_at_checked(2)?;
-        key.push(u8::from_str_radix(digits, 16).ok()?);
-        key.extend_from_slice(rest.as_bytes());
+    let encoded = words.next()?;
+    let key: Vec<u8> = percent_encoding::percent_decode_str(encoded).collect();
+    // The decoder passes a `%` without two digits through, and memcached writes none.
+    if key.len() + 2 * encoded.matches('%').count() != encoded.len() {
+        return None;
     }
     let seconds: i64 = words.find_map(|word| word.strip_prefix("exp="))?.parse().ok()?;
     Some((key, u64::try_from(seconds).map_or(0, |seconds| seconds.saturating_mul(1000))))

@@ -175,26 +175,7 @@ fn nearest(name: &str) -> Option<&'static Setting> {
     let name = name.replace('-', "_");
     let closest = SETTINGS
         .iter()
-        .map(|setting| (edits(&name, setting.key), setting))
+        .map(|setting| (strsim::levenshtein(&name, setting.key), setting))
         .min_by_key(|(edits, _)| *edits)?;
     (closest.0 <= 1 + name.len() / 3).then_some(closest.1)
-}
-
-/// Returns the Levenshtein distance, in bytes.
-fn edits(from: &str, to: &str) -> usize {
-    let mut row: Vec<usize> = (0..=to.len()).collect();
-    for (i, a) in from.bytes().enumerate() {
-        let mut left = i + 1;
-        let mut diagonal = i;
-        for (cell, b) in row.iter_mut().skip(1).zip(to.bytes()) {
-            let substituted = diagonal + usize::from(a != b);
-            diagonal = *cell;
-            left = substituted.min(*cell + 1).min(left + 1);
-            *cell = left;
-        }
-        if let Some(first) = row.first_mut() {
-            *first = i + 1;
-        }
-    }
-    row.last().copied().unwrap_or_default()
 }

@@ -111,7 +111,7 @@ fn log(lua: &Lua, args: MultiValue) -> mlua::Result<()> {
 /// Returns the SHA-1 digest of a text in hexadecimal digits.
 pub(super) fn sha1hex(text: &[u8]) -> String {
     use sha1::Digest as _;
-    sha1::Sha1::digest(text).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(sha1::Sha1::digest(text))
 }
 
 /// Returns the lowest 32 bits of a number.

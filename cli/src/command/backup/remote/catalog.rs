@@ -9,7 +9,7 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-use super::super::bucket::{Bucket, Put, hex};
+use super::super::bucket::{Bucket, Put};
 use super::super::description::{Description, seal, sort_by_time};
 use super::manifest::{Manifest, name_of};
 use super::notes::Claim;
@@ -66,7 +66,7 @@ fn is_foreign(text: &[u8]) -> bool {
 
 /// Returns the marker of a backup's manifest.
 fn marker_of(description: &Description) -> String {
-    hex(&Sha256::digest(description.identity()))
+    hex::encode(Sha256::digest(description.identity()))
 }
 
 #[derive(Default)]

@@ -14,7 +14,7 @@ use indicatif::ProgressBar;
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 
-use super::super::bucket::{Bucket, Listed, hex};
+use super::super::bucket::{Bucket, Listed};
 use super::manifest::{FILES, Object, SEGMENTS};
 
 /// Bytes that one request reads of an object.
@@ -171,7 +171,7 @@ pub(super) fn fetch<W: Write>(
             to.write_all(&piece)?;
             keep(place, piece.into());
         }
-        Ok(hex(&hash.finalize()) == object.sum)
+        Ok(hex::encode(hash.finalize()) == object.sum)
     };
     for _ in 0..READS {
         if bucket.get(&object.name, None, take)? == Some(true) {

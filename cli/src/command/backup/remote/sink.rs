@@ -13,7 +13,7 @@ use caskade_engine::slots::{Partition, all_partitions, partition_of};
 use caskade_engine::{Record, Version};
 use parking_lot::Mutex;
 
-use super::super::bucket::{Bucket, Put, hex};
+use super::super::bucket::{Bucket, Put};
 use super::super::create::Contents;
 use super::super::description::{Description, PartitionState};
 use super::catalog::{Catalog, publish};
@@ -177,7 +177,7 @@ impl Sink {
             partitions.0.insert(partition);
         }
         let put = Put::of("", "segment", &content);
-        let sum = hex(&put.sum);
+        let sum = hex::encode(put.sum);
         let written =
             self.0.bucket.put(Put { name: &format!("{SEGMENTS}{sum}"), ..put }, || Ok(&content[..]));
         written.inspect_err(|_| sent.is_closed = true)?;

@@ -14,7 +14,7 @@ use caskade_engine::slots::all_partitions;
 use caskade_engine::{Options, SyncPolicy};
 use sha2::{Digest as _, Sha256};
 
-use super::super::bucket::{Bucket, Listed, Put, Sum, hex};
+use super::super::bucket::{Bucket, Listed, Put, Sum};
 use super::super::folder::{Backup, Folder};
 use super::super::restore::Records;
 use super::catalog::{Catalog, publish};
@@ -58,7 +58,7 @@ pub(super) fn upload(
     let describe = |name: String| {
         let path = backup.path.join(&name);
         let (bytes, sum) = sum_of(&path).with_context(|| format!("cannot read {}", path.display()))?;
-        Ok((BackupFile { name, bytes, sum: hex(&sum), copy: None }, sum))
+        Ok((BackupFile { name, bytes, sum: hex::encode(sum), copy: None }, sum))
     };
     let files = backup.files()?.into_iter().map(describe).collect::<anyhow::Result<Vec<_>>>()?;
     backup.check()?;
@@ -155,7 +155,7 @@ pub(super) fn download(
     // Release 8164da6 uploads every file of a folder, and so the marker of another directory too.
     for (index, file) in manifest.files.iter().flatten().enumerate().filter(|(_, it)| it.name != OWNER_NAME) {
         let path = receiving.path.join(&file.name);
-        if sum_of(&path).is_ok_and(|(_, sum)| hex(&sum) == file.sum) {
+        if sum_of(&path).is_ok_and(|(_, sum)| hex::encode(sum) == file.sum) {
             bar.inc(file.bytes);
             done.known += 1;
             continue;

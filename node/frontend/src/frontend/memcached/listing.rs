@@ -4,6 +4,7 @@
 use std::fmt::Write as _;
 
 use bytes::Bytes;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
 use crate::exchange::Ticket;
 use crate::frontend::keyspace::Keyspace;
@@ -30,18 +31,15 @@ pub(super) async fn page(keyspace: &dyn Keyspace, cursor: u64) -> Result<(Vec<u8
     Ok((lines.into_bytes(), Some(page.next).filter(|next| *next != 0)))
 }
 
+/// The bytes of a key that memcached writes with `%`.
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+
 /// Adds a key in memcached's form. Its last access is unknown.
 fn add_line(lines: &mut String, key: &[u8], meta: &Meta) {
     lines.push_str("key=");
-    for byte in key {
-        // Writing to a string does not fail.
-        let _ = match byte {
-            b'-' | b'_' | b'.' | b'~' => lines.write_char(char::from(*byte)),
-            byte if byte.is_ascii_alphanumeric() => lines.write_char(char::from(*byte)),
-            byte => write!(lines, "%{byte:02X}"),
-        };
-    }
+    lines.extend(percent_encode(key, ENCODED));
     let expiry = if meta.expiry_ms == 0 { -1 } else { meta.expiry_ms.div_ceil(1000) as i64 };
     let size = key.len() as u64 + u64::from(meta.value_len);
+    // Writing to a string does not fail.
     let _ = writeln!(lines, " exp={expiry} la=0 cas={} fetch=no cls=1 size={size}", meta.version);
 }

@@ -46,7 +46,7 @@ impl ServerState {
             libraries: Loaded::default(),
             tuned: Mutex::default(),
             next_client: AtomicU64::new(1),
-            run_id: rand::random::<[u8; 20]>().iter().map(|byte| format!("{byte:02x}")).collect(),
+            run_id: hex::encode(rand::random::<[u8; 20]>()),
         }
     }
 

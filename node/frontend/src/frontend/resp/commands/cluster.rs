@@ -123,7 +123,7 @@ fn links(topology: &ClusterSlots, to: &mut Encoder<'_>) {
 
 /// Returns a node's id in Redis's form: 40 hexadecimal digits, the first 20 bytes of its key.
 fn redis_id(node: NodeId) -> String {
-    node.as_bytes().iter().take(20).map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&node.as_bytes()[..20])
 }
 
 fn slots(topology: &ClusterSlots, to: &mut Encoder<'_>) {
