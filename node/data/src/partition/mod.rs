@@ -24,7 +24,6 @@ mod locks;
 mod pending;
 mod primary;
 mod recovery;
-mod reorder;
 mod replica;
 mod role;
 #[cfg(test)]

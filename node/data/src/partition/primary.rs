@@ -223,12 +223,20 @@ impl<A, W, D> Primary<A, W, D> {
     }
 
     /// Orders records that no operation decided, for instance to make a copy equal. They may include the
-    /// journal of transactions. See [`Primary::order_decided`].
-    pub(crate) fn order(&mut self, records: Vec<Record>, now_ms: u64, waiter: Option<W>) {
+    /// journal of transactions. `cluster_ms`: cluster time, if this primary gives times. See
+    /// [`Primary::order_decided`].
+    pub(crate) fn order(
+        &mut self,
+        records: Vec<Record>,
+        now_ms: u64,
+        cluster_ms: Option<u64>,
+        waiter: Option<W>,
+    ) {
         if records.iter().any(|record| is_reserved(&record.key)) {
             self.locks.read_again();
         }
-        self.order_decided(records.into(), now_ms, None, waiter);
+        let time_ms = cluster_ms.map(|cluster_ms| cluster_ms.max(self.latest_ms));
+        self.order_decided(records.into(), now_ms, time_ms, waiter);
     }
 
     /// Orders records as one write, with consecutive versions: sends it to the followers and appends it

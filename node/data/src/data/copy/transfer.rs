@@ -212,10 +212,7 @@ impl Transfers {
     /// Orders records that make copies equal, as one write. It has the same time in every history, because
     /// an heir claims nothing before a version whose time differs from its source's.
     pub(super) fn order(&self, primary: &mut PrimaryState, records: Vec<Record>) {
-        let Shared { engine, time, host, .. } = &*self.shared;
-        let gives_times = engine.keeps_history() && self.shared.state().uses_protocol_2();
-        let known_ms = time.with_clock(|clock, now_ms| (!clock.is_guess()).then(|| clock.now_ms(now_ms)));
-        primary.order_timed(records, host.monotonic_ms(), known_ms.filter(|_| gives_times));
+        primary.order(records, self.shared.host.monotonic_ms(), self.shared.history_time_ms(), None);
     }
 
     /// Sends a bulk message and returns the replica's answer.

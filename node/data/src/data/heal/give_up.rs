@@ -208,7 +208,9 @@ impl Healer {
                         let (result, reply) = (Ok(Outcome::Changed(true)), Reply::Local(sender));
                         let waiter = Waiter { result, reply, events: Vec::new() };
                         let tombstone = record(key.clone(), Effect::Remove);
-                        primary.order(vec![tombstone], self.shared.host.monotonic_ms(), Some(waiter));
+                        let (now_ms, time_ms) =
+                            (self.shared.host.monotonic_ms(), self.shared.history_time_ms());
+                        primary.order(vec![tombstone], now_ms, time_ms, Some(waiter));
                     }
                     Some(!overtaken)
                 }

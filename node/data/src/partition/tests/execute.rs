@@ -84,7 +84,7 @@ impl Runner for Trace {
             "rewrite-journal" => {
                 let key = journal_key(partition_of(b"{p}"));
                 let journal = self.primary.newest_pending(&key).cloned().ok_or("nothing is pending")?;
-                self.primary.order(vec![journal], 0, None);
+                self.primary.order(vec![journal], 0, None, None);
             }
             name @ ("appended" | "acknowledged") => {
                 let event = event(name, &mut args)?;

@@ -46,7 +46,7 @@ impl Runner for Trace {
                 while let Some((key, value)) = args.next_key() {
                     records.push(record(key, value));
                 }
-                self.primary.order(records, now_ms, waiter);
+                self.primary.order(records, now_ms, None, waiter);
             }
             "wait" => {
                 let (waiter, key) = (positional(&mut args, "the waiter")?, args.take_key("key"));

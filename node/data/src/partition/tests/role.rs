@@ -47,7 +47,7 @@ impl Runner for Trace {
             ("order", Role::Primary(primary)) => {
                 let waiter = Some(positional(&mut args, "the waiter")?);
                 let (key, value) = args.next_key().ok_or("a pair is missing")?;
-                primary.order(vec![record(key, value)], 0, waiter);
+                primary.order(vec![record(key, value)], 0, None, waiter);
             }
             ("stop", Role::Primary(primary)) => primary.stop(),
             (name, Role::Primary(primary)) => primary.on_event(event(name, &mut args)?),

@@ -26,7 +26,7 @@ async fn primary_serves_when_its_own_append_ends_last() {
     // The log begins only at the end of the batch.
     exchange::batch(|| {
         let records = vec![record("key".into(), Effect::Remove)];
-        plane.cells.with_primary(partition, term, |primary| primary.order(records, 0, None)).unwrap();
+        plane.cells.with_primary(partition, term, |primary| primary.order(records, 0, None, None)).unwrap();
         plane.cells.complete(partition, Completion::Transferred);
         assert!(!plane.cells.serves(partition));
     });
