@@ -6,6 +6,7 @@
 //! [`order`] only after the operator has confirmed it.
 
 pub mod consequence;
+pub mod dashboard;
 pub mod details;
 pub mod feed;
 pub mod health;
@@ -13,6 +14,7 @@ pub mod keymap;
 pub mod look;
 pub mod model;
 pub mod order;
+pub mod playground;
 pub mod recording;
 pub mod shell;
 pub mod source;

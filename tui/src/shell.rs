@@ -10,22 +10,24 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use crossterm::event::{self, Event, MouseEventKind};
 use ratatui::buffer::Buffer;
+use ratatui::layout::Rect;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
+use crate::dashboard::{Dashboard, Work};
 use crate::details::Wanted;
 use crate::feed;
 use crate::login::Login;
 use crate::look::Look;
-use crate::model::{Model, Notice, Screen};
+use crate::model::{Model, Screen};
 use crate::order::Order;
+use crate::playground::Controls;
 use crate::recording::{Recorder, Recording};
 use crate::source::{self, Source};
 use crate::target::TargetArgs;
 use crate::terminal::{self, Taken};
-use crate::theme::Level;
-use crate::update::{Effect, Message, update};
+use crate::update::{Effect, Message};
 use crate::{svg, units, view};
 
 /// Capacity of the queues; senders wait while a queue is full.
@@ -35,7 +37,7 @@ const TICK_MS: u64 = 250;
 /// Interval at which the keyboard thread checks whether the dashboard still runs, in milliseconds.
 const KEYS_MS: u64 = 200;
 /// Minimum interval between two rounds, in milliseconds.
-const INTERVAL_MS_MIN: u64 = 100;
+pub(crate) const INTERVAL_MS_MIN: u64 = 100;
 
 /// Nodes to ask, and what to show of them.
 #[derive(Clone, Debug)]
@@ -118,80 +120,106 @@ impl Options {
 /// Standard input or output is not a terminal, or the terminal fails. A cluster that does not answer is not
 /// an error: the dashboard shows the failure and asks again.
 pub fn run(options: Options) -> Boxed<()> {
-    Box::pin(show(options))
+    Box::pin(show(Dashboard::new(&options), options, None))
 }
 
-async fn show(options: Options) -> anyhow::Result<()> {
-    let mut options = options.checked()?;
+/// Runs the event loop from this first state.
+pub(crate) async fn show(
+    mut dashboard: Dashboard,
+    options: Options,
+    controls: Option<Controls>,
+) -> anyhow::Result<()> {
+    let options = options.checked()?;
     if !std::io::stdout().is_terminal() || !std::io::stdin().is_terminal() {
         bail!("the dashboard needs a terminal; print one frame of text with --once");
     }
-    let (messages, mut inbox) = mpsc::channel(QUEUE);
-    let (mut effects, effects_of_feed) = mpsc::channel(QUEUE);
-    let (wants, wanted) = watch::channel(Wanted::Nothing);
+    let (messages, inbox) = mpsc::channel(QUEUE);
     // Install the handlers before taking the terminal: a signal must end the loop, which restores the
     // terminal.
     let mut signals = Signals::new().context("cannot install signal handlers")?;
-    let mut feed = start_feed(&options, messages.clone(), effects_of_feed, wanted)?;
-    let mut taken = Taken::take().context("cannot set up the terminal")?;
+    let feed = Feed::start(&options, messages.clone())?;
+    let taken = Taken::take().context("cannot set up the terminal")?;
     taken.use_mouse(options.mouse).context("cannot write to the terminal")?;
     let keys = messages.clone();
     let reading = std::thread::spawn(move || read_keys(&keys));
-    let (start, mut model) = (Instant::now(), first_model(&options));
-    let mut tick = tokio::time::interval(Duration::from_millis(TICK_MS));
-    let result = loop {
-        if let Err(error) = draw(&mut taken, &mut model, options.look) {
-            break Err(error).context("cannot write to the terminal");
-        }
+    let mut shell = Shell { options, taken, feed, messages, inbox, controls };
+    let (start, mut tick) = (Instant::now(), tokio::time::interval(Duration::from_millis(TICK_MS)));
+    loop {
+        dashboard.panel = shell.controls.as_ref().map(|controls| controls.panel.borrow().clone());
+        draw(&mut shell.taken, &mut dashboard, shell.options.look).context("cannot write to the terminal")?;
         let message = tokio::select! {
-            message = inbox.recv() => message.unwrap_or(Message::Tick),
+            message = shell.inbox.recv() => message.unwrap_or(Message::Tick),
             _ = tick.tick() => Message::Tick,
-            () = signals.recv() => break Ok(()),
+            () = signals.recv() => return Ok(()),
         };
         let now_ms = start.elapsed().as_millis() as u64;
-        match update(&mut model, now_ms, message) {
-            Some(Effect::Quit) => break Ok(()),
-            Some(Effect::Mouse(on)) => drop(taken.use_mouse(on)),
-            Some(Effect::Send(order)) => send(&model, &options.login, order, messages.clone()),
-            Some(Effect::Save) => {
-                let size = taken.terminal.size().context("cannot read the size of the terminal")?;
-                let saved = save(&drawn(&model, options.look, size.width, size.height), &model, options.look);
-                drop(update(&mut model, now_ms, message_of(saved)));
-            }
-            Some(Effect::NextCluster) => {
-                let changed = next_cluster(&mut options);
-                if changed.is_ok() {
-                    feed.abort();
-                    let _ = (&mut feed).await;
-                    // What is left in the queue is about the former cluster.
-                    while inbox.try_recv().is_ok() {}
-                    let (new_effects, effects_of_feed) = mpsc::channel(QUEUE);
-                    effects = new_effects;
-                    feed = start_feed(&options, messages.clone(), effects_of_feed, wants.subscribe())?;
-                    model = Model { screen: model.screen, ..first_model(&options) };
+        match dashboard.update(now_ms, message) {
+            Some(Work::Effect(Effect::Quit)) => return Ok(()),
+            Some(work) => {
+                if let Some(outcome) = shell.work(work, &mut dashboard).await? {
+                    dashboard.update(now_ms, outcome);
                 }
-                drop(update(&mut model, now_ms, message_of(changed)));
             }
-            // A full queue means that a refresh is pending already.
-            Some(effect) => drop(effects.try_send(effect)),
             None => {}
         }
-        wants.send_if_modified(|before| {
-            let wanted = model.wanted();
-            let changed = *before != wanted;
-            *before = wanted;
-            changed
-        });
+        shell.feed.want(&dashboard);
         // A panic of another thread has restored the terminal already and printed its message.
-        if reading.is_finished() || !terminal::is_taken() {
-            break Err(anyhow::anyhow!("cannot read the terminal any more"));
+        ensure!(!reading.is_finished() && terminal::is_taken(), "cannot read the terminal any more");
+        ensure!(
+            !shell.feed.task.is_finished(),
+            "the task that asks the nodes ended; this is a bug of casktop"
+        );
+    }
+}
+
+/// What the event loop works with.
+struct Shell {
+    options: Options,
+    taken: Taken,
+    feed: Feed,
+    messages: mpsc::Sender<Message>,
+    inbox: mpsc::Receiver<Message>,
+    controls: Option<Controls>,
+}
+
+impl Shell {
+    /// Does or starts the work. Returns the message about its outcome, if that is known at once.
+    async fn work(&mut self, work: Work, dashboard: &mut Dashboard) -> anyhow::Result<Option<Message>> {
+        let look = self.options.look;
+        match work {
+            Work::Playground(request) => {
+                if self.controls.as_ref().is_some_and(|to| to.requests.try_send(request).is_err()) {
+                    return Ok(Some(Message::Failed("the playground is busy: try again".to_owned())));
+                }
+            }
+            Work::Effect(Effect::Mouse(on)) => drop(self.taken.use_mouse(on)),
+            Work::Effect(Effect::Send(order)) => {
+                send(&dashboard.model, &self.options.login, order, self.messages.clone());
+            }
+            Work::Effect(Effect::Save) => {
+                let size = self.taken.terminal.size().context("cannot read the size of the terminal")?;
+                let frame = drawn(dashboard, look, size.width, size.height);
+                return Ok(Some(message_of(save(&frame, &dashboard.model, look))));
+            }
+            Work::Effect(Effect::NextCluster) => {
+                let changed = next_cluster(&mut self.options);
+                if changed.is_ok() {
+                    self.feed.task.abort();
+                    let _ = (&mut self.feed.task).await;
+                    // What is left in the queue is about the former cluster.
+                    while self.inbox.try_recv().is_ok() {}
+                    self.feed = Feed::start(&self.options, self.messages.clone())?;
+                    let screen = dashboard.model.screen;
+                    *dashboard = Dashboard::new(&self.options);
+                    dashboard.model.screen = screen;
+                }
+                return Ok(Some(message_of(changed)));
+            }
+            // A full queue means that a refresh is pending already.
+            Work::Effect(effect) => drop(self.feed.effects.try_send(effect)),
         }
-        if feed.is_finished() {
-            break Err(anyhow::anyhow!("the task that asks the nodes ended; this is a bug of casktop"));
-        }
-    };
-    feed.abort();
-    result
+        Ok(None)
+    }
 }
 
 /// Returns the message about something that was done outside of the cluster, or failed.
@@ -224,32 +252,39 @@ fn next_cluster(options: &mut Options) -> anyhow::Result<String> {
     Ok(format!("this is the cluster of profile {name}"))
 }
 
-fn first_model(options: &Options) -> Model {
-    let notice = |text: &String| Notice { level: Level::Good, text: text.clone(), at_ms: 0 };
-    Model {
-        key: options.key.clone(),
-        read_only: options.read_only,
-        mouse: options.mouse,
-        recorded: options.from.is_some(),
-        notice: options.notice.as_ref().map(notice),
-        ..Model::new(options.interval_ms, options.screen)
+/// The task that asks the nodes, or reads the recording. It ends when this is dropped.
+struct Feed {
+    task: JoinHandle<()>,
+    effects: mpsc::Sender<Effect>,
+    wants: watch::Sender<Wanted>,
+}
+
+impl Feed {
+    fn start(options: &Options, messages: mpsc::Sender<Message>) -> anyhow::Result<Self> {
+        let (effects, received) = mpsc::channel(QUEUE);
+        let (wants, wanted) = watch::channel(Wanted::Nothing);
+        let task = if let Some(from) = &options.from {
+            tokio::spawn(feed::replay(Recording::open(from)?, messages, received))
+        } else {
+            let source = Source::new(options.addrs.clone()).with_login(options.login.clone());
+            let recorder = options.record.as_deref().map(Recorder::create).transpose()?;
+            let interval = Duration::from_millis(options.interval_ms);
+            tokio::spawn(feed::live(source, interval, recorder, messages, received, wanted))
+        };
+        Ok(Self { task, effects, wants })
+    }
+
+    /// Tells the task what the open screen needs.
+    fn want(&self, dashboard: &Dashboard) {
+        let wanted = dashboard.model.wanted();
+        self.wants.send_if_modified(|before| std::mem::replace(before, wanted) != *before);
     }
 }
 
-/// Starts the task that asks the nodes, or reads the recording.
-fn start_feed(
-    options: &Options,
-    messages: mpsc::Sender<Message>,
-    effects: mpsc::Receiver<Effect>,
-    wanted: watch::Receiver<Wanted>,
-) -> anyhow::Result<JoinHandle<()>> {
-    if let Some(from) = &options.from {
-        return Ok(tokio::spawn(feed::replay(Recording::open(from)?, messages, effects)));
+impl Drop for Feed {
+    fn drop(&mut self) {
+        self.task.abort();
     }
-    let source = Source::new(options.addrs.clone()).with_login(options.login.clone());
-    let recorder = options.record.as_deref().map(Recorder::create).transpose()?;
-    let interval = Duration::from_millis(options.interval_ms);
-    Ok(tokio::spawn(feed::live(source, interval, recorder, messages, effects, wanted)))
 }
 
 /// Sends an order to the asked node, in a task of its own: a drain takes seconds.
@@ -276,17 +311,20 @@ pub async fn once(options: Options, width: u16, height: u16) -> anyhow::Result<S
 /// # Errors
 /// No node answers; the message names each node and its error.
 pub fn frame(options: Options, width: u16, height: u16) -> Boxed<Buffer> {
-    Box::pin(ask_and_draw(options, width, height))
+    Box::pin(async move {
+        let look = options.look;
+        Ok(drawn(&ask(Dashboard::new(&options), options).await?, look, width, height))
+    })
 }
 
-async fn ask_and_draw(options: Options, width: u16, height: u16) -> anyhow::Result<Buffer> {
+/// Returns the dashboard after the rounds of requests that the options name.
+pub(crate) async fn ask(mut dashboard: Dashboard, options: Options) -> anyhow::Result<Dashboard> {
     let options = options.checked()?;
-    let mut model = first_model(&options);
     if let Some(from) = &options.from {
         let mut recording = Recording::open(from)?;
         let last = recording.len() - 1;
-        update(&mut model, 0, Message::Jumped(recording.read_up_to(last)?));
-        return Ok(drawn(&model, options.look, width, height));
+        dashboard.update(0, Message::Jumped(recording.read_up_to(last)?));
+        return Ok(dashboard);
     }
     let mut source = Source::new(options.addrs).with_login(options.login);
     let mut recorder = options.record.as_deref().map(Recorder::create).transpose()?;
@@ -295,13 +333,14 @@ async fn ask_and_draw(options: Options, width: u16, height: u16) -> anyhow::Resu
         if round > 0 {
             tokio::time::sleep(Duration::from_millis(options.interval_ms)).await;
         }
-        let round = source.poll(&model.wanted()).await;
+        let round = source.poll(&dashboard.model.wanted()).await;
         let now_ms = start.elapsed().as_millis() as u64;
         if let Some(recorder) = &mut recorder {
             recorder.write(now_ms, &round)?;
         }
-        update(&mut model, now_ms, Message::Polled(Box::new(round)));
+        dashboard.update(now_ms, Message::Polled(Box::new(round)));
     }
+    let model = &dashboard.model;
     if model.snapshot.is_none() {
         let each: Vec<String> =
             model.failures.iter().map(|failure| format!("{} ({})", failure.addr, failure.error)).collect();
@@ -311,11 +350,12 @@ async fn ask_and_draw(options: Options, width: u16, height: u16) -> anyhow::Resu
             each.join(", ")
         );
     }
-    Ok(drawn(&model, options.look, width, height))
+    Ok(dashboard)
 }
 
-fn drawn(model: &Model, look: Look, width: u16, height: u16) -> Buffer {
-    let mut buf = view::buffer(model, width, height);
+pub(crate) fn drawn(dashboard: &Dashboard, look: Look, width: u16, height: u16) -> Buffer {
+    let mut buf = Buffer::empty(Rect::new(0, 0, width, height));
+    view::draw_dashboard(dashboard, buf.area, &mut buf);
     look.apply(&mut buf);
     buf
 }
@@ -341,11 +381,11 @@ fn read_keys(messages: &mpsc::Sender<Message>) {
     }
 }
 
-fn draw(taken: &mut Taken, model: &mut Model, look: Look) -> std::io::Result<()> {
+fn draw(taken: &mut Taken, dashboard: &mut Dashboard, look: Look) -> std::io::Result<()> {
     taken.terminal.draw(|frame| {
         let area = frame.area();
-        model.width = area.width.saturating_sub(4);
-        model.hits = view::draw(model, area, frame.buffer_mut());
+        dashboard.model.width = area.width.saturating_sub(4);
+        dashboard.model.hits = view::draw_dashboard(dashboard, area, frame.buffer_mut());
         look.apply(frame.buffer_mut());
     })?;
     Ok(())

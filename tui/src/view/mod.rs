@@ -13,6 +13,7 @@ mod load;
 mod node;
 mod nodes;
 mod overview;
+mod panel;
 mod ring;
 mod ring_map;
 mod store;
@@ -25,18 +26,29 @@ use caskade_api::escape::is_unprintable;
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Constraint, Layout, Rect};
 
+use crate::dashboard::Dashboard;
 use crate::keymap::{Action, Hits};
 use crate::model::{Mode, Model, Screen};
 
 /// Draws the whole terminal. Returns the places to click on.
 pub fn draw(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
     let hits = draw_panels(model, area, buf);
-    // Ratatui drops control characters, but keeps those that change the direction of writing.
+    drop_unprintable(buf);
+    hits
+}
+
+/// Draws the whole terminal, with the panel of a playground. Returns the places to click on.
+pub fn draw_dashboard(dashboard: &Dashboard, area: Rect, buf: &mut Buffer) -> Hits {
+    let area = dashboard.panel.as_ref().map_or(area, |panel| panel::draw(panel, area, buf));
+    draw(&dashboard.model, area, buf)
+}
+
+/// Ratatui drops control characters, but keeps those that change the direction of writing.
+fn drop_unprintable(buf: &mut Buffer) {
     for cell in buf.content.iter_mut().filter(|cell| cell.symbol().contains(is_unprintable)) {
         let symbol = cell.symbol().replace(is_unprintable, "");
         cell.set_symbol(if symbol.is_empty() { " " } else { &symbol });
     }
-    hits
 }
 
 fn draw_panels(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
