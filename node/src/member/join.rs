@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 
+use super::client_port;
 use super::founding::{Founding, Peer};
 use crate::control::{ControlAnswer, ControlRequest, Envelope, ask};
 use crate::id::{ClusterId, NodeId};
@@ -20,6 +21,8 @@ const GRACE: Duration = Duration::from_millis(500);
 const CHECK_MAX: Duration = Duration::from_secs(2);
 /// Pause between two rounds over the bootstrap peers.
 const ROUND_PAUSE: Duration = Duration::from_millis(500);
+/// Rounds between two checks for ports for clients.
+const PROBE_ROUNDS: u32 = 10;
 /// Words in the reasons of dials that ended by a time limit: a node may run at such an address.
 const SILENCE: [&str; 3] = ["timeout", "timed out", "did not finish admission"];
 
@@ -71,10 +74,13 @@ enum Round {
 
 /// Looks for a cluster until one answers. Returns `None` if this node should found it: it has no bootstrap
 /// peers, or they have chosen it ([`Founding`]).
+///
+/// # Errors
+/// A [`JoinError`], or all addresses are ports for clients.
 pub(crate) async fn find_cluster(
     network: &Network,
     bootstrap: &[String],
-) -> Result<Option<Introduction>, JoinError> {
+) -> anyhow::Result<Option<Introduction>> {
     if bootstrap.is_empty() {
         return Ok(None);
     }
@@ -84,6 +90,9 @@ pub(crate) async fn find_cluster(
             Round::Found(introduction, _) => return Ok(Some(introduction)),
             Round::Nobody(peers) => {
                 rounds += 1;
+                if rounds % PROBE_ROUNDS == 1 {
+                    check_ports(bootstrap, &peers).await?;
+                }
                 if founding.founds_after(&peers) {
                     return Ok(None);
                 }
@@ -104,6 +113,22 @@ pub(crate) async fn find_cluster(
         }
         tokio::time::sleep(ROUND_PAUSE).await;
     }
+}
+
+/// Warns of the addresses that are ports for clients; fails if all of them are.
+async fn check_ports(bootstrap: &[String], peers: &[Peer]) -> anyhow::Result<()> {
+    let failed = bootstrap.iter().zip(peers).filter(|(_, peer)| matches!(peer, Peer::Silent | Peer::Absent));
+    let explained = futures::future::join_all(failed.map(|(addr, _)| client_port::explain(addr))).await;
+    let mistakes: Vec<String> = explained.into_iter().flatten().collect();
+    anyhow::ensure!(
+        mistakes.len() < bootstrap.len(),
+        "{}. This node did not join, and no data changed",
+        mistakes.join(". ")
+    );
+    for mistake in mistakes {
+        tracing::warn!("{mistake}");
+    }
+    Ok(())
 }
 
 /// Looks for the cluster of which this node was a member, until it answers. Never founds a cluster.

@@ -135,6 +135,34 @@ fn wrong_secret_is_refused() {
 }
 
 #[test]
+fn port_for_clients_is_refused_with_the_address_to_give() {
+    with_cluster(Builder::new(1), LIMIT, async |cluster| {
+        let (folder, node) = (tempfile::tempdir()?, cluster.node(0)?);
+        let exact = format!("give --bootstrap {}", node.peer_addr());
+        let ports = [
+            (node.addr(), "Redis", exact.as_str()),
+            (node.memcached_addr(), "memcached", "--peer-listen"),
+            (node.http_addr(), "HTTP", "--peer-listen"),
+        ];
+        let mut tries = Vec::new();
+        for (addr, clients, _) in &ports {
+            let data = folder.path().join(clients);
+            tries.push(Program::start(caskd(&data, cluster.secret_file(), &["--bootstrap", addr])?, &data)?);
+        }
+        for ((addr, clients, remedy), mut program) in ports.iter().zip(tries) {
+            let (status, output) = (program.wait(LIMIT).await?, program.output());
+            let mistake = format!("{addr} is a port for {clients} clients");
+            ensure!(!status.success() && output.contains(&mistake) && output.contains(remedy), "{output}");
+            ensure!(!output.contains("replays") && !output.contains("compatible versions"), "{output}");
+        }
+        // One right address is enough.
+        let (both, data) = (format!("{},{}", node.addr(), node.peer_addr()), folder.path().join("Redis"));
+        let mut joins = Program::start(caskd(&data, cluster.secret_file(), &["--bootstrap", &both])?, &data)?;
+        joins.wait_for_line(LIMIT, |line| line.starts_with("ready")).await.map(drop)
+    });
+}
+
+#[test]
 fn directory_of_another_cluster_is_refused() {
     with_cluster(Builder::new(1), LIMIT, async |cluster| {
         let mut other = Cluster::start(1).await?;

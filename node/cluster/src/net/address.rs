@@ -59,6 +59,11 @@ pub fn is_address(text: &str) -> bool {
     parse(text).is_some()
 }
 
+/// Returns the socket addresses that `text` stands for; none if it is no address, or does not resolve.
+pub async fn socket_addrs(text: &str) -> Vec<SocketAddr> {
+    resolve(text).await.unwrap_or_default().iter().filter_map(socket_addr).collect()
+}
+
 /// Returns the addresses to dial for `text`, after resolving a name.
 pub(super) async fn resolve(text: &str) -> Result<Vec<Multiaddr>, AddressError> {
     let target = parse(text).ok_or(AddressError::Bad)?;

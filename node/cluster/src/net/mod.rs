@@ -50,7 +50,7 @@ use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-pub use self::address::is_address;
+pub use self::address::{is_address, socket_addrs};
 pub use self::answer::Responder;
 pub use self::call::{CallError, Class};
 pub use self::config::{NetLimits, NetworkConfig};

@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Pause between two log lines of one kind: a sender may send many rejected messages.
 pub const LOG_PAUSE_MS: u64 = 10_000;
+/// Longest time between two rejections of a sender that goes on sending.
+const GOES_ON_MS: u64 = 3_000;
 
 /// Reason why data of a peer, or of an unknown sender, was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -144,6 +146,8 @@ struct Kind {
     count: AtomicU64,
     /// Time from which the next log line is due, in milliseconds; 0 before the first.
     quiet_until_ms: AtomicU64,
+    /// Time until which a rejection continues the last one, in milliseconds.
+    goes_on_until_ms: AtomicU64,
 }
 
 /// The counters of all kinds. All times that callers pass are those of one monotonic clock.
@@ -154,14 +158,38 @@ impl Refusals {
     /// Counts a rejection, and logs it if a log line is due. `from` is a node or an address, `why` the
     /// details.
     pub fn note(&self, refused: Refused, now_ms: u64, from: &dyn Display, why: &dyn Display) {
+        let goes_on = self.goes_on(refused, now_ms);
         let Some(total) = self.count(refused, now_ms) else { return };
         let (kind, advice) = (refused.name(), refused.advice());
         match refused {
-            Refused::Fenced => tracing::debug!(%from, %why, kind, total, "{advice}"),
-            // Load balancers open and close connections all the time to check the port.
-            Refused::Unfinished => tracing::info!(%from, %why, kind, total, "{advice}"),
+            // Load balancers open and close connections to check the port, and a node that dials several
+            // addresses of a peer keeps only the first connection.
+            Refused::Fenced | Refused::Unfinished => tracing::debug!(%from, %why, kind, total, "{advice}"),
+            // At a join or a restart, a few messages may overtake the state that registers the node, or lag.
+            Refused::Stranger | Refused::OldIncarnation if !goes_on => {
+                tracing::info!(%from, %why, kind, total, "{advice}");
+            }
             _ => tracing::warn!(%from, %why, kind, total, "{advice}"),
         }
+    }
+
+    /// Counts an answer to this node's dial that is not that of a peer port, and logs it if a line is due.
+    pub(super) fn note_no_peer_port(&self, now_ms: u64, address: &dyn Display, why: &dyn Display) {
+        let Some(total) = self.count(Refused::Handshake, now_ms) else { return };
+        tracing::warn!(
+            %address,
+            %why,
+            kind = Refused::Handshake.name(),
+            total,
+            "could not connect to a node: the address does not answer as a peer port. --bootstrap and \
+             --advertise take the address of --peer-listen, not a port for clients"
+        );
+    }
+
+    /// Records the time of a rejection; returns whether it closely follows another of its kind.
+    fn goes_on(&self, refused: Refused, now_ms: u64) -> bool {
+        let kind = self.0.get(refused as usize);
+        kind.is_some_and(|kind| now_ms < kind.goes_on_until_ms.swap(now_ms + GOES_ON_MS, Ordering::Relaxed))
     }
 
     /// Counts a rejection; returns the total if a log line is due.
@@ -205,6 +233,13 @@ mod tests {
         assert_eq!(logged(10_005), Some(10_002));
         assert_eq!(refusals.count(Refused::Removed, 6), Some(1), "each kind has its own pause");
         assert_eq!((refusals.of(Refused::Frame), refusals.of(Refused::Secret)), (10_002, 0));
+    }
+
+    #[test]
+    fn rejections_go_on_only_while_they_follow_closely() {
+        let refusals = Refusals::default();
+        let goes_on = [5, 1_000, 3_900, 60_000].map(|now_ms| refusals.goes_on(Refused::Stranger, now_ms));
+        assert_eq!(goes_on, [false, true, true, false]);
     }
 
     #[test]

@@ -97,8 +97,12 @@ pub(super) struct Shared {
 impl Shared {
     /// Counts a rejection, and logs it at most once in `LOG_PAUSE_MS` for each kind.
     pub(super) fn refuse(&self, refused: Refused, from: &dyn std::fmt::Display, why: &dyn std::fmt::Display) {
-        let now_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.refusals.note(refused, now_ms, from, why);
+        self.refusals.note(refused, self.now_ms(), from, why);
+    }
+
+    /// Returns the milliseconds since the start of the network.
+    pub(super) fn now_ms(&self) -> u64 {
+        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Connects to a peer by the address book, unless it is connected or its back-off has not expired.

@@ -552,7 +552,9 @@ impl SwarmTask {
             let Some(found) = AdmissionError::find(error) else { continue };
             match why_not_admitted(error) {
                 Refused::Secret => self.shared.refuse(Refused::SecretOfOther, address, found),
-                Refused::Handshake => self.shared.refuse(Refused::Handshake, address, found),
+                Refused::Handshake => {
+                    self.shared.refusals.note_no_peer_port(self.shared.now_ms(), address, found)
+                }
                 // An address without an answer counts as a failed dial, not as a rejection.
                 _ => {}
             }
