@@ -153,6 +153,16 @@ impl Cluster {
         self.node(index)?.client().await?.ring().await
     }
 
+    /// Returns the name of the member `id`, as the first node that answers knows it.
+    ///
+    /// # Errors
+    /// That node cannot be reached, or has no such member.
+    pub async fn name_of(&self, id: &str) -> Result<String> {
+        let asked = self.nodes().iter().find(|node| node.answers()).context("no node runs")?;
+        let member = asked.status().await?.members.into_iter().find(|member| member.id == id);
+        Ok(member.with_context(|| format!("{id} is no member"))?.name)
+    }
+
     /// Returns the ids of the nodes that answer, in order.
     ///
     /// # Errors

@@ -6,5 +6,5 @@
 pub mod config;
 pub mod logging;
 
-use caskade_base::{disk, supervise};
+use caskade_base::{disk, id, supervise};
 use caskade_kv as kv;

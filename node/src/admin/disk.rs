@@ -43,19 +43,20 @@ impl Admin {
             DiskState::Low => Some(format!(
                 "the disk of node {} is low: delete keys, enlarge its file system or add a node before it \
                  reaches its minimum (`caskctl nodes` shows the space)",
-                node.short()
+                state.name_of(node)
             )),
             DiskState::Minimum | DiskState::Full => Some(format!(
                 "the disk of node {} is at its minimum: writes that add data to its copies are rejected, \
                  reads and deletes work; delete keys, enlarge its file system or add a node",
-                node.short()
+                state.name_of(node)
             )),
         };
         let is_overdue = |node: &NodeId| match *node == self.id {
             true => self.member.disk_word() == DISK_OVERDUE,
             false => self.plane.is_overdue(*node),
         };
-        let overdue = state.members.keys().copied().filter(is_overdue).map(overdue_text);
+        let overdue =
+            state.members.keys().copied().filter(is_overdue).map(|node| overdue_text(&state.name_of(node)));
         overdue.chain(disks.into_iter().filter_map(text)).collect()
     }
 

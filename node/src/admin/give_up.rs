@@ -81,10 +81,10 @@ impl Admin {
         let mut warnings = Vec::new();
         for node in state.members.keys().filter(|node| state.is_up(**node)) {
             let (partitions, records) = self.damage_reported(*node);
-            let short = node.short();
+            let name = state.name_of(*node);
             if partitions > 0 {
                 warnings.push(format!(
-                    "the store of node {short} was found damaged, and it has the last complete copy of \
+                    "the store of node {name} was found damaged, and it has the last complete copy of \
                      {partitions} partitions: keys that were not written since answer DAMAGED. Start nodes \
                      that are down, or restore its data directory; if that is not possible, `caskctl \
                      partition give-up all` lists what is lost and can accept it"
@@ -92,7 +92,7 @@ impl Admin {
             }
             if records > 0 {
                 warnings.push(format!(
-                    "{records} records on node {short} are damaged and on no other copy that answers: their \
+                    "{records} records on node {name} are damaged and on no other copy that answers: their \
                      keys answer DAMAGED until a client writes them again. Start nodes that are down; \
                      `caskctl partition give-up all` names the keys and accepts their loss"
                 ));
@@ -162,7 +162,9 @@ impl Admin {
             let before = damages.len();
             damages.extend(reported.map(|damage| (damage.partition, damage)));
             if damages.values().skip(before).any(|damage| damage.lacks) {
-                places.extend(damaged_places.iter().map(|place| format!("node {}: {place}", node.short())));
+                places.extend(
+                    damaged_places.iter().map(|place| format!("node {}: {place}", state.name_of(node))),
+                );
             }
         }
         Ok((damages, places))
@@ -263,7 +265,7 @@ fn losses(
                     "partition {partition} is whole: node {} is up and has a complete copy of it. Nothing \
                      was given up, and nothing needs to be; `all` names the partitions that are lost or \
                      damaged",
-                    holder.short()
+                    state.name_of(holder)
                 ));
             }
         };

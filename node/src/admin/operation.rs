@@ -175,17 +175,8 @@ fn number<T: FromStr>(word: &str) -> Result<T, String> {
     word.parse().map_err(|_| format!("'{word}' is not a valid number here"))
 }
 
-/// Returns the member with this id, or the only member whose id ends with `name`.
 fn member(state: &ClusterState, name: &str) -> Result<NodeId, String> {
-    let ends = |node: &&NodeId| !name.is_empty() && node.to_string().ends_with(name);
-    let found: Vec<&NodeId> = state.members.keys().filter(ends).collect();
-    match found[..] {
-        [node] => Ok(*node),
-        [] => Err(format!(
-            "no member is named '{name}': `caskctl status` shows them; the end of a name is enough"
-        )),
-        _ => Err(format!("{} members' names end in '{name}': give more characters", found.len())),
-    }
+    Ok(state.find_member(name)?.node)
 }
 
 #[cfg(test)]

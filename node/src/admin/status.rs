@@ -47,7 +47,7 @@ impl Admin {
         status.warnings.extend(self.disk_warnings(&state));
         status.plan = plan::status(&state, &status.tasks);
         if status.coordinator.is_none() && state.epoch > 0 {
-            status.warnings.insert(0, view::no_coordinator(&self.topology.voters()));
+            status.warnings.insert(0, view::no_coordinator_in(&state, &self.topology.voters()));
         }
         status.fork = self.control.fork_text();
         status.warnings.splice(..0, status.fork.clone());
@@ -58,7 +58,9 @@ impl Admin {
         }
         status.warnings.extend(self.damage_warnings(&state));
         for (node, offset_ms) in self.wrong_clocks() {
-            status.warnings.push(format!("{}: correct it (NTP)", clock_text(&node.short(), offset_ms)));
+            status
+                .warnings
+                .push(format!("{}: correct it (NTP)", clock_text(&state.name_of(node), offset_ms)));
         }
         if self.plane.store_failed() {
             status.warnings.push(
@@ -135,11 +137,13 @@ impl Admin {
                 row.client_addr = self.addresses.client_place(&member.announcement, local).bracketed();
                 state.zone_of(member).clone_into(&mut row.zone);
                 row.weight = state.weight_of(member);
-                row.build.clone_from(&member.announcement.build);
+                member.announcement.version().clone_into(&mut row.build);
+                row.name = state.name_of(node);
             }
             None => {
                 row.state = "joining".to_owned();
                 if let Some(heard) = heard.get(&node) {
+                    row.name = state.name_among_members(&heard.report.announcement);
                     row.client_addr =
                         self.addresses.client_place(&heard.report.announcement, local).bracketed();
                 }

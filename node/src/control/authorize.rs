@@ -57,7 +57,7 @@ impl Control {
         tracing::debug!(%from, "rejected a request of a node without a committed state");
         Err(ControlAnswer::Failed(format!(
             "node {} holds no committed state of this cluster yet: nothing was done",
-            from.short()
+            self.topology.state().name_of(from)
         )))
     }
 

@@ -78,7 +78,7 @@ impl Control {
     /// Handles a peer's answer that names another branch; returns the reason why the request failed.
     pub(crate) fn learn_branch(&self, from: NodeId, theirs: &Descent) -> String {
         drop(self.check_descent(from, theirs));
-        format!("node {} is of another branch of the topology log", from.short())
+        format!("node {} is of another branch of the topology log", self.topology.state().name_of(from))
     }
 
     /// Records that a node is of another branch.
@@ -103,7 +103,8 @@ impl Control {
 
     /// Returns the cause and the remedy for operators, if this node has no lease and has met another branch.
     pub(crate) fn fork_text(&self) -> Option<String> {
-        let nodes: Vec<String> = self.forked_nodes().iter().map(NodeId::short).collect();
+        let name_of = |node| self.topology.state().name_of(node);
+        let nodes: Vec<String> = self.forked_nodes().into_iter().map(name_of).collect();
         (!nodes.is_empty() && !self.lifecycle.has_lease()).then(|| {
             format!(
                 "the topology log has forked: this node and {} have committed different states, because a \
@@ -143,7 +144,7 @@ impl Control {
             "the topology log forked in epoch {fork}, because a voter started from an older copy of its data \
              directory. The branch of node {} serves: this node gives up its topology log and returns under \
              that branch, which merges the writes that only this node has",
-            from.short()
+            state.name_of(from)
         );
         let superseded = || record_superseded(&self.note_superseded, state, state.generation(), Some(from));
         match self.keep_branch(state, fork).and_then(|()| superseded()) {

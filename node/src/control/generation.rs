@@ -173,7 +173,7 @@ impl Control {
             "node {} is of generation {}, which took over from this node's generation {}: this node gives \
              up its topology log and returns under the newer one, which merges the writes that only this \
              node has",
-            from.short(),
+            self.topology.state().name_of(from),
             newer.number,
             self.followed_generation().number
         );

@@ -96,7 +96,8 @@ impl Control {
     ) -> Result<ControlAnswer, String> {
         let state = self.topology.state();
         let envelope = envelope(&state, self.generation_floor, question).descended(self.descent(&state));
-        match message::ask(&self.peers, node, &envelope, timeout).await? {
+        let answer = message::ask(&self.peers, node, &envelope, timeout).await;
+        match answer.map_err(|reason| state.with_name_of(node, &reason))? {
             ControlAnswer::OtherGeneration { generation, reason } => {
                 self.learn_generation(generation, node);
                 Err(reason)

@@ -1,6 +1,7 @@
 //! The announcement that a node makes of each of its starts.
 
 use super::store::condition;
+use crate::cluster::names::build_with_name;
 use crate::cluster::state::Announcement;
 use crate::config::Settings;
 use crate::coordinator::supported_versions;
@@ -26,7 +27,7 @@ pub(crate) fn announcement(
         zone: settings.zone.clone(),
         weight: settings.weight,
         weight_given: settings.is_explicit("weight"),
-        build: BUILD.to_owned(),
+        build: build_with_name(BUILD, &settings.name),
         protocol: match settings.protocol_max {
             0 => *versions.end(),
             cap => cap.clamp(*versions.start(), *versions.end()),

@@ -49,11 +49,14 @@ impl Member {
         let (severity, message) = match (before, now) {
             (false, true) if self.topology.state().member(node).is_some() => {
                 wrong.insert(node);
-                ("warning", format!("{}; correct it (NTP)", clock_text(&node.short(), offset_ms)))
+                ("warning", format!("{}; correct it (NTP)", clock_text(&self.name_of(node), offset_ms)))
             }
             (true, false) => {
                 wrong.remove(&node);
-                ("info", format!("the wall clock of node {} agrees with cluster time again", node.short()))
+                (
+                    "info",
+                    format!("the wall clock of node {} agrees with cluster time again", self.name_of(node)),
+                )
             }
             _ => return,
         };

@@ -47,11 +47,10 @@ impl LeaseWarnings {
 }
 
 /// Returns the text for clients and operators while the node has no lease.
-fn no_lease_reason(state: &ClusterState, node: NodeId, reason: &str) -> String {
+fn no_lease_reason(state: &ClusterState, name: &str, reason: &str) -> String {
     format!(
-        "Node {} has no lease: {reason}. It serves only reads of connections that sent READONLY; they may be \
-         stale. If the nodes that are down can be started, start them{}",
-        node.short(),
+        "Node {name} has no lease: {reason}. It serves only reads of connections that sent READONLY; they \
+         may be stale. If the nodes that are down can be started, start them{}",
         match state.members.len() {
             0 | 1 => String::new(),
             _ => "; if too many are lost for good to elect a coordinator, run `caskctl cluster takeover` on \
@@ -92,8 +91,8 @@ impl Member {
                      every 100 ms"
                 );
                 self.plane.lease().set_missing_reason(Some(match fork {
-                    Some(fork) => format!("Node {} has no lease: {fork}", self.id.short()),
-                    None => no_lease_reason(&self.topology.state(), self.id, &reason),
+                    Some(fork) => format!("Node {} has no lease: {fork}", self.name_of(self.id)),
+                    None => no_lease_reason(&self.topology.state(), &self.name_of(self.id), &reason),
                 }));
             }
             self.takeovers.take_over_if_due(since_ms).await;
@@ -119,7 +118,7 @@ impl Member {
             biased;
             answer = self.ask_for_lease(coordinator) => answer?,
             () = self.replaced(coordinator) => {
-                return Err(format!("another node was elected in place of {}", coordinator.short()));
+                return Err(format!("another node was elected in place of {}", self.name_of(coordinator)));
             }
         };
         match answer {
@@ -143,7 +142,7 @@ impl Member {
                 if let Some(other) = other.filter(|node| *node != self.id) {
                     *self.coordinator_hint.lock() = Some(other);
                 }
-                Err(format!("node {} is no longer the coordinator", coordinator.short()))
+                Err(format!("node {} is no longer the coordinator", self.name_of(coordinator)))
             }
             ControlAnswer::Refused(reason) => {
                 self.lifecycle.refuse(Refusal::Final(reason.clone()));

@@ -4,9 +4,9 @@
 //!
 //! At the start: [`store`] checks that the store belongs to the node, [`rejoin_as_new`] lets a removed node
 //! join again. Addresses: [`addresses`] (announced ones), [`address_book`] (those of other nodes),
-//! [`bootstrap`] (found again after all nodes have moved). Also [`clocks`] (cluster time, wrong wall clocks),
-//! [`overdue_disk`], [`events`], [`row`]. New nodes choose one founder ([`founding`]). Each [`start`] is
-//! compared with the [`marks`] of its directory.
+//! [`bootstrap`] (found again after all nodes have moved), [`client_port`] (given by mistake). Also
+//! [`clocks`] (cluster time, wrong wall clocks), [`overdue_disk`], [`events`], [`row`]. New nodes choose one
+//! founder ([`founding`]). Each [`start`] is compared with the [`marks`] of its directory.
 
 mod address_book;
 mod addresses;
@@ -170,6 +170,15 @@ impl Member {
     pub(crate) fn announcement(&self) -> Announcement {
         let addrs = (self.client_addr.as_str(), self.addresses.own());
         announcement(&self.settings, (self.id, self.incarnation()), addrs, self.plane.is_damaged())
+    }
+
+    /// Returns the name of a node, for messages.
+    fn name_of(&self, node: NodeId) -> String {
+        match node == self.id {
+            // Before its registration, too.
+            true => self.topology.state().name_among_members(&self.announcement()),
+            false => self.topology.state().name_of(node),
+        }
     }
 
     /// Returns the figures of this node's last report; all zero before the first one.

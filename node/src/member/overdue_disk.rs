@@ -79,7 +79,7 @@ impl Member {
     fn resign(&self) -> u64 {
         let message = format!(
             "node {} gives its partitions to other nodes, because its disk is overdue; it returns by itself",
-            self.id.short()
+            self.name_of(self.id)
         );
         self.add_disk_event(Severity::Error, self.id, message);
         self.host.monotonic_ms()
@@ -100,7 +100,7 @@ impl Member {
             format!(
                 "The disk of node {} is overdue (disk_timeout_ms), and the other nodes serve its partitions: \
                  ask one of them",
-                self.id.short()
+                self.name_of(self.id)
             )
         })
     }
@@ -124,9 +124,9 @@ impl Member {
 
     fn report_disk(&self, node: NodeId, is_overdue: bool) {
         match is_overdue {
-            true => self.add_disk_event(Severity::Error, node, overdue_text(node)),
+            true => self.add_disk_event(Severity::Error, node, overdue_text(&self.name_of(node))),
             false => {
-                let message = format!("the disk of node {} answers in time again", node.short());
+                let message = format!("the disk of node {} answers in time again", self.name_of(node));
                 self.add_disk_event(Severity::Info, node, message);
             }
         }
@@ -146,10 +146,9 @@ impl Member {
 }
 
 /// Returns the text for operators about a node whose disk is overdue.
-pub(crate) fn overdue_text(node: NodeId) -> String {
+pub(crate) fn overdue_text(name: &str) -> String {
     format!(
-        "the disk of node {} is overdue: a sync or read has taken longer than disk_timeout_ms; no \
-         acknowledged write is lost; check the device and the kernel's log",
-        node.short()
+        "the disk of node {name} is overdue: a sync or read has taken longer than disk_timeout_ms; no \
+         acknowledged write is lost; check the device and the kernel's log"
     )
 }

@@ -125,7 +125,7 @@ impl Member {
         ControlAnswer::LastMark(self.marks.reported(node))
     }
 
-    fn is_registered(&self, state: &ClusterState, incarnation: Incarnation) -> bool {
+    pub(super) fn is_registered(&self, state: &ClusterState, incarnation: Incarnation) -> bool {
         let member = state.member(self.id).filter(|_| state.is_up(self.id));
         member.is_some_and(|member| member.announcement.incarnation == incarnation)
     }
@@ -232,7 +232,7 @@ impl Member {
                     "both branches of the topology log changed the {}: the changes that node {} brought are \
                      dropped; make them again",
                     name.content(),
-                    self.id.short()
+                    self.name_of(self.id)
                 ),
             });
         }

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Member;
+use crate::cluster::events;
 use crate::cluster::state::ClusterState;
 use crate::id::{Epoch, Incarnation, NodeId};
+use crate::logging;
 
 /// Pause before the node retries a state for whose adoption it had no room.
 const ADOPTION_PAUSE: Duration = Duration::from_millis(500);
@@ -52,6 +54,7 @@ impl Member {
         self.admit_founder(&followed.state, followed.incarnation);
         let mut compared = 0;
         self.plane.follow(followed.state.clone(), followed.incarnation);
+        name_nodes_in_log(&followed.state);
         self.note_generation(&ClusterState::default(), &followed.state);
         loop {
             // The order matters: a state that names an incarnation was committed after that incarnation had
@@ -62,10 +65,7 @@ impl Member {
             compared = if checked.holds { compared } else { state.epoch };
             let state = if checked.holds { followed.state.clone() } else { state };
             if !Arc::ptr_eq(&followed.state, &state) {
-                for event in crate::cluster::events::between(&followed.state, &state, self.host.wall_ms()) {
-                    self.events.add(event);
-                }
-                self.note_generation(&followed.state, &state);
+                self.note_changes(&followed.state, &state);
                 self.addresses.update_peers();
             }
             if self.plane.follows_again() {
@@ -75,9 +75,11 @@ impl Member {
                 self.plane.follow(state, incarnation);
             }
             let leader = *coordinators.borrow_and_update();
-            if leader != coordinator {
+            // A node that joins learns the coordinator's name later than its id.
+            let is_known = |node| self.topology.state().member(node).is_some();
+            if leader != coordinator && leader.is_none_or(is_known) {
+                self.note_coordinator(coordinator, leader, followed.state.epoch);
                 coordinator = leader;
-                self.note_coordinator(leader, followed.state.epoch);
             }
             tokio::select! {
                 biased;
@@ -88,6 +90,20 @@ impl Member {
                 () = tokio::time::sleep(CHECK_PAUSE), if checked.is_due => {}
             }
         }
+    }
+
+    fn note_changes(&self, old: &ClusterState, new: &Arc<ClusterState>) {
+        if !Arc::ptr_eq(&old.members, &new.members) {
+            name_nodes_in_log(new);
+        }
+        let (events, details) = events::with_details(old, new, self.host.wall_ms());
+        for detail in details {
+            tracing::info!(epoch = new.epoch, "{detail}");
+        }
+        for event in events {
+            self.events.add(event);
+        }
+        self.note_generation(old, new);
     }
 
     /// Reports the takeover from which a state descends, if the state before did not.
@@ -104,17 +120,23 @@ impl Member {
             message: format!(
                 "this is generation {} of the cluster: node {} took over with epoch {}",
                 new.generation,
-                taken.by.short(),
+                new.name_of(taken.by),
                 taken.epoch
             ),
         });
     }
 
-    fn note_coordinator(&self, coordinator: Option<NodeId>, epoch: Epoch) {
+    fn note_coordinator(&self, former: Option<NodeId>, coordinator: Option<NodeId>, epoch: Epoch) {
+        let state = self.topology.state();
         let (severity, message) = match coordinator {
-            Some(node) => ("info", format!("node {} is the coordinator", node.short())),
+            Some(node) => ("info", format!("node {} is the coordinator", self.name_of(node))),
             // Its links to the others have ended.
             None if self.lifecycle.is_ending() => return,
+            // It has just started, and the coordinator was that of its last run.
+            None if !self.is_registered(&state, self.incarnation()) => return,
+            None if former.is_some_and(|former| steps_down(&state, former)) => {
+                ("info", "the coordinator hands over its role; an election is running".to_owned())
+            }
             None => ("warning", "no coordinator is known; an election is running".to_owned()),
         };
         self.events.add(crate::api::Event {
@@ -126,6 +148,16 @@ impl Member {
             message,
         });
     }
+}
+
+/// Returns whether a coordinator is expected to give up its role: it stops or leaves on request.
+fn steps_down(state: &ClusterState, node: NodeId) -> bool {
+    state.is_draining(node) || state.placement.leaving.contains(&node) || !state.is_up(node)
+}
+
+fn name_nodes_in_log(state: &Arc<ClusterState>) {
+    let state = Arc::clone(state);
+    logging::name_nodes(move |node| state.member(node).map(|_| state.name_of(node)));
 }
 
 #[cfg(test)]

@@ -82,7 +82,7 @@ pub async fn compare(
             return Ok(false);
         }
         if round == 1 || round % COMPLAINT_ROUNDS == 0 {
-            let nodes: Vec<String> = unheard.iter().map(NodeId::short).collect();
+            let nodes: Vec<String> = unheard.iter().map(|node| state.name_of(*node)).collect();
             tracing::error!(
                 "this node is the only voter, and while it was down {} may have taken over: this node serves \
                  nothing until that node answers. If that node is lost for good, or if you know that no \

@@ -205,7 +205,7 @@ impl Takeovers {
                 Ok(ControlAnswer::Compared(report)) => Some(Ok((node, report))),
                 Ok(ControlAnswer::Failed(reason)) => Some(Err(format!(
                     "node {}: {reason}; nothing was changed. Try again later",
-                    node.short()
+                    state.name_of(node)
                 ))),
                 other => {
                     tracing::debug!(%node, ?other, "a member did not report its generation");
@@ -246,7 +246,7 @@ fn check_answers(
     answers: &BTreeMap<NodeId, GenerationReport>,
 ) -> Result<(), String> {
     for (node, report) in answers {
-        let node = node.short();
+        let node = state.name_of(*node);
         if report.generation.number > state.generation {
             return Err(format!(
                 "node {node} is of generation {}, which took over already: nothing was changed. This node \
@@ -287,14 +287,15 @@ fn answer(
 ) -> TakeoverAnswer {
     let others = state.members.keys().copied().filter(|node| *node != own);
     let (answering, lost): (Vec<NodeId>, Vec<NodeId>) = others.partition(|node| reachable.contains(node));
-    let short = |nodes: &[NodeId]| nodes.iter().map(|node| node.short()).collect::<Vec<_>>().join(", ");
+    let names =
+        |nodes: &[NodeId]| nodes.iter().map(|node| state.name_of(*node)).collect::<Vec<_>>().join(", ");
     let Prospect { served, served_by_others, waiting } = prospect;
     let mut message = format!(
         "node {} founds generation {} of the cluster from its last state, of epoch {}. Given up: {}. ",
-        own.short(),
+        state.name_of(own),
         state.generation.saturating_add(1),
         state.epoch,
-        if lost.is_empty() { "no node".to_owned() } else { short(&lost) },
+        if lost.is_empty() { "no node".to_owned() } else { names(&lost) },
     );
     message.push_str(&format!(
         "{served} of {} partitions are served here at once",
@@ -303,7 +304,7 @@ fn answer(
     if served_by_others > 0 {
         message.push_str(&format!(
             ", {served_by_others} by the other nodes that answer ({})",
-            short(&answering)
+            names(&answering)
         ));
     }
     if waiting > 0 {

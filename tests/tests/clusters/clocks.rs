@@ -264,12 +264,12 @@ fn node_whose_wall_clock_is_wrong_is_named_in_status_nodes_and_events() {
             let events = client.events().await?;
             let named: Vec<bool> = ids
                 .iter()
-                .map(|id| {
-                    let short = &id[id.len() - 6..];
+                .zip(cluster.addrs())
+                .map(|(id, name)| {
                     let warned = status
                         .warnings
                         .iter()
-                        .any(|text| text.contains("wall clock") && text.contains(short));
+                        .any(|text| text.contains(&format!("wall clock of node {name} ")));
                     let reported = events.iter().any(|event| event.kind == "clock" && event.node == *id);
                     warned && reported
                 })

@@ -57,6 +57,7 @@ async fn events_with(cluster: &Cluster, node: usize, text: &str) -> Result<Vec<E
 
 async fn survive_hung_syncs(cluster: &mut Cluster, disks: &SlowDisks, victim: usize) -> Result<()> {
     let (sound, id) = ((victim + 1) % 3, cluster.ids().await?.remove(victim));
+    let name = cluster.name_of(&id).await?;
     let (keys, far) = (keys_of(cluster, victim, 8).await?, keys_of(cluster, sound, 1).await?.remove(0));
     let load = Workload::new(cluster.addrs(), 6).start();
     load.wait_for(100, FAILOVER_MAX).await?;
@@ -69,7 +70,7 @@ async fn survive_hung_syncs(cluster: &mut Cluster, disks: &SlowDisks, victim: us
     for key in keys.iter().chain([&far]) {
         write_eventually(cluster, sound, key).await?;
     }
-    let cause = format!("the disk of node {} is overdue", short(&id));
+    let cause = format!("the disk of node {name} is overdue");
     for (node, command) in [(sound, "health"), (sound, "doctor"), (sound, "events"), (victim, "status")] {
         wait_for_output(cluster, node, command, &cause).await?;
     }

@@ -44,6 +44,7 @@ mod lua_limits;
 mod memcached;
 mod migrate;
 mod monitoring;
+mod names;
 mod network_cut;
 mod notifications;
 mod object_store;

@@ -263,10 +263,9 @@ fn cluster_is_upgraded_node_by_node_from_the_older_protocol_to_the_newer() {
         older.restart().await?;
         cluster.put_node(older);
         cluster.wait_converged(CONVERGE_MAX).await?;
-        // Its copies become in-sync with digests in the events.
-        let events = cluster.node(0)?.client().await?.events().await?;
-        let event = events.iter().find(|event| event.message.contains("sum of digests"));
-        ensure!(event.is_some(), "{events:#?}");
+        // Its copies become in-sync with digests in the log.
+        let first = cluster.node(0)?;
+        caskade_tests::wait_for_log("sum of digests", SOON, || first.log()).await?;
         cluster.assert_copies_equal(2).await?;
         Ok(())
     });

@@ -90,6 +90,7 @@ const MAY_IMPORT: [(&str, &[&str]); 20] = [
             "frontend",
             "identity",
             "lifecycle",
+            "logging",
             "machine",
             "net",
             "supervise",

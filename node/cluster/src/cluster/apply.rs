@@ -227,7 +227,7 @@ impl ClusterState {
         if self.manual_rebalance {
             self.placement.waiting.insert(node);
         } else {
-            self.retarget(format!("node {} joined", node.short()), epoch);
+            self.retarget(format!("node {} joined", self.stored_name_of(node)), epoch);
         }
     }
 
@@ -244,12 +244,12 @@ impl ClusterState {
         let set = self.placement.overrides.entry(*node).or_default();
         set.weight = (weight != *announced).then_some(weight);
         set.zone = (zone != named).then(|| zone.clone());
-        let short = node.short();
+        let name = self.stored_name_of(*node);
         if weight != before.0 {
-            let cause = format!("node {short} changed its weight from {} to {weight}", before.0);
+            let cause = format!("node {name} changed its weight from {} to {weight}", before.0);
             self.retarget(cause, epoch);
         } else if *zone != before.1 {
-            self.retarget(format!("node {short} changed its zone to '{zone}'"), epoch);
+            self.retarget(format!("node {name} changed its zone to '{zone}'"), epoch);
         }
     }
 
@@ -297,7 +297,7 @@ impl ClusterState {
                 "the copies differ: {:016x} on the primary, {:016x} on node {}",
                 promotion.source_digest,
                 promotion.target_digest,
-                promotion.node.short()
+                self.name_of(promotion.node)
             ));
         }
         if !self.caught_up(partition, named, promotion.epoch)? {
@@ -435,10 +435,13 @@ impl ClusterState {
         };
         let registered = member.announcement.incarnation;
         if registered != incarnation {
-            return Err(format!("node {} has incarnation {registered}, not {incarnation}", node.short()));
+            return Err(format!(
+                "node {} has incarnation {registered}, not {incarnation}",
+                self.name_of(node)
+            ));
         }
         if member.status == MemberStatus::Down {
-            return Err(format!("node {} is down", node.short()));
+            return Err(format!("node {} is down", self.name_of(node)));
         }
         Ok(())
     }

@@ -44,7 +44,7 @@ impl ClusterState {
         incarnation: Incarnation,
         draining: bool,
     ) -> Result<(), String> {
-        let name = node.short();
+        let name = self.name_of(node);
         let member = Arc::make_mut(&mut self.members)
             .get_mut(&node)
             .ok_or_else(|| format!("node {name} is no member"))?;

@@ -2,14 +2,16 @@
 //! events.
 //!
 //! Pure: the events follow from two states, which need not be consecutive. One event states one fact about
-//! any number of partitions, so that a change of all of them gives only a few events. Copying over many
-//! states gives an event for each step, not for each partition.
+//! any number of partitions, so that a change of all of them gives only a few events. The steps of copying
+//! and their digests are details, which only the log gets.
 
 mod members;
 mod operations;
 mod partitions;
 mod restores;
 mod stand_ins;
+
+use std::collections::BTreeSet;
 
 use super::state::{ClusterState, PartitionState, Plan};
 use super::words::{counted, named};
@@ -19,13 +21,19 @@ use crate::id::{NodeId, Partition};
 /// Returns the events between two committed states, causes before their consequences, as of `time_ms`
 /// (milliseconds since 1970).
 pub fn between(old: &ClusterState, new: &ClusterState, time_ms: u64) -> Vec<Event> {
-    let mut news = Differences { old, new, changed: new.changed_since(old), time_ms, events: Vec::new() };
+    with_details(old, new, time_ms).0
+}
+
+/// Returns the events of [`between`], and the details for the log.
+pub fn with_details(old: &ClusterState, new: &ClusterState, time_ms: u64) -> (Vec<Event>, Vec<String>) {
+    let changed = new.changed_since(old);
+    let mut news = Differences { old, new, changed, time_ms, events: Vec::new(), details: Vec::new() };
     if new.epoch <= old.epoch {
-        return news.events;
+        return (news.events, news.details);
     }
     if old.partitions.is_empty() {
         news.first_state();
-        return news.events;
+        return (news.events, news.details);
     }
     news.members();
     news.restores();
@@ -34,7 +42,7 @@ pub fn between(old: &ClusterState, new: &ClusterState, time_ms: u64) -> Vec<Even
     news.stand_ins();
     news.plan();
     news.fully_replicated();
-    news.events
+    (news.events, news.details)
 }
 
 /// Importance of an event.
@@ -76,6 +84,7 @@ struct Differences<'a> {
     changed: Vec<Partition>,
     time_ms: u64,
     events: Vec<Event>,
+    details: Vec<String>,
 }
 
 impl<'a> Differences<'a> {
@@ -83,6 +92,16 @@ impl<'a> Differences<'a> {
     fn changed_partitions(&self) -> impl Iterator<Item = (Partition, &'a PartitionState)> {
         let new = self.new;
         self.changed.iter().filter_map(move |number| Some((*number, new.partition(*number)?)))
+    }
+
+    /// Returns the present name of a node, or the last one of a node that left.
+    fn name_of(&self, node: NodeId) -> String {
+        let state = if self.new.members.contains_key(&node) { self.new } else { self.old };
+        state.name_of(node)
+    }
+
+    fn named(&self, nodes: &BTreeSet<NodeId>) -> String {
+        named(nodes, |node| self.name_of(node))
     }
 
     fn report(&mut self, severity: Severity, kind: Kind, node: Option<NodeId>, message: String) {
@@ -108,7 +127,8 @@ impl<'a> Differences<'a> {
         let members: Vec<NodeId> = self.new.members.keys().copied().collect();
         match members[..] {
             [founder] => {
-                let message = format!("node {} founded cluster {}", founder.short(), self.new.cluster_id);
+                let message =
+                    format!("node {} founded cluster {}", self.name_of(founder), self.new.cluster_id);
                 self.report(Severity::Info, Kind::Member, Some(founder), message);
             }
             _ => {
@@ -130,25 +150,23 @@ impl<'a> Differences<'a> {
                         ended.id, ended.cause
                     )
                 }
-                None if self.new.plans.total == ended.id => format!(
-                    "plan {} is done ({}): its copies are made and those they replace released",
-                    ended.id, ended.cause
-                ),
+                None if self.new.plans.total == ended.id => done(ended),
                 _ => format!("plan {} was superseded by a later plan ({})", ended.id, ended.cause),
             };
             self.report(Severity::Info, Kind::Plan, None, message);
         }
         if let Some(started) = new.filter(|plan| !running(plan)) {
-            let message = format!(
-                "plan {} starts ({}): {} to make, of which the shares alone require {}",
-                started.id,
-                started.cause,
-                counted(started.copies_total, "copy"),
-                started.copies_ideal
-            );
+            let Plan { id, cause, copies_total, copies_ideal, .. } = started;
+            let copies = counted(*copies_total, "copy");
+            self.details
+                .push(format!("the shares alone require {copies_ideal} of the {copies} of plan {id}"));
+            let message = format!("copying starts ({cause}): plan {id} makes {copies} of partitions");
             self.report(Severity::Info, Kind::Plan, None, message);
         } else if new.is_none() && self.new.plans.total > old.map_or(self.old.plans.total, |plan| plan.id) {
-            let message = format!("plan {} started and is already done", self.new.plans.total);
+            let message = match &self.new.plans.last {
+                Some(last) if last.id == self.new.plans.total => done(last),
+                _ => format!("plan {} started and is already done", self.new.plans.total),
+            };
             self.report(Severity::Info, Kind::Plan, None, message);
         }
     }
@@ -166,12 +184,20 @@ impl<'a> Differences<'a> {
         if self.changed.iter().any(completed) && self.new.under_replicated() == 0 {
             let copies = self.new.ring.iter().map(|(_, nodes)| nodes.len()).max().unwrap_or(0) as u32;
             let message = match copies {
-                1 => "every partition has its only copy".to_owned(),
-                _ => format!("every partition has its {copies} copies, all in sync"),
+                1 => "every key has its only copy".to_owned(),
+                _ => format!("every key has its {copies} copies, all in sync"),
             };
-            self.report(Severity::Info, Kind::Migration, None, message);
+            // The end of the plan is the news.
+            match self.old.plans.running {
+                Some(_) => self.details.push(message),
+                None => self.report(Severity::Info, Kind::Migration, None, message),
+            }
         }
     }
+}
+
+fn done(plan: &Plan) -> String {
+    format!("copying is done ({}): plan {} is complete", plan.cause, plan.id)
 }
 
 #[cfg(test)]

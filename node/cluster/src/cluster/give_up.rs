@@ -51,7 +51,7 @@ impl ClusterState {
     fn check_loss(&self, loss: &Loss) -> Result<(), Rejected> {
         let Loss { partition, term, holder, incarnation, cause } = *loss;
         let state = self.partition(partition).ok_or_else(|| format!("there is no partition {partition}"))?;
-        let (short, up) = (holder.short(), self.is_up(holder));
+        let (name, up) = (self.name_of(holder), self.is_up(holder));
         if (state.term, state.primary()) != (term, Some(holder)) {
             return Err(format!(
                 "partition {partition} has another primary or term by now: look at it again"
@@ -59,18 +59,18 @@ impl ClusterState {
         }
         let registered = self.member(holder).map(|member| member.announcement.incarnation);
         if registered != Some(incarnation) {
-            return Err(format!("node {short} was started again since: look at partition {partition} again"));
+            return Err(format!("node {name} was started again since: look at partition {partition} again"));
         }
         if cause == Cause::Down && state.has_used_its_terms() {
             return Err(format!("partition {partition} has no term left: copy the keys into a new cluster"));
         }
         match cause {
             Cause::Down if up => Err(format!(
-                "partition {partition} has a complete copy on node {short}, which is up: there is nothing to \
+                "partition {partition} has a complete copy on node {name}, which is up: there is nothing to \
                  give up"
             )),
             Cause::Damaged | Cause::Records if !up => {
-                Err(format!("node {short} went down since: look at partition {partition} again"))
+                Err(format!("node {name} went down since: look at partition {partition} again"))
             }
             Cause::Damaged if !state.is_last_in_sync(holder) => Err(format!(
                 "partition {partition} has another complete copy by now, which the damaged one is restored \

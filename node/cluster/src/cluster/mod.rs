@@ -8,6 +8,7 @@ pub mod events;
 pub mod give_up;
 pub mod lease;
 pub mod lineage;
+pub mod names;
 pub mod operations;
 mod parts;
 pub mod plan;

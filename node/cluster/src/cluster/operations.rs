@@ -347,14 +347,14 @@ impl ClusterState {
     }
 
     fn leave(&mut self, node: NodeId) -> Result<String, Rejected> {
-        let short = node.short();
+        let name = self.name_of(node);
         if self.known(node)?.status == MemberStatus::Down {
-            return Err(format!("node {short} is down: start it again, or remove it"));
+            return Err(format!("node {name} is down: start it again, or remove it"));
         }
         if !self.placement.leaving.insert(node) {
-            return Err(format!("node {short} is leaving already"));
+            return Err(format!("node {name} is leaving already"));
         }
-        Ok(format!("node {short} leaves"))
+        Ok(format!("node {} leaves", self.stored_name_of(node)))
     }
 
     fn remove(
@@ -365,9 +365,10 @@ impl ClusterState {
         epoch: Epoch,
     ) -> Result<String, Rejected> {
         self.check_removable(node, Some(incarnation), accept_loss)?;
+        let cause = format!("node {} was removed", self.stored_name_of(node));
         self.forget(node, epoch);
         self.promote_best_remaining(epoch);
-        Ok(format!("node {} was removed", node.short()))
+        Ok(cause)
     }
 
     fn replace(
@@ -378,27 +379,28 @@ impl ClusterState {
         ring: &mut Ring,
         epoch: Epoch,
     ) -> Result<String, Rejected> {
-        let (old_short, new_short) = (old.short(), new.short());
+        let (old_name, new_name) = (self.name_of(old), self.name_of(new));
         let weight = self.weight_of(self.known(old)?);
         let (down, announced) = (!self.is_up(old), self.known(new)?.announcement.weight);
         if old == new {
-            return Err(format!("node {old_short} cannot take its own place"));
+            return Err(format!("node {old_name} cannot take its own place"));
         }
         if !self.is_up(new) {
-            return Err(format!("node {new_short} is down: start it first"));
+            return Err(format!("node {new_name} is down: start it first"));
         }
         if !ring.names(old) {
             return Err(format!(
-                "the ring has no place of node {old_short}: if it is leaving, abort that plan first, then \
+                "the ring has no place of node {old_name}: if it is leaving, abort that plan first, then \
                  replace it"
             ));
         }
         if ring.names(new) || self.replicas_on(new).next().is_some() {
             return Err(format!(
-                "node {new_short} holds data already, and so cannot take exactly the places of another: \
+                "node {new_name} holds data already, and so cannot take exactly the places of another: \
                  start a new node with --weight 0, or with auto-rebalance off, and name that node"
             ));
         }
+        let cause = format!("node {} replaces node {}", self.stored_name_of(new), self.stored_name_of(old));
         *ring = ring.substituted(old, new);
         if down {
             self.check_removable(old, None, accept_loss)?;
@@ -410,28 +412,28 @@ impl ClusterState {
         let placement = &mut self.placement;
         placement.waiting.remove(&new);
         placement.overrides.entry(new).or_default().weight = (announced != weight).then_some(weight);
-        Ok(format!("node {new_short} replaces node {old_short}"))
+        Ok(cause)
     }
 
     fn set_weight(&mut self, node: NodeId, weight: u32) -> Result<String, Rejected> {
-        let (member, short) = (self.known(node)?, node.short());
+        let (member, name) = (self.known(node)?, self.name_of(node));
         let former = self.weight_of(member);
         let announced = member.announcement.weight;
         if former == weight {
-            return Err(format!("node {short} has weight {weight} already"));
+            return Err(format!("node {name} has weight {weight} already"));
         }
         if weight > WEIGHT_MAX {
             return Err(format!("a weight is {WEIGHT_MAX} at most"));
         }
         let set = self.placement.overrides.entry(node).or_default();
         set.weight = (announced != weight).then_some(weight);
-        Ok(format!("weight of node {short} set from {former} to {weight}"))
+        Ok(format!("weight of node {} set from {former} to {weight}", self.stored_name_of(node)))
     }
 
     fn set_zone(&mut self, node: NodeId, zone: &str) -> Result<String, Rejected> {
-        let (member, short) = (self.known(node)?, node.short());
+        let (member, name) = (self.known(node)?, self.name_of(node));
         if self.zone_of(member) == zone {
-            return Err(format!("node {short} is in zone '{zone}' already"));
+            return Err(format!("node {name} is in zone '{zone}' already"));
         }
         if zone.len() > ZONE_BYTES_MAX {
             return Err(format!("the name of a zone has {ZONE_BYTES_MAX} bytes at most"));
@@ -439,7 +441,7 @@ impl ClusterState {
         let announced = member.announcement.zone.clone();
         let set = self.placement.overrides.entry(node).or_default();
         set.zone = (announced != zone).then(|| zone.to_owned());
-        Ok(format!("zone of node {short} set to '{zone}'"))
+        Ok(format!("zone of node {} set to '{zone}'", self.stored_name_of(node)))
     }
 
     fn set_replicas(&mut self, copies: u8) -> Result<String, Rejected> {
@@ -464,14 +466,14 @@ impl ClusterState {
     }
 
     fn check_retirable(&self, node: NodeId) -> Result<(), Rejected> {
-        let short = node.short();
+        let name = self.name_of(node);
         self.known(node)?;
         if !self.placement.leaving.contains(&node) {
-            return Err(format!("node {short} is not leaving"));
+            return Err(format!("node {name} is not leaving"));
         }
         let held = self.replicas_on(node).count() as u32;
         if held > 0 || self.ring.names(node) {
-            return Err(format!("node {short} still holds {}", counted(held, "copy")));
+            return Err(format!("node {name} still holds {}", counted(held, "copy")));
         }
         Ok(())
     }
@@ -510,7 +512,7 @@ impl ClusterState {
             return Err(format!(
                 "plan {plan} cannot be aborted: node {} had copies before it and is no longer a member. \
                  Pause it, or let it finish",
-                gone.short()
+                self.name_of(gone)
             ));
         }
         self.replication_factor = before.replication_factor;
@@ -539,7 +541,7 @@ impl ClusterState {
     }
 
     fn known(&self, node: NodeId) -> Result<&Member, Rejected> {
-        self.members.get(&node).ok_or_else(|| format!("node {} is no member", node.short()))
+        self.members.get(&node).ok_or_else(|| format!("node {} is no member", self.name_of(node)))
     }
 
     fn check_holders(&self) -> Result<(), Rejected> {
@@ -557,20 +559,20 @@ impl ClusterState {
         incarnation: Option<Incarnation>,
         accept_loss: bool,
     ) -> Result<(), Rejected> {
-        let (member, short) = (self.known(node)?, node.short());
+        let (member, name) = (self.known(node)?, self.name_of(node));
         if member.status != MemberStatus::Down {
             return Err(format!(
-                "node {short} is up: only a node that is down can be removed; let it leave instead"
+                "node {name} is up: only a node that is down can be removed; let it leave instead"
             ));
         }
         let registered = member.announcement.incarnation;
         if incarnation.is_some_and(|incarnation| incarnation != registered) {
-            return Err(format!("node {short} has been started again since: plan it again"));
+            return Err(format!("node {name} has been started again since: plan it again"));
         }
         let lost = self.partitions.iter().filter(|partition| partition.is_last_in_sync(node)).count() as u32;
         if lost > 0 && !accept_loss {
             return Err(format!(
-                "node {short} has the last complete copy of {}: its removal would lose the writes \
+                "node {name} has the last complete copy of {}: its removal would lose the writes \
                  acknowledged there. Start it again with its data directory; if the directory is lost, \
                  accept the loss (--accept-loss)",
                 counted(lost, "partition")

@@ -102,7 +102,7 @@ pub fn preview(
         return Err(reason);
     }
     let copies = Copies::between(state, &after, figures);
-    let short = copies.short_of_room(rooms);
+    let short = copies.short_of_room(&after, rooms);
     let replaces_copies = |operation: &AdminOperation| {
         matches!(operation, AdminOperation::Remove { .. } | AdminOperation::Replace { .. })
     };
@@ -219,7 +219,7 @@ impl Copies {
     }
 
     /// Returns a sentence for each node that these copies would leave less free space than its low mark.
-    fn short_of_room(&self, rooms: &DiskRooms) -> Vec<String> {
+    fn short_of_room(&self, state: &ClusterState, rooms: &DiskRooms) -> Vec<String> {
         let mut received: BTreeMap<NodeId, u64> = BTreeMap::new();
         for ((_, target), (_, figures)) in &self.moves {
             *received.entry(*target).or_default() += figures.bytes;
@@ -230,7 +230,7 @@ impl Copies {
                 format!(
                     "node {} would receive {bytes} bytes and has {} free: less than its low mark of {} would \
                      be left",
-                    node.short(),
+                    state.name_of(node),
                     room.free,
                     room.low
                 )

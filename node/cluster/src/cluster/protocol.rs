@@ -107,7 +107,7 @@ impl ClusterState {
              cluster uses version {used}, and its members have {} to {highest} in common. This node did not \
              join, and no data was changed. Start this node with the caskd that the cluster runs, or one \
              release before or after it, and with no protocol_max below {used}",
-            announcement.build,
+            announcement.version(),
             lowest.unwrap_or_default(),
         ))
     }

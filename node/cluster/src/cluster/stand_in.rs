@@ -96,7 +96,7 @@ impl ClusterState {
 
     /// Makes the stand-ins for the node's copies receive the older records from now on.
     pub(super) fn rebuild(&mut self, node: NodeId, incarnation: Incarnation) -> Result<(), String> {
-        let name = node.short();
+        let name = self.name_of(node);
         let member = self.member(node).ok_or_else(|| format!("node {name} is no member"))?;
         let registered = member.announcement.incarnation;
         if registered != incarnation {

@@ -83,7 +83,10 @@ impl ClusterState {
         let mut starts = self.starts(node);
         let former = starts.last();
         if former.is_some_and(|former| former.incarnation == incarnation) {
-            return Err(format!("incarnation {incarnation} of node {} has started already", node.short()));
+            return Err(format!(
+                "incarnation {incarnation} of node {} has started already",
+                self.name_of(node)
+            ));
         }
         let went_back = is_copy || former.zip(found).is_some_and(|(former, found)| found < former.saved);
         if let Some(lost) = &started.lost {
@@ -112,7 +115,7 @@ impl ClusterState {
         let mut starts = self.starts(node);
         let start = starts.iter_mut().find(|start| start.incarnation == named && start.went_back.is_none());
         let start =
-            start.ok_or_else(|| format!("node {} has no such start, or it is known", node.short()))?;
+            start.ok_or_else(|| format!("node {} has no such start, or it is known", self.name_of(node)))?;
         start.went_back = Some(epoch);
         self.distrust(node, &start.trusted, epoch);
         self.set_part(STARTS, Some(node), &starts, epoch);

@@ -38,7 +38,8 @@ pub struct Announcement {
     /// Whether the node's settings name a weight. If not, a member keeps the weight that it has: a witness
     /// stays one.
     pub weight_given: bool,
-    /// Version of the build.
+    /// Version of the build; the name that the node's settings give it follows as build metadata
+    /// ([`Self::version`], [`Self::given_name`]).
     pub build: String,
     /// Highest version of the peer protocol that the build supports.
     pub protocol: ProtocolVersion,

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::ring::NodeShare;
 use super::state::{ClusterState, Member, MemberStatus, PartitionState, Replica, ReplicaRole};
-use super::words::{counted, named};
+use super::words::{self, counted};
 use crate::api;
 use crate::id::{NodeId, Partition};
 
@@ -58,6 +58,10 @@ pub fn ring(state: &ClusterState) -> api::RingView {
     }
 }
 
+fn named(state: &ClusterState, nodes: &BTreeSet<NodeId>) -> String {
+    words::named(nodes, |node| state.name_of(node))
+}
+
 fn ring_hash(state: &ClusterState) -> String {
     format!("{:016x}", state.ring_hash())
 }
@@ -77,7 +81,7 @@ fn member(state: &ClusterState, member: &Member) -> api::MemberStatus {
     let announced = &member.announcement;
     api::MemberStatus {
         id: announced.node.to_string(),
-        name: String::new(),
+        name: state.name_of(announced.node),
         state: match member.status {
             MemberStatus::Up => "up",
             MemberStatus::Down => "down",
@@ -169,7 +173,7 @@ fn held_back(state: &ClusterState) -> Vec<String> {
     }
     let waiting = &state.placement.waiting;
     if !waiting.is_empty() {
-        let (hold, is) = (if waiting.len() == 1 { "holds" } else { "hold" }, named(waiting));
+        let (hold, is) = (if waiting.len() == 1 { "holds" } else { "hold" }, named(state, waiting));
         warnings
             .push(format!("{is} {hold} no data yet: `caskctl plan rebalance` shows and assigns the share"));
     }
@@ -186,7 +190,7 @@ fn unavailable(state: &ClusterState) -> Option<String> {
              then fail. Start it again with its data directory, which has the acknowledged writes; if that \
              is lost, see `caskctl partition give-up all`",
             counted(count, "partition"),
-            named(&waited_for),
+            named(state, &waited_for),
         )
     })
 }
@@ -207,7 +211,7 @@ fn one_copy_left(state: &ClusterState) -> Option<String> {
             "{} with one copy left, and no other being made: each waits for {}. Start it again; until then \
              the loss of one more node makes keys unavailable",
             counted(count, "partition"),
-            named(&waited_for),
+            named(state, &waited_for),
         )
     })
 }
@@ -229,7 +233,7 @@ fn stood_in_for(state: &ClusterState) -> Option<String> {
              `caskctl node rebuild`: each waits for {}",
             counted(count, "partition"),
             state.rebuild_delay_ms / 1000,
-            named(&waited_for),
+            named(state, &waited_for),
         )
     })
 }
@@ -267,17 +271,22 @@ fn down(state: &ClusterState) -> Option<String> {
     let down: BTreeSet<NodeId> = state.members.keys().copied().filter(|node| !state.is_up(*node)).collect();
     let is = if down.len() == 1 { "is" } else { "are" };
     (!down.is_empty())
-        .then(|| format!("{} {is} down: start it again, and it catches up by itself", named(&down)))
+        .then(|| format!("{} {is} down: start it again, and it catches up by itself", named(state, &down)))
 }
 
 /// Returns the warning for a cluster without a known coordinator, given the nodes that vote for one.
 pub fn no_coordinator(voters: &BTreeSet<NodeId>) -> String {
+    no_coordinator_in(&ClusterState::default(), voters)
+}
+
+/// Returns the warning of [`no_coordinator`], with the names that the voters have in this state.
+pub fn no_coordinator_in(state: &ClusterState, voters: &BTreeSet<NodeId>) -> String {
     let majority = voters.len() / 2 + 1;
     format!(
         "no coordinator is known: {majority} of the voters ({}) must run and reach each other to elect one. \
          Until then leases expire and requests are rejected; no data is lost. Start the voters that are \
          down, with their data directories",
-        named(voters)
+        named(state, voters)
     )
 }
 
@@ -286,7 +295,7 @@ fn drained(state: &ClusterState) -> Option<String> {
     let drained: BTreeSet<NodeId> = up.filter(|node| state.is_draining(*node)).collect();
     let is = if drained.len() == 1 { "is" } else { "are" };
     let text = "drained: other nodes are primary of the partitions; `caskctl node undrain` ends this";
-    (!drained.is_empty()).then(|| format!("{} {is} {text}", named(&drained)))
+    (!drained.is_empty()).then(|| format!("{} {is} {text}", named(state, &drained)))
 }
 
 /// Returns the reasons why a key has fewer copies than it should have, or why they are not in distinct zones.

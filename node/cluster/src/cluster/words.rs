@@ -18,8 +18,8 @@ pub(super) fn counted(count: u32, thing: &str) -> String {
 
 /// Returns `node a`, `nodes a and b` or `nodes a, b, c, d and 7 more`: a sentence stays short for any number
 /// of nodes.
-pub(super) fn named(nodes: &BTreeSet<NodeId>) -> String {
-    let mut names: Vec<String> = nodes.iter().take(NAMED_MAX).map(NodeId::short).collect();
+pub(super) fn named(nodes: &BTreeSet<NodeId>, name_of: impl Fn(NodeId) -> String) -> String {
+    let mut names: Vec<String> = nodes.iter().take(NAMED_MAX).copied().map(name_of).collect();
     if nodes.len() > NAMED_MAX {
         names.push(format!("{} more", nodes.len() - NAMED_MAX));
     }
@@ -41,6 +41,7 @@ mod tests {
             (counted(1, "copy"), counted(2, "copy"), counted(0, "partition")),
             ("1 copy".to_owned(), "2 copies".to_owned(), "0 partitions".to_owned())
         );
+        let named = |nodes: &BTreeSet<NodeId>| named(nodes, |node| node.short());
         assert!(named(&nodes(1)).starts_with("node "));
         assert_eq!(named(&nodes(2)).matches(" and ").count(), 1);
         assert!(named(&nodes(200)).ends_with(" and 196 more"), "{}", named(&nodes(200)));

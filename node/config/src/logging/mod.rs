@@ -6,6 +6,7 @@
 //! output works again, a line reports how many lines are missing. Rejects lines that exceed the queue's
 //! bounds ([`QUEUE_LINES_MAX`], [`QUEUE_BYTES_MAX`]). The newest lines stay in memory ([`newest_lines`]).
 
+mod names;
 mod output;
 #[cfg(test)]
 mod tests;
@@ -25,6 +26,7 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer as _, reload};
 
+pub use self::names::name_nodes;
 use self::output::Output;
 use crate::config::LogFormat;
 
@@ -229,7 +231,8 @@ impl io::Write for EventWriter<'_> {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         // Clients choose parts of events. A line break among them would forge a line of the log.
         let line = escape::line(event.strip_suffix(b"\n").unwrap_or(event));
-        self.0.line(&[line.as_bytes(), b"\n"].concat());
+        let named = names::with_names(&line);
+        self.0.line(&[named.as_deref().unwrap_or(&line).as_bytes(), b"\n"].concat());
         Ok(event.len())
     }
 

@@ -33,7 +33,7 @@ impl Surroundings for Here<'_> {
     fn published(&self, key: &[u8]) -> Result<Option<Record>, Unknown<ReadError>> {
         let found = self.shared.engine.read(key).map_err(Unknown::Damaged)?;
         if !self.shared.damage.proves(self.partition, found.as_ref().map(|record| record.version)) {
-            return Err(Unknown::Lost(self.shared.damage.lost(self.partition)));
+            return Err(Unknown::Lost(self.shared.damage.lost(&self.shared.state(), self.partition)));
         }
         Ok(found)
     }
@@ -56,7 +56,8 @@ impl Surroundings for Here<'_> {
         expires: bool,
         adds: bool,
     ) -> Result<(), Failure> {
-        self.shared.disks.check_room(primary, expires, adds)
+        let disks = &self.shared.disks;
+        disks.check_room(primary, expires, adds).map_err(|node| disks.refused(&self.shared.state(), node))
     }
 }
 

@@ -276,7 +276,7 @@ impl LookBack {
         if given_up > *reported {
             let message = format!(
                 "node {} removed {} MiB of the history of keys: its disk is low on space, or was damaged",
-                self.shared.node.short(),
+                self.shared.name_of(self.shared.node),
                 (given_up - *reported) >> 20
             );
             *reported = given_up;
@@ -320,8 +320,8 @@ impl LookBack {
             let message = format!(
                 "node {} keeps no history, but node {} does: keys cannot be set back once all their copies \
                  are on nodes without one; set history_keep_s on all nodes (caskctl config set --all)",
-                node.short(),
-                self.shared.node.short()
+                self.shared.name_of(node),
+                self.shared.name_of(self.shared.node)
             );
             self.shared.report(Severity::Warning, node, message);
         }

@@ -98,8 +98,8 @@ impl Maintenance {
             let message = format!(
                 "node {} acknowledges the writes of node {} too slowly: its copies stay out for {} s, and \
                  until it is quick again; check its disk and its network",
-                node.short(),
-                self.shared.node.short(),
+                self.shared.name_of(node),
+                self.shared.name_of(self.shared.node),
                 pause_ms / 1000
             );
             self.shared.report(Severity::Warning, node, message);

@@ -52,7 +52,7 @@ impl Cells {
                 }
                 PrimaryAction::Abandon(waiter) => waiter.reply.send(Err(role_lost())),
                 PrimaryAction::Refuse(waiter) => {
-                    waiter.reply.send(Err(self.shared.disks.refused(self.shared.node)))
+                    waiter.reply.send(Err(self.shared.disks.refused(&self.shared.state(), self.shared.node)))
                 }
                 // The receiver is gone if its comparison timed out.
                 PrimaryAction::Digest(waiter) => {

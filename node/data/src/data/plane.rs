@@ -163,7 +163,12 @@ impl Plane {
 
     /// Removes and returns the queued notices.
     pub fn take_notices(&self) -> Vec<Notice> {
-        self.shared.notices.take()
+        let mut notices = self.shared.notices.take();
+        // The disk and the store report without a committed state.
+        for notice in &mut notices {
+            notice.message = self.state().with_name_of(notice.node, &notice.message);
+        }
+        notices
     }
 
     /// Returns the counters of rejected messages.

@@ -83,7 +83,7 @@ impl Cells {
              another record with this version. This copy rejects it, so the primary will suspend this \
              replica. Please report this; to repair it, restart one of the two nodes with an empty data \
              directory",
-            self.shared.node.short()
+            self.shared.name_of(self.shared.node)
         );
         self.shared.report(Severity::Error, self.shared.node, message);
         true

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Differences, Kind, Severity, counted, named};
+use super::{Differences, Kind, Severity, counted};
 use crate::cluster::state::{Announcement, Member, MemberStatus, ReplicaRole};
 use crate::id::NodeId;
 
@@ -30,10 +30,14 @@ impl Differences<'_> {
                 Some(port) => format!("port {port}"),
                 None => announcement.client_addr.clone(),
             };
-            let mut message = format!("node {} joined: clients at {at}", node.short());
+            let name = news.name_of(node);
+            let mut message = format!("node {name} joined: ");
+            if at != name {
+                message.push_str(&format!("clients at {at}, "));
+            }
             match announcement.weight {
-                0 => message.push_str(", a witness that holds no data"),
-                weight => message.push_str(&format!(", weight {weight}")),
+                0 => message.push_str("a witness that holds no data"),
+                weight => message.push_str(&format!("weight {weight}")),
             }
             if !announcement.zone.is_empty() {
                 message.push_str(&format!(", zone '{}'", announcement.zone));
@@ -46,7 +50,8 @@ impl Differences<'_> {
         let down = self.known(|old, new| is_up(old) && !is_up(new));
         // A node that is stopped on request hands over first, and no request waits for it.
         let led = |node: &NodeId| self.old.partitions.iter().any(|old| old.primary() == Some(*node));
-        let (lost, stopped): (BTreeSet<_>, BTreeSet<_>) = down.into_iter().partition(led);
+        let is_lost = |node: &NodeId| led(node) || !self.new.is_draining(*node);
+        let (lost, stopped): (BTreeSet<_>, BTreeSet<_>) = down.into_iter().partition(is_lost);
         for (severity, nodes, many, one) in [
             (
                 Severity::Info,
@@ -63,7 +68,7 @@ impl Differences<'_> {
         ] {
             self.each(severity, nodes, many, |news, node| {
                 let held = counted(news.new.replicas_on(node).count() as u32, "copy");
-                format!("node {} {one}. Its {held} wait for its return", node.short())
+                format!("node {} {one}. Its {held} wait for its return", news.name_of(node))
             });
         }
     }
@@ -81,21 +86,28 @@ impl Differences<'_> {
                 let behind = counted(syncing.count() as u32, "copy");
                 let incarnation = news.new.member(node).map_or(0, |member| member.announcement.incarnation);
                 let what = what.replace("they were", "it was");
-                format!("node {} {what}: incarnation {incarnation}, {behind} to catch up", node.short())
+                format!("node {} {what}: incarnation {incarnation}, {behind} to catch up", news.name_of(node))
             });
         }
     }
 
     fn drained(&mut self) {
         let goes = |from: bool| {
-            move |old: &Member, new: &Member| is_up(new) && old.draining == from && new.draining != from
+            // A restart ends the draining, and has its own event.
+            move |old: &Member, new: &Member| {
+                let same = old.announcement.incarnation == new.announcement.incarnation;
+                is_up(new) && old.draining == from && new.draining != from && (same || !from)
+            }
         };
         let (begun, ended) = (self.known(goes(false)), self.known(goes(true)));
-        self.each(Severity::Info, begun, "are drained", |_, node| {
-            format!("node {} is drained: it hands its partitions over and keeps its copies", node.short())
+        self.each(Severity::Info, begun, "are drained", |news, node| {
+            format!(
+                "node {} is drained: it hands its partitions over and keeps its copies",
+                news.name_of(node)
+            )
         });
-        self.each(Severity::Info, ended, "are not drained any more", |_, node| {
-            format!("node {} is not drained any more", node.short())
+        self.each(Severity::Info, ended, "are not drained any more", |news, node| {
+            format!("node {} is not drained any more", news.name_of(node))
         });
     }
 
@@ -105,13 +117,15 @@ impl Differences<'_> {
             let announced = |member: &Member| member.announcement.clone();
             let (old, new) = (news.old.member(node).map(announced), news.new.member(node).map(announced));
             let differences = old.zip(new).map(|(old, new)| differences(&old, &new)).unwrap_or_default();
-            format!("node {} changed its {}", node.short(), differences.join(", its "))
+            format!("node {} changed its {}", news.name_of(node), differences.join(", its "))
         });
     }
 
     fn left(&mut self) {
         let left = self.old.members.keys().filter(|node| !self.new.members.contains_key(node)).copied();
-        self.each(Severity::Info, left.collect(), "left", |_, node| format!("node {} left", node.short()));
+        self.each(Severity::Info, left.collect(), "left", |news, node| {
+            format!("node {} left", news.name_of(node))
+        });
     }
 
     /// Returns the nodes that were members before and for which `holds` is true.
@@ -136,7 +150,7 @@ impl Differences<'_> {
                 severity,
                 Kind::Member,
                 None,
-                format!("{} {happened_to_many}", named(&nodes)),
+                format!("{} {happened_to_many}", self.named(&nodes)),
             );
         }
         for node in nodes {
@@ -165,8 +179,11 @@ fn differences(old: &Announcement, new: &Announcement) -> Vec<String> {
     if !new.zone.is_empty() {
         compare("zone", &old.zone, &new.zone);
     }
+    if old.given_name() != new.given_name() {
+        compare("name", &old.name(), &new.name());
+    }
     compare("client address", &old.client_addr, &new.client_addr);
     compare("peer addresses", &old.peer_addrs.join(" "), &new.peer_addrs.join(" "));
-    compare("build", &old.build, &new.build);
+    compare("build", old.version(), new.version());
     differences
 }

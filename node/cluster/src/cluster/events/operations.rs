@@ -1,9 +1,9 @@
-//! Events of operators' settings and operations, and of the digests with which copies became in-sync.
+//! Events of operators' settings and operations; as details, the digests with which copies became in-sync.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::partitions::STEP;
-use super::{Differences, Kind, Severity, counted, named};
+use super::{Differences, Kind, Severity, counted};
 use crate::cluster::operations::Promotion;
 use crate::documents::DocumentName;
 use crate::id::{Epoch, NodeId, Partition};
@@ -37,7 +37,12 @@ impl Differences<'_> {
             (waits, "holds no data until a rebalance"),
         ] {
             if nodes.len() > REPORTED_MAX {
-                self.report(Severity::Info, Kind::Member, None, format!("each of {} {what}", named(&nodes)));
+                self.report(
+                    Severity::Info,
+                    Kind::Member,
+                    None,
+                    format!("each of {} {what}", self.named(&nodes)),
+                );
                 continue;
             }
             for node in nodes {
@@ -45,7 +50,7 @@ impl Differences<'_> {
                     Severity::Info,
                     Kind::Member,
                     Some(node),
-                    format!("node {} {what}", node.short()),
+                    format!("node {} {what}", self.name_of(node)),
                 );
             }
         }
@@ -78,8 +83,8 @@ impl Differences<'_> {
         }
     }
 
-    /// Reports the digests of copies that became in-sync: one event each time [`STEP`] copies to a node are
-    /// complete, and one at the end. The event of a single copy has the digest of both sides. That of several
+    /// Reports the digests of copies that became in-sync: one line each time [`STEP`] copies to a node are
+    /// complete, and one at the end. The line of a single copy has the digest of both sides. That of several
     /// has the sums of their digests (mod 2^64), since the node returned or the plan began.
     fn digests(&mut self) {
         let mut made: BTreeMap<NodeId, u32> = BTreeMap::new();
@@ -108,23 +113,23 @@ impl Differences<'_> {
             due.push((node, of_node.collect()));
         }
         if due.len() > REPORTED_MAX {
-            let nodes = named(&due.iter().map(|(node, _)| *node).collect());
+            let nodes = self.named(&due.iter().map(|(node, _)| *node).collect());
             let all: Vec<(Partition, Promotion)> =
                 due.into_iter().flat_map(|(_, promotions)| promotions).collect();
-            return self.report(Severity::Info, Kind::Migration, None, format!("{nodes}: {}", sums(&all)));
+            return self.details.push(format!("{nodes}: {}", sums(&all)));
         }
         for (node, promotions) in due {
             let message = match promotions[..] {
                 [(partition, promotion)] => format!(
                     "partition {partition} is in-sync on node {}: digest {:016x} on its primary, {:016x} \
                      there",
-                    node.short(),
+                    self.name_of(node),
                     promotion.source_digest,
                     promotion.target_digest
                 ),
-                _ => format!("node {}: {}", node.short(), sums(&promotions)),
+                _ => format!("node {}: {}", self.name_of(node), sums(&promotions)),
             };
-            self.report(Severity::Info, Kind::Migration, Some(node), message);
+            self.details.push(message);
         }
     }
 

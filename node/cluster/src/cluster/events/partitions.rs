@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Differences, Kind, Severity, counted, named};
+use super::{Differences, Kind, Severity, counted};
 use crate::cluster::state::{ClusterState, ReplicaRole};
 use crate::id::{NodeId, Partition};
 
 /// Maximum number of events of one sort per change of state; beyond it, one event summarizes all.
 const REPORTED_MAX: usize = 4;
-/// Copying between two nodes has an event each time this number of partitions is complete, and at its end.
+/// Copying between two nodes is logged each time this number of partitions is complete, and at its end.
 pub(super) const STEP: u32 = 128;
 
 /// Partitions with the same fact, and the nodes involved.
@@ -47,24 +47,24 @@ impl Differences<'_> {
         }
         let many = "were given up: these nodes are down and had the last complete copies. The writes that \
                     only they have are lost";
-        self.grouped(Severity::Error, Kind::Failover, down, many, |_, node, group| {
+        self.grouped(Severity::Error, Kind::Failover, down, many, |news, node, group| {
             format!(
                 "{} given up: node {} is down and had their last complete copy. The writes that only this \
                  copy has are lost. {} took over; node {} discards its copy when it returns",
                 counted(group.partitions, "partition"),
-                node.short(),
-                named(&group.nodes),
-                node.short()
+                news.name_of(node),
+                news.named(&group.nodes),
+                news.name_of(node)
             )
         });
         let many = "were given up: the stores of these nodes are damaged and may lack acknowledged writes. \
                     The nodes answer with the records they still have";
-        self.grouped(Severity::Error, Kind::Failover, damaged, many, |_, node, group| {
+        self.grouped(Severity::Error, Kind::Failover, damaged, many, |news, node, group| {
             format!(
                 "{} given up: the store of node {} is damaged and may lack acknowledged writes. The node \
                  answers with the records it still has",
                 counted(group.partitions, "partition"),
-                node.short()
+                news.name_of(node)
             )
         });
     }
@@ -122,8 +122,8 @@ impl Differences<'_> {
                 let partitions = counted(group.partitions, "partition");
                 format!(
                     "{partitions} of node {}, {why}: now served by {}",
-                    former.short(),
-                    named(&group.nodes)
+                    news.name_of(former),
+                    news.named(&group.nodes)
                 )
             },
         );
@@ -141,12 +141,12 @@ impl Differences<'_> {
             }
         }
         let many = "became unavailable: the nodes with their last complete copies are down. Start them again";
-        self.grouped(Severity::Error, Kind::Failover, groups, many, |_, node, group| {
+        self.grouped(Severity::Error, Kind::Failover, groups, many, |news, node, group| {
             format!(
                 "{} unavailable: node {} has their last complete copy and is down. Requests for their keys \
                  wait, then fail. Start it again: its data directory has the acknowledged writes",
                 counted(group.partitions, "partition"),
-                node.short()
+                news.name_of(node)
             )
         });
     }
@@ -161,9 +161,9 @@ impl Differences<'_> {
                 groups.entry(primary).or_default().partitions += 1;
             }
         }
-        self.grouped(Severity::Info, Kind::Failover, groups, "are available again", |_, node, group| {
+        self.grouped(Severity::Info, Kind::Failover, groups, "are available again", |news, node, group| {
             let partitions = counted(group.partitions, "partition");
-            format!("{partitions} available again, from node {}", node.short())
+            format!("{partitions} available again, from node {}", news.name_of(node))
         });
     }
 
@@ -185,14 +185,17 @@ impl Differences<'_> {
             }
         }
         let many = "lost a replica that could not acknowledge";
-        self.grouped(Severity::Warning, Kind::Failover, out, many, |_, node, group| {
+        self.grouped(Severity::Warning, Kind::Failover, out, many, |news, node, group| {
             let partitions = counted(group.partitions, "partition");
-            format!("node {} was taken out of {partitions}: it could not acknowledge in time", node.short())
+            format!(
+                "node {} was taken out of {partitions}: it could not acknowledge in time",
+                news.name_of(node)
+            )
         });
         let many = "resumed a replica";
-        self.grouped(Severity::Info, Kind::Failover, back, many, |_, node, group| {
+        self.grouped(Severity::Info, Kind::Failover, back, many, |news, node, group| {
             let partitions = counted(group.partitions, "partition");
-            format!("node {} takes part in {partitions} again and catches up", node.short())
+            format!("node {} takes part in {partitions} again and catches up", news.name_of(node))
         });
     }
 
@@ -235,12 +238,13 @@ impl Differences<'_> {
         if steps.len() > REPORTED_MAX {
             let targets: BTreeSet<NodeId> = steps.keys().map(|(_, target)| *target).collect();
             let sources: BTreeSet<NodeId> = steps.keys().map(|(source, _)| *source).collect();
-            let message = progress(named(&targets), named(&sources), steps.values().sum());
-            return self.report(Severity::Info, Kind::Migration, None, message);
+            let message = progress(self.named(&targets), self.named(&sources), steps.values().sum());
+            return self.details.push(message);
         }
         for ((source, target), left) in steps {
-            let (to, from) = (format!("node {}", target.short()), format!("node {}", source.short()));
-            self.report(Severity::Info, Kind::Migration, Some(*target), progress(to, from, *left));
+            let (to, from) =
+                (format!("node {}", self.name_of(*target)), format!("node {}", self.name_of(*source)));
+            self.details.push(progress(to, from, *left));
         }
     }
 
@@ -266,7 +270,7 @@ impl Differences<'_> {
     ) {
         if groups.len() > REPORTED_MAX {
             let partitions = counted(groups.values().map(|group| group.partitions).sum(), "partition");
-            let nodes = named(&groups.into_keys().collect());
+            let nodes = self.named(&groups.into_keys().collect());
             return self.report(severity, kind, None, format!("{partitions} of {nodes} {happened_to_many}"));
         }
         for (node, group) in groups {

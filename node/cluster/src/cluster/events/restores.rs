@@ -23,7 +23,7 @@ impl Differences<'_> {
                         counted(count as u32, "partition")
                     ),
                 };
-                let name = node.short();
+                let name = self.name_of(node);
                 let message = format!("node {name} started from a copy of its data directory: {consequence}");
                 self.report(Severity::Warning, Kind::Member, Some(node), message);
             }
@@ -33,7 +33,7 @@ impl Differences<'_> {
             let message = format!(
                 "the topology log had forked, and node {} returns from the other branch: the records that \
                  only this node has are merged by value",
-                node.short()
+                self.name_of(node)
             );
             self.report(Severity::Warning, Kind::Member, Some(node), message);
         }

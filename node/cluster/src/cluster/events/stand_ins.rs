@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::partitions::Group;
-use super::{Differences, Kind, Severity, counted, named};
+use super::{Differences, Kind, Severity, counted};
 use crate::cluster::state::{ClusterState, StandIn};
 use crate::id::{NodeId, Partition};
 
@@ -22,18 +22,18 @@ impl Differences<'_> {
             }
         }
         let many = "have a stand-in for a copy that is away";
-        self.grouped(Severity::Info, Kind::Failover, named_for, many, |_, of, group| {
+        self.grouped(Severity::Info, Kind::Failover, named_for, many, |news, of, group| {
             let partitions = counted(group.partitions, "partition");
-            let by = named(&group.nodes);
-            format!("{partitions}: {by} receive new writes in place of node {}", of.short())
+            let by = news.named(&group.nodes);
+            format!("{partitions}: {by} receive new writes in place of node {}", news.name_of(of))
         });
         let many = "are being rebuilt on stand-ins";
-        self.grouped(Severity::Info, Kind::Migration, filled_for, many, |_, of, group| {
+        self.grouped(Severity::Info, Kind::Migration, filled_for, many, |news, of, group| {
             let partitions = counted(group.partitions, "partition");
             format!(
                 "{partitions} of node {}, which stays away, are copied to {}",
-                of.short(),
-                named(&group.nodes)
+                news.name_of(of),
+                news.named(&group.nodes)
             )
         });
     }

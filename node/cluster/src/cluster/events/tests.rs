@@ -10,6 +10,17 @@ use super::super::samples::{
 use super::super::state::{Announcement, Change, ReplicaRole};
 use super::*;
 
+fn name(number: u8) -> String {
+    announcement(number, 1).name()
+}
+
+/// Returns the details for the log, in the form of [`reported`].
+fn logged(old: &ClusterState, new: &ClusterState) -> Vec<(String, String, String)> {
+    let details = with_details(old, new, 77).1;
+    assert!(details.len() <= 12 && details.iter().all(|line| line.len() < 250), "{details:#?}");
+    details.into_iter().map(|line| ("log".to_owned(), String::new(), line)).collect()
+}
+
 /// Returns severity, kind and message of each event.
 fn reported(old: &ClusterState, new: &ClusterState) -> Vec<(String, String, String)> {
     let events = between(old, new, 77);
@@ -37,7 +48,7 @@ fn nothing_changed_is_no_news_and_neither_is_an_older_state() {
 fn the_first_state_is_one_event() {
     let none = ClusterState::default();
     let events = reported(&none, &founded(2));
-    assert_reported(&events, "info", "member", &[&node(1).short(), "founded cluster 0707"]);
+    assert_reported(&events, "info", "member", &[&name(1), "founded cluster 0707"]);
     let events = reported(&none, &cluster_of(3));
     assert_eq!(events.len(), 1);
     assert_reported(&events, "info", "member", &["3 members"]);
@@ -47,16 +58,9 @@ fn the_first_state_is_one_event() {
 fn a_join_is_reported_with_its_plan_and_what_moves_against_the_ideal() {
     let before = cluster_of(3);
     let events = reported(&before, &joined(&before, 4));
-    let name = node(4).short();
-    assert_reported(
-        &events,
-        "info",
-        "member",
-        &[&format!("node {name} joined: clients at 127.0.0.1:4"), "weight 100"],
-    );
-    let plan = format!(
-        "plan 3 starts (node {name} joined): 512 copies to make, of which the shares alone require 512"
-    );
+    assert_reported(&events, "info", "member", &["node 127.0.0.1:4 joined: weight 100"]);
+    let plan = format!("copying starts (node {} joined): plan 3 makes 512 copies", node(4).short());
+    assert_reported(&logged(&before, &joined(&before, 4)), "log", "", &["require 512 of the 512 copies"]);
     assert_reported(&events, "info", "plan", &[&plan]);
     assert_eq!(events.len(), 2);
 }
@@ -65,29 +69,31 @@ fn a_join_is_reported_with_its_plan_and_what_moves_against_the_ideal() {
 fn a_plan_is_done_when_its_copies_are_made_and_the_old_ones_released() {
     let start = joined(&cluster_of(3), 4);
     let made = copied(&start);
-    let events = reported(&start, &made);
+    assert_eq!(reported(&start, &made), []);
+    let events = logged(&start, &made);
     for source in [1, 2, 3] {
-        let source = format!("all copies from node {} are complete", node(source).short());
-        assert_reported(&events, "info", "migration", &[&node(4).short(), &source]);
+        let source = format!("all copies from node {} are complete", name(source));
+        assert_reported(&events, "log", "", &[&name(4), &source]);
     }
     let events = reported(&made, &handed_over(&made));
     assert_eq!(events.len(), 1, "a hand-over has no event of its own: {events:?}");
-    assert_reported(&events, "info", "plan", &["plan 3 is done"]);
+    assert_reported(&events, "info", "plan", &["copying is done", "plan 3"]);
 }
 
 #[test]
 fn a_join_in_many_steps_gives_few_events() {
     let mut state = joined(&founded(2), 2);
-    let mut events = Vec::new();
+    let (mut events, mut details) = (Vec::new(), Vec::new());
     while state.copies_in_progress().next().is_some() {
         let (partition, _, replica) = state.copies_in_progress().next().unwrap();
         let next = after(&state, [caught_up(&state, partition, replica)]);
         events.extend(reported(&state, &next));
+        details.extend(logged(&state, &next));
         state = next;
     }
-    let (digests, steps): (Vec<&str>, Vec<&str>) = events
+    let (digests, steps): (Vec<&str>, Vec<&str>) = details
         .iter()
-        .filter(|(_, kind, message)| kind == "migration" && message.starts_with("node"))
+        .filter(|(.., message)| message.starts_with("node"))
         .map(|(_, _, message)| message.as_str())
         .partition(|message| message.contains("sum of digests"));
     assert_eq!((steps.len(), digests.len()), (8, 8), "{steps:#?} {digests:#?}");
@@ -95,8 +101,9 @@ fn a_join_in_many_steps_gives_few_events() {
     assert!(digests[7].contains("1024 partitions became in-sync"), "{digests:#?}");
     assert!(steps[0].contains("896 copies left to make from node"), "{steps:#?}");
     assert!(steps[7].contains("are complete"), "{steps:#?}");
-    assert_reported(&events, "info", "migration", &["every partition has its 2 copies"]);
-    assert_reported(&events, "info", "plan", &["plan 1 is done"]);
+    assert_reported(&details, "log", "", &["every key has its 2 copies"]);
+    assert_eq!(events.len(), 1, "{events:#?}");
+    assert_reported(&events, "info", "plan", &["copying is done", "plan 1"]);
 }
 
 #[test]
@@ -104,7 +111,7 @@ fn a_second_plan_supersedes_the_first() {
     let first = joined(&cluster_of(3), 4);
     let events = reported(&first, &joined(&first, 5));
     assert_reported(&events, "info", "plan", &["plan 3 was superseded"]);
-    assert_reported(&events, "info", "plan", &["plan 4 starts"]);
+    assert_reported(&events, "info", "plan", &["copying starts", "plan 4"]);
 }
 
 #[test]
@@ -112,7 +119,7 @@ fn a_whole_plan_between_two_states_is_still_reported() {
     let before = cluster_of(3);
     let events = reported(&before, &converged(&joined(&before, 4)));
     assert_reported(&events, "info", "member", &["joined"]);
-    assert_reported(&events, "info", "plan", &["plan 3 started and is already done"]);
+    assert_reported(&events, "info", "plan", &["copying is done", "joined", "plan 3"]);
 }
 
 #[test]
@@ -121,7 +128,7 @@ fn a_node_that_handed_over_before_it_went_down_is_no_warning() {
     let drain = Change::Drain { node: node(2), incarnation: incarnation_of(&leading, node(2)) };
     let before = handed_over(&after(&leading, [drain]));
     let events = reported(&before, &without(&before, 2));
-    let message = format!("node {} is down after it handed over its partitions", node(2).short());
+    let message = format!("node {} is down after it handed over its partitions", name(2));
     assert_reported(&events, "info", "member", &[&message]);
     assert!(events.iter().all(|(severity, ..)| severity == "info"), "{events:?}");
 }
@@ -130,13 +137,12 @@ fn a_node_that_handed_over_before_it_went_down_is_no_warning() {
 fn a_node_that_goes_down_is_reported_with_who_took_over() {
     let before = cluster_of(3);
     let events = reported(&before, &without(&before, 2));
-    assert_reported(&events, "warning", "member", &[&format!("node {} was declared down", node(2).short())]);
+    assert_reported(&events, "warning", "member", &[&format!("node {} was declared down", name(2))]);
     let took_over = before.partitions.iter().filter(|partition| partition.primary() == Some(node(2))).count();
-    let (first, third) = (node(1).short(), node(3).short());
-    let message =
-        format!("{took_over} partitions of node {}, which went down: now served by nodes", node(2).short());
+    let (first, third) = (name(1), name(3));
+    let message = format!("{took_over} partitions of node {}, which went down: now served by nodes", name(2));
     assert_reported(&events, "warning", "failover", &[&message, &first, &third]);
-    let stand_ins = format!("new writes in place of node {}", node(2).short());
+    let stand_ins = format!("new writes in place of node {}", name(2));
     assert_reported(&events, "info", "failover", &[&stand_ins, &first, &third]);
     assert_eq!(events.len(), 3);
 }
@@ -147,7 +153,7 @@ fn rebuilding_is_reported_with_its_node_and_its_targets_and_so_is_its_end() {
     let incarnation = 1;
     let rebuilding = after(&before, [Change::Rebuild { node: node(2), incarnation }]);
     let events = reported(&before, &rebuilding);
-    let (name, first, third) = (node(2).short(), node(1).short(), node(3).short());
+    let (name, first, third) = (name(2), name(1), name(3));
     assert_reported(
         &events,
         "info",
@@ -156,7 +162,7 @@ fn rebuilding_is_reported_with_its_node_and_its_targets_and_so_is_its_end() {
     );
     assert_eq!(events.len(), 1);
     let events = reported(&rebuilding, &copied(&rebuilding));
-    assert_reported(&events, "info", "migration", &["every partition has its 2 copies, all in sync"]);
+    assert_reported(&events, "info", "migration", &["every key has its 2 copies, all in sync"]);
 }
 
 #[test]
@@ -168,7 +174,7 @@ fn a_return_is_reported_and_that_every_copy_is_in_sync_again() {
     assert_reported(&events, "info", "member", &["returned: incarnation 2", &behind]);
     assert_eq!(events.len(), 1);
     let events = reported(&back, &copied(&back));
-    assert_reported(&events, "info", "migration", &["every partition has its 2 copies, all in sync"]);
+    assert_reported(&events, "info", "migration", &["every key has its 2 copies, all in sync"]);
 }
 
 #[test]
@@ -189,10 +195,10 @@ fn the_loss_of_the_last_copies_is_an_error_and_their_return_is_reported() {
         &events,
         "error",
         "failover",
-        &["1024 partitions unavailable", &node(2).short(), "Start it again"],
+        &["1024 partitions unavailable", &name(2), "Start it again"],
     );
     let events = reported(&none, &restarted(&none, 2));
-    assert_reported(&events, "info", "failover", &["1024 partitions available again", &node(2).short()]);
+    assert_reported(&events, "info", "failover", &["1024 partitions available again", &name(2)]);
 }
 
 #[test]
@@ -227,6 +233,12 @@ fn a_witness_that_joins_is_reported_to_hold_no_data() {
     assert_eq!(events.len(), 1);
 }
 
+#[test]
+fn a_witness_that_goes_down_without_a_drain_is_a_warning() {
+    let before = after(&cluster_of(2), [Change::Register(Announcement { weight: 0, ..announcement(3, 1) })]);
+    assert_reported(&reported(&before, &without(&before, 3)), "warning", "member", &["was declared down"]);
+}
+
 /// `reported` asserts the limits of number and length.
 #[test]
 fn what_happens_to_half_of_a_large_cluster_is_a_handful_of_events() {
@@ -235,6 +247,7 @@ fn what_happens_to_half_of_a_large_cluster_is_a_handful_of_events() {
     assert_reported(&reported(&founded(2), &joining), "info", "member", &["and 55 more joined"]);
     let before = converged(&joining);
     reported(&joining, &before);
+    logged(&joining, &before);
     let down = |number| Change::DeclareDown { node: node(number), incarnation: 1 };
     let half = after(&before, (1..=30).map(down));
     let events = reported(&before, &half);
@@ -271,21 +284,21 @@ fn digests_of_a_flip_are_reported_of_one_by_itself_and_of_many_in_steps_by_their
     let digests = format!(
         "partition {partition} is in-sync on node {}: digest 00000000000000ab on its primary, \
         00000000000000ab there",
-        node(2).short()
+        name(2)
     );
-    assert_reported(&reported(&syncing, &promoted(&syncing, 1, 0xab)), "info", "migration", &[&digests]);
+    assert_reported(&logged(&syncing, &promoted(&syncing, 1, 0xab)), "log", "", &[&digests]);
     let running = joined(&state, 4);
     let few = promoted(&running, 20, 1);
     assert!(
-        reported(&running, &few).iter().all(|event| !event.2.contains("digests")),
+        logged(&running, &few).iter().all(|event| !event.2.contains("digests")),
         "steps, not each partition"
     );
-    let rest = reported(&few, &promoted(&few, 512, 1));
+    let rest = logged(&few, &promoted(&few, 512, 1));
     let sum = format!(
         "512 partitions became in-sync, sum of digests {:016x} on their primaries, {:016x} there",
         512, 512
     );
-    assert_reported(&rest, "info", "migration", &[&sum]);
+    assert_reported(&rest, "log", "", &[&sum]);
 }
 
 #[test]
@@ -294,8 +307,8 @@ fn what_an_operator_does_is_reported() {
     let operate = |operation| Change::Operate { operations: vec![operation], basis: None };
     let leaving = after(&state, [operate(AdminOperation::Leave { node: node(2) })]);
     let events = reported(&state, &leaving);
-    assert_reported(&events, "info", "member", &[&node(2).short(), "leaves", "no longer a member"]);
-    assert_reported(&events, "info", "plan", &["leaves", "512 copies to make"]);
+    assert_reported(&events, "info", "member", &[&name(2), "leaves", "no longer a member"]);
+    assert_reported(&events, "info", "plan", &["leaves", "makes 512 copies"]);
     let plan = leaving.plans.running.as_ref().unwrap().id;
     let paused =
         after(&leaving, [Change::PausePlan { plan }, Change::SetThrottle { bytes_per_s: Some(1 << 20) }]);
@@ -307,7 +320,7 @@ fn what_an_operator_does_is_reported() {
     assert_reported(&events, "info", "member", &["stays a member"]);
     let empty = converged(&leaving);
     let events = reported(&empty, &after(&empty, [Change::Retire { node: node(2) }]));
-    assert_reported(&events, "info", "member", &[&node(2).short(), "left"]);
+    assert_reported(&events, "info", "member", &[&name(2), "left"]);
 }
 
 #[test]
@@ -315,7 +328,7 @@ fn last_copy_that_is_given_up_is_reported_as_that_and_not_as_a_failover() {
     use super::super::state::{Cause, Loss};
 
     let state = cluster_of(3);
-    let gone = node(2).short();
+    let gone = name(2);
     let lost = without(&without(&state, 1), 2);
     let partitions = lost.partitions().filter(|(partition, _)| !lost.is_live_primary(*partition));
     let losses: Vec<Loss> = partitions
@@ -339,6 +352,6 @@ fn last_copy_that_is_given_up_is_reported_as_that_and_not_as_a_failover() {
     let (partition, placed) = down.partitions().find(|(_, placed)| alone(placed)).unwrap();
     let loss = Loss { partition, term: placed.term, holder: node(1), incarnation: 1, cause: Cause::Damaged };
     let events = reported(&down, &after(&down, [Change::GiveUp(vec![loss])]));
-    let words = [&format!("1 partition given up: the store of node {}", node(1).short())[..]];
+    let words = [&format!("1 partition given up: the store of node {}", name(1))[..]];
     assert_reported(&events, "error", "failover", &words);
 }

@@ -23,8 +23,9 @@ fn before_the_founding_the_status_is_empty() {
 
 #[test]
 fn without_a_coordinator_the_warning_names_the_voters_that_must_run() {
-    let text = no_coordinator(&[1, 2, 3].map(node).into());
-    assert!(text.contains("2 of the voters (nodes") && text.contains(&node(2).short()), "{text}");
+    let state = cluster_of(3);
+    let text = no_coordinator_in(&state, &[1, 2, 3].map(node).into());
+    assert!(text.contains("2 of the voters (nodes") && text.contains(&state.name_of(node(2))), "{text}");
 }
 
 #[test]
@@ -76,8 +77,8 @@ fn a_down_node_is_named_with_what_its_partitions_wait_for() {
     let under_replicated =
         format!("{} partitions with one copy of the older records", shown.partitions_under_replicated);
     assert!(shown.warnings[0].starts_with(&under_replicated), "{:?}", shown.warnings);
-    assert!(shown.warnings[0].ends_with(&format!("waits for node {}", node(2).short())));
-    assert!(shown.warnings[1].starts_with(&format!("node {} is down", node(2).short())));
+    assert!(shown.warnings[0].ends_with(&format!("waits for node {}", state.name_of(node(2)))));
+    assert!(shown.warnings[1].starts_with(&format!("node {} is down", state.name_of(node(2)))));
     assert_eq!(shown.warnings.len(), 2);
 }
 
@@ -88,7 +89,7 @@ fn warning_of_unavailable_partitions_is_first_and_names_the_node_to_start() {
     assert_eq!((shown.copies_now, shown.partitions_unavailable), (0, 1024));
     let first = &shown.warnings[0];
     assert!(first.starts_with("1024 partitions unavailable"), "{first}");
-    assert!(first.contains(&node(2).short()) && !first.contains(&node(1).short()), "{first}");
+    assert!(first.contains(&state.name_of(node(2))) && !first.contains(&state.name_of(node(1))), "{first}");
     assert!(first.contains("Start it again"), "{first}");
 }
 
@@ -97,7 +98,7 @@ fn a_replica_that_does_not_keep_up_is_named_though_its_node_is_up() {
     let state = suspended(&cluster_of(3), 3, 5);
     let warning = warning(&state);
     assert!(warning.starts_with("5 partitions with one copy of the older records"), "{warning}");
-    assert!(warning.contains(&node(3).short()), "{warning}");
+    assert!(warning.contains(&state.name_of(node(3))), "{warning}");
 }
 
 #[test]
@@ -106,7 +107,7 @@ fn two_nodes_of_which_one_is_down_have_one_copy_left_and_none_being_made() {
     let shown = status(&state);
     assert_eq!((shown.copies_now, shown.partitions_with_stand_in), (1, 0));
     assert!(shown.warnings[0].starts_with("1024 partitions with one copy left"), "{:?}", shown.warnings);
-    assert!(shown.warnings[0].contains(&format!("waits for node {}", node(2).short())));
+    assert!(shown.warnings[0].contains(&format!("waits for node {}", state.name_of(node(2)))));
 }
 
 #[test]

@@ -230,13 +230,13 @@ impl Copier {
 /// Returns the kind of a copy's task, and the text of its cause.
 fn why_copied(state: &ClusterState, replica: &Replica) -> (&'static str, String) {
     if let Some(stand_in) = replica.stand_in {
-        return ("rebuild", format!("node {} is away", stand_in.of.short()));
+        return ("rebuild", format!("node {} is away", state.name_of(stand_in.of)));
     }
     match &state.plans.running {
         Some(plan) if replica.assigned == replica.syncing_since => ("migration", plan.cause.clone()),
         _ if replica.assigned == replica.syncing_since => {
-            ("migration", format!("node {} returned", replica.node.short()))
+            ("migration", format!("node {} returned", state.name_of(replica.node)))
         }
-        _ => ("return", format!("node {} returned", replica.node.short())),
+        _ => ("return", format!("node {} returned", state.name_of(replica.node))),
     }
 }

@@ -258,8 +258,8 @@ impl Rejoiner {
                 "node {} returned with data of {source}, and node {} merged it by value: it applied \
                  {written} writes and {deleted} deletions that only the returned node had; \
                  {at_least}{conflicts} keys had changed on both sides and keep the value of the {kept}",
-                node.short(),
-                self.shared.node.short()
+                self.shared.name_of(node),
+                self.shared.name_of(self.shared.node)
             );
             if conflicts > 0 {
                 message.push_str(&format!(": {}", named.join(", ")));

@@ -79,7 +79,7 @@ impl Copier {
     }
 
     async fn repair_copy(&self, partition: Partition, term: Term, node: NodeId) {
-        let (here, there) = (self.shared.node.short(), node.short());
+        let (here, there) = (self.shared.name_of(self.shared.node), self.shared.name_of(node));
         self.shared.report(
             Severity::Error,
             node,

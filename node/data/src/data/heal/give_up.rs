@@ -73,9 +73,10 @@ impl Healer {
         }
         match self.shared.ask(node, &Request::Damage { partitions: partitions.to_vec() }).await {
             Answer::Damage { partitions, places } => Ok((partitions, places)),
-            _ => {
-                Err(format!("node {} does not answer what of its store is damaged: try again", node.short()))
-            }
+            _ => Err(format!(
+                "node {} does not answer what of its store is damaged: try again",
+                self.shared.name_of(node)
+            )),
         }
     }
 
@@ -177,7 +178,7 @@ impl Healer {
                 "an operator gave up {removed} damaged records of partition {} on node {}: their keys are \
                  deleted",
                 named.join(", "),
-                self.shared.node.short()
+                self.shared.name_of(self.shared.node)
             );
             self.shared.report(Severity::Warning, self.shared.node, message);
         }

@@ -172,7 +172,7 @@ impl Healer {
             if self.shared.engine.read_version(partition, entry.position, entry.version).is_ok() {
                 continue;
             }
-            let (version, here) = (entry.version, self.shared.node.short());
+            let (version, here) = (entry.version, self.shared.name_of(self.shared.node));
             match self.heal_record(partition, entry.position, version).await {
                 Healed::From(node) => self.shared.report(
                     Severity::Warning,
@@ -180,7 +180,7 @@ impl Healer {
                     format!(
                         "a read found a damaged record on node {here} (partition {partition}, version \
                          {version}); it was restored from node {}",
-                        node.short()
+                        self.shared.name_of(node)
                     ),
                 ),
                 Healed::NoCopy => self.report_missing(partition, version),
@@ -195,7 +195,7 @@ impl Healer {
              that answers has it whole: requests for its key fail with DAMAGED until the key is overwritten, \
              a node that has the record returns, or the loss is accepted (caskctl partition give-up \
              {partition})",
-            self.shared.node.short()
+            self.shared.name_of(self.shared.node)
         );
         self.shared.report(Severity::Error, self.shared.node, message);
     }
@@ -226,7 +226,7 @@ impl Healer {
                 "data file {file_id} of node {} was damaged at {} places, the first at byte {} ({}): \
                  {restored} records were restored from other copies, and the file will be replaced by the \
                  next merge",
-                self.shared.node.short(),
+                self.shared.name_of(self.shared.node),
                 stretches.len(),
                 first.offset,
                 first.reason

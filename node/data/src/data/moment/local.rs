@@ -78,7 +78,7 @@ impl LocalMoments {
         };
         answer.unwrap_or_else(|why| {
             self.end(name);
-            MomentAnswer::Lost(format!("node {} {why}", self.shared.node.short()))
+            MomentAnswer::Lost(format!("node {} {why}", self.shared.name_of(self.shared.node)))
         })
     }
 

@@ -152,7 +152,7 @@ impl Moments {
         match answer {
             Answer::Moment(MomentAnswer::Lost(why)) => Err(no_moment(&why)),
             Answer::Moment(answer) => Ok(answer),
-            _ => Err(no_moment(&format!("node {} did not answer", node.short()))),
+            _ => Err(no_moment(&format!("node {} did not answer", self.shared.name_of(node)))),
         }
     }
 }

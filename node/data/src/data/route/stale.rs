@@ -29,13 +29,13 @@ impl Router {
                 "node {} has no lease, and had no complete copy of partition {partition} when it last \
                  received a committed state, so it cannot answer even a stale read; nothing was changed; ask \
                  another node{}",
-                self.shared.node.short(),
+                self.shared.name_of(self.shared.node),
                 self.shared.lease.missing_reason()
             )));
         }
         let found = self.shared.engine.read(key).map_err(|error| damaged(&error))?;
         if !self.shared.damage.proves(partition, found.as_ref().map(|record| record.version)) {
-            return Err(self.shared.damage.lost(partition));
+            return Err(self.shared.damage.lost(&self.shared.state(), partition));
         }
         let now_ms = self.shared.time.now_ms();
         let live = found.and_then(entry).filter(|entry| entry.expiry_ms == 0 || entry.expiry_ms > now_ms);

@@ -246,13 +246,13 @@ impl Damage {
     }
 
     /// Returns the failure for a key of which a newer record may have been lost.
-    pub(crate) fn lost(&self, partition: Partition) -> Failure {
+    pub(crate) fn lost(&self, state: &ClusterState, partition: Partition) -> Failure {
         Failure::Damaged(format!(
             "the store of node {} was found damaged when it started, and no other node has a complete copy \
              of partition {partition}, so this key may have been lost or have an outdated value; nothing was \
              done; overwrite the key with a plain SET, or restore the data; `caskctl partition give-up \
              {partition}` lists the damage, and can accept the loss",
-            self.node.short()
+            state.name_of(self.node)
         ))
     }
 }

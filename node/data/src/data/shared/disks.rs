@@ -242,36 +242,37 @@ impl Disks {
 
     /// Fails if this primary must not order a client's write now, because this disk or that of a follower has
     /// no space. Writes that add no data (`adds` is false) continue below the minimum. Writes that only set
-    /// an expiry (`expires`) continue down to half of the minimum, because they lead to less data.
+    /// an expiry (`expires`) continue down to half of the minimum, because they lead to less data. The error
+    /// is the node without space.
     pub(crate) fn check_room<A, W, D>(
         &self,
         primary: &Primary<A, W, D>,
         expires: bool,
         adds: bool,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), NodeId> {
         if primary.is_stuck() {
-            return Err(self.refused(self.node));
+            return Err(self.node);
         }
         let bound = if expires { DiskState::Full } else { DiskState::Minimum };
         if !adds || self.own_state() < bound && self.others.load().is_empty() {
             return Ok(());
         }
         if self.own_state() >= bound {
-            return Err(self.refused(self.node));
+            return Err(self.node);
         }
         match primary.followers().iter().find(|follower| self.of(follower.node()) >= bound) {
-            Some(follower) => Err(self.refused(follower.node())),
+            Some(follower) => Err(follower.node()),
             None => Ok(()),
         }
     }
 
     /// Returns the failure of a write that the disk of this node has no space for.
-    pub(crate) fn refused(&self, node: NodeId) -> Failure {
+    pub(crate) fn refused(&self, state: &ClusterState, node: NodeId) -> Failure {
         Failure::NoRoom(format!(
             "the disk of node {}, which holds a copy of this key, has less free space than its minimum \
              (disk_minimum); nothing was written; delete keys, enlarge its file system or add a node \
              (`caskctl nodes` shows the space); reads and deletes still work",
-            node.short()
+            state.name_of(node)
         ))
     }
 

@@ -178,6 +178,11 @@ impl Shared {
         self.view.state()
     }
 
+    /// Returns the name of a node, for messages.
+    pub(crate) fn name_of(&self, node: NodeId) -> String {
+        self.view.load().state.name_of(node)
+    }
+
     /// Queues a proposal to the coordinator.
     pub(crate) fn propose(&self, change: Change) {
         let Proposals { urgent, patient } = &self.proposals;

@@ -85,7 +85,7 @@ impl Walker {
             return self.shared.not_primary();
         }
         if self.shared.damage.is_in(partition) {
-            return Answer::Failed(self.shared.damage.lost(partition));
+            return Answer::Failed(self.shared.damage.lost(&self.shared.state(), partition));
         }
         match self.page(query, &serves).await {
             // The partition may have moved, and its data been dropped, during the read.

@@ -113,7 +113,7 @@ impl Walker {
             return self.shared.not_primary();
         }
         if let Some(partition) = partitions.iter().find(|partition| self.shared.damage.is_in(**partition)) {
-            return Answer::Failed(self.shared.damage.lost(*partition));
+            return Answer::Failed(self.shared.damage.lost(&self.shared.state(), *partition));
         }
         let start = range.start.as_ref().map(|key| &key[..]);
         let end = range.end.as_ref().map(|key| &key[..]);

@@ -70,7 +70,7 @@ impl Walker {
             return self.shared.not_primary();
         }
         if self.shared.damage.is_in(partition) {
-            return Answer::Failed(self.shared.damage.lost(partition));
+            return Answer::Failed(self.shared.damage.lost(&self.shared.state(), partition));
         }
         let page = match self.shared.engine.keys_page(partition, from, limit as usize) {
             Ok(page) => page,
