@@ -98,9 +98,11 @@ fn run(core: &Core, signal: &Signal) {
             continue;
         }
         let looked = look_at_space(core);
-        let merges = core.merges.is_space_low()
-            || core.options.merge_window.contains(now_ms()) && core.history.can_keep();
-        if let Err(error) = looked.and_then(|()| run_once(core, merges)) {
+        let merges = || {
+            core.merges.is_space_low()
+                || core.merges.policy().window.contains(now_ms()) && core.history.can_keep()
+        };
+        if let Err(error) = looked.and_then(|()| run_once(core, &merges)) {
             tracing::warn!(%error, "hint files or merges are postponed");
             skipped = (2 * skipped + 1).min(CHECKS_SKIPPED_MAX);
             skip = skipped;

@@ -32,6 +32,8 @@ struct State {
     booked_until: Instant,
     /// Bytes taken since its creation, modulo 2^64.
     taken: u64,
+    /// Number of calls of [`Budget::release_waiters`].
+    releases: u64,
 }
 
 impl Budget {
@@ -46,7 +48,7 @@ impl Budget {
     }
 
     fn within(bytes_per_s: u64, whole: Option<Self>) -> Self {
-        let state = Mutex::new(State { bytes_per_s, booked_until: Instant::now(), taken: 0 });
+        let state = Mutex::new(State { bytes_per_s, booked_until: Instant::now(), taken: 0, releases: 0 });
         Self(Arc::new(Inner { state, whole }))
     }
 
@@ -72,6 +74,17 @@ impl Budget {
         state.booked_until = Instant::now();
     }
 
+    /// Ends the present waits of merges for this budget and its parts. Call it after a change of the rate
+    /// that must apply at once: at a low rate, one wait can last for hours.
+    pub fn release_waiters(&self) {
+        self.0.state.lock().releases += 1;
+    }
+
+    fn releases(&self) -> u64 {
+        let own = self.0.state.lock().releases;
+        own + self.0.whole.as_ref().map_or(0, Self::releases)
+    }
+
     /// Takes this many bytes, also from the whole; returns how long to wait before using them.
     pub fn take(&self, bytes: u64) -> Duration {
         let of_whole = self.0.whole.as_ref().map_or(Duration::ZERO, |whole| whole.take(bytes));
@@ -91,12 +104,13 @@ impl Budget {
         state.booked_until.saturating_duration_since(now)
     }
 
-    /// Takes this many bytes and sleeps until they may be used, or until `stop` returns true.
+    /// Takes this many bytes and sleeps until they may be used, waiters are released, or `stop` returns true.
     pub(crate) fn wait(&self, bytes: u64, stop: &dyn Fn() -> bool) {
+        let releases = self.releases();
         let until = Instant::now() + self.take(bytes);
         loop {
             let left = until.saturating_duration_since(Instant::now());
-            if left.is_zero() || stop() {
+            if left.is_zero() || stop() || self.releases() != releases {
                 return;
             }
             std::thread::sleep(left.min(NAP));
@@ -159,6 +173,17 @@ mod tests {
         );
         whole.set_bytes_per_s(0);
         assert_eq!(open.take(u64::MAX), Duration::ZERO);
+    }
+
+    #[test]
+    fn wait_for_a_part_ends_when_the_whole_releases_its_waiters() {
+        let part = Budget::new(1).part(0);
+        let checks = std::cell::Cell::new(0);
+        part.wait(3600, &|| {
+            part.whole().release_waiters();
+            checks.replace(checks.get() + 1) > 0
+        });
+        assert_eq!(checks.get(), 1);
     }
 
     #[test]

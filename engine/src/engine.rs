@@ -217,7 +217,7 @@ impl Engine {
     /// does it already.
     pub fn run_once(&self) -> Result<Merged, MergeError> {
         merge::look_at_space(&self.0)?;
-        merge::run_once(&self.0, true)
+        merge::run_once(&self.0, &|| true)
     }
 
     /// Completes the active file and merges every data file that has dead bytes, regardless of the triggers

@@ -65,7 +65,7 @@ impl Store {
     /// The disk failed. No record is lost.
     pub fn write_all_hints(&self) -> Result<(), MergeError> {
         self.0.log.seal_active()?;
-        crate::merge::run_once(&self.0, false).map(drop)
+        crate::merge::run_once(&self.0, &|| false).map(drop)
     }
 }
 

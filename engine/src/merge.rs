@@ -48,12 +48,12 @@ use crate::error::MergeError;
 use crate::hint_file::{HintWritten, write_hint};
 use crate::task::{Merged, TaskKind, TaskState, TaskStatus};
 
-/// Merges the due files, if merging is allowed now, and writes the missing hints.
-pub(crate) fn run_once(core: &Core, merges: bool) -> Result<Merged, MergeError> {
+/// Merges the due files, as long as `merges` allows that, and writes the missing hints.
+pub(crate) fn run_once(core: &Core, merges: &dyn Fn() -> bool) -> Result<Merged, MergeError> {
     fit_file_limit(core);
     core.active_hints.age();
     core.history.prune(core.merges.is_space_low());
-    let merged = if merges { merge_while_due(core) } else { Ok(Merged::default()) };
+    let merged = if merges() { merge_while_due(core, merges) } else { Ok(Merged::default()) };
     // Also after a failed merge, whose inputs stay.
     let hints = write_hints(core, &[]);
     let mut done = merged?;
@@ -63,10 +63,10 @@ pub(crate) fn run_once(core: &Core, merges: bool) -> Result<Merged, MergeError> 
 
 /// Performs runs until no file is due. Before each run, which may be long, writes the hints of the files that
 /// stay.
-fn merge_while_due(core: &Core) -> Result<Merged, MergeError> {
+fn merge_while_due(core: &Core, merges: &dyn Fn() -> bool) -> Result<Merged, MergeError> {
     let mut done = Merged::default();
     complete_dead_active(core)?;
-    while !core.merges.stopped() {
+    while !core.merges.stopped() && merges() {
         done.hints += write_hints(core, &needing_no_hint(core))?;
         let merged = merge_due(core, Due::ByTriggers)?;
         if merged.files == 0 {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use crate::options::{MergeWindow, Options};
 use crate::record::Version;
 use crate::slots::{Partition, all_partitions};
 use crate::task::TaskStatus;
@@ -17,6 +18,26 @@ const RESTORE_CHECK_PAUSE: Duration = Duration::from_millis(1);
 /// Number of checks after which the merge gives up; it is retried later.
 const RESTORE_CHECKS_MAX: u32 = 1000;
 
+/// The [`Options`] that decide which files are merged, and when. An owner can replace them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Policy {
+    pub(crate) trigger: u8,
+    pub(crate) trigger_bytes: u64,
+    pub(crate) small_file: u64,
+    pub(crate) window: MergeWindow,
+}
+
+impl Policy {
+    fn of(options: &Options) -> Self {
+        Self {
+            trigger: options.merge_trigger,
+            trigger_bytes: options.merge_trigger_bytes,
+            small_file: options.merge_small_file,
+            window: options.merge_window,
+        }
+    }
+}
+
 /// State that merges keep between runs.
 #[derive(Debug)]
 pub(crate) struct Merges {
@@ -24,6 +45,7 @@ pub(crate) struct Merges {
     /// and no data file is removed.
     pub(crate) running: Mutex<()>,
     pub(crate) stop: AtomicBool,
+    policy: Mutex<Policy>,
     /// The store is being closed: a run must stop, and no other may begin.
     closing: AtomicBool,
     /// Limit of the bytes that a run may copy; lowered after a run that found no room.
@@ -41,10 +63,11 @@ pub(crate) struct Merges {
 }
 
 impl Merges {
-    pub(crate) fn new(unreadable: Vec<u64>, collected: Vec<Version>) -> Self {
+    pub(crate) fn new(options: &Options, unreadable: Vec<u64>, collected: Vec<Version>) -> Self {
         Self {
             running: Mutex::new(()),
             stop: AtomicBool::new(false),
+            policy: Mutex::new(Policy::of(options)),
             closing: AtomicBool::new(false),
             space_low: AtomicBool::new(false),
             copied_max: AtomicU64::new(u64::MAX),
@@ -54,6 +77,16 @@ impl Merges {
             restores: Restores::default(),
             unreadable: Mutex::new(unreadable),
         }
+    }
+
+    /// Returns the present triggers and window.
+    pub(crate) fn policy(&self) -> Policy {
+        *self.policy.lock()
+    }
+
+    /// Takes the triggers and the window of these options.
+    pub(crate) fn set_policy(&self, options: &Options) {
+        *self.policy.lock() = Policy::of(options);
     }
 
     /// Returns the status of the running merge, or else of the last one.

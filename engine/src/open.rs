@@ -78,7 +78,7 @@ pub(crate) fn open(
         keydir,
         files,
         embedded: Embedded::new(highest_version.max(eras.version_floor)),
-        merges: Merges::new(unreadable, eras.collected.clone()),
+        merges: Merges::new(&options, unreadable, eras.collected.clone()),
         eras: Mutex::new(eras),
         history,
         active_hints: ActiveHints::default(),

@@ -621,7 +621,7 @@ impl Store {
     /// does it already.
     pub fn run_once(&self) -> Result<Merged, MergeError> {
         merge::look_at_space(&self.0)?;
-        merge::run_once(&self.0, true)
+        merge::run_once(&self.0, &|| true)
     }
 
     /// Completes the active file and merges every data file that has dead bytes, regardless of the triggers
@@ -641,6 +641,20 @@ impl Store {
     /// Returns the rate limit of the store's merges: see [`Options::budget`].
     pub fn budget(&self) -> &Budget {
         &self.0.options.budget
+    }
+
+    /// Takes `merge_trigger`, `merge_trigger_bytes`, `merge_small_file` and `merge_window` of these options,
+    /// and no other. They apply from the next run of a merge on.
+    ///
+    /// # Errors
+    /// The problems that [`Options::validate`] finds; nothing was changed.
+    pub fn set_merge_options(&self, options: &Options) -> Result<(), Vec<String>> {
+        options.validate().map(|()| self.0.merges.set_policy(options))
+    }
+
+    /// Returns [`Options::merge_trigger`], as last set.
+    pub fn merge_trigger(&self) -> u8 {
+        self.0.merges.policy().trigger
     }
 
     /// Returns the status of the running merge, or else of the last one; `None` before the first.

@@ -134,19 +134,19 @@ fn due_files(core: &Core, due: Due) -> Vec<Candidate> {
 }
 
 fn triggered(core: &Core, all: Vec<Candidate>) -> Vec<Candidate> {
-    let options = &core.options;
+    let policy = core.merges.policy();
     // Any two small files fit into one, so each such merge leaves fewer files, and the merges end.
-    let small = options.merge_small_file.min(options.max_file_size / 2);
+    let small = policy.small_file.min(core.options.max_file_size / 2);
     let is_small = |candidate: &Candidate| candidate.file.len() < small;
     let urgent = core.merges.is_space_low() || space::is_bloated(core);
-    let trigger = u64::from(options.merge_trigger).min(if urgent { LOW_TRIGGER } else { 100 });
+    let trigger = u64::from(policy.trigger).min(if urgent { LOW_TRIGGER } else { 100 });
     // A single small file would only be copied.
     let several_small = all.iter().filter(|candidate| is_small(candidate)).count() > 1;
     all.into_iter()
         .filter(|candidate| {
             candidate.file.is_healed()
                 || candidate.dead > 0 && candidate.dead_percent() >= trigger
-                || candidate.dead >= options.merge_trigger_bytes
+                || candidate.dead >= policy.trigger_bytes
                 || several_small && is_small(candidate)
         })
         .collect()

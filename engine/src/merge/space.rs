@@ -86,7 +86,7 @@ pub(super) fn complete_dead_active(core: &Core) -> Result<(), MergeError> {
     let dead = active.len().saturating_sub(figure.live_bytes + figure.tombstone_bytes);
     let low = core.merges.is_space_low();
     let is_due = active.len() >= core.log.file_limit() || low || is_bloated(core);
-    let trigger = u64::from(core.options.merge_trigger).min(if low { LOW_TRIGGER } else { 100 });
+    let trigger = u64::from(core.merges.policy().trigger).min(if low { LOW_TRIGGER } else { 100 });
     let is_dead = dead * 100 >= active.len() * trigger && dead >= DEAD_BYTES_MIN;
     if !is_due || !is_dead {
         return Ok(());
