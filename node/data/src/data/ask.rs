@@ -16,7 +16,7 @@ impl Shared {
     /// as not the primary.
     pub(crate) async fn ask(&self, node: NodeId, request: &Request) -> Answer {
         let call = self.peers.call(node, Class::Requests, wire::encode(request).into());
-        let timeout = Duration::from_millis(self.limits.request_timeout_ms);
+        let timeout = Duration::from_millis(self.live.request_timeout_ms());
         match tokio::time::timeout(timeout, call).await {
             Ok(Ok(body)) => {
                 wire::decode::<Answer, MESSAGE_BYTES_MAX>(&body).unwrap_or_else(|_| self.not_primary())

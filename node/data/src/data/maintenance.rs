@@ -116,9 +116,8 @@ impl Maintenance {
     /// Answers the requests that have waited too long for a pending write, which stays pending. Skips locked
     /// partitions, because the holder of a lock may wait for the disk.
     pub(super) fn answer_overdue_writes(&self) {
-        let limits = &self.shared.limits;
         // Long enough for a slow follower to be taken out, also during an election.
-        let timeout_ms = limits.request_timeout_ms + limits.replica_timeout_ms;
+        let timeout_ms = self.shared.live.request_timeout_ms() + self.shared.limits.replica_timeout_ms;
         let now_ms = self.shared.host.monotonic_ms();
         let failure = || {
             Failure::Unknown(format!(

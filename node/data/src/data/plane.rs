@@ -118,9 +118,23 @@ impl Plane {
         &self.shared.engine
     }
 
-    /// Returns the limits.
+    /// Returns the limits with which the node started.
     pub fn limits(&self) -> &DataLimits {
         &self.shared.limits
+    }
+
+    /// Takes the request time-out, the rates, the interval of repairs and the marks of the disk from
+    /// `limits`. The other limits stay.
+    pub fn change_limits(&self, limits: &DataLimits) {
+        self.shared.live.set(limits);
+        self.shared.disks.set_marks((limits.disk_low, limits.disk_minimum));
+    }
+
+    /// Ends the waits of all background work for its budget, after a change of that budget's rate.
+    #[doc(hidden)]
+    pub fn release_background_work(&self) {
+        self.shared.engine.budget().whole().release_waiters();
+        self.shared.live.end_pauses();
     }
 
     /// Returns the rate budget of copies and verifications.

@@ -41,7 +41,7 @@ impl Pace {
 
     /// Returns the present rate limit of all copies from this node, bytes per second.
     pub(crate) fn bytes_per_s(&self) -> u64 {
-        self.shared.state().throttle_bytes_per_s.unwrap_or(self.shared.limits.migration_bytes_per_s)
+        self.shared.state().throttle_bytes_per_s.unwrap_or(self.shared.live.migration_bytes_per_s())
     }
 
     /// Waits until so many bytes may be sent by the rate limit of copies and by the budget of all background
@@ -55,7 +55,7 @@ impl Pace {
             let bytes_per_s = self.bytes_per_s();
             let part = left.min(bytes_per_s / PACE_PARTS_PER_S + 1);
             self.take(part, bytes_per_s).await;
-            tokio::time::sleep(self.shared.background.take(part)).await;
+            self.shared.live.pause(|| self.shared.background.take(part)).await;
             left -= part;
         }
         Ok(())

@@ -21,12 +21,13 @@ use crate::partition::Phase;
 impl Copier {
     /// Compares each partition once per `repair_interval_ms`; never returns.
     pub(crate) async fn run_repair(&self) {
-        let pause = Duration::from_millis(self.shared.limits.repair_interval_ms) / u32::from(PARTITIONS);
+        let pause = || Duration::from_millis(self.shared.live.repair_interval_ms()) / u32::from(PARTITIONS);
         loop {
             for partition in all_partitions() {
-                tokio::time::sleep(pause).await;
+                self.shared.live.pause(pause).await;
                 self.repair(partition).await;
             }
+            tracing::debug!("compared the copies of all partitions");
         }
     }
 

@@ -97,7 +97,7 @@ impl Healer {
                 self.tasks.finish_work(Work::Scrub);
                 round.begin_asked();
             }
-            let scrubs = round.asked || self.shared.limits.scrub_bytes_per_s > 0;
+            let scrubs = round.asked || self.shared.live.scrub_bytes_per_s() > 0;
             let (damaged, sealed) = (self.shared.engine.damaged_files(), self.shared.engine.sealed_files());
             match round.next(&damaged, &sealed, scrubs, self.shared.host.monotonic_ms()) {
                 Next::Nothing => {
@@ -124,10 +124,10 @@ impl Healer {
         }
     }
 
-    /// Returns the rate at which a file is verified now, in bytes per second.
+    /// Returns the rate at which a file is verified now, in bytes per second; 0: it is not verified.
     fn scrub_bytes_per_s(&self, known_damaged: bool) -> u64 {
-        let rate = self.shared.limits.scrub_bytes_per_s;
-        if known_damaged || self.is_scrub_asked() { rate.max(URGENT_BYTES_PER_S) } else { rate.max(1) }
+        let rate = self.shared.live.scrub_bytes_per_s();
+        if known_damaged || self.is_scrub_asked() { rate.max(URGENT_BYTES_PER_S) } else { rate }
     }
 
     /// Verifies one file and heals it. Returns whether it is whole or marked for replacement.
@@ -141,10 +141,20 @@ impl Healer {
             if !known_damaged {
                 self.tasks.advance(Work::Scrub, 0, step.bytes);
             }
-            let bytes_per_s = self.scrub_bytes_per_s(known_damaged);
-            let own = Duration::from_secs_f64(step.bytes as f64 / bytes_per_s as f64);
-            tokio::time::sleep(own.max(self.shared.background.take(step.bytes))).await;
-            match step.next {
+            // Damage is healed even if the scrubber was switched off after it found that damage.
+            let bytes_per_s = || match self.scrub_bytes_per_s(known_damaged) {
+                0 if !stretches.is_empty() => URGENT_BYTES_PER_S,
+                rate => rate,
+            };
+            let pause = || match bytes_per_s() {
+                0 => Duration::ZERO,
+                rate => {
+                    let own = Duration::from_secs_f64(step.bytes as f64 / rate as f64);
+                    own.max(self.shared.background.take(step.bytes))
+                }
+            };
+            self.shared.live.pause(pause).await;
+            match step.next.filter(|_| bytes_per_s() > 0) {
                 Some(next) => from = next,
                 None => break,
             }

@@ -165,7 +165,7 @@ impl LocalMoments {
                 return Err(not_served(*partition));
             }
         }
-        let deadline = Instant::now() + Duration::from_millis(self.shared.limits.request_timeout_ms / 2);
+        let deadline = Instant::now() + Duration::from_millis(self.shared.live.request_timeout_ms() / 2);
         let (mut digests, mut completions) = (Vec::with_capacity(cuts.len()), Vec::new());
         for (partition, cut, digest) in cuts {
             let Ok(Ok(digest)) = timeout_at(deadline, digest).await else {

@@ -12,6 +12,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::data::shared::LiveLimits;
 use crate::host::Host;
 use crate::kv::{Answer, Failure};
 
@@ -36,7 +37,7 @@ struct Forwarded<R> {
 /// The table of waiting requests.
 pub(super) struct Forwards<R> {
     host: Host,
-    request_timeout_ms: u64,
+    limits: Arc<LiveLimits>,
     next: AtomicU64,
     shards: [Mutex<BTreeMap<u64, Forwarded<R>>>; SHARDS as usize],
     /// Whether a task checks for time-outs.
@@ -45,10 +46,10 @@ pub(super) struct Forwards<R> {
 
 impl<R: Receive> Forwards<R> {
     /// Creates an empty table.
-    pub(super) fn new(host: &Host, request_timeout_ms: u64) -> Arc<Self> {
+    pub(super) fn new(host: &Host, limits: &Arc<LiveLimits>) -> Arc<Self> {
         Arc::new(Self {
             host: host.clone(),
-            request_timeout_ms,
+            limits: Arc::clone(limits),
             next: AtomicU64::default(),
             shards: std::array::from_fn(|_| Mutex::default()),
             watched: Mutex::default(),
@@ -69,7 +70,7 @@ impl<R: Receive> Forwards<R> {
 
     /// Returns the deadline of a request that arrives now.
     pub(super) fn deadline(&self) -> Instant {
-        Instant::now() + Duration::from_millis(self.request_timeout_ms)
+        Instant::now() + Duration::from_millis(self.limits.request_timeout_ms())
     }
 
     /// Fails the requests that have timed out; returns when no request waits.
@@ -77,7 +78,7 @@ impl<R: Receive> Forwards<R> {
         loop {
             tokio::time::sleep(LOOK_PAUSE).await;
             for Forwarded { writes, receiver, .. } in self.take_due(Instant::now()) {
-                receiver.send(Err(unanswered(writes, self.request_timeout_ms)));
+                receiver.send(Err(unanswered(writes, self.limits.request_timeout_ms())));
             }
             let mut watched = self.watched.lock();
             if self.is_empty() {
@@ -111,6 +112,11 @@ impl<R: Receive> Forwards<R> {
         let mut due = Vec::new();
         for shard in &self.shards {
             let mut shard = shard.lock();
+            // After the time-out was lowered, an old request must not hide the newer ones that are due.
+            let latest = self.deadline();
+            if shard.first_key_value().is_some_and(|(_, oldest)| oldest.deadline > latest) {
+                shard.values_mut().for_each(|waiting| waiting.deadline = waiting.deadline.min(latest));
+            }
             while let Some(oldest) = shard.first_entry().filter(|oldest| oldest.get().deadline <= now) {
                 due.push(oldest.remove());
             }
@@ -150,9 +156,17 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn lowered_time_out_holds_for_requests_that_wait_already() {
+        let forwards = Forwards::new(&Host::real(Supervisor::default()), &Arc::default());
+        let (sender, _answer) = AnswerSender::new();
+        forwards.insert(Instant::now() + Duration::from_secs(600), true, sender);
+        assert_eq!(forwards.take_due(Instant::now() + Duration::from_secs(300)).len(), 1);
+    }
+
+    #[tokio::test]
     async fn late_answer_is_ignored_and_an_answer_in_time_prevents_the_time_out() {
         let host = Host::real(Supervisor::default());
-        let (forwards, now) = (Forwards::new(&host, 5000), Instant::now());
+        let (forwards, now) = (Forwards::new(&host, &Arc::default()), Instant::now());
         let (slow, slow_answer) = AnswerSender::new();
         let (fast, _fast_answer) = AnswerSender::new();
         let slow = forwards.insert(now, true, slow);

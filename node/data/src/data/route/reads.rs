@@ -59,7 +59,7 @@ pub(super) struct Reads {
 impl Reads {
     /// Creates the state of a node that has forwarded no read yet.
     pub(super) fn new(shared: &Arc<Shared>, router: Weak<dyn Retry>) -> Arc<Self> {
-        let sent = Forwards::new(&shared.host, shared.limits.request_timeout_ms);
+        let sent = Forwards::new(&shared.host, &shared.live);
         Arc::new(Self { shared: Arc::clone(shared), router, unsent: Mutex::default(), sent })
     }
 

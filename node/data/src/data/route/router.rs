@@ -74,7 +74,7 @@ impl Router {
         let shared = Arc::clone(&cells.shared);
         Arc::new_cyclic(|router: &Weak<Self>| Self {
             reads: Reads::new(&shared, Weak::<Self>::clone(router)),
-            forwards: Forwards::new(&shared.host, shared.limits.request_timeout_ms),
+            forwards: Forwards::new(&shared.host, &shared.live),
             shared,
             cells: Arc::clone(cells),
             healer: Arc::clone(healer),
@@ -284,7 +284,7 @@ impl Router {
                 Attempt::AgainSoon | Attempt::Locked => (pause_ms, 0),
             };
             if Instant::now() >= deadline {
-                let waited_ms = self.shared.limits.request_timeout_ms;
+                let waited_ms = self.shared.live.request_timeout_ms();
                 return Err(match attempt {
                     Attempt::Locked => locked(waited_ms),
                     _ => self.shared.no_primary(partition_of(&operation.key), waited_ms),
@@ -322,7 +322,7 @@ impl Router {
                 // A request sent shortly before the deadline still waits `ANSWER_MIN` for its answer.
                 match tokio::time::timeout_at(deadline.max(Instant::now() + ANSWER_MIN), call).await {
                     Ok(answer) => read_answer(answer, is_sent_once(operation), self.shared.view.epoch()),
-                    Err(_) => Attempt::Final(Err(unanswered(writes, self.shared.limits.request_timeout_ms))),
+                    Err(_) => Attempt::Final(Err(unanswered(writes, self.shared.live.request_timeout_ms()))),
                 }
             }
         }

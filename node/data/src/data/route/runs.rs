@@ -206,7 +206,7 @@ impl Drop for Run {
     fn drop(&mut self) {
         let Some(router) = self.router.upgrade() else { return };
         let (next, late) = router.runs.take_next(&self.key);
-        refuse(late, &waited(router.shared.limits.request_timeout_ms));
+        refuse(late, &waited(router.shared.live.request_timeout_ms()));
         if !next.is_empty() {
             router.start_run(next);
         }

@@ -46,7 +46,7 @@ pub struct Disks {
     engine: Store,
     host: Host,
     /// The low mark and the minimum, as the settings give them.
-    marks: (Mark, Mark),
+    marks: Mutex<(Mark, Mark)>,
     notices: Notices,
     progress: Progress,
     own: Mutex<Own>,
@@ -95,7 +95,7 @@ impl Disks {
             node,
             engine: engine.clone(),
             host: host.clone(),
-            marks,
+            marks: Mutex::new(marks),
             notices: notices.clone(),
             progress: progress.clone(),
             own: Mutex::default(),
@@ -103,6 +103,14 @@ impl Disks {
             unmeasured: AtomicI64::default(),
             full_until_ms: AtomicU64::default(),
             others: ArcSwap::default(),
+        }
+    }
+
+    /// Changes the low mark and the minimum, and measures the disk against them.
+    pub(crate) fn set_marks(&self, marks: (Mark, Mark)) {
+        let before = std::mem::replace(&mut *self.marks.lock(), marks);
+        if before != marks {
+            self.measure();
         }
     }
 
@@ -181,7 +189,8 @@ impl Disks {
             Err(error) => return tracing::debug!(%error, "cannot measure the free space of the disk"),
         };
         let now_ms = self.host.monotonic_ms();
-        let marks = Marks::of(self.marks.0, self.marks.1, space.total_bytes);
+        let (low, minimum) = *self.marks.lock();
+        let marks = Marks::of(low, minimum, space.total_bytes);
         let free = space.free_bytes;
         own.trend.note(now_ms, free);
         let forecast = own.trend.forecast(now_ms, free, marks.minimum);

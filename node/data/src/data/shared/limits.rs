@@ -1,4 +1,9 @@
-//! Limits of the data plane, as the settings give them.
+//! Limits of the data plane, as the settings give them at the start and while the node runs.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::sync::Notify;
 
 use crate::disk::Mark;
 
@@ -30,4 +35,70 @@ pub struct DataLimits {
     pub disk_low: Mark,
     /// Free space of the data directory below which the node refuses writes that add data.
     pub disk_minimum: Mark,
+}
+
+/// The present values of the times and rates that can change while the node runs.
+#[derive(Debug, Default)]
+pub(crate) struct LiveLimits {
+    request_timeout_ms: AtomicU64,
+    migration_bytes_per_s: AtomicU64,
+    scrub_bytes_per_s: AtomicU64,
+    repair_interval_ms: AtomicU64,
+    changed: Notify,
+}
+
+impl LiveLimits {
+    /// Creates them with the values of `limits`.
+    pub(crate) fn new(limits: &DataLimits) -> Self {
+        let live = Self::default();
+        live.set(limits);
+        live
+    }
+
+    /// Takes the values of `limits`, and ends all pauses.
+    pub(crate) fn set(&self, limits: &DataLimits) {
+        self.request_timeout_ms.store(limits.request_timeout_ms, Ordering::Relaxed);
+        self.migration_bytes_per_s.store(limits.migration_bytes_per_s, Ordering::Relaxed);
+        self.scrub_bytes_per_s.store(limits.scrub_bytes_per_s, Ordering::Relaxed);
+        self.repair_interval_ms.store(limits.repair_interval_ms, Ordering::Relaxed);
+        self.end_pauses();
+    }
+
+    /// Ends all pauses, because a rate has changed.
+    pub(crate) fn end_pauses(&self) {
+        self.changed.notify_waiters();
+    }
+
+    /// Sleeps for the time that `length` computes from the present rates, or until a rate changes: at a low
+    /// rate, one pause can last for hours.
+    pub(crate) async fn pause(&self, length: impl FnOnce() -> Duration) {
+        // Created first, so that it receives a change that `length` misses.
+        let changed = self.changed.notified();
+        let length = length();
+        tokio::select! {
+            biased;
+            () = tokio::time::sleep(length) => {}
+            () = changed => {}
+        }
+    }
+
+    /// Returns the present [`DataLimits::request_timeout_ms`].
+    pub(crate) fn request_timeout_ms(&self) -> u64 {
+        self.request_timeout_ms.load(Ordering::Relaxed)
+    }
+
+    /// Returns the present [`DataLimits::migration_bytes_per_s`].
+    pub(crate) fn migration_bytes_per_s(&self) -> u64 {
+        self.migration_bytes_per_s.load(Ordering::Relaxed)
+    }
+
+    /// Returns the present [`DataLimits::scrub_bytes_per_s`].
+    pub(crate) fn scrub_bytes_per_s(&self) -> u64 {
+        self.scrub_bytes_per_s.load(Ordering::Relaxed)
+    }
+
+    /// Returns the present [`DataLimits::repair_interval_ms`].
+    pub(crate) fn repair_interval_ms(&self) -> u64 {
+        self.repair_interval_ms.load(Ordering::Relaxed)
+    }
 }

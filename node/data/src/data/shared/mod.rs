@@ -38,6 +38,7 @@ use self::heat::Heat;
 pub(crate) use self::in_flight::{InFlight, Waiting, full};
 pub(crate) use self::lease::{Lease, OwnLease};
 pub use self::limits::DataLimits;
+pub(crate) use self::limits::LiveLimits;
 pub use self::notices::Notice;
 pub(crate) use self::notices::Notices;
 use self::pause::Pause;
@@ -90,7 +91,9 @@ pub(crate) struct Shared {
     pub(crate) engine: Store,
     pub(crate) peers: Peers,
     pub(crate) host: Host,
+    /// The limits at the start of the node. `live` and `disks` have those that can change.
     pub(crate) limits: DataLimits,
+    pub(crate) live: Arc<LiveLimits>,
     /// The committed state that this node has applied.
     pub(crate) view: Committed,
     pub(crate) lease: OwnLease,
@@ -139,6 +142,7 @@ impl Shared {
         let marks = (limits.disk_low, limits.disk_minimum);
         Arc::new(Self {
             node,
+            live: Arc::new(LiveLimits::new(&limits)),
             view: Committed::default(),
             lease: OwnLease::new(&host, &progress),
             time: ClusterTime::restore(&engine, &host),

@@ -36,7 +36,7 @@ impl Walker {
         let (partition, deadline) = (query.partition, Instant::now() + Duration::from_millis(query.wait_ms));
         loop {
             let left_ms = deadline.saturating_duration_since(Instant::now()).as_micros().div_ceil(1000);
-            query.wait_ms = (left_ms as u64).min(self.shared.limits.request_timeout_ms / 2);
+            query.wait_ms = (left_ms as u64).min(self.shared.live.request_timeout_ms() / 2);
             self.wait_for_change(query).await;
             let answer =
                 self.ask_primary(partition, &Request::Changes(query), || self.local_changes(query)).await?;

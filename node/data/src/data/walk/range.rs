@@ -51,7 +51,7 @@ impl Walker {
     /// # Errors
     /// A partition is not served, or a node has no ordered index.
     pub async fn keys_in_order(&self, range: &KeyRange, limit: usize) -> Result<KeysInOrder, Failure> {
-        let deadline = Instant::now() + Duration::from_millis(self.shared.limits.request_timeout_ms);
+        let deadline = Instant::now() + Duration::from_millis(self.shared.live.request_timeout_ms());
         let limit = limit.clamp(1, PAGE_KEYS_MAX);
         loop {
             match self.pages(range, limit).await? {
@@ -68,7 +68,7 @@ impl Walker {
         range: &KeyRange,
         limit: usize,
     ) -> Result<Result<Vec<KeysInOrder>, Failure>, Failure> {
-        let unserved = |partition| self.shared.no_primary(partition, self.shared.limits.request_timeout_ms);
+        let unserved = |partition| self.shared.no_primary(partition, self.shared.live.request_timeout_ms());
         let by_node = match self.by_primary(range.partitions()) {
             Ok(by_node) => by_node,
             Err(partition) => return Ok(Err(unserved(partition))),

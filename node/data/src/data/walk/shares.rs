@@ -45,7 +45,7 @@ impl Walker {
     /// # Errors
     /// The answer to the request: as [`Walker::awaited`], or a share stays open.
     pub(crate) async fn wait_for(&self, awaited: Awaited) -> Result<(), Answer> {
-        let wait_ms = self.shared.limits.request_timeout_ms / WAITS_PER_REQUEST;
+        let wait_ms = self.shared.live.request_timeout_ms() / WAITS_PER_REQUEST;
         let deadline = Instant::now() + Duration::from_millis(wait_ms);
         for (partition, transactions) in awaited {
             loop {
@@ -90,7 +90,7 @@ impl Walker {
         Failure::Refused(format!(
             "a transaction over several slots is not finished (waited {} ms), so its keys cannot be listed; \
              nothing was done; retry; if that lasts, `caskctl status` shows which nodes are down",
-            self.shared.limits.request_timeout_ms
+            self.shared.live.request_timeout_ms()
         ))
     }
 }

@@ -38,7 +38,7 @@ impl Walker {
 
     /// Asks the primaries until each partition is counted.
     async fn sum_of_partitions(&self, counted: Counted) -> Result<u64, Failure> {
-        let (began, timeout_ms) = (Instant::now(), self.shared.limits.request_timeout_ms);
+        let (began, timeout_ms) = (Instant::now(), self.shared.live.request_timeout_ms());
         let has_waited = |ms| began.elapsed() >= Duration::from_millis(ms);
         let names_partitions = self.shared.state().uses_protocol_2();
         let (mut total, mut left) = (0, BTreeSet::from_iter(all_partitions()));
@@ -99,7 +99,7 @@ impl Walker {
 
     /// Counts the keys of all partitions that this node is primary of, if it serves them all in time.
     pub(crate) async fn local_count(&self, counted: Counted) -> Answer {
-        let wait_ms = UNSERVED_MS_MAX.min(self.shared.limits.request_timeout_ms / 2);
+        let wait_ms = UNSERVED_MS_MAX.min(self.shared.live.request_timeout_ms() / 2);
         let deadline = Instant::now() + Duration::from_millis(wait_ms);
         loop {
             let (view, own) = (self.shared.view.load_full(), Some(self.shared.node));

@@ -69,7 +69,7 @@ impl Walker {
         request: &Request,
         local: impl Fn() -> F,
     ) -> Result<Answer, Failure> {
-        let deadline = Instant::now() + Duration::from_millis(self.shared.limits.request_timeout_ms);
+        let deadline = Instant::now() + Duration::from_millis(self.shared.live.request_timeout_ms());
         loop {
             let primary = self.shared.view.load().primaries.get(usize::from(partition)).copied().flatten();
             let answer = match primary {
@@ -87,7 +87,7 @@ impl Walker {
                 // The primary has waited already.
                 Answer::Locked => {}
                 Answer::NotPrimary { .. } if Instant::now() >= deadline => {
-                    return Err(self.shared.no_primary(partition, self.shared.limits.request_timeout_ms));
+                    return Err(self.shared.no_primary(partition, self.shared.live.request_timeout_ms()));
                 }
                 Answer::NotPrimary { .. } => {
                     if let Some(failure) = self.shared.no_member() {
