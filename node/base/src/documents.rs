@@ -1,11 +1,15 @@
 //! Texts that all nodes share, as parts of the committed state: what operators define once for the whole
 //! cluster.
 
+mod settings;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use self::settings::SharedSettings;
 use crate::id::{Epoch, NodeId};
 
 /// Maximum length of a document, in bytes. Each state that a node saves or sends contains all documents.

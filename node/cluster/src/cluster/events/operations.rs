@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::partitions::STEP;
 use super::{Differences, Kind, Severity, counted};
 use crate::cluster::operations::Promotion;
-use crate::documents::DocumentName;
+use crate::documents::{DocumentName, SharedSettings};
 use crate::id::{Epoch, NodeId, Partition};
 
 /// Maximum number of nodes with an event each for the same fact; beyond it, one event summarizes all.
@@ -77,7 +77,10 @@ impl Differences<'_> {
         }
         let of_operators =
             new.documents.iter().filter(|(name, _)| !matches!(name, DocumentName::Part { .. }));
-        for (name, _) in of_operators.filter(|(name, text)| old.documents.get(name) != Some(text)) {
+        for (name, text) in of_operators.filter(|(name, text)| old.documents.get(name) != Some(text)) {
+            if *name == DocumentName::Settings && !SharedSettings::differ(old.documents.get(name), text) {
+                continue;
+            }
             let message = format!("changed for the whole cluster: {}", name.content());
             self.report(Severity::Info, Kind::Admin, None, message);
         }
