@@ -1,7 +1,8 @@
 //! Backups and restores that `caskctl` makes: they report their progress to a node, which shows them as tasks
 //! and answers with the order of an operator.
 //!
-//! A tool task that is silent for [`SILENCE`] has ended. Rejects reports beyond [`TOOL_TASKS_MAX`].
+//! A tool task has ended when it reports all partitions as done, or is silent for [`SILENCE`]. It keeps its
+//! order until then, because another pass may follow. Rejects reports beyond [`TOOL_TASKS_MAX`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,6 +39,9 @@ impl ToolTasks {
         all.retain(|_, tool| tool.reported.elapsed() < SILENCE);
         let now = Instant::now();
         if let Some(tool) = all.get_mut(&task.id) {
+            if task.partitions_done < tool.task.partitions_done {
+                tool.window = (now, task.partitions_done);
+            }
             (tool.task, tool.reported) = (task, now);
             return tool.order;
         }
@@ -61,6 +65,7 @@ impl ToolTasks {
     pub(super) fn running(&self) -> Vec<Task> {
         let all = self.0.lock();
         let running = all.values().filter(|tool| tool.reported.elapsed() < SILENCE);
+        let running = running.filter(|tool| tool.task.partitions_done < tool.task.partitions_total);
         running.map(ToolTask::show).collect()
     }
 }
@@ -114,6 +119,16 @@ mod tests {
             assert_eq!(tasks.report(task(&id.to_string(), 0)), TaskOrder::Run);
         }
         assert_eq!(tasks.running().len(), TOOL_TASKS_MAX);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn finished_pass_is_no_task_and_the_next_one_gets_its_order() {
+        let tasks = ToolTasks::default();
+        tasks.report(task("backup/1", 99));
+        tasks.order("backup/1", TaskOrder::Pause);
+        tasks.report(task("backup/1", 100));
+        assert_eq!(tasks.running(), []);
+        assert_eq!((tasks.report(task("backup/1", 0)), tasks.running().len()), (TaskOrder::Pause, 1));
     }
 
     #[tokio::test(start_paused = true)]
