@@ -105,7 +105,7 @@ mod tests {
     #[test]
     fn healthy_cluster_shows_the_number_of_copies() {
         let model = cluster(|_| {});
-        assert_eq!(health(&model), Health { level: Level::Good, text: "all keys on 2 nodes".into() });
+        assert_eq!(health(&model), Health { level: Level::Good, text: "2 copies of every key".into() });
     }
 
     #[test]
@@ -139,7 +139,7 @@ mod tests {
             health(&model)
         };
         assert_eq!(with("ok").level, Level::Good);
-        assert_eq!(with("low").text, "all keys on 2 nodes, but node a is low on disk space");
+        assert_eq!(with("low").text, "2 copies of every key, but node a is low on disk space");
         let full = with("minimum");
         assert_eq!(
             full.text,
@@ -152,7 +152,7 @@ mod tests {
     fn one_node_alone_is_a_warning() {
         let model = cluster(|status| status.copies_now = 1);
         assert_eq!(health(&model).level, Level::Warning);
-        assert_eq!(text_of(&model), "all keys on 1 node only instead of 2: the cluster has too few nodes");
+        assert_eq!(text_of(&model), "only 1 copy of every key instead of 2: the cluster has too few nodes");
     }
 
     #[test]
@@ -178,10 +178,10 @@ mod tests {
         let (level, text) = with(vec![row("aaaaaa", Some(-3_000)), row("bbbbbb", Some(2))]);
         assert_eq!(
             (level, text.as_str()),
-            (Level::Warning, "all keys on 2 nodes, but the clock of node aaaaaa is 3 s slow")
+            (Level::Warning, "2 copies of every key, but the clock of node aaaaaa is 3 s slow")
         );
         let (_, text) = with(vec![row("aaaaaa", Some(-3_000)), row("bbbbbb", Some(900))]);
-        assert_eq!(text, "all keys on 2 nodes, but the clocks of 2 nodes are wrong");
+        assert_eq!(text, "2 copies of every key, but the clocks of 2 nodes are wrong");
     }
 
     #[test]

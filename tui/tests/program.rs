@@ -45,7 +45,7 @@ async fn once_prints_one_frame_of_plain_text_in_the_size_asked_for() {
         assert_eq!(text.lines().count(), rows);
         let widest = text.lines().map(|line| line.chars().count()).max();
         assert_eq!(widest, Some(columns));
-        assert!(text.contains("all keys on 2 nodes") && text.contains(&server.addr), "{text}");
+        assert!(text.contains("2 copies of every key") && text.contains(&server.addr), "{text}");
         assert!(!text.contains('\u{1b}'), "no escape sequences");
     }
 }
@@ -135,7 +135,7 @@ async fn recording_shows_later_what_the_nodes_answered() {
     drop(server);
     let later = casktop(&["--once", "--from", file]).await;
     let text = String::from_utf8(later.stdout).unwrap();
-    assert!(text.contains("all keys on 2 nodes") && text.contains("recorded 22:13:20"), "{text}");
+    assert!(text.contains("2 copies of every key") && text.contains("recorded 22:13:20"), "{text}");
     let again = casktop(&words).await;
     assert_eq!(again.status.code(), Some(1));
     assert!(String::from_utf8(again.stderr).unwrap().contains("cannot create"), "the recording stays");

@@ -3,8 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::text::{seconds, short};
-use crate::{NodeRow, Nodes, Status};
+use crate::text::seconds;
+use crate::{MemberStatus, NodeCondition, NodeRow, Nodes, Status};
 
 /// Difference between a wall clock and cluster time above which operators are warned, in milliseconds.
 pub const CLOCK_OFFSET_MS_MAX: u64 = 500;
@@ -75,9 +75,8 @@ fn judge(status: &Status, nodes: &[NodeRow]) -> (Condition, String) {
         return (Condition::Unavailable, fork.clone());
     }
     // What such a node knows of the others is old: it may not even know that they are down.
-    if status.state == "no-lease" {
-        let what = "this node has no lease from the coordinator and serves none of its partitions";
-        return (Condition::Unavailable, format!("{what}{because}"));
+    if status.lacks_lease() {
+        return (Condition::Unavailable, without_lease(status, nodes, &because));
     }
     if status.partitions_unavailable > 0 {
         let what = partitions(status.partitions_unavailable);
@@ -91,7 +90,7 @@ fn judge(status: &Status, nodes: &[NodeRow]) -> (Condition, String) {
         );
     }
     if status.partitions_under_replicated > 0 {
-        let cause = if down.is_empty() { ": missing copies are being made" } else { &because };
+        let cause = if down.is_empty() { missing_copies(status) } else { &because };
         return (
             Condition::Degraded,
             format!("{} under-replicated{cause}", partitions(status.partitions_under_replicated)),
@@ -127,11 +126,33 @@ fn judge(status: &Status, nodes: &[NodeRow]) -> (Condition, String) {
     (Condition::Whole, copies(status.copies_now))
 }
 
+/// Returns the sentence of a node without a lease. It begins with the lost majority, if that is the cause.
+fn without_lease(status: &Status, nodes: &[NodeRow], because: &str) -> String {
+    let what = "this node has no lease from the coordinator and serves none of its partitions";
+    let is_lost = |row: &&NodeRow| status.voters.contains(&row.id) && !NodeCondition::of(row, status).runs();
+    let lost: Vec<&str> = nodes.iter().filter(is_lost).map(NodeRow::label).collect();
+    if lost.is_empty() || 2 * lost.len() < status.voters.len() {
+        return format!("{what}{because}");
+    }
+    format!("no majority of the voters, {} silent: {what}", nodes_are(&lost))
+}
+
+/// Returns the end of the sentence about copies that are missing although all nodes are up.
+fn missing_copies(status: &Status) -> &'static str {
+    match &status.plan {
+        Some(plan) if plan.paused => ": the plan that makes their copies is paused",
+        _ if status.partitions_moving + status.partitions_being_rebuilt > 0 => {
+            ": missing copies are being made"
+        }
+        _ => ": a node does not keep up, and no copy is being made",
+    }
+}
+
 fn copies(copies: u8) -> String {
     match copies {
         0 => "number of copies unknown".to_owned(),
-        1 => "all keys on 1 node only".to_owned(),
-        _ => format!("all keys on {copies} nodes"),
+        1 => "only 1 copy of every key".to_owned(),
+        _ => format!("{copies} copies of every key"),
     }
 }
 
@@ -145,7 +166,7 @@ fn failed_nodes(status: &Status, nodes: &[NodeRow]) -> String {
         let such: Vec<&NodeRow> = nodes.iter().filter(|row| row.disk_state == state).collect();
         match such.as_slice() {
             [] => String::new(),
-            [one] => format!("the disk of node {} is {state}", short(&one.id)),
+            [one] => format!("the disk of node {} is {state}", one.label()),
             many => format!("the disks of {} nodes are {state}", many.len()),
         }
     };
@@ -156,27 +177,31 @@ fn failed_nodes(status: &Status, nodes: &[NodeRow]) -> String {
 /// Returns `node X is down`, `nodes X and Y are down`, or an empty text.
 fn down_nodes(status: &Status) -> String {
     let members = status.members.iter().filter(|member| member.state == "down");
-    let down: Vec<&str> = members.map(|member| short(&member.id)).collect();
-    match down.as_slice() {
-        [] => String::new(),
-        [one] => format!("node {one} is down"),
-        [first @ .., last] if first.len() < 3 => format!("nodes {} and {last} are down", first.join(", ")),
-        many => format!("{} nodes are down", many.len()),
+    let down: Vec<&str> = members.map(MemberStatus::label).collect();
+    if down.is_empty() { String::new() } else { format!("{} down", nodes_are(&down)) }
+}
+
+/// Returns `node X is`, `nodes X and Y are`, or `7 nodes are`.
+fn nodes_are(names: &[&str]) -> String {
+    match names {
+        [one] => format!("node {one} is"),
+        [first @ .., last] if first.len() < 3 => format!("nodes {} and {last} are", first.join(", ")),
+        many => format!("{} nodes are", many.len()),
     }
 }
 
 /// Returns which wall clocks differ from cluster time by more than [`CLOCK_OFFSET_MS_MAX`], if any does.
 fn wrong_clocks(nodes: &[NodeRow]) -> Option<String> {
-    let offset = |node: &NodeRow| Some((node.id.clone(), node.clock_offset_ms?));
+    let offset = |node: &NodeRow| Some((node.label().to_owned(), node.clock_offset_ms?));
     let wrong = nodes.iter().filter_map(offset);
     let wrong: Vec<_> =
         wrong.filter(|(_, offset_ms)| offset_ms.unsigned_abs() > CLOCK_OFFSET_MS_MAX).collect();
     match wrong.as_slice() {
         [] => None,
-        [(id, offset_ms)] => {
+        [(name, offset_ms)] => {
             let (off, way) =
                 (seconds(offset_ms.unsigned_abs() / 1000), if *offset_ms < 0 { "slow" } else { "fast" });
-            Some(format!("the clock of node {} is {off} {way}", short(id)))
+            Some(format!("the clock of node {name} is {off} {way}"))
         }
         many => Some(format!("the clocks of {} nodes are wrong", many.len())),
     }
@@ -187,7 +212,7 @@ fn wrong_clocks(nodes: &[NodeRow]) -> Option<String> {
 fn with_disk(nodes: &[NodeRow], states: &[&str]) -> String {
     let rows = nodes.iter().filter(|row| row.state == "up");
     let such: Vec<&str> =
-        rows.filter(|row| states.contains(&row.disk_state.as_str())).map(|row| short(&row.id)).collect();
+        rows.filter(|row| states.contains(&row.disk_state.as_str())).map(NodeRow::label).collect();
     match such.as_slice() {
         [] => String::new(),
         [one] => format!("node {one} is"),

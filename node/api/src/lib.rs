@@ -9,6 +9,7 @@
 //! [`saved`] decodes the text files of users, and [`escape`] prepares their text for terminals and logs.
 
 mod answers;
+mod condition;
 pub mod doctor;
 pub mod dump;
 pub mod escape;
@@ -19,6 +20,7 @@ mod health;
 pub mod machine;
 #[cfg(feature = "manual")]
 pub mod manual;
+mod naming;
 mod own;
 mod part;
 #[cfg(feature = "password")]
@@ -29,6 +31,7 @@ mod size;
 mod text;
 
 pub use answers::*;
+pub use condition::NodeCondition;
 pub use health::{CLOCK_OFFSET_MS_MAX, Condition, DISK_OVERDUE, DISK_SLOW, Health};
 pub use own::{KeyHistory, KeyVersion, LoadHistory, PartitionLoads, SettingValue, StoreFile};
 pub use part::{EXIT_NO_MEMBER, EXIT_PART_ENDED, Part};

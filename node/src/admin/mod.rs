@@ -3,6 +3,7 @@
 //! ([`documents`]), and on partitions whose last copy is lost ([`give_up`]). Begins background work
 //! ([`work`]).
 
+mod counters;
 mod disk;
 mod documents;
 mod give_up;
@@ -42,6 +43,7 @@ pub struct Admin {
     snapshots: tokio::sync::Mutex<()>,
     /// Held while a merge runs that an operator has begun.
     merges: Arc<tokio::sync::Mutex<()>>,
+    counter_ages: parking_lot::Mutex<counters::CounterAges>,
 }
 
 impl Admin {
@@ -65,6 +67,7 @@ impl Admin {
             member,
             snapshots: tokio::sync::Mutex::default(),
             merges: Arc::default(),
+            counter_ages: parking_lot::Mutex::default(),
         }
     }
 }

@@ -8,7 +8,7 @@ use caskade_api::STORE_FOLDER;
 use caskade_engine::slots::all_partitions;
 
 use super::Admin;
-use crate::api::{Event, NodeRow, Nodes, PeerStats, SnapshotMade, Status, Task};
+use crate::api::{Event, NodeCondition, NodeRow, Nodes, PeerStats, SnapshotMade, Status, Task};
 use crate::cluster::operations::Membership;
 use crate::cluster::state::{ClusterState, MemberStatus};
 use crate::cluster::time::is_wrong;
@@ -29,13 +29,11 @@ impl Admin {
     /// `CASK.STATUS`, for a client that has connected to the address `local`.
     pub(crate) fn status_for(&self, local: Option<IpAddr>) -> Status {
         let state = self.topology.state();
-        let mut status = view::status(&state);
+        let mut status = self.judged_status(&state);
         // Both lists are in the order of the members.
         for (shown, member) in status.members.iter_mut().zip(state.members.values()) {
             shown.client_addr = self.addresses.client_place(&member.announcement, local).bracketed();
         }
-        status.node_id = self.id.to_string();
-        status.state = self.condition(&state).to_owned();
         status.build = BUILD.to_owned();
         status.cluster_id = self.cluster_id.to_string();
         status.coordinator = self.topology.coordinator().map(|node| node.to_string());
@@ -43,6 +41,7 @@ impl Admin {
         status.tasks = self.cluster_tasks();
         status.peers = self.peer_figures();
         status.log_lines_dropped = logging::dropped_lines();
+        status.counter_ages_s = self.counter_ages.lock().ages_s(self.host.monotonic_ms());
         status.disk = self.disk_status();
         status.warnings.extend(self.disk_warnings(&state));
         status.plan = plan::status(&state, &status.tasks);
@@ -68,6 +67,22 @@ impl Admin {
                  repaired and it is restarted"
                     .into(),
             );
+        }
+        status
+    }
+
+    /// Returns the status by the committed state, with the conditions of this node and of the members.
+    fn judged_status(&self, state: &ClusterState) -> Status {
+        let mut status = view::status(state);
+        status.node_id = self.id.to_string();
+        status.state = self.condition(state).to_owned();
+        let (heard, now_ms) = (self.member.heard(), self.host.monotonic_ms());
+        let ages_ms = state.members.keys().map(|node| Some(now_ms.saturating_sub(heard.get(node)?.at_ms)));
+        let members = status.members.iter().zip(ages_ms);
+        let conditions: Vec<NodeCondition> =
+            members.map(|(member, age_ms)| NodeCondition::of_member(member, age_ms, &status)).collect();
+        for (member, condition) in status.members.iter_mut().zip(conditions) {
+            condition.word().clone_into(&mut member.condition);
         }
         status
     }
@@ -111,7 +126,14 @@ impl Admin {
         for row in &mut nodes {
             row.coordinator = Some(&row.id) == coordinator.as_ref();
         }
-        Nodes { now_ms: self.host.wall_ms(), nodes }
+        // The last report of a node that is down has the copies of that time. The members are the first rows.
+        for (row, node) in nodes.iter_mut().zip(state.members.keys()).filter(|(_, node)| !state.is_up(**node))
+        {
+            row.partitions = state.replicas_on(*node).count() as u32;
+        }
+        let mut nodes = Nodes { now_ms: self.host.wall_ms(), nodes };
+        nodes.judge(&self.judged_status(&state));
+        nodes
     }
 
     fn node_row(

@@ -52,6 +52,9 @@ impl Node {
         tokio::select! {
             () = resp::serve(Arc::new(NodeKeyspace(self)), context, listener, stopping) => Ok(()),
             ended = node.follow_documents(&access) => Err(ended),
+            never = node.admin.watch_counters(|| {
+                (node.stats.snapshot().connections_refused, access.denials().throttled)
+            }) => match never {},
         }
     }
 

@@ -115,7 +115,7 @@ fn prometheus_reads_all_nodes_and_notices_a_dead_one() {
             query(&panel).with_context(|| format!("a panel of grafana.json: {panel}"))?;
         }
         let healthy = fetch(&targets[0], "/healthz")?;
-        ensure!(healthy.starts_with("whole: all keys on 2 nodes"), "{healthy}");
+        ensure!(healthy.starts_with("whole: 2 copies of every key"), "{healthy}");
 
         cluster.node_mut(2)?.kill9()?;
         let dead = |rows: Vec<(String, f64)>| rows.iter().any(|(instance, _)| *instance == targets[2]);

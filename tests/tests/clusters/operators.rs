@@ -178,7 +178,7 @@ fn a_collected_file_answers_like_the_cluster_without_its_names() {
         let refused = from("caskctl", &["get", "a"])?.await?.refusal()?;
         ensure!(refused.contains("needs the running cluster"), "{refused}");
         let screen = from("casktop", &["--once"])?.await?.success()?;
-        ensure!(screen.contains("all keys on 2 nodes"), "{screen}");
+        ensure!(screen.contains("2 copies of every key"), "{screen}");
         Ok(())
     });
 }

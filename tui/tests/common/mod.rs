@@ -80,7 +80,7 @@ fn row(at: usize, nodes: usize, addrs: &[String]) -> NodeRow {
         disk_days_left: Some(41.5),
         disk_trend_s: 86_400,
         damaged_partitions: 0,
-        damaged_records: 0,
+        ..NodeRow::default()
     }
 }
 

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Severity::{Error, Warning};
 use super::{Check, Examined, Member};
-use crate::text::{seconds, short};
-use crate::{CLOCK_OFFSET_MS_MAX, DISK_OVERDUE, DISK_SLOW};
+use crate::text::seconds;
+use crate::{CLOCK_OFFSET_MS_MAX, DISK_OVERDUE, DISK_SLOW, NodeCondition};
 
-/// Age of a report above which its node counts as silent, in milliseconds.
-const REPORT_AGE_MS: u64 = 10_000;
+/// Seconds after the last rise of a counter of trouble for which it is a finding.
+const RECENT_S: u64 = 60;
 /// Days until a disk reaches its minimum below which a finding is due.
 const DAYS_LEFT: f64 = 7.0;
 /// Bytes of the data files for each live byte from which on merges are behind.
@@ -56,7 +56,7 @@ pub(super) const CHECKS: &[Check<Examined>] = checks! {
     "node-behind" Warning node_behind:
         "check its load and its disk: it follows the cluster's changes too slowly";
     "under-replicated" Warning under_replicated:
-        "wait for the copies (`caskctl tasks`), or start the nodes that are down";
+        "wait for the copies: `caskctl tasks` shows them";
     "too-few-nodes" Warning too_few_nodes: "add a node, or lower the number with `caskctl plan replicas N`";
     "one-voter" Warning one_voter:
         "add a third node, so that the cluster survives the loss of any one; a witness without data \
@@ -110,6 +110,25 @@ pub(super) const CHECKS: &[Check<Examined>] = checks! {
         "set debug_commands to false: DEBUG SLEEP stops a connection for as long as a client wants";
 };
 
+/// Returns the remedy for missing copies if waiting does not bring them.
+pub(super) fn remedy_without_copying(of: &Examined) -> Option<String> {
+    let status = &of.status;
+    let copies = |task: &crate::Task| ["migration", "return", "rebuild"].contains(&task.kind.as_str());
+    let down = status.members.iter().find(|member| member.state == "down").map(crate::MemberStatus::label);
+    let remedy = match (down, &status.plan) {
+        _ if status.lacks_lease() => "start the voters that are down".to_owned(),
+        (None, Some(plan)) if plan.paused => "continue the plan with `caskctl plan resume`".to_owned(),
+        _ if status.tasks.iter().any(copies) => return None,
+        (Some(node), _) if status.partitions_with_stand_in > 0 => format!(
+            "start node {node}, or rebuild its copies on the other nodes now with `caskctl node rebuild \
+             {node}`; that begins by itself after rebuild_delay_ms"
+        ),
+        (Some(node), _) => format!("start node {node}, or add a node that can take its copies"),
+        (None, _) => "if that lasts, `caskctl events` names the node that is slow or has no space".to_owned(),
+    };
+    Some(format!("no copy is being made: {remedy}"))
+}
+
 fn sentence(found: Option<String>) -> Vec<String> {
     Vec::from_iter(found)
 }
@@ -131,15 +150,15 @@ fn no_coordinator(of: &Examined) -> Vec<String> {
 }
 
 fn no_lease(of: &Examined) -> Vec<String> {
-    let none = of.status.state == "no-lease";
-    let node = short(&of.status.node_id);
+    let none = of.status.lacks_lease();
+    let node = of.status.name_of(&of.status.node_id);
     let cause = of.status.fork.as_deref().unwrap_or("it serves none of its partitions");
     sentence(none.then(|| format!("node {node} has no lease from the coordinator: {cause}")))
 }
 
 /// Returns a sentence for each member that is up and whose row `fits`, which ends with `what`.
 fn rows(of: &Examined, what: &str, fits: impl Fn(&crate::NodeRow) -> bool) -> Vec<String> {
-    of.up().filter(|row| fits(row)).map(|row| format!("node {} {what}", short(&row.id))).collect()
+    of.up().filter(|row| fits(row)).map(|row| format!("node {} {what}", row.label())).collect()
 }
 
 fn disk_minimum(of: &Examined) -> Vec<String> {
@@ -151,7 +170,7 @@ fn disk_minimum(of: &Examined) -> Vec<String> {
 fn disk_overdue(of: &Examined) -> Vec<String> {
     let overdue = of.nodes.nodes.iter().filter(|row| row.disk_state == DISK_OVERDUE);
     let what = "is overdue: a sync or read has taken longer than disk_timeout_ms";
-    overdue.map(|row| format!("the disk of node {} {what}", short(&row.id))).collect()
+    overdue.map(|row| format!("the disk of node {} {what}", row.label())).collect()
 }
 
 fn disk_slow(of: &Examined) -> Vec<String> {
@@ -168,7 +187,7 @@ fn disk_full_soon(of: &Examined) -> Vec<String> {
         let (left, base) = (seconds((days * DAY_S as f64) as u64), seconds(row.disk_trend_s));
         Some(format!(
             "node {} reaches the minimum of free disk space in {left} at the rate of the last {base}",
-            short(&row.id)
+            row.label()
         ))
     };
     of.up().filter_map(cause).collect()
@@ -191,8 +210,14 @@ fn merges_behind(of: &Examined) -> Vec<String> {
 }
 
 fn node_silent(of: &Examined) -> Vec<String> {
-    let silent = |row: &crate::NodeRow| row.report_age_ms.is_none_or(|age| age > REPORT_AGE_MS);
-    rows(of, "is up, but has not reported for more than 10 s", silent)
+    let cause = |row: &crate::NodeRow| match row.report_age_ms {
+        Some(age_ms) if NodeCondition::of(row, &of.status) == NodeCondition::Silent => {
+            Some(format!("node {} has not reported for {}", row.label(), seconds(age_ms / 1000)))
+        }
+        Some(_) => None,
+        None => Some(format!("node {} has not reported since the asked node started", row.label())),
+    };
+    of.up().filter_map(cause).collect()
 }
 
 fn node_behind(of: &Examined) -> Vec<String> {
@@ -208,7 +233,7 @@ fn clock_wrong(of: &Examined) -> Vec<String> {
         let way = if offset_ms < 0 { "behind" } else { "ahead of" };
         let off = offset_ms.unsigned_abs();
         let off = if off < 1000 { format!("{off} ms") } else { seconds(off / 1000) };
-        format!("the clock of node {} is {off} {way} cluster time", short(&row.id))
+        format!("the clock of node {} is {off} {way} cluster time", row.label())
     };
     wrong.map(cause).collect()
 }
@@ -216,7 +241,7 @@ fn clock_wrong(of: &Examined) -> Vec<String> {
 /// Returns a sentence for each member that `fits`, which ends with `what`.
 fn members(of: &Examined, what: &str, fits: impl Fn(&crate::MemberStatus) -> bool) -> Vec<String> {
     let such = of.status.members.iter().filter(|member| fits(member));
-    such.map(|member| format!("node {} {what}", short(&member.id))).collect()
+    such.map(|member| format!("node {} {what}", member.label())).collect()
 }
 
 /// Leaves out a node whose disk is overdue: it runs, and `disk-overdue` has the advice for it.
@@ -236,7 +261,7 @@ fn waiting(of: &Examined) -> Vec<String> {
 fn node_unreachable(of: &Examined) -> Vec<String> {
     let cause = |(id, member): (&String, &Member)| {
         let reason = member.unreachable.as_ref()?;
-        Some(format!("node {} does not answer this machine: {reason}", short(id)))
+        Some(format!("node {} does not answer this machine: {reason}", of.status.name_of(id)))
     };
     of.members.iter().filter_map(cause).collect()
 }
@@ -260,7 +285,7 @@ fn too_few_nodes(of: &Examined) -> Vec<String> {
     let (now, wanted) = (of.status.copies_now, of.status.replication_factor);
     let nodes = of.status.members.iter().filter(|member| member.weight > 0).count();
     let too_few = now < wanted && nodes < usize::from(wanted);
-    sentence(too_few.then(|| format!("each key should be on {wanted} nodes, but only {nodes} hold data")))
+    sentence(too_few.then(|| format!("each key should have {wanted} copies, but can have only {nodes}")))
 }
 
 fn one_voter(of: &Examined) -> Vec<String> {
@@ -287,7 +312,7 @@ fn unbalanced(of: &Examined) -> Vec<String> {
     });
     let cause = |share: &crate::RingShare| {
         let (copies, ideal) = (share.copies, share.copies_ideal);
-        format!("node {} holds {copies} copies, where {ideal:.0} are its share", short(&share.id))
+        format!("node {} holds {copies} copies, where {ideal:.0} are its share", of.status.name_of(&share.id))
     };
     too_many.map(cause).collect()
 }
@@ -307,7 +332,7 @@ fn versions_differ(of: &Examined) -> Vec<String> {
 fn differ(of: &Examined, name: &str) -> Vec<String> {
     let mut by_value: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (id, value) in of.setting(name) {
-        by_value.entry(value).or_default().push(short(id));
+        by_value.entry(value).or_default().push(of.status.name_of(id));
     }
     let values = by_value.iter().map(|(value, nodes)| format!("{value} on {}", nodes.join(", ")));
     let values: Vec<String> = values.collect();
@@ -333,7 +358,7 @@ fn timeouts_differ(of: &Examined) -> Vec<String> {
 /// Returns a sentence for each member whose setting has this value, which ends with `what`.
 fn set_to(of: &Examined, name: &str, value: &str, what: &str) -> Vec<String> {
     let such = of.setting(name).filter(|(_, set)| *set == value);
-    such.map(|(id, _)| format!("node {} {what}", short(id))).collect()
+    such.map(|(id, _)| format!("node {} {what}", of.status.name_of(id))).collect()
 }
 
 fn weak_sync(of: &Examined) -> Vec<String> {
@@ -342,7 +367,7 @@ fn weak_sync(of: &Examined) -> Vec<String> {
     }
     let weak = of.setting("sync").filter(|(_, sync)| *sync != "always");
     let what = "acknowledges writes before they are on its disk, which has the only copy";
-    weak.map(|(id, _)| format!("node {} {what}", short(id))).collect()
+    weak.map(|(id, _)| format!("node {} {what}", of.status.name_of(id))).collect()
 }
 
 fn insecure(of: &Examined) -> Vec<String> {
@@ -356,8 +381,10 @@ fn no_protection(of: &Examined) -> Vec<String> {
         let certificates = is(member, "tls_auth_clients", "yes");
         member.needs_no_password && is(member, "protected_mode", "false") && !certificates
     });
-    open.map(|(id, _)| format!("node {} serves clients on other machines without a password", short(id)))
-        .collect()
+    open.map(|(id, _)| {
+        format!("node {} serves clients on other machines without a password", of.status.name_of(id))
+    })
+    .collect()
 }
 
 fn debug_commands(of: &Examined) -> Vec<String> {
@@ -367,7 +394,7 @@ fn debug_commands(of: &Examined) -> Vec<String> {
 fn no_secret(of: &Examined) -> Vec<String> {
     let answered = of.members.iter().filter(|(_, member)| !member.settings.is_empty());
     let without = answered.filter(|(_, member)| !member.settings.contains_key("cluster_secret_file"));
-    without.map(|(id, _)| format!("node {} has no cluster secret", short(id))).collect()
+    without.map(|(id, _)| format!("node {} has no cluster secret", of.status.name_of(id))).collect()
 }
 
 fn certificate_ends(of: &Examined) -> Vec<String> {
@@ -375,8 +402,10 @@ fn certificate_ends(of: &Examined) -> Vec<String> {
     let ends = of.figure("caskade_certificate_end_s").filter(|(_, end_s)| *end_s > 0);
     let soon = ends.filter(|(_, end_s)| *end_s < now_s + CERTIFICATE_DAYS * DAY_S);
     let cause = |(id, end_s): (&str, u64)| match end_s.checked_sub(now_s) {
-        Some(left_s) => format!("the certificate of node {} ends in {}", short(id), seconds(left_s)),
-        None => format!("the certificate of node {} has ended: clients reject it", short(id)),
+        Some(left_s) => {
+            format!("the certificate of node {} ends in {}", of.status.name_of(id), seconds(left_s))
+        }
+        None => format!("the certificate of node {} has ended: clients reject it", of.status.name_of(id)),
     };
     soon.map(cause).collect()
 }
@@ -395,7 +424,10 @@ fn near_limit(of: &Examined, used: &str, limit: &str, what: &str) -> Vec<String>
     let limits: BTreeMap<&str, u64> = of.figure(limit).collect();
     let near = of.figure(used).filter_map(|(id, used)| Some((id, used, *limits.get(id)?)));
     let near = near.filter(|(_, used, limit)| *limit > 0 && used * 100 >= limit * USED_PERCENT);
-    near.map(|(id, used, limit)| format!("node {} has {used} of at most {limit} {what}", short(id))).collect()
+    near.map(|(id, used, limit)| {
+        format!("node {} has {used} of at most {limit} {what}", of.status.name_of(id))
+    })
+    .collect()
 }
 
 fn clients_near_limit(of: &Examined) -> Vec<String> {
@@ -417,15 +449,27 @@ fn few_open_files(of: &Examined) -> Vec<String> {
     let fewer = of.figure("maxclients").filter_map(|(id, limit)| Some((id, limit, *wanted.get(id)?)));
     let fewer = fewer.filter(|(_, limit, wanted)| limit < wanted);
     let cause = |(id, limit, wanted): (&str, u64, u64)| {
-        format!("node {} accepts {limit} clients and not {wanted}: it may open too few files", short(id))
+        format!(
+            "node {} accepts {limit} clients and not {wanted}: it may open too few files",
+            of.status.name_of(id)
+        )
     };
     fewer.map(cause).collect()
 }
 
-/// Returns a sentence for each member that has counted something since its start.
+/// Returns a sentence for each member whose counter has risen within [`RECENT_S`], or at an unknown time.
 fn counted(of: &Examined, name: &str, what: &str) -> Vec<String> {
-    let such = of.figure(name).filter(|(_, count)| *count > 0);
-    such.map(|(id, count)| format!("node {} {what}: {count} since its start", short(id))).collect()
+    let age_name = super::age_name(name);
+    let ages_s: BTreeMap<&str, u64> = of.figure(&age_name).collect();
+    let cause = |(id, count): (&str, u64)| {
+        let when = match ages_s.get(id) {
+            Some(age_s) if *age_s > RECENT_S => return None,
+            Some(age_s) => format!(", the last {age_s} s ago; this finding ends {RECENT_S} s after the last"),
+            None => String::new(),
+        };
+        Some(format!("node {} {what}: {count} since its start{when}", of.status.name_of(id)))
+    };
+    of.figure(name).filter(|(_, count)| *count > 0).filter_map(cause).collect()
 }
 
 fn clients_rejected(of: &Examined) -> Vec<String> {

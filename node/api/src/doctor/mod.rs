@@ -51,6 +51,19 @@ pub struct Member {
     pub needs_no_password: bool,
 }
 
+impl Member {
+    /// Adds the ages of the counters of trouble from this member's own `CASK.STATUS` to its figures, so that
+    /// trouble that has ended is no finding.
+    pub fn note_ages(&mut self, own: &Status) {
+        self.info.extend(own.counter_ages_s.iter().map(|(name, age_s)| (age_name(name), age_s.to_string())));
+    }
+}
+
+/// Returns the name of the figure that has the age of a counter.
+fn age_name(counter: &str) -> String {
+    format!("{counter}_age_s")
+}
+
 /// Urgency of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -99,7 +112,13 @@ pub fn checks() -> usize {
 
 /// Runs all checks of a cluster. Returns what they found, the most urgent first.
 pub fn examine(examined: &Examined) -> Vec<Finding> {
-    run(checks::CHECKS, examined)
+    let mut found = run(checks::CHECKS, examined);
+    if let Some(finding) = found.iter_mut().find(|finding| finding.check == "under-replicated")
+        && let Some(remedy) = checks::remedy_without_copying(examined)
+    {
+        finding.remedy = remedy;
+    }
+    found
 }
 
 /// One check of a `T`.

@@ -1,7 +1,7 @@
 //! Each check finds the fault that is planted for it, and nothing is found in a healthy cluster.
 
 use super::*;
-use crate::{MemberStatus, PartitionView, PlanStatus, RingShare};
+use crate::{MemberStatus, PartitionView, PlanStatus, RingShare, Task};
 
 const IDS: [&str; 3] = ["node-one", "node-two", "node-three"];
 
@@ -187,4 +187,40 @@ fn nobody_is_told_to_start_a_node_that_is_down_because_of_its_disk() {
     cluster.status.members[1].state = "down".into();
     let found: Vec<&str> = examine(&cluster).iter().map(|finding| finding.check).collect();
     assert_eq!(found, ["disk-overdue"]);
+}
+
+#[test]
+fn waiting_for_copies_is_advised_only_while_some_are_made() {
+    let mut cluster = healthy();
+    cluster.status.partitions_under_replicated = 9;
+    cluster.status.members[1].state = "down".into();
+    cluster.status.members[1].name = "db2".into();
+    let remedy = |of: &Examined| examine(of).remove(1).remedy;
+    assert_eq!(
+        remedy(&cluster),
+        "no copy is being made: start node db2, or add a node that can take its copies"
+    );
+    cluster.status.partitions_with_stand_in = 9;
+    cluster.status.tasks = vec![Task { kind: "scrub".into(), ..Task::default() }];
+    assert!(remedy(&cluster).contains("`caskctl node rebuild db2`"), "{}", remedy(&cluster));
+    cluster.status.tasks[0].kind = "rebuild".into();
+    assert!(remedy(&cluster).starts_with("wait for the copies"), "{}", remedy(&cluster));
+}
+
+#[test]
+fn counted_trouble_is_a_finding_for_a_minute() {
+    for counter in [
+        "caskade_peer_refused_secret",
+        "caskade_auth_throttled",
+        "rejected_connections",
+        "caskade_log_lines_dropped",
+    ] {
+        for (age_s, findings) in [(60, 1), (61, 0)] {
+            let mut cluster = healthy();
+            count(&mut cluster, counter, "1");
+            let own = Status { counter_ages_s: [(counter.to_owned(), age_s)].into(), ..Status::default() };
+            member(&mut cluster).note_ages(&own);
+            assert_eq!(examine(&cluster).len(), findings, "{counter} after {age_s} s");
+        }
+    }
 }

@@ -87,6 +87,7 @@ fn member(state: &ClusterState, member: &Member) -> api::MemberStatus {
             MemberStatus::Down => "down",
         }
         .to_owned(),
+        condition: String::new(),
         draining: member.draining,
         client_addr: announced.client_addr.clone(),
         peer_addrs: announced.peer_addrs.clone(),

@@ -1,0 +1,157 @@
+//! The answer of `CASK.STATUS`.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{PlanStatus, Task};
+
+/// `CASK.STATUS`: the cluster as one node sees it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Status {
+    /// PeerId of the node that answers, below called the asked node.
+    pub node_id: String,
+    /// State of the asked node: `joining`, `starting`, `serving`, `no-lease`, `stopping`.
+    pub state: String,
+    /// Version of the asked node's build.
+    pub build: String,
+    /// Id of the asked node's cluster, hexadecimal; empty before it belongs to one.
+    pub cluster_id: String,
+    /// PeerId of the coordinator, if the asked node knows one.
+    pub coordinator: Option<String>,
+    /// Epoch of the committed state the asked node holds.
+    pub epoch: u64,
+    /// Hash of the ring of that state, hexadecimal.
+    pub ring_hash: String,
+    /// Copies each key should have.
+    pub replication_factor: u8,
+    /// Copies that every new write gets at least, now: replicas, in-sync or syncing, on nodes that are up.
+    pub copies_now: u8,
+    /// The members of the committed state.
+    pub members: Vec<MemberStatus>,
+    /// Voters of the topology log.
+    pub voters: Vec<String>,
+    /// Partitions that have fewer in-sync copies than they should.
+    pub partitions_under_replicated: u32,
+    /// Partitions whose replicas are not yet those the ring names.
+    pub partitions_moving: u32,
+    /// Partitions without a live primary: requests for them wait, then fail.
+    pub partitions_unavailable: u32,
+    /// Partitions with a stand-in: a copy is away and another node receives the new writes in its place.
+    pub partitions_with_stand_in: u32,
+    /// Partitions with a stand-in to which the older records are being copied.
+    pub partitions_being_rebuilt: u32,
+    /// Background tasks of all nodes.
+    pub tasks: Vec<Task>,
+    /// Warnings for the operator: a cluster of one node, no secret, a node that is down.
+    pub warnings: Vec<String>,
+    /// The running plan, if any.
+    pub plan: Option<PlanStatus>,
+    /// Whether the cluster moves data to a joining node at once, without a rebalance command.
+    pub auto_rebalance: bool,
+    /// Version of the peer protocol in use.
+    pub protocol: u16,
+    /// Generation of the cluster: the number of its takeovers.
+    pub generation: u32,
+    /// Counters of the asked node's peer network.
+    pub peers: PeerStats,
+    /// Log lines the asked node dropped since its start, because its log could not be written fast enough or
+    /// at all.
+    pub log_lines_dropped: u64,
+    /// Free space on the asked node's disk.
+    pub disk: DiskStatus,
+    /// Cause and remedy, if the asked node has no lease and has met another branch of the topology log.
+    pub fork: Option<String>,
+    /// Seconds since a counter of trouble last rose on the asked node, by its name in INFO. Counters that
+    /// never rose are absent.
+    pub counter_ages_s: BTreeMap<String, u64>,
+}
+
+/// Free space of the file system that holds the asked node's data directory. In [`Status`].
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DiskStatus {
+    /// `ok`, `low`, `minimum` or `full`: see [`NodeRow::disk_state`](crate::NodeRow::disk_state).
+    pub state: String,
+    /// Free bytes of the file system; 0 before the first measurement.
+    pub free_bytes: u64,
+    /// Size of the file system in bytes; 0 before the first measurement.
+    pub total_bytes: u64,
+    /// Free bytes below which the node warns; 0: never.
+    pub low_bytes: u64,
+    /// Free bytes below which the node refuses writes that add data; 0: never.
+    pub minimum_bytes: u64,
+    /// Days until the free space reaches the minimum; absent if no measured rate leads there.
+    pub days_left: Option<f64>,
+    /// Seconds over which the rate for `days_left` was measured: at least a twelfth of that time.
+    pub trend_s: u64,
+    /// Bytes of the data files.
+    pub store_bytes: u64,
+    /// Bytes of live records in the data files.
+    pub live_bytes: u64,
+}
+
+/// Counters since the start, and present state, of the asked node's peer network. In [`Status`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PeerStats {
+    /// Peers connected now.
+    pub connected: u64,
+    /// Calls to peers that are queued or unanswered now.
+    pub calls_open: u64,
+    /// Bytes of the calls queued now.
+    pub queued_bytes: u64,
+    /// Calls to peers.
+    pub calls_sent: u64,
+    /// Calls to peers whose link broke before the answer arrived; the peer may have executed them.
+    pub calls_lost: u64,
+    /// Calls from peers.
+    pub calls_received: u64,
+    /// Bytes written to peers, before encryption.
+    pub bytes_sent: u64,
+    /// Bytes read from peers.
+    pub bytes_received: u64,
+    /// Gossip messages published.
+    pub gossip_sent: u64,
+    /// Gossip messages received from other nodes.
+    pub gossip_received: u64,
+    /// Failed attempts to connect to a peer.
+    pub dials_failed: u64,
+    /// Rejected peers, connections and messages, by kind: `secret`, `stranger`, `handshake` and others.
+    pub refused: BTreeMap<String, u64>,
+}
+
+/// One member in [`Status`].
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MemberStatus {
+    /// PeerId.
+    pub id: String,
+    /// Name for people; empty in the answer of a node that knows no names.
+    pub name: String,
+    /// `up` or `down`, by the committed state, which cannot change without a majority of the voters.
+    pub state: String,
+    /// The word of its [`NodeCondition`](crate::NodeCondition); empty in the answer of an older node.
+    pub condition: String,
+    /// Whether it is drained: it keeps its copies and is primary of no partition.
+    pub draining: bool,
+    /// Address for clients, `host:port`.
+    pub client_addr: String,
+    /// Addresses for peers, as multiaddrs.
+    pub peer_addrs: Vec<String>,
+    /// Failure zone.
+    pub zone: String,
+    /// Weight: its share of the data relative to other members.
+    pub weight: u32,
+    /// Registered incarnation: the number of its starts.
+    pub incarnation: u64,
+    /// Whether it moves its copies to other nodes, after which it is removed.
+    pub leaving: bool,
+    /// Whether it was admitted without data and waits for a rebalance.
+    pub waiting: bool,
+    /// Lowest version of the peer protocol its build supports.
+    pub protocol_min: u16,
+    /// Highest version of the peer protocol its build supports.
+    pub protocol_max: u16,
+}
