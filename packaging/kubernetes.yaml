@@ -3,7 +3,7 @@
 #   kubectl create secret generic caskade --from-literal=cluster="$(head -c 32 /dev/urandom | base64)" \
 #       --from-literal=password="$(head -c 24 /dev/urandom | base64)" --from-literal=metrics="$(head -c 24 /dev/urandom | base64)"
 #   kubectl apply --filename packaging/kubernetes.yaml
-#   kubectl exec caskade-0 -- caskctl wait healthy
+#   kubectl exec caskade-0 -- caskctl wait healthy --timeout 10m
 #
 # To add a node: kubectl scale statefulset caskade --replicas 4. Before you remove one, move its data away:
 # kubectl exec caskade-0 -- caskctl plan leave NODE --commit.

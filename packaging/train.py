@@ -116,7 +116,7 @@ def train(folder):
         for node in others:
             start(stack, folder, node, founder)
         caskctl(founder, "wait plan")
-        caskctl(founder, "wait healthy")
+        caskctl(founder, "wait healthy --timeout 10m")
         caskctl(founder, f"backup create {folder}/backup --rate full")
         load(others[0])
 
