@@ -1,5 +1,6 @@
 //! Arguments of the commands that need no running node: `cert`, `playground`.
 
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 use clap::{Args as ClapArgs, Subcommand};
@@ -50,12 +51,26 @@ pub(crate) enum CertCommand {
 #[derive(Debug, ClapArgs)]
 pub(crate) struct PlaygroundArgs {
     /// Number of nodes [default: 3, or the number stored in DIR].
-    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=16))]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(PlaygroundArgs::NODES_MAX)))]
     pub(crate) nodes: Option<u16>,
     /// Keep data, logs and ports in this directory; the next run with it starts the same cluster again.
     #[arg(long, value_name = "DIR")]
     pub(crate) keep: Option<PathBuf>,
-    /// Do not open the dashboard.
+    /// Loopback address of the nodes, such as 127.0.0.2 for a second playground [default: 127.0.0.1, or the
+    /// address stored in DIR].
+    #[arg(long, value_parser = loopback)]
+    pub(crate) ip: Option<Ipv4Addr>,
+    /// Start only the nodes: no dashboard, no sample keys, no load. --json and a pipe imply it.
     #[arg(long)]
     pub(crate) no_dashboard: bool,
+}
+
+impl PlaygroundArgs {
+    /// Nodes of one playground, those added in the dashboard included.
+    pub(crate) const NODES_MAX: u16 = 16;
+}
+
+fn loopback(text: &str) -> Result<Ipv4Addr, &'static str> {
+    let ip = text.parse().ok().filter(Ipv4Addr::is_loopback);
+    ip.ok_or("a playground has no password and serves only this machine; name an address such as 127.0.0.2")
 }

@@ -52,6 +52,7 @@ mod one_moment;
 mod operators;
 mod paused_subscriber;
 mod plain_text;
+mod playground;
 mod pubsub;
 mod real_text;
 mod redis_clients;

@@ -2,14 +2,14 @@
 
 use std::fs;
 use std::io::{ErrorKind, Write as _};
-use std::net::TcpListener;
+use std::net::{Ipv4Addr, SocketAddrV4, TcpListener};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, anyhow, bail};
 use rand::Rng as _;
 use serde::{Deserialize, Serialize};
-use tempfile::TempDir;
+use tempfile::{NamedTempFile, TempDir};
 
 const PLAN_FILE: &str = "playground.json";
 const SECRET_FILE: &str = "cluster.secret";
@@ -28,6 +28,31 @@ pub(super) struct PlannedNode {
     pub(super) http: String,
 }
 
+impl PlannedNode {
+    /// Returns the flags for the node's files and addresses. It joins through the others of `bootstrap`.
+    pub(super) fn flags(&self, folder: &Path, bootstrap: &[Self]) -> Vec<String> {
+        let path = |name: &str| folder.join(name).display().to_string();
+        let mut flags = vec![
+            "--data-dir".to_owned(),
+            path(&self.name),
+            "--listen".to_owned(),
+            self.resp.clone(),
+            "--peer-listen".to_owned(),
+            self.peer.clone(),
+            "--http-listen".to_owned(),
+            self.http.clone(),
+            "--cluster-secret-file".to_owned(),
+            path(SECRET_FILE),
+        ];
+        let others = bootstrap.iter().filter(|other| *other != self);
+        let peers: Vec<&str> = others.map(|other| other.peer.as_str()).collect();
+        if !peers.is_empty() {
+            flags.extend(["--bootstrap".to_owned(), peers.join(",")]);
+        }
+        flags
+    }
+}
+
 /// Preferred client port of the first node: the default of caskd. Each further node is ten higher.
 const USUAL_PORT: u16 = 7900;
 
@@ -36,6 +61,9 @@ const USUAL_PORT: u16 = 7900;
 pub(super) struct Plan {
     /// The nodes; the first founds the cluster.
     pub(super) nodes: Vec<PlannedNode>,
+    /// Whether the sample keys were written.
+    #[serde(default)]
+    pub(super) has_samples: bool,
 }
 
 impl Plan {
@@ -44,44 +72,35 @@ impl Plan {
         self.nodes.iter().map(|node| node.resp.as_str()).collect::<Vec<_>>().join(",")
     }
 
-    /// Returns the client port of the first node.
-    pub(super) fn first_port(&self) -> &str {
-        let first = self.nodes.first().and_then(|node| node.resp.rsplit(':').next());
-        first.unwrap_or_default()
+    /// Returns the client address of the first node.
+    pub(super) fn first_addr(&self) -> &str {
+        self.nodes.first().map_or("", |node| &node.resp)
     }
 
-    /// Returns the flags with which a node of this playground starts.
-    pub(super) fn flags(&self, folder: &Path, node: &PlannedNode) -> Vec<String> {
-        let path = |name: &str| folder.join(name).display().to_string();
-        let mut flags = vec![
-            "--data-dir".to_owned(),
-            path(&node.name),
-            "--listen".to_owned(),
-            node.resp.clone(),
-            "--peer-listen".to_owned(),
-            node.peer.clone(),
-            "--http-listen".to_owned(),
-            node.http.clone(),
-            "--cluster-secret-file".to_owned(),
-            path(SECRET_FILE),
-        ];
-        // The first node founds the cluster and needs no other; afterwards every node knows the others.
-        for other in self.nodes.iter().take(1).filter(|other| *other != node) {
-            flags.extend(["--bootstrap".to_owned(), other.peer.clone()]);
-        }
-        flags
+    /// Returns the shortest commands with which `redis-cli` and `caskctl` reach the first node.
+    pub(super) fn clients(&self) -> (String, String) {
+        let addr = self.first_addr();
+        let (ip, port) = addr.rsplit_once(':').unwrap_or_default();
+        let host = if self.ip() == Ipv4Addr::LOCALHOST { String::new() } else { format!(" -h {ip}") };
+        let is_default = host.is_empty() && port == USUAL_PORT.to_string();
+        let caskctl = if is_default { "caskctl".to_owned() } else { format!("caskctl --addr {addr}") };
+        (format!("redis-cli{host} -p {port}"), caskctl)
     }
 
-    /// Returns the shell command that adds one more node.
-    pub(super) fn join_command(&self, caskd: &Path, folder: &Path) -> anyhow::Result<String> {
-        let more = self.extended(self.nodes.len() as u16 + 1)?;
-        let node = more.nodes.last().context("a plan without nodes")?;
-        let words = [caskd.display().to_string()].into_iter().chain(more.flags(folder, node));
-        Ok(words.map(|word| quoted(&word)).collect::<Vec<_>>().join(" "))
+    /// Returns a plan with one more node, and that node.
+    pub(super) fn with_one_more(&self) -> anyhow::Result<(Self, PlannedNode)> {
+        let plan = self.extended(self.nodes.len() as u16 + 1, self.ip())?;
+        let node = plan.nodes.last().context("a plan without nodes")?.clone();
+        Ok((plan, node))
+    }
+
+    /// Returns the IP address of the nodes.
+    fn ip(&self) -> Ipv4Addr {
+        self.first_addr().parse().map_or(Ipv4Addr::LOCALHOST, |addr: SocketAddrV4| *addr.ip())
     }
 
     /// Returns a plan with the same nodes and new ones, on the usual ports where those are free.
-    fn extended(&self, nodes: u16) -> anyhow::Result<Self> {
+    fn extended(&self, nodes: u16, ip: Ipv4Addr) -> anyhow::Result<Self> {
         let mut plan = self.clone();
         // Keep all listeners open until the end, so that no port is assigned twice.
         let mut held = Vec::new();
@@ -89,27 +108,34 @@ impl Plan {
             let usual = USUAL_PORT.saturating_add(10 * (number as u16 - 1));
             plan.nodes.push(PlannedNode {
                 name: format!("node{number}"),
-                resp: free_address(usual, &mut held)?,
-                peer: free_address(usual + 1, &mut held)?,
-                http: free_address(usual + 8, &mut held)?,
+                resp: self.free_address(ip, usual, &mut held)?,
+                peer: self.free_address(ip, usual + 1, &mut held)?,
+                http: self.free_address(ip, usual + 8, &mut held)?,
             });
         }
         Ok(plan)
     }
-}
 
-/// Returns this port of 127.0.0.1 if it is free, else another one. `held` keeps it bound.
-fn free_address(usual: u16, held: &mut Vec<TcpListener>) -> anyhow::Result<String> {
-    let listener = TcpListener::bind(("127.0.0.1", usual))
-        .or_else(|_| TcpListener::bind("127.0.0.1:0"))
-        .context("no free port on 127.0.0.1")?;
-    let address = listener.local_addr().context("a port without a number")?.to_string();
-    held.push(listener);
-    Ok(address)
+    /// Returns the address with this port if it is free, else with another one. `held` keeps it bound.
+    fn free_address(&self, ip: Ipv4Addr, usual: u16, held: &mut Vec<TcpListener>) -> anyhow::Result<String> {
+        let mut port = usual;
+        loop {
+            let listener = TcpListener::bind((ip, port))
+                .or_else(|_| TcpListener::bind((ip, 0)))
+                .with_context(|| format!("no free port on {ip}"))?;
+            let address = listener.local_addr().context("a port without a number")?.to_string();
+            held.push(listener);
+            // The ports of a node that does not run are free, but it needs them again.
+            if !self.nodes.iter().any(|node| [&node.resp, &node.peer, &node.http].contains(&&address)) {
+                return Ok(address);
+            }
+            port = 0;
+        }
+    }
 }
 
 /// Quotes a word for a POSIX shell.
-fn quoted(word: &str) -> String {
+pub(super) fn quoted(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=,@+".contains(c);
     if !word.is_empty() && word.chars().all(plain) {
         return word.to_owned();
@@ -167,7 +193,7 @@ impl Folder {
 
     /// Returns the stored plan, extended to the requested number of nodes. Stores it, and creates the secret
     /// if it is missing.
-    pub(super) fn plan(&self, nodes: Option<u16>) -> anyhow::Result<Plan> {
+    pub(super) fn plan(&self, nodes: Option<u16>, ip: Option<Ipv4Addr>) -> anyhow::Result<Plan> {
         let remembered = self.remembered()?;
         let known = remembered.nodes.len() as u16;
         let wanted = nodes.unwrap_or(if known == 0 { NODES_DEFAULT } else { known });
@@ -179,14 +205,30 @@ impl Folder {
                 known - wanted
             );
         }
-        let plan = remembered.extended(wanted)?;
+        let ip = ip.unwrap_or(remembered.ip());
+        if known > 0 && ip != remembered.ip() {
+            bail!(
+                "{} holds a cluster on {}; nothing was started; omit --ip, or name another directory",
+                self.path().display(),
+                remembered.ip()
+            );
+        }
+        let plan = remembered.extended(wanted, ip)?;
         self.make_secret()?;
-        let text =
-            serde_json::to_string_pretty(&plan).context("cannot write the plan; nothing was started")?;
-        let path = self.path().join(PLAN_FILE);
-        fs::write(&path, text)
-            .with_context(|| format!("cannot write {}; nothing was started", path.display()))?;
+        self.store(&plan).map_err(|error| anyhow!("{error:#}; nothing was started"))?;
         Ok(plan)
+    }
+
+    /// Replaces the stored plan. After a failure the former one is intact.
+    pub(super) fn store(&self, plan: &Plan) -> anyhow::Result<()> {
+        let path = self.path().join(PLAN_FILE);
+        let replace = || -> anyhow::Result<()> {
+            let mut file = NamedTempFile::new_in(self.path())?;
+            file.write_all(&serde_json::to_vec_pretty(plan)?)?;
+            file.persist(&path)?;
+            Ok(())
+        };
+        replace().with_context(|| format!("cannot write {}", path.display()))
     }
 
     fn remembered(&self) -> anyhow::Result<Plan> {
@@ -207,7 +249,7 @@ impl Folder {
         let path = self.path().join(SECRET_FILE);
         let mut secret = [0; 32];
         rand::rng().fill_bytes(&mut secret);
-        let text: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
+        let text = hex::encode(secret);
         let file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
         let written = match file {
             Ok(mut file) => writeln!(file, "{text}"),
@@ -227,20 +269,22 @@ mod tests {
     fn kept_folder_starts_again_with_its_ports_and_secret_and_can_grow() {
         let dir = tempfile::tempdir().unwrap();
         let kept = dir.path().join("play");
-        let first = Folder::open(Some(&kept)).unwrap().plan(Some(2)).unwrap();
+        let first = Folder::open(Some(&kept)).unwrap().plan(Some(2), None).unwrap();
         let secret = fs::read(kept.join(SECRET_FILE)).unwrap();
         let again = Folder::open(Some(&kept)).unwrap();
-        assert_eq!(again.plan(None).unwrap(), first);
-        let grown = again.plan(Some(3)).unwrap();
+        assert_eq!(again.plan(None, None).unwrap(), first);
+        let grown = again.plan(Some(3), None).unwrap();
         assert_eq!(grown.nodes[..2], first.nodes[..]);
         assert_eq!(fs::read(kept.join(SECRET_FILE)).unwrap(), secret);
-        assert!(again.plan(Some(2)).unwrap_err().to_string().contains("cluster of 3 nodes"));
+        assert!(again.plan(Some(2), None).unwrap_err().to_string().contains("cluster of 3 nodes"));
+        let elsewhere = again.plan(None, Some(Ipv4Addr::new(127, 0, 0, 2)));
+        assert!(elsewhere.unwrap_err().to_string().contains("cluster on 127.0.0.1"));
     }
 
     #[test]
     fn secret_is_for_its_owner_only() {
         let dir = tempfile::tempdir().unwrap();
-        Folder::open(Some(dir.path())).unwrap().plan(None).unwrap();
+        Folder::open(Some(dir.path())).unwrap().plan(None, None).unwrap();
         let mode = fs::metadata(dir.path().join(SECRET_FILE)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
     }
@@ -253,16 +297,26 @@ mod tests {
     }
 
     #[test]
-    fn all_addresses_of_a_plan_differ_and_joiners_ask_the_first() {
-        let plan = Plan::default().extended(8).unwrap();
+    fn all_addresses_of_a_plan_differ_and_joiners_ask_the_others() {
+        let plan = Plan::default().extended(8, Ipv4Addr::LOCALHOST).unwrap();
         let mut addresses: Vec<_> = plan.nodes.iter().flat_map(|node| [&node.resp, &node.peer]).collect();
         addresses.sort();
         addresses.dedup();
         assert_eq!(addresses.len(), 16);
-        assert!(!plan.flags(Path::new("/p"), &plan.nodes[0]).contains(&"--bootstrap".to_owned()));
-        let join = plan.join_command(Path::new("/bin/caskd"), Path::new("/a b")).unwrap();
-        assert!(join.starts_with("/bin/caskd --data-dir '/a b/node9' --listen 127.0.0.1:"), "{join}");
-        assert!(join.ends_with(&format!("--bootstrap {}", plan.nodes[0].peer)), "{join}");
+        let [first, second, third, ..] = &plan.nodes[..] else { panic!("{plan:?}") };
+        assert!(!first.flags(Path::new("/p"), &plan.nodes[..1]).contains(&"--bootstrap".to_owned()));
+        let join = second.flags(Path::new("/p"), &plan.nodes[..3]).join(" ");
+        assert!(join.starts_with("--data-dir /p/node2 --listen 127.0.0.1:"), "{join}");
+        assert!(join.ends_with(&format!("--bootstrap {},{}", first.peer, third.peer)), "{join}");
+    }
+
+    #[test]
+    fn new_node_leaves_the_ports_of_a_dead_one_alone() {
+        let json =
+            r#"{"nodes":[{"name":"node1","resp":"127.9.9.9:7910","peer":"127.9.9.9:7911","http":""}]}"#;
+        let (_, node) = serde_json::from_str::<Plan>(json).unwrap().with_one_more().unwrap();
+        assert!(node.resp.starts_with("127.9.9.9:") && node.resp != "127.9.9.9:7910", "{node:?}");
+        assert_ne!(node.peer, "127.9.9.9:7911");
     }
 
     #[test]

@@ -2,23 +2,29 @@
 //!
 //! The directory holds `playground.json` (ports), `cluster.secret`, and the data directory and log of each
 //! node. A temporary directory is removed at the end; one named with `--keep` stays and starts again with the
-//! same ports. The user can kill nodes and add nodes by hand.
+//! same ports. With the dashboard the cluster gets sample keys, a history and a load. Without it the cluster
+//! stays as `caskd` starts it, because scripts count on that; the user kills and adds nodes by hand.
 
+mod caskd;
+mod director;
+mod fleet;
 mod folder;
+mod ledger;
+mod load;
 mod process;
+mod samples;
 
 use std::io::{self, Write as _};
-use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail};
-use caskade_api::Status;
 use caskade_client::login::Login;
-use caskade_tui::Options;
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
+use self::caskd::Caskd;
+use self::fleet::Fleet;
 use self::folder::{Folder, Plan};
+use self::ledger::Counts;
 use self::process::NodeProcess;
 use crate::args::PlaygroundArgs;
 use crate::client::{Addr, Client};
@@ -27,84 +33,88 @@ use crate::output::Output;
 
 /// Time limit until all nodes serve.
 const START_MAX: Duration = Duration::from_secs(60);
-/// Time limit for the nodes to stop; after it they are killed.
-const STOP_MAX: Duration = Duration::from_secs(15);
 /// Interval of the checks of the nodes.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// Starts the cluster, shows the dashboard or waits for a signal, and stops the cluster.
 pub(crate) async fn run(args: &PlaygroundArgs, out: &mut Output) -> anyhow::Result<Exit> {
-    let caskd = find_caskd()?;
+    let has_dashboard = out.is_terminal && !out.json && !args.no_dashboard;
+    let caskd = Caskd::find().await?;
     let folder = Folder::open(args.keep.as_deref())?;
-    let plan = folder.plan(args.nodes)?;
+    let plan = folder.plan(args.nodes, args.ip)?;
     let mut stop = Stop::new()?;
-    let mut nodes = Vec::new();
-    for node in &plan.nodes {
-        match NodeProcess::start(&caskd, folder.path(), &plan, node) {
-            Ok(process) => nodes.push(process),
-            Err(error) => {
-                stop_all(&mut nodes).await;
-                return Err(error);
-            }
+    let mut fleet = Fleet::new(caskd, folder, plan, has_dashboard);
+    let result = play(&mut fleet, has_dashboard, out, &mut stop).await;
+    // A user who leaves the dashboard need not wait for a hand-over of data that are deleted next.
+    if fleet.folder.is_kept() || !has_dashboard {
+        // A second signal kills the nodes at once.
+        tokio::select! {
+            () = fleet.stop() => {}
+            () = stop.wait() => {}
         }
     }
-    let result = play(args, out, &caskd, &folder, &plan, &mut nodes, &mut stop).await;
-    // A second signal kills the nodes at once. Dropping the handles also kills them.
-    tokio::select! {
-        () = stop_all(&mut nodes) => {}
-        () = stop.wait() => nodes.iter_mut().for_each(NodeProcess::kill),
-    }
-    result
+    fleet.kill().await;
+    result.map(|()| Exit::Done)
 }
 
 async fn play(
-    args: &PlaygroundArgs,
+    fleet: &mut Fleet,
+    has_dashboard: bool,
     out: &mut Output,
-    caskd: &Path,
-    folder: &Folder,
-    plan: &Plan,
-    nodes: &mut [NodeProcess],
     stop: &mut Stop,
-) -> anyhow::Result<Exit> {
-    let start = Instant::now();
-    tokio::select! {
-        ready = all_serving(nodes, plan) => ready?,
-        () = stop.wait() => return Ok(Exit::Done),
+) -> anyhow::Result<()> {
+    let began = Instant::now();
+    if has_dashboard {
+        out.line(&format!("starting the nodes in {}", fleet.folder.path().display()))?;
+        out.flush()?;
     }
-    print_started(out, caskd, folder, plan, nodes, start.elapsed())?;
-    let exit = if out.is_terminal && !out.json && !args.no_dashboard {
-        caskade_tui::run(dashboard(plan)).await.map(|()| Exit::Done)
+    tokio::select! {
+        started = start(fleet, has_dashboard) => started?,
+        () = stop.wait() => return Ok(()),
+    }
+    let counts = if has_dashboard {
+        director::run(fleet).await.map(Some)
     } else {
-        watch(nodes, stop).await
+        print_started(out, fleet, began.elapsed())?;
+        watch(&mut fleet.nodes, stop).await;
+        Ok(None)
     };
     // `stop` received the signal that ended the dashboard too: discard it, so that it does not count as the
     // second.
     stop.forget().await;
-    report_ended(nodes);
-    if !out.json {
-        let kept =
-            if folder.is_kept() { "stopping the nodes; the directory stays" } else { "stopping the nodes" };
-        out.line(kept)?;
+    report_ended(&mut fleet.nodes);
+    if let Some(Counts { acknowledged, checked, lost, .. }) = counts? {
+        out.line(&format!("writes: {acknowledged} acknowledged, {checked} read back, {lost} lost"))?;
     }
-    out.flush()?;
-    exit
+    if !out.json {
+        let kept = if fleet.folder.is_kept() { "; the directory stays" } else { "" };
+        out.line(&format!("stopping the nodes{kept}"))?;
+    }
+    Ok(out.flush()?)
 }
 
-/// Returns the options of the dashboard. It hides the text printed before, so that its notice repeats the
-/// port.
-fn dashboard(plan: &Plan) -> Options {
-    let port = plan.first_port();
-    Options {
-        notice: Some(format!("redis-cli -p {port} reaches this cluster; q stops it and shows more to try")),
-        ..Options::from(plan.addrs().as_str())
+/// Starts the nodes. A directory gets its samples once, so that a sample which the user deleted stays deleted.
+async fn start(fleet: &mut Fleet, gets_samples: bool) -> anyhow::Result<()> {
+    fleet.start().await?;
+    if gets_samples && !fleet.plan.has_samples {
+        samples::write(fleet.plan.first_addr()).await?;
+        fleet.plan.has_samples = true;
+        fleet.folder.store(&fleet.plan)?;
     }
+    Ok(())
+}
+
+/// Connects to a node of the playground.
+async fn connect(addr: &str) -> anyhow::Result<Client> {
+    let addr = Addr::new(addr.parse().map_err(anyhow::Error::msg)?, Login::default());
+    Ok(Client::connect(&addr).await?)
 }
 
 /// Waits for a signal, and reports nodes that end meanwhile.
-async fn watch(nodes: &mut [NodeProcess], stop: &mut Stop) -> anyhow::Result<Exit> {
+async fn watch(nodes: &mut [NodeProcess], stop: &mut Stop) {
     loop {
         tokio::select! {
-            () = stop.wait() => return Ok(Exit::Done),
+            () = stop.wait() => return,
             () = tokio::time::sleep(CHECK_EVERY) => {}
         }
         report_ended(nodes);
@@ -120,69 +130,11 @@ fn report_ended(nodes: &mut [NodeProcess]) {
     }
 }
 
-/// Waits until every node serves and all nodes hold the same epoch.
-async fn all_serving(nodes: &mut [NodeProcess], plan: &Plan) -> anyhow::Result<()> {
-    let deadline = Instant::now() + START_MAX;
-    loop {
-        for node in nodes.iter_mut() {
-            if let Some(death) = node.death() {
-                bail!("the cluster did not start: {death}");
-            }
-        }
-        let waiting_for = match nodes.iter().find(|node| !node.is_ready()) {
-            Some(node) => format!("{} has not reported that it is ready", node.name()),
-            None => match unlike(plan).await {
-                None => return Ok(()),
-                Some(unlike) => unlike,
-            },
-        };
-        if Instant::now() > deadline {
-            let tails: String = nodes.iter().map(NodeProcess::tail).collect();
-            bail!("the cluster did not start within {} s: {waiting_for}\n{tails}", START_MAX.as_secs());
-        }
-        tokio::time::sleep(CHECK_EVERY).await;
-    }
-}
-
-/// Returns the reason why the nodes are not one serving cluster yet; `None` if they are.
-async fn unlike(plan: &Plan) -> Option<String> {
-    let mut epochs = Vec::new();
-    for node in &plan.nodes {
-        let status = match status(&node.resp).await {
-            Ok(status) => status,
-            Err(error) => return Some(error.to_string()),
-        };
-        let up = status.members.iter().filter(|member| member.state == "up").count();
-        if status.state != "serving" || status.partitions_unavailable > 0 || up < plan.nodes.len() {
-            return Some(format!(
-                "{} is {}, sees {up} nodes up and {} partitions unavailable",
-                node.name, status.state, status.partitions_unavailable
-            ));
-        }
-        epochs.push(status.epoch);
-    }
-    epochs.dedup();
-    (epochs.len() != 1).then(|| format!("the nodes hold different epochs: {epochs:?}"))
-}
-
-async fn status(addr: &str) -> anyhow::Result<Status> {
-    let addr = Addr::new(addr.parse().map_err(anyhow::Error::msg)?, Login::default());
-    let mut client = Client::connect(&addr).await?;
-    let json = client.question(&redis::cmd("CASK.STATUS")).await?;
-    Ok(client.read(&json)?)
-}
-
 /// Prints the addresses of the cluster and commands to try.
-fn print_started(
-    out: &mut Output,
-    caskd: &Path,
-    folder: &Folder,
-    plan: &Plan,
-    nodes: &[NodeProcess],
-    took: Duration,
-) -> anyhow::Result<()> {
+fn print_started(out: &mut Output, fleet: &Fleet, took: Duration) -> anyhow::Result<()> {
+    let Fleet { plan, folder, nodes, .. } = fleet;
     let pids: Vec<u32> = nodes.iter().map(NodeProcess::pid).collect();
-    let join = plan.join_command(caskd, folder.path())?;
+    let join = fleet.join_command()?;
     if out.json {
         let nodes: Vec<_> = plan
             .nodes
@@ -209,12 +161,12 @@ fn print_started(
 }
 
 fn hints(plan: &Plan, pids: &[u32], join: &str) -> String {
-    let first = plan.nodes.first().map_or("", |node| node.resp.as_str());
-    let port = plan.first_port();
+    let first = plan.first_addr();
+    let (redis_cli, _) = plan.clients();
     let victim = pids.last().copied().unwrap_or_default();
     format!(
         "try:\n\
-         \x20 redis-cli -p {port} set hello world\n\
+         \x20 {redis_cli} set hello world\n\
          \x20 caskctl --addr {first} status\n\
          \x20 caskctl --addr {first} bench -t RW -n 10000\n\
          \x20 caskctl --addr {first} top\n\
@@ -254,40 +206,4 @@ impl Stop {
             _ = self.hangup.recv() => {}
         }
     }
-}
-
-/// Sends SIGTERM to all nodes, and kills those that still run after [`STOP_MAX`].
-async fn stop_all(nodes: &mut [NodeProcess]) {
-    for node in nodes.iter_mut() {
-        node.terminate();
-    }
-    let deadline = Instant::now() + STOP_MAX;
-    while nodes.iter_mut().any(NodeProcess::is_running) && Instant::now() < deadline {
-        tokio::time::sleep(CHECK_EVERY / 4).await;
-    }
-    nodes.iter_mut().for_each(NodeProcess::kill);
-}
-
-/// Returns the path of `caskd`: `$CASKD`, else the one in the directory of this program, else the first on
-/// `PATH`.
-fn find_caskd() -> anyhow::Result<PathBuf> {
-    if let Some(named) = std::env::var_os("CASKD").filter(|named| !named.is_empty()) {
-        let path = PathBuf::from(named);
-        if !path.is_file() {
-            bail!("CASKD is {}, which is not a file; nothing was started", path.display());
-        }
-        return std::path::absolute(&path).context("CASKD is not a usable path; nothing was started");
-    }
-    let own = std::env::current_exe()
-        .context("cannot find the path of caskctl itself; set CASKD to the path of caskd")?;
-    let beside = own.parent().map(|folder| folder.join("caskd"));
-    let searched = std::env::var_os("PATH").unwrap_or_default();
-    let on_path = std::env::split_paths(&searched).map(|folder| folder.join("caskd"));
-    beside.into_iter().chain(on_path).find(|path| path.is_file()).with_context(|| {
-        format!(
-            "no caskd in the directory of {} or on the PATH; build it (cargo build --bin caskd) or set CASKD \
-             to its path",
-            own.display()
-        )
-    })
 }

@@ -7,16 +7,19 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use anyhow::Context as _;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::AsyncBufReadExt as _;
 use tokio::process::{Child, ChildStdout, Command};
 
-use super::folder::{Plan, PlannedNode};
-
 /// Number of log lines shown when a node has exited.
 const TAIL_LINES: usize = 15;
+/// Size at which a log is moved to `NAME.log.1`, while the dashboard is open.
+const LOG_BYTES_MAX: u64 = 8 << 20;
+/// Time limit for a process to end after SIGKILL.
+const CRASH_MAX: Duration = Duration::from_secs(10);
 /// First word of the line that a node prints when it serves.
 const READY: &str = "ready";
 
@@ -33,29 +36,24 @@ pub(super) struct NodeProcess {
 
 impl NodeProcess {
     /// Starts a node; its standard error is appended to its log file.
-    pub(super) fn start(
-        caskd: &Path,
-        folder: &Path,
-        plan: &Plan,
-        node: &PlannedNode,
-    ) -> anyhow::Result<Self> {
-        let log = folder.join(format!("{}.log", node.name));
+    pub(super) fn start(caskd: &Path, folder: &Path, name: &str, flags: &[String]) -> anyhow::Result<Self> {
+        let log = folder.join(format!("{name}.log"));
         let file = caskade_client::private::options()
             .create(true)
             .append(true)
             .open(&log)
             .with_context(|| format!("cannot write the log {}", log.display()))?;
         let mut command = Command::new(caskd);
-        command.args(plan.flags(folder, node)).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(file);
+        command.args(flags).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(file);
         // Own process group: Ctrl-C must reach only the playground, which stops the nodes itself.
         command.process_group(0).kill_on_drop(true);
         let mut child = command.spawn().with_context(|| format!("cannot start {}", caskd.display()))?;
-        let pid = child.id().with_context(|| format!("{} ended at once", node.name))?;
+        let pid = child.id().with_context(|| format!("{name} ended at once"))?;
         let ready = Arc::new(AtomicBool::new(false));
         if let Some(stdout) = child.stdout.take() {
             tokio::spawn(listen(stdout, Arc::clone(&ready)));
         }
-        Ok(Self { name: node.name.clone(), pid, log, child, ready, end: None, end_was_reported: false })
+        Ok(Self { name: name.to_owned(), pid, log, child, ready, end: None, end_was_reported: false })
     }
 
     pub(super) fn name(&self) -> &str {
@@ -102,6 +100,22 @@ impl NodeProcess {
         format!("  the end of {}:\n{}", self.log.display(), lines.into_iter().collect::<String>())
     }
 
+    /// Moves the lines of a log beyond [`LOG_BYTES_MAX`] to a second file, whose former lines are dropped.
+    pub(super) fn bound_log(&self) {
+        if self.log.metadata().is_ok_and(|log| log.len() > LOG_BYTES_MAX) {
+            // The node keeps the file open, so it is copied and emptied. A failure costs only old lines.
+            let _ = std::fs::copy(&self.log, self.log.with_extension("log.1"));
+            let _ = File::options().write(true).truncate(true).open(&self.log);
+        }
+    }
+
+    /// Kills the process at the user's request, and waits until it has released its ports and its directory.
+    pub(super) async fn crash(&mut self) {
+        self.end_was_reported = true;
+        self.kill();
+        let _ = tokio::time::timeout(CRASH_MAX, self.child.wait()).await;
+    }
+
     /// Sends SIGTERM.
     pub(super) fn terminate(&mut self) {
         if !self.is_running() {
@@ -135,7 +149,7 @@ async fn listen(stdout: ChildStdout, ready: Arc<AtomicBool>) {
 mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt as _;
-    use std::time::{Duration, Instant};
+    use std::time::Instant;
 
     /// Starts a shell script in the place of a node. It has only the shell's built-in commands.
     fn start(folder: &Path, script: &str) -> NodeProcess {
@@ -145,14 +159,7 @@ mod tests {
         let program = folder.join("script");
         std::fs::write(&program, format!("#!/bin/sh\nPATH=/nonexistent\n{script}\n")).unwrap();
         std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o700)).unwrap();
-        let node = PlannedNode {
-            name: "node1".into(),
-            resp: "127.0.0.1:1".into(),
-            peer: "127.0.0.1:2".into(),
-            http: "127.0.0.1:3".into(),
-        };
-        let plan = Plan { nodes: vec![node.clone()] };
-        NodeProcess::start(&program, folder, &plan, &node).unwrap()
+        NodeProcess::start(&program, folder, "node1", &[]).unwrap()
     }
 
     async fn until(mut met: impl FnMut() -> bool) {
@@ -173,6 +180,20 @@ mod tests {
         assert!(death.contains("exit status: 3") && death.contains("no such folder"), "{death}");
         assert!(death.contains("| 100\n") && !death.contains("| 86\n"), "{death}");
         assert!(node.death().is_none());
+    }
+
+    #[tokio::test]
+    async fn log_beyond_its_limit_is_moved_aside() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut node = start(folder.path(), "exit 0");
+        until(|| !node.is_running()).await;
+        let size = |name: &str| folder.path().join(name).metadata().unwrap().len();
+        for (bytes, left) in [(LOG_BYTES_MAX, LOG_BYTES_MAX), (LOG_BYTES_MAX + 1, 0)] {
+            File::create(&node.log).unwrap().set_len(bytes).unwrap();
+            node.bound_log();
+            assert_eq!(size("node1.log"), left);
+        }
+        assert_eq!(size("node1.log.1"), LOG_BYTES_MAX + 1);
     }
 
     #[tokio::test]

@@ -1,0 +1,159 @@
+//! The nodes of a playground: starts, adds, kills and stops their processes.
+//!
+//! Invariant: `nodes[i]` is the newest process of `plan.nodes[i]`, and a node is in the stored plan before
+//! it starts, so that the next run with the directory starts every member.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail};
+use caskade_api::Status;
+
+use super::caskd::Caskd;
+use super::folder::{Folder, Plan, PlannedNode, quoted};
+use super::process::NodeProcess;
+use super::{CHECK_EVERY, START_MAX, connect};
+
+/// Time limit for the nodes to stop; after it they are killed.
+const STOP_MAX: Duration = Duration::from_secs(15);
+/// Settings of a playground with samples: a day of history, and bounds for the disk space of an endless load.
+/// Only complete files are merged, so these must be small.
+const SAMPLE_SETTINGS: [(&str, &str); 3] =
+    [("history-keep-s", "86400"), ("history-bytes", "64M"), ("max-file-size", "16M")];
+
+/// The processes of a playground. Dropping the value kills them.
+pub(super) struct Fleet {
+    pub(super) nodes: Vec<NodeProcess>,
+    pub(super) plan: Plan,
+    pub(super) folder: Folder,
+    caskd: Caskd,
+    /// Whether the nodes get [`SAMPLE_SETTINGS`].
+    keeps_history: bool,
+}
+
+impl Fleet {
+    /// Creates a fleet without processes. A directory that has samples keeps their history in every run.
+    pub(super) fn new(caskd: Caskd, folder: Folder, plan: Plan, gets_samples: bool) -> Self {
+        Self { nodes: Vec::new(), keeps_history: gets_samples || plan.has_samples, plan, folder, caskd }
+    }
+
+    /// Starts all nodes of the plan, and waits until they serve and hold the same epoch.
+    pub(super) async fn start(&mut self) -> anyhow::Result<()> {
+        for node in &self.plan.nodes {
+            // The first node founds the cluster and needs no other; afterwards every node knows the others.
+            let flags = self.flags(node, &self.plan.nodes[..1]);
+            self.nodes.push(self.spawn(node, &flags)?);
+        }
+        let deadline = Instant::now() + START_MAX;
+        loop {
+            if let Some(death) = self.nodes.iter_mut().find_map(NodeProcess::death) {
+                bail!("the cluster did not start: {death}");
+            }
+            let waiting_for = match self.nodes.iter().find(|node| !node.is_ready()) {
+                Some(node) => format!("{} has not reported that it is ready", node.name()),
+                None => match unlike(&self.plan).await {
+                    None => return Ok(()),
+                    Some(unlike) => unlike,
+                },
+            };
+            if Instant::now() > deadline {
+                let tails: String = self.nodes.iter().map(NodeProcess::tail).collect();
+                bail!("the cluster did not start within {} s: {waiting_for}\n{tails}", START_MAX.as_secs());
+            }
+            tokio::time::sleep(CHECK_EVERY).await;
+        }
+    }
+
+    /// Starts one more node, and returns its index.
+    pub(super) fn add(&mut self) -> anyhow::Result<usize> {
+        let (plan, node) = self.plan.with_one_more()?;
+        self.folder.store(&plan)?;
+        let process = self.spawn(&node, &self.flags(&node, &self.plan.nodes));
+        // The error of the start is the one to report; a stored node without a process joins in the next run.
+        self.nodes.push(process.inspect_err(|_| drop(self.folder.store(&self.plan)))?);
+        self.plan = plan;
+        Ok(self.nodes.len() - 1)
+    }
+
+    /// Starts a node again whose process has ended.
+    pub(super) fn revive(&mut self, index: usize) -> anyhow::Result<()> {
+        let node = self.plan.nodes.get(index).context("there is no such node")?;
+        let mut flags = self.flags(node, &self.plan.nodes);
+        // The user may have removed the node from the cluster meanwhile.
+        flags.push("--join-afresh".to_owned());
+        self.nodes[index] = self.spawn(node, &flags)?;
+        Ok(())
+    }
+
+    /// Returns the shell command that adds one more node.
+    pub(super) fn join_command(&self) -> anyhow::Result<String> {
+        let (_, node) = self.plan.with_one_more()?;
+        let program = self.caskd.path.display().to_string();
+        let words = [program].into_iter().chain(self.flags(&node, &self.plan.nodes));
+        Ok(words.map(|word| quoted(&word)).collect::<Vec<_>>().join(" "))
+    }
+
+    /// Sends SIGTERM to all nodes, and kills those that still run after [`STOP_MAX`].
+    pub(super) async fn stop(&mut self) {
+        self.nodes.iter_mut().for_each(NodeProcess::terminate);
+        self.wait_for_end().await;
+        self.kill().await;
+    }
+
+    /// Kills all nodes and waits for their end, so that none writes into a directory that is being removed.
+    pub(super) async fn kill(&mut self) {
+        self.nodes.iter_mut().for_each(NodeProcess::kill);
+        self.wait_for_end().await;
+    }
+
+    async fn wait_for_end(&mut self) {
+        let deadline = Instant::now() + STOP_MAX;
+        while self.nodes.iter_mut().any(NodeProcess::is_running) && Instant::now() < deadline {
+            tokio::time::sleep(CHECK_EVERY / 4).await;
+        }
+    }
+
+    fn flags(&self, node: &PlannedNode, bootstrap: &[PlannedNode]) -> Vec<String> {
+        let mut flags = node.flags(self.folder.path(), bootstrap);
+        if self.caskd.has_names {
+            flags.extend(["--name".to_owned(), node.name.clone()]);
+        }
+        for (setting, value) in SAMPLE_SETTINGS.into_iter().filter(|_| self.keeps_history) {
+            // A flag would override the user's variable.
+            if std::env::var_os(format!("CASKADE_{}", setting.replace('-', "_").to_uppercase())).is_none() {
+                flags.extend([format!("--{setting}"), value.to_owned()]);
+            }
+        }
+        flags
+    }
+
+    fn spawn(&self, node: &PlannedNode, flags: &[String]) -> anyhow::Result<NodeProcess> {
+        NodeProcess::start(&self.caskd.path, self.folder.path(), &node.name, flags)
+    }
+}
+
+/// Returns the reason why the nodes are not one serving cluster yet; `None` if they are.
+async fn unlike(plan: &Plan) -> Option<String> {
+    let mut epochs = Vec::new();
+    for node in &plan.nodes {
+        let status = match status(&node.resp).await {
+            Ok(status) => status,
+            Err(error) => return Some(error.to_string()),
+        };
+        let up = status.members.iter().filter(|member| member.state == "up").count();
+        if status.state != "serving" || status.partitions_unavailable > 0 || up < plan.nodes.len() {
+            return Some(format!(
+                "{} is {}, sees {up} nodes up and {} partitions unavailable",
+                node.name, status.state, status.partitions_unavailable
+            ));
+        }
+        epochs.push(status.epoch);
+    }
+    epochs.dedup();
+    (epochs.len() != 1).then(|| format!("the nodes hold different epochs: {epochs:?}"))
+}
+
+async fn status(addr: &str) -> anyhow::Result<Status> {
+    let mut client = connect(addr).await?;
+    let json = client.question(&redis::cmd("CASK.STATUS")).await?;
+    Ok(client.read(&json)?)
+}

@@ -1,0 +1,139 @@
+//! The playground's load: rounds of reads and writes, each through the next node that runs.
+//!
+//! So a write is read back through another node than the one that acknowledged it. After every change of the
+//! running nodes, a round reads all keys.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use caskade_api::Status;
+use redis::{Pipeline, Value};
+use tokio::sync::watch;
+use tokio::time::MissedTickBehavior;
+
+use super::connect;
+use super::ledger::{self, Counts, Ledger, Write};
+use crate::client::{Client, ClientError, words};
+
+const ROUNDS_PER_S: u32 = 10;
+/// Time limit of a round: longer than a node waits for a partition without a primary.
+const ROUND_MAX: Duration = Duration::from_secs(8);
+
+/// The load that the user wants, and the nodes that can take it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Demand {
+    pub(super) writes_per_s: u32,
+    /// Client addresses of the nodes that serve. Another program may listen on that of a killed node.
+    pub(super) addrs: Vec<String>,
+}
+
+/// The findings of the load.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Report {
+    pub(super) counts: Counts,
+    /// Client addresses of the voters, by the last answer.
+    pub(super) voters: Vec<String>,
+    /// An error of the last round, if the round before failed too.
+    pub(super) failure: Option<String>,
+}
+
+/// Runs the load until the future is dropped.
+pub(super) async fn run(mut demands: watch::Receiver<Demand>, reports: watch::Sender<Report>) -> Infallible {
+    let mut load = Load { ledger: Ledger::new(), clients: BTreeMap::new(), voters: Vec::new() };
+    let mut tick = tokio::time::interval(Duration::from_secs(1) / ROUNDS_PER_S);
+    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut addrs, mut rounds, mut has_failed) = (Vec::new(), 0_usize, false);
+    loop {
+        tick.tick().await;
+        let demand = demands.borrow_and_update().clone();
+        if demand.addrs != addrs {
+            addrs = demand.addrs;
+            load.clients.clear();
+            load.ledger.doubt_all();
+        }
+        let Some(addr) = addrs.get(rounds % addrs.len().max(1)) else { continue };
+        let asks_voters = rounds.is_multiple_of(ROUNDS_PER_S as usize);
+        rounds = rounds.wrapping_add(1);
+        let round = load.round(addr, (demand.writes_per_s / ROUNDS_PER_S) as usize, asks_voters);
+        let failure = match tokio::time::timeout(ROUND_MAX, round).await {
+            Ok(outcome) => outcome.unwrap_or_else(|error| Some(error.to_string())),
+            Err(_) => Some(format!("no answer within {} s", ROUND_MAX.as_secs())),
+        };
+        let is_repeated = std::mem::replace(&mut has_failed, failure.is_some());
+        reports.send_replace(Report {
+            counts: load.ledger.counts().clone(),
+            voters: load.voters.clone(),
+            failure: failure.filter(|_| is_repeated),
+        });
+    }
+}
+
+struct Load {
+    ledger: Ledger,
+    /// Idle connections by address. A round that fails does not put its connection back.
+    clients: BTreeMap<String, Client>,
+    voters: Vec<String>,
+}
+
+impl Load {
+    /// Reads the keys that are due, and writes the next ones. Returns the error of a key, if one failed.
+    async fn round(
+        &mut self,
+        addr: &str,
+        writes: usize,
+        asks_voters: bool,
+    ) -> anyhow::Result<Option<String>> {
+        let mut client = match self.clients.remove(addr) {
+            Some(client) => client,
+            None => connect(addr).await?,
+        };
+        if asks_voters || self.voters.is_empty() {
+            let json = client.question(&redis::cmd("CASK.STATUS")).await?;
+            let status: Status = client.read(&json)?;
+            let voters = status.members.into_iter().filter(|member| status.voters.contains(&member.id));
+            self.voters = voters.map(|member| member.client_addr).collect();
+        }
+        let keys = self.ledger.next_round(writes);
+        let reads = keys.iter().map(|&(index, _)| redis::Cmd::get(ledger::key(index)));
+        let (mut next, mut failure) = (Vec::new(), None);
+        for (&(index, is_written), answer) in keys.iter().zip(ask_all(&mut client, reads).await?) {
+            let write = match answer {
+                Value::Nil => self.ledger.on_read(index, None),
+                Value::BulkString(value) => self.ledger.on_read(index, Some(&value)),
+                other => {
+                    failure = Some(error_of(other));
+                    continue;
+                }
+            };
+            next.extend(write.filter(|_| is_written));
+        }
+        let answers = ask_all(&mut client, next.iter().copied().map(Write::command)).await?;
+        for (write, answer) in next.into_iter().zip(answers) {
+            match answer {
+                Value::Okay => self.ledger.on_acknowledged(write),
+                // The key has changed since the read, so nothing was written.
+                Value::Nil => {}
+                other => failure = Some(error_of(other)),
+            }
+        }
+        self.clients.insert(addr.to_owned(), client);
+        Ok(failure)
+    }
+}
+
+/// Sends the commands, if there are any, in one pipeline.
+pub(super) async fn ask_all(
+    client: &mut Client,
+    commands: impl Iterator<Item = redis::Cmd>,
+) -> Result<Vec<Value>, ClientError> {
+    let mut pipeline = Pipeline::new();
+    for command in commands {
+        pipeline.add_command(command);
+    }
+    if pipeline.is_empty() { Ok(Vec::new()) } else { client.ask_all(&pipeline).await }
+}
+
+fn error_of(answer: Value) -> String {
+    answer.extract_error().map_or_else(|error| words(&error), |_| "an unexpected answer".to_owned())
+}
