@@ -2,10 +2,12 @@
 //!
 //! [`target`] chooses the addresses, and [`login`] connects to a node or to a [`collected`] file. [`units`]
 //! formats numbers and times, and [`ring`] judges a partition. [`private`] writes files for their owner only.
+//! [`stream`] opens a connection without the client library.
 
 pub mod collected;
 pub mod login;
 pub mod private;
 pub mod ring;
+pub mod stream;
 pub mod target;
 pub mod units;

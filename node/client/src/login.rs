@@ -18,7 +18,7 @@ use redis::{
 };
 
 use crate::collected::Collected;
-use crate::target::Address;
+use crate::target::{Address, CONNECTION};
 
 impl fmt::Debug for LoginArgs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -30,29 +30,29 @@ impl fmt::Debug for LoginArgs {
 #[derive(Args, Clone, Default, PartialEq, Eq)]
 pub struct LoginArgs {
     /// User to log in as [env: CASKADE_USER] [default: the default user].
-    #[arg(long, global = true, value_name = "NAME")]
+    #[arg(long, global = true, help_heading = CONNECTION, value_name = "NAME")]
     pub(crate) user: Option<String>,
     /// Password of the user [env: CASKADE_PASSWORD]. Others on the machine can read a command line: prefer
     /// the variable, a profile, or --askpass.
-    #[arg(long, global = true, value_name = "PASSWORD")]
+    #[arg(long, global = true, help_heading = CONNECTION, value_name = "PASSWORD")]
     pub(crate) pass: Option<String>,
     /// Command of the shell whose first line of output is the password.
     #[arg(skip)]
     pub(crate) password_command: Option<String>,
     /// Prompt for the password on the terminal.
-    #[arg(long, global = true)]
+    #[arg(long, global = true, help_heading = CONNECTION)]
     pub(crate) askpass: bool,
     /// Connect with TLS.
-    #[arg(long, global = true)]
+    #[arg(long, global = true, help_heading = CONNECTION)]
     pub(crate) tls: bool,
     /// File with the CA that signed the node's certificate [default: the CAs that the system trusts].
-    #[arg(long = "cacert", global = true, value_name = "FILE")]
+    #[arg(long = "cacert", global = true, help_heading = CONNECTION, value_name = "FILE")]
     pub(crate) tls_ca: Option<PathBuf>,
     /// File with a client certificate to present to the node.
-    #[arg(long = "cert", global = true, value_name = "FILE")]
+    #[arg(long = "cert", global = true, help_heading = CONNECTION, value_name = "FILE")]
     pub(crate) tls_cert: Option<PathBuf>,
     /// File with the private key of --cert.
-    #[arg(long = "key", global = true, value_name = "FILE")]
+    #[arg(long = "key", global = true, help_heading = CONNECTION, value_name = "FILE")]
     pub(crate) tls_key: Option<PathBuf>,
 }
 
@@ -67,10 +67,10 @@ pub struct Login {
 }
 
 #[derive(Clone, Default, PartialEq, Eq)]
-struct Tls {
-    ca: Option<Vec<u8>>,
+pub(crate) struct Tls {
+    pub(crate) ca: Option<Vec<u8>>,
     /// Certificate and key.
-    own: Option<(Vec<u8>, Vec<u8>)>,
+    pub(crate) own: Option<(Vec<u8>, Vec<u8>)>,
 }
 
 impl fmt::Debug for Login {
@@ -149,6 +149,16 @@ impl Login {
     /// Returns the password, if one was given.
     pub fn password(&self) -> Option<&str> {
         self.password.as_deref()
+    }
+
+    /// Returns the login of another user with the same certificates; without a password, of no user.
+    #[must_use]
+    pub fn as_user(&self, user: Option<String>, password: Option<String>) -> Self {
+        Self { user, password, ..self.clone() }
+    }
+
+    pub(crate) fn tls(&self) -> Option<&Tls> {
+        self.tls.as_ref()
     }
 
     /// Connects to the node at `host` and `port`, and logs in with AUTH. The client library does not get the

@@ -5,6 +5,7 @@
 //! reaches another cluster than its own.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -19,6 +20,8 @@ use serde::Deserialize;
 use crate::collected::Collected;
 use crate::login::{Login, LoginArgs};
 
+/// Heading of the flags that name a cluster, in the help.
+pub const CONNECTION: &str = "Connection";
 /// Where a node listens for clients by default.
 const USUAL_ADDRESS: &str = "127.0.0.1:7900";
 
@@ -117,10 +120,10 @@ pub struct TargetArgs {
     /// Client addresses of nodes, separated by commas: HOST:PORT, or URLs such as
     /// rediss://user@db1:7900. The first node that answers is asked; any node works [env: CASKADE_ADDR]
     /// [default: 127.0.0.1:7900].
-    #[arg(long, global = true, value_delimiter = ',', value_name = "HOST:PORT")]
+    #[arg(long, global = true, help_heading = CONNECTION, value_delimiter = ',', value_name = "HOST:PORT")]
     addr: Vec<Place>,
     /// Profile with addresses and login, from ~/.config/caskade/config.toml.
-    #[arg(long, global = true, env = "CASKADE_PROFILE", value_name = "NAME")]
+    #[arg(long, global = true, help_heading = CONNECTION, env = "CASKADE_PROFILE", value_name = "NAME")]
     profile: Option<String>,
     #[command(flatten)]
     login: LoginArgs,
@@ -204,6 +207,17 @@ impl TargetArgs {
     /// As [`Self::read`].
     pub fn read_login(&self) -> anyhow::Result<Login> {
         self.login.clone().or(login_of(&variable)).read()
+    }
+
+    /// Returns the flags by which another process uses TLS as this one does.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub fn tls_flags(&self) -> anyhow::Result<Vec<OsString>> {
+        let login = self.choose(&variable, profile_file(&variable).as_deref())?.login;
+        let files = [("--cacert", login.tls_ca), ("--cert", login.tls_cert), ("--key", login.tls_key)];
+        let files = files.into_iter().filter_map(|(flag, file)| Some([flag.into(), file?.into()]));
+        Ok(login.tls.then(|| "--tls".into()).into_iter().chain(files.flatten()).collect())
     }
 
     /// Returns addresses and login, which the module's description orders.
