@@ -17,6 +17,7 @@ mod local;
 mod moment;
 mod node;
 mod plan;
+mod spelling;
 mod store;
 mod transfer;
 mod values;
@@ -24,8 +25,8 @@ mod values;
 use std::path::PathBuf;
 
 use caskade_api::manual::Shell;
-use caskade_client::target::{TargetArgs, exit_with};
-use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use caskade_client::target::{CONNECTION, TargetArgs, exit_with};
+use clap::{CommandFactory as _, Parser, Subcommand};
 
 pub(crate) use self::backup::{BackupCommand, BucketUrl, CreateArgs, Place, RestoreArgs, TransferArgs};
 pub(crate) use self::bench::{BenchArgs, Distribution, Load};
@@ -39,12 +40,15 @@ pub(crate) use self::local::{CertCommand, PlaygroundArgs};
 pub(crate) use self::moment::{Moment, time_with_zone};
 pub(crate) use self::node::{LogsArgs, NodeCommand, WorkArgs};
 pub(crate) use self::plan::{PlanArgs, PlanCommand};
+pub(crate) use self::spelling::{SHARED_NAMES, ShellArgs};
 pub(crate) use self::store::{SnapshotArgs, StoreCommand};
 pub(crate) use self::transfer::{ExportArgs, Form, ImportArgs, WatchArgs};
 pub(crate) use self::values::Throttle;
 use self::values::{WatchOption, parse_ttl};
 
 /// Command line client of a Caskade cluster.
+///
+/// A command in capitals that is not listed here, such as STRLEN KEY, goes to a node as in Redis.
 ///
 /// Exit codes: 0 done, 1 the answer is no (absent key, condition not met, damaged store), 2 failed.
 #[derive(Debug, Parser)]
@@ -55,9 +59,10 @@ pub(crate) struct Args {
     pub(crate) target: TargetArgs,
     /// Ask a file of `debug collect` instead of a running cluster.
     #[arg(long = "from", global = true, value_name = "FILE", conflicts_with_all = ["addr", "profile"])]
+    #[arg(help_heading = CONNECTION)]
     pub(crate) collected: Option<PathBuf>,
     /// Print JSON; commands about the cluster print the node's answer unchanged.
-    #[arg(long, global = true)]
+    #[arg(long, global = true, display_order = 900)]
     pub(crate) json: bool,
     #[command(subcommand)]
     pub(crate) command: Command,
@@ -75,7 +80,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
         "Keys",
         &[
             "get", "set", "del", "exists", "incr", "ttl", "expire", "mget", "mset", "scan", "key", "restore",
-            "watch", "ping",
+            "watch", "ping", "shell",
         ],
     ),
     ("Copy data", &["backup", "export", "import", "snapshot", "store"]),
@@ -84,8 +89,8 @@ const GROUPS: [(&str, &[&str]); 6] = [
 
 /// Parses the command line; ends the program after a help text or an error.
 pub(crate) fn parse() -> Args {
-    let matches = with_groups(Args::command()).try_get_matches();
-    matches.and_then(|matches| Args::from_arg_matches(&matches)).unwrap_or_else(|error| exit_with(error))
+    let line: Vec<_> = std::env::args_os().collect();
+    spelling::parse(&with_groups(Args::command()), &line).unwrap_or_else(|error| exit_with(error))
 }
 
 /// Lists the commands in the help by their groups.
@@ -142,34 +147,29 @@ pub(crate) enum AskingCommand {
     },
     /// Wait for a condition of the cluster; print each change until then.
     ///
-    /// Exit codes: 0 the condition holds, 1 it does not hold within the time limit.
-    #[command(after_help = examples!("wait healthy", "wait node Q7vTnm up --timeout 2m"))]
+    /// Exit codes: 0 the condition holds, 1 it does not.
+    #[command(after_help = examples!("wait healthy", "wait node db2 up --timeout 2m"))]
     Wait {
         #[command(subcommand)]
         command: WaitCommand,
-        /// Time limit, such as 30 (seconds), 5m, 2h.
-        #[arg(
-            long = "timeout",
-            global = true,
-            value_name = "TIME",
-            default_value = "10m",
-            value_parser = parse_ttl
-        )]
-        timeout_ms: u64,
+        /// Time limit, such as 30 (seconds), 5m, 2h. Without it: 10m, and the wait ends early if only an
+        /// operator can end it.
+        #[arg(long = "timeout", global = true, value_name = "TIME", value_parser = parse_ttl)]
+        timeout_ms: Option<u64>,
     },
     #[command(flatten)]
     Cluster(ClusterCommand),
     /// Operate on one node.
-    #[command(after_help = examples!("node drain Q7vTnm", "node merge Q7vTnm --now"))]
+    #[command(after_help = examples!("node drain db2", "node merge db2 --now"))]
     Node {
         #[command(subcommand)]
         command: NodeCommand,
     },
     /// Print the newest log lines of a node, which it keeps in memory.
-    #[command(after_help = examples!("logs Q7vTnm", "logs Q7vTnm -n 1000"))]
+    #[command(after_help = examples!("logs db2", "logs db2 -n 1000"))]
     Logs(LogsArgs),
     /// Preview a change of the nodes that hold the data; --commit executes it.
-    #[command(after_help = examples!("plan leave Q7vTnm", "plan leave Q7vTnm --commit"))]
+    #[command(after_help = examples!("plan leave db2", "plan leave db2 --commit"))]
     Plan(PlanArgs),
     /// Give up partitions whose last complete copy is lost or damaged: prints the loss, and executes with
     /// --confirm.
@@ -289,6 +289,15 @@ pub(crate) enum LocalCommand {
     /// Start a local cluster of caskd processes. Leaving the dashboard or Ctrl-C stops it.
     #[command(after_help = examples!("playground", "playground --nodes 5 --keep ./play --no-dashboard"))]
     Playground(PlaygroundArgs),
+    /// Type commands at a prompt with history and completion, or read them from a pipe.
+    ///
+    /// Takes the commands of a node, quoted as in redis-cli, and those of caskctl. Where both have a name,
+    /// such as get, config or wait, the node's command runs; `caskctl wait healthy` runs the other.
+    ///
+    /// Exit codes with a pipe: 0 all done, 1 WATCH ended a transaction or a command of caskctl answered no,
+    /// 2 a command failed.
+    #[command(after_help = examples!("shell", "--addr db1:7900,db2:7900 shell --no-raw"))]
+    Shell(ShellArgs),
     /// Print the completions for a shell.
     #[command(after_help = examples!("completions bash", "completions zsh"))]
     Completions {
@@ -340,6 +349,27 @@ mod tests {
         let help = with_groups(Args::command()).render_help().to_string();
         let plan = help.lines().skip_while(|line| *line != "Operate:").nth(1);
         assert!(plan.is_some_and(|line| line.trim_start().starts_with("plan ")), "{help}");
+    }
+
+    /// Checks that the flags of the connection end the help of each subcommand, under their heading.
+    fn check_order_of_flags(command: &mut clap::Command) {
+        for command in command.get_subcommands_mut().filter(|command| command.get_name() != "help") {
+            let help = command.render_help().to_string();
+            let (own, rest) = help.split_once("\nConnection:\n").unwrap_or_else(|| panic!("{help}"));
+            let flags = |text: &str| -> Vec<String> {
+                let first_words = text.lines().filter_map(|line| line.split_whitespace().next());
+                first_words.filter(|word| word.starts_with("--")).map(str::to_owned).collect()
+            };
+            let all = "--addr --profile --user --pass --askpass --tls --cacert --cert --key --from";
+            assert_eq!(flags(rest).join(" "), all, "{help}");
+            assert_eq!(flags(own).last().map(String::as_str), Some("--json"), "{help}");
+            check_order_of_flags(command);
+        }
+    }
+
+    #[test]
+    fn help_of_a_command_has_its_own_flags_first() {
+        check_order_of_flags(&mut with_groups(Args::command()));
     }
 
     #[test]

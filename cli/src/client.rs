@@ -1,62 +1,181 @@
 //! A connection to one node, and the meaning of its errors. Every wait is bounded.
+//!
+//! An [`Addr`] of a whole cluster leads to the first of its nodes that answers. If that node fails, a read is
+//! repeated at the next one. A write is not, because it may have been applied (R7).
+
+mod choice;
+mod reads;
 
 use std::fmt;
+use std::future::Future;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use caskade_api::escape;
 use caskade_client::login::Login;
+use caskade_client::stream;
 use caskade_client::target::{Address, Target};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Cmd, FromRedisValue, RedisError, Value};
 use serde::de::DeserializeOwned;
-use tokio::net::TcpStream;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::time::{sleep, timeout};
+
+use self::choice::Choice;
+pub(crate) use self::reads::is_read;
+use crate::output::note;
 
 /// Time limit of a connection attempt.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit of an answer: longer than a node itself waits for a partition without a primary.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 const LOG_IN: &str =
     "; log in with --askpass or CASKADE_PASSWORD, and --user for a user other than the default";
 
-/// Time limit of a trial connection, by which a node is chosen among several.
-const TRIAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time without an answer after which a node is checked for a sign of life, and between two checks.
+pub(crate) const CHECK_EVERY: Duration = Duration::from_secs(2);
+/// Maximum number of further nodes at which one read is repeated.
+pub(crate) const MOVES_MAX: u32 = 4;
 
-/// Client address of a node, and the login to use there.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// Client address of a node, or of any node of a cluster, and the login to use there.
+#[derive(Clone, Debug)]
 pub(crate) struct Addr {
     address: Address,
     login: Arc<Login>,
+    /// The nodes that serve equally well; `None`: only the node at `address` does.
+    choice: Option<Arc<Choice>>,
 }
+
+impl PartialEq for Addr {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.address, &self.login) == (&other.address, &other.login)
+    }
+}
+
+impl Eq for Addr {}
 
 impl Addr {
     pub(crate) fn new(address: Address, login: Login) -> Self {
-        Self { address, login: Arc::new(login) }
+        Self { address, login: Arc::new(login), choice: None }
     }
 
-    /// Returns the first node of a cluster that accepts a connection; if none does, the first of all.
+    /// Returns the address of any node of a cluster, beginning with the first one that answers.
     pub(crate) async fn of(target: Target) -> Self {
+        let choice = Arc::new(Choice::new([target.first.clone()].into_iter().chain(target.others)));
         let first = Self::new(target.first, target.login);
-        if target.others.is_empty() || first.accepts().await {
-            return first;
+        let mut address = first.address.clone();
+        if choice.has_several() {
+            let answering = choice.first(|address| {
+                let node = first.at(address);
+                async move { node.check().await.map(|()| node.address) }
+            });
+            address = answering.await.unwrap_or(address);
         }
-        for other in target.others.into_iter().map(|address| first.at(address)) {
-            if other.accepts().await {
-                return other;
+        Self { address, choice: Some(choice), ..first }
+    }
+
+    /// Returns the address of exactly one node, with the same login.
+    pub(crate) fn at(&self, address: Address) -> Self {
+        Self { address, login: Arc::clone(&self.login), choice: None }
+    }
+
+    /// Returns the address of exactly the node that is tried first.
+    pub(crate) fn present(&self) -> Self {
+        self.at(self.addresses().into_iter().next().unwrap_or_else(|| self.address.clone()))
+    }
+
+    /// Returns the addresses in the order in which they are tried.
+    pub(crate) fn addresses(&self) -> Vec<Address> {
+        self.choice.as_ref().map_or_else(|| vec![self.address.clone()], |choice| choice.order())
+    }
+
+    /// Returns whether another node can take the place of one that fails.
+    pub(crate) fn has_others(&self) -> bool {
+        self.choice.as_ref().is_some_and(|choice| choice.has_several())
+    }
+
+    /// Adds members of the cluster to the nodes that are tried.
+    pub(crate) fn learn(&self, members: impl IntoIterator<Item = Address>) {
+        if let Some(choice) = &self.choice {
+            choice.learn(members);
+        }
+    }
+
+    /// Makes later connections try this node first.
+    pub(crate) fn prefer(&self, node: &Address) {
+        if let Some(choice) = &self.choice {
+            choice.prefer(node);
+        }
+    }
+
+    /// Makes later connections try this node last. Returns whether it was the first of several.
+    pub(crate) fn pass_over(&self, node: &Self) -> bool {
+        self.choice.as_ref().is_some_and(|choice| choice.pass_over(&node.address))
+    }
+
+    /// Passes over a node whose connection has failed, and reports that once.
+    pub(crate) fn leave(&self, node: &Self, error: &ClientError) {
+        if self.pass_over(node) {
+            note(&format!("{node} does not answer ({}); using another node", error.cause()));
+        }
+    }
+
+    /// Returns the same nodes with another login.
+    pub(crate) fn with_login(&self, login: Login) -> Self {
+        Self { login: Arc::new(login), ..self.clone() }
+    }
+
+    /// Returns the connection that `connect` makes to the first node that answers, or its refusal.
+    pub(crate) async fn reach<T, F>(&self, connect: impl Fn(Self) -> F) -> Result<T, ClientError>
+    where
+        F: Future<Output = Result<T, ClientError>>,
+    {
+        let Some(choice) = &self.choice else { return connect(self.clone()).await };
+        let attempt = |address| {
+            let connecting = connect(self.at(address));
+            async move {
+                match connecting.await {
+                    Err(ClientError::NoConnection { addr, cause }) => Err((addr, cause)),
+                    answer => Ok(answer),
+                }
+            }
+        };
+        choice.first(attempt).await.unwrap_or_else(|errors| {
+            let mut errors = errors.into_iter();
+            let (addr, mut cause) = errors.next().unwrap_or_else(|| (self.clone(), String::new()));
+            cause.extend(errors.map(|(other, cause)| format!(", nor to {other}: {cause}")));
+            Err(ClientError::NoConnection { addr, cause })
+        })
+    }
+
+    /// Checks that the node answers on a new connection. The system accepts one for a stopped process, too.
+    async fn check(&self) -> io::Result<()> {
+        let asking = async {
+            let mut stream = stream::open(&self.address, &self.login).await?;
+            // QUIT needs no login and no right.
+            stream.write_all(&redis::cmd("QUIT").get_packed_command()).await?;
+            stream.flush().await?;
+            stream.read_u8().await.map(drop)
+        };
+        timeout(CONNECT_TIMEOUT, asking).await?
+    }
+
+    /// Returns when the node has stopped answering new connections; checks it after each `pause`. A node that
+    /// refuses them may be stopping, and still answers the requests that it has.
+    pub(crate) async fn hangs(&self, pause: Duration) -> ClientError {
+        loop {
+            sleep(pause).await;
+            if Box::pin(self.check()).await.is_err_and(|error| error.kind() == io::ErrorKind::TimedOut) {
+                return ClientError::NoAnswer { addr: self.clone(), cause: "it hangs".to_owned() };
             }
         }
-        first
     }
 
-    async fn accepts(&self) -> bool {
-        let trial = TcpStream::connect((self.host(), self.address.port));
-        tokio::time::timeout(TRIAL_TIMEOUT, trial).await.is_ok_and(|connected| connected.is_ok())
-    }
-
-    /// Returns the address of another node with the same login.
-    pub(crate) fn at(&self, address: Address) -> Self {
-        Self { address, login: Arc::clone(&self.login) }
+    /// Returns the address of the node.
+    pub(crate) fn address(&self) -> &Address {
+        &self.address
     }
 
     /// Returns the host name or IP address, without brackets.
@@ -72,7 +191,7 @@ impl Addr {
 
 impl fmt::Display for Addr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.address.fmt(f)
+        self.present().address.fmt(f)
     }
 }
 
@@ -130,28 +249,35 @@ pub(crate) enum ClientError {
 pub(crate) struct Client {
     connection: MultiplexedConnection,
     addr: Addr,
+    /// The nodes that it may lead to.
+    any: Addr,
 }
 
 impl Client {
-    /// Connects and logs in, within 10 s.
+    /// Connects and logs in, within 10 s for each node.
     pub(crate) async fn connect(addr: &Addr) -> Result<Self, ClientError> {
-        let refused = |cause: String| ClientError::NoConnection { addr: addr.clone(), cause };
-        let config = AsyncConnectionConfig::new()
-            .set_connection_timeout(Some(CONNECT_TIMEOUT))
-            .set_response_timeout(Some(ANSWER_TIMEOUT));
-        // The library's own time limit does not include resolving the host name.
-        let connecting = addr.login.connect(&addr.address.host, addr.address.port, &config);
-        let connection = tokio::time::timeout(2 * CONNECT_TIMEOUT, connecting)
-            .await
-            .map_err(|_| refused("no connection within 10 s".to_owned()))?
-            .map_err(|error| not_let_in(addr, &error))?;
-        Ok(Self { connection, addr: addr.clone() })
+        let (connection, node) = Box::pin(addr.reach(log_in)).await?;
+        Ok(Self { connection, addr: node, any: addr.clone() })
     }
 
     /// Sends one command and returns its answer. An error of the node is an error.
     pub(crate) async fn ask<T: FromRedisValue>(&mut self, command: &Cmd) -> Result<T, ClientError> {
-        let answer: Value =
-            self.connection.send_packed_command(command).await.map_err(|error| self.explain(&error))?;
+        let mut moves_left = if self.any.has_others() && is_read(command) { MOVES_MAX } else { 0 };
+        let answer = loop {
+            let answer = tokio::select! {
+                biased;
+                sent = self.connection.send_packed_command(command) => {
+                    sent.map_err(|error| ClientError::of(&self.addr, &error))
+                }
+                error = self.addr.hangs(CHECK_EVERY), if moves_left > 0 => Err(error),
+            };
+            match answer {
+                Err(error) if error.is_silence() && moves_left > 0 => self.any.leave(&self.addr, &error),
+                answer => break answer?,
+            }
+            moves_left -= 1;
+            *self = Self::connect(&self.any).await?;
+        };
         let answer = answer.extract_error().map_err(|error| self.explain(&error))?;
         redis::from_redis_value(answer).map_err(|error| self.unreadable(&error))
     }
@@ -169,8 +295,14 @@ impl Client {
 
     /// Sends several commands in one pipeline. A rejected one is a [`Value::ServerError`] among the answers.
     pub(crate) async fn ask_all(&mut self, commands: &redis::Pipeline) -> Result<Vec<Value>, ClientError> {
-        let sent = self.connection.send_packed_commands(commands, 0, commands.len()).await;
-        sent.map_err(|error| self.explain(&error))
+        let can_move = self.any.has_others() && commands.cmd_iter().all(is_read);
+        tokio::select! {
+            biased;
+            sent = self.connection.send_packed_commands(commands, 0, commands.len()) => {
+                sent.map_err(|error| ClientError::of(&self.addr, &error))
+            }
+            error = self.addr.hangs(CHECK_EVERY), if can_move => Err(error),
+        }
     }
 
     /// Sends a `CASK.*` command and returns the JSON text unchanged.
@@ -251,8 +383,26 @@ impl ClientError {
     }
 }
 
-/// Returns the error of a failed connection: no node listens there, or the node rejects the login.
-fn not_let_in(addr: &Addr, error: &RedisError) -> ClientError {
+/// Connects to exactly one node, and logs in.
+async fn log_in(addr: Addr) -> Result<(MultiplexedConnection, Addr), ClientError> {
+    let config = AsyncConnectionConfig::new()
+        .set_connection_timeout(Some(CONNECT_TIMEOUT))
+        .set_response_timeout(Some(ANSWER_TIMEOUT));
+    // The library's own time limit does not include resolving the host name.
+    let connecting = addr.login.connect(&addr.address.host, addr.address.port, &config);
+    match timeout(2 * CONNECT_TIMEOUT, connecting).await {
+        Ok(Ok(connection)) => Ok((connection, addr)),
+        Ok(Err(error)) => Err(not_let_in(&addr, &error)),
+        Err(_) => Err(ClientError::NoConnection { addr, cause: "no connection within 10 s".to_owned() }),
+    }
+}
+
+/// Returns the error of a failed connection: no node answers there, or the node rejects the login.
+pub(crate) fn not_let_in(addr: &Addr, error: &RedisError) -> ClientError {
+    if error.is_timeout() {
+        let cause = format!("no answer within {} s", CONNECT_TIMEOUT.as_secs());
+        return ClientError::NoConnection { addr: addr.clone(), cause };
+    }
     let answer = words(error);
     let hint = if answer.contains("NOAUTH") || answer.contains("NOPERM") {
         LOG_IN
@@ -299,15 +449,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn first_node_that_answers_is_chosen() {
-        let (closed, listening) = (closed_port(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
-        let [gone, up] = [closed.local_addr(), listening.local_addr()].map(|addr| addr.unwrap().to_string());
-        let target = |first: &str, others: &[&str]| Target {
-            first: first.parse().unwrap(),
-            others: others.iter().map(|other| other.parse().unwrap()).collect(),
-            login: Login::default(),
-        };
-        assert_eq!(Addr::of(target(&gone, &[&gone, &up])).await.to_string(), up);
-        assert_eq!(Addr::of(target(&gone, &[&gone])).await.to_string(), gone);
+    async fn error_names_every_node_that_was_tried() {
+        let closed = [closed_port(), closed_port()];
+        let [first, other] = closed.each_ref().map(|port| port.local_addr().unwrap().to_string());
+        let others = vec![other.parse().unwrap()];
+        let addr = Addr::of(Target { first: first.parse().unwrap(), others, login: Login::default() }).await;
+        let error = Client::connect(&addr).await.err().unwrap().to_string();
+        assert!(error.starts_with(&format!("cannot connect to {first}")), "{error}");
+        assert!(error.contains(&format!("nor to {other}")), "{error}");
     }
 }

@@ -3,7 +3,8 @@
 //! `main` validates the arguments, runs one command and returns its result as the exit code: 0 done, 1 the
 //! answer is no (absent key, condition not met, damaged store), 2 failed; `exit` has those of `health`.
 //! Commands use the port of Redis clients of the first node of `--addr` that answers and follow its
-//! redirections (`router`). `caskctl store` reads files instead. Nothing is kept between runs.
+//! redirections (`router`). `caskctl store` reads files instead. Only the history of
+//! `shell` is kept between runs.
 
 mod args;
 mod client;
@@ -11,6 +12,7 @@ mod clock;
 mod command;
 mod compare;
 mod compressed;
+mod delay;
 mod exit;
 mod members;
 mod mirror;
@@ -65,6 +67,9 @@ async fn run(args: Args) -> anyhow::Result<Exit> {
             };
             ask(&Addr::of(target).await, command, out).await
         }
+        Command::Local(LocalCommand::Shell(_)) if args.collected.is_some() => {
+            bail!("the shell needs a running cluster, and so cannot use --from")
+        }
         Command::Local(_) if args.collected.is_some() => {
             bail!("this command asks no cluster, and so cannot use --from")
         }
@@ -100,7 +105,8 @@ async fn ask(addr: &Addr, command: AskingCommand, out: &mut Output) -> anyhow::R
         Asking::Doctor { local: true } => command::doctor::local(addr, out).await,
         Asking::Upgrade { command: UpgradeCommand::Check } => command::upgrade::check(addr, out).await,
         Asking::Wait { command, timeout_ms } => {
-            command::health::wait(addr, &command, Duration::from_millis(timeout_ms), out).await
+            command::health::wait(addr, &command, Duration::from_millis(timeout_ms.unwrap_or(600_000)), out)
+                .await
         }
         Asking::Cluster(command) => {
             repeat(command.every_ms(), out, async |out| command::cluster::run(addr, &command, out).await)
@@ -148,6 +154,7 @@ async fn run_here(command: LocalCommand, target: &TargetArgs, out: &mut Output) 
         LocalCommand::Cert { command } => command::cert::run(&command, out),
         LocalCommand::HashPassword => command::hash_password::run(&target.read_login()?, out),
         LocalCommand::Playground(playground) => command::playground::run(&playground, out).await,
+        LocalCommand::Shell(args) => command::shell::run(&args, target, out).await,
         LocalCommand::Completions { shell } => {
             out.raw(&manual::completions(Args::command(), shell))?;
             Ok(Exit::Done)

@@ -62,7 +62,7 @@ pub(crate) struct Output {
     /// Whether standard output is a terminal.
     pub(crate) is_terminal: bool,
     /// Whether reports have colours: on a terminal, unless NO_COLOR is set.
-    has_colours: bool,
+    pub(crate) has_colours: bool,
     /// Whether the command continues if nobody reads its output.
     outlasts_reader: bool,
 }
@@ -184,7 +184,10 @@ fn redrawn(frame: &str, columns: usize, rows: usize, paint: fn(&str) -> String) 
 /// Colours of states, as codes of the terminal.
 const COLOURS: [(&str, &[&str]); 3] = [
     ("32", &["up", "ok", "whole", "serving", "yes"]),
-    ("33", &["warning", "degraded", "moving", "low", "drained", "leaving", "waiting", "joining", "no"]),
+    (
+        "33",
+        &["warning", "degraded", "moving", "low", "drained", "leaving", "waiting", "joining", "silent", "no"],
+    ),
     ("31", &["error", "unavailable", "down", "minimum", "full", "no-lease", "violated"]),
 ];
 
@@ -200,6 +203,11 @@ fn painted(line: &str) -> String {
         }
     };
     line.split("  ").map(paint).collect::<Vec<_>>().join("  ")
+}
+
+/// Writes a line about the course of a command to standard error.
+pub(crate) fn note(text: &str) {
+    let _ = writeln!(io::stderr(), "caskctl: {}", escape::line(&escape::without_logins(text)));
 }
 
 /// Returns a progress bar for a number of things. It is on standard error, and invisible if that is no
@@ -228,7 +236,7 @@ fn styled_bar(what: &'static str, total: u64, template: &str) -> ProgressBar {
 pub(crate) fn json_bytes(bytes: &[u8]) -> Value {
     match std::str::from_utf8(bytes) {
         Ok(text) => Value::from(text),
-        Err(_) => json!({ "hex": bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>() }),
+        Err(_) => json!({ "hex": hex::encode(bytes) }),
     }
 }
 

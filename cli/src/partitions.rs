@@ -12,7 +12,7 @@ use caskade_engine::{ContentSum, Record, Version};
 use redis::{Cmd, ToRedisArgs, Value};
 
 use crate::client::{Addr, Client, ClientError};
-use crate::members;
+use crate::{delay, members};
 
 /// Maximum number of attempts per page.
 const ATTEMPTS_MAX: u32 = 10;
@@ -161,7 +161,8 @@ impl Source {
         let mut attempt = 1;
         loop {
             let node = self.node_for(role, partition);
-            match self.try_node((node, role), command, &read).await {
+            let addr = self.cluster.nodes[node].clone();
+            match delay::explained(&addr, self.try_node((node, role), command, &read)).await {
                 Err(error) if attempt < ATTEMPTS_MAX && error.may_pass() => {
                     self.clients.remove(&(node, role));
                     self.failed.insert(node);

@@ -6,7 +6,7 @@
 //!
 //! Invariant: the router sends a command again only after an explicit rejection (`MOVED`, `TRYAGAIN`) or a
 //! failed connection attempt: nothing was executed then (R7). Attempts are bounded; the last rejection is the
-//! answer.
+//! answer. Only reads are also sent again after a lost connection.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use caskade_engine::slots::SLOTS;
 use redis::{Cmd, Pipeline, Value};
 use tokio::task::JoinSet;
 
-use crate::client::{Addr, Client, ClientError};
+use crate::client::{Addr, Client, ClientError, is_read};
 
 /// Maximum number of attempts per command, failed connection attempts included.
 const ATTEMPTS_MAX: u32 = 6;
@@ -32,6 +32,8 @@ pub(crate) struct Batch<'a> {
 
 /// Connections to the nodes of a cluster, opened on first use.
 pub(crate) struct Router {
+    /// The nodes that can take the place of `first`.
+    any: Addr,
     first: Addr,
     nodes: BTreeMap<String, Client>,
     /// `None` until a node redirects.
@@ -49,7 +51,7 @@ type Sent = (Addr, Vec<usize>, Result<Vec<Value>, ClientError>);
 impl Router {
     /// Creates a router without a connection.
     pub(crate) fn new(first: &Addr) -> Self {
-        Self { first: first.clone(), nodes: BTreeMap::new(), slots: None }
+        Self { any: first.clone(), first: first.present(), nodes: BTreeMap::new(), slots: None }
     }
 
     /// Creates a router and connects it to `addr`.
@@ -81,6 +83,11 @@ impl Router {
         Ok(())
     }
 
+    /// Returns the address that the router was created with.
+    pub(crate) fn addr(&self) -> &Addr {
+        &self.any
+    }
+
     /// Sends one command and returns its answer.
     pub(crate) async fn ask(&mut self, command: &Cmd, slot: Option<u16>) -> Result<Value, ClientError> {
         let batch = Batch { slots: vec![slot], command: &|_| command.clone() };
@@ -107,7 +114,8 @@ impl Router {
                 self.read_slots().await;
             }
             if again.pause {
-                tokio::time::sleep(RETRY_PAUSE).await;
+                // The cluster needs some seconds to replace a primary that is gone.
+                tokio::time::sleep(RETRY_PAUSE * if again.map_is_old { 1 << attempt } else { 1 }).await;
             }
         }
         answers.into_values().collect()
@@ -137,13 +145,14 @@ impl Router {
                     continue;
                 }
             };
+            let addr = client.addr().clone();
             let mut pipeline = Pipeline::with_capacity(indices.len());
             for index in &indices {
                 pipeline.add_command((batch.command)(*index));
             }
             if alone {
                 let outcome = client.ask_all(&pipeline).await;
-                self.note(&addr, &indices, outcome, answers, &mut again);
+                self.note(batch, (addr, indices, outcome), answers, &mut again);
             } else {
                 sending.spawn(async move {
                     let outcome = client.ask_all(&pipeline).await;
@@ -153,8 +162,8 @@ impl Router {
         }
         while let Some(sent) = sending.join_next().await {
             // A cancelled or panicked task leaves its commands unanswered; the loop below fills them in.
-            let Ok((addr, indices, outcome)) = sent else { continue };
-            self.note(&addr, &indices, outcome, answers, &mut again);
+            let Ok(sent) = sent else { continue };
+            self.note(batch, sent, answers, &mut again);
         }
         for index in 0..batch.slots.len() {
             answers.entry(index).or_insert_with(|| {
@@ -188,18 +197,25 @@ impl Router {
     /// Records the answers of one node, and learns from redirections.
     fn note(
         &mut self,
-        addr: &Addr,
-        indices: &[usize],
-        outcome: Result<Vec<Value>, ClientError>,
+        batch: &Batch<'_>,
+        (addr, indices, outcome): Sent,
         answers: &mut BTreeMap<usize, Result<Value, ClientError>>,
         again: &mut Again,
     ) {
         let values = match outcome {
             Ok(values) => values,
             Err(error) => {
-                // The node may have executed the commands: do not send them again (R7). Drop the broken
-                // connection.
                 self.nodes.remove(&addr.to_string());
+                if error.is_silence() && (self.slots.is_some() || self.any.has_others()) {
+                    // The node may have executed the commands: do not send a write again (R7).
+                    let before = again.commands.len();
+                    again.commands.extend(indices.iter().filter(|index| is_read(&(batch.command)(**index))));
+                    if again.commands.len() > before {
+                        self.any.leave(&addr, &error);
+                    }
+                    self.any.pass_over(&addr);
+                    again.map_is_old |= self.slots.is_some();
+                }
                 answers.extend(indices.iter().map(|index| (*index, Err(error.clone()))));
                 return;
             }
@@ -207,7 +223,7 @@ impl Router {
         for (index, value) in indices.iter().zip(values) {
             let answer = match value.extract_error() {
                 Ok(value) => Ok(value),
-                Err(error) => Err(ClientError::of(addr, &error)),
+                Err(error) => Err(ClientError::of(&addr, &error)),
             };
             if let Err(ClientError::Refused { answer, .. }) = &answer {
                 if let Some((slot, host, port)) = moved(answer) {
@@ -218,6 +234,10 @@ impl Router {
                 } else if answer.starts_with("TRYAGAIN") {
                     again.commands.push(*index);
                     again.pause = true;
+                    // This node may be cut off from a majority that serves.
+                    if self.slots.is_none() && self.any.pass_over(&addr) {
+                        self.nodes.remove(&addr.to_string());
+                    }
                 }
             }
             answers.insert(*index, answer);
@@ -269,8 +289,12 @@ impl Router {
         if let Some(client) = self.nodes.get(&name) {
             return Ok(client.clone());
         }
-        let client = Client::connect(addr).await?;
-        self.nodes.insert(name, client.clone());
+        let is_first = *addr == self.first;
+        let client = Client::connect(if is_first { &self.any } else { addr }).await?;
+        if is_first {
+            self.first = client.addr().clone();
+        }
+        self.nodes.insert(client.addr().to_string(), client.clone());
         Ok(client)
     }
 }

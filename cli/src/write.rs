@@ -9,6 +9,7 @@ use caskade_engine::slots::{Partition, partition_of, slot_of};
 use redis::{Cmd, Value};
 
 use crate::client::ClientError;
+use crate::delay;
 use crate::router::{Batch, Router};
 
 /// Maximum number of attempts per command.
@@ -62,7 +63,8 @@ async fn write_round<'a>(
     for attempt in 1.. {
         let slots = left.iter().map(|group| group.first().map(|record| slot_of(&record.key))).collect();
         let command = |at: usize| left.get(at).map_or_else(Cmd::new, |group| command(group, replace));
-        let answers = router.ask_all(&Batch { slots, command: &command }).await;
+        let (addr, batch) = (router.addr().clone(), Batch { slots, command: &command });
+        let answers = delay::explained(&addr, router.ask_all(&batch)).await;
         let mut again = Vec::new();
         for (group, answer) in left.into_iter().zip(answers) {
             match answer {

@@ -5,6 +5,7 @@ use serde_json::json;
 
 use crate::args::CallArgs;
 use crate::client::{Addr, Client};
+use crate::delay;
 use crate::exit::Exit;
 use crate::members::{self, Answer};
 use crate::output::{Output, View, json_bytes};
@@ -17,7 +18,8 @@ pub(crate) async fn run(addr: &Addr, args: &CallArgs, out: &mut Output) -> anyho
     }
     let view = out.view(args.raw);
     if !args.all {
-        let reply: Value = Client::connect(addr).await?.ask(&command).await?;
+        let asking = async { Client::connect(addr).await?.ask(&command).await };
+        let reply: Value = delay::explained(addr, asking).await?;
         if out.json {
             out.line(&json_of(&reply).to_string())?
         } else {

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use crate::args::{KeysCommand, SetArgs};
 use crate::client::{Addr, ClientError};
+use crate::delay;
 use crate::exit::Exit;
 use crate::output::{Output, json_bytes};
 use crate::router::{Batch, Router};
@@ -19,10 +20,24 @@ use crate::router::{Batch, Router};
 /// Runs one command.
 pub(crate) async fn run(addr: &Addr, command: KeysCommand, out: &mut Output) -> anyhow::Result<Exit> {
     let request = Request::new(command)?;
-    let mut router = Router::connect(addr).await?;
-    let exit = request.run(&mut router, out).await?;
+    let running = async { request.run(&mut Router::connect(addr).await?, out).await };
+    let exit = match delay::announced(addr, running).await {
+        Ok(exit) => exit,
+        Err(error) => return Err(with_cause(addr, error).await),
+    };
     out.flush()?;
     Ok(exit)
+}
+
+/// Adds the condition of the cluster to a rejection that may follow from it.
+async fn with_cause(addr: &Addr, error: anyhow::Error) -> anyhow::Error {
+    let is_unserved = error.downcast_ref().is_some_and(|it: &ClientError| it.may_pass() && !it.is_silence());
+    match if is_unserved { delay::cause(addr).await } else { None } {
+        Some(cause) => {
+            anyhow::anyhow!("gave up, because {cause}: {error:#}; `caskctl doctor` has the remedy")
+        }
+        None => error,
+    }
 }
 
 /// A command for the node, and the kind of its answer.

@@ -22,6 +22,7 @@ pub(crate) mod plan;
 pub(crate) mod playground;
 pub(crate) mod redact;
 pub(crate) mod scan;
+pub(crate) mod shell;
 pub(crate) mod slowlog;
 pub(crate) mod store;
 pub(crate) mod top;

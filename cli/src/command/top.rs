@@ -9,7 +9,8 @@ use crate::exit::Exit;
 pub(crate) async fn run(addr: &Addr) -> anyhow::Result<Exit> {
     // Report an unreachable node here, because the dashboard would only show an empty screen.
     drop(Client::connect(addr).await?);
-    let options = Options { login: addr.login().clone(), ..Options::from(addr.to_string().as_str()) };
+    let addrs = addr.addresses().iter().map(ToString::to_string).collect();
+    let options = Options { addrs, login: addr.login().clone(), ..Options::default() };
     caskade_tui::run(options).await?;
     Ok(Exit::Done)
 }

@@ -274,6 +274,8 @@ fn tls_requires_client_certificates_and_new_server_certificates_are_loaded() {
         node.caskctl(&[&ours[..], &["set", "k", "v"]].concat()).await?.success()?;
         let shown = node.caskctl(&[&ours[..], &["get", "k"]].concat()).await?.success()?;
         ensure!(shown == "v", "{shown}");
+        let length = node.caskctl(&[&ours[..], &["STRLEN", "k"]].concat()).await?.success()?;
+        ensure!(length == "1\n", "the connection of the shell returns {length}");
         redis_cli(&node, &ours).await?;
         node.caskctl(&["--tls", "--cacert", "tls/ca.crt", "ping"])
             .await?
