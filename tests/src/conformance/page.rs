@@ -16,7 +16,7 @@ const HEAD: &str = "\
 # Commands
 
 The commands of the RESP port, as COMMAND DOCS describes them. Those with subcommands also have HELP. An
-unsupported command is rejected as unknown.
+unsupported command is rejected as unknown; for BGSAVE and its kind the error names Caskade's way.
 `CASKADE_BLESS=1 cargo test --workspace --test clusters the_page_of_commands` rewrites this page.
 ";
 

@@ -51,6 +51,7 @@ mod object_store;
 mod one_moment;
 mod operators;
 mod other_node;
+mod our_way;
 mod paused_subscriber;
 mod plain_text;
 mod playground;

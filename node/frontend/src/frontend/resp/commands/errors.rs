@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::instead::way_for;
 use crate::frontend::resp::now_ms;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
@@ -18,6 +19,10 @@ fn shown(text: &[u8], max: usize) -> &[u8] {
 const SHOWN_MAX: usize = 128;
 
 pub(super) fn unknown_command(args: Args<'_>) -> Refusal {
+    // Clients recognize a command that a server lacks by the beginning of the error.
+    if let Some(way) = way_for(args.get(0)) {
+        return format!("ERR unknown command '{}': {way}", args.get(0).escape_ascii()).into();
+    }
     let mut text = b"ERR unknown command '".to_vec();
     text.extend_from_slice(shown(args.get(0), SHOWN_MAX));
     text.extend_from_slice(b"', with args beginning with: ");
@@ -39,7 +44,12 @@ pub(super) fn wrong_arity(name: &str) -> Refusal {
 }
 
 pub(super) fn unknown_subcommand(args: Args<'_>) -> Refusal {
-    refuse_subcommand("unknown subcommand", args)
+    match way_for(&[args.get(0), shown(args.get(1), SHOWN_MAX)].join(&b'|')) {
+        Some(way) => {
+            format!("ERR unknown subcommand '{}': {way}", shown(args.get(1), SHOWN_MAX).escape_ascii()).into()
+        }
+        None => refuse_subcommand("unknown subcommand", args),
+    }
 }
 
 /// Returns the error for a known subcommand with wrong arguments.

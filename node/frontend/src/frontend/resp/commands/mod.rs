@@ -26,6 +26,7 @@ mod functions;
 mod history;
 mod increase;
 mod info;
+mod instead;
 mod keys;
 mod latency;
 mod memory;
