@@ -38,7 +38,7 @@ pub(super) fn describe(
     json: bool,
 ) -> Answer {
     let code = if not_ready.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    let cluster = Health::of(status, nodes);
+    let cluster = if permitted { Health::of(status, nodes) } else { health_without_names(status, nodes) };
     let warnings = if permitted { status.warnings.clone() } else { Vec::new() };
     let checked = Checked { cluster, ready: not_ready.is_none(), not_ready, warnings };
     if json && let Ok(body) = serde_json::to_string(&checked) {
@@ -50,6 +50,14 @@ pub(super) fn describe(
         body.push_str(&format!("- {line}\n"));
     }
     text(code, &body)
+}
+
+/// Returns the health with ids in place of the nodes' names, which by default are their addresses.
+fn health_without_names(status: &Status, nodes: &Nodes) -> Health {
+    let (mut status, mut nodes) = (status.clone(), nodes.clone());
+    status.members.iter_mut().for_each(|member| member.name.clear());
+    nodes.nodes.iter_mut().for_each(|row| row.name.clear());
+    Health::of(&status, &nodes)
 }
 
 /// Returns the reason why a load balancer should send this node no requests; `None` if there is no reason. A
