@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caskade_engine::slots::{PARTITIONS, SLOTS, partition_of};
-use caskade_engine::stats::EngineStats;
+use caskade_engine::stats::{Durations, EngineStats};
 use caskade_engine::task::TaskStatus;
 use futures::future::BoxFuture;
 use tokio::net::TcpListener;
@@ -18,7 +18,9 @@ use crate::channels::{Channels, Message};
 use crate::cluster::state::{ClusterState, Member};
 use crate::cluster::view;
 use crate::config::{self, Redirect};
-use crate::data::{ChangesQuery, KeyRange, KeysInOrder, LookBack, Moments, NewRecords, Notifications, Plane};
+use crate::data::{
+    ChangesQuery, KeyRange, KeysInOrder, LookBack, Moments, Monitors, NewRecords, Notifications, Plane,
+};
 use crate::documents::{Document, DocumentName};
 use crate::exchange::Ticket;
 use crate::frontend::context::FrontEndContext;
@@ -243,6 +245,14 @@ impl Keyspace for NodeKeyspace {
 
     fn moments(&self) -> Option<&Arc<Moments>> {
         Some(self.0.plane.moments())
+    }
+
+    fn monitors(&self) -> Option<&Arc<Monitors>> {
+        Some(self.0.plane.monitors())
+    }
+
+    fn replication_times(&self) -> Durations {
+        self.0.plane.replication_times()
     }
 
     fn publish(&self, message: Message) -> BoxFuture<'_, u64> {

@@ -336,6 +336,7 @@ pub const APART: &[Apart] = &[
         tests: "`bootstrap`, `caskctl`, `topology_operations`",
     },
     Apart { commands: &["ACL*"], why: "changes the permissions on the whole server", tests: "`access`" },
+    Apart { commands: &["MONITOR"], why: "its lines are compared", tests: "`monitor`" },
     Apart { commands: &["QUIT"], why: "ends the connection", tests: "`conformance` (conversations)" },
     Apart {
         commands: &["COMMAND"],

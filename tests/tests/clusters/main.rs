@@ -43,6 +43,7 @@ mod long_pipelines;
 mod lua_limits;
 mod memcached;
 mod migrate;
+mod monitor;
 mod monitoring;
 mod names;
 mod network_cut;

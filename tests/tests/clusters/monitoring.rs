@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use caskade_tests::conformance::wire::Wire;
 use caskade_tests::prometheus::{Prometheus, fetch};
 use caskade_tests::{Builder, Cluster, Node, with_cluster};
 
@@ -114,6 +115,7 @@ fn prometheus_reads_all_nodes_and_notices_a_dead_one() {
         for panel in queries_of_panels()? {
             query(&panel).with_context(|| format!("a panel of grafana.json: {panel}"))?;
         }
+        histograms_count_their_commands(&cluster.node(0)?.addr(), &prometheus).await?;
         let healthy = fetch(&targets[0], "/healthz")?;
         ensure!(healthy.starts_with("whole: 2 copies of every key"), "{healthy}");
 
@@ -125,6 +127,31 @@ fn prometheus_reads_all_nodes_and_notices_a_dead_one() {
         ensure!(degraded.starts_with("degraded: "), "{degraded}");
         Ok(())
     });
+}
+
+/// Sends commands of each class, and checks the histograms as Prometheus has parsed them.
+async fn histograms_count_their_commands(addr: &str, prometheus: &Prometheus) -> Result<()> {
+    const WRITES: u32 = 200;
+    let mut client = Wire::connect(addr)?;
+    for number in 0..WRITES {
+        client.ask(&["SET", &number.to_string(), "v"])?;
+    }
+    for command in ["GET a", "GET b", "MULTI", "GET a", "SET a b", "EXEC", "EVAL return 0", "CONFIG GET x"] {
+        client.ask(&command.split(' ').collect::<Vec<_>>())?;
+    }
+    let sum = |query: &str| -> Result<f64> {
+        Ok(prometheus.query(&format!("sum({query})"))?.first().map_or(0.0, |row| row.1))
+    };
+    for (class, count) in [("script", 1), ("transaction", 1), ("read", 2), ("write", WRITES)] {
+        let all = format!("caskade_command_class_duration_seconds_bucket{{class=\"{class}\",le=\"+Inf\"}}");
+        until(|| Ok(sum(&all)? == f64::from(count))).await.with_context(|| all.clone())?;
+    }
+    ensure!(sum("caskade_command_class_duration_seconds_count{class=\"admin\"}")? > 0.0);
+    ensure!(sum("caskade_command_class_duration_seconds_sum{class=\"write\"}")? > 0.0);
+    until(|| Ok(sum("caskade_replication_ack_seconds_count")? > 0.0)).await.context("no write was timed")?;
+    ensure!(sum("caskade_replication_ack_seconds_count")? < f64::from(WRITES), "every write was timed");
+    ensure!(sum("histogram_quantile(0.5, sum by (le) (caskade_replication_ack_seconds_bucket))")? > 0.0);
+    Ok(())
 }
 
 /// Waits until a condition holds.

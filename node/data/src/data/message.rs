@@ -299,6 +299,8 @@ pub(super) enum Request {
     Probe,
     /// Does one step of a moment. Protocol 2.
     Moment(MomentRequest),
+    /// Returns the commands of the receiver's clients after a cursor, and keeps it recording. Protocol 2.
+    Monitor(Option<MonitorCursor>),
 }
 
 /// The keys that a request counts.
@@ -349,6 +351,34 @@ pub(crate) enum Answer {
     CountOf { partitions: Vec<Partition>, count: u64 },
     /// To `Moment`.
     Moment(MomentAnswer),
+    /// To `Monitor`.
+    Monitor(MonitorPage),
+}
+
+/// A place in the commands that a node records for monitors.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MonitorCursor {
+    /// The recording: the start of its process, and its number there.
+    pub(crate) recording: (u64, u64),
+    /// Number of the next line.
+    pub(crate) line: u64,
+}
+
+/// A recorded command.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MonitorLine {
+    /// Wall clock of the node, in microseconds since 1970.
+    pub(crate) at_us: u64,
+    pub(crate) text: Bytes,
+}
+
+/// Recorded commands, oldest first.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct MonitorPage {
+    pub(crate) lines: Vec<MonitorLine>,
+    /// Lines between the cursor and these, which the node no longer has.
+    pub(crate) dropped: u64,
+    pub(crate) next: MonitorCursor,
 }
 
 /// A primary's request to a replica during a transfer.

@@ -10,7 +10,7 @@
 //! - [`copy`]: makes replicas equal to their primary;
 //! - [`roles`]: follows the committed state; [`maintenance`], [`clean`] and [`expire`]: periodic work;
 //!   [`serve`]: peers' calls; [`publish`] and [`notify`]: messages to subscribers; [`listen`] and
-//!   [`listeners`]: changes of keys, for clients that cache values.
+//!   [`listeners`]: changes of keys, for clients that cache values; [`monitor`]: the commands of all nodes.
 
 mod ask;
 mod authorize;
@@ -30,6 +30,7 @@ mod look_back;
 mod maintenance;
 mod message;
 mod moment;
+mod monitor;
 mod notify;
 mod numbers;
 mod perform;
@@ -52,6 +53,7 @@ pub use look_back::LookBack;
 pub use message::{ChangesQuery, NewRecords};
 pub use message::{DamagedPartition, DamagedRecord};
 pub use moment::{Moment, MomentPage, Moments};
+pub use monitor::{Absence, MONITORS_MAX, Monitor, Monitors, Sighting};
 pub use notify::Notifications;
 pub use plane::Plane;
 #[cfg(any(test, feature = "internals"))]

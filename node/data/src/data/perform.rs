@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::cells::{Cells, Completion, PRIMARY_ACTIONS, PrimaryState, Role};
 use super::message::{Position, ReplicationFrame, read_replication_answer};
+use super::shared::AckTimer;
 use crate::cluster::state::{Change, PrimaryRef, ReplicaRef};
 use crate::exchange;
 use crate::id::{NodeId, Partition, Term};
@@ -28,18 +29,26 @@ impl Cells {
 
     fn perform_of_primary(self: &Arc<Self>, partition: Partition, primary: &mut PrimaryState) {
         let mut actions = primary.take_actions();
+        // The actions of a new write are `Ordered`, a `Send` for each follower, and `Append`.
+        let mut timer = None;
         for action in actions.drain(..) {
             match action {
                 PrimaryAction::Ordered { bytes } => {
                     self.shared.in_flight.add(bytes);
                     self.shared.disks.note_appending(bytes);
+                    timer = self.shared.ack_times.sample();
                 }
                 PrimaryAction::Released { bytes } => self.shared.in_flight.remove(bytes),
                 PrimaryAction::Expired => {
                     self.shared.expired_keys.fetch_add(1, Ordering::Relaxed);
                 }
-                PrimaryAction::Append(writes) => self.append(partition, primary, writes),
-                PrimaryAction::Send { to, place, writes } => self.send(partition, primary, to, place, writes),
+                PrimaryAction::Append(writes) => {
+                    timer = None;
+                    self.append(partition, primary, writes);
+                }
+                PrimaryAction::Send { to, place, writes } => {
+                    self.send(partition, primary, (to, place), writes, timer.clone());
+                }
                 PrimaryAction::Publish(appended) => {
                     self.shared.report_change(partition, &appended);
                     self.publish(partition, appended);
@@ -95,22 +104,25 @@ impl Cells {
         self: &Arc<Self>,
         partition: Partition,
         primary: &PrimaryState,
-        node: NodeId,
-        place: Place,
+        (node, place): (NodeId, Place),
         writes: Writes,
+        mut timer: Option<Arc<AckTimer>>,
     ) {
         let (term, session) = (primary.term(), place.session);
         for (sequence, records, time_ms) in primary.pending(writes) {
             let previous = sequence - records.len() as u64;
             let position = self.position(partition, term, Place { previous, ..place });
             let frame = ReplicationFrame::replicate(position, records, time_ms);
-            let cells = Arc::clone(self);
+            let (cells, timer) = (Arc::clone(self), timer.take());
             self.shared.peers.call_with(node, Class::Replication, frame, move |answer| {
                 let (result, disk) = match answer {
                     Ok(body) => read_replication_answer(body),
                     Err(CallError::NotSent(_) | CallError::Lost(_)) => (Err(Rejection::Gap), None),
                 };
                 let result = result.map(|_| ());
+                if let Some(timer) = timer {
+                    timer.answered(result.is_ok());
+                }
                 cells.complete(partition, Completion::Acked { term, node, session, sequence, result, disk });
             });
         }

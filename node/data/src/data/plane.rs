@@ -19,6 +19,7 @@ use super::look_back::LookBack;
 use super::maintenance::Maintenance;
 use super::message::{ChangesQuery, NewRecords};
 use super::moment::Moments;
+use super::monitor::Monitors;
 use super::notify::Notifications;
 use super::roles::Roles;
 use super::route::Router;
@@ -52,6 +53,7 @@ pub struct Plane {
     roles: Arc<Roles>,
     maintenance: Maintenance,
     listener: Arc<Listener>,
+    monitors: Arc<Monitors>,
 }
 
 impl Plane {
@@ -74,6 +76,7 @@ impl Plane {
             maintenance: Maintenance::new(&cells),
             look_back,
             listener: Listener::new(&cells.shared),
+            monitors: Monitors::new(&cells.shared),
             cells,
             tasks,
             healer,
@@ -158,6 +161,16 @@ impl Plane {
     /// Returns the times that were left of the lease when it was extended, since the start.
     pub fn lease_margins(&self) -> Durations {
         self.shared.lease.margins()
+    }
+
+    /// Returns the times from ordering a write to its last acknowledgement, of a sample since the start.
+    pub fn replication_times(&self) -> Durations {
+        self.shared.ack_times.durations()
+    }
+
+    /// Returns the commands that this node records, and the monitors that it serves.
+    pub fn monitors(&self) -> &Arc<Monitors> {
+        &self.monitors
     }
 
     /// Returns whether the store failed a write: the node must not stay in any in-sync set (rule R8).

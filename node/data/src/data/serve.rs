@@ -73,6 +73,7 @@ impl Plane {
                 return self
                     .answer_later(reply, |plane| async move { plane.moments().answer(from, request).await });
             }
+            Ok(Request::Monitor(from)) => Answer::Monitor(self.monitors().read(from)),
             Ok(Request::Probe) => return self.shared.answer_probe(reply),
             Ok(Request::Damage { partitions }) => return self.healer.answer_damage(partitions, reply),
             Ok(Request::RemoveDamaged { records }) => return self.healer.answer_removal(records, reply),

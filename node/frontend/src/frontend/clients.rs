@@ -65,6 +65,7 @@ pub struct Registered {
     pub since: Instant,
     shown: Mutex<Shown>,
     ended: AtomicBool,
+    is_monitor: AtomicBool,
     /// Invalidations for the client, and the wake-up of its connection.
     pub inbox: Arc<Inbox>,
 }
@@ -78,6 +79,11 @@ impl Registered {
     /// Returns a copy of the shown part of the entry.
     pub fn shown(&self) -> Shown {
         self.shown.lock().clone()
+    }
+
+    /// Sets whether the list shows the client as a monitor.
+    pub(super) fn show_as_monitor(&self, is_monitor: bool) {
+        self.is_monitor.store(is_monitor, Ordering::Relaxed);
     }
 
     /// Marks the connection as ended and wakes it, so that it closes.
@@ -111,6 +117,7 @@ impl Registered {
         let shown = self.shown();
         let (age, idle) = (self.since.elapsed().as_secs(), shown.active.elapsed().as_secs());
         let flags = [
+            (self.is_monitor.load(Ordering::Relaxed), 'O'),
             (shown.channels + shown.patterns + shown.shards > 0, 'P'),
             (shown.readonly, 'r'),
             (shown.caches.is_some(), 't'),
@@ -197,9 +204,9 @@ impl Clients {
             output_bytes: 0,
             waiting: 0,
         };
-        let (ended, inbox) = (AtomicBool::new(false), Arc::default());
-        let client =
-            Arc::new(Registered { id, peer, local, since: now, shown: Mutex::new(shown), ended, inbox });
+        let (ended, is_monitor) = (AtomicBool::new(false), AtomicBool::new(false));
+        let (shown, inbox) = (Mutex::new(shown), Arc::default());
+        let client = Arc::new(Registered { id, peer, local, since: now, shown, ended, is_monitor, inbox });
         self.open.lock().insert(id, Arc::clone(&client));
         Guard { clients: Arc::clone(self), client }
     }

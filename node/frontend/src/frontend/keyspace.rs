@@ -15,7 +15,9 @@ use futures::future::BoxFuture;
 
 use crate::api::{HealStats, NodeRow, Nodes, PeerStats, Status, Task, TaskOrder};
 use crate::channels::{Channels, Message};
-use crate::data::{ChangesQuery, KeyRange, KeysInOrder, LookBack, Moments, NewRecords, Notifications};
+use crate::data::{
+    ChangesQuery, KeyRange, KeysInOrder, LookBack, Moments, Monitors, NewRecords, Notifications,
+};
 use crate::documents::{Document, DocumentName};
 use crate::exchange::Ticket;
 use crate::id::{Epoch, Incarnation, NodeId};
@@ -309,6 +311,11 @@ pub trait Keyspace: Send + Sync + 'static {
         None
     }
 
+    /// Returns the part of the node that records commands for monitors, and serves them.
+    fn monitors(&self) -> Option<&Arc<Monitors>> {
+        None
+    }
+
     /// Gives a message to the subscribers on all nodes, and returns their number.
     fn publish(&self, message: Message) -> BoxFuture<'_, u64>;
 
@@ -388,6 +395,11 @@ pub trait Keyspace: Send + Sync + 'static {
     /// Returns figures for metrics. Takes no lock of the data plane.
     fn node_stats(&self) -> NodeStats {
         NodeStats::default()
+    }
+
+    /// Returns the times from ordering a write to its last acknowledgement, of a sample since the start.
+    fn replication_times(&self) -> Durations {
+        Durations::default()
     }
 
     /// Returns the node's settings by name, for `CONFIG GET` and `INFO`.

@@ -18,6 +18,7 @@ pub mod http;
 pub mod keyspace;
 pub mod limits;
 pub mod memcached;
+mod monitor;
 mod order;
 mod pipeline;
 mod protocol;

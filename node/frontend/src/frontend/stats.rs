@@ -139,6 +139,8 @@ pub struct Calls {
     /// Calls that were started, by time. Bucket `n` has those of up to 2^n microseconds that the one before
     /// does not have, the last one all longer ones.
     by_time: [u64; TIME_BUCKETS],
+    /// Calls within EXEC, which have no time of their own. They are in the first bucket.
+    queued: u64,
 }
 
 impl Calls {
@@ -159,7 +161,16 @@ impl Calls {
         self.cumulative().find(|(_, calls)| *calls >= wanted).map_or(0, |(micros, _)| micros)
     }
 
+    /// Returns the calls outside of EXEC for each bucket `n`: those of up to 2^n microseconds.
+    pub(super) fn timed(&self) -> impl Iterator<Item = (u32, u64)> {
+        let queued = self.queued;
+        (0..)
+            .zip(self.by_time)
+            .map(move |(bucket, calls)| (bucket, calls - if bucket == 0 { queued } else { 0 }))
+    }
+
     fn add(&mut self, other: &Self) {
+        self.queued += other.queued;
         self.begun += other.begun;
         self.took_us += other.took_us;
         self.failed += other.failed;
@@ -173,6 +184,14 @@ impl Calls {
 pub struct CallTally(Vec<(&'static str, Calls)>);
 
 impl CallTally {
+    /// Counts a call that EXEC has started.
+    pub(super) fn count_queued(&mut self, command: &'static str, ended: Ended) {
+        self.count(command, Duration::ZERO, ended);
+        if let Some((_, calls)) = self.0.iter_mut().find(|(name, _)| std::ptr::eq(*name, command)) {
+            calls.queued += u64::from(ended != Ended::Rejected);
+        }
+    }
+
     /// Counts a call.
     pub fn count(&mut self, command: &'static str, took: Duration, ended: Ended) {
         // All names are in one static table, so equal names have equal addresses.

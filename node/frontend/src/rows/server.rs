@@ -116,6 +116,8 @@ rows! {
         .docs("", "Print this help."),
     memory::modules => spec("module|list", 2, GROUP, ADMIN | NOSCRIPT).tips(&[UNORDERED])
         .docs("", "Return a list of loaded modules: none."),
+    monitor::monitor => spec("monitor", 1, GROUP, OF_ADMIN | RETURNS_ANY_KEY)
+        .docs("", "Streams the commands that clients send to all nodes."),
     memory::role => spec("role", 1, GROUP, NOSCRIPT | LOADING | STALE | FAST).acl(acl::ADMIN | acl::DANGEROUS)
         .kind(Kind::Other)
         .docs("", "Returns that the node is a master."),

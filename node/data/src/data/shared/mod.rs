@@ -2,6 +2,7 @@
 //! and the state of this node. Each part of that state keeps its fields to itself. Nothing here knows a
 //! partition's role.
 
+mod ack_times;
 mod cluster_time;
 mod damage;
 mod disk_waits;
@@ -25,6 +26,8 @@ use caskade_engine::replicated::Store;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
+pub(crate) use self::ack_times::AckTimer;
+use self::ack_times::AckTimes;
 pub(crate) use self::cluster_time::ClusterTime;
 pub(crate) use self::damage::Damage;
 pub use self::damage::DamageFound;
@@ -123,6 +126,7 @@ pub(crate) struct Shared {
     pub(crate) expired_keys: AtomicU64,
     /// Counts of the operations on the keys that this node is primary of.
     pub(crate) heat: Heat,
+    pub(crate) ack_times: AckTimes,
     /// Rate budget of copies and verifications: a part of that of all background work, which includes merges.
     pub(crate) background: Budget,
     pub(crate) notices: Notices,
@@ -160,6 +164,7 @@ impl Shared {
             notifications: Notifications::default(),
             expired_keys: AtomicU64::default(),
             heat: Heat::default(),
+            ack_times: AckTimes::default(),
             background: engine.budget().whole().part(0),
             notices,
             progress,

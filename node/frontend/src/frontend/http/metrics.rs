@@ -85,7 +85,7 @@ impl Read {
         match self {
             Self::Counter(_) | Self::Counters(..) => MetricType::Counter,
             Self::Gauge(_) | Self::Gauges(..) => MetricType::Gauge,
-            Self::Durations(_) => MetricType::Histogram,
+            Self::Durations(_) | Self::Classes(_) => MetricType::Histogram,
         }
     }
 
@@ -98,6 +98,11 @@ impl Read {
             }),
             Self::Gauges(read) => read(readings).into_iter().try_for_each(|(labels, value)| {
                 ConstGauge::new(value).encode(encoder.encode_family(&labels)?)
+            }),
+            Self::Classes(read) => read(readings).into_iter().try_for_each(|times| {
+                let (labels, count) = ([("class", times.class)], times.buckets.iter().map(|(_, n)| n).sum());
+                let mut encoder = encoder.encode_family(&labels)?;
+                encoder.encode_histogram::<[(&str, &str); 0]>(times.sum_s, count, &times.buckets, None)
             }),
             Self::Durations(read) => {
                 let durations = read(readings);

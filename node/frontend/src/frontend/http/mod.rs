@@ -7,6 +7,7 @@
 
 mod answer;
 mod catch_up;
+mod classes;
 mod health;
 mod metrics;
 mod pages;

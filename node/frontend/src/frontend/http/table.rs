@@ -5,6 +5,7 @@
 
 use caskade_engine::stats::Durations;
 
+use super::classes::{ClassTimes, by_class};
 use crate::access::Denials;
 use crate::api::{HealStats, PeerStats};
 use crate::documents::DocumentName;
@@ -39,6 +40,8 @@ pub(super) enum Read {
     Gauges(fn(&Readings) -> Labelled),
     /// Histogram of durations.
     Durations(fn(&Readings) -> Durations),
+    /// Histograms of durations that differ in the label `class`.
+    Classes(fn(&Readings) -> Vec<ClassTimes>),
 }
 
 /// The readings of one scrape.
@@ -46,6 +49,7 @@ pub(super) struct Readings {
     clients: Snapshot,
     calls: Vec<(&'static str, Calls)>,
     durations: Durations,
+    replication_times: Durations,
     denials: Denials,
     clients_max: u64,
     buffer_bytes: u64,
@@ -66,6 +70,7 @@ impl Readings {
             clients: stats.snapshot(),
             calls: stats.calls(),
             durations: stats.durations(),
+            replication_times: keyspace.replication_times(),
             denials: security.access.denials(),
             clients_max: limits.connections_max.load(std::sync::atomic::Ordering::Relaxed),
             buffer_bytes: limits.buffer_bytes(),
@@ -130,7 +135,7 @@ pub(super) static METRICS: &[Metric] = metrics! {
     "coordinator", "Whether this node is the coordinator", Gauge |f| flag(f.node.row.coordinator);
     "epoch", "Number of the committed cluster state that this node holds", Gauge |f| count(f.node.epoch);
     "generation", "Takeovers of the cluster", Gauge |f| f64::from(f.node.generation);
-    "cluster_members", "Members by state",
+    "cluster_members", "Members by committed state, which stays as it is without a majority",
         Gauges |f| by("state", [("up", f.node.members_up), ("down", f.node.members_down)]);
     "cluster_partitions_unavailable", "Partitions without a live primary: requests for their keys fail",
         Gauge |f| f.node.partitions_unavailable.into();
@@ -170,6 +175,9 @@ pub(super) static METRICS: &[Metric] = metrics! {
     ]);
     "commands", "Commands by name and result", Counters commands;
     "command_duration" / "seconds", "Time from reading a command to its reply", Durations |f| f.durations;
+    "command_class_duration" / "seconds",
+        "Time of a Redis command by class: read, write, script, transaction (EXEC), admin, other",
+        Classes |f| by_class(&f.calls);
     "keyspace_hits", "Reads that found their key", Counter |f| count(f.clients.tally.hits);
     "keyspace_misses", "Reads that did not find their key", Counter |f| count(f.clients.tally.misses);
     "expired_keys", "Keys that this node, as their primary, found expired", Counter |f| count(f.expired_keys);
@@ -198,6 +206,9 @@ pub(super) static METRICS: &[Metric] = metrics! {
         ("missing", f.healing.missing_records),
     ]);
 
+    "replication_ack" / "seconds",
+        "Time from ordering a write to the acknowledgement of its last follower, of 1 in 16 writes",
+        Durations |f| f.replication_times;
     "peers_connected", "Connected nodes", Gauge |f| count(f.peers.connected);
     "peer_calls", "Calls between nodes", Counters |f| by("kind", [
         ("sent", f.peers.calls_sent),

@@ -4,7 +4,7 @@
 //! It keeps at most one line, or one value up to the limit. Rejects lines over their limit and memcached's
 //! binary protocol.
 
-use bytes::{Buf as _, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 
 use super::request::{Foreign, Line, Request, Store, refuse, refuse_unless};
 use super::text;
@@ -42,11 +42,15 @@ pub(super) struct Parser {
     value_bytes_max: usize,
     /// Whether the client has logged in or does not need to.
     trusted: bool,
+    /// Whether it keeps the text of each request.
+    pub(super) keeps_text: bool,
+    /// The line and the value of the last request, if they were kept.
+    pub(super) text: Option<(Bytes, Option<Bytes>)>,
 }
 
 impl Parser {
     pub(super) fn new(value_bytes_max: usize) -> Self {
-        Self { state: State::Line(0), value_bytes_max, trusted: true }
+        Self { state: State::Line(0), value_bytes_max, trusted: true, keeps_text: false, text: None }
     }
 
     /// Sets whether the client has logged in or does not need to. Until then values have a smaller limit,
@@ -73,7 +77,11 @@ impl Parser {
                         self.state = State::Value(len, store);
                         return None;
                     }
-                    return Some(value(input.split_to(len), *store));
+                    let bytes = input.split_to(len).freeze();
+                    if let Some((_, value)) = &mut self.text {
+                        *value = Some(bytes.slice(..len - END.len()));
+                    }
+                    return Some(value(bytes, *store));
                 }
                 State::Line(seen) => match self.line(input, seen, now_ms)? {
                     Line::Whole(request) => return Some(request),
@@ -107,6 +115,7 @@ impl Parser {
         if line.last() == Some(&b'\r') {
             line.truncate(line.len() - 1);
         }
+        self.text = self.keeps_text.then(|| (line.clone(), None));
         let bytes_max = if self.trusted { usize::MAX } else { ANONYMOUS_VALUE_BYTES_MAX };
         Some(text::read(&line, now_ms, self.value_bytes_max.min(bytes_max)))
     }
@@ -126,8 +135,7 @@ fn line_bytes_max(input: &[u8]) -> usize {
     if MANY_KEYS.iter().any(|name| begin.starts_with(name)) { KEYS_LINE_BYTES_MAX } else { LINE_BYTES_MAX }
 }
 
-fn value(bytes: BytesMut, store: Store) -> Request {
-    let mut value = bytes.freeze();
+fn value(mut value: Bytes, store: Store) -> Request {
     if !value.ends_with(END) {
         return if store.noreply() { refuse_unless(true, BAD_CHUNK) } else { refuse(BAD_CHUNK) };
     }
@@ -137,7 +145,6 @@ fn value(bytes: BytesMut, store: Store) -> Request {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use proptest::prelude::*;
 
     use super::*;

@@ -17,6 +17,7 @@ use super::reply::{Echo, Shape, Writer, failure_text};
 use super::request::{Fetch, Foreign, Request};
 use super::state::ServerState;
 use super::{listing, stats};
+use crate::data::Monitors;
 use crate::exchange::Ticket;
 use crate::frontend::context::FrontEndContext;
 use crate::frontend::flush::flush;
@@ -24,7 +25,7 @@ use crate::frontend::keyspace::Keyspace;
 use crate::frontend::order::{KeyHash, following, of_only_step};
 use crate::frontend::pipeline::{Pending, PendingReply, answer_of, poll_settled, settle};
 use crate::frontend::protocol::{Accepted, ClientProtocol, Halt};
-use crate::frontend::server;
+use crate::frontend::{monitor, server};
 use crate::kv::{Action, Answer, Operation};
 
 type Pipeline = crate::frontend::pipeline::Pipeline<Waiting>;
@@ -132,8 +133,12 @@ impl ClientProtocol for Memcached {
     fn parse(&mut self, input: &mut BytesMut, _pipeline: &mut Pipeline) -> bool {
         if self.fetch.is_none() && self.next.is_none() {
             self.parser.trust(self.gate.is_admitted());
+            self.parser.keeps_text = self.server.monitors.as_deref().is_some_and(Monitors::is_recording);
             let request = self.parser.next(input, self.server.keyspace.cluster_ms());
             self.next = request.map(|request| self.gate.pass(request));
+            if let Some((line, value)) = self.parser.text.take_if(|_| self.next.is_some()) {
+                self.show_to_monitors(&line, value.as_deref());
+            }
         }
         self.fetch.is_some() || self.next.is_some()
     }
@@ -259,6 +264,20 @@ impl ClientProtocol for Memcached {
 }
 
 impl Memcached {
+    /// Shows the next request, which has this text, unless it is rejected or has a password.
+    fn show_to_monitors(&self, line: &[u8], value: Option<&[u8]>) {
+        let (Some(monitors), Some(request)) = (&self.server.monitors, &self.next) else { return };
+        if matches!(
+            request,
+            Request::LogIn { .. } | Request::Refuse(_) | Request::Close(_) | Request::Foreign(_)
+        ) {
+            return;
+        }
+        let words = line.split(|byte| *byte == b' ').filter(|word| !word.is_empty());
+        let args = std::iter::once(Self::NAME.as_bytes()).chain(words).chain(value);
+        monitor::record(monitors, monitor::line(self.gate.peer(), args));
+    }
+
     /// Starts the read of the retrieval's next key.
     fn fetch_next(&mut self, pipeline: &mut Pipeline) -> ControlFlow<Halt> {
         let Some(fetch) = &mut self.fetch else { return ControlFlow::Continue(()) };

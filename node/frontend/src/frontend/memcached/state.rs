@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
+use crate::data::Monitors;
 use crate::frontend::context::FrontEndContext;
 use crate::frontend::flush::flush;
 use crate::frontend::keyspace::Keyspace;
@@ -15,13 +16,14 @@ use crate::frontend::keyspace::Keyspace;
 pub(super) struct ServerState {
     pub(super) keyspace: Arc<dyn Keyspace>,
     pub(super) front_end: FrontEndContext,
+    pub(super) monitors: Option<Arc<Monitors>>,
     /// The delayed flush_all, if one is pending. As in memcached, a later one replaces it.
     flush: Mutex<Option<AbortHandle>>,
 }
 
 impl ServerState {
     pub(super) fn new(keyspace: Arc<dyn Keyspace>, front_end: FrontEndContext) -> Self {
-        Self { keyspace, front_end, flush: Mutex::default() }
+        Self { monitors: keyspace.monitors().cloned(), keyspace, front_end, flush: Mutex::default() }
     }
 
     /// Schedules the removal of all keys in `delay_s` seconds, in place of a pending one. It is lost if the

@@ -14,7 +14,9 @@ use super::parser::OwnedArgs;
 use super::written::Written;
 use crate::access::Session;
 use crate::channels::Subscriber;
+use crate::data::Monitor;
 use crate::frontend::clients::{Clients, Guard};
+use crate::frontend::monitor::ScriptLines;
 
 /// Replies that a client wants (CLIENT REPLY).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,6 +89,10 @@ pub(super) struct Client {
     pub(super) written: Written,
     /// The client's subscriptions, if it has any.
     pub(super) subscriber: Option<Subscriber>,
+    /// Set if the client has sent MONITOR.
+    pub(super) monitor: Option<Monitor>,
+    /// Of the client within a script: the commands of this run, for monitors.
+    pub(super) called: ScriptLines,
     /// Set if the client caches values (CLIENT TRACKING).
     pub(super) caching: Option<Box<Caching>>,
     /// Keys of the command that begins, if the client caches values.
@@ -103,6 +109,12 @@ impl Client {
         if let (Some(caching), Some(seen)) = (&self.caching, seen) {
             caching.end(*seen, failed);
         }
+    }
+
+    /// Makes the client a monitor, or ends that.
+    pub(super) fn set_monitor(&mut self, monitor: Option<Monitor>) {
+        self.registered.show_as_monitor(monitor.is_some());
+        self.monitor = monitor;
     }
 
     /// Updates the entry in the registry of clients.
@@ -154,6 +166,8 @@ impl Client {
             watched: Watched::default(),
             written: Written::default(),
             subscriber: None,
+            monitor: None,
+            called: ScriptLines::default(),
             caching: None,
             seen: None,
             calls: None,

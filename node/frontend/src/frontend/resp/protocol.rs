@@ -4,7 +4,7 @@ use std::future::Future;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use caskade_engine::replicated::PREFETCH_GROUP;
@@ -22,10 +22,12 @@ use super::reply::{Waiting, What, count_read, encode_many, encode_one, large_val
 use super::state::ServerState;
 use super::written::Written;
 use crate::channels::Subscriber;
+use crate::data::Monitor;
 use crate::exchange::Ticket;
 use crate::frontend::clients::Pause;
 use crate::frontend::context::FrontEndContext;
 use crate::frontend::keyspace::Keyspace;
+use crate::frontend::monitor::ScriptLines;
 use crate::frontend::order::{Claims, KeyHash};
 use crate::frontend::pipeline::{Pending, answer_of};
 use crate::frontend::protocol::{Accepted, ClientProtocol, Halt, Interrupt, Place};
@@ -132,6 +134,8 @@ impl ClientProtocol for Resp {
             watched: Watched::default(),
             written: Written::default(),
             subscriber: None,
+            monitor: None,
+            called: ScriptLines::default(),
             caching: None,
             seen: None,
             calls: None,
@@ -177,6 +181,7 @@ impl ClientProtocol for Resp {
                 let is_overrun = self.client.subscriber.as_ref().is_some_and(Subscriber::is_overrun);
                 if is_overrun { Interrupt::Killed } else { Interrupt::Resume }
             }
+            () = sighted(&self.client.monitor) => Interrupt::Resume,
             () = unproven(&self.operator), if may_read => Interrupt::Unproven,
             () = pause_over(&mut self.pauses, self.pause), if halt == Halt::Paused => Interrupt::Resume,
         }
@@ -286,7 +291,7 @@ impl ClientProtocol for Resp {
                 for (command, failed) in self.client.executed.lock().drain(..) {
                     errors += u64::from(failed);
                     let ended = if failed { Ended::Failed } else { Ended::Done };
-                    pipeline.calls.count(command, Duration::ZERO, ended);
+                    pipeline.calls.count_queued(command, ended);
                 }
                 self.client.end_tracked(seen, pipeline.tally.errors > errors);
                 self.note(pipeline, asked, pipeline.read_at, ended(pipeline, errors));
@@ -325,6 +330,10 @@ impl ClientProtocol for Resp {
             let mut to = Encoder::new(&mut pipeline.output, self.client.protocol);
             commands::write_invalid(&invalid, &self.client, &mut to);
         }
+        if let Some(monitor) = self.client.monitor.as_ref().filter(|_| !pipeline.is_output_full()) {
+            let mut to = Encoder::new(&mut pipeline.output, self.client.protocol);
+            commands::write_sightings(monitor, self.server.keyspace.as_ref(), &mut to);
+        }
         let Some(subscriber) = &self.client.subscriber else { return };
         while !pipeline.is_output_full() {
             let Some(delivery) = subscriber.take() else { break };
@@ -333,7 +342,7 @@ impl ClientProtocol for Resp {
     }
 
     fn is_listening(&self) -> bool {
-        self.client.subscriber.is_some()
+        self.client.subscriber.is_some() || self.client.monitor.is_some()
     }
 
     fn refuse(&mut self, error: &str, pipeline: &mut Pipeline) {
@@ -525,6 +534,14 @@ async fn arrived(subscriber: &Option<Subscriber>) {
         Some(subscriber) => subscriber.arrived().await,
         None => std::future::pending().await,
     }
+}
+
+/// Waits until there is a line for the client as a monitor.
+async fn sighted(monitor: &Option<Monitor>) {
+    let Some(monitor) = monitor else { return std::future::pending().await };
+    monitor.arrived().await;
+    // Under load there always is a line. The connection must still read its input, which may be RESET.
+    tokio::task::yield_now().await;
 }
 
 /// Waits until too many messages have waited for the client.

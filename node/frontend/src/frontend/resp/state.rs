@@ -11,6 +11,7 @@ use super::reply::Refusal;
 use super::scripts::Scripts;
 use super::tuned::Tuned;
 use crate::access::Access;
+use crate::data::Monitors;
 use crate::documents::{Document, DocumentName};
 use crate::frontend::clients::Clients;
 use crate::frontend::context::FrontEndContext;
@@ -25,6 +26,7 @@ pub(super) struct ServerState {
     pub(super) keyspace: Arc<dyn Keyspace>,
     pub(super) front_end: FrontEndContext,
     pub(super) clients: Arc<Clients>,
+    pub(super) monitors: Option<Arc<Monitors>>,
     pub(super) slowlog: SlowLog,
     pub(super) scripts: Scripts,
     pub(super) libraries: Loaded,
@@ -38,6 +40,7 @@ pub(super) struct ServerState {
 impl ServerState {
     pub(super) fn new(keyspace: Arc<dyn Keyspace>, front_end: FrontEndContext) -> Self {
         Self {
+            monitors: keyspace.monitors().cloned(),
             keyspace,
             front_end,
             clients: Arc::default(),
@@ -48,6 +51,12 @@ impl ServerState {
             next_client: AtomicU64::new(1),
             run_id: hex::encode(rand::random::<[u8; 20]>()),
         }
+    }
+
+    /// Returns whether a monitor on any node wants the commands of this one.
+    #[inline]
+    pub(super) fn is_monitored(&self) -> bool {
+        self.monitors.as_deref().is_some_and(Monitors::is_recording)
     }
 
     pub(super) fn access(&self) -> &Arc<Access> {

@@ -22,6 +22,8 @@ use crate::frontend::resp::state::ServerState;
 const GENPASS_BITS: (i64, i64) = (4096, 256);
 /// Entries of ACL LOG without a count.
 const LOG_COUNT: usize = 10;
+/// Commands that release 8164da6 does not know. Its nodes cannot read users with a rule that names one.
+const OF_PROTOCOL_2: [&str; 3] = ["cask.moment", "monitor", "msetex"];
 const NO_FILE: &str = "ERR This node is not configured to use an ACL file: the nodes of the cluster share \
                        their users, and keep them. You may want to specify users by node with the setting \
                        aclfile.";
@@ -101,13 +103,29 @@ async fn change_shared<T>(
     let edit = |present: Document| {
         let draft = access.draft(&present.text).map_err(error)?;
         let done = change(&draft).map_err(error)?;
-        Ok((Bytes::from(draft.text()), done))
+        let text = draft.text();
+        let is_added = |command: &&str| has_rule_for(&text, command) && !has_rule_for(&present.text, command);
+        if let Some(command) = OF_PROTOCOL_2.into_iter().find(is_added)
+            && server.keyspace.status().protocol == 1
+        {
+            return Err(error(format!(
+                "nodes of peer protocol 1 cannot read a rule that names '{command}'; no user was changed; \
+                 name a category, or finish the upgrade first"
+            )));
+        }
+        Ok((Bytes::from(text), done))
     };
     let done = server.change_document(DocumentName::Users, |present| ready(edit(present))).await?;
     // The next command of this client finds the change, too.
     let written = server.keyspace.document(DocumentName::Users);
     access.adopt(written.since, &written.text).map_err(error)?;
     Ok(done)
+}
+
+/// Returns whether the text of users has a rule that allows or denies this command by name.
+fn has_rule_for(users: &[u8], command: &str) -> bool {
+    let mut words = users.split(|byte| byte.is_ascii_whitespace() || b"()|".contains(byte));
+    words.any(|word| matches!(word, [b'+' | b'-', name @ ..] if name == command.as_bytes()))
 }
 
 pub(super) fn getuser(context: &mut Context<'_>, args: Args<'_>) -> Handled {

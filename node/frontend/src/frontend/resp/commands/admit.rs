@@ -6,7 +6,7 @@ use caskade_engine::slots::{partition_of, slot_of};
 use super::command::Command;
 use super::context::{Context, Handled};
 use super::errors::{cross_slot, unknown_command, unknown_subcommand, wrong_arity};
-use super::{audit, auth, pubsub, tracking, transactions};
+use super::{audit, auth, monitor, pubsub, tracking, transactions};
 use crate::frontend::resp::client::Fate;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
@@ -35,6 +35,7 @@ pub(in crate::frontend::resp) fn handle(
         return Ok(queued);
     }
     context.client.fate = Fate::Run;
+    monitor::show(context, command, args);
     tracking::note_keys(context, command, args);
     audit::run(command, context, args)
 }

@@ -67,6 +67,7 @@ pub(super) fn reset(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
     client.queue = None;
     client.watched = Default::default();
     client.subscriber = None;
+    client.set_monitor(None);
     client.caching = None;
     client.replies = Replies::On;
     client.protocol = Protocol::Resp2;

@@ -12,6 +12,7 @@ use super::copies::Copies;
 use super::optimistic::QueuedScript;
 use crate::exchange::Ticket;
 use crate::frontend::keyspace::Keyspace;
+use crate::frontend::monitor::ScriptLines;
 use crate::frontend::order::following;
 use crate::frontend::resp::client::Client;
 use crate::frontend::resp::encoder::Encoder;
@@ -163,6 +164,8 @@ pub(in crate::frontend::resp) struct Collected {
     pub(super) answers: Vec<oneshot::Sender<Answer>>,
     /// The scripts between the steps.
     pub(super) scripts: Vec<QueuedScript>,
+    /// For monitors: the commands of the last run of the script that was added last.
+    pub(super) called: Option<Arc<Mutex<ScriptLines>>>,
     /// The keys of all its commands, if one of them concerns all keys.
     pub(super) keys: Vec<Bytes>,
     /// Whether FLUSHALL removes all other keys after the transaction.

@@ -32,6 +32,7 @@ mod latency;
 mod memory;
 mod migrate;
 mod moment;
+mod monitor;
 mod optimistic;
 mod pubsub;
 mod range;
@@ -49,6 +50,7 @@ pub(super) use self::command::Command;
 #[cfg(feature = "internals")]
 pub use self::config::parameter_of;
 pub(super) use self::context::{Context, Handled, Reply};
+pub(super) use self::monitor::write as write_sightings;
 pub(super) use self::pubsub::write as write_message;
 pub(super) use self::table::TABLE;
 pub(super) use self::tracking::write_invalid;

@@ -23,6 +23,7 @@ use super::errors::{integer, syntax_error};
 use super::optimistic::{CONTENDED, QueuedScript, REPEAT_MAX, read, versions};
 use super::transactions::{self, Part};
 use crate::exchange::Ticket;
+use crate::frontend::monitor::ScriptLines;
 use crate::frontend::resp::client::Client;
 use crate::frontend::resp::encoder::{Encoder, Protocol};
 use crate::frontend::resp::parser::{Args, OwnedArgs};
@@ -177,7 +178,9 @@ pub(super) fn start(
     };
     if let Some(Within::Transaction(collected)) = context.within {
         let job = async move { Ok(job(find.await?)) };
-        return Ok(queue(&mut collected.lock(), texts(3, 3 + count), job, protocol));
+        let mut collected = collected.lock();
+        collected.called = context.server.is_monitored().then(Arc::default);
+        return Ok(queue(&mut collected, texts(3, 3 + count), job, protocol));
     }
     // Only the functions of a library may have to be loaded first.
     let Some(found) = (&mut find).now_or_never() else {
@@ -189,14 +192,15 @@ pub(super) fn start(
         return Ok(Handle::Later(Box::pin(async move { encode(job.run().await, protocol) })));
     };
     context.client.calls = Some(Arc::<Mutex<Calls>>::clone(&job.calls));
-    let Ran { reply, written } = ran?;
+    let Ran { reply, written, called } = ran?;
     context.tally.merge(job.calls.lock().tally);
     let Some(written) = written else {
+        job.show(called);
         reply_tree::encode(&reply, &mut context.to, context.tally);
         return Ok(Handle::Written);
     };
     Ok(Handle::Soon(Box::pin(async move {
-        let done = match written.wait().await {
+        let done = match job.wait(written, called).await {
             Ok(true) => Ok((reply, Tally::default())),
             Ok(false) => Box::pin(job.again().run()).await,
             Err(refusal) => Err(refusal),
@@ -212,13 +216,16 @@ fn queue(
     job: impl Future<Output = Result<Job, Refusal>> + Send + 'static,
     protocol: Protocol,
 ) -> Handle {
-    let job = job.shared();
+    let (job, called) = (job.shared(), collected.called.clone());
     let run = move |newest: Newest| {
-        let job = job.clone();
+        let (job, called) = (job.clone(), called.clone());
         let ran = async move {
             let job = job.await?;
             let reply = job.run_on(&newest).await?;
             let mut calls = job.calls.lock();
+            if let Some(called) = called {
+                *called.lock() = std::mem::take(&mut calls.client.called);
+            }
             Ok((encode(Ok((reply, calls.tally)), protocol), calls.copies.get_mut().end()))
         };
         ran.map(move |ran| ran.unwrap_or_else(|refusal| (encode(Err(refusal), protocol), Vec::new()))).boxed()
@@ -249,6 +256,8 @@ struct Ran {
     reply: Reply,
     /// The write of its effects. `None`: it had none, and all that it saw was published.
     written: Option<Written>,
+    /// Its commands, for monitors.
+    called: ScriptLines,
 }
 
 /// The write of a program's effects, which is void if one of its keys has changed since it was read.
@@ -315,14 +324,17 @@ impl Job {
                 None => read(&self.server, &self.call.keys).await?,
             };
             let reply = self.run_on(&newest).await?;
-            let Ran { reply, written } = self.write(newest, reply);
+            let Ran { reply, written, called } = self.write(newest, reply);
             if is_at_hand {
                 // The next script sees what this one has written, although it is not published yet.
                 turn = None;
             }
             let is_done = match written {
-                Some(written) => written.wait().await?,
-                None => true,
+                Some(written) => self.wait(written, called).await?,
+                None => {
+                    self.show(called);
+                    true
+                }
             };
             if is_done {
                 return Ok((reply, self.calls.lock().tally));
@@ -331,6 +343,19 @@ impl Job {
                 return Err(CONTENDED.into());
             }
         }
+    }
+
+    /// Waits as [`Written::wait`] does. Shows the commands of the run to the monitors, unless it is void.
+    async fn wait(&self, written: Written, called: ScriptLines) -> Result<bool, Refusal> {
+        let is_done = written.wait().await;
+        if !matches!(is_done, Ok(false)) {
+            self.show(called);
+        }
+        is_done
+    }
+
+    fn show(&self, called: ScriptLines) {
+        called.record(self.server.monitors.as_deref());
     }
 
     /// Runs the program once, on these states of its keys.
@@ -351,14 +376,16 @@ impl Job {
 
     /// Starts the write of the effects of a run that saw these states.
     fn write(&self, newest: Newest, reply: Reply) -> Ran {
-        let steps = self.calls.lock().copies.get_mut().end();
+        let mut calls = self.calls.lock();
+        let (steps, called) = (calls.copies.get_mut().end(), std::mem::take(&mut calls.client.called));
+        drop(calls);
         let changes = !steps.is_empty();
         let key = self.call.keys.first().filter(|_| changes || newest.is_pending);
         let written = key.map(|key| {
             let action = if_unchanged(newest, steps);
             Written { ticket: self.server.keyspace.submit(Operation { key: key.clone(), action }), changes }
         });
-        Ran { reply, written }
+        Ran { reply, written, called }
     }
 }
 
@@ -415,6 +442,7 @@ impl Calls {
     /// Begins a run on copies of these keys.
     fn begin(&mut self, newest: &Newest) {
         (self.bytes, self.tally) = (0, Tally::default());
+        self.client.called = ScriptLines::default();
         self.copies.get_mut().begin(newest, self.server.keyspace.cluster_ms());
     }
 

@@ -7,6 +7,8 @@
 //! Commands without keys are not part of the transaction: EXEC runs them after it, and only if no watched key
 //! had changed. Those on all keys are in `all_keys`, transactions with scripts in `optimistic`.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use caskade_commands::flags;
 use caskade_engine::slots::slot_of;
@@ -16,9 +18,10 @@ use parking_lot::Mutex;
 use super::command::Command;
 use super::context::{Collected, Context, GoOn, Handled, Later, Reply, Within, later};
 use super::errors::{cross_slot, unfitting};
-use super::{all_keys, audit, auth, optimistic};
+use super::{all_keys, audit, auth, monitor, optimistic};
 use crate::access::Session;
 use crate::exchange::Ticket;
+use crate::frontend::monitor::ScriptLines;
 use crate::frontend::resp::client::{Executed, Queue, Watched};
 use crate::frontend::resp::encoder::{Encoder, Protocol};
 use crate::frontend::resp::parser::{Args, OwnedArgs};
@@ -154,6 +157,8 @@ struct Begun {
     name: Option<String>,
     /// `None` for a command that runs after the transaction.
     part: Option<Part>,
+    /// Of a script, for monitors: the commands of its last run.
+    called: Option<Arc<Mutex<ScriptLines>>>,
 }
 
 /// The user of a connection, and the protocol of its replies.
@@ -175,7 +180,22 @@ impl Identity {
     }
 }
 
-pub(super) fn exec(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
+pub(super) fn exec(context: &mut Context<'_>, args: Args<'_>) -> Handled {
+    let line = monitor::line_of_exec(context, args);
+    match prepare(context) {
+        Ok(execution) => Execution { line, ..execution }.begin(context),
+        Err(refusal) => {
+            monitor::record(context, line);
+            Err(refusal)
+        }
+    }
+}
+
+/// Ends the open transaction of the connection, and returns it for its execution.
+///
+/// # Errors
+/// There is none, or it is discarded.
+fn prepare(context: &mut Context<'_>) -> Result<Execution, Refusal> {
     let Some(queue) = context.client.queue.take() else { return Err(without_multi("EXEC")) };
     let watched = std::mem::take(&mut *std::mem::take(&mut context.client.watched).lock());
     if context.server.keyspace.redirects() {
@@ -184,15 +204,15 @@ pub(super) fn exec(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
     if queue.spoiled {
         return Err("EXECABORT Transaction discarded because of previous errors.".into());
     }
-    let execution = Execution {
+    Ok(Execution {
         collected: Mutex::new(all_keys::prepare(&queue.commands)?),
         waiting: queue.commands.into_iter(),
         begun: Vec::new(),
         watched,
         before: Identity::of(context),
         name: context.client.name.clone(),
-    };
-    execution.begin(context)
+        line: None,
+    })
 }
 
 /// A transaction whose commands begin, one after the other.
@@ -204,6 +224,8 @@ struct Execution {
     /// The client before the transaction: it stays as it is unless the transaction is executed.
     before: Identity,
     name: String,
+    /// The line of EXEC, if a monitor wants it.
+    line: Option<Bytes>,
 }
 
 impl Execution {
@@ -236,7 +258,8 @@ impl Execution {
         // The commands before it that show the name run later.
         let named = std::mem::replace(&mut context.client.name, self.name.clone());
         let name = Some(named).filter(|name| *name != self.name);
-        self.begun.push(Begun { command, args, client, name, part });
+        let called = self.collected.get_mut().called.take();
+        self.begun.push(Begun { command, args, client, name, part, called });
     }
 
     fn log_in(
@@ -257,7 +280,7 @@ impl Execution {
     }
 
     fn submit(self, context: &Context<'_>) -> Reply {
-        let Self { begun, collected, watched, before, .. } = self;
+        let Self { begun, collected, watched, before, line, .. } = self;
         let Collected { steps, answers, scripts, .. } = collected.into_inner();
         let transaction = Transaction { watched, steps };
         let server = context.server.clone();
@@ -267,6 +290,10 @@ impl Execution {
                 false => optimistic::execute(&server, transaction, scripts).await,
             };
             let go_on: Box<GoOn> = Box::new(move |context: &mut Context<'_>| {
+                if line.is_some() && matches!(outcomes, Ok(Some(_))) {
+                    show(context, &begun);
+                }
+                monitor::record(context, line);
                 if let Ok(Some(outcomes)) = outcomes {
                     for (sender, outcome) in answers.into_iter().zip(outcomes) {
                         // The receiver is in one of the parts.
@@ -284,12 +311,22 @@ impl Execution {
     }
 }
 
+/// Shows the commands of a transaction that was executed to the monitors.
+fn show(context: &Context<'_>, begun: &[Begun]) {
+    for Begun { command, args, called, .. } in begun {
+        monitor::show(context, command, args.as_args());
+        if let Some(called) = called {
+            std::mem::take(&mut *called.lock()).record(context.server.monitors.as_deref());
+        }
+    }
+}
+
 /// Runs the queued commands without keys, after the transaction. Returns the reply to EXEC.
 fn complete(context: &mut Context<'_>, begun: Vec<Begun>) -> Reply {
     // Tells the commands that they run within EXEC. Without keys they add no step.
     let collected = Mutex::default();
     let now = Identity::of(context);
-    let complete = |Begun { command, args, client, name, part: begun }: Begun| {
+    let complete = |Begun { command, args, client, name, part: begun, .. }: Begun| {
         let (args, protocol) = (args.as_args(), client.protocol);
         if let Some(name) = name {
             context.client.name = name;
@@ -338,6 +375,9 @@ pub(super) fn part(
     apart(context, within, |context| {
         // The user's permissions may have changed since the command was queued.
         auth::check(command, context, args)?;
+        if matches!(within, Within::Script(_)) {
+            monitor::note_call(context, command, args);
+        }
         audit::run(command, context, args)
     })
 }
