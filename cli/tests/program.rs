@@ -140,12 +140,12 @@ async fn cluster_commands_print_tables_and_with_json_the_nodes_answer() {
     let snapshot = common::joining(&common::addrs(4));
     server.knows(snapshot.clone());
     let cases: [(&[&str], &[&str]); 6] = [
-        (&["status"], &["391 moving", "10.0.0.4:7900", "fJ3kQa*<"]),
-        (&["nodes"], &["hB6vNd", "25.0%", "10.0.0.4:7900"]),
+        (&["status"], &["391 moving", "10.0.0.4:7900", "db1*<"]),
+        (&["nodes"], &["db4", "25.0%", "10.0.0.4:7900"]),
         (&["nodes", "--wide"], &["WRITTEN/S", "97.5%", "4.50 MiB"]),
-        (&["ring", "--partitions"], &["379 not in place", "hB6vNd(syncing)"]),
-        (&["tasks"], &["migration", "fJ3kQa", "106/171", "9 s"]),
-        (&["events", "-n", "5", "--here"], &["2023-11-14 22:12:40.000", "node hB6vNd joined"]),
+        (&["ring", "--partitions"], &["379 not in place", "db4(syncing)"]),
+        (&["tasks"], &["migration", "db1", "106/171", "9 s"]),
+        (&["events", "-n", "5", "--here"], &["2023-11-14 22:12:40.000", "node db4 joined"]),
     ];
     for (words, wanted) in cases {
         let (code, text) = caskctl(&server, words).await;

@@ -55,8 +55,7 @@ fn failures(model: &Model) -> String {
 /// on live nodes, which is not exact while copies are being made.
 pub fn keys(model: &Model) -> Option<(u64, bool)> {
     let snapshot = model.snapshot.as_ref()?;
-    let live =
-        || snapshot.nodes.nodes.iter().filter(|row| row.state != "down" && row.report_age_ms.is_some());
+    let live = || snapshot.nodes.nodes.iter().filter(|row| row.state != "down" && model.has_figures(row));
     let records: u64 = live().map(|row| row.records_live).sum();
     let in_sync: u32 = model
         .ring
@@ -70,7 +69,8 @@ pub fn keys(model: &Model) -> Option<(u64, bool)> {
         (partitions, in_sync) => f64::from(in_sync) / partitions as f64,
     };
     let status = &snapshot.status;
-    let estimate = status.partitions_moving + status.partitions_under_replicated > 0;
+    let estimate = status.partitions_moving + status.partitions_under_replicated > 0
+        || live().count() < snapshot.nodes.nodes.len();
     Some(((records as f64 / copies).round() as u64, estimate))
 }
 

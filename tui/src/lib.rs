@@ -12,6 +12,7 @@ pub mod feed;
 pub mod health;
 pub mod keymap;
 pub mod look;
+mod members;
 pub mod model;
 pub mod order;
 pub mod playground;

@@ -7,6 +7,7 @@
 #![expect(clippy::unwrap_used, reason = "a test may panic, its helpers too")]
 
 mod common;
+mod conditions;
 
 use std::path::PathBuf;
 
@@ -167,6 +168,7 @@ fn thousand_nodes_show_those_that_need_attention_first() {
     let mut snapshot = common::healthy(&common::addrs(3));
     let row = |at: usize| NodeRow {
         id: format!("12D3KooW{at:06}"),
+        name: format!("db{at}"),
         coordinator: at == 0,
         ..snapshot.nodes.nodes[at % 3].clone()
     };
@@ -181,7 +183,7 @@ fn orders_are_chosen_confirmed_and_answered() {
     let mut snapshot = common::joining(&common::addrs(4));
     snapshot.status.plan = Some(PlanStatus {
         id: 4,
-        cause: "node hB6vNd joined".into(),
+        cause: "node db4 joined".into(),
         copies_made: 171,
         copies_total: 512,
         can_abort: true,
@@ -192,7 +194,7 @@ fn orders_are_chosen_confirmed_and_answered() {
     expect("order-menu", &model);
     press(&mut model, KeyCode::Char('4'));
     expect("order-confirm", &model);
-    let refusal = "ERR nothing was changed: plan 4 cannot be aborted: node p0RtYe had copies before it and \
+    let refusal = "ERR nothing was changed: plan 4 cannot be aborted: node db3 had copies before it and \
                    is no longer a member. Pause it, or let it finish";
     let now_ms = model.now_ms;
     update(&mut model, now_ms, Message::Answered(Order::Abort, Err(refusal.into())));

@@ -1,9 +1,9 @@
 //! The columns of each table, and the usual order of its rows.
 
-use caskade_api::{DISK_OVERDUE, DISK_SLOW, Event, NodeRow, Task};
+use caskade_api::{DISK_OVERDUE, DISK_SLOW, Event, NodeCondition, NodeRow, Task};
 
 use super::{Column, Row};
-use crate::model::{Model, ReportAge};
+use crate::model::Model;
 use crate::table_state::TableName;
 use crate::theme::Level;
 use crate::units::{self, short};
@@ -28,35 +28,37 @@ pub(super) const fn number<T>(
 
 #[rustfmt::skip]
 const NODES: &[Column<NodeRow>] = &[
-    text("NODE", 10, 0, |row| short(&row.id).to_owned()),
-    text("STATE", 7, 0, |row| row.state.clone()),
-    text("ADDRESS", 21, 18, |row| row.client_addr.clone()),
-    text("ZONE", 7, 17, |row| or_dash(&row.zone)),
-    text("VERSION", 7, 10, |row| row.build.clone()),
+    text("NODE", 10, 0, |row| row.label().to_owned()),
+    text("STATE", 8, 0, |row| row.state.clone()),
+    text("ADDRESS", 20, 1, |row| row.client_addr.clone()),
+    text("ZONE", 7, 18, |row| or_dash(&row.zone)),
+    text("VERSION", 7, 11, |row| row.build.clone()),
     number("UP", 4, 22, |row| row.uptime_s as f64, |row| units::age(row.uptime_s)),
-    number("MEMORY", 8, 5, |row| row.memory_bytes as f64, |row| units::bytes(row.memory_bytes as f64)),
-    number("DISK", 8, 16, |row| row.disk_bytes as f64, |row| units::bytes(row.disk_bytes as f64)),
-    number("FREE", 9, 11, |row| row.disk_free_bytes as f64, free),
-    number("CONN", 5, 6, |row| row.connections as f64, |row| units::count(row.connections)),
-    number("RECS", 5, 12, |row| row.records_total as f64, |row| units::count(row.records_total)),
-    number("LIVE", 5, 3, |row| row.records_live as f64, |row| units::count(row.records_live)),
-    number("OPS/s", 5, 1, |row| row.ops_per_s, |row| units::rate(row.ops_per_s)),
-    number("GETS", 5, 13, |row| row.gets as f64, |row| units::count(row.gets)),
-    number("SETS", 5, 14, |row| row.sets as f64, |row| units::count(row.sets)),
-    number("DELS", 5, 15, |row| row.deletes as f64, |row| units::count(row.deletes)),
-    number("HIT", 5, 9, hit_part, |row| units::hit_rate(row.hits, row.misses)),
-    number("READ/s", 8, 7, |row| row.bytes_in_per_s, |row| units::bytes(row.bytes_in_per_s)),
-    number("WRITE/s", 8, 8, |row| row.bytes_out_per_s, |row| units::bytes(row.bytes_out_per_s)),
+    number("MEMORY", 8, 6, |row| row.memory_bytes as f64, |row| units::bytes(row.memory_bytes as f64)),
+    number("DISK", 8, 17, |row| row.disk_bytes as f64, |row| units::bytes(row.disk_bytes as f64)),
+    number("FREE", 9, 12, |row| row.disk_free_bytes as f64, free),
+    number("CONN", 5, 7, |row| row.connections as f64, |row| units::count(row.connections)),
+    number("RECS", 5, 13, |row| row.records_total as f64, |row| units::count(row.records_total)),
+    number("LIVE", 5, 4, |row| row.records_live as f64, |row| units::count(row.records_live)),
+    number("OPS/s", 5, 2, |row| row.ops_per_s, |row| units::rate(row.ops_per_s)),
+    number("GETS", 5, 14, |row| row.gets as f64, |row| units::count(row.gets)),
+    number("SETS", 5, 15, |row| row.sets as f64, |row| units::count(row.sets)),
+    number("DELS", 5, 16, |row| row.deletes as f64, |row| units::count(row.deletes)),
+    number("HIT", 5, 10, hit_part, |row| units::hit_rate(row.hits, row.misses)),
+    number("READ/s", 8, 8, |row| row.bytes_in_per_s, |row| units::bytes(row.bytes_in_per_s)),
+    number("WRITE/s", 8, 9, |row| row.bytes_out_per_s, |row| units::bytes(row.bytes_out_per_s)),
     number("P50", 7, 21, |row| row.latency_p50_us as f64, |row| units::latency_us(row.latency_p50_us)),
     number("P99", 7, 19, |row| row.latency_p99_us as f64, |row| units::latency_us(row.latency_p99_us)),
     number("COPIES", 6, 20, |row| f64::from(row.partitions), |row| row.partitions.to_string()),
     number("PRIM", 4, 23, |row| f64::from(row.primaries), |row| row.primaries.to_string()),
-    number("SHARE", 5, 2, |row| row.ring_share, |row| units::percent(row.ring_share)),
-    number("EPOCH", 6, 4, |row| row.epoch as f64, |row| row.epoch.to_string()),
+    number("SHARE", 5, 3, |row| row.ring_share, |row| units::percent(row.ring_share)),
+    number("EPOCH", 6, 5, |row| row.epoch as f64, |row| row.epoch.to_string()),
 ];
 
 /// Columns known from the committed state; the others are known only from a report.
-const WITHOUT_REPORT: [&str; 7] = ["NODE", "STATE", "ADDRESS", "ZONE", "SHARE", "COPIES", "PRIM"];
+const WITHOUT_REPORT: [&str; 4] = ["NODE", "ADDRESS", "ZONE", "VERSION"];
+/// Columns of the present load, which only a running node has.
+const LOAD: [&str; 8] = ["UP", "MEMORY", "CONN", "OPS/s", "READ/s", "WRITE/s", "P50", "P99"];
 
 impl Row for NodeRow {
     const TABLE: TableName = TableName::Nodes;
@@ -78,26 +80,45 @@ impl Row for NodeRow {
     }
 
     fn cell(&self, column: &Column<Self>, model: &Model) -> String {
-        match column.title {
-            "STATE" => state_of_node(self, model).0,
-            title if self.report_age_ms.is_none() && !WITHOUT_REPORT.contains(&title) => "-".to_owned(),
-            _ => (column.cell)(self),
+        let is_known = match column.title {
+            "STATE" => return state_of_node(self, model).0,
+            "PRIM" => return model.served(self, self.primaries).map_or("-".to_owned(), |n| n.to_string()),
+            "SHARE" | "COPIES" => self.report_age_ms.is_some(),
+            title if LOAD.contains(&title) => model.has_load(self),
+            title => WITHOUT_REPORT.contains(&title) || model.has_figures(self),
+        };
+        if is_known { (column.cell)(self) } else { "-".to_owned() }
+    }
+
+    /// Hides the addresses if the names, which are the addresses by default, show them whole.
+    fn width(column: &Column<Self>, model: &Model, room: u16) -> u16 {
+        let rows = model.node_rows();
+        let longest = rows.iter().map(|row| row.client_addr.chars().count()).max();
+        match longest.filter(|_| column.title == "ADDRESS") {
+            None => column.width_with_names(model, room),
+            Some(longest) => {
+                let is_whole = longest <= model.name_width(usize::from(room / 4));
+                if is_whole && rows.iter().all(|row| row.name == row.client_addr) {
+                    return 0;
+                }
+                longest.min(usize::from(room / 5 * 2)).max(column.title.len()) as u16
+            }
         }
     }
 }
 
-/// Returns the state of a node in a word, and its severity: the age of its values if they are old, else what
-/// an operator has ordered, else the state that the node reports.
+/// Returns the state of a node in a word, and its severity: its condition, or the age of the last answer if
+/// no node answers.
 pub fn state_of_node(row: &NodeRow, model: &Model) -> (String, Level) {
-    match model.report_stale(row.report_age_ms) {
-        ReportAge::Stale(age_ms) if row.state == "up" => {
-            (format!("{} old", units::age(age_ms / 1000)), Level::Warning)
-        }
-        _ if row.state == "up" && model.withdrawn.contains_key(&row.id) => {
-            (model.withdrawn[&row.id].to_owned(), Level::Busy)
-        }
-        _ => (row.state.clone(), Level::of_state(&row.state)),
-    }
+    let condition = model.condition_of(row);
+    let level = match (condition, model.stale_ms()) {
+        (NodeCondition::Down, _) => Level::Bad,
+        (_, Some(age_ms)) => return (format!("{} old", units::age(age_ms / 1000)), Level::Warning),
+        (NodeCondition::Up, _) => Level::Good,
+        (NodeCondition::Silent | NodeCondition::NoLease, _) => Level::Warning,
+        _ => Level::Busy,
+    };
+    (condition.word().to_owned(), level)
 }
 
 /// Formats the free bytes of the node's file system, with `!` if they are low and `!!` if at the minimum.
@@ -146,6 +167,14 @@ impl Row for Task {
 
     fn key(&self) -> String {
         self.id.clone()
+    }
+
+    fn cell(&self, column: &Column<Self>, model: &Model) -> String {
+        match column.title {
+            "FROM" => model.name_of(&self.source).to_owned(),
+            "TO" => model.name_of(&self.target).to_owned(),
+            _ => (column.cell)(self),
+        }
     }
 }
 
@@ -198,6 +227,7 @@ impl Row for Event {
     fn cell(&self, column: &Column<Self>, model: &Model) -> String {
         match column.title {
             "TIME" => units::clock_or_date(self.time_ms, model.server_ms()),
+            "NODE" => model.name_of(&self.node).to_owned(),
             _ => (column.cell)(self),
         }
     }

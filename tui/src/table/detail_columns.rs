@@ -58,6 +58,13 @@ impl Row for ClientRow {
     fn key(&self) -> String {
         format!("{} {}", self.node, self.id)
     }
+
+    fn cell(&self, column: &Column<Self>, model: &Model) -> String {
+        match column.title {
+            "NODE" => model.name_of(&self.node).to_owned(),
+            _ => (column.cell)(self),
+        }
+    }
 }
 
 fn memory(client: &ClientRow) -> String {
@@ -92,6 +99,7 @@ impl Row for SlowRow {
     fn cell(&self, column: &Column<Self>, model: &Model) -> String {
         match column.title {
             "TIME" => units::clock_or_date(self.time_s * 1000, model.server_ms()),
+            "NODE" => model.name_of(&self.node).to_owned(),
             _ => (column.cell)(self),
         }
     }

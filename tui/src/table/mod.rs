@@ -14,6 +14,7 @@ use std::cmp::Ordering;
 use caskade_api::{Event, NodeRow, StoreFile, Task};
 
 use crate::details::{Alert, ClientRow, SlowRow};
+use crate::members::NAME_WIDTH_MIN;
 use crate::model::Model;
 use crate::table_state::TableName;
 use filter::Filter;
@@ -53,6 +54,25 @@ pub trait Row: Sized + 'static {
     /// Returns the text of a cell.
     fn cell(&self, column: &Column<Self>, _model: &Model) -> String {
         (column.cell)(self)
+    }
+
+    /// Returns the width of a column in a table of `room` columns; 0 hides it.
+    fn width(column: &Column<Self>, model: &Model, room: u16) -> u16 {
+        column.width_with_names(model, room)
+    }
+}
+
+impl<T> Column<T> {
+    /// Returns whether its cells are names of nodes.
+    pub(crate) fn has_names(&self) -> bool {
+        matches!(self.title, "NODE" | "FROM" | "TO")
+    }
+
+    /// Returns its width, widened for the names of the nodes by up to a quarter of `room`.
+    fn width_with_names(&self, model: &Model, room: u16) -> u16 {
+        let more =
+            if self.has_names() { model.name_width(usize::from(room / 4)) - NAME_WIDTH_MIN } else { 0 };
+        self.width + more as u16
     }
 }
 

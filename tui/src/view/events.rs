@@ -56,9 +56,14 @@ fn sign(event: &Event) -> (&'static str, Color) {
     }
 }
 
-/// Draws the panel of the overview: the newest events.
+/// Draws the panel of the overview: the newest events, without the steps of a copy.
 pub(super) fn compact(model: &Model, area: Rect, buf: &mut Buffer) {
-    list(model, title("Events", "newest first, UTC"), |_| true, area, buf);
+    list(model, title("Events", "newest first, UTC"), |event| !is_step(event), area, buf);
+}
+
+/// Returns whether an event only reports that a copy advances, as nodes of older releases do many times.
+fn is_step(event: &Event) -> bool {
+    event.severity == "info" && event.kind == "migration" && event.message.contains("became in-sync")
 }
 
 /// Draws the panel of the node screen: the newest events of this node.
@@ -99,7 +104,11 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
     let hits = table::draw(model, words, paint, top, buf);
     let selected = selected::<Event>(model);
     let figures = selected.map_or(String::new(), |event| {
-        let node = if event.node.is_empty() { String::new() } else { format!(", node {}", event.node) };
+        let node = if event.node.is_empty() {
+            String::new()
+        } else {
+            format!(", node {}", model.name_of(&event.node))
+        };
         format!("epoch {}{node}", event.epoch)
     });
     let inner = panel(title("Selected", figures), bottom, buf);

@@ -6,7 +6,7 @@ use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::Style;
 use ratatui::text::{Line, Span};
 
-use super::widgets::{lines, more, name, panel, title, wrap};
+use super::widgets::{lines, more, panel, title, wrap};
 use crate::details::{KeyCopy, KeyView};
 use crate::model::Model;
 use crate::theme;
@@ -24,7 +24,7 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) {
         }
         _ => return explain(model, "asking the nodes ...", area, buf),
     };
-    let place = place(key);
+    let place = place(model, key);
     let height = (place.len() as u16 + 2).min(area.height / 2);
     let former = key.history.as_ref().map_or(0, |history| history.versions.len() as u16 + 2);
     let rows =
@@ -48,7 +48,7 @@ fn explain(model: &Model, text: &str, area: Rect, buf: &mut Buffer) {
     lines(rows.map(|row| Line::from(Span::styled(row, theme::muted()))), inner, buf);
 }
 
-fn place(key: &KeyView) -> Vec<Line<'static>> {
+fn place(model: &Model, key: &KeyView) -> Vec<Line<'static>> {
     let expiry = match key.ttl_ms {
         ABSENT => "no such key".to_owned(),
         -1 => format!("{} bytes, does not expire", key.length),
@@ -65,7 +65,7 @@ fn place(key: &KeyView) -> Vec<Line<'static>> {
         };
         Line::from(vec![
             Span::styled(format!("{:<8} ", copy.role), Style::new().fg(color)),
-            Span::styled(format!("{}  {}", name(&copy.node), copy.addr), theme::text()),
+            Span::styled(format!("{}  {}", model.name_of(&copy.node), copy.addr), theme::text()),
         ])
     };
     let facts = [expiry, slot].map(|text| Line::from(Span::styled(text, theme::text())));

@@ -5,13 +5,16 @@ use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::Style;
 use ratatui::text::{Line, Span};
 
-use super::widgets::{cut, lines, panel, title};
+use super::widgets::{cut, cut_name, lines, panel, title};
 use super::{activity, events};
 use crate::model::{Model, ReportAge};
 use crate::table::{self, state_of_node};
 use crate::theme;
 use crate::units;
 use caskade_api::{MemberStatus, NodeRow};
+
+/// Columns of the upper border beside the name of the node.
+const TITLE_WIDTH: usize = 24;
 
 /// A label and its value.
 type Fact = (&'static str, String);
@@ -30,14 +33,21 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) {
         .and_then(|snapshot| snapshot.status.members.iter().find(|member| member.id == row.id));
     let [top, middle, bottom] =
         area.layout(&Layout::vertical([Constraint::Length(8), Constraint::Length(9), Constraint::Fill(1)]));
-    let position = format!("{} of {}", place + 1, rows.len());
+    let name = cut_name(row.label(), usize::from(area.width).saturating_sub(TITLE_WIDTH));
+    let position = format!("{name}, {} of {}", place + 1, rows.len());
     identity(model, row, member, &position, top, buf);
     let columns = Layout::horizontal([Constraint::Fill(1), Constraint::Fill(1), Constraint::Fill(1)]);
     let [store, requests, traffic] = middle.layout(&columns);
-    let heard = row.report_age_ms.is_some();
-    facts("Store", &store_facts(row), heard, store, buf);
-    facts("Requests", &request_facts(row), heard, requests, buf);
-    facts("Traffic", &traffic_facts(row), heard, traffic, buf);
+    let served = model.served(row, row.primaries);
+    // The other figures stay, because the panel above has their age.
+    let is_known = |label: &str| match label {
+        "primaries" => served.is_some(),
+        label if LOAD.contains(&label) => model.has_load(row),
+        _ => row.report_age_ms.is_some(),
+    };
+    facts("Store", &store_facts(row, served.unwrap_or(0)), is_known, store, buf);
+    facts("Requests", &request_facts(row), is_known, requests, buf);
+    facts("Traffic", &traffic_facts(row), is_known, traffic, buf);
     // The curves get at most 10 rows; the rest is for the events.
     let load = if bottom.height >= 15 { 10 } else { bottom.height };
     let [load, log] = bottom.layout(&Layout::vertical([Constraint::Length(load), Constraint::Fill(1)]));
@@ -58,10 +68,9 @@ fn identity(
     buf: &mut Buffer,
 ) {
     let inner = panel(title("Node", position), area, buf);
-    let level = state_of_node(row, model).1;
-    let mut roles = vec![row.state.as_str()];
-    roles.extend(model.withdrawn.get(&row.id));
-    if row.coordinator {
+    let (state, level) = state_of_node(row, model);
+    let mut roles = vec![state.as_str()];
+    if row.coordinator && model.is_up(row) {
         roles.push("★ coordinator");
     }
     if model.snapshot.as_ref().is_some_and(|snapshot| snapshot.status.voters.contains(&row.id)) {
@@ -89,7 +98,7 @@ fn identity(
         "{}   weight {}   zone {zone}   incarnation {incarnation}   epoch {}",
         row.build, row.weight, row.epoch
     );
-    let up = if row.uptime_s > 0 && row.state != "down" {
+    let up = if row.uptime_s > 0 && model.has_load(row) {
         format!(", up for {}", units::seconds(row.uptime_s))
     } else {
         String::new()
@@ -114,14 +123,14 @@ fn identity(
     );
 }
 
-fn store_facts(row: &NodeRow) -> [Fact; 7] {
+fn store_facts(row: &NodeRow, primaries: u32) -> [Fact; 7] {
     [
         ("records live", units::count(row.records_live)),
         ("records total", units::count(row.records_total)),
         ("disk", units::bytes(row.disk_bytes as f64)),
         ("memory", units::bytes(row.memory_bytes as f64)),
         ("copies", row.partitions.to_string()),
-        ("primaries", row.primaries.to_string()),
+        ("primaries", primaries.to_string()),
         ("share of ring", units::percent(row.ring_share)),
     ]
 }
@@ -168,17 +177,17 @@ fn traffic_facts(row: &NodeRow) -> [Fact; 7] {
     ]
 }
 
-/// Labels of values from the committed state, which are known without a report.
-const OF_RING: [&str; 3] = ["copies", "primaries", "share of ring"];
+/// Labels of the present load, which only a running node has.
+const LOAD: [&str; 7] =
+    ["memory", "ops/s", "connections", "read/s", "written/s", "latency p50", "latency p99"];
 
 /// Draws labels on the left and values aligned on the right.
-fn facts(name: &str, facts: &[Fact], heard: bool, area: Rect, buf: &mut Buffer) {
+fn facts(name: &str, facts: &[Fact], is_known: impl Fn(&str) -> bool, area: Rect, buf: &mut Buffer) {
     let inner = panel(title(name, ""), area, buf);
     let width = usize::from(inner.width).min(40);
     let rows = facts.iter().map(|(label, value)| {
         let room = width.saturating_sub(label.len());
-        // Without a report only values of the committed state are known.
-        let value = if heard || OF_RING.contains(label) { value } else { "-" };
+        let value = if is_known(label) { value } else { "-" };
         Line::from(vec![
             Span::styled(*label, theme::muted()),
             Span::styled(format!("{value:>room$}"), theme::text()),

@@ -8,47 +8,52 @@ use ratatui::style::Modifier;
 use ratatui::text::{Line, Span};
 
 use super::table::{self, Words, plain};
-use super::widgets::{cut, lines, more, panel, title};
+use super::widgets::{cut, cut_name, lines, more, panel, title};
 use crate::keymap::Hits;
-use crate::model::{Model, ReportAge};
+use crate::model::Model;
 use crate::table::{Column, state_of_node};
 use crate::theme::{self, Level};
-use crate::units::{self, short};
-use caskade_api::NodeRow;
-
-fn nodes(model: &Model) -> &[NodeRow] {
-    model.snapshot.as_ref().map_or(&[], |snapshot| &snapshot.nodes.nodes)
-}
+use crate::units;
+use caskade_api::{NodeCondition, NodeRow};
 
 /// Returns the number of rows that the panel needs for all nodes.
 pub(super) fn height(model: &Model) -> u16 {
-    3 + u16::try_from(nodes(model).len().max(1)).unwrap_or(u16::MAX - 3)
+    3 + u16::try_from(model.node_rows().len().max(1)).unwrap_or(u16::MAX - 3)
 }
 
 /// Draws the table of the nodes.
 pub(super) fn draw_table(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
-    let rows = nodes(model);
-    let up = rows.iter().filter(|row| row.state == "up").count();
-    let figures = if rows.is_empty() { String::new() } else { format!("{up} of {} up", rows.len()) };
+    let rows = model.node_rows();
+    let mut figures = match rows.len() {
+        0 => String::new(),
+        all => format!("{} of {all} up", model.count_up()),
+    };
+    for condition in [NodeCondition::Silent, NodeCondition::Drained] {
+        let count = rows.iter().filter(|row| model.condition_of(row) == condition).count();
+        if count > 0 {
+            figures.push_str(&format!(", {count} {}", condition.word()));
+        }
+    }
     let words = Words { name: "Nodes", figures, none: "no node has answered yet" };
     table::draw(model, words, paint, area, buf)
 }
 
 fn paint(model: &Model, row: &NodeRow, column: &Column<NodeRow>, text: String) -> Vec<Span<'static>> {
-    let fresh = matches!(model.report_stale(row.report_age_ms), ReportAge::Fresh(_));
-    let style = if row.state == "down" || !fresh { theme::muted() } else { theme::text() };
+    let style = if model.has_load(row) { theme::text() } else { theme::muted() };
     match column.title {
         "NODE" => {
             let level = state_of_node(row, model).1;
-            let star = if row.coordinator { "★" } else { " " };
+            let star = if row.coordinator && model.is_up(row) { "★" } else { " " };
+            // The symbol and the star each take two columns.
+            let width = text.chars().count().saturating_sub(4);
             vec![
                 Span::styled(format!("{} ", level.symbol()), level.color()),
-                Span::styled(format!("{:<6} ", short(&row.id)), style),
+                Span::styled(format!("{:<width$} ", cut_name(row.label(), width)), style),
                 Span::styled(star, theme::ACCENT),
             ]
         }
         "STATE" => plain(text, state_of_node(row, model).1.color()),
-        "EPOCH" if row.report_age_ms.is_some() && is_behind(model, row) => plain(text, theme::WARN),
+        "EPOCH" if model.has_figures(row) && is_behind(model, row) => plain(text, theme::WARN),
         _ => plain(text, style),
     }
 }
@@ -60,8 +65,9 @@ fn is_behind(model: &Model, row: &NodeRow) -> bool {
 
 /// Draws the whole screen: the zones, if there are several, and the nodes.
 pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
-    let zones = zones(nodes(model));
-    let wanted = if zones.len() > 1 { zones.len() as u16 + 3 } else { 0 };
+    let zones = zones(model.node_rows(), model);
+    // While no node answers, the sums would look like present ones.
+    let wanted = if zones.len() > 1 && model.stale_ms().is_none() { zones.len() as u16 + 3 } else { 0 };
     let height = if area.height < 16 { 0 } else { wanted.min(area.height / 3) };
     let [top, rest] = area.layout(&Layout::vertical([Constraint::Length(height), Constraint::Fill(1)]));
     if height > 0 {
@@ -85,11 +91,11 @@ struct Zone {
 }
 
 impl Zone {
-    fn add(&mut self, row: &NodeRow) {
+    fn add(&mut self, row: &NodeRow, model: &Model) {
         self.nodes += 1;
         self.copies += row.partitions;
-        self.primaries += row.primaries;
-        if row.state != "up" {
+        self.primaries += model.served(row, row.primaries).unwrap_or(0);
+        if !model.is_up(row) {
             return;
         }
         self.up += 1;
@@ -104,9 +110,9 @@ impl Zone {
 }
 
 /// Returns the zones; those with most nodes that are not up are first.
-fn zones(rows: &[NodeRow]) -> Vec<(&str, Zone)> {
+fn zones<'a>(rows: &'a [NodeRow], model: &Model) -> Vec<(&'a str, Zone)> {
     let mut zones: BTreeMap<&str, Zone> = BTreeMap::new();
-    rows.iter().for_each(|row| zones.entry(&row.zone).or_default().add(row));
+    rows.iter().for_each(|row| zones.entry(&row.zone).or_default().add(row, model));
     let mut zones: Vec<_> = zones.into_iter().collect();
     zones.sort_by_key(|(_, zone)| std::cmp::Reverse(zone.nodes - zone.up));
     zones
@@ -170,7 +176,7 @@ mod tests {
             ..NodeRow::default()
         };
         let rows = [row("a", "up", 1.0), row("b", "up", 2.0), row("b", "down", 100.0)];
-        let zones = zones(&rows);
+        let zones = zones(&rows, &Model::default());
         let shown: Vec<_> =
             zones.iter().map(|(name, zone)| (*name, zone.up, zone.nodes, zone.ops_per_s)).collect();
         assert_eq!(shown, [("b", 1, 2, 2.0), ("a", 1, 1, 1.0)]);

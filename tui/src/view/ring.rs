@@ -8,13 +8,13 @@ use ratatui::style::{Modifier, Style};
 use ratatui::text::{Line, Span};
 
 use super::ring_map;
-use super::widgets::{cut, lines, mark_selected, more, name, panel, title, window};
+use super::widgets::{cut, cut_name, lines, mark_selected, more, panel, title, window};
 use crate::health::is_in_place;
 use crate::keymap::{Action, Hits};
 use crate::model::Model;
 use crate::table;
 use crate::theme;
-use caskade_api::{NodeRow, PartitionView, RingShare, RingView};
+use caskade_api::{NodeRow, PartitionView, RingShare};
 
 pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
     let ring = &model.ring;
@@ -37,25 +37,29 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
     let mut hits = draw_balance(model, top, buf);
     hits.extend(ring_map::draw(model, middle, buf));
     if rest.height >= 3 {
-        draw_unsettled(ring, rest, buf);
+        draw_unsettled(model, rest, buf);
     }
     hits
 }
 
 /// Draws the partitions that are not in place.
-fn draw_unsettled(ring: &RingView, area: Rect, buf: &mut Buffer) {
+fn draw_unsettled(model: &Model, area: Rect, buf: &mut Buffer) {
+    let ring = &model.ring;
+    // Three copies and two places of the ring share the line with numbers and roles.
+    let width = model.name_width(usize::from(area.width).saturating_sub(50) / 5);
+    let copies_width = 26 + 3 * width;
     let unsettled: Vec<&PartitionView> =
         ring.partitions.iter().filter(|partition| !is_in_place(partition)).collect();
     let inner = panel(title("Not in place", unsettled.len().to_string()), area, buf);
     let mut rows = vec![Line::from(Span::styled(
-        format!("{:>9}{:>7}  {:<44} RING", "PARTITION", "TERM", "COPIES, PRIMARY FIRST"),
+        format!("{:>9}{:>7}  {:<copies_width$} RING", "PARTITION", "TERM", "COPIES, PRIMARY FIRST"),
         theme::muted().add_modifier(Modifier::BOLD),
     ))];
     if unsettled.is_empty() {
         let words = "every partition is on the nodes that the ring names, all copies in-sync";
         rows = vec![Line::from(Span::styled(words, theme::muted()))];
     }
-    let node = |at: usize| ring.shares.get(at).map_or("?", |share| name(&share.id));
+    let node = |at: usize| cut_name(ring.shares.get(at).map_or("?", |share| model.name_of(&share.id)), width);
     let height = usize::from(inner.height).saturating_sub(1);
     for partition in unsettled.iter().take(height) {
         let mut row = Line::from(format!("{:>9}{:>7}  ", partition.partition, partition.term));
@@ -67,8 +71,8 @@ fn draw_unsettled(ring: &RingView, area: Rect, buf: &mut Buffer) {
                 row.push_span(Span::styled(format!("{role} "), color));
             }
         }
-        let room = 45_usize.saturating_sub(row.width() - before);
-        let target: Vec<&str> = partition.target.iter().map(|at| node(*at)).collect();
+        let room = (copies_width + 1).saturating_sub(row.width() - before);
+        let target: Vec<String> = partition.target.iter().map(|at| node(*at)).collect();
         row.push_span(Span::styled(format!("{}{}", " ".repeat(room), target.join(" ")), theme::text()));
         rows.push(row);
     }
@@ -82,22 +86,25 @@ fn draw_unsettled(ring: &RingView, area: Rect, buf: &mut Buffer) {
 pub(super) fn draw_balance(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
     let ring = &model.ring;
     let hash: String = ring.ring_hash.chars().take(8).collect();
-    let figures = format!("epoch {}, hash {hash}, {} copies a key", ring.epoch, ring.replication_factor);
+    let old = if model.lacks_lease() { "as last known, " } else { "" };
+    let figures = format!("{old}epoch {}, hash {hash}, {} copies a key", ring.epoch, ring.replication_factor);
     let inner = panel(title("Balance", figures), area, buf);
     let width = usize::from(inner.width);
     let wide = width >= 110;
-    let room = width.saturating_sub(if wide { TAIL_WIDE } else { TAIL } + HEAD);
+    let rest = width.saturating_sub(if wide { TAIL_WIDE } else { TAIL } + HEAD);
+    let name = model.name_width(rest * 2 / 3);
+    let widths = Widths { name, bar: rest.saturating_sub(name), wide };
     let rows = table::rows::<NodeRow>(model);
     let places: BTreeMap<&str, usize> =
         ring.shares.iter().enumerate().map(|(at, share)| (share.id.as_str(), at)).collect();
     let place = table::place(model, &rows);
     let height = usize::from(inner.height).saturating_sub(1);
     let first = window(place, height);
-    lines([header(room, wide)], inner, buf);
+    lines([header(widths)], inner, buf);
     let mut hits = Hits::new();
     for ((at, row), line) in rows.iter().enumerate().skip(first).zip(inner.rows().skip(1)) {
         if let Some(at) = places.get(row.id.as_str()) {
-            buf.set_line(line.x, line.y, &share_line(*at, &ring.shares[*at], ring, room, wide), line.width);
+            buf.set_line(line.x, line.y, &share_line(model, *at, row, widths), line.width);
         }
         if at == place {
             mark_selected(line, buf);
@@ -108,15 +115,23 @@ pub(super) fn draw_balance(model: &Model, area: Rect, buf: &mut Buffer) -> Hits 
     hits
 }
 
-/// Columns before the bar, and after it in narrow and wide terminals.
-const HEAD: usize = 9;
+/// Columns of the names and of the bars, and whether weight and zone follow.
+#[derive(Clone, Copy)]
+struct Widths {
+    name: usize,
+    bar: usize,
+    wide: bool,
+}
+
+/// Columns around the name before the bar, and after the bar in narrow and wide terminals.
+const HEAD: usize = 3;
 const TAIL: usize = 47;
 const TAIL_WIDE: usize = 65;
 
-fn header(room: usize, wide: bool) -> Line<'static> {
+fn header(Widths { name, bar, wide }: Widths) -> Line<'static> {
     let mut text = format!(
-        "{:<HEAD$}{:<room$}{:>7}{:>8}{:>7}{:>8}{:>8}{:>9}",
-        "  NODE", "HELD", "COPIES", "IDEAL", "OFF", "IN-SYNC", "SYNCING", "PRIMARY"
+        "  {:<name$} {:<bar$}{:>7}{:>8}{:>7}{:>8}{:>8}{:>9}",
+        "NODE", "HELD", "COPIES", "IDEAL", "OFF", "IN-SYNC", "SYNCING", "PRIMARY"
     );
     if wide {
         text.push_str(&format!("{:>8}  {:<8}", "WEIGHT", "ZONE"));
@@ -124,7 +139,9 @@ fn header(room: usize, wide: bool) -> Line<'static> {
     Line::from(Span::styled(text, theme::muted().add_modifier(Modifier::BOLD)))
 }
 
-fn share_line(at: usize, share: &RingShare, ring: &RingView, room: usize, wide: bool) -> Line<'static> {
+fn share_line(model: &Model, at: usize, row: &NodeRow, Widths { name, bar, wide }: Widths) -> Line<'static> {
+    let (ring, share) = (&model.ring, &model.ring.shares[at]);
+    let primaries = model.served(row, share.primaries).map_or("-".to_owned(), |count| count.to_string());
     let color = Style::new().fg(theme::node(at));
     let held = |share: &RingShare| f64::from(share.in_sync) + f64::from(share.syncing);
     let all = ring.shares.iter();
@@ -135,16 +152,16 @@ fn share_line(at: usize, share: &RingShare, ring: &RingView, room: usize, wide: 
     };
     let mut line = Line::from(vec![
         Span::styled(format!("{} ", theme::letter(at)), color.add_modifier(Modifier::BOLD)),
-        Span::styled(format!("{:<7}", name(&share.id)), theme::text()),
+        Span::styled(format!("{:<name$} ", cut_name(row.label(), name)), theme::text()),
     ]);
     let parts = [f64::from(share.in_sync), held(share), share.copies_ideal].map(|copies| copies / scale);
-    line.spans.extend(balance_bar(parts, room, color));
+    line.spans.extend(balance_bar(parts, bar, color));
     let figures = [
         (format!("{:>7}{:>8.1}", share.copies, share.copies_ideal), theme::text()),
         (format!("{off:>+7.1}"), warn_if(off.abs() > 1.0, theme::WARN)),
         (format!("{:>8}", share.in_sync), theme::text()),
         (format!("{:>8}", share.syncing), warn_if(share.syncing > 0, theme::BUSY)),
-        (format!("{:>9}", share.primaries), theme::text()),
+        (format!("{primaries:>9}"), theme::text()),
     ];
     line.spans.extend(figures.map(|(text, style)| Span::styled(text, style)));
     if wide {

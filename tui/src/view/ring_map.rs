@@ -8,7 +8,7 @@ use ratatui::layout::Rect;
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
 
-use super::widgets::{name, panel, title};
+use super::widgets::{cut_name, panel, title};
 use crate::details::PartitionStats;
 use crate::keymap::{Action, Hits};
 use crate::model::{Model, RingFigure};
@@ -141,6 +141,7 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
     let details = model.snapshot.as_ref().and_then(|snapshot| snapshot.details.partitions.as_deref());
     let all = details.unwrap_or_default();
     let (heading, scale) = match figure(model.ring_figure) {
+        None if model.lacks_lease() => (format!("as last known, {}", states(ring)), None),
         None => (states(ring), None),
         Some((words, value, shown)) => {
             let most = all.iter().map(value).fold(0.0, f64::max);
@@ -183,7 +184,7 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
         }
     }
     match model.partition.and_then(|marked| ring.partitions.get(usize::from(marked))) {
-        Some(partition) => describe(ring, partition, all, area, buf),
+        Some(partition) => describe(model, partition, all, area, buf),
         None if scale.is_none() => legend(area, buf),
         None => {}
     }
@@ -217,17 +218,12 @@ fn bar(value: f64, most: f64) -> (char, Style) {
 }
 
 /// Describes the marked partition in the lower border.
-fn describe(
-    ring: &RingView,
-    partition: &PartitionView,
-    all: &[PartitionStats],
-    area: Rect,
-    buf: &mut Buffer,
-) {
+fn describe(model: &Model, partition: &PartitionView, all: &[PartitionStats], area: Rect, buf: &mut Buffer) {
     let PartitionView { partition: number, replicas, .. } = partition;
     let copy = |(node, role): &(usize, String)| {
-        let id = ring.shares.get(*node).map_or("?", |share| name(&share.id));
-        if role == "in-sync" { id.to_owned() } else { format!("{id} ({role})") }
+        let name = model.ring.shares.get(*node).map_or("?", |share| model.name_of(&share.id));
+        let name = cut_name(name, usize::from(area.width / 5));
+        if role == "in-sync" { name } else { format!("{name} ({role})") }
     };
     let copies: Vec<String> = replicas.iter().map(copy).collect();
     let mut text = format!(

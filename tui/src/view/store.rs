@@ -7,7 +7,7 @@ use ratatui::text::{Line, Span};
 
 use super::table::{self, Words, plain};
 use super::tasks::short_line;
-use super::widgets::{lines, name, panel, title};
+use super::widgets::{cut_name, lines, panel, title};
 use crate::keymap::Hits;
 use crate::model::Model;
 use crate::table::{Column, dead_share};
@@ -28,7 +28,8 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
         Some(Err(reason)) => (&[][..], reason.as_str()),
         Some(Ok(files)) => (files.as_slice(), "no data file: nothing was written yet"),
     };
-    let words = Words { name: "Store", figures: figures(node, files), none };
+    let name = cut_name(model.name_of(node), usize::from(area.width / 4));
+    let words = Words { name: "Store", figures: figures(&name, files), none };
     let hits = table::draw(model, words, paint, top, buf);
 
     let inner = panel(title("Work on this store", ""), bottom, buf);
@@ -36,7 +37,7 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
         let text = "no merge and no scrub run; `caskctl node merge NODE --now` begins one";
         lines([Line::from(Span::styled(text, theme::muted()))], inner, buf);
     } else {
-        lines(running.iter().map(|task| short_line(task, usize::from(inner.width))), inner, buf);
+        lines(running.iter().map(|task| short_line(model, task, usize::from(inner.width))), inner, buf);
     }
     hits
 }
@@ -47,8 +48,7 @@ fn figures(node: &str, files: &[StoreFile]) -> String {
     let (bytes, dead) = (sum(|file| file.bytes), sum(StoreFile::dead_bytes));
     let count = if files.len() == 1 { "1 file".to_owned() } else { format!("{} files", files.len()) };
     format!(
-        "of {}: {count}, {}, {} dead",
-        name(node),
+        "of {node}: {count}, {}, {} dead",
         units::bytes(bytes as f64),
         units::percent(dead as f64 / (bytes as f64).max(1.0))
     )

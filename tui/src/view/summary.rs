@@ -5,7 +5,7 @@ use ratatui::layout::Rect;
 use ratatui::style::{Modifier, Style};
 use ratatui::text::{Line, Span};
 
-use super::widgets::{cut, lines, name, panel, title};
+use super::widgets::{cut, cut_name, lines, panel, title};
 use crate::health::{health, keys};
 use crate::model::{Model, Snapshot};
 use crate::theme::{self, Level};
@@ -59,19 +59,19 @@ fn facts(model: &Model, snapshot: &Snapshot, width: usize) -> Line<'static> {
     let count = keys(model).map_or("-".to_owned(), |(count, estimate)| {
         format!("{}{}", if estimate { "≈" } else { "" }, units::count(count))
     });
-    let up = status.members.iter().filter(|member| member.state == "up").count();
+    let name = |id: &str| cut_name(model.name_of(id), model.name_width(width / 4));
+    let is_silent = |id: &str| model.node_rows().iter().any(|row| row.id == id && !model.is_up(row));
+    let coordinator = status.coordinator.as_deref().filter(|id| !is_silent(id));
+    let copies = if status.lacks_lease() { "?".to_owned() } else { status.copies_now.to_string() };
     let start = |text: &str, count: usize| text.chars().take(count).collect::<String>();
     let id_length = if width >= 150 { 32 } else { 8 };
     let facts = [
         ("keys", count),
-        ("nodes", format!("{up}/{} up", status.members.len())),
-        (
-            "coordinator",
-            status.coordinator.as_deref().map_or("none".to_owned(), |id| format!("★ {}", name(id))),
-        ),
+        ("nodes", format!("{}/{} up", model.count_up(), status.members.len())),
+        ("coordinator", coordinator.map_or("none".to_owned(), |id| format!("★ {}", name(id)))),
         ("epoch", status.epoch.to_string()),
         ("ring", start(&status.ring_hash, 8)),
-        ("copies", format!("{}/{}", status.copies_now, status.replication_factor)),
+        ("copies", format!("{copies}/{}", status.replication_factor)),
         ("cluster", start(&status.cluster_id, id_length)),
         ("voters", status.voters.len().to_string()),
         ("asked", format!("{} {}", name(&status.node_id), status.state)),

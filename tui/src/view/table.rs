@@ -5,7 +5,7 @@ use ratatui::layout::Rect;
 use ratatui::style::{Modifier, Style};
 use ratatui::text::{Line, Span};
 
-use super::widgets::{cut, mark_selected, more, panel, title, window};
+use super::widgets::{cut, cut_name, mark_selected, more, panel, title, window};
 use crate::keymap::{Action, Hits};
 use crate::model::Model;
 use crate::table::{self, Column, Row};
@@ -49,9 +49,10 @@ pub(super) fn draw<T: Row>(
     if inner.height == 0 {
         return Hits::new();
     }
-    let pages = pages::<T>(inner.width);
+    let widths = widths::<T>(model, inner.width);
+    let pages = pages::<T>(&widths, inner.width);
     let page = model.table(T::TABLE).columns_page % pages.len();
-    let (columns, gap) = shape(&pages[page], inner.width);
+    let (columns, gap) = shape(&pages[page], &widths, inner.width);
     if pages.len() > 1 {
         let text = format!(" columns {}/{}: c ", page + 1, pages.len());
         let width = text.len() as u16;
@@ -103,17 +104,22 @@ pub(super) fn figures(model: &Model, name: TableName, shown: usize, mut figures:
     figures
 }
 
+/// Returns the width of each column; 0: it is hidden.
+fn widths<T: Row>(model: &Model, width: u16) -> Vec<u16> {
+    T::columns().iter().map(|column| T::width(column, model, width)).collect()
+}
+
 /// Returns the columns in pages that fit into `width`: the lowest ranks on the first page, each page in the
 /// order of the table. Columns of rank 0 are on each page.
-fn pages<T: Row>(width: u16) -> Vec<Vec<usize>> {
+fn pages<T: Row>(widths: &[u16], width: u16) -> Vec<Vec<usize>> {
     let all = T::columns();
     let fixed: Vec<usize> = (0..all.len()).filter(|at| all[*at].rank == 0).collect();
-    let fixed_width = fixed.iter().map(|at| all[*at].width + 1).sum::<u16>().saturating_sub(1);
-    let mut ranked: Vec<usize> = (0..all.len()).filter(|at| all[*at].rank > 0).collect();
+    let fixed_width = fixed.iter().map(|at| widths[*at] + 1).sum::<u16>().saturating_sub(1);
+    let mut ranked: Vec<usize> = (0..all.len()).filter(|at| all[*at].rank > 0 && widths[*at] > 0).collect();
     ranked.sort_by_key(|at| all[*at].rank);
     let (mut pages, mut page, mut used) = (Vec::new(), fixed.clone(), fixed_width);
     for at in ranked {
-        let needed = 1 + all[at].width;
+        let needed = 1 + widths[at];
         if used + needed > width && page.len() > fixed.len() {
             pages.push(std::mem::replace(&mut page, fixed.clone()));
             used = fixed_width;
@@ -132,10 +138,10 @@ fn pages<T: Row>(width: u16) -> Vec<Vec<usize>> {
 }
 
 /// Returns the columns of a page with their widths, and the gap between them.
-fn shape<T: Row>(page: &[usize], width: u16) -> (Vec<Shown<T>>, u16) {
+fn shape<T: Row>(page: &[usize], widths: &[u16], width: u16) -> (Vec<Shown<T>>, u16) {
     let all = T::columns();
     let mut columns: Vec<Shown<T>> =
-        page.iter().map(|at| Shown { index: *at, column: &all[*at], width: all[*at].width }).collect();
+        page.iter().map(|at| Shown { index: *at, column: &all[*at], width: widths[*at] }).collect();
     let gaps = (columns.len() as u16).saturating_sub(1);
     let fixed = columns.iter().filter(|shown| !shown.column.fills);
     let rest = width.saturating_sub(fixed.map(|shown| shown.width).sum::<u16>() + gaps);
@@ -165,7 +171,7 @@ fn header<T: Row>(model: &Model, columns: &[Shown<T>], gap: u16, area: Rect, buf
 
 fn align<T>(text: &str, shown: &Shown<T>) -> String {
     let width = usize::from(shown.width);
-    let text = cut(text, width);
+    let text = if shown.column.has_names() { cut_name(text, width) } else { cut(text, width) };
     if shown.column.left { format!("{text:<width$}") } else { format!("{text:>width$}") }
 }
 
@@ -179,15 +185,19 @@ mod tests {
     use super::*;
     use caskade_api::{Event, NodeRow, Task};
 
-    fn check<T: Row>(widths: std::ops::RangeInclusive<u16>) {
-        for width in widths {
-            let pages = pages::<T>(width);
+    fn usual_pages<T: Row>(width: u16) -> Vec<Vec<usize>> {
+        pages::<T>(&widths::<T>(&Model::default(), width), width)
+    }
+
+    fn check<T: Row>(all: std::ops::RangeInclusive<u16>) {
+        for width in all {
+            let pages = usual_pages::<T>(width);
             let mut shown: Vec<usize> = pages.iter().flatten().copied().collect();
             shown.sort_unstable();
             shown.dedup();
             assert_eq!(shown.len(), T::columns().len(), "every column at {width}");
             for page in &pages {
-                let (columns, gap) = shape::<T>(page, width);
+                let (columns, gap) = shape::<T>(page, &widths::<T>(&Model::default(), width), width);
                 let used =
                     columns.iter().map(|shown| shown.width).sum::<u16>() + gap * (columns.len() as u16 - 1);
                 assert!(used <= width, "{used} > {width}");
@@ -200,12 +210,12 @@ mod tests {
         check::<NodeRow>(40..=300);
         check::<Task>(70..=300);
         check::<Event>(96..=300);
-        assert_eq!(pages::<NodeRow>(18), [[0, 1]], "too narrow for more");
+        assert_eq!(usual_pages::<NodeRow>(18), [[0, 1]], "too narrow for more");
     }
 
     #[test]
     fn two_hundred_columns_need_one_page_and_eighty_at_most_four() {
-        assert_eq!(pages::<NodeRow>(196).len(), 1);
-        assert_eq!(pages::<NodeRow>(76).len(), 4);
+        assert_eq!(usual_pages::<NodeRow>(196).len(), 1);
+        assert_eq!(usual_pages::<NodeRow>(76).len(), 4);
     }
 }

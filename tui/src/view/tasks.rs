@@ -6,7 +6,7 @@ use ratatui::style::Style;
 use ratatui::text::{Line, Span};
 
 use super::table::figures as with_order;
-use super::widgets::{bar, cut, lines, mark_selected, more, name, panel, title, window};
+use super::widgets::{bar, cut, cut_name, lines, mark_selected, more, panel, title, window};
 use crate::keymap::{Action, Hits};
 use crate::model::Model;
 use crate::table::{self, part_done, time_left};
@@ -61,19 +61,18 @@ pub(super) fn compact(model: &Model, area: Rect, buf: &mut Buffer) {
         lines([Line::from(Span::styled(none(model), theme::muted()))], inner, buf);
         return;
     }
-    lines(tasks.iter().map(|task| short_line(task, usize::from(inner.width))), inner, buf);
+    lines(tasks.iter().map(|task| short_line(model, task, usize::from(inner.width))), inner, buf);
     more(tasks.len(), 0, usize::from(inner.height), area, buf);
 }
 
 /// Returns one line about a task.
-pub(super) fn short_line(task: &Task, width: usize) -> Line<'static> {
-    let who = who(task, width >= NARROW);
-    let tail = format!(
-        " {:>5} {:>10} {:>14}",
-        units::percent(part_done(task)),
-        units::bytes_per_s(task.bytes_per_s),
-        time_left(task)
-    );
+pub(super) fn short_line(model: &Model, task: &Task, width: usize) -> Line<'static> {
+    let who = who(model, task, width, width >= NARROW + 2 * model.name_width(width));
+    let (done, left) = (units::percent(part_done(task)), time_left(task));
+    let mut tail = format!(" {done:>5} {:>10} {left:>14}", units::bytes_per_s(task.bytes_per_s));
+    if who.width() + BAR_WIDTH_MIN + tail.len() > width {
+        tail = format!(" {done:>5} {left:>14}");
+    }
     let room = width.saturating_sub(tail.chars().count() + who.width() + 1);
     let mut line = who;
     line.push_span(Span::raw(" "));
@@ -82,15 +81,21 @@ pub(super) fn short_line(task: &Task, width: usize) -> Line<'static> {
     line
 }
 
-/// Below this width a task's line omits its phase, so that the bar has room.
-const NARROW: usize = 90;
+/// Below this width, without that of the names, a task's line omits its phase, so that the bar has room.
+const NARROW: usize = 78;
+/// Width of the bar below which a task's line omits its rate.
+const BAR_WIDTH_MIN: usize = 8;
+/// Columns that a task's line keeps for all but the two names.
+const WITHOUT_NAMES: usize = 46;
 
 /// Formats `◐ migration a → b copying` in columns.
-fn who(task: &Task, with_phase: bool) -> Line<'static> {
+fn who(model: &Model, task: &Task, width: usize, with_phase: bool) -> Line<'static> {
+    let width = model.name_width(width.saturating_sub(WITHOUT_NAMES) / 2);
+    let [source, target] = [&task.source, &task.target].map(|id| cut_name(model.name_of(id), width));
     let mut line = Line::from(vec![
         Span::styled("◐ ", theme::BUSY),
         Span::styled(format!("{:<9} ", cut(&task.kind, 9)), theme::text()),
-        Span::styled(format!("{:>6} → {:<6}", name(&task.source), name(&task.target)), theme::text()),
+        Span::styled(format!("{source:>width$} → {target:<width$}"), theme::text()),
     ]);
     if with_phase {
         line.push_span(Span::styled(format!(" {:<9}", cut(&task.phase, 9)), theme::muted()));
@@ -121,7 +126,7 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
     let mut hits = Hits::new();
     let layout = Layout::vertical(vec![Constraint::Length(3); fit]).spacing(1);
     for ((at, task), area) in rows.iter().enumerate().skip(first).zip(inner.layout_vec(&layout)) {
-        lines(long_lines(task, usize::from(area.width)), area, buf);
+        lines(long_lines(model, task, usize::from(area.width)), area, buf);
         if at == place {
             mark_selected(Rect { height: 1, ..area }, buf);
         }
@@ -131,8 +136,8 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
     hits
 }
 
-fn long_lines(task: &Task, width: usize) -> [Line<'static>; 3] {
-    let mut head = who(task, true);
+fn long_lines(model: &Model, task: &Task, width: usize) -> [Line<'static>; 3] {
+    let mut head = who(model, task, width, true);
     let cause = cut(&task.cause, width.saturating_sub(head.width() + 1));
     head.push_span(Span::styled(format!(" {cause}"), theme::text()));
     let percent = format!(" {:>5}", units::percent(part_done(task)));

@@ -107,9 +107,16 @@ pub(super) fn wrap(text: &str, width: usize) -> Vec<String> {
     all
 }
 
-/// Returns the short name of a node, or a dash for an empty id.
-pub(super) fn name(id: &str) -> &str {
-    if id.is_empty() { "-" } else { crate::units::short(id) }
+/// Returns the name of a node in at most `width` columns. Cuts out its middle, because names differ most at
+/// their ends.
+pub(super) fn cut_name(name: &str, width: usize) -> String {
+    let length = name.chars().count();
+    if length <= width {
+        return name.to_owned();
+    }
+    let start = width.saturating_sub(1) / 3;
+    let end = width.saturating_sub(1) - start;
+    name.chars().take(start).chain(['…']).chain(name.chars().skip(length - end)).collect()
 }
 
 #[cfg(test)]
@@ -131,6 +138,13 @@ mod tests {
         assert_eq!(cut("node joined", 11), "node joined");
         assert_eq!(cut("node joined", 6), "node…");
         assert_eq!(cut("node", 0), "…");
+    }
+
+    #[test]
+    fn cut_name_keeps_its_end() {
+        assert_eq!(cut_name("db1", 3), "db1");
+        assert_eq!(cut_name("127.0.0.1:41234", 10), "127…:41234");
+        assert_eq!(cut_name("db1", 0), "…");
     }
 
     #[test]

@@ -11,20 +11,21 @@ use caskade_tui::model::Snapshot;
 
 /// 2023-11-14, 22:13:20 UTC.
 const NOW_MS: u64 = 1_700_000_000_000;
-const NAMES: [&str; 6] = ["fJ3kQa", "Wz81Lm", "p0RtYe", "hB6vNd", "Qx2cUs", "m9GaTo"];
+const ID_ENDS: [&str; 6] = ["fJ3kQa", "Wz81Lm", "p0RtYe", "hB6vNd", "Qx2cUs", "m9GaTo"];
 
 /// Returns the full id of node `at`.
 pub fn id(at: usize) -> String {
-    format!("12D3KooWEyoppNCUx8Yx66oV9fJnriXwCcXwDDUA2{at}{}", NAMES[at % NAMES.len()])
+    format!("12D3KooWEyoppNCUx8Yx66oV9fJnriXwCcXwDDUA2{at}{}", ID_ENDS[at % ID_ENDS.len()])
 }
 
-fn short(at: usize) -> &'static str {
-    NAMES[at % NAMES.len()]
+fn name(at: usize) -> String {
+    format!("db{}", at + 1)
 }
 
 fn member(at: usize, addrs: &[String]) -> MemberStatus {
     MemberStatus {
         id: id(at),
+        name: name(at),
         state: "up".into(),
         draining: false,
         client_addr: addrs[at].clone(),
@@ -40,6 +41,7 @@ fn row(at: usize, nodes: usize, addrs: &[String]) -> NodeRow {
     let scale = 1.0 + at as f64 * 0.13;
     NodeRow {
         id: id(at),
+        name: name(at),
         state: "up".into(),
         coordinator: at == 0,
         asked: at == 0,
@@ -150,31 +152,26 @@ fn event(seconds_ago: u64, severity: &str, kind: &str, message: &str) -> Event {
 
 fn events() -> Vec<Event> {
     vec![
-        event(86_000, "info", "coordinator", "node fJ3kQa is the coordinator of a new cluster"),
-        event(85_900, "info", "member", "node Wz81Lm joined (rack-b, weight 100)"),
-        event(
-            85_899,
-            "info",
-            "plan",
-            "plan 1: 1024 copies to node Wz81Lm, ideal 1024, because node Wz81Lm joined",
-        ),
+        event(86_000, "info", "coordinator", "node db1 is the coordinator of a new cluster"),
+        event(85_900, "info", "member", "node db2 joined (rack-b, weight 100)"),
+        event(85_899, "info", "plan", "plan 1: 1024 copies to node db2, ideal 1024, because node db2 joined"),
         event(85_700, "info", "migration", "plan 1 is done: 1024 copies, 1.2 GiB in 3 m 19 s"),
         event(
             9_000,
             "warning",
             "failover",
-            "node p0RtYe is down, its lease ran out: 341 partitions handed to their other copies",
+            "node db3 is down, its lease ran out: 341 partitions handed to their other copies",
         ),
-        event(8_900, "info", "member", "node p0RtYe is back (incarnation 5): 683 partitions are catching up"),
+        event(8_900, "info", "member", "node db3 is back (incarnation 5): 683 partitions are catching up"),
         event(
             8_860,
             "error",
             "store",
-            "node p0RtYe: the record at 000017.data:8812034 fails its checksum; healed from node Wz81Lm",
+            "node db3: the record at 000017.data:8812034 fails its checksum; healed from node db2",
         ),
-        event(8_850, "info", "member", "node p0RtYe has caught up"),
-        event(40, "info", "member", "node hB6vNd joined (rack-a, weight 100)"),
-        event(39, "info", "plan", "plan 4: 512 copies to node hB6vNd, ideal 512, because node hB6vNd joined"),
+        event(8_850, "info", "member", "node db3 has caught up"),
+        event(40, "info", "member", "node db4 joined (rack-a, weight 100)"),
+        event(39, "info", "plan", "plan 4: 512 copies to node db4, ideal 512, because node db4 joined"),
     ]
 }
 
@@ -234,7 +231,7 @@ pub fn joining(addrs: &[String]) -> Snapshot {
     let task = |source: usize, part: f64| Task {
         id: format!("migration/4/{}/{}", id(source), id(new)),
         kind: "migration".into(),
-        cause: format!("node {} joined", short(new)),
+        cause: format!("node {} joined", name(new)),
         source: id(source),
         target: id(new),
         phase: if part > 0.9 { "comparing" } else { "copying" }.into(),
@@ -261,7 +258,7 @@ pub fn degraded(addrs: &[String]) -> Snapshot {
     snapshot.status.partitions_under_replicated = 683;
     snapshot.status.members[down].state = "down".into();
     snapshot.status.warnings =
-        vec![format!("node {} is down since 40 s; its copies are rebuilt in 4 m 20 s", short(down))];
+        vec![format!("node {} is down since 40 s; its copies are rebuilt in 4 m 20 s", name(down))];
     let row = &mut snapshot.nodes.nodes[down];
     row.state = "down".into();
     row.report_age_ms = None;
@@ -284,7 +281,7 @@ pub fn degraded(addrs: &[String]) -> Snapshot {
         2,
         "error",
         "failover",
-        "node Wz81Lm is down, its lease ran out: 341 partitions handed to their other copies",
+        "node db2 is down, its lease ran out: 341 partitions handed to their other copies",
     ));
     snapshot
 }

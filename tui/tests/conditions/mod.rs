@@ -1,0 +1,111 @@
+//! The screens of clusters in trouble, and of nodes with long names or none. The answers are as stale as
+//! those of the oldest release: the last report of a dead node keeps its load.
+
+use caskade_api::Event;
+use caskade_tui::model::{Screen, Snapshot};
+
+use super::{common, expect, poll, shown, watched};
+
+/// Returns the words of the line of the overview's table that has this address.
+fn cells(snapshot: &Snapshot, addr: &str) -> String {
+    let text = shown(&watched(snapshot, Screen::Overview), 80, 24);
+    let line = text.lines().find(|line| line.starts_with('│') && line.contains(addr)).unwrap();
+    line.trim_matches('│').split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+fn rename(snapshot: &mut Snapshot, name: impl Fn(usize) -> String) {
+    let nodes = snapshot.status.members.iter_mut().zip(&mut snapshot.nodes.nodes);
+    for (at, (member, row)) in nodes.enumerate() {
+        (member.name, row.name) = (name(at), name(at));
+    }
+}
+
+#[test]
+fn after_the_loss_of_the_majority_dead_nodes_are_silent_and_have_no_figures() {
+    let mut snapshot = common::healthy(&common::addrs(4));
+    snapshot.status.state = "no-lease".into();
+    snapshot.status.coordinator = Some(common::id(1));
+    for (at, row) in snapshot.nodes.nodes.iter_mut().enumerate() {
+        row.coordinator = at == 1;
+        row.report_age_ms = [Some(300), Some(44_000), Some(44_000), None][at];
+    }
+    assert_eq!(cells(&snapshot, "10.0.0.2:7900"), "▲ db2 silent 10.0.0.2:7900 - - - - 25.0% -");
+    let model = watched(&snapshot, Screen::Overview);
+    let text = shown(&model, 80, 24);
+    assert!(text.contains("nodes 1/4 up") && text.contains("no majority") && !text.contains('★'), "{text}");
+    expect("majority-lost", &model);
+    expect("majority-lost-ring", &watched(&snapshot, Screen::Ring));
+}
+
+#[test]
+fn node_that_is_down_has_no_load_and_no_primaries() {
+    let mut snapshot = common::healthy(&common::addrs(3));
+    snapshot.status.partitions_under_replicated = 683;
+    snapshot.status.members[1].state = "down".into();
+    snapshot.nodes.nodes[1].state = "down".into();
+    snapshot.nodes.nodes[1].report_age_ms = Some(2500);
+    assert_eq!(cells(&snapshot, "10.0.0.2:7900"), "✖ db2 down 10.0.0.2:7900 - - 824k - 33.3% 1482");
+    let model = watched(&snapshot, Screen::Node);
+    let text = shown(&model, 200, 50);
+    let primaries = text.split_whitespace().skip_while(|word| *word != "primaries").nth(1);
+    assert_eq!(primaries, Some("0"), "{text}");
+    expect("overview-down", &watched(&snapshot, Screen::Overview));
+}
+
+#[test]
+fn drained_node_is_shown_as_drained() {
+    let mut snapshot = common::healthy(&common::addrs(3));
+    snapshot.status.members[2].draining = true;
+    snapshot.nodes.nodes[2].primaries = 0;
+    assert!(cells(&snapshot, "10.0.0.3:7900").starts_with("◐ db3 drained"));
+    expect("overview-drained", &watched(&snapshot, Screen::Overview));
+}
+
+#[test]
+fn single_node_that_is_named_by_its_address_shows_that_once() {
+    let mut snapshot = common::healthy(&["127.0.0.1:7900".to_owned()]);
+    rename(&mut snapshot, |_| "127.0.0.1:7900".to_owned());
+    snapshot.status.warnings = vec!["one node holds data: there is one copy of everything".into()];
+    snapshot.events.truncate(1);
+    snapshot.events[0].message = "node 127.0.0.1:7900 founded the cluster".into();
+    let model = watched(&snapshot, Screen::Overview);
+    assert!(!shown(&model, 200, 50).contains("ADDRESS"));
+    expect("overview-single", &model);
+}
+
+#[test]
+fn number_of_nodes_that_are_up_is_unknown_while_none_answers() {
+    let mut model = watched(&common::healthy(&common::addrs(3)), Screen::Overview);
+    poll(&mut model, 61_000, None, &[("10.0.0.1:7900", "connection refused")]);
+    let text = shown(&model, 80, 24);
+    assert!(text.contains("nodes ?/3 up") && !text.contains("12.3k"), "{text}");
+}
+
+#[test]
+fn longest_names_keep_their_ends_and_leave_room_for_the_rest() {
+    let mut snapshot = common::joining(&common::addrs(4));
+    rename(&mut snapshot, |at| format!("shop-{}-eu-{at}", "x".repeat(54)));
+    assert!(cells(&snapshot, "10.0.0.3:7900").contains("x-eu-2 up"));
+    expect("overview-long-names", &watched(&snapshot, Screen::Overview));
+    expect("ring-long-names", &watched(&snapshot, Screen::Ring));
+    for screen in Screen::all() {
+        let model = watched(&snapshot, screen);
+        (0..24).for_each(|step| drop(shown(&model, step * 5, 24)));
+    }
+}
+
+#[test]
+fn nodes_of_an_older_release_go_by_their_ids_and_their_steps_are_left_out_of_the_overview() {
+    let mut snapshot = common::healthy(&common::addrs(3));
+    rename(&mut snapshot, |_| String::new());
+    let message = "128 partitions became in-sync, sum of digests 0000000000000000".to_owned();
+    snapshot.events.push(Event {
+        severity: "info".into(),
+        kind: "migration".into(),
+        message,
+        ..Event::default()
+    });
+    assert!(cells(&snapshot, "10.0.0.2:7900").starts_with("● Wz81Lm up"));
+    let has_step = |screen| shown(&watched(&snapshot, screen), 200, 50).contains("digests");
+    assert!(!has_step(Screen::Overview) && has_step(Screen::Events));
+}
