@@ -31,9 +31,7 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 pub(crate) use self::backup::{BackupCommand, BucketUrl, CreateArgs, Place, RestoreArgs, TransferArgs};
 pub(crate) use self::bench::{BenchArgs, Distribution, Load};
 pub(crate) use self::cluster::{ClusterCommand, OrderArgs, PartitionCommand, WholeCommand};
-#[cfg(test)]
-pub(crate) use self::health::Awaited;
-pub(crate) use self::health::{UpgradeCommand, WaitCommand};
+pub(crate) use self::health::{Awaited, UpgradeCommand, WaitCommand};
 pub(crate) use self::inspection::{CallArgs, ConfigCommand, DebugCommand, EventsArgs, Severity, SlowlogArgs};
 pub(crate) use self::keys::{KeyCommand, KeysCommand, OutlierArgs, ScanArgs, SetArgs, UndoArgs};
 pub(crate) use self::local::{CertCommand, PlaygroundArgs};

@@ -105,8 +105,7 @@ async fn ask(addr: &Addr, command: AskingCommand, out: &mut Output) -> anyhow::R
         Asking::Doctor { local: true } => command::doctor::local(addr, out).await,
         Asking::Upgrade { command: UpgradeCommand::Check } => command::upgrade::check(addr, out).await,
         Asking::Wait { command, timeout_ms } => {
-            command::health::wait(addr, &command, Duration::from_millis(timeout_ms.unwrap_or(600_000)), out)
-                .await
+            command::health::wait(addr, &command, timeout_ms.map(Duration::from_millis), out).await
         }
         Asking::Cluster(command) => {
             repeat(command.every_ms(), out, async |out| command::cluster::run(addr, &command, out).await)

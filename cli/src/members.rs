@@ -36,11 +36,21 @@ pub(crate) fn copies_of(partition: &PartitionView, ring: &RingView, status: &Sta
     partition.replicas.iter().enumerate().filter_map(place).collect()
 }
 
+/// Returns the status of the cluster.
+pub(crate) async fn status(client: &mut Client) -> Result<Status, ClientError> {
+    let status = client.question(&cmd("CASK.STATUS")).await?;
+    client.read(&status)
+}
+
+/// Returns the status for the names in it. Returns one without members if the node does not give it, because
+/// the user may lack that permission alone: the ends of the ids stand in for the names then.
+pub(crate) async fn names(client: &mut Client) -> Status {
+    status(client).await.unwrap_or_default()
+}
+
 /// Returns the members of the cluster that are up.
 pub(crate) async fn up(addr: &Addr) -> anyhow::Result<Vec<MemberStatus>> {
-    let mut client = Client::connect(addr).await?;
-    let status = client.question(&cmd("CASK.STATUS")).await?;
-    let status: Status = client.read(&status)?;
+    let status = status(&mut Client::connect(addr).await?).await?;
     Ok(status.members.into_iter().filter(|member| member.state == "up").collect())
 }
 
@@ -49,32 +59,28 @@ pub(crate) async fn up(addr: &Addr) -> anyhow::Result<Vec<MemberStatus>> {
 /// # Errors
 /// No member, several, or one that is down is named so.
 pub(crate) async fn named(addr: &Addr, name: &str) -> anyhow::Result<Addr> {
-    let mut named = up(addr).await?.into_iter().filter(|member| member.is_named(name));
-    match (named.next(), named.next()) {
-        (Some(member), None) => Ok(addr.at(member.client_addr.parse().map_err(anyhow::Error::msg)?)),
-        (Some(_), Some(_)) => bail!("'{name}' is the end of several nodes' ids: give more characters"),
-        (None, _) => {
-            bail!("no node that is up has the address '{name}' or an id that ends so: see `caskctl nodes`")
+    let status = status(&mut Client::connect(addr).await?).await?;
+    match status.member_named(name).map_err(anyhow::Error::msg)? {
+        Some(member) if member.state == "up" => {
+            Ok(addr.at(member.client_addr.parse().map_err(anyhow::Error::msg)?))
         }
+        Some(member) => bail!("node {} is down; nothing was changed; start it first", member.label()),
+        None => bail!("no node has the name, address or id '{name}': see `caskctl nodes`"),
     }
 }
 
-/// Replaces the address of a node by its id, which nodes understand. Leaves an id, or the end of one, as it
-/// is.
+/// Replaces the name or address of a member by its id, which nodes of every release understand. Leaves other
+/// texts to the node, which also knows former members.
 ///
 /// # Errors
-/// No member has this address.
-pub(crate) async fn address_to_id(client: &mut Client, name: &mut String) -> anyhow::Result<()> {
-    if !name.contains(':') {
-        return Ok(());
-    }
-    let status = client.question(&cmd("CASK.STATUS")).await?;
-    let status: Status = client.read(&status)?;
-    match status.members.into_iter().find(|member| member.is_named(name)) {
-        Some(member) => *name = member.id,
-        None => {
+/// Several members are named so, or none has this address.
+pub(crate) fn replace_by_id(status: &Status, name: &mut String) -> anyhow::Result<()> {
+    match status.member_named(name).map_err(anyhow::Error::msg)? {
+        Some(member) => name.clone_from(&member.id),
+        None if name.contains(':') && !status.members.is_empty() => {
             bail!("no node has the address '{name}' for clients; nothing was changed; see `caskctl nodes`")
         }
+        None => {}
     }
     Ok(())
 }

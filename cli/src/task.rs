@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use caskade_api::TaskOrder;
 use caskade_engine::slots::{Partition, all_partitions};
+use indicatif::ProgressBar;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -105,6 +106,20 @@ where
     }
     let id = format!("{what}/{:08x}", *NUMBER);
     let mut report = Report { addr, client: None, kind: what, id };
+    let results = follow(working, &mut report, &bar, &paused).await;
+    bar.finish_and_clear();
+    // The node would show the last progress until it misses the reports.
+    report.send(all_partitions().len() as u64).await;
+    results
+}
+
+/// Collects the results of the workers. Meanwhile reports the progress, and obeys the orders of operators.
+async fn follow<T: 'static>(
+    mut working: JoinSet<anyhow::Result<Vec<T>>>,
+    report: &mut Report<'_>,
+    bar: &ProgressBar,
+    paused: &watch::Sender<bool>,
+) -> anyhow::Result<Vec<T>> {
     let mut report_due = tokio::time::interval(REPORT_EVERY);
     let mut results = Vec::new();
     loop {
@@ -113,7 +128,7 @@ where
                 Some(done) => {
                     results.extend(done.context("a task ended by a panic; this is a bug of caskctl")??);
                 }
-                None => break,
+                None => return Ok(results),
             },
             _ = report_due.tick() => match report.send(bar.position()).await {
                 Some(TaskOrder::Cancel) => {
@@ -124,6 +139,4 @@ where
             },
         }
     }
-    bar.finish_and_clear();
-    Ok(results)
 }

@@ -17,6 +17,10 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// Shortest time between two lines of progress where standard error is no terminal.
 const LINE_EVERY: Duration = Duration::from_secs(5);
 
+/// Time for which a wait must be stuck before it ends: a node that was started just before needs a moment to
+/// show up.
+const STUCK_MAX: Duration = Duration::from_secs(2);
+
 /// The present condition.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Present {
@@ -26,17 +30,19 @@ pub(crate) struct Present {
     pub(crate) text: String,
     /// Copies, partitions or bytes that are left to do; 0: unknown, or none.
     pub(crate) left: u64,
+    /// Whether only an operator can bring the condition about; `text` has the remedy then.
+    pub(crate) is_stuck: bool,
 }
 
-/// Repeats a question until the condition holds or the time is over, and returns whether it holds. Calls
-/// `show` whenever the present condition changes.
+/// Repeats a question until the condition holds, the wait is stuck or the time is over, and returns the last
+/// condition. Calls `show` whenever the present condition changes.
 pub(crate) async fn until(
     limit: Option<Duration>,
     mut ask: impl AsyncFnMut() -> Result<Present, ClientError>,
     mut show: impl FnMut(&Present) -> io::Result<()>,
-) -> anyhow::Result<bool> {
+) -> anyhow::Result<Present> {
     let deadline = limit.map(|limit| Instant::now() + limit);
-    let mut shown = String::new();
+    let (mut shown, mut stuck_since) = (String::new(), None);
     loop {
         let present = match ask().await {
             Ok(present) => present,
@@ -50,19 +56,26 @@ pub(crate) async fn until(
             show(&present)?;
             shown.clone_from(&present.text);
         }
-        if present.holds || deadline.is_some_and(|deadline| Instant::now() + PAUSE > deadline) {
-            return Ok(present.holds);
+        stuck_since = present.is_stuck.then(|| stuck_since.unwrap_or_else(Instant::now));
+        let is_over = deadline.is_some_and(|deadline| Instant::now() + PAUSE > deadline);
+        if present.holds || is_over || stuck_since.is_some_and(|since| since.elapsed() >= STUCK_MAX) {
+            return Ok(present);
         }
         sleep(PAUSE).await;
     }
 }
 
 /// Waits until the condition holds, however long that takes, and shows the progress on standard error.
+///
+/// # Errors
+/// The wait is stuck, or a node refuses the question.
 pub(crate) async fn with_progress(
     ask: impl AsyncFnMut() -> Result<Present, ClientError>,
 ) -> anyhow::Result<()> {
     let mut line = ProgressLine::new();
-    until(None, ask, |present| line.show(present)).await?;
+    let last = until(None, ask, |present| line.show(present)).await?;
+    line.bar.finish_and_clear();
+    anyhow::ensure!(last.holds, "{}", last.text);
     Ok(())
 }
 
@@ -83,7 +96,7 @@ impl ProgressLine {
         Self { bar, next: Instant::now() }
     }
 
-    fn show(&mut self, Present { holds, text, left }: &Present) -> io::Result<()> {
+    fn show(&mut self, Present { holds, text, left, .. }: &Present) -> io::Result<()> {
         if *holds {
             self.bar.finish_and_clear();
         } else if !self.bar.is_hidden() {
@@ -134,15 +147,27 @@ mod tests {
         let (mut asked, mut shown) = (0, Vec::new());
         let ask = async || {
             asked += 1;
-            Ok(Present { holds: asked == 5, text: format!("{} of 2", asked / 2), left: 0 })
+            Ok(Present { holds: asked == 5, text: format!("{} of 2", asked / 2), ..Present::default() })
         };
         let show = |present: &Present| {
             shown.push(format!("{} {}", present.text, present.holds));
             Ok(())
         };
-        assert!(until(None, ask, show).await.unwrap());
+        assert!(until(None, ask, show).await.unwrap().holds);
         assert_eq!(shown, ["0 of 2 false", "1 of 2 false", "2 of 2 false"]);
         let never = async || Ok(Present::default());
-        assert!(!until(Some(Duration::from_secs(60)), never, |_| Ok(())).await.unwrap());
+        assert!(!until(Some(Duration::from_secs(60)), never, |_| Ok(())).await.unwrap().holds);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn wait_ends_if_it_stays_stuck_and_not_if_that_passes() {
+        for (stuck_answers, holds) in [(3, true), (100, false)] {
+            let mut asked = 0;
+            let ask = async || {
+                asked += 1;
+                Ok(Present { holds: asked == 50, is_stuck: asked <= stuck_answers, ..Present::default() })
+            };
+            assert_eq!(until(None, ask, |_| Ok(())).await.unwrap().holds, holds);
+        }
     }
 }

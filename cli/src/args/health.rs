@@ -21,9 +21,9 @@ pub(crate) enum WaitCommand {
     #[command(after_help = examples!("wait plan", "wait plan --timeout 6h"))]
     Plan,
     /// A node is in a state.
-    #[command(after_help = examples!("wait node Q7vTnm up", "wait node Q7vTnm gone --timeout 6h"))]
+    #[command(after_help = examples!("wait node db3 up", "wait node db3 gone --timeout 6h"))]
     Node {
-        /// The node: its id, the last characters of it as tables show them, or its address HOST:PORT.
+        /// The node: its name, its address HOST:PORT, its id, or the end of that.
         node: String,
         /// The state.
         state: Awaited,

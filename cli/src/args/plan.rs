@@ -32,8 +32,7 @@ impl PlanArgs {
     }
 }
 
-/// Operations on the topology. A node is named by its id or its last characters, as `caskctl nodes` shows
-/// them.
+/// Operations on the topology. `caskctl nodes` shows the names of the nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub(crate) enum PlanCommand {
     /// Print the running plan: progress, rate and time left.
@@ -51,24 +50,24 @@ pub(crate) enum PlanCommand {
         zone: String,
     },
     /// Move the copies of a live node to the others, then remove it from the cluster.
-    #[command(after_help = examples!("plan leave Q7vTnm --json", "plan leave Q7vTnm --commit --wait"))]
+    #[command(after_help = examples!("plan leave db3 --json", "plan leave db3 --commit --wait"))]
     Leave {
-        /// The node: its id, the last characters of it, or its address HOST:PORT.
+        /// The node: its name, its address HOST:PORT, its id, or the end of that.
         node: String,
     },
     /// Remove a node that is down; its copies are rebuilt on the others.
-    #[command(after_help = examples!("plan remove Q7vTnm", "plan remove Q7vTnm --accept-loss --commit"))]
+    #[command(after_help = examples!("plan remove db3", "plan remove db3 --accept-loss --commit"))]
     Remove {
-        /// The node: its id, the last characters of it, or its address HOST:PORT.
+        /// The node: its name, its address HOST:PORT, its id, or the end of that.
         node: String,
         /// Proceed even if data that only this node holds is lost.
         #[arg(long)]
         accept_loss: bool,
     },
     /// Give a node without data exactly the partitions of another node, which may be up or down.
-    #[command(after_help = examples!("plan replace Q7vTnm fJ3kQa", "plan replace Q7vTnm fJ3kQa --commit"))]
+    #[command(after_help = examples!("plan replace db3 fJ3kQa", "plan replace db3 fJ3kQa --commit"))]
     Replace {
-        /// The node to replace: its id, the last characters of it, or its address HOST:PORT.
+        /// The node to replace: its name, its address HOST:PORT, its id, or the end of that.
         old: String,
         /// The node without data: it was started with --weight 0, or while `plan auto off` was set.
         new: String,
@@ -77,17 +76,17 @@ pub(crate) enum PlanCommand {
         accept_loss: bool,
     },
     /// Set the weight of a node: its share of the data relative to the other nodes.
-    #[command(after_help = examples!("plan weight Q7vTnm 200", "plan weight Q7vTnm 0 --commit"))]
+    #[command(after_help = examples!("plan weight db3 200", "plan weight db3 0 --commit"))]
     Weight {
-        /// The node: its id, the last characters of it, or its address HOST:PORT.
+        /// The node: its name, its address HOST:PORT, its id, or the end of that.
         node: String,
         /// The weight; a node of weight 0 holds no data.
         weight: u32,
     },
     /// Set the failure zone of a node.
-    #[command(after_help = examples!("plan zone Q7vTnm rack-b", "plan zone Q7vTnm rack-b --commit"))]
+    #[command(after_help = examples!("plan zone db3 rack-b", "plan zone db3 rack-b --commit"))]
     Zone {
-        /// The node: its id, the last characters of it, or its address HOST:PORT.
+        /// The node: its name, its address HOST:PORT, its id, or the end of that.
         node: String,
         /// The zone; empty: no zone.
         zone: String,

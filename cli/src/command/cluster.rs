@@ -1,11 +1,13 @@
 //! Commands about the cluster and its nodes: tables, or with `--json` the node's answer unchanged.
 
+mod nodes;
+
 use caskade_api::{
-    DiskStatus, MemberStatus, NodeRow, Nodes, PartitionView, PeerStats, RingShare, RingView, Status,
+    DiskStatus, MemberStatus, NodeCondition, Nodes, PartitionView, PeerStats, RingShare, RingView, Status,
     TakeoverAnswer, Task,
 };
 use caskade_client::ring::is_in_place;
-use caskade_client::units::{self, short};
+use caskade_client::units;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
@@ -20,18 +22,30 @@ pub(crate) async fn run(addr: &Addr, command: &ClusterCommand, out: &mut Output)
     let mut client = Client::connect(addr).await?;
     let client = &mut client;
     match command {
-        ClusterCommand::Status(_) => ask(client, "CASK.STATUS", out, status).await,
+        ClusterCommand::Status(_) if out.json => ask(client, "CASK.STATUS", out, status).await,
+        ClusterCommand::Status(_) => {
+            let answer = members::status(client).await?;
+            out.report(status(&with_conditions(client, answer).await).trim_end())?;
+            out.flush()?;
+            Ok(Exit::Done)
+        }
         ClusterCommand::Nodes { wide, .. } => {
-            ask(client, "CASK.NODES", out, |answer: &Nodes| nodes(answer, *wide)).await
+            let status = names(client, out).await;
+            ask(client, "CASK.NODES", out, |answer: &Nodes| nodes::nodes(answer, &status, *wide)).await
         }
         ClusterCommand::Ring { partitions, .. } => {
-            ask(client, "CASK.RING", out, |view: &RingView| ring(view, *partitions)).await
+            let status = names(client, out).await;
+            let status = with_conditions(client, status).await;
+            ask(client, "CASK.RING", out, |view: &RingView| ring(view, &status, *partitions)).await
         }
         ClusterCommand::Tasks { order: OrderArgs { pause, resume, cancel }, .. } => {
             let orders = [("PAUSE", pause), ("RESUME", resume), ("CANCEL", cancel)];
             match orders.into_iter().find_map(|(order, id)| Some((order, id.as_ref()?))) {
                 Some((order, id)) => order_task(addr, order, id, out).await,
-                None => ask(client, "CASK.TASKS", out, |list: &Vec<Task>| tasks(list)).await,
+                None => {
+                    let status = names(client, out).await;
+                    ask(client, "CASK.TASKS", out, |list: &Vec<Task>| tasks(list, &status)).await
+                }
             }
         }
         ClusterCommand::Cluster { command: WholeCommand::Takeover { yes } } => {
@@ -41,6 +55,35 @@ pub(crate) async fn run(addr: &Addr, command: &ClusterCommand, out: &mut Output)
             }
             send(client, &command, out, takeover).await
         }
+    }
+}
+
+/// Returns the status with the names for a table; JSON needs none.
+async fn names(client: &mut Client, out: &Output) -> Status {
+    if out.json { Status::default() } else { members::names(client).await }
+}
+
+/// Adds the conditions of the members if the node is of an older release, which answers none.
+async fn with_conditions(client: &mut Client, mut status: Status) -> Status {
+    if status.members.iter().all(|member| !member.condition.is_empty()) {
+        return status;
+    }
+    let nodes = client.question(&redis::cmd("CASK.NODES")).await;
+    let nodes: Nodes = nodes.and_then(|json| client.read(&json)).unwrap_or_default();
+    let known = status.clone();
+    for member in &mut status.members {
+        let age_ms = nodes.nodes.iter().find(|row| row.id == member.id).and_then(|row| row.report_age_ms);
+        member.condition = NodeCondition::of_member(member, age_ms, &known).word().to_owned();
+    }
+    status
+}
+
+/// Returns the line below a table of a node that may have missed changes of the cluster.
+fn old_state(status: &Status) -> &'static str {
+    if status.lacks_lease() {
+        "\nthe asked node has no lease: this is the last state that it knows; see `caskctl doctor`"
+    } else {
+        ""
     }
 }
 
@@ -94,13 +137,15 @@ fn takeover(answer: &TakeoverAnswer) -> String {
 }
 
 fn status(status: &Status) -> String {
-    let coordinator = status.coordinator.as_deref().unwrap_or("unknown");
+    let is_silent = |id: &str| condition_of(status, id) == NodeCondition::Silent.word();
+    let coordinator = status.coordinator.as_deref().filter(|id| !is_silent(id));
+    let (name, id) = (status.name_of(&status.node_id), &status.node_id);
     let (under_replicated, unavailable) = (status.partitions_under_replicated, status.partitions_unavailable);
     let (stand_ins, rebuilt) = (status.partitions_with_stand_in, status.partitions_being_rebuilt);
     let mut text = [
-        row("node", format!("{} ({}), build {}", status.node_id, status.state, status.build)),
+        row("node", format!("{name} ({}), build {}, id {id}", status.state, status.build)),
         row("cluster", &status.cluster_id),
-        row("coordinator", coordinator),
+        row("coordinator", coordinator.map_or("unknown", |id| status.name_of(id))),
         row(
             "epoch",
             format!("{}, ring {}, generation {}", status.epoch, status.ring_hash, status.generation),
@@ -114,7 +159,7 @@ fn status(status: &Status) -> String {
             ),
         ),
         row("stand-ins", format!("{stand_ins} partitions have one, {rebuilt} are being rebuilt")),
-        row("voters", status.voters.iter().map(|id| short(id)).collect::<Vec<_>>().join(" ")),
+        row("voters", status.voters.iter().map(|id| status.name_of(id)).collect::<Vec<_>>().join(" ")),
         row("tasks", format!("{} running", status.tasks.len())),
     ]
     .concat();
@@ -130,12 +175,8 @@ fn status(status: &Status) -> String {
     text.push('\n');
     let member_row = |member: &MemberStatus| {
         vec![
-            marked(
-                &member.id,
-                status.coordinator.as_deref() == Some(&member.id),
-                member.id == status.node_id,
-            ),
-            if member.draining { "drained".to_owned() } else { member.state.clone() },
+            marked(member.label(), coordinator == Some(&member.id), member.id == status.node_id),
+            member.condition.clone(),
             member.client_addr.clone(),
             member.peer_addrs.join(" "),
             or_dash(&member.zone),
@@ -144,7 +185,12 @@ fn status(status: &Status) -> String {
         ]
     };
     let header = ["NODE", "STATE", "CLIENTS", "PEERS", "ZONE", ">WEIGHT", ">INCARNATION"];
-    text + &table(&header, status.members.iter().map(member_row)) + MARKS
+    text + &table(&header, status.members.iter().map(member_row)) + MARKS + old_state(status)
+}
+
+/// Returns the word for the condition of a member, or a dash if it is unknown.
+fn condition_of<'a>(status: &'a Status, id: &str) -> &'a str {
+    status.members.iter().find(|member| member.id == id).map_or("-", |member| &member.condition)
 }
 
 /// Formats the peer connections of the asked node, and the rejections by kind since its start.
@@ -183,96 +229,24 @@ fn disk(disk: &DiskStatus) -> String {
 
 const MARKS: &str = "\n(* coordinator, < asked)";
 
-/// A column of the node table: its header, and the function that formats a cell.
-type Column = (&'static str, fn(&NodeRow) -> String);
-
-/// Columns without `--wide`.
-const COLUMNS: [Column; 13] = [
-    ("NODE", |node| marked(&node.id, node.coordinator, node.asked)),
-    ("STATE", |node| node.state.clone()),
-    ("CLIENTS", |node| node.client_addr.clone()),
-    (">SHARE", |node| units::percent(node.ring_share)),
-    (">PRIMARY", |node| node.primaries.to_string()),
-    (">LIVE", |node| units::count(node.records_live)),
-    (">MEMORY", |node| units::bytes(node.memory_bytes as f64)),
-    (">FREE", free),
-    (">CONNS", |node| node.connections.to_string()),
-    (">OPS/S", |node| units::rate(node.ops_per_s)),
-    (">P99", |node| units::latency_us(node.latency_p99_us)),
-    (">EPOCH", |node| node.epoch.to_string()),
-    (">SEEN", seen),
-];
-
-/// Columns that `--wide` appends.
-const COLUMNS_WIDE: [Column; 19] = [
-    ("ZONE", |node| or_dash(&node.zone)),
-    (">WEIGHT", |node| node.weight.to_string()),
-    ("BUILD", |node| node.build.clone()),
-    (">CLOCK", clock),
-    (">UPTIME", |node| units::age(node.uptime_s)),
-    (">COPIES", |node| node.partitions.to_string()),
-    (">RECORDS", |node| units::count(node.records_total)),
-    (">DISK", |node| units::bytes(node.disk_bytes as f64)),
-    (">LIVE-BYTES", |node| units::bytes(node.live_bytes as f64)),
-    (">DISK-TOTAL", |node| units::bytes(node.disk_total_bytes as f64)),
-    (">MARKS", |node| {
-        format!(
-            "{}/{}",
-            units::bytes(node.disk_low_bytes as f64),
-            units::bytes(node.disk_minimum_bytes as f64)
-        )
-    }),
-    (">DAYS-LEFT", |node| node.disk_days_left.map_or_else(|| "-".to_owned(), |days| format!("{days:.1}"))),
-    (">GETS", |node| units::count(node.gets)),
-    (">SETS", |node| units::count(node.sets)),
-    (">DELETES", |node| units::count(node.deletes)),
-    (">HITS", |node| units::hit_rate(node.hits, node.misses)),
-    (">READ/S", |node| units::bytes(node.bytes_in_per_s)),
-    (">WRITTEN/S", |node| units::bytes(node.bytes_out_per_s)),
-    (">P50", |node| units::latency_us(node.latency_p50_us)),
-];
-
-fn nodes(answer: &Nodes, wide: bool) -> String {
-    let more = if wide { &COLUMNS_WIDE[..] } else { &[] };
-    let columns = || COLUMNS.iter().chain(more);
-    let header: Vec<&str> = columns().map(|(header, _)| *header).collect();
-    let row = |node: &NodeRow| columns().map(|(_, cell)| cell(node)).collect();
-    table(&header, answer.nodes.iter().map(row)) + MARKS
-}
-
-/// Formats the seconds by which the node's wall clock is ahead of cluster time.
-fn clock(node: &NodeRow) -> String {
-    node.clock_offset_ms.map_or_else(|| "-".to_owned(), |ms| format!("{:+.1} s", ms as f64 / 1000.0))
-}
-
-/// Formats the free bytes of the node's file system, and its state unless that is `ok`.
-fn free(node: &NodeRow) -> String {
-    if node.disk_total_bytes == 0 {
-        return "-".to_owned();
-    }
-    let free = units::bytes(node.disk_free_bytes as f64);
-    if matches!(node.disk_state.as_str(), "" | "ok") { free } else { format!("{free} {}", node.disk_state) }
-}
-
-fn seen(node: &NodeRow) -> String {
-    let ago = |age_ms: u64| format!("{:.1} s ago", age_ms as f64 / 1000.0);
-    node.report_age_ms.map_or_else(|| "never".to_owned(), ago)
-}
-
-fn ring(view: &RingView, with_partitions: bool) -> String {
+fn ring(view: &RingView, status: &Status, with_partitions: bool) -> String {
     let row = |share: &RingShare| {
+        let condition = condition_of(status, &share.id);
         vec![
-            short(&share.id).to_owned(),
+            status.name_of(&share.id).to_owned(),
+            condition.to_owned(),
             or_dash(&share.zone),
             share.weight.to_string(),
             share.copies.to_string(),
             format!("{:.1}", share.copies_ideal),
-            share.primaries.to_string(),
+            // The last complete copy stays the primary of its partition, but serves nothing while it is down.
+            if condition == NodeCondition::Down.word() { 0 } else { share.primaries }.to_string(),
             share.in_sync.to_string(),
             share.syncing.to_string(),
         ]
     };
-    let header = ["NODE", "ZONE", ">WEIGHT", ">COPIES", ">IDEAL", ">PRIMARIES", ">IN-SYNC", ">SYNCING"];
+    let header =
+        ["NODE", "STATE", "ZONE", ">WEIGHT", ">COPIES", ">IDEAL", ">PRIMARIES", ">IN-SYNC", ">SYNCING"];
     let moving = view.partitions.iter().filter(|partition| !is_in_place(partition)).count();
     let mut text = format!(
         "epoch {}, ring {}, {} copies of {} partitions, {moving} not in place\n\n{}",
@@ -283,15 +257,16 @@ fn ring(view: &RingView, with_partitions: bool) -> String {
         table(&header, view.shares.iter().map(row)),
     );
     if with_partitions {
-        let rows = view.partitions.iter().map(|partition| partition_row(view, partition));
+        let rows = view.partitions.iter().map(|partition| partition_row(view, status, partition));
         text.push_str("\n\n");
         text.push_str(&table(&[">PARTITION", ">TERM", "REPLICAS", "RING"], rows));
     }
-    text
+    text + old_state(status)
 }
 
-fn partition_row(view: &RingView, partition: &PartitionView) -> Vec<String> {
-    let name = |share: &usize| view.shares.get(*share).map_or("?", |share| short(&share.id)).to_owned();
+fn partition_row(view: &RingView, status: &Status, partition: &PartitionView) -> Vec<String> {
+    let name =
+        |share: &usize| view.shares.get(*share).map_or("?", |share| status.name_of(&share.id)).to_owned();
     let replica = |(share, role): &(usize, String)| match role.as_str() {
         "in-sync" => name(share),
         other => format!("{}({other})", name(share)),
@@ -304,15 +279,15 @@ fn partition_row(view: &RingView, partition: &PartitionView) -> Vec<String> {
     ]
 }
 
-fn tasks(tasks: &[Task]) -> String {
+fn tasks(tasks: &[Task], status: &Status) -> String {
     if tasks.is_empty() {
         return "nothing is running".to_owned();
     }
     let row = |task: &Task| {
         vec![
             task.kind.clone(),
-            short(&task.source).to_owned(),
-            short(&task.target).to_owned(),
+            status.name_of(&task.source).to_owned(),
+            status.name_of(&task.target).to_owned(),
             task.phase.clone(),
             format!("{}/{}", task.partitions_done, task.partitions_total),
             format!("{}/{}", count(task.keys_done), count(task.keys_total)),
@@ -326,8 +301,8 @@ fn tasks(tasks: &[Task]) -> String {
     table(&header, tasks.iter().map(row))
 }
 
-fn marked(id: &str, coordinator: bool, asked: bool) -> String {
-    format!("{}{}{}", short(id), if coordinator { "*" } else { "" }, if asked { "<" } else { "" })
+fn marked(name: &str, coordinator: bool, asked: bool) -> String {
+    format!("{name}{}{}", if coordinator { "*" } else { "" }, if asked { "<" } else { "" })
 }
 
 fn or_dash(text: &str) -> String {
@@ -346,7 +321,7 @@ mod tests {
     fn status_shows_members_with_marks_and_warnings() {
         let member = |id: &str, state: &str| MemberStatus {
             id: id.into(),
-            state: state.into(),
+            condition: state.into(),
             client_addr: "127.0.0.1:7900".into(),
             weight: 100,
             ..MemberStatus::default()
@@ -367,18 +342,6 @@ mod tests {
     }
 
     #[test]
-    fn node_without_a_report_was_never_seen() {
-        let row = NodeRow { id: "xyz".into(), coordinator: true, asked: true, ..NodeRow::default() };
-        let answer = Nodes { now_ms: 0, nodes: vec![row] };
-        let text = nodes(&answer, false);
-        let row = text.lines().nth(1).unwrap().trim_end();
-        assert!(row.starts_with("xyz*<") && row.ends_with("never"), "{text}");
-        let wide = nodes(&answer, true);
-        let headers = wide.lines().next().unwrap().split_whitespace().count();
-        assert_eq!(headers, COLUMNS.len() + COLUMNS_WIDE.len());
-    }
-
-    #[test]
     fn ring_counts_partitions_that_are_not_where_they_should_be() {
         let at = |replicas: &[(usize, &str)], target: &[usize]| PartitionView {
             replicas: replicas.iter().map(|(share, role)| (*share, (*role).to_owned())).collect(),
@@ -394,7 +357,7 @@ mod tests {
             ],
             ..RingView::default()
         };
-        let text = ring(&view, true);
+        let text = ring(&view, &Status::default(), true);
         assert!(text.contains("3 partitions, 2 not in place"), "{text}");
         assert!(text.contains("aaaaaa bbbbbb(syncing)") && text.contains("?(away)"), "{text}");
         assert!(text.contains("682.7"), "{text}");
@@ -412,11 +375,11 @@ mod tests {
             eta_s: Some(61.2),
             ..Task::default()
         };
-        let text = tasks(&[task]);
+        let text = tasks(&[task], &Status::default());
         assert!(
             text.contains("3/9") && text.contains("1.00 MiB/3.00 MiB") && text.contains("1 m 2 s"),
             "{text}"
         );
-        assert_eq!(tasks(&[]), "nothing is running");
+        assert_eq!(tasks(&[], &Status::default()), "nothing is running");
     }
 }

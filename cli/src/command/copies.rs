@@ -5,8 +5,7 @@ use std::ffi::OsStr;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use caskade_api::{RingView, Status};
-use caskade_client::units::short;
+use caskade_api::{MemberStatus, RingView, Status};
 use caskade_engine::slots::{all_partitions, partition_of, slot_of};
 use redis::cmd;
 use serde_json::{Value, json};
@@ -57,7 +56,7 @@ pub(crate) async fn key(addr: &Addr, key: &OsStr, out: &mut Output) -> anyhow::R
         out.raw(row("slot", slot).as_bytes())?;
         out.raw(row("partition", format!("{}, term {}", partition.partition, partition.term)).as_bytes())?;
         for copy in copies {
-            out.raw(row(&copy.role, format!("{}  {}", short(&copy.node), copy.addr)).as_bytes())?;
+            out.raw(row(&copy.role, format!("{}  {}", status.name_of(&copy.node), copy.addr)).as_bytes())?;
         }
         let value =
             found.as_ref().map(|(value, version)| format!("{} bytes, version {version}", value.len()));
@@ -69,12 +68,12 @@ pub(crate) async fn key(addr: &Addr, key: &OsStr, out: &mut Output) -> anyhow::R
 /// The copies of all partitions, as far as their nodes can be asked.
 #[derive(Default)]
 struct Copies {
-    /// The in-sync copies on nodes that are up, by partition.
+    /// The in-sync copies on nodes that are up, by partition, each with the name of its node.
     read: BTreeMap<usize, Vec<(String, Copy)>>,
     /// Partitions with any other copy.
     incomplete: Vec<usize>,
-    /// Client addresses of the members that are down.
-    down: Vec<String>,
+    /// The members that are down.
+    down: Vec<MemberStatus>,
 }
 
 /// Runs `verify`: compares the digests of all copies. The answer is yes only if none was left out.
@@ -104,6 +103,7 @@ pub(crate) async fn verify(addr: &Addr, out: &mut Output) -> anyhow::Result<Exit
     let is_complete = incomplete.is_empty() && down.is_empty();
     if out.json {
         let different: Vec<usize> = unequal.keys().copied().collect();
+        let down: Vec<&str> = down.iter().map(|member| member.client_addr.as_str()).collect();
         let json =
             json!({ "partitions": compared, "different": different, "incomplete": incomplete, "down": down });
         out.line(&json.to_string())?;
@@ -114,13 +114,7 @@ pub(crate) async fn verify(addr: &Addr, out: &mut Output) -> anyhow::Result<Exit
     } else {
         let rows = unequal.iter().flat_map(|(partition, copies)| {
             copies.iter().map(|(node, (role, keys, digest, _))| {
-                vec![
-                    partition.to_string(),
-                    short(node).to_owned(),
-                    role.clone(),
-                    count(*keys),
-                    digest.clone(),
-                ]
+                vec![partition.to_string(), node.clone(), role.clone(), count(*keys), digest.clone()]
             })
         });
         out.line(&table(&[">PARTITION", "NODE", "ROLE", ">KEYS", "DIGEST"], rows))?;
@@ -129,7 +123,7 @@ pub(crate) async fn verify(addr: &Addr, out: &mut Output) -> anyhow::Result<Exit
         )?;
     }
     if !out.json && !is_complete {
-        let down: String = down.iter().map(|node| format!("; node {node} is down")).collect();
+        let down: String = down.iter().map(|node| format!("; node {} is down", node.label())).collect();
         out.line(&format!(
             "{} partitions have a copy that is away or syncing, and was not compared{down}; repeat the \
              command after `caskctl wait healthy`",
@@ -161,10 +155,10 @@ async fn read_copies(addr: &Addr) -> anyhow::Result<Copies> {
     let mut all: BTreeMap<usize, Vec<(String, Copy)>> = BTreeMap::new();
     for Answer { member, answer } in members::ask(addr, up, question).await {
         let copies = answer.map_err(anyhow::Error::msg);
-        let copies = copies.with_context(|| format!("node {} does not answer", member.client_addr))?;
+        let copies = copies.with_context(|| format!("node {} does not answer", member.label()))?;
         for (partition, copy) in copies.into_iter().enumerate() {
             let copy = copy.filter(|_| is_in_sync(partition, &member.id));
-            all.entry(partition).or_default().extend(copy.map(|copy| (member.id.clone(), copy)));
+            all.entry(partition).or_default().extend(copy.map(|copy| (member.label().to_owned(), copy)));
         }
     }
     let is_incomplete = |partition: &usize| {
@@ -172,7 +166,7 @@ async fn read_copies(addr: &Addr) -> anyhow::Result<Copies> {
         all.get(partition).map_or(0, Vec::len) < replicas.max(1)
     };
     let incomplete = all_partitions().map(usize::from).filter(is_incomplete).collect();
-    Ok(Copies { read: all, incomplete, down: down.into_iter().map(|member| member.client_addr).collect() })
+    Ok(Copies { read: all, incomplete, down })
 }
 
 fn differ(copies: &[(String, Copy)]) -> bool {

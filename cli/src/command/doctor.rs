@@ -97,12 +97,14 @@ async fn ask_member(mut client: Client) -> Result<Member, ClientError> {
     let info: String = client.ask(cmd("INFO").arg("everything")).await?;
     let users: Vec<String> = client.ask(cmd("ACL").arg("LIST")).await?;
     let pairs = info.lines().filter_map(|line| line.split_once(':'));
-    Ok(Member {
+    let mut member = Member {
         unreachable: None,
         settings,
         info: pairs.map(|(name, value)| (name.to_owned(), value.trim_end().to_owned())).collect(),
         needs_no_password: users.iter().any(|user| is_open(user)),
-    })
+    };
+    member.note_ages(&members::status(&mut client).await?);
+    Ok(member)
 }
 
 /// Returns whether a line of `ACL LIST` is that of the default user, and it has no password.

@@ -4,8 +4,8 @@ use std::collections::{HashMap, HashSet};
 use std::io::{self, Write as _};
 use std::time::Duration;
 
-use caskade_api::{Event, escape};
-use caskade_client::units::{self, short};
+use caskade_api::{Event, Status, escape};
+use caskade_client::units;
 use clap::ValueEnum as _;
 
 use crate::args::{EventsArgs, Severity};
@@ -27,7 +27,7 @@ pub(crate) async fn run(addr: &Addr, args: &EventsArgs, out: &mut Output) -> any
     let count = if filter.is_some() { EVENTS_MAX } else { args.max };
     let mut seen: HashSet<String> = HashSet::new();
     loop {
-        let mut events = ask(addr, count, args.here).await?;
+        let (mut events, status) = ask(addr, count, args.here).await?;
         events.retain(|event| filter.as_ref().is_none_or(|filter| filter.fits(event)));
         events.drain(..events.len().saturating_sub(args.max as usize));
         if out.json && !args.follow {
@@ -37,7 +37,7 @@ pub(crate) async fn run(addr: &Addr, args: &EventsArgs, out: &mut Output) -> any
             for event in &events {
                 let json = serde_json::to_string(event)?;
                 if !seen.contains(&json) {
-                    let text = if out.json { json.clone() } else { line(event) };
+                    let text = if out.json { json.clone() } else { line(event, &status) };
                     out.line(&escape::line(&text))?;
                 }
                 present.insert(json);
@@ -52,28 +52,32 @@ pub(crate) async fn run(addr: &Addr, args: &EventsArgs, out: &mut Output) -> any
     }
 }
 
-/// Returns the newest events of all nodes that are up, or of the node at `addr` alone.
-async fn ask(addr: &Addr, count: u32, here: bool) -> anyhow::Result<Vec<Event>> {
+/// Returns the newest events of all nodes that are up, or of the node at `addr` alone, and the status with
+/// the names of the nodes.
+async fn ask(addr: &Addr, count: u32, here: bool) -> anyhow::Result<(Vec<Event>, Status)> {
     let question = move |mut client: Client| async move {
         let json = client.question(redis::cmd("CASK.EVENTS").arg(count)).await?;
         client.read::<Vec<Event>>(&json)
     };
-    let own = question(Client::connect(addr).await?).await?;
+    let mut client = Client::connect(addr).await?;
+    let status = if here { members::names(&mut client).await } else { members::status(&mut client).await? };
+    let own = question(client).await?;
     if here {
-        return Ok(own);
+        return Ok((own, status));
     }
     // This node is asked at `addr`, because its advertised address may be unreachable from here.
-    let answers = members::ask(addr, members::up(addr).await?, question).await;
+    let up = status.members.iter().filter(|member| member.state == "up").cloned().collect();
+    let answers = members::ask(addr, up, question).await;
     let mut known = vec![own];
     for Answer { member, answer } in answers {
         match answer {
             Ok(events) => known.push(events),
             Err(why) => {
-                let _ = writeln!(io::stderr(), "caskctl: no events of node {}: {why}", short(&member.id));
+                let _ = writeln!(io::stderr(), "caskctl: no events of node {}: {why}", member.label());
             }
         }
     }
-    Ok(merged(known))
+    Ok((merged(known), status))
 }
 
 /// Returns the events of several nodes in the order of their epochs, then of their times. A
@@ -124,9 +128,12 @@ impl<'a> Filter<'a> {
     }
 }
 
-fn line(event: &Event) -> String {
+fn line(event: &Event, status: &Status) -> String {
     let Event { time_ms, epoch, severity, kind, node, message } = event;
-    let who = if node.is_empty() { String::new() } else { format!("[{}] ", short(node)) };
+    let name = status.name_of(node);
+    let is_named =
+        node.is_empty() || message.split([' ', ',']).any(|word| word.trim_end_matches(':') == name);
+    let who = if is_named { String::new() } else { format!("[{name}] ") };
     format!("{}  epoch {epoch:<5} {severity:<7} {kind:<11} {who}{message}", units::date_and_time(*time_ms))
 }
 
@@ -175,7 +182,7 @@ mod tests {
             message: "lease has run out".into(),
         };
         assert_eq!(
-            line(&event),
+            line(&event, &Status::default()),
             "2000-02-28 23:59:59.001  epoch 12    warning failover    [Q7vTnm] lease has run out"
         );
     }

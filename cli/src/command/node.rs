@@ -1,7 +1,7 @@
 //! `node` and `logs`: operations on one node, and its log.
 
 use anyhow::bail;
-use caskade_api::{Accepted, RingView, Status, Task, WorkAnswer, escape};
+use caskade_api::{Accepted, MemberStatus, PartitionView, RingView, Task, WorkAnswer, escape};
 use caskade_client::units;
 use redis::cmd;
 
@@ -40,7 +40,7 @@ pub(crate) async fn run(addr: &Addr, command: &NodeCommand, out: &mut Output) ->
 async fn accept(addr: &Addr, command: &str, node: &str, out: &mut Output) -> anyhow::Result<String> {
     let mut client = Client::connect(addr).await?;
     let mut id = node.to_owned();
-    members::address_to_id(&mut client, &mut id).await?;
+    members::replace_by_id(&members::names(&mut client).await, &mut id)?;
     let json = client.question(cmd(command).arg(&id)).await?;
     let text = if out.json { json } else { client.read::<Accepted>(&json)?.message };
     out.line(&text)?;
@@ -50,25 +50,50 @@ async fn accept(addr: &Addr, command: &str, node: &str, out: &mut Output) -> any
 
 /// Returns whether all partitions have their copies again.
 async fn rebuilt(addr: &Addr) -> Result<Present, ClientError> {
-    let mut client = Client::connect(addr).await?;
-    let status = client.question(&cmd("CASK.STATUS")).await?;
-    let left = client.read::<Status>(&status)?.partitions_under_replicated;
+    let status = members::status(&mut Client::connect(addr).await?).await?;
+    let left = u64::from(status.partitions_under_replicated);
+    let with_data = || status.members.iter().filter(|member| member.weight > 0 && !member.waiting);
+    let wanted = with_data().count().min(status.replication_factor.into());
+    let is_stuck = left > 0 && with_data().filter(|member| member.state == "up").count() < wanted;
     let text = match left {
         0 => "all partitions have their copies".to_owned(),
-        _ => format!("{} partitions lack a copy", count(left.into())),
+        _ if is_stuck => format!(
+            "{} partitions lack a copy, and no node is left to take it; start the node again, or add one",
+            count(left)
+        ),
+        _ => format!("{} partitions lack a copy", count(left)),
     };
-    Ok(Present { holds: left == 0, text, left: left.into() })
+    Ok(Present { holds: left == 0, text, left, is_stuck })
 }
 
 /// Returns whether a node is primary of nothing.
 async fn drained(addr: &Addr, node: &str) -> Result<Present, ClientError> {
     let mut client = Client::connect(addr).await?;
     let ring = client.question(&cmd("CASK.RING")).await?;
-    let ring: RingView = client.read(&ring)?;
-    let shares = ring.shares.iter().filter(|share| share.id.ends_with(node));
-    let left: u32 = shares.map(|share| share.primaries).sum();
-    let text = format!("node {node} is primary of {} partitions", count(left.into()));
-    Ok(Present { holds: left == 0, text, left: left.into() })
+    let (ring, status): (RingView, _) = (client.read(&ring)?, members::names(&mut client).await);
+    let Some((at, share)) = ring.shares.iter().enumerate().find(|(_, share)| share.id.ends_with(node)) else {
+        return Ok(Present {
+            holds: true,
+            text: format!("node {node} is not a member"),
+            ..Present::default()
+        });
+    };
+    let can_succeed = |other: &usize| {
+        let is_it =
+            |member: &MemberStatus| ring.shares.get(*other).is_some_and(|share| share.id == member.id);
+        *other != at && !status.members.iter().any(|member| member.draining && is_it(member))
+    };
+    let is_own = |partition: &&PartitionView| partition.replicas.first().is_some_and(|(of, _)| *of == at);
+    let mut own = ring.partitions.iter().filter(is_own);
+    let left = u64::from(share.primaries);
+    let is_stuck = left > 0 && !own.any(|partition| partition.target.iter().any(can_succeed));
+    let mut text = format!("node {} is primary of {} partitions", status.name_of(&share.id), count(left));
+    if is_stuck {
+        text.push_str(
+            ", and no other node can take them; add a node, or end this with `caskctl node undrain`",
+        );
+    }
+    Ok(Present { holds: left == 0, text, left, is_stuck })
 }
 
 /// Asks a node about background work, and begins it with `--now`.
@@ -101,14 +126,18 @@ async fn work(addr: &Addr, kind: &str, args: &WorkArgs, out: &mut Output) -> any
             let json = Client::connect(&node).await?.question(&asked).await?;
             let answer: WorkAnswer = client.read(&json)?;
             if !answer.running {
-                return Ok(Present { holds: true, text: format!("the {kind} has ended"), left: 0 });
+                return Ok(Present {
+                    holds: true,
+                    text: format!("the {kind} has ended"),
+                    ..Present::default()
+                });
             }
             let task = answer.task.as_ref();
             let left = task.map_or(0, |task| match task.partitions_total {
                 0 => task.bytes_total.saturating_sub(task.bytes_done),
                 total => total.saturating_sub(task.partitions_done).into(),
             });
-            Ok(Present { holds: false, text: progress(kind, task), left })
+            Ok(Present { text: progress(kind, task), left, ..Present::default() })
         };
         waiting::with_progress(ended).await?;
     }

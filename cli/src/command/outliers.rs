@@ -1,8 +1,8 @@
 //! `hotkeys` and `bigkeys`: the keys with the most operations, and those with the largest values.
 
 use anyhow::Context as _;
-use caskade_api::{HotKey, HotKeys};
-use caskade_client::units::{self, short};
+use caskade_api::{HotKey, HotKeys, MemberStatus};
+use caskade_client::units;
 use caskade_engine::slots::{partition_of, slot_of};
 use redis::cmd;
 use serde_json::json;
@@ -27,16 +27,16 @@ pub(crate) async fn hotkeys(addr: &Addr, args: &OutlierArgs, out: &mut Output) -
     let (mut ops_per_s, mut keys) = (0.0, Vec::new());
     for Answer { member, answer } in members::ask(addr, members::up(addr).await?, question).await {
         let hot = answer.map_err(anyhow::Error::msg);
-        let hot = hot.with_context(|| format!("node {} does not answer", member.client_addr))?;
+        let hot = hot.with_context(|| format!("node {} does not answer", member.label()))?;
         ops_per_s += hot.ops_per_s;
-        keys.extend(hot.keys.into_iter().map(|key| (member.id.clone(), key)));
+        keys.extend(hot.keys.into_iter().map(|key| (member.clone(), key)));
     }
     keys.sort_by(|(_, a), (_, b)| b.ops_per_s.total_cmp(&a.ops_per_s));
     keys.truncate(keys_max as usize);
     if out.json {
-        let key = |(node, hot): &(String, HotKey)| {
+        let key = |(node, hot): &(MemberStatus, HotKey)| {
             let HotKey { key, partition, ops_per_s } = hot;
-            json!({ "key": key, "ops_per_s": ops_per_s, "partition": partition, "node": node })
+            json!({ "key": key, "ops_per_s": ops_per_s, "partition": partition, "node": node.id })
         };
         let keys: Vec<_> = keys.iter().map(key).collect();
         out.line(&json!({ "ops_per_s": ops_per_s, "keys": keys }).to_string())?;
@@ -47,16 +47,16 @@ pub(crate) async fn hotkeys(addr: &Addr, args: &OutlierArgs, out: &mut Output) -
     Ok(Exit::Done)
 }
 
-fn hot_table(ops_per_s: f64, keys: &[(String, HotKey)]) -> String {
+fn hot_table(ops_per_s: f64, keys: &[(MemberStatus, HotKey)]) -> String {
     if keys.is_empty() {
         return "no operation on a key was counted: one in 128 is".to_owned();
     }
-    let row = |(node, key): &(String, HotKey)| {
+    let row = |(node, key): &(MemberStatus, HotKey)| {
         vec![
             units::rate(key.ops_per_s),
             units::percent(key.ops_per_s / ops_per_s),
             key.partition.to_string(),
-            short(node).to_owned(),
+            node.label().to_owned(),
             key.key.clone(),
         ]
     };

@@ -1,12 +1,13 @@
 //! `caskctl partition`: gives up the data of partitions whose last complete copy is lost or damaged. Prints
 //! the loss; changes nothing until the operator confirms it.
 
-use caskade_api::{GiveUpAnswer, GivenUpPartition};
-use caskade_client::units::{self, short};
+use caskade_api::{GiveUpAnswer, GivenUpPartition, Status};
+use caskade_client::units;
 
 use crate::args::PartitionCommand;
 use crate::client::{Addr, Client};
 use crate::exit::Exit;
+use crate::members;
 use crate::output::{Output, count, table};
 
 /// Maximum number of damaged keys in text output.
@@ -26,18 +27,18 @@ pub(crate) async fn run(addr: &Addr, command: &PartitionCommand, out: &mut Outpu
         out.line(&json)?;
     } else {
         let answer: GiveUpAnswer = client.read(&json)?;
-        out.line(text(partitions, &answer).trim_end())?;
+        out.line(text(partitions, &answer, &members::names(&mut client).await).trim_end())?;
     }
     out.flush()?;
     Ok(Exit::Done)
 }
 
-fn text(partitions: &str, answer: &GiveUpAnswer) -> String {
+fn text(partitions: &str, answer: &GiveUpAnswer, status: &Status) -> String {
     let header = ["PARTITIONS", "LAST COPY ON", "STATE", "SERVED BY", ">KEYS LEFT", ">UNCERTAIN", ">DAMAGED"];
     let groups = groups(&answer.partitions);
-    let mut text = format!("{}\n", table(&header, groups.iter().map(|group| row(group))));
+    let mut text = format!("{}\n", table(&header, groups.iter().map(|group| row(group, status))));
     for group in &groups {
-        text.push_str(&meaning(group));
+        text.push_str(&meaning(group, status));
     }
     for place in &answer.places {
         text.push_str(&labelled("damaged place", place));
@@ -83,15 +84,15 @@ fn groups(partitions: &[GivenUpPartition]) -> Vec<Vec<&GivenUpPartition>> {
     groups
 }
 
-fn row(group: &[&GivenUpPartition]) -> Vec<String> {
+fn row(group: &[&GivenUpPartition], status: &Status) -> Vec<String> {
     let sum = |figure: fn(&GivenUpPartition) -> u64| count(group.iter().map(|lost| figure(lost)).sum());
     let known = group.iter().all(|lost| lost.keys_left.is_some());
     let (holder, successor) = group.first().map_or(("", ""), |lost| (&lost.holder, &lost.successor));
     vec![
         ranges(group),
-        short(holder).to_owned(),
+        status.name_of(holder).to_owned(),
         group.first().map_or("", |lost| state(&lost.cause)).to_owned(),
-        if successor.is_empty() { "an empty copy".to_owned() } else { short(successor).to_owned() },
+        if successor.is_empty() { "an empty copy".to_owned() } else { status.name_of(successor).to_owned() },
         if known { sum(|lost| lost.keys_left.unwrap_or(0)) } else { "not known".to_owned() },
         sum(|lost| lost.uncertain_keys),
         sum(|lost| lost.damaged_records),
@@ -113,19 +114,20 @@ fn labelled(label: &str, text: &str) -> String {
 }
 
 /// Formats the consequence for the keys of these partitions.
-fn meaning(group: &[&GivenUpPartition]) -> String {
+fn meaning(group: &[&GivenUpPartition], status: &Status) -> String {
     let Some(first) = group.first() else { return String::new() };
     let heard = match first.heard_ms_ago {
         Some(ms) => format!("last heard {} ago", units::seconds(ms / 1000)),
         None => "not heard since this node started".to_owned(),
     };
-    let names = |nodes: &[String]| nodes.iter().map(|node| short(node)).collect::<Vec<_>>().join(", ");
-    let (holder, since) = (short(&first.holder), first.since_epoch);
+    let names =
+        |nodes: &[String]| nodes.iter().map(|node| status.name_of(node)).collect::<Vec<_>>().join(", ");
+    let (holder, since) = (status.name_of(&first.holder), first.since_epoch);
     let mut lines = match first.cause.as_str() {
         "down" if first.is_complete => format!(
             "node {holder} is down since epoch {since}, {heard}. The copy on node {} has every acknowledged \
              write: none is lost\n",
-            short(&first.successor)
+            status.name_of(&first.successor)
         ),
         "down" => format!(
             "node {holder} is down since epoch {since}, {heard}. Keys that only its copy has are absent \
@@ -188,7 +190,7 @@ mod tests {
             partitions,
             ..GiveUpAnswer::default()
         };
-        let text = text("3,5-9", &answer);
+        let text = text("3,5-9", &answer, &Status::default());
         for part in ["3,5-6", "store damaged", "give-up 3,5-9 --confirm 'lose 4 partitions'", "abcdef, down"]
         {
             assert!(text.contains(part), "{part} is not in:\n{text}");
@@ -201,7 +203,7 @@ mod tests {
         let mut partition = lost(3, "records");
         partition.damaged_keys = vec!["user:7".to_owned()];
         let answer = GiveUpAnswer { done: true, partitions: vec![partition], ..GiveUpAnswer::default() };
-        let text = text("all", &answer);
+        let text = text("all", &answer, &Status::default());
         assert!(text.contains("user:7 (partition 3)") && text.contains("done"), "{text}");
     }
 }

@@ -7,8 +7,8 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
-use caskade_api::{PlanAnswer, PlanDone, PlanMove, PlanPreview, PlanShare, PlanStatus, saved};
-use caskade_client::units::{self, short};
+use caskade_api::{PlanAnswer, PlanDone, PlanMove, PlanPreview, PlanShare, PlanStatus, Status, saved};
+use caskade_client::units;
 
 use crate::args::{PlanArgs, PlanCommand, Throttle};
 use crate::client::{Addr, Client};
@@ -25,14 +25,16 @@ pub(crate) async fn run(addr: &Addr, args: &PlanArgs, out: &mut Output) -> anyho
     };
     let mut words = saved.as_ref().map_or_else(|| words(&args.command), |saved| saved.words.clone());
     let mut client = Client::connect(addr).await?;
+    let names =
+        if is_operation(&args.command) { members::names(&mut client).await } else { Status::default() };
     for node in nodes_in(&mut words) {
-        members::address_to_id(&mut client, node).await?;
+        members::replace_by_id(&names, node)?;
     }
     if args.stage {
         ensure!(can_be_staged(&args.command), "only changes of the nodes that hold the data can be staged");
         words.insert(0, "STAGE".to_owned());
         let json = ask(&mut client, "CASK.PLAN", &words).await?;
-        let staged = preview(&client.read(&json)?);
+        let staged = preview(&client.read(&json)?, &names);
         return print(out, &json, &format!("{staged}\n{}", row("to do it", "caskctl plan show --commit")));
     }
     if !is_operation(&args.command) {
@@ -52,14 +54,14 @@ pub(crate) async fn run(addr: &Addr, args: &PlanArgs, out: &mut Output) -> anyho
         return print(
             out,
             &json,
-            &format!("{}\n{}", preview(&plan), row("to do it", next(&plan)).trim_end()),
+            &format!("{}\n{}", preview(&plan, &names), row("to do it", next(&plan)).trim_end()),
         );
     }
     if plan.token.is_empty() {
         anyhow::bail!("this operation cannot be committed; nothing was changed; {}", plan.next);
     }
     if !out.json {
-        out.line(preview(&plan).trim_end())?;
+        out.line(preview(&plan, &names).trim_end())?;
         out.line("")?;
     }
     let mut committed = words;
@@ -172,7 +174,7 @@ fn nodes_in(words: &mut [String]) -> &mut [String] {
     words.get_mut(1..=count).unwrap_or_default()
 }
 
-fn preview(plan: &PlanPreview) -> String {
+fn preview(plan: &PlanPreview, names: &Status) -> String {
     let unknown = match plan.partitions_unknown {
         0 => String::new(),
         some => format!(" (excluding {some} copies of partitions whose primaries did not answer)"),
@@ -201,10 +203,13 @@ fn preview(plan: &PlanPreview) -> String {
     }
     if !plan.moves.is_empty() {
         let header = ["FROM", "TO", ">PARTITIONS", ">KEYS", ">BYTES"];
-        text.push_str(&format!("\n{}\n", table(&header, plan.moves.iter().map(move_row))));
+        text.push_str(&format!(
+            "\n{}\n",
+            table(&header, plan.moves.iter().map(|copied| move_row(copied, names)))
+        ));
     }
     let header = ["NODE", "STATE", "ZONE", ">WEIGHT", ">COPIES", ">IDEAL", ">PRIMARIES"];
-    text.push_str(&format!("\n{}\n", table(&header, balance_rows(plan))));
+    text.push_str(&format!("\n{}\n", table(&header, balance_rows(plan, names))));
     text
 }
 
@@ -215,11 +220,11 @@ fn next(plan: &PlanPreview) -> String {
     }
 }
 
-fn move_row(copied: &PlanMove) -> Vec<String> {
-    let source = if copied.source.is_empty() { "no live node" } else { short(&copied.source) };
+fn move_row(copied: &PlanMove, names: &Status) -> Vec<String> {
+    let source = if copied.source.is_empty() { "no live node" } else { names.name_of(&copied.source) };
     vec![
         source.to_owned(),
-        short(&copied.target).to_owned(),
+        names.name_of(&copied.target).to_owned(),
         copied.partitions.to_string(),
         count(copied.keys),
         units::bytes(copied.bytes as f64),
@@ -227,7 +232,7 @@ fn move_row(copied: &PlanMove) -> Vec<String> {
 }
 
 /// Returns one row per node that is a member before or after: its copies and primaries now and then.
-fn balance_rows(plan: &PlanPreview) -> Vec<Vec<String>> {
+fn balance_rows(plan: &PlanPreview, names: &Status) -> Vec<Vec<String>> {
     let of = |shares: &[PlanShare], id: &str| shares.iter().find(|share| share.id == id).cloned();
     let mut ids: Vec<&str> = plan.before.iter().chain(&plan.after).map(|share| share.id.as_str()).collect();
     ids.sort_unstable();
@@ -244,7 +249,7 @@ fn balance_rows(plan: &PlanPreview) -> Vec<Vec<String>> {
         };
         let (before, after) = (before.unwrap_or_default(), after.unwrap_or_default());
         vec![
-            short(id).to_owned(),
+            names.name_of(id).to_owned(),
             state.to_owned(),
             if known.zone.is_empty() { "-".to_owned() } else { known.zone.clone() },
             known.weight.to_string(),
@@ -334,7 +339,7 @@ mod tests {
             next: "CASK.COMMIT LEAVE abc 1-2".to_owned(),
             ..PlanPreview::default()
         };
-        let text = preview(&plan) + &next(&plan);
+        let text = preview(&plan, &Status::default()) + &next(&plan);
         for part in
             ["violated     2 copies need", "512 -> 0", "removed", "512 -> 1024", "--commit", "2.00 KiB"]
         {

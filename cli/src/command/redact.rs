@@ -1,7 +1,7 @@
 //! Removes from collected answers what names people, machines and data: users, addresses and keys.
 //!
-//! Users and addresses become numbers, the same ones in all answers, so that the answers still fit together.
-//! Keys, and the arguments of commands, are left out. Ids of nodes, zones and paths stay.
+//! Users, addresses and the names of nodes become numbers, the same ones in all answers, so that the answers
+//! still fit together. Keys, and the arguments of commands, are left out. Ids of nodes, zones and paths stay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -112,11 +112,27 @@ fn without_patterns(user: &mut Value) {
     *user = words.filter(|word| !word.starts_with(['~', '%', '&'])).collect::<Vec<_>>().join(" ").into();
 }
 
+/// Returns the names of the members and of joining nodes, and those that the events have for former members.
+fn names_of_nodes(answers: &BTreeMap<String, Value>) -> Vec<&str> {
+    let list = |question: &str, path: &str| {
+        let answer = answers.iter().find(|(asked, _)| asked.starts_with(question));
+        answer.and_then(|(_, answer)| answer.pointer(path)?.as_array()).into_iter().flatten()
+    };
+    let present = list("CASK.STATUS", "/members").chain(list("CASK.NODES", "/nodes"));
+    let former = list("CASK.EVENTS", "").filter(|event| event["kind"] == "member").filter_map(|event| {
+        let name = event["message"].as_str()?.strip_prefix("node ")?.split([' ', ',']).next()?;
+        let name = name.trim_end_matches(':');
+        (!event["node"].as_str()?.ends_with(name)).then_some(name)
+    });
+    present.filter_map(|node| node["name"].as_str()).chain(former).collect()
+}
+
 /// The known names, and the numbers that replace them.
 #[derive(Default)]
 struct Names {
     hosts: BTreeSet<String>,
     users: BTreeSet<String>,
+    nodes: BTreeSet<String>,
     numbers: BTreeMap<String, usize>,
 }
 
@@ -127,6 +143,14 @@ impl Names {
         let host = |address: &str| address.rsplit_once(':').map_or(address, |(host, _)| host).to_owned();
         for node in &collected.nodes {
             names.hosts.insert(host(&node.address));
+            for name in names_of_nodes(&node.answers) {
+                // Members that share a name have the end of their id after it. A default name is an address.
+                let shared = name.split('@').next().unwrap_or(name);
+                if shared.contains(':') {
+                    names.hosts.insert(host(shared));
+                }
+                names.nodes.extend([name, shared].map(str::to_owned));
+            }
             let lines = |question: &str| match node.answers.get(question) {
                 Some(Value::String(text)) => text.lines().map(str::to_owned).collect(),
                 Some(Value::Array(lines)) => {
@@ -147,6 +171,8 @@ impl Names {
         }
         names.users.retain(|user| !user.is_empty() && user != "default");
         names.hosts.remove("");
+        // A number names no machine, and stands in many other places.
+        names.nodes.retain(|name| !name.chars().all(|letter| letter.is_ascii_digit()));
         names
     }
 
@@ -166,7 +192,10 @@ impl Names {
         let (mut new, mut before, mut rest) = (String::with_capacity(text.len()), "", text);
         while !rest.is_empty() {
             let (word, after) = rest.split_at(rest.find(|letter| !is_part(letter)).unwrap_or(rest.len()));
-            new.push_str(&self.word(before, word).unwrap_or_else(|| word.to_owned()));
+            // A name may stand before the colon or the full stop of a sentence.
+            let (bare, end) = word.split_at(word.trim_end_matches([':', '.']).len());
+            let replaced = self.word(before, word).or_else(|| Some(self.word(before, bare)? + end));
+            new.push_str(replaced.as_deref().unwrap_or(word));
             let (between, next) = after.split_at(after.find(is_part).unwrap_or(after.len()));
             new.push_str(between);
             (before, rest) = (word, next);
@@ -182,9 +211,11 @@ impl Names {
         if word.parse::<IpAddr>().is_ok() || self.hosts.contains(word) || BEFORE_HOST.contains(&before) {
             return Some(self.number("address", word));
         }
-        let (host, port) = word.rsplit_once(':')?;
-        let is_address = word.parse::<SocketAddr>().is_ok() || self.hosts.contains(host);
-        is_address.then(|| format!("{}:{port}", self.number("address", host)))
+        let address = word.rsplit_once(':');
+        match address.filter(|(host, _)| word.parse::<SocketAddr>().is_ok() || self.hosts.contains(*host)) {
+            Some((host, port)) => Some(format!("{}:{port}", self.number("address", host))),
+            None => self.nodes.contains(word).then(|| self.number("name", word)),
+        }
     }
 
     fn number(&mut self, kind: &str, name: &str) -> String {
@@ -211,6 +242,27 @@ mod tests {
         remove_passwords(&mut collected);
         let text = serde_json::to_string(&collected).unwrap();
         assert!(!text.contains("hunter2") && text.contains("sent ACL SETUSER") && text.contains("INFO up"));
+    }
+
+    #[test]
+    fn names_of_present_and_former_nodes_are_replaced() {
+        let event = |message: &str| json!({ "kind": "member", "node": "12D3Q7vTnm", "message": message });
+        let names = ["vault:7900", "paris-1@Q7vTnm"].map(|name| json!({ "name": name }));
+        let events = ["node tokyo.shop joined", "node oslo:7900 left", "node Q7vTnm joined"].map(event);
+        let answers = [
+            ("CASK.STATUS", json!({ "members": names, "warnings": ["node vault:7900: low. See paris-1."] })),
+            ("CASK.EVENTS 10000", json!(events)),
+            ("CASK.LOGS 1000", json!(["INFO tokyo.shop and oslo:7900 are down name=paris-1"])),
+        ];
+        let answers = answers.map(|(question, answer)| (question.to_owned(), answer)).into();
+        let nodes = vec![CollectedNode { answers, ..CollectedNode::default() }];
+        let mut collected = Collected { nodes, ..Collected::default() };
+        redact(&mut collected);
+        let text = serde_json::to_string(&collected).unwrap();
+        for name in ["vault", "paris", "tokyo", "oslo"] {
+            assert!(!text.contains(name), "{name} is in {text}");
+        }
+        assert!(text.contains("node Q7vTnm joined") && text.contains(":7900: low."), "{text}");
     }
 
     #[test]

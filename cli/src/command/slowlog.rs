@@ -2,7 +2,7 @@
 
 use std::io::{self, Write as _};
 
-use caskade_client::units::{self, short};
+use caskade_client::units;
 use redis::cmd;
 use serde_json::json;
 
@@ -24,11 +24,13 @@ pub(crate) async fn run(addr: &Addr, args: &SlowlogArgs, out: &mut Output) -> an
     if args.all {
         for Answer { member, answer } in members::send::<Vec<Entry>>(addr, question).await? {
             match answer {
-                Ok(of_node) => entries.extend(of_node.into_iter().map(|entry| (member.id.clone(), entry))),
+                Ok(of_node) => {
+                    let node = if out.json { member.id.as_str() } else { member.label() };
+                    entries.extend(of_node.into_iter().map(|entry| (node.to_owned(), entry)));
+                }
                 Err(why) => {
                     all_answered = false;
-                    let _ =
-                        writeln!(io::stderr(), "caskctl: node {} did not answer: {why}", short(&member.id));
+                    let _ = writeln!(io::stderr(), "caskctl: node {} did not answer: {why}", member.label());
                 }
             }
         }
@@ -51,7 +53,7 @@ pub(crate) async fn run(addr: &Addr, args: &SlowlogArgs, out: &mut Output) -> an
     } else {
         let row = |(node, (_, time_s, took_us, command, client, _)): (String, Entry)| {
             let time = units::date_and_time(time_s * 1000);
-            vec![time, short(&node).to_owned(), units::latency_us(took_us), client, command.join(" ")]
+            vec![time, node, units::latency_us(took_us), client, command.join(" ")]
         };
         out.line(&table(&["TIME", "NODE", ">TOOK", "CLIENT", "COMMAND"], entries.into_iter().map(row)))?;
     }

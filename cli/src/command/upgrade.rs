@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use caskade_api::doctor::{Finding, Severity};
-use caskade_api::{Condition, Health, NodeRow, Nodes, PROTOCOL_MAX, PROTOCOL_MIN, RingView, Status};
-use caskade_client::units::short;
+use caskade_api::{
+    Condition, Health, MemberStatus, NodeRow, Nodes, PROTOCOL_MAX, PROTOCOL_MIN, RingView, Status,
+};
 use redis::cmd;
 use serde_json::json;
 
@@ -51,7 +52,7 @@ pub(crate) async fn check(addr: &Addr, out: &mut Output) -> anyhow::Result<Exit>
 
 fn text(found: &[Finding], order: &[&NodeRow]) -> String {
     let rows = order.iter().zip(1..).map(|(row, place): (_, u32)| {
-        vec![place.to_string(), short(&row.id).to_owned(), row.client_addr.clone(), row.build.clone()]
+        vec![place.to_string(), row.label().to_owned(), row.client_addr.clone(), row.build.clone()]
     });
     let order = table(&[">", "NODE", "CLIENTS", "BUILD"], rows);
     if found.is_empty() {
@@ -75,7 +76,7 @@ fn way_back(status: &Status) -> String {
         return format!("the way back is closed: version {used} of the peer protocol is in use");
     }
     let holding = status.members.iter().filter(|member| member.protocol_max <= used);
-    let holding: Vec<&str> = holding.map(|member| short(&member.id)).collect();
+    let holding: Vec<&str> = holding.map(MemberStatus::label).collect();
     if holding.is_empty() {
         return format!("the way back closes now: all nodes announce a version above {used}");
     }
@@ -96,7 +97,7 @@ fn obstacles(status: &Status, nodes: &Nodes, ring: &RingView) -> Vec<Finding> {
     for (node, partitions) in last_copies(status, ring) {
         let cause = format!(
             "node {} has the only complete copy of {} partitions: nobody serves them while it restarts",
-            short(&node),
+            status.name_of(&node),
             count(partitions)
         );
         let remedy = "wait until the others are complete (`caskctl wait healthy`); a cluster needs two nodes \
@@ -165,7 +166,7 @@ fn order<'a>(status: &Status, nodes: &'a Nodes) -> Vec<&'a NodeRow> {
 
 #[cfg(test)]
 mod tests {
-    use caskade_api::{MemberStatus, PartitionView, RingShare};
+    use caskade_api::{PartitionView, RingShare};
 
     use super::*;
 

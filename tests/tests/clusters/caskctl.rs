@@ -80,7 +80,10 @@ fn cluster_is_shown_in_tables_and_as_json() {
         for command in ["status", "nodes", "ring"] {
             let table = ctl(cluster, &[command]).await?.success()?;
             for id in cluster.ids().await? {
-                ensure!(table.contains(&id[id.len() - 6..]), "{command} does not name {id}:\n{table}");
+                ensure!(
+                    table.contains(&cluster.name_of(&id).await?),
+                    "{command} does not name {id}:\n{table}"
+                );
             }
         }
         ctl(cluster, &["tasks"]).await?.success()?;
@@ -178,7 +181,7 @@ fn nodes_are_named_by_their_addresses() {
         let drained = cluster.node(0)?.status().await?.members.into_iter().find(|member| member.draining);
         ensure!(drained.is_some_and(|member| member.id == ids[2]), "another node was drained");
         let plan = ctl(cluster, &["plan", "weight", &address, "50"]).await?.success()?;
-        ensure!(plan.contains(&ids[2][ids[2].len() - 6..]), "{plan}");
+        ensure!(plan.lines().any(|line| line.starts_with(&address) && line.contains(" 50 ")), "{plan}");
         let unknown = ctl(cluster, &["node", "undrain", "127.0.0.1:1"]).await?;
         ensure!(unknown.stderr.contains("no node has the address"), "{unknown:?}");
         Ok(())

@@ -14,7 +14,8 @@ fn one_frame_shows_every_node_and_every_screen_fits() {
         let addr = cluster.node(1)?.addr();
         let frame = casktop(&["--addr", &addr]).await?.success()?;
         for id in cluster.ids().await? {
-            ensure!(frame.contains(&id[id.len() - 6..]), "{id} is not in the frame:\n{frame}");
+            let name = cluster.name_of(&id).await?;
+            ensure!(frame.contains(&name), "{name} is not in the frame:\n{frame}");
         }
         let screens = [
             "overview", "nodes", "ring", "tasks", "events", "alerts", "clients", "slow", "keys", "node",

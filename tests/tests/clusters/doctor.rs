@@ -317,7 +317,7 @@ fn faults_that_happen_are_found_on_real_nodes() {
 }
 
 /// Starts a node with another secret that tries to join the cluster.
-fn start_foreigner(cluster: &Cluster, folder: &Path) -> Result<Program> {
+pub(super) fn start_foreigner(cluster: &Cluster, folder: &Path) -> Result<Program> {
     let secret = folder.join("secret");
     write_private(&secret, "another secret, long enough to be one")?;
     let bootstrap = cluster.node(0)?.peer_addr();

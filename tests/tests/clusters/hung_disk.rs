@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use caskade_api::{DISK_OVERDUE, Event, short};
+use caskade_api::{DISK_OVERDUE, Event};
 use caskade_tests::{
     Builder, Cluster, SlowDisks, Workload, binary, eventually, keys_led_by, run, with_own_nodes,
 };
@@ -106,11 +106,12 @@ fn node_whose_reads_hang_gives_its_partitions_away_and_returns() {
     with_disks(builder, async |cluster, disks| {
         let victim = (cluster.coordinator().await? + 1) % 3;
         let (sound, id) = ((victim + 1) % 3, cluster.ids().await?.remove(victim));
+        let cause = format!("disk of node {} is overdue", cluster.name_of(&id).await?);
         let key = keys_of(cluster, victim, 1).await?.remove(0);
         disks.delay(victim, QUICK, SlowDisks::HUNG)?;
         let (mut client, asked) = (cluster.node(victim)?.client().await?, key.clone());
         let reading = tokio::spawn(async move { client.get(&asked).await });
-        wait_for_output(cluster, sound, "health", &format!("disk of node {} is overdue", short(&id))).await?;
+        wait_for_output(cluster, sound, "health", &cause).await?;
         write_eventually(cluster, sound, &key).await?;
         disks.delay(victim, QUICK, QUICK)?;
         reading.abort();

@@ -164,7 +164,12 @@ fn a_collected_file_answers_like_the_cluster_without_its_names() {
         };
         ensure!(from("caskctl", &["health"])?.await?.success()? == health);
         let again = from("caskctl", &["--json", "doctor"])?.await?;
-        ensure!((again.code, &again.stdout) == (doctor.code, &doctor.stdout), "{again:?} and not {doctor:?}");
+        // The causes name nodes, whose names are redacted.
+        let checks = |found: &Finished| {
+            let all: Vec<serde_json::Value> = serde_json::from_str(&found.stdout)?;
+            anyhow::Ok((found.code, all.iter().map(|finding| finding["check"].clone()).collect::<Vec<_>>()))
+        };
+        ensure!(checks(&again)? == checks(&doctor)?, "{again:?} and not {doctor:?}");
         for (args, expected) in [
             (&["status"][..], "address-1:"),
             (&["nodes"], "up"),
