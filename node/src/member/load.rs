@@ -1,8 +1,13 @@
 //! The load of this node over the last day, for operators who look after an incident: ten minutes by the
-//! second, a day by the minute. Pure: figures and times are arguments.
+//! second, a day by the minute. Figures and times are arguments; only [`LoadFile`] does I/O.
+
+mod file;
 
 use std::collections::VecDeque;
 
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::file::LoadFile;
 use crate::api::LoadHistory;
 use crate::frontend::stats::Snapshot;
 
@@ -13,9 +18,11 @@ const MINUTES_MAX: usize = 1440;
 /// Shortest time between two samples: a timer of a second may fire a little early.
 const SECOND_MS: u64 = 950;
 const MINUTE_MS: u64 = 60_000;
+/// Lead of the samples' times over the monotonic clock, so that those of former processes are not negative.
+const LEAD_MS: u64 = MINUTES_MAX as u64 * MINUTE_MS;
 
 /// The figures of a second, or of a minute.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 struct Sample {
     at_ms: u64,
     ops_per_s: f64,
@@ -27,6 +34,13 @@ struct Sample {
     disk_free_bytes: f64,
 }
 
+/// A sample on disk: its time is that of the wall clock.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Dated {
+    is_minute: bool,
+    sample: Sample,
+}
+
 /// The kept samples, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Load {
@@ -34,11 +48,14 @@ pub(super) struct Load {
     before: Option<(u64, u64, u64)>,
     seconds: VecDeque<Sample>,
     minutes: VecDeque<Sample>,
+    /// Time of the last sample that is on disk.
+    written_ms: u64,
 }
 
 impl Load {
     /// Takes a sample, if the last one is a second old.
     pub(super) fn note(&mut self, now_ms: u64, now: &Snapshot, memory_bytes: u64, disk_free_bytes: u64) {
+        let now_ms = now_ms + LEAD_MS;
         let (commands, bytes) = (now.tally.commands, now.tally.bytes_in + now.tally.bytes_out);
         let Some((then_ms, commands_then, bytes_then)) = self.before else {
             self.before = Some((now_ms, commands, bytes));
@@ -70,6 +87,8 @@ impl Load {
         if now_ms < begin_ms + MINUTE_MS {
             return;
         }
+        // Seconds from before a restart belong to no present minute.
+        let begin_ms = begin_ms.max(now_ms - 2 * MINUTE_MS);
         let since: Vec<&Sample> = self.seconds.iter().filter(|sample| sample.at_ms > begin_ms).collect();
         let mean = |figure: fn(&Sample) -> f64| {
             since.iter().map(|sample| figure(sample)).sum::<f64>() / since.len().max(1) as f64
@@ -85,8 +104,40 @@ impl Load {
         push(&mut self.minutes, minute, MINUTES_MAX);
     }
 
+    /// Puts the samples of former processes before the own ones, but none from the future and none that is
+    /// too old to be kept.
+    pub(super) fn restore(&mut self, mut former: Vec<Dated>, now_ms: u64, wall_ms: u64) {
+        former.sort_by_key(|dated| dated.sample.at_ms);
+        for Dated { is_minute, sample } in former.into_iter().rev() {
+            let (samples, most, step_ms) = match is_minute {
+                true => (&mut self.minutes, MINUTES_MAX, MINUTE_MS),
+                false => (&mut self.seconds, SECONDS_MAX, 1000),
+            };
+            let age_ms = wall_ms.checked_sub(sample.at_ms).filter(|age_ms| *age_ms < most as u64 * step_ms);
+            let Some(at_ms) = age_ms.map(|age_ms| now_ms + LEAD_MS - age_ms) else { continue };
+            if samples.len() < most && samples.front().is_none_or(|next| at_ms < next.at_ms) {
+                samples.push_front(Sample { at_ms, ..sample });
+                self.written_ms = self.written_ms.max(at_ms);
+            }
+        }
+    }
+
+    /// Returns the samples to write to disk: all, or those that no call has returned yet.
+    pub(super) fn unwritten(&mut self, all: bool, now_ms: u64, wall_ms: u64) -> Vec<Dated> {
+        let mut unwritten = Vec::new();
+        for (is_minute, samples) in [(true, &self.minutes), (false, &self.seconds)] {
+            for sample in samples.iter().filter(|sample| all || sample.at_ms > self.written_ms) {
+                let at_ms = wall_ms.saturating_sub((now_ms + LEAD_MS).saturating_sub(sample.at_ms));
+                unwritten.push(Dated { is_minute, sample: Sample { at_ms, ..*sample } });
+            }
+        }
+        self.written_ms = self.seconds.back().map_or(self.written_ms, |last| last.at_ms);
+        unwritten
+    }
+
     /// Returns the samples by the minute, or by the second.
     pub(super) fn history(&self, now_ms: u64, by_minute: bool) -> LoadHistory {
+        let now_ms = now_ms + LEAD_MS;
         let samples = if by_minute { &self.minutes } else { &self.seconds };
         let figures =
             |figure: fn(&Sample) -> f64| samples.iter().map(|sample| figure(sample).round()).collect();

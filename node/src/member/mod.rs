@@ -51,7 +51,8 @@ use self::incarnations::Incarnations;
 pub use self::incarnations::NextIncarnation;
 pub use self::join::JoinError;
 pub(crate) use self::leaving::{HAND_OVER_TIMEOUT, has_successors};
-use self::load::Load;
+pub(crate) use self::load::LoadFile;
+use self::load::{Dated, Load};
 use self::marks::Marks;
 pub(crate) use self::overdue_disk::overdue_text;
 pub(crate) use self::reports::Heard;
@@ -196,6 +197,16 @@ impl Member {
         let now_ms = self.host.monotonic_ms();
         let disk_free_bytes = self.plane.disks().own().space.free_bytes;
         self.load.lock().note(now_ms, now, crate::machine::memory().own, disk_free_bytes);
+    }
+
+    /// Takes the samples of the load that former processes wrote.
+    pub(crate) fn restore_load(&self, former: Vec<Dated>) {
+        self.load.lock().restore(former, self.host.monotonic_ms(), self.host.wall_ms());
+    }
+
+    /// Returns the samples of the load to write to disk: all, or the new ones.
+    pub(crate) fn unwritten_load(&self, all: bool) -> Vec<Dated> {
+        self.load.lock().unwritten(all, self.host.monotonic_ms(), self.host.wall_ms())
     }
 
     /// Returns the load of the last day by the minute, or of the last ten minutes by the second.

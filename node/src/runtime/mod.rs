@@ -6,6 +6,7 @@ mod from_settings;
 #[cfg(any(test, feature = "internals"))]
 pub(crate) mod fuzz;
 mod inbound;
+mod kept_load;
 mod last_words;
 mod maintenance;
 mod pacer;

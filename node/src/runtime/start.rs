@@ -127,6 +127,7 @@ impl Node {
             node.host.spawn_essential(Part::Bootstrap, node.member.clone().run_bootstrap(network));
         node.tasks.lock().push(bootstrap);
         node.keep_events(&data_dir);
+        node.keep_load(&data_dir);
         node.report_last_words(&data_dir);
         let reserve = node.host.spawn_essential(Part::Reserve, node.clone().run_reserve());
         node.tasks.lock().push(reserve);

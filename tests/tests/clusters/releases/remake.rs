@@ -63,7 +63,7 @@ async fn remake(cluster: &mut Cluster, release: &str) -> Result<()> {
         fs::remove_dir_all(stored(release))?;
     }
     // Reserves are megabytes of zeros, and events name the folders of snapshots.
-    let left_out = ["reserve", "notes.reserve", "events.jsonl"];
+    let left_out = ["reserve", "notes.reserve", "events.jsonl", "load.jsonl"];
     let is_kept = |path: &Path| !left_out.iter().any(|name| path.ends_with(name));
     copy_folder(made.path(), &stored(release), &is_kept)?;
     ensure_no_path(&stored(release), scratch.path().parent().and_then(Path::to_str).context("a folder")?)
