@@ -6,7 +6,7 @@ use crate::model::Model;
 use crate::order::Order;
 use crate::table;
 use crate::table_state::TableName;
-use crate::units::{self, short};
+use crate::units;
 
 /// Returns the changes that make sense now: for the selected node, if nodes are on the screen, and for the
 /// running plan.
@@ -33,9 +33,9 @@ pub fn possible(model: &Model) -> Vec<Order> {
 pub fn name(order: &Order, model: &Model) -> String {
     let plan = plan(model).map_or_else(|| "the plan".to_owned(), |plan| format!("plan {}", plan.id));
     match order {
-        Order::Drain(id) => format!("drain node {}", short(id)),
-        Order::Undrain(id) => format!("end the drain of node {}", short(id)),
-        Order::Rebuild(id) => format!("rebuild the copies of node {}", short(id)),
+        Order::Drain(id) => format!("drain node {}", model.name_of(id)),
+        Order::Undrain(id) => format!("end the drain of node {}", model.name_of(id)),
+        Order::Rebuild(id) => format!("rebuild the copies of node {}", model.name_of(id)),
         Order::Pause => format!("pause {plan}"),
         Order::Resume => format!("resume {plan}"),
         Order::Abort => format!("abort {plan}"),
@@ -56,19 +56,19 @@ pub fn effect(order: &Order, model: &Model) -> String {
             "Node {} hands the {} partitions that it is primary of to nodes with complete copies. It keeps \
              its own copies and receives all writes, so that it can be stopped at any time. No request \
              fails. The drain lasts until you end it.",
-            short(id),
+            model.name_of(id),
             row(id).primaries
         ),
         Order::Undrain(id) => format!(
             "Node {} becomes primary again of the partitions for which the ring names it first. No request \
              fails.",
-            short(id)
+            model.name_of(id)
         ),
         Order::Rebuild(id) => format!(
             "Node {} is down. The nodes that stand in for it receive the older records of its {} copies \
              now, and not only after rebuild_delay_ms. This sends its data over the network. If it is \
              about to return, do not rebuild: it then catches up by itself.",
-            short(id),
+            model.name_of(id),
             row(id).partitions
         ),
         Order::Pause => format!(

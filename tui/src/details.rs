@@ -9,6 +9,10 @@ use serde::{Deserialize, Serialize};
 /// Maximum number of bytes of a value that is shown.
 pub const VALUE_BYTES_MAX: usize = 64 * 1024;
 
+/// Beginning of the entry of [`Snapshot::missing`](crate::model::Snapshot::missing) that says why the history
+/// of a key was not read.
+pub(crate) const HISTORY_MISSING: &str = "CASK.HISTORY: ";
+
 /// The details that a screen needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Wanted {
@@ -244,7 +248,7 @@ impl Form {
     pub fn lines(self, value: &[u8], width: usize) -> Vec<String> {
         match self {
             Self::Text => text(&String::from_utf8_lossy(value), width),
-            Self::Hex => value.chunks(16).enumerate().map(|(row, bytes)| hex(row * 16, bytes)).collect(),
+            Self::Hex => value.chunks(16).enumerate().map(|(row, bytes)| hex_row(row * 16, bytes)).collect(),
             Self::Json => match serde_json::from_slice::<serde_json::Value>(value) {
                 Ok(json) => text(&format!("{json:#}"), width),
                 Err(error) => vec![format!("not JSON: {error}")],
@@ -265,8 +269,8 @@ fn text(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
-fn hex(at: usize, bytes: &[u8]) -> String {
-    let digits: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+fn hex_row(at: usize, bytes: &[u8]) -> String {
+    let digits: Vec<String> = bytes.chunks(1).map(hex::encode).collect();
     let letter = |byte: &u8| if byte.is_ascii_graphic() || *byte == b' ' { char::from(*byte) } else { '·' };
     format!("{at:05x}  {:<47}  {}", digits.join(" "), bytes.iter().map(letter).collect::<String>())
 }

@@ -1,10 +1,12 @@
 //! `casktop`: the terminal dashboard of a Caskade cluster.
 //!
-//! [`source`] asks the nodes, [`update`] applies answers and keys to the [`model`], [`view`] draws it. Only
+//! [`source`] asks the nodes, [`update`] applies answers and keys to the [`model`], [`view`] draws it. The
+//! [`dashboard`] adds the key browser, the [`plan`] screen and the panel of a [`playground`]. Only
 //! [`source`], [`collected`], [`recording`], [`feed`], [`shell`], [`login`], [`target`], [`private`] and
 //! [`terminal`] do I/O; the rest is pure and tested on buffers. The dashboard reads (`CASK.*`), and sends an
 //! [`order`] only after the operator has confirmed it.
 
+mod browser;
 pub mod consequence;
 pub mod dashboard;
 pub mod details;
@@ -12,9 +14,11 @@ pub mod feed;
 pub mod health;
 pub mod keymap;
 pub mod look;
+pub mod lookup;
 mod members;
 pub mod model;
 pub mod order;
+pub mod plan;
 pub mod playground;
 pub mod recording;
 pub mod shell;

@@ -1,16 +1,16 @@
 //! `casktop`: shows a Caskade cluster in the terminal, or prints one frame of it.
 
-use std::io::{IsTerminal, Write};
-use std::path::PathBuf;
+use std::io::{IsTerminal, Read, Write};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use caskade_api::manual::{self, Shell};
 use caskade_tui::collected::Collected;
 use caskade_tui::look::{Look, Theme};
 use caskade_tui::model::Screen;
 use caskade_tui::target::{Target, TargetArgs, error_text, exit_with};
-use caskade_tui::{Options, private, svg, view};
+use caskade_tui::{Options, plan, private, svg, view};
 use clap::{CommandFactory as _, Parser, Subcommand};
 
 /// Terminal dashboard of a Caskade cluster.
@@ -25,10 +25,10 @@ struct Args {
         value_parser = clap::value_parser!(u64).range(100..=60_000)
     )]
     interval: u64,
-    /// The first screen: overview, nodes, ring, tasks, events, alerts, clients, slow, keys, node, load
-    /// or store.
+    /// The first screen: overview, nodes, ring, tasks, events, alerts, clients, slow, keys, node, load,
+    /// store or plan.
     #[arg(long, value_name = "NAME", default_value = "overview")]
-    screen: Screen,
+    screen: FirstScreen,
     /// The key that the screen `keys` shows.
     #[arg(long, value_name = "KEY", default_value = "")]
     show_key: String,
@@ -87,6 +87,33 @@ enum ManualCommand {
 const EXAMPLES: &str = "Examples:
   casktop --addr db1:7900,db2:7900
   casktop --once --screen ring --size 120x40";
+
+/// The screen that is open at the start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum FirstScreen {
+    OfModel(Screen),
+    Plan,
+}
+
+impl FirstScreen {
+    const fn of_model(self) -> Screen {
+        match self {
+            Self::OfModel(screen) => screen,
+            Self::Plan => Screen::Tasks,
+        }
+    }
+}
+
+impl std::str::FromStr for FirstScreen {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if text.eq_ignore_ascii_case("plan") {
+            return Ok(Self::Plan);
+        }
+        text.parse().map(Self::OfModel).map_err(|names| format!("{names}, plan"))
+    }
+}
 
 /// Size of a frame in columns and rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -155,7 +182,7 @@ fn start(args: Args) -> anyhow::Result<()> {
     let options = Options {
         addrs: std::iter::once(&target.first).chain(&target.others).map(ToString::to_string).collect(),
         interval_ms: args.interval,
-        screen: args.screen,
+        screen: args.screen.of_model(),
         key: args.show_key,
         rounds: args.rounds,
         login: target.login,
@@ -167,16 +194,30 @@ fn start(args: Args) -> anyhow::Result<()> {
         profiles: args.target.profiles(),
         ..Options::default()
     };
+    let is_plan = args.screen == FirstScreen::Plan;
     if !args.once && args.svg.is_none() {
-        return runtime.block_on(caskade_tui::run(options));
+        return runtime.block_on(if is_plan { plan::run(options) } else { caskade_tui::run(options) });
     }
     let Size { width, height } = args.size.unwrap_or_else(size_of_terminal);
-    let frame = runtime.block_on(caskade_tui::frame(options, width, height))?;
+    let frame = if is_plan { plan::frame } else { caskade_tui::frame };
+    let frame = runtime.block_on(frame(options, width, height))?;
     match &args.svg {
-        Some(file) => private::write(file, &svg::render(&frame, theme))
+        Some(file) => write_picture(file, &svg::render(&frame, theme))
             .with_context(|| format!("cannot write the picture {}", file.display())),
         None => print(view::text(&frame).as_bytes()),
     }
+}
+
+/// Writes a picture. It may replace an older picture, but no other file with content.
+fn write_picture(path: &Path, picture: &str) -> anyhow::Result<()> {
+    const HEAD_BYTES: u64 = 512;
+    if path.metadata().is_ok_and(|file| file.is_file() && file.len() > 0) {
+        let mut head = Vec::new();
+        std::fs::File::open(path)?.take(HEAD_BYTES).read_to_end(&mut head)?;
+        let is_picture = String::from_utf8_lossy(&head).contains("<svg");
+        ensure!(is_picture, "the file exists and is no SVG picture; it stays as it is: choose another name");
+    }
+    Ok(private::write(path, picture)?)
 }
 
 fn size_of_terminal() -> Size {

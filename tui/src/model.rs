@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use caskade_api::{Event, Nodes, RingView, Status, Task};
+use caskade_api::{Event, Nodes, RingView, Status, Task, escape};
 use serde::{Deserialize, Serialize};
 
 use crate::details::{Details, Form, Wanted};
@@ -393,8 +393,14 @@ impl Model {
     /// Returns the lines of the shown value, at most `width` columns wide.
     pub fn value_lines(&self, width: u16) -> Vec<String> {
         let key = self.snapshot.as_ref().and_then(|snapshot| snapshot.details.key.as_ref());
-        let value = key.and_then(|key| key.as_ref().ok()).map_or(&[][..], |key| &key.value);
-        self.form.lines(value, usize::from(width))
+        let Some(Ok(key)) = key else { return Vec::new() };
+        match self.form {
+            Form::Text => self.form.lines(escape::lines(&key.value).as_bytes(), usize::from(width)),
+            Form::Json if key.length > key.value.len() as u64 => {
+                vec!["too long to be read as JSON: see it as text".to_owned()]
+            }
+            Form::Hex | Form::Json => self.form.lines(&key.value, usize::from(width)),
+        }
     }
 
     /// Returns the time of the node that answered, in milliseconds since 1970.

@@ -5,7 +5,6 @@
 
 use caskade_api::NodeRow;
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
-use ratatui::buffer::Buffer;
 use tokio::sync::{mpsc, watch};
 
 use crate::dashboard::Dashboard;
@@ -78,19 +77,6 @@ pub(crate) const KEYS: [(char, &str); 5] =
 /// As [`crate::run`].
 pub fn run(options: Options, controls: Controls) -> Boxed<()> {
     Box::pin(shell::show(Dashboard::new(&options), options, Some(controls)))
-}
-
-/// Returns one frame with the panel as it is after the last round.
-///
-/// # Errors
-/// As [`crate::frame`].
-pub fn frame(options: Options, panel: watch::Receiver<Panel>, width: u16, height: u16) -> Boxed<Buffer> {
-    Box::pin(async move {
-        let look = options.look;
-        let mut dashboard = shell::ask(Dashboard::new(&options), options).await?;
-        dashboard.panel = Some(panel.borrow().clone());
-        Ok(shell::drawn(&dashboard, look, width, height))
-    })
 }
 
 /// Returns the request of a key, if it is one of [`KEYS`].

@@ -2,8 +2,10 @@
 //!
 //! A task of its own asks the nodes, so that a slow node never blocks the screen.
 
-use std::io::IsTerminal;
-use std::path::PathBuf;
+mod tasks;
+
+use std::io::{IsTerminal, Write as _};
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::time::{Duration, Instant};
 
@@ -12,23 +14,22 @@ use crossterm::event::{self, Event, MouseEventKind};
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::{mpsc, watch};
-use tokio::task::JoinHandle;
+use tokio::sync::mpsc;
 
 use crate::dashboard::{Dashboard, Work};
-use crate::details::Wanted;
-use crate::feed;
 use crate::login::Login;
 use crate::look::Look;
+use crate::lookup::Reply;
 use crate::model::{Model, Screen};
 use crate::order::Order;
 use crate::playground::Controls;
 use crate::recording::{Recorder, Recording};
-use crate::source::{self, Source};
+use crate::source::{self, Lookups, Source};
 use crate::target::TargetArgs;
 use crate::terminal::{self, Taken};
 use crate::update::{Effect, Message};
-use crate::{svg, units, view};
+use crate::{private, svg, units, view};
+use tasks::Feed;
 
 /// Capacity of the queues; senders wait while a queue is full.
 const QUEUE: usize = 64;
@@ -36,6 +37,8 @@ const QUEUE: usize = 64;
 const TICK_MS: u64 = 250;
 /// Interval at which the keyboard thread checks whether the dashboard still runs, in milliseconds.
 const KEYS_MS: u64 = 200;
+/// Maximum number of saves of one screen with the same time.
+const SAVES_MAX: u32 = 100;
 /// Minimum interval between two rounds, in milliseconds.
 pub(crate) const INTERVAL_MS_MIN: u64 = 100;
 
@@ -149,6 +152,10 @@ pub(crate) async fn show(
         draw(&mut shell.taken, &mut dashboard, shell.options.look).context("cannot write to the terminal")?;
         let message = tokio::select! {
             message = shell.inbox.recv() => message.unwrap_or(Message::Tick),
+            Some(reply) = shell.feed.replies.recv() => {
+                dashboard.take(reply);
+                Message::Tick
+            }
             _ = tick.tick() => Message::Tick,
             () = signals.recv() => return Ok(()),
         };
@@ -162,7 +169,7 @@ pub(crate) async fn show(
             }
             None => {}
         }
-        shell.feed.want(&dashboard);
+        shell.feed.want(&mut dashboard);
         // A panic of another thread has restored the terminal already and printed its message.
         ensure!(!reading.is_finished() && terminal::is_taken(), "cannot read the terminal any more");
         ensure!(
@@ -192,6 +199,14 @@ impl Shell {
                     return Ok(Some(Message::Failed("the playground is busy: try again".to_owned())));
                 }
             }
+            Work::Commit(command) => {
+                let (addr, login) = (asked_node(&dashboard.model), self.options.login.clone());
+                let replies = self.feed.to_replies.clone();
+                tokio::spawn(async move {
+                    let answer = source::send_words(&addr, &login, &command).await;
+                    let _ = replies.send(Reply::Committed(answer)).await;
+                });
+            }
             Work::Effect(Effect::Mouse(on)) => drop(self.taken.use_mouse(on)),
             Work::Effect(Effect::Send(order)) => {
                 send(&dashboard.model, &self.options.login, order, self.messages.clone());
@@ -209,9 +224,8 @@ impl Shell {
                     // What is left in the queue is about the former cluster.
                     while self.inbox.try_recv().is_ok() {}
                     self.feed = Feed::start(&self.options, self.messages.clone())?;
-                    let screen = dashboard.model.screen;
-                    *dashboard = Dashboard::new(&self.options);
-                    dashboard.model.screen = screen;
+                    *dashboard =
+                        Dashboard::new(&Options { screen: dashboard.model.screen, ..self.options.clone() });
                 }
                 return Ok(Some(message_of(changed)));
             }
@@ -227,14 +241,18 @@ fn message_of(outcome: anyhow::Result<String>) -> Message {
     outcome.map_or_else(|error| Message::Failed(format!("{error:#}")), Message::Done)
 }
 
-/// Writes a frame as text and as picture into the current directory. Returns the names of the files.
+/// Writes a frame as text and as picture into new files of the current directory. Returns their names.
 fn save(frame: &Buffer, model: &Model, look: Look) -> anyhow::Result<String> {
     let time = units::date_and_time(model.server_ms()).replace([' ', ':'], "-");
     let name = format!("casktop-{}-{}", model.screen.title().to_lowercase(), time);
     let files = [("txt", view::text(frame)), ("svg", svg::render(frame, look.theme))];
+    let is_free = |name: &String| files.iter().all(|(end, _)| !Path::new(&format!("{name}.{end}")).exists());
+    let numbered = (2..=SAVES_MAX).map(|number| format!("{name}-{number}"));
+    let name = std::iter::once(name.clone()).chain(numbered).find(is_free).unwrap_or_else(|| name.clone());
     for (ending, content) in files {
         let path = format!("{name}.{ending}");
-        crate::private::write(path.as_ref(), &content).with_context(|| format!("cannot write {path}"))?;
+        let written = private::create_new(path.as_ref()).and_then(|mut to| to.write_all(content.as_bytes()));
+        written.with_context(|| format!("cannot write {path}"))?;
     }
     Ok(format!("saved {name}.txt and .svg in the current directory"))
 }
@@ -252,45 +270,13 @@ fn next_cluster(options: &mut Options) -> anyhow::Result<String> {
     Ok(format!("this is the cluster of profile {name}"))
 }
 
-/// The task that asks the nodes, or reads the recording. It ends when this is dropped.
-struct Feed {
-    task: JoinHandle<()>,
-    effects: mpsc::Sender<Effect>,
-    wants: watch::Sender<Wanted>,
-}
-
-impl Feed {
-    fn start(options: &Options, messages: mpsc::Sender<Message>) -> anyhow::Result<Self> {
-        let (effects, received) = mpsc::channel(QUEUE);
-        let (wants, wanted) = watch::channel(Wanted::Nothing);
-        let task = if let Some(from) = &options.from {
-            tokio::spawn(feed::replay(Recording::open(from)?, messages, received))
-        } else {
-            let source = Source::new(options.addrs.clone()).with_login(options.login.clone());
-            let recorder = options.record.as_deref().map(Recorder::create).transpose()?;
-            let interval = Duration::from_millis(options.interval_ms);
-            tokio::spawn(feed::live(source, interval, recorder, messages, received, wanted))
-        };
-        Ok(Self { task, effects, wants })
-    }
-
-    /// Tells the task what the open screen needs.
-    fn want(&self, dashboard: &Dashboard) {
-        let wanted = dashboard.model.wanted();
-        self.wants.send_if_modified(|before| std::mem::replace(before, wanted) != *before);
-    }
-}
-
-impl Drop for Feed {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
+fn asked_node(model: &Model) -> String {
+    model.snapshot.as_ref().map_or(String::new(), |snapshot| snapshot.addr.clone())
 }
 
 /// Sends an order to the asked node, in a task of its own: a drain takes seconds.
 fn send(model: &Model, login: &Login, order: Order, messages: mpsc::Sender<Message>) {
-    let addr = model.snapshot.as_ref().map_or(String::new(), |snapshot| snapshot.addr.clone());
-    let login = login.clone();
+    let (addr, login) = (asked_node(model), login.clone());
     tokio::spawn(async move {
         let answer = source::send(&addr, &login, &order).await;
         // If the dashboard ended meanwhile, nobody reads the answer.
@@ -311,14 +297,19 @@ pub async fn once(options: Options, width: u16, height: u16) -> anyhow::Result<S
 /// # Errors
 /// No node answers; the message names each node and its error.
 pub fn frame(options: Options, width: u16, height: u16) -> Boxed<Buffer> {
+    frame_of(Dashboard::new(&options), options, width, height)
+}
+
+/// Returns one frame of the screen that this first state has open.
+pub(crate) fn frame_of(first: Dashboard, options: Options, width: u16, height: u16) -> Boxed<Buffer> {
     Box::pin(async move {
         let look = options.look;
-        Ok(drawn(&ask(Dashboard::new(&options), options).await?, look, width, height))
+        Ok(drawn(&ask(first, options).await?, look, width, height))
     })
 }
 
 /// Returns the dashboard after the rounds of requests that the options name.
-pub(crate) async fn ask(mut dashboard: Dashboard, options: Options) -> anyhow::Result<Dashboard> {
+async fn ask(mut dashboard: Dashboard, options: Options) -> anyhow::Result<Dashboard> {
     let options = options.checked()?;
     if let Some(from) = &options.from {
         let mut recording = Recording::open(from)?;
@@ -326,7 +317,7 @@ pub(crate) async fn ask(mut dashboard: Dashboard, options: Options) -> anyhow::R
         dashboard.update(0, Message::Jumped(recording.read_up_to(last)?));
         return Ok(dashboard);
     }
-    let mut source = Source::new(options.addrs).with_login(options.login);
+    let mut source = Source::new(options.addrs).with_login(options.login.clone());
     let mut recorder = options.record.as_deref().map(Recorder::create).transpose()?;
     let start = Instant::now();
     for round in 0..options.rounds.max(1) {
@@ -339,6 +330,9 @@ pub(crate) async fn ask(mut dashboard: Dashboard, options: Options) -> anyhow::R
             recorder.write(now_ms, &round)?;
         }
         dashboard.update(now_ms, Message::Polled(Box::new(round)));
+    }
+    if let Some((addr, lookup)) = dashboard.next_lookup() {
+        dashboard.take(Lookups::new(options.login).ask(&addr, lookup).await);
     }
     let model = &dashboard.model;
     if model.snapshot.is_none() {
@@ -353,7 +347,7 @@ pub(crate) async fn ask(mut dashboard: Dashboard, options: Options) -> anyhow::R
     Ok(dashboard)
 }
 
-pub(crate) fn drawn(dashboard: &Dashboard, look: Look, width: u16, height: u16) -> Buffer {
+fn drawn(dashboard: &Dashboard, look: Look, width: u16, height: u16) -> Buffer {
     let mut buf = Buffer::empty(Rect::new(0, 0, width, height));
     view::draw_dashboard(dashboard, buf.area, &mut buf);
     look.apply(&mut buf);

@@ -3,28 +3,32 @@
 //! If that node does not answer, the source tries the members it last named and the other given addresses in
 //! turn. Every step has a time limit, so that a round ends. The answer omits and names requests that the node
 //! rejects (an older build may lack a command). A node that rejects `CASK.STATUS` or `CASK.NODES` counts as
-//! not answering.
+//! not answering. A node that has lost its lease may be cut off and know only the past: the source leaves it
+//! for one that serves.
 //!
 //! `casktop` requests the data of some screens, such as the clients, only while such a screen is open.
 
 mod key;
+mod load;
+mod lookups;
 mod members;
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use caskade_api::doctor::Examined;
-use caskade_api::{Accepted, Event, LoadHistory, Nodes, RingView, Status, Task};
+use caskade_api::{Accepted, Event, Nodes, RingView, Status, Task};
 use redis::AsyncConnectionConfig;
 use redis::aio::MultiplexedConnection;
 use serde::de::DeserializeOwned;
 
-use crate::details::{self, Details, Wanted};
+use crate::details::{self, Details, HISTORY_MISSING, Wanted};
 use crate::login::Login;
 use crate::model::{Failure, Snapshot};
 use crate::order::Order;
 use crate::target::Address;
 use crate::update::Round;
+use load::KeptLoad;
+pub(crate) use lookups::Lookups;
 use members::Members;
 
 /// Time limit of a connection attempt, in milliseconds.
@@ -37,8 +41,10 @@ const ORDER_MS: u64 = 30_000;
 const EXAMINE_MS_OPEN: u64 = 10_000;
 /// The same interval while another screen is open.
 const EXAMINE_MS: u64 = 60_000;
-/// Interval at which the members are asked for the load that they keep, in milliseconds.
-const LOAD_MS: u64 = 5_000;
+/// Time for which a node without a lease is asked before another is tried, in milliseconds.
+const CUT_OFF_MS: u64 = 5_000;
+/// Duration of the details from which on the figures of a round are read again, in milliseconds.
+const LATE_MS: u64 = 1_000;
 /// Maximum number of addresses tried in one round.
 const TRIES_MAX: usize = 16;
 /// Maximum number of remembered member addresses.
@@ -58,8 +64,14 @@ pub struct Source {
     examined: Examined,
     /// Time at which the members were last asked for their settings, or at which the source was created.
     examined_at: Instant,
-    /// The load that the members keep, by the minute or by the second, and when they were asked.
-    load: Option<(bool, Instant, BTreeMap<String, LoadHistory>)>,
+    /// The load that the members keep: by the second, and by the minute.
+    load: [KeptLoad; 2],
+    /// Since when the current node answers without a lease, or when another was last tried for that reason.
+    cut_off_at: Option<Instant>,
+    /// Number of such tries.
+    tries: usize,
+    /// The node that the operator chose, which is asked as long as it answers.
+    chosen: Option<String>,
     /// The history of the key that was shown last.
     key_history: Option<key::LastHistory>,
     /// Node, epoch and hash of the ring that the dashboard has. The ring is requested again when one of them
@@ -80,7 +92,10 @@ impl Source {
             members: Members::default(),
             examined: Examined::default(),
             examined_at: Instant::now(),
-            load: None,
+            load: Default::default(),
+            cut_off_at: None,
+            tries: 0,
+            chosen: None,
             key_history: None,
             ring_of: None,
         }
@@ -94,27 +109,66 @@ impl Source {
     /// Runs one round of requests, with the details that the open screen needs. Returns within
     /// `TRIES_MAX * (2 * CONNECT_MS + 2 * ANSWER_MS)` milliseconds, plus a few seconds for the details.
     pub async fn poll(&mut self, wanted: &Wanted) -> Round {
-        let mut failures = Vec::new();
-        for addr in self.candidates().into_iter().take(TRIES_MAX) {
-            match self.ask(&addr).await {
-                Ok(mut snapshot) => {
-                    self.remember(&snapshot);
-                    snapshot.details = self.details(&snapshot, wanted).await;
-                    return Round { answer: Some(snapshot), failures };
+        self.leave_cut_off_node().await;
+        let (mut failures, candidates) = (Vec::new(), self.candidates());
+        for addr in candidates.iter().take(TRIES_MAX) {
+            match self.ask(addr).await {
+                Ok(snapshot) => {
+                    return Round { answer: Some(self.complete(snapshot, wanted).await), failures };
                 }
                 Err(error) => {
                     self.connection = None;
-                    failures.push(Failure { addr, error });
+                    failures.push(Failure { addr: addr.clone(), error });
                 }
             }
         }
+        // The next round begins with the addresses that this one did not reach.
+        if let Some(next) = candidates.get(TRIES_MAX) {
+            self.current.clone_from(next);
+        }
         Round { answer: None, failures }
+    }
+
+    /// Adds the details to an answer.
+    async fn complete(&mut self, mut snapshot: Snapshot, wanted: &Wanted) -> Snapshot {
+        self.remember(&snapshot);
+        let begun = Instant::now();
+        let details = self.details(&snapshot, wanted).await;
+        // A member that hangs delays the details, and the figures would be old when they are shown.
+        if begun.elapsed() >= Duration::from_millis(LATE_MS)
+            && let Ok(fresh) = self.ask(&snapshot.addr).await
+        {
+            self.remember(&fresh);
+            snapshot = Snapshot { ring: fresh.ring.or(snapshot.ring), ..fresh };
+        }
+        let last = self.key_history.as_ref().filter(|_| matches!(details.key, Some(Ok(_))));
+        snapshot.missing.extend(last.and_then(|last| Some(format!("{HISTORY_MISSING}{}", last.error()?))));
+        Snapshot { details, ..snapshot }
+    }
+
+    /// Tries one other node, if the current one has had no lease for a while. Changes to it if it serves.
+    async fn leave_cut_off_node(&mut self) {
+        let is_due = self.cut_off_at.is_some_and(|at| at.elapsed() >= Duration::from_millis(CUT_OFF_MS));
+        if !is_due || self.chosen.as_ref() == Some(&self.current) {
+            return;
+        }
+        let candidates = self.candidates();
+        self.tries += 1;
+        if let Some(other) = candidates.iter().skip(1).cycle().nth(self.tries % KNOWN_MAX)
+            && let Ok(connection) = connect(other, &self.login, ANSWER_MS).await
+            && let Ok(status) = question::<Status>(&connection, "CASK.STATUS", None).await
+            && status.state == "serving"
+        {
+            (self.current, self.connection) = (other.clone(), Some(connection));
+        }
+        self.cut_off_at = None;
     }
 
     /// Makes the next round start with another node, if one is known.
     pub fn go_on(&mut self) {
         if let Some(next) = self.candidates().into_iter().nth(1) {
             self.connection = None;
+            self.chosen = Some(next.clone());
             self.current = next;
         }
     }
@@ -136,6 +190,8 @@ impl Source {
 
     fn remember(&mut self, snapshot: &Snapshot) {
         self.current.clone_from(&snapshot.addr);
+        let is_cut_off = matches!(snapshot.status.state.as_str(), "no-lease" | "starting");
+        self.cut_off_at = is_cut_off.then(|| self.cut_off_at.unwrap_or_else(Instant::now));
         let members = snapshot.status.members.iter().map(|member| &member.client_addr);
         self.known = members.filter(|addr| !addr.is_empty()).take(KNOWN_MAX).cloned().collect();
         if let Some(ring) = &snapshot.ring {
@@ -149,6 +205,8 @@ impl Source {
         let due = match wanted {
             Wanted::Alerts if self.examined.members.is_empty() => 0,
             Wanted::Alerts => EXAMINE_MS_OPEN,
+            // An alert about a member that did not answer must not outlast its return.
+            _ if self.examined.members.values().any(|of| of.unreachable.is_some()) => EXAMINE_MS_OPEN,
             _ => EXAMINE_MS,
         };
         if self.examined_at.elapsed() >= Duration::from_millis(due) {
@@ -170,14 +228,12 @@ impl Source {
             }
             Wanted::SlowLog => details.slow = Some(self.members.slow(all, login).await),
             Wanted::Load { by_minute } => {
-                let is_fresh = |(of, at, _): &(bool, Instant, _)| {
-                    of == by_minute && at.elapsed() < Duration::from_millis(LOAD_MS)
-                };
-                if !self.load.as_ref().is_some_and(is_fresh) {
-                    let load = self.members.load(all, login, *by_minute).await;
-                    self.load = Some((*by_minute, Instant::now(), load));
+                let load = &mut self.load[usize::from(*by_minute)];
+                if load.is_due(Instant::now()) {
+                    let answers = self.members.load(all, login, *by_minute).await;
+                    load.take(Instant::now(), answers, all);
                 }
-                details.load = self.load.as_ref().map(|(_, _, load)| load.clone());
+                details.load = Some(load.at(Instant::now()));
             }
             Wanted::Key(key) => {
                 if let Some(asked) = &self.connection {
@@ -235,10 +291,15 @@ impl Source {
 /// Sends an order to a node, and returns its answer: the change that is committed, or the refusal as the node
 /// wrote it.
 pub async fn send(addr: &str, login: &Login, order: &Order) -> Result<String, String> {
+    send_words(addr, login, &order.command()).await
+}
+
+/// Sends the command of an order or of a commit, as [`send`] does.
+pub(crate) async fn send_words(addr: &str, login: &Login, order: &[String]) -> Result<String, String> {
     let connection = connect(addr, login, ORDER_MS).await;
     let connection = connection.map_err(|error| format!("{error}; nothing was sent"))?;
     let mut command = redis::Cmd::new();
-    command.arg(order.command());
+    command.arg(order);
     let answer: Result<String, _> = command.query_async(&mut connection.clone()).await;
     let answer = answer.map_err(|error| match (error.code(), error.detail()) {
         (Some(code), Some(detail)) => format!("{code} {detail}"),
@@ -303,7 +364,11 @@ fn words(error: &redis::RedisError) -> String {
     if error.is_connection_dropped() {
         return "connection lost".to_owned();
     }
-    error.detail().map_or_else(|| error.to_string(), str::to_owned)
+    let text = error.detail().map_or_else(|| error.to_string(), str::to_owned);
+    if error.code() == Some("NOPERM") {
+        return format!("{text}; log in with --user as one who has this right");
+    }
+    text
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use crossterm::event::{KeyEvent, KeyEventKind, MouseButton, MouseEvent, MouseEve
 use ratatui::layout::Position;
 use serde::{Deserialize, Serialize};
 
+use crate::consequence;
 use crate::keymap::{self, Action};
 use crate::model::{
     Failure, HISTORY_MAX, History, Mode, Model, NODE_HISTORIES_MAX, Notice, Sample, Screen, Snapshot,
@@ -19,7 +20,8 @@ use crate::order::Order;
 use crate::table;
 use crate::table_state::{TableName, TableState};
 use crate::theme::Level;
-use typing::{Edit, edit};
+pub(crate) use dialog::{decision, reason_for_no_orders, show_answer};
+pub(crate) use typing::{Edit, edit};
 
 /// Rows by which one step of the wheel moves the selection.
 const WHEEL_ROWS: isize = 3;
@@ -93,7 +95,7 @@ pub fn update(model: &mut Model, now_ms: u64, message: Message) -> Option<Effect
         Message::Key(key) => press(model, &key),
         Message::Mouse(event) => click(model, &event),
         Message::Answered(order, answer) => {
-            dialog::show_answer(model, &order, answer);
+            show_answer(model, consequence::name(&order, model), answer);
             Some(Effect::Refresh)
         }
         Message::Tick => None,
@@ -126,7 +128,7 @@ pub fn update(model: &mut Model, now_ms: u64, message: Message) -> Option<Effect
 }
 
 /// Shows a message in the last line.
-fn note(model: &mut Model, level: Level, text: &str) {
+pub(crate) fn note(model: &mut Model, level: Level, text: &str) {
     model.notice = Some(Notice { level, text: text.to_owned(), at_ms: model.now_ms });
 }
 
@@ -165,18 +167,22 @@ fn press(model: &mut Model, key: &KeyEvent) -> Option<Effect> {
     None
 }
 
+/// Returns the action of the wheel, or of the place of a click.
+pub(crate) fn pointed_at(model: &Model, event: &MouseEvent) -> Option<Action> {
+    let pointer = Position { x: event.column, y: event.row };
+    match event.kind {
+        MouseEventKind::ScrollUp if model.mode == Mode::Watch => Some(Action::Move(-WHEEL_ROWS)),
+        MouseEventKind::ScrollDown if model.mode == Mode::Watch => Some(Action::Move(WHEEL_ROWS)),
+        MouseEventKind::Down(MouseButton::Left) => {
+            model.hits.iter().rev().find(|(place, _)| place.contains(pointer)).map(|(_, action)| *action)
+        }
+        _ => None,
+    }
+}
+
 /// Applies the mouse: a click has the action of its place, a click on the selected row opens it.
 fn click(model: &mut Model, event: &MouseEvent) -> Option<Effect> {
-    let pointer = Position { x: event.column, y: event.row };
-    let action = match event.kind {
-        MouseEventKind::ScrollUp if model.mode == Mode::Watch => Action::Move(-WHEEL_ROWS),
-        MouseEventKind::ScrollDown if model.mode == Mode::Watch => Action::Move(WHEEL_ROWS),
-        MouseEventKind::Down(MouseButton::Left) => {
-            let hit = model.hits.iter().rev().find(|(place, _)| place.contains(pointer));
-            hit.map(|(_, action)| *action)?
-        }
-        _ => return None,
-    };
+    let action = pointed_at(model, event)?;
     if matches!(model.mode, Mode::Filter { .. } | Mode::Key { .. }) {
         model.mode = Mode::Watch;
     }
@@ -185,7 +191,8 @@ fn click(model: &mut Model, event: &MouseEvent) -> Option<Effect> {
     act(model, if action == Action::Select(selected) { Action::Open } else { action })
 }
 
-fn act(model: &mut Model, action: Action) -> Option<Effect> {
+/// Applies an action to the model.
+pub(crate) fn act(model: &mut Model, action: Action) -> Option<Effect> {
     match action {
         Action::Quit => return Some(Effect::Quit),
         Action::Refresh => return Some(Effect::Refresh),
@@ -204,6 +211,10 @@ fn act(model: &mut Model, action: Action) -> Option<Effect> {
         }
         Action::Freeze => {
             model.frozen = !model.frozen;
+            if !model.recorded {
+                // The values of a live cluster have aged meanwhile, and no node may answer any more.
+                model.now_ms += std::mem::take(&mut model.skipped_ms);
+            }
             return Some(Effect::Freeze(model.frozen));
         }
         Action::Jump(_) if !model.recorded => {
@@ -309,7 +320,7 @@ fn select(model: &mut Model, to: impl Fn(usize) -> usize) {
 }
 
 fn take_round(model: &mut Model, round: Round) {
-    let Some(snapshot) = round.answer else {
+    let Some(mut snapshot) = round.answer else {
         model.failures = round.failures;
         push(&mut model.history, None);
         for history in model.node_history.values_mut() {
@@ -319,9 +330,9 @@ fn take_round(model: &mut Model, round: Round) {
     };
     say_if_switched(model, &snapshot, &round.failures);
     model.failures.clear();
+    snapshot.nodes.judge(&snapshot.status);
     remember_load(model, &snapshot.nodes.nodes);
     model.withdrawn = withdrawn(&snapshot);
-    let mut snapshot = snapshot;
     if let Some(ring) = snapshot.ring.take() {
         model.ring = ring;
     }
@@ -370,11 +381,12 @@ fn withdrawn(snapshot: &Snapshot) -> BTreeMap<String, &'static str> {
 }
 
 fn remember_load(model: &mut Model, rows: &[NodeRow]) {
-    let live: Vec<&NodeRow> = rows.iter().filter(|row| row.state != "down").collect();
+    let runs = |row: &NodeRow| !matches!(row.condition.as_str(), "down" | "silent");
+    let live: Vec<&NodeRow> = rows.iter().filter(|row| runs(row)).collect();
     push(&mut model.history, Some(together(&live)));
     model.node_history.retain(|id, _| rows.iter().any(|row| row.id == *id));
     for row in rows.iter().take(NODE_HISTORIES_MAX) {
-        let sample = (row.state != "down").then(|| together(&[row]));
+        let sample = runs(row).then(|| together(&[row]));
         push(model.node_history.entry(row.id.clone()).or_default(), sample);
     }
 }

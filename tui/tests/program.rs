@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "a test may panic, its helpers too")]
 
 mod common;
+mod moving_on;
 
 use std::process::{Command, Output, Stdio};
 use std::sync::Arc;

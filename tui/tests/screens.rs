@@ -8,6 +8,7 @@
 
 mod common;
 mod conditions;
+mod pages;
 
 use std::path::PathBuf;
 

@@ -1,5 +1,7 @@
 //! `casktop --once` against a live cluster: one frame of text for scripts.
 
+mod terminal;
+
 use std::process::Command;
 use std::time::Duration;
 
@@ -19,7 +21,7 @@ fn one_frame_shows_every_node_and_every_screen_fits() {
         }
         let screens = [
             "overview", "nodes", "ring", "tasks", "events", "alerts", "clients", "slow", "keys", "node",
-            "load", "store",
+            "load", "store", "plan",
         ];
         for screen in screens {
             for (width, height) in [(80, 24), (200, 50)] {

@@ -9,17 +9,29 @@ use redis::{RedisResult, cmd, pipe};
 
 use super::members::Members;
 use super::words;
+use crate::browser::SLOTS;
 use crate::details::{KeyCopy, KeyView, VALUE_BYTES_MAX};
 use crate::login::Login;
 
-/// Interval at which the history of the same key is read again: the primary searches its files for it.
+/// Interval at which the history of an unchanged key is read again: the primary searches its files for it.
 const HISTORY_PAUSE: Duration = Duration::from_secs(10);
+/// The same interval for a key whose value has changed.
+const CHANGED_PAUSE: Duration = Duration::from_secs(2);
 
 /// The history that was read last.
 pub(super) struct LastHistory {
     key: String,
+    /// The value that the key had then.
+    value: Vec<u8>,
     read_at: Instant,
-    history: Option<KeyHistory>,
+    history: Result<Option<KeyHistory>, String>,
+}
+
+impl LastHistory {
+    /// Returns the reason why it could not be read.
+    pub(super) fn error(&self) -> Option<&String> {
+        self.history.as_ref().err()
+    }
 }
 
 /// Reads a key. The value is not read beyond [`VALUE_BYTES_MAX`] bytes.
@@ -35,7 +47,7 @@ pub(super) async fn read(
 ) -> Result<KeyView, String> {
     let slot: RedisResult<u16> = cmd("CLUSTER").arg("KEYSLOT").arg(key).query_async(&mut asked.clone()).await;
     let slot = slot.map_err(|error| words(&error))?;
-    let place = usize::from(slot) * ring.partitions.len() / SLOTS;
+    let place = usize::from(slot) * ring.partitions.len() / usize::from(SLOTS);
     let partition = ring.partitions.get(place).ok_or("the node named no partitions yet")?;
     let copy = |(at, (share, role)): (usize, &(usize, String))| {
         let node = ring.shares.get(*share)?.id.clone();
@@ -57,27 +69,37 @@ pub(super) async fn read(
     let answer: RedisResult<(i64, u64, Vec<u8>)> = reading.query_async(&mut connection).await;
     let (ttl_ms, length, value) = answer.map_err(|error| {
         primary.iter().for_each(|primary| members.forget(&primary.addr));
-        words(&error)
+        // The commands of the pipeline are all refused for one reason.
+        let refusal = error.clone().into_server_errors().and_then(|all| Some(all.first()?.1.clone()));
+        words(&refusal.map_or(error, Into::into))
     })?;
-    let is_fresh = |last: &LastHistory| last.key == key && last.read_at.elapsed() < HISTORY_PAUSE;
+    let is_fresh = |last: &LastHistory| {
+        let pause = if last.value == value { HISTORY_PAUSE } else { CHANGED_PAUSE };
+        last.key == key && last.read_at.elapsed() < pause
+    };
     if !last.as_ref().is_some_and(is_fresh) {
         let history = read_history(key, &mut connection).await;
-        *last = Some(LastHistory { key: key.to_owned(), read_at: Instant::now(), history });
+        *last =
+            Some(LastHistory { key: key.to_owned(), value: value.clone(), read_at: Instant::now(), history });
     }
-    let history = last.as_ref().and_then(|last| last.history.clone());
+    let history = last.as_ref().and_then(|last| last.history.clone().ok().flatten());
     let (partition, term) = (partition.partition, partition.term);
     Ok(KeyView { key: key.to_owned(), slot, partition, term, copies, ttl_ms, length, value, history })
 }
 
-/// Returns the versions of a key; `None` if the node keeps no history, or does not answer.
-async fn read_history(key: &str, connection: &mut MultiplexedConnection) -> Option<KeyHistory> {
+/// Returns the versions of a key; `None` if the node keeps no history.
+async fn read_history(
+    key: &str,
+    connection: &mut MultiplexedConnection,
+) -> Result<Option<KeyHistory>, String> {
     const KEEP: &str = "history_keep_s";
+    // A user who may not read the settings may still read the history.
     let kept: RedisResult<BTreeMap<String, String>> =
         cmd("CONFIG").arg("GET").arg(KEEP).query_async(connection).await;
-    kept.ok()?.get(KEEP).filter(|seconds| *seconds != "0")?;
+    if kept.is_ok_and(|kept| kept.get(KEEP).is_none_or(|seconds| seconds == "0")) {
+        return Ok(None);
+    }
     let answer: RedisResult<String> = cmd("CASK.HISTORY").arg("KEY").arg(key).query_async(connection).await;
-    serde_json::from_str(&answer.ok()?).ok()
+    let history = serde_json::from_str(&answer.map_err(|error| words(&error))?);
+    history.map(Some).map_err(|error| format!("the answer is unreadable: {error}"))
 }
-
-/// Number of slots.
-const SLOTS: usize = 16_384;

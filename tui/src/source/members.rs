@@ -169,14 +169,17 @@ impl Members {
         let question = |connection: MultiplexedConnection| async move {
             let settings = ask(connection.clone(), &["CONFIG", "GET", "*"]).await?;
             let info: String = ask(connection.clone(), &["INFO", "everything"]).await?;
-            let users: Vec<String> = ask(connection, &["ACL", "LIST"]).await?;
+            let users: Vec<String> = ask(connection.clone(), &["ACL", "LIST"]).await?;
+            let status: String = ask(connection, &["CASK.STATUS"]).await?;
             let pairs = info.lines().filter_map(|line| line.split_once(':'));
-            Ok(doctor::Member {
+            let mut member = doctor::Member {
                 unreachable: None,
                 settings,
                 info: pairs.map(|(name, value)| (name.to_owned(), value.trim_end().to_owned())).collect(),
                 needs_no_password: users.iter().any(|user| user.starts_with("user default on nopass ")),
-            })
+            };
+            member.note_ages(&serde_json::from_str(&status).unwrap_or_default());
+            Ok(member)
         };
         let answers = self.ask(members, login, question).await;
         let unreachable = |why| doctor::Member { unreachable: Some(why), ..doctor::Member::default() };

@@ -11,19 +11,31 @@ use crate::model::{Answer, Mode, Model};
 use crate::order::Order;
 use crate::theme::Level;
 
+/// Returns why this dashboard sends no orders, if it sends none.
+pub(crate) fn reason_for_no_orders(model: &Model) -> Option<&'static str> {
+    if model.recorded {
+        return Some("a recording takes no orders");
+    }
+    model.read_only.then_some("casktop only reads (--read-only): it sends no orders")
+}
+
 /// Opens the menu of the possible orders, or explains why there is no menu.
 pub(super) fn open_menu(model: &mut Model) {
     let orders = possible(model);
-    let reason = match orders.is_empty() {
-        _ if model.recorded => "a recording takes no orders",
-        _ if model.read_only => "casktop only reads (--read-only): it sends no orders",
-        true => "nothing to order here: select a node, or wait for a plan",
-        false => {
-            model.mode = Mode::Menu { orders, at: 0 };
-            return;
-        }
-    };
-    note(model, Level::Warning, reason);
+    let none = orders.is_empty().then_some("nothing to order here: select a node, or wait for a plan");
+    match reason_for_no_orders(model).or(none) {
+        Some(reason) => note(model, Level::Warning, reason),
+        None => model.mode = Mode::Menu { orders, at: 0 },
+    }
+}
+
+/// Returns the action of a key in a confirmation. Only `y` confirms: Enter may be pressed twice by mistake.
+pub(crate) fn decision(key: &KeyEvent) -> Option<Action> {
+    match key.code {
+        KeyCode::Char('y') => Some(Action::Confirm),
+        KeyCode::Esc | KeyCode::Char('n' | 'q') => Some(Action::Close),
+        _ => None,
+    }
 }
 
 /// Returns the action of a key in the open dialog.
@@ -42,12 +54,7 @@ pub(super) fn action(mode: &mut Mode, key: &KeyEvent) -> Option<Action> {
             Edit::Done => return Some(Action::Confirm),
             Edit::Left => return Some(Action::Close),
         },
-        // Only `y` confirms: Enter may be pressed twice by mistake.
-        Mode::Confirm(_) => match key.code {
-            KeyCode::Char('y') => return Some(Action::Confirm),
-            KeyCode::Esc | KeyCode::Char('n' | 'q') => return Some(Action::Close),
-            _ => {}
-        },
+        Mode::Confirm(_) => return decision(key),
         _ => return Some(Action::Close),
     }
     None
@@ -91,11 +98,11 @@ fn rate(text: &str) -> Option<Option<u64>> {
 }
 
 /// Shows the answer of the node. A refusal is shown as the node wrote it.
-pub(super) fn show_answer(model: &mut Model, order: &Order, answer: Result<String, String>) {
+pub(crate) fn show_answer(model: &mut Model, title: String, answer: Result<String, String>) {
     let (level, text) = match answer {
         Ok(text) => (Level::Good, text),
         Err(text) => (Level::Bad, text),
     };
     model.notice = None;
-    model.mode = Mode::Answer(Answer { level, title: name(order, model), text });
+    model.mode = Mode::Answer(Answer { level, title, text });
 }

@@ -323,8 +323,9 @@ fn frozen_values_neither_change_nor_age() {
     polled(&mut model, 60_000, Some(answer("a:1", vec![])), &[]);
     assert_eq!((model.stale_ms(), node(&model)), (None, Some("x")));
     press(&mut model, KeyCode::Char(' '));
+    assert!(model.stale_ms().is_some_and(|age_ms| age_ms > 59_000), "once thawed, they are old");
     polled(&mut model, 61_000, Some(answer("a:1", vec![])), &[]);
-    assert_eq!((model.now_ms, node(&model)), (1_001, None), "the clock continues where it stood");
+    assert_eq!((model.stale_ms(), node(&model)), (None, None));
 }
 
 #[test]

@@ -7,7 +7,7 @@ const LINE_MAX: usize = 1024;
 
 /// State of a line after a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Edit {
+pub(crate) enum Edit {
     /// The operator is still writing.
     Writing,
     /// Enter: the line is complete.
@@ -17,7 +17,7 @@ pub(super) enum Edit {
 }
 
 /// Applies a key to the line. Ctrl-U removes all of it, Ctrl-W its last word.
-pub(super) fn edit(line: &mut String, key: &KeyEvent) -> Edit {
+pub(crate) fn edit(line: &mut String, key: &KeyEvent) -> Edit {
     let control = key.modifiers.contains(KeyModifiers::CONTROL);
     match key.code {
         KeyCode::Enter => return Edit::Done,

@@ -18,7 +18,7 @@ const WIDTH_MAX: u16 = 76;
 
 /// Draws the open dialog. Returns the places to click on; `None`: no dialog is open.
 pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) -> Option<Hits> {
-    let room = usize::from(WIDTH_MAX.min(area.width)).saturating_sub(4);
+    let room = room(area);
     match &model.mode {
         Mode::Menu { orders, at } => {
             let line =
@@ -50,10 +50,7 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) -> Option<Hits> 
                     .into_iter()
                     .map(|line| Line::from(Span::styled(line, theme::muted()))),
             );
-            all.push(Line::default());
-            all.push(buttons());
-            let inner = open(&name(order, model), "", all, area, buf);
-            Some(button_places(inner))
+            Some(ask(&name(order, model), all, area, buf))
         }
         Mode::Answer(Answer { level, title, text }) => {
             let mut all = wrapped(text, room);
@@ -65,6 +62,21 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) -> Option<Hits> 
         }
         _ => None,
     }
+}
+
+/// Returns the width of the text in a box.
+pub(super) fn room(area: Rect) -> usize {
+    usize::from(WIDTH_MAX.min(area.width)).saturating_sub(4)
+}
+
+/// Draws a box with these lines and the buttons of a confirmation. Returns where the buttons are.
+pub(super) fn ask(name: &str, mut all: Vec<Line<'_>>, area: Rect, buf: &mut Buffer) -> Hits {
+    // The buttons are in the last row, also where the text does not fit.
+    let height = usize::from(area.height.saturating_sub(4));
+    let gap = if all.len() > height { "…" } else { "" };
+    all.truncate(height);
+    all.extend([Line::styled(gap, theme::text()), buttons()]);
+    button_places(open(name, "", all, area, buf))
 }
 
 const YES: &str = "y do it";

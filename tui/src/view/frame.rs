@@ -97,7 +97,7 @@ pub(super) fn footer(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
 }
 
 /// Returns a line with the end of the text that is written, the cursor, and a hint if there is room.
-fn input(sign: &'static str, text: &str, hint: &'static str, width: usize) -> Line<'static> {
+pub(super) fn input(sign: &'static str, text: &str, hint: &'static str, width: usize) -> Line<'static> {
     let room = width.saturating_sub(sign.len() + 2);
     let hidden = text.chars().count().saturating_sub(room);
     let mut line = Line::from(vec![

@@ -1,13 +1,13 @@
 //! One key: its place, its copies, its value and its history.
 
-use caskade_api::{KeyHistory, KeyVersion};
+use caskade_api::{KeyHistory, KeyVersion, escape};
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::Style;
 use ratatui::text::{Line, Span};
 
 use super::widgets::{lines, more, panel, title, wrap};
-use crate::details::{KeyCopy, KeyView};
+use crate::details::{HISTORY_MISSING, KeyCopy, KeyView};
 use crate::model::Model;
 use crate::theme;
 use crate::units;
@@ -19,6 +19,7 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) {
         Some(Err(error)) if !model.key.is_empty() => {
             return explain(model, &format!("cannot read the key: {error}"), area, buf);
         }
+        _ if model.recorded => return explain(model, "a recording has no keys", area, buf),
         _ if model.key.is_empty() => {
             return explain(model, "press Enter and write the name of a key", area, buf);
         }
@@ -26,16 +27,30 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) {
     };
     let place = place(model, key);
     let height = (place.len() as u16 + 2).min(area.height / 2);
-    let former = key.history.as_ref().map_or(0, |history| history.versions.len() as u16 + 2);
+    let absence = wrap(&why_no_history(model), usize::from(area.width.saturating_sub(4)));
+    let former = key.history.as_ref().map_or(absence.len(), |history| history.versions.len());
+    let former = u16::try_from(former + 2).unwrap_or(u16::MAX);
     let rows =
         [Constraint::Length(height), Constraint::Fill(1), Constraint::Length(former.min(area.height / 3))];
     let [top, middle, bottom] = area.layout(&Layout::vertical(rows));
-    lines(place, panel(title("Key", key.key.clone()), top, buf), buf);
+    lines(place, panel(title("Key", escape::line(&key.key)), top, buf), buf);
     if key.ttl_ms != ABSENT {
         value(model, key, middle, buf);
     }
-    if let Some(history) = &key.history {
-        versions(history, bottom, buf);
+    match &key.history {
+        Some(history) => versions(history, bottom, buf),
+        None => {
+            let rows = absence.into_iter().map(|row| Line::styled(row, theme::muted()));
+            lines(rows, panel(title("History", ""), bottom, buf), buf);
+        }
+    }
+}
+
+fn why_no_history(model: &Model) -> String {
+    let mut missing = model.snapshot.iter().flat_map(|snapshot| &snapshot.missing);
+    match missing.find_map(|request| request.strip_prefix(HISTORY_MISSING)) {
+        Some(error) => format!("cannot read it: {error}"),
+        None => "off; to keep a day: caskctl config set history_keep_s 86400 --all".to_owned(),
     }
 }
 
@@ -43,7 +58,7 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) {
 const ABSENT: i64 = -2;
 
 fn explain(model: &Model, text: &str, area: Rect, buf: &mut Buffer) {
-    let inner = panel(title("Key", model.key.clone()), area, buf);
+    let inner = panel(title("Key", escape::line(&model.key)), area, buf);
     let rows = wrap(text, usize::from(inner.width)).into_iter();
     lines(rows.map(|row| Line::from(Span::styled(row, theme::muted()))), inner, buf);
 }

@@ -6,10 +6,10 @@ use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
 
 use super::activity::bars;
-use super::widgets::{lines, panel, title};
+use super::widgets::{cut_name, lines, panel, title};
 use crate::model::Model;
 use crate::theme;
-use crate::units::{self, short};
+use crate::units;
 use caskade_api::LoadHistory;
 
 /// Width of the labels of the vertical axis, in columns.
@@ -73,15 +73,20 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) {
         (600, "10 minutes", "24 hours")
     };
     let of = model.load_of.as_deref();
-    let whose = of.map_or("all nodes".to_owned(), |node| format!("node {}", short(node)));
-    let inner = panel(title("Load", format!("last {span} of {whose}, UTC, w: {other}")), area, buf);
     let loads = model.snapshot.as_ref().and_then(|snapshot| snapshot.details.load.as_ref());
+    let members = model.snapshot.as_ref().map_or(0, |snapshot| snapshot.status.members.len());
+    let whose = match (of, loads) {
+        (Some(node), _) => format!("node {}", cut_name(model.name_of(node), usize::from(area.width / 4))),
+        (None, Some(loads)) if loads.len() < members => format!("{} of {members} nodes", loads.len()),
+        (None, _) => "all nodes".to_owned(),
+    };
+    let inner = panel(title("Load", format!("last {span} of {whose}, UTC, w: {other}")), area, buf);
     let Some(loads) = loads else {
         let text = if model.recorded { "a recording does not have it" } else { "asking the nodes" };
         return lines([Line::from(Span::styled(text, theme::muted()))], inner, buf);
     };
     let of_nodes = loads.iter().filter(|(node, _)| of.is_none_or(|of| of == *node));
-    let loads: Vec<(&str, &LoadHistory)> = of_nodes.map(|(node, load)| (node.as_str(), load)).collect();
+    let loads: Vec<(&str, &LoadHistory)> = of_nodes.map(|(node, load)| (model.name_of(node), load)).collect();
     let all: Vec<&LoadHistory> = loads.iter().map(|(_, load)| *load).collect();
     let [plot, axis] = inner.layout(&Layout::vertical([Constraint::Fill(1), Constraint::Length(1)]));
     let heat = heat_rows(&loads, plot.height);
@@ -127,7 +132,7 @@ fn draw_heat(loads: &[(&str, &LoadHistory)], span_s: u64, area: Rect, buf: &mut 
     slowest.sort_by(|(_, a), (_, b)| highest(b).total_cmp(&highest(a)));
     for ((node, load), row) in slowest.into_iter().zip(rows) {
         let width = usize::from(LABEL_WIDTH) - 2;
-        buf.set_stringn(row.x, row.y, format!("{:>width$}", short(node)), width, theme::text());
+        buf.set_stringn(row.x, row.y, format!("{:>width$}", cut_name(node, width)), width, theme::text());
         let columns = usize::from(row.width - LABEL_WIDTH);
         for (value, x) in fold(&CURVES[1], &[load], columns, span_s).iter().zip((0..row.right()).rev()) {
             let heat = value.and_then(|value| HEAT.iter().rfind(|(from, ..)| value >= *from));

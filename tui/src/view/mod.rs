@@ -3,6 +3,7 @@
 //! Pure: the same model and area give the same cells. Every panel accepts any area, including an empty one.
 
 mod activity;
+mod browser;
 mod details;
 mod dialog;
 mod events;
@@ -14,6 +15,7 @@ mod node;
 mod nodes;
 mod overview;
 mod panel;
+mod plan;
 mod ring;
 mod ring_map;
 mod store;
@@ -29,18 +31,35 @@ use ratatui::layout::{Constraint, Layout, Rect};
 use crate::dashboard::Dashboard;
 use crate::keymap::{Action, Hits};
 use crate::model::{Mode, Model, Screen};
+use crate::theme;
 
-/// Draws the whole terminal. Returns the places to click on.
+/// Draws the screen of the model. Returns the places to click on.
 pub fn draw(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
-    let hits = draw_panels(model, area, buf);
+    let hits = draw_around(model, area, buf, |body, buf| draw_screen(model, body, buf));
     drop_unprintable(buf);
     hits
 }
 
-/// Draws the whole terminal, with the panel of a playground. Returns the places to click on.
+/// Draws the whole terminal. Returns the places to click on.
 pub fn draw_dashboard(dashboard: &Dashboard, area: Rect, buf: &mut Buffer) -> Hits {
+    let model = &dashboard.model;
     let area = dashboard.panel.as_ref().map_or(area, |panel| panel::draw(panel, area, buf));
-    draw(&dashboard.model, area, buf)
+    let mut hits = draw_around(model, area, buf, |body, buf| match &dashboard.plan {
+        Some(screen) => plan::draw(screen, model, body, buf),
+        None if dashboard.is_browsing() => browser::draw(&dashboard.browser, model, body, buf),
+        None => {
+            let hits = draw_screen(model, body, buf);
+            if model.screen == Screen::Tasks {
+                plan::hint(body, buf);
+            }
+            hits
+        }
+    });
+    if let Some(preview) = dashboard.plan.as_ref().and_then(|screen| screen.confirming.as_ref()) {
+        hits = plan::confirmation(preview, model, area, buf);
+    }
+    drop_unprintable(buf);
+    hits
 }
 
 /// Ratatui drops control characters, but keeps those that change the direction of writing.
@@ -51,11 +70,40 @@ fn drop_unprintable(buf: &mut Buffer) {
     }
 }
 
-fn draw_panels(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
+/// Draws a screen between the tabs and the keys, and the open dialog on top.
+fn draw_around(
+    model: &Model,
+    area: Rect,
+    buf: &mut Buffer,
+    screen: impl FnOnce(Rect, &mut Buffer) -> Hits,
+) -> Hits {
     let [top, body, bottom] =
         area.layout(&Layout::vertical([Constraint::Length(1), Constraint::Min(0), Constraint::Length(1)]));
     let mut hits = frame::tabs(model, top, buf);
-    hits.extend(match model.screen {
+    hits.extend(screen(body, buf));
+    if model.stale_ms().is_some() {
+        grey_out(body, buf);
+    }
+    hits.extend(frame::footer(model, bottom, buf));
+    if model.mode == Mode::Help {
+        help::draw(area, buf);
+        return vec![(area, Action::Close)];
+    }
+    dialog::draw(model, area, buf).unwrap_or(hits)
+}
+
+/// Takes the colours from old values, so that none looks healthy. Errors keep theirs.
+fn grey_out(area: Rect, buf: &mut Buffer) {
+    for place in area.positions() {
+        if let Some(cell) = buf.cell_mut(place).filter(|cell| ![theme::BAD, theme::FAINT].contains(&cell.fg))
+        {
+            cell.fg = theme::MUTED;
+        }
+    }
+}
+
+fn draw_screen(model: &Model, body: Rect, buf: &mut Buffer) -> Hits {
+    match model.screen {
         Screen::Overview => overview::draw(model, body, buf),
         Screen::Nodes => nodes::draw(model, body, buf),
         Screen::Ring => ring::draw(model, body, buf),
@@ -77,13 +125,7 @@ fn draw_panels(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
             load::draw(model, body, buf);
             Hits::new()
         }
-    });
-    hits.extend(frame::footer(model, bottom, buf));
-    if model.mode == Mode::Help {
-        help::draw(area, buf);
-        return vec![(area, Action::Close)];
     }
-    dialog::draw(model, area, buf).unwrap_or(hits)
 }
 
 /// Returns a buffer of this size with the model drawn in it.

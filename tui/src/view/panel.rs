@@ -33,7 +33,7 @@ fn counters(panel: &Panel, width: usize) -> Line<'static> {
         Span::styled(format!(" writes: {acknowledged} acknowledged, {checked} read back, "), theme::text()),
         Span::styled(format!("{lost} lost "), Style::new().fg(level.color()).add_modifier(Modifier::BOLD)),
     ]);
-    let load = Span::styled(format!(" load {writes_per_s}/s "), theme::muted());
+    let load = Span::styled(format!(" load {writes_per_s} writes/s "), theme::muted());
     if line.width() + load.width() <= width {
         line.push_span(load);
     }

@@ -1,0 +1,90 @@
+//! Answers the lookups of the key browser and the plan screen, on a connection of their own.
+
+use std::time::{Duration, Instant};
+
+use caskade_api::{PlanAnswer, glob};
+use redis::aio::MultiplexedConnection;
+use redis::{RedisResult, cmd};
+
+use super::{connect, question, words};
+use crate::login::Login;
+use crate::lookup::{KeyPage, KeyQuery, Lookup, Plans, Reply};
+
+/// Time limit of one answer, in milliseconds: a preview waits for the sizes of all nodes.
+const LOOKUP_MS: u64 = 10_000;
+/// Keys that one SCAN examines, and from which on a page is full.
+const PAGE_KEYS: usize = 200;
+/// Time after which a page ends although it is not full: few keys may match among very many.
+const SEARCH_MAX: Duration = Duration::from_secs(2);
+/// Maximum number of keys that are read of a slot.
+const SLOT_KEYS_MAX: usize = 5_000;
+
+/// The connection for lookups.
+pub(crate) struct Lookups {
+    login: Login,
+    open: Option<(String, MultiplexedConnection)>,
+}
+
+impl Lookups {
+    pub(crate) fn new(login: Login) -> Self {
+        Self { login, open: None }
+    }
+
+    /// Asks the node at this address.
+    pub(crate) async fn ask(&mut self, addr: &str, lookup: Lookup) -> Reply {
+        let connection = match self.open.take().filter(|(of, _)| of == addr) {
+            Some((_, connection)) => Ok(connection),
+            None => connect(addr, &self.login, LOOKUP_MS).await,
+        };
+        let reply = match lookup {
+            Lookup::Keys(query) => {
+                let page = async { keys(connection.clone()?, &query).await.map_err(|error| words(&error)) };
+                let page = page.await;
+                Reply::Keys(query, page)
+            }
+            Lookup::Plans => Reply::Plans(async { plans(connection.clone()?).await }.await),
+        };
+        if matches!(reply, Reply::Keys(_, Ok(_)) | Reply::Plans(Ok(_))) {
+            self.open = connection.ok().map(|connection| (addr.to_owned(), connection));
+        }
+        reply
+    }
+}
+
+async fn keys(mut connection: MultiplexedConnection, query: &KeyQuery) -> RedisResult<KeyPage> {
+    let pattern = if query.pattern.is_empty() { "*" } else { &query.pattern };
+    let mut page = KeyPage::default();
+    if let Some(slot) = query.slot {
+        let mut listing = cmd("CLUSTER");
+        listing.arg("GETKEYSINSLOT").arg(slot).arg(SLOT_KEYS_MAX + 1);
+        page.keys = listing.query_async(&mut connection).await?;
+        page.is_cut = page.keys.len() > SLOT_KEYS_MAX;
+        page.keys.truncate(SLOT_KEYS_MAX);
+        page.keys.retain(|key| glob::matches(pattern.as_bytes(), key, false));
+    } else {
+        let begun = Instant::now();
+        page.next = Some(query.cursor);
+        while let Some(cursor) = page.next
+            && page.keys.len() < PAGE_KEYS
+            && begun.elapsed() < SEARCH_MAX
+        {
+            let mut scan = cmd("SCAN");
+            scan.arg(cursor).arg("MATCH").arg(pattern).arg("COUNT").arg(PAGE_KEYS);
+            let (next, keys): (u64, Vec<Vec<u8>>) = scan.query_async(&mut connection).await?;
+            page.keys.extend(keys);
+            page.next = (next != 0).then_some(next);
+        }
+    }
+    page.keys.sort_unstable();
+    page.keys.dedup();
+    Ok(page)
+}
+
+async fn plans(connection: MultiplexedConnection) -> Result<Box<Plans>, String> {
+    let status: PlanAnswer = question(&connection, "CASK.PLAN", Some("STATUS")).await?;
+    let staged = match status.staged.is_empty() {
+        true => None,
+        false => Some(question(&connection, "CASK.PLAN", Some("STAGED")).await),
+    };
+    Ok(Box::new(Plans { status, staged }))
+}
