@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Pause between two log lines of one kind: a sender may send many rejected messages.
 pub const LOG_PAUSE_MS: u64 = 10_000;
 /// Longest time between two rejections of a sender that goes on sending.
-const GOES_ON_MS: u64 = 3_000;
+const GOES_ON_MS: u64 = 1_500;
 
 /// Reason why data of a peer, or of an unknown sender, was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,7 +130,8 @@ impl Refused {
             }
             Self::OldIncarnation => {
                 "rejected a message of an earlier start of a node: a newer one is registered. The message \
-                 had no effect. If two processes use one data directory, or a copy of it, stop the older one"
+                 had no effect. No action is needed if the node has just restarted. If two processes use one \
+                 data directory, or a copy of it, stop the older one"
             }
             Self::OtherCluster => {
                 "rejected a message of a node of another cluster; it had no effect. Correct the --bootstrap \
@@ -148,6 +149,8 @@ struct Kind {
     quiet_until_ms: AtomicU64,
     /// Time until which a rejection continues the last one, in milliseconds.
     goes_on_until_ms: AtomicU64,
+    /// Time of the first of the rejections that continue each other, in milliseconds.
+    since_ms: AtomicU64,
 }
 
 /// The counters of all kinds. All times that callers pass are those of one monotonic clock.
@@ -186,10 +189,13 @@ impl Refusals {
         );
     }
 
-    /// Records the time of a rejection; returns whether it closely follows another of its kind.
+    /// Records the time of a rejection; returns whether those of its kind have gone on for [`LOG_PAUSE_MS`].
     fn goes_on(&self, refused: Refused, now_ms: u64) -> bool {
-        let kind = self.0.get(refused as usize);
-        kind.is_some_and(|kind| now_ms < kind.goes_on_until_ms.swap(now_ms + GOES_ON_MS, Ordering::Relaxed))
+        let Some(kind) = self.0.get(refused as usize) else { return false };
+        if now_ms >= kind.goes_on_until_ms.swap(now_ms + GOES_ON_MS, Ordering::Relaxed) {
+            kind.since_ms.store(now_ms, Ordering::Relaxed);
+        }
+        now_ms >= kind.since_ms.load(Ordering::Relaxed) + LOG_PAUSE_MS
     }
 
     /// Counts a rejection; returns the total if a log line is due.
@@ -238,8 +244,9 @@ mod tests {
     #[test]
     fn rejections_go_on_only_while_they_follow_closely() {
         let refusals = Refusals::default();
-        let goes_on = [5, 1_000, 3_900, 60_000].map(|now_ms| refusals.goes_on(Refused::Stranger, now_ms));
-        assert_eq!(goes_on, [false, true, true, false]);
+        let goes_on = |second: u64| refusals.goes_on(Refused::Stranger, second * 1000);
+        assert!(!(0..10).any(goes_on) && (10..20).all(goes_on));
+        assert!(!(22..60).step_by(2).any(goes_on), "nodes that join one after the other");
     }
 
     #[test]
