@@ -16,9 +16,9 @@ use super::{CHECK_EVERY, START_MAX, connect};
 /// Time limit for the nodes to stop; after it they are killed.
 const STOP_MAX: Duration = Duration::from_secs(15);
 /// Settings of a playground with samples: a day of history, and bounds for the disk space of an endless load.
-/// Only complete files are merged, so these must be small.
+/// Only complete files are merged, so they get the smallest size that holds the largest value.
 const SAMPLE_SETTINGS: [(&str, &str); 3] =
-    [("history-keep-s", "86400"), ("history-bytes", "64M"), ("max-file-size", "16M")];
+    [("history-keep-s", "86400"), ("history-bytes", "64M"), ("max-file-size", "64M")];
 
 /// The processes of a playground. Dropping the value kills them.
 pub(super) struct Fleet {
