@@ -32,8 +32,12 @@ static NAMES: LazyLock<Vec<String>> =
 
 fn flag(setting: &'static Setting, name: &'static str, default: Option<toml::Value>) -> Arg {
     let default = default.map_or_else(|| "not set".to_owned(), |value| value.to_string());
+    let changes = match setting.is_changeable() {
+        true => format!(" [{}]", setting.how_to_change()),
+        false => String::new(),
+    };
     let long_help = format!(
-        "{}\n\n[default: {default}] [allowed: {}] [variable: {}]",
+        "{}\n\n[default: {default}] [allowed: {}] [variable: {}]{changes}",
         setting.help(),
         setting.allowed(),
         setting.variable()

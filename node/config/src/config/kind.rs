@@ -105,6 +105,11 @@ pub(super) trait Kind<T>: Describe {
     /// Returns the value in the form of a settings file; `None` for a value that is not set.
     fn show(&self, value: &T) -> Option<Value>;
 
+    /// Returns the value if it is a secret that is set.
+    fn secret<'v>(&self, _value: &'v T) -> Option<&'v Hidden> {
+        None
+    }
+
     /// Parses a value given as several texts: the last one, unless the kind is a list.
     fn read_all(&self, texts: &[String]) -> Option<T> {
         self.read(texts.last()?)
@@ -530,6 +535,10 @@ impl Kind<Hidden> for Password {
 
     fn show(&self, _value: &Hidden) -> Option<Value> {
         None
+    }
+
+    fn secret<'v>(&self, value: &'v Hidden) -> Option<&'v Hidden> {
+        Some(value).filter(|secret| !secret.0.is_empty())
     }
 }
 

@@ -1,4 +1,5 @@
-//! The settings of `caskd`: a TOML file, then `CASKADE_*` variables, then flags; the last one wins.
+//! The settings of `caskd`: a TOML file, then `CASKADE_*` variables, then flags, then the values that
+//! the node has [`Saved`]; the last one wins.
 //!
 //! One table ([`SETTINGS`]) names every setting once. The keys of the file, the variables, the flags, the
 //! help and the output of `caskd config` are derived from it. [`load`] reports all problems at once, each
@@ -11,6 +12,7 @@ mod given;
 mod kind;
 mod reached;
 mod render;
+mod saved;
 mod source;
 mod table;
 #[cfg(test)]
@@ -20,8 +22,9 @@ pub use args::ServerArgs;
 pub use kind::{ClientCertificates, Hidden, LogFormat, PairTakeover, Redirect};
 pub use reached::{HostName, ReachedAt};
 pub use render::{changed, pairs, render, render_json};
+pub use saved::{SAVED_FILE, Saved};
 pub use source::{Problem, Source};
-pub use table::{HISTORY_BYTES_MAX, HISTORY_KEEP_S_MAX, SETTINGS, Setting, Settings};
+pub use table::{Changes, HISTORY_BYTES_MAX, HISTORY_KEEP_S_MAX, SETTINGS, Setting, Settings};
 
 /// Result of [`load`].
 #[derive(Clone, Debug)]
@@ -32,9 +35,10 @@ pub struct Loaded {
     pub warnings: Vec<String>,
 }
 
-/// Merges defaults, the file named by `--config` or `CASKADE_CONFIG`, the variables in `env` and `args`.
+/// Merges defaults, the file named by `--config` or `CASKADE_CONFIG`, the variables in `env`, `args`, and
+/// the saved values of the data directory.
 ///
-/// Reads only that file; the files that settings name stay unread.
+/// Reads only these two files; the files that settings name stay unread.
 ///
 /// # Errors
 /// Returns every problem, ordered by source and then as in the table. Nothing was started or written.
@@ -42,6 +46,24 @@ pub fn load(args: &ServerArgs, env: impl Iterator<Item = (String, String)>) -> R
     let mut given = given::gather(args, env);
     let settings = Settings::merge(&mut given);
     let (mut problems, mut warnings) = (given.problems, given.warnings);
+    let settings = saved::load_over(settings, &mut problems, &mut warnings);
     check::relations(&settings, &mut problems, &mut warnings);
     if problems.is_empty() { Ok(Loaded { settings, warnings }) } else { Err(problems) }
+}
+
+/// Checks a change of running settings as [`load`] checks a start. Returns the warnings that it adds.
+///
+/// # Errors
+/// The first problem that it adds.
+pub fn check_change(before: &Settings, after: &Settings) -> Result<Vec<String>, String> {
+    let [(old_problems, old_warnings), (problems, mut warnings)] = [before, after].map(|settings| {
+        let (mut problems, mut warnings) = (Vec::new(), Vec::new());
+        check::relations(settings, &mut problems, &mut warnings);
+        (problems, warnings)
+    });
+    if let Some(problem) = problems.into_iter().find(|problem| !old_problems.contains(problem)) {
+        return Err(problem.what);
+    }
+    warnings.retain(|warning| !old_warnings.contains(warning));
+    Ok(warnings)
 }

@@ -5,12 +5,15 @@ use serde_json::json;
 use super::table::{SETTINGS, Settings};
 
 /// Returns a settings file that yields the same settings, each line with its source: `key = value  # source`.
+/// A secret that is set is only a comment.
 pub fn render(settings: &Settings) -> String {
     let lines: Vec<String> = SETTINGS
         .iter()
         .zip(settings.shown())
-        .map(|(setting, value)| match value {
+        .zip(settings.secrets())
+        .map(|((setting, value), secret)| match value {
             Some(value) => format!("{} = {value}", setting.key),
+            None if secret.is_some() => format!("# {} is set, and not shown", setting.key),
             None => format!("# {} is not set", setting.key),
         })
         .collect();
@@ -21,13 +24,20 @@ pub fn render(settings: &Settings) -> String {
 }
 
 /// Returns one JSON object: `{"key": {"value": ..., "source": "..."}}`. A value that is not set is null.
+/// A secret that is set is null too, and has `"hidden": true`.
 pub fn render_json(settings: &Settings) -> serde_json::Value {
     SETTINGS
         .iter()
         .zip(settings.shown())
         .zip(&settings.sources)
-        .map(|((setting, value), source)| {
-            (setting.key.to_owned(), json!({ "value": value, "source": source.to_string() }))
+        .zip(settings.secrets())
+        .map(|(((setting, value), source), secret)| {
+            let source = source.to_string();
+            let shown = match secret {
+                Some(_) => json!({ "value": null, "hidden": true, "source": source }),
+                None => json!({ "value": value, "source": source }),
+            };
+            (setting.key.to_owned(), shown)
         })
         .collect::<serde_json::Map<_, _>>()
         .into()
@@ -35,15 +45,9 @@ pub fn render_json(settings: &Settings) -> serde_json::Value {
 
 /// Returns the keys of the settings that differ.
 pub fn changed(before: &Settings, after: &Settings) -> Vec<&'static str> {
-    let shown = before.shown().into_iter().zip(after.shown());
-    let changed = SETTINGS.iter().zip(shown).filter(|(_, (before, after))| before != after);
-    let mut changed: Vec<_> = changed.map(|(setting, _)| setting.key).collect();
-    // `shown` leaves secrets out.
-    let secrets =
-        |of: &Settings| [("requirepass", of.requirepass.clone()), ("http_token", of.http_token.clone())];
-    let differ = secrets(before).into_iter().zip(secrets(after)).filter(|(one, other)| one != other);
-    changed.extend(differ.map(|((key, _), _)| key));
-    changed
+    let [before, after] = [before, after].map(|of| of.shown().into_iter().zip(of.secrets()));
+    let changed = SETTINGS.iter().zip(before.zip(after)).filter(|(_, (before, after))| before != after);
+    changed.map(|(setting, _)| setting.key).collect()
 }
 
 /// Returns key and value, as plain text, of every setting that is set.

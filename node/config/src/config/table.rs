@@ -1,7 +1,9 @@
-//! The table of settings: the only place that states name, type, allowed values, default and help of each.
+//! The table of settings: the only place that states name, type, allowed values, default and help of each,
+//! and whether a running node can change it.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use caskade_engine::SyncPolicy;
 use caskade_engine::options::{Index, MergeWindow};
@@ -17,6 +19,20 @@ use super::source::Source;
 use crate::disk::Mark;
 use crate::kv::EventClasses;
 
+/// The way in which a setting changes. The last word of a row; [`Changes::AtRestart`] without one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Changes {
+    /// While the node runs: by SIGHUP, by CONFIG SET, and for the whole cluster.
+    Live,
+    /// While the node runs, but only by SIGHUP: a client must not choose the files that the node writes.
+    AtReload,
+    /// At the next start of the node.
+    AtRestart,
+    /// Not by a setting: the cluster keeps the value of its founder.
+    AtFounding,
+}
+
 /// One row of the table.
 pub struct Setting {
     /// Key in the file. The flag is `--` and the key with dashes for underscores.
@@ -24,9 +40,39 @@ pub struct Setting {
     /// Documentation of the row, line by line.
     doc: &'static str,
     kind: &'static dyn Describe,
+    changes: Changes,
 }
 
 impl Setting {
+    /// Returns the row of a key.
+    pub fn named(key: &str) -> Option<&'static Self> {
+        SETTINGS.iter().find(|setting| setting.key == key)
+    }
+
+    /// Returns the way in which the setting changes.
+    pub fn changes(&self) -> Changes {
+        self.changes
+    }
+
+    /// Returns whether a running node can change the setting.
+    pub fn is_changeable(&self) -> bool {
+        matches!(self.changes, Changes::Live | Changes::AtReload)
+    }
+
+    /// Returns the instruction for changing the setting.
+    pub fn how_to_change(&self) -> String {
+        match self.changes {
+            Changes::Live => "changes while the node runs: `caskctl config set`, or SIGHUP".to_owned(),
+            Changes::AtReload => "changes in the settings file only: edit it, and send SIGHUP".to_owned(),
+            Changes::AtRestart => format!(
+                "needs a restart: set it in the settings file, by {} or by {}, and restart the node",
+                self.flag(),
+                self.variable()
+            ),
+            Changes::AtFounding => "applies only when a cluster is founded".to_owned(),
+        }
+    }
+
     /// Returns the flag, with its dashes.
     pub fn flag(&self) -> String {
         format!("--{}", self.key.replace('_', "-"))
@@ -56,25 +102,40 @@ impl Setting {
     }
 }
 
+macro_rules! changes {
+    () => {
+        Changes::AtRestart
+    };
+    ($changes:ident) => {
+        Changes::$changes
+    };
+}
+
 macro_rules! settings {
-    ($( $(#[doc = $doc:literal])+ $key:ident: $type:ty, $kind:expr, $default:expr; )+) => {
+    ($( $(#[doc = $doc:literal])+ $key:ident: $type:ty, $kind:expr, $default:expr $(, $changes:ident)?; )+) => {
         /// Every setting of a node, with the source of each value.
         #[derive(Clone, Debug)]
         pub struct Settings {
             $( $(#[doc = $doc])+ pub $key: $type, )+
             /// Source of each value, in the order of [`SETTINGS`].
             pub(super) sources: Vec<Source>,
+            /// The settings before the saved values were laid over them; `None` without such values.
+            pub(super) beneath_saved: Option<Arc<Settings>>,
         }
 
         impl Default for Settings {
             fn default() -> Self {
-                Self { $( $key: $default, )+ sources: vec![Source::Default; SETTINGS.len()] }
+                Self { $( $key: $default, )+ sources: vec![Source::Default; SETTINGS.len()], beneath_saved: None }
             }
         }
 
         /// All settings, in the order in which they are shown.
-        pub static SETTINGS: &[Setting] =
-            &[ $( Setting { key: stringify!($key), doc: concat!($($doc, "\n"),+), kind: &$kind } ),+ ];
+        pub static SETTINGS: &[Setting] = &[ $( Setting {
+            key: stringify!($key),
+            doc: concat!($($doc, "\n"),+),
+            kind: &$kind,
+            changes: changes!($($changes)?),
+        } ),+ ];
 
         impl Settings {
             /// Takes the winning value of each setting. A value that is not allowed becomes a problem.
@@ -102,6 +163,20 @@ macro_rules! settings {
                 for ((_, source), new) in rows.filter(|((row, _), _)| keys.contains(&row.key)) {
                     source.clone_from(new);
                 }
+            }
+
+            /// Parses and stores one value. Returns `None` if the text is not an allowed value.
+            fn read(&mut self, key: &str, text: &str) -> Option<()> {
+                match key {
+                    $( stringify!($key) => self.$key = Kind::<$type>::read(&$kind, text)?, )+
+                    _ => return None,
+                }
+                Some(())
+            }
+
+            /// Returns the secrets that are set, in the order of [`SETTINGS`].
+            pub(super) fn secrets(&self) -> Vec<Option<&Hidden>> {
+                vec![ $( Kind::<$type>::secret(&$kind, &self.$key) ),+ ]
             }
 
             /// Returns the values in the form of a settings file, in the order of [`SETTINGS`].
@@ -169,7 +244,7 @@ settings! {
     sync: SyncPolicy, Durability, SyncPolicy::Always;
     /// Copies of each key, including the copy on this node. Used when a cluster is founded; later the value
     /// stored in the cluster applies.
-    replicas: u8, Int(1..=5, "copies"), 2;
+    replicas: u8, Int(1..=5, "copies"), 2, AtFounding;
     /// Serve addresses beyond this machine without a cluster secret: everyone who can reach the ports can
     /// read and change the data. Also turns protected_mode off.
     insecure: bool, Switch, false;
@@ -197,15 +272,15 @@ settings! {
     tls_auth_clients: ClientCertificates, Certificates, ClientCertificates::No;
     /// Length of a lease: the partitions of a dead node wait at least this long for their next primary. Used
     /// when a cluster is founded.
-    lease_ms: u32, Int(300..=60_000, "milliseconds"), 2000;
+    lease_ms: u32, Int(300..=60_000, "milliseconds"), 2000, AtFounding;
     /// Time a node may be away before the cluster rebuilds its copies on other nodes. Used when a cluster is
     /// founded.
-    rebuild_delay_ms: u32, Int(0..=604_800_000, "milliseconds"), 300_000;
+    rebuild_delay_ms: u32, Int(0..=604_800_000, "milliseconds"), 300_000, AtFounding;
     /// Time a request waits for a partition without a primary before it fails.
-    request_timeout_ms: u64, Int(100..=600_000, "milliseconds"), 5000;
+    request_timeout_ms: u64, Int(100..=600_000, "milliseconds"), 5000, Live;
     /// Give a node that joins its share of the data at once. false: it joins without data until
     /// `caskctl plan rebalance`. Used when a cluster is founded; later change it with `caskctl plan auto`.
-    auto_rebalance: bool, Switch, true;
+    auto_rebalance: bool, Switch, true, AtFounding;
     /// Start as a new node if this node was removed from its cluster. Its old data is moved aside, not
     /// deleted. No effect on a node that was not removed.
     join_afresh: bool, Switch, false;
@@ -227,30 +302,30 @@ settings! {
     pair_stale_reads: bool, Switch, false;
     /// Rate limit of all background work of this node together, for reading and sending: merges, copies of
     /// partitions, repair, verification of data files. Each has its own limit within this one. 0: no limit.
-    background_bytes_per_s: u64, Size(0..=64 << 30, "bytes a second"), 64 << 20;
+    background_bytes_per_s: u64, Size(0..=64 << 30, "bytes a second"), 64 << 20, Live;
     /// Slow background work down while the 99th percentile of clients' latency exceeds this percentage of its
     /// value without such work. Merges still keep up with writes, and a node with a damaged file keeps 16
     /// MiB a second. 0: only the rate limits apply.
-    background_p99_percent: u64, Int(0..=100_000, "percent"), 200;
+    background_p99_percent: u64, Int(0..=100_000, "percent"), 200, Live;
     /// Rate limit of this node for sending copies of partitions to other nodes, all copies together. The
     /// default leaves bandwidth for the clients; `caskctl plan throttle` sets another limit for all nodes.
-    migration_bytes_per_s: u64, Size(64 << 10..=64 << 30, "bytes a second"), 4 << 20;
+    migration_bytes_per_s: u64, Size(64 << 10..=64 << 30, "bytes a second"), 4 << 20, Live;
     /// Rate at which the node verifies complete data files in the background. 0: never. It restores damaged
     /// records from another copy.
-    scrub_bytes_per_s: u64, Size(0..=64 << 30, "bytes a second"), 4 << 20;
+    scrub_bytes_per_s: u64, Size(0..=64 << 30, "bytes a second"), 4 << 20, Live;
     /// Time in which the node compares the copies of all partitions once and repairs differences.
-    repair_interval_ms: u64, Int(1_000..=2_592_000_000, "milliseconds"), 3_600_000;
+    repair_interval_ms: u64, Int(1_000..=2_592_000_000, "milliseconds"), 3_600_000, Live;
     /// Free space of data_dir below which the node warns, and merges run outside merge_window and without
     /// rate limit. auto: 10 % of the file system, at most 10G, at least twice disk_minimum. 0: off.
-    disk_low: Mark, FreeSpace, Mark::Auto;
+    disk_low: Mark, FreeSpace, Mark::Auto, Live;
     /// Free space of data_dir below which this node, and every primary that it holds copies for, rejects
     /// writes that add data (MISCONF). Reads and deletes continue; the remaining space is a reserve for them
     /// and for merges. auto: 3 % of the file system, at least 64M and at most 2G; an eighth of a file system
     /// below 512M. 0: off.
-    disk_minimum: Mark, FreeSpace, Mark::Auto;
+    disk_minimum: Mark, FreeSpace, Mark::Auto, Live;
     /// Time after which a sync or read of data_dir is overdue. The node then gives its partitions to nodes
     /// whose disks are quicker, and returns by itself.
-    disk_timeout_ms: u64, Int(1_000..=3_600_000, "milliseconds"), 5000;
+    disk_timeout_ms: u64, Int(1_000..=3_600_000, "milliseconds"), 5000, Live;
     /// Size at which the node closes a data file and begins a new one.
     max_file_size: u64, Size(1 << 20..=2 << 30, "bytes"), 1 << 30;
     /// Data files open at one time. Beyond it, the node closes the least recently used one.
@@ -261,28 +336,28 @@ settings! {
     /// key itself, for scans in key order; CASK.RANGE and CASK.PREFIX need it on every node.
     index: Index, Keys, Index::Hash;
     /// Share of dead bytes at which a complete data file is merged.
-    merge_trigger: u8, Int(1..=100, "percent"), 25;
+    merge_trigger: u8, Int(1..=100, "percent"), 25, Live;
     /// Number of dead bytes at which a complete data file is merged, whatever their share.
-    merge_trigger_bytes: u64, Size(1 << 10..=1 << 40, "bytes"), 128 << 20;
+    merge_trigger_bytes: u64, Size(1 << 10..=1 << 40, "bytes"), 128 << 20, Live;
     /// Size, at most half of max_file_size, below which complete data files are merged with one another. 0:
     /// never.
-    merge_small_file: u64, Size(0..=2 << 30, "bytes"), 8 << 20;
+    merge_small_file: u64, Size(0..=2 << 30, "bytes"), 8 << 20, Live;
     /// Time of day in which merges may run.
-    merge_window: MergeWindow, Window, MergeWindow::Always;
+    merge_window: MergeWindow, Window, MergeWindow::Always, Live;
     /// Rate limit of merges, for reading and writing. 0: no limit.
-    merge_bytes_per_s: u64, Size(0..=64 << 30, "bytes a second"), 0;
+    merge_bytes_per_s: u64, Size(0..=64 << 30, "bytes a second"), 0, Live;
     /// Time for which deletions stay known to `caskctl watch` and to incremental backups. A reader that
     /// pauses for longer may have to read partitions again. 0: merges drop tombstones as soon as they can.
     tombstone_keep_s: u64, Int(0..=2_592_000, "seconds"), 3600;
     /// Time in seconds for which overwritten and deleted keys can be restored; 0: they cannot.
-    history_keep_s: u64, Int(0..=HISTORY_KEEP_S_MAX, "seconds"), 0;
+    history_keep_s: u64, Int(0..=HISTORY_KEEP_S_MAX, "seconds"), 0, Live;
     /// Disk space for overwritten and deleted keys. The node removes the oldest beyond it, and where space is
     /// low.
-    history_bytes: u64, Size(0..=HISTORY_BYTES_MAX, "bytes"), 10 << 30;
+    history_bytes: u64, Size(0..=HISTORY_BYTES_MAX, "bytes"), 10 << 30, Live;
     /// Largest value a client may store.
     max_value_bytes: u64, Size(1 << 10..=64 << 20, "bytes"), 64 << 20;
     /// Client connections at one time. The node rejects further ones with an error reply and closes them.
-    max_clients: u32, Int(1..=1_000_000, "connections"), 10_000;
+    max_clients: u32, Int(1..=1_000_000, "connections"), 10_000, Live;
     /// Reply to a Redis client for a key whose primary is another node. proxy: the node forwards the command
     /// and returns the reply. moved: MOVED, as in Redis Cluster, and CROSSSLOT for commands with keys of
     /// several slots.
@@ -291,16 +366,16 @@ settings! {
     /// that would exceed it, unless that connection holds at most 64 KiB.
     client_buffer_bytes: u64, Size(1 << 20..=1 << 40, "bytes"), 1 << 30;
     /// Close a client connection after this many seconds without input. 0: never.
-    client_idle_s: u64, Int(0..=31_536_000, "seconds"), 0;
+    client_idle_s: u64, Int(0..=2_147_483_647, "seconds"), 0, Live;
     /// Close a client connection after this many seconds in which the client reads none of its pending
     /// replies.
-    client_unread_s: u64, Int(1..=86_400, "seconds"), 60;
+    client_unread_s: u64, Int(1..=86_400, "seconds"), 60, Live;
     /// Commands of one connection in flight at one time. Further ones wait in the connection.
     max_pipeline: u32, Int(1..=65_536, "commands"), 1024;
     /// Events of keys that subscribers are notified of, as letters: K or E or both (channels by key, by
     /// event), and A (all), g (any type), $ (strings), x (expired) or n (new keys). Empty: none. It holds for
     /// the keys that this node is primary of, so set the same value on all nodes.
-    notify_keyspace_events: EventClasses, Events, EventClasses::default();
+    notify_keyspace_events: EventClasses, Events, EventClasses::default(), Live;
     /// Allow DEBUG SLEEP, which tests of client libraries use.
     debug_commands: bool, Switch, false;
     /// Threads that serve clients, and as many that do all else. 0: half as many as there are processors for
@@ -309,14 +384,22 @@ settings! {
     /// File to append the log to, mode 0600. Not set: standard error. SIGHUP reopens it, so that it can be
     /// rotated. While it cannot be opened, the node logs to standard error. Lines that cannot be written are
     /// dropped and counted; they never delay the node.
-    log_file: Option<PathBuf>, OptionalFile, None;
+    log_file: Option<PathBuf>, OptionalFile, None, AtReload;
     /// Format of log lines. human: plain text. json: one JSON object a line.
     log_format: LogFormat, Format, LogFormat::Human;
     /// Lowest level of the log lines to write, or a filter of levels by module.
-    log_level: String, Filter, "info".into();
+    log_level: String, Filter, "info".into(), Live;
 }
 
 impl Settings {
+    /// Parses and stores the value of a setting, as a start does. Its source stays.
+    ///
+    /// # Errors
+    /// The allowed values, if the text is none of them. Nothing was changed.
+    pub fn set(&mut self, setting: &Setting, text: &str) -> Result<(), String> {
+        self.read(setting.key, text).ok_or_else(|| format!("must be {}", setting.allowed()))
+    }
+
     /// Returns the source of the value of `key`; `None` for a key that is not in the table.
     pub fn source(&self, key: &str) -> Option<&Source> {
         let row = SETTINGS.iter().position(|setting| setting.key == key)?;

@@ -271,3 +271,49 @@ fn rendered_settings_name_the_source_of_each_value() {
     assert_eq!(json["weight"], serde_json::json!({ "value": 5, "source": "--weight" }));
     assert!(json["advertise"]["value"].is_null());
 }
+
+#[test]
+fn secrets_that_are_set_are_shown_as_set_and_never_with_their_text() {
+    let settings = load_with(&["--requirepass", "abc1"], &[("CASKADE_HTTP_TOKEN", "abc2")]).unwrap().settings;
+    let (text, json) = (render(&settings), render_json(&settings));
+    for key in ["requirepass", "http_token"] {
+        assert!(text.contains(&format!("# {key} is set")) && json[key]["hidden"] == true, "{text}");
+        assert!(render(&Settings::default()).contains(&format!("# {key} is not set")));
+    }
+    assert!(!format!("{text}{json}").contains("abc"));
+    assert_eq!(changed(&Settings::default(), &settings), ["http_token", "requirepass"]);
+}
+
+#[test]
+fn saved_values_win_over_flags_and_can_be_taken_back() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut saved = Saved::read(folder.path()).unwrap();
+    saved.set("merge_trigger", Some("40"));
+    saved.set("zone", Some("a"));
+    std::fs::write(saved.path(), saved.text()).unwrap();
+    assert_eq!(Saved::read(folder.path()).unwrap(), saved);
+    let words = ["--data-dir", folder.path().to_str().unwrap(), "--merge-trigger", "30"];
+    let Loaded { settings, warnings } = load_with(&words, &[]).unwrap();
+    assert_eq!((settings.merge_trigger, settings.zone.as_str()), (40, ""));
+    assert!(settings.source("merge_trigger").unwrap().to_string().ends_with(".toml:3 merge_trigger"));
+    assert!(warnings[0].contains("has zone") && warnings[1].contains("--merge-trigger"), "{warnings:?}");
+    assert_eq!(settings.without_saved().merge_trigger, 30);
+
+    std::fs::write(saved.path(), "\u{feff}merge_trigger = 41\r\n").unwrap();
+    assert_eq!(load_with(&words, &[]).unwrap().settings.merge_trigger, 41);
+    for (text, problem) in [("merge_trigger = 0", "must be 1 to 100"), ("merge_trigger", "not valid TOML")] {
+        std::fs::write(saved.path(), text).unwrap();
+        let problems = texts(load_with(&words, &[]).unwrap_err());
+        assert!(problems.contains(problem) && problems.contains(SAVED_FILE), "{problems}");
+    }
+}
+
+#[test]
+fn change_gets_the_warnings_and_problems_of_a_start() {
+    let (before, mut after) = (Settings::default(), Settings::default());
+    after.request_timeout_ms = 100;
+    assert!(check_change(&before, &after).unwrap()[0].contains("not longer than lease_ms"));
+    assert_eq!(check_change(&after, &after), Ok(Vec::new()));
+    after.max_file_size = 1 << 20;
+    assert!(check_change(&before, &after).unwrap_err().contains("must not exceed max_file_size"));
+}
