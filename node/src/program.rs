@@ -51,9 +51,8 @@ Signals:
   SIGTERM, SIGINT  hand over partitions to other nodes, answer the clients' open requests, and stop;
                    waits up to 4 minutes while other nodes copy partitions that only this one has
   SIGHUP           reopen the log file; read the settings file, the ACL file and the certificates again;
-                   client_idle_s, history_bytes, history_keep_s, log_file, log_level, max_clients
-                   and notify_keyspace_events change at once; the log names the settings that need
-                   a restart
+                   settings that --help marks as changing do so at once; the log names those that
+                   need a restart
 
 Exit codes:
   0   stopped on request, or left the cluster: do not start it again as it is
@@ -74,8 +73,8 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Prints the effective settings of this command line, the variables and the file, with the source of
-    /// each.
+    /// Prints the effective settings of this command line, the variables, the file and the saved values,
+    /// with the source of each.
     Config {
         /// Print JSON.
         #[arg(long)]
@@ -119,9 +118,7 @@ pub fn main() -> ExitCode {
         }
     };
     if let Some(Command::Config { json }) = args.command {
-        let text =
-            if json { format!("{:#}\n", config::render_json(&settings)) } else { config::render(&settings) };
-        return print(text.as_bytes());
+        return show_settings(&settings, &warnings, json);
     }
     if let Some(Command::Check { json }) = args.command {
         return check(&settings, warnings, json);
@@ -214,12 +211,26 @@ fn within_open_files(mut settings: Settings) -> Settings {
     settings
 }
 
-/// Prints the reason to standard error, waiting at most [`FLUSH_MAX`], and returns the exit code.
+/// Prints the reason to standard error, and returns the exit code.
 fn fail(text: &str, code: u8) -> ExitCode {
+    print_error(text);
+    ExitCode::from(code)
+}
+
+/// Prints a text to standard error, waiting at most [`FLUSH_MAX`].
+fn print_error(text: &str) {
     let stderr = Log::start(LogFormat::Human);
     stderr.line(caskade_api::escape::lines(text).as_bytes());
     stderr.flush(FLUSH_MAX);
-    ExitCode::from(code)
+}
+
+/// Runs `caskd config`. The warnings about saved values are a part of the answer, on standard error.
+fn show_settings(settings: &Settings, warnings: &[String], json: bool) -> ExitCode {
+    for warning in warnings.iter().filter(|warning| warning.contains(config::SAVED_FILE)) {
+        print_error(&format!("warning: {warning}\n"));
+    }
+    let text = if json { format!("{:#}\n", config::render_json(settings)) } else { config::render(settings) };
+    print(text.as_bytes())
 }
 
 /// Runs `caskd check`.

@@ -2,7 +2,7 @@
 
 use clap::Parser;
 
-use crate::config::{SETTINGS, ServerArgs, Settings, load};
+use crate::config::{Changes, SETTINGS, ServerArgs, Settings, load};
 use crate::net::wire::BODY_BYTES_MAX;
 
 #[derive(Parser)]
@@ -27,14 +27,12 @@ const PAGE_HEAD: &str = "\
 # Settings
 
 All settings of `caskd`. Each is a key of the settings file (TOML), a variable (`max_clients`:
-`CASKADE_MAX_CLIENTS`) and a flag (`--max-clients`); of several values the flag counts, then the variable,
-then the file. `caskd config` prints the values in use with their sources, and is itself a settings file.
+`CASKADE_MAX_CLIENTS`) and a flag (`--max-clients`); of several values a saved one counts, then the flag,
+the variable, the file. `caskd config` prints the values in use with their sources, and is itself a settings file.
 `caskd check` examines them before a start.
 
-The column *while it runs* has the ways to change a setting without a restart: `SIGHUP` reads the settings
-file again (`systemctl reload caskd`); a name is that of the parameter for `caskctl config set`, which
-[operating.md](operating.md#change-settings-while-it-runs) describes. All others need a restart. Sizes take
-the units K, M and G, which are powers of 1024.
+The column *while it runs* marks the settings that [change without a restart](operating.md#change-settings-while-it-runs),
+with their names in Redis. Sizes take the units K, M and G, which are powers of 1024.
 
 | setting | default | allowed | while it runs | meaning |
 |---|---|---|---|---|
@@ -45,9 +43,12 @@ fn page() -> String {
     let cell = |text: String| text.replace('|', "\\|").replace('<', "&lt;");
     let rows = SETTINGS.iter().zip(Settings::default().shown()).map(|(setting, default)| {
         let default = default.map_or_else(|| "not set".to_owned(), |value| format!("`{value}`"));
-        let reloaded = crate::runtime::reload::RELOADED.contains(&setting.key).then(|| "SIGHUP".to_owned());
-        let tuned = crate::frontend::resp::parameter_of(setting.key).map(|name| format!("`{name}`"));
-        let changes = reloaded.into_iter().chain(tuned).collect::<Vec<_>>().join(", ");
+        let in_redis = crate::frontend::resp::parameter_of(setting.key).filter(|name| *name != setting.key);
+        let changes = match setting.changes() {
+            Changes::Live => in_redis.map_or_else(|| "yes".to_owned(), |name| format!("yes, `{name}`")),
+            Changes::AtReload => "SIGHUP".to_owned(),
+            _ => String::new(),
+        };
         let (allowed, help) = (cell(setting.allowed()), cell(setting.help()));
         format!("| `{}` | {default} | {allowed} | {changes} | {help} |\n", setting.key)
     });

@@ -18,8 +18,9 @@ pub(crate) enum ConfigCommand {
     },
     /// Change a setting of running nodes.
     ///
-    /// Without --all, the value holds on one node until that node stops.
-    #[command(after_help = examples!("config set maxclients 5000", "config set maxclients 5000 --all"))]
+    /// Without --all or --save, the value holds on one node until that node stops. `caskd --help` marks the
+    /// settings that can change.
+    #[command(after_help = examples!("config set log_level debug", "config set merge_window 01:00-05:00 --all"))]
     Set {
         /// Name of the setting, as `config get` prints it.
         name: String,
@@ -30,13 +31,20 @@ pub(crate) enum ConfigCommand {
         /// restarts. A node whose own file, variables or flags name the setting keeps its own value.
         #[arg(long)]
         all: bool,
+        /// Keep it on this node over restarts, in its data directory. It then wins over the node's file,
+        /// variables and flags, and over --all.
+        #[arg(long, conflicts_with = "all")]
+        save: bool,
     },
     /// Take back the value that `config set --all` gave a setting. Nodes return to their own or the default.
-    #[command(after_help = examples!("config reset maxclients", "config reset maxclients timeout"))]
+    #[command(after_help = examples!("config reset maxclients", "config reset log_level --saved"))]
     Reset {
         /// Names of the settings.
         #[arg(required = true)]
         names: Vec<String>,
+        /// Take back what `config set` gave this node instead, with or without --save.
+        #[arg(long)]
+        saved: bool,
     },
     /// Print the settings that are not the same on all nodes.
     #[command(after_help = examples!("config diff", "config diff 'disk*' --json"))]

@@ -1,10 +1,10 @@
 //! `config`: the settings of running nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 use anyhow::bail;
-use caskade_api::SettingValue;
-use caskade_client::units::short;
+use caskade_api::{SettingValue, Status};
 use redis::cmd;
 use serde_json::json;
 
@@ -14,6 +14,11 @@ use crate::exit::Exit;
 use crate::members::{self, Answer};
 use crate::output::{Output, table};
 
+/// Time for which a change of the cluster's settings may be on its way to a node.
+const FOLLOW_MAX: Duration = Duration::from_secs(2);
+/// Pause between two questions whether it has arrived.
+const FOLLOW_PAUSE: Duration = Duration::from_millis(20);
+
 type Settings = BTreeMap<String, SettingValue>;
 
 /// Runs one command.
@@ -21,27 +26,28 @@ pub(crate) async fn run(addr: &Addr, command: &ConfigCommand, out: &mut Output) 
     match command {
         ConfigCommand::Get { pattern } => {
             let settings = ask(Client::connect(addr).await?, pattern.clone()).await?;
-            if out.json {
-                out.line(&json!(settings).to_string())?;
-            } else {
-                let line = |(name, SettingValue { value, source }): (&String, &SettingValue)| {
-                    out.line(&format!("{name} = {value}  # {source}"))
-                };
-                settings.iter().try_for_each(line)?;
-            }
+            print(&settings, out)?;
             Ok(Exit::yes(!settings.is_empty()))
         }
-        ConfigCommand::Set { name, value, all: false } => {
+        ConfigCommand::Set { name, value, save: true, .. } => {
+            change_saved(addr, cmd("CASK.CONFIG").arg("SAVE").arg(name).arg(value)).await?;
+            report_own(addr, std::slice::from_ref(name), out).await
+        }
+        ConfigCommand::Reset { names, saved: true } => {
+            change_saved(addr, cmd("CASK.CONFIG").arg("UNSAVE").arg(names)).await?;
+            report_own(addr, names, out).await
+        }
+        ConfigCommand::Set { name, value, all: false, .. } => {
             let command = cmd("CONFIG").arg("SET").arg(name).arg(value).to_owned();
             let done: String = Client::connect(addr).await?.ask(&command).await?;
             out.either(&done, &json!({ "set": 1 }))?;
             Ok(Exit::Done)
         }
-        ConfigCommand::Set { name, value, all: true } => {
+        ConfigCommand::Set { name, value, all: true, .. } => {
             share(addr, cmd("CASK.CONFIG").arg("SET").arg(name).arg(value)).await?;
             report(addr, std::slice::from_ref(name), out).await
         }
-        ConfigCommand::Reset { names } => {
+        ConfigCommand::Reset { names, saved: false } => {
             share(addr, cmd("CASK.CONFIG").arg("RESET").arg(names)).await?;
             report(addr, names, out).await
         }
@@ -69,8 +75,56 @@ async fn share(addr: &Addr, command: &redis::Cmd) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Changes the values that one node keeps over restarts.
+async fn change_saved(addr: &Addr, command: &redis::Cmd) -> anyhow::Result<()> {
+    match Client::connect(addr).await?.ask::<String>(command).await {
+        Err(error) if error.to_string().contains("CASK.CONFIG takes") => {
+            bail!("this node's version cannot save settings; nothing was changed; upgrade it, or use --all")
+        }
+        done => Ok(done.map(drop)?),
+    }
+}
+
+/// Prints the values that one node uses after a change.
+async fn report_own(addr: &Addr, names: &[String], out: &mut Output) -> anyhow::Result<Exit> {
+    let mut settings = ask(Client::connect(addr).await?, "*".to_owned()).await?;
+    settings.retain(|found, _| names.iter().any(|name| name.eq_ignore_ascii_case(found)));
+    print(&settings, out)?;
+    Ok(Exit::Done)
+}
+
+fn print(settings: &Settings, out: &mut Output) -> anyhow::Result<()> {
+    if out.json {
+        out.line(&json!(settings).to_string())?;
+        return Ok(());
+    }
+    for (name, SettingValue { value, source }) in settings {
+        out.line(&format!("{name} = {value}  # {source}"))?;
+    }
+    Ok(())
+}
+
+/// Waits until the nodes that are up have the committed state of the asked one, at most [`FOLLOW_MAX`].
+async fn wait_for_others(addr: &Addr) -> anyhow::Result<()> {
+    async fn epoch_of(client: &mut Client) -> Result<u64, ClientError> {
+        let json = client.question(&cmd("CASK.STATUS")).await?;
+        Ok(client.read::<Status>(&json)?.epoch)
+    }
+    let (epoch, began) = (epoch_of(&mut Client::connect(addr).await?).await?, Instant::now());
+    let follow = move |mut client: Client| async move {
+        while epoch_of(&mut client).await? < epoch && began.elapsed() < FOLLOW_MAX {
+            tokio::time::sleep(FOLLOW_PAUSE).await;
+        }
+        Ok(())
+    };
+    // The report that follows names the nodes that do not answer.
+    members::ask(addr, members::up(addr).await?, follow).await;
+    Ok(())
+}
+
 /// Prints the values that the nodes use after a change for the whole cluster.
 async fn report(addr: &Addr, names: &[String], out: &mut Output) -> anyhow::Result<Exit> {
+    wait_for_others(addr).await?;
     let mut all = serde_json::Map::new();
     for name in names {
         let mut nodes = serde_json::Map::new();
@@ -106,6 +160,7 @@ async fn diff(addr: &Addr, pattern: &str, out: &mut Output) -> anyhow::Result<Ex
     if !failed.is_empty() {
         bail!("cannot compare the settings, because nodes do not answer: {}", failed.join("; "));
     }
+    let labels: Vec<String> = answers.iter().map(|answer| answer.member.label().to_owned()).collect();
     let nodes: Vec<(String, Settings)> =
         answers.into_iter().filter_map(|answer| Some((answer.member.id, answer.answer.ok()?))).collect();
     let different = different(&nodes);
@@ -121,8 +176,7 @@ async fn diff(addr: &Addr, pattern: &str, out: &mut Output) -> anyhow::Result<Ex
     } else if different.is_empty() {
         out.line(&format!("the settings of {} nodes are equal", nodes.len()))?;
     } else {
-        let header: Vec<&str> =
-            std::iter::once("SETTING").chain(nodes.iter().map(|(id, _)| short(id))).collect();
+        let header: Vec<&str> = std::iter::once("SETTING").chain(labels.iter().map(String::as_str)).collect();
         let row = |name: &String| {
             let value = |(_, settings): &(String, Settings)| {
                 settings.get(name).map(|SettingValue { value, source }| format!("{value} ({source})"))

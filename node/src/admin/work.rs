@@ -38,7 +38,7 @@ impl Admin {
     }
 
     fn describe_work(&self, kind: &str) -> String {
-        let (engine, settings) = (self.plane.engine(), &self.settings);
+        let engine = self.plane.engine();
         let stats = engine.stats();
         match kind {
             "merge" => format!(
@@ -46,7 +46,7 @@ impl Admin {
                  command, the node merges a file when {} % of it are dead",
                 stats.disk_bytes.saturating_sub(stats.live_bytes),
                 stats.disk_bytes,
-                settings.merge_trigger
+                engine.merge_trigger()
             ),
             "scrub" => format!(
                 "a scrub verifies the checksums of the {} complete data files, and restores damaged records \

@@ -33,7 +33,7 @@ pub(crate) mod store;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -111,6 +111,8 @@ pub struct Member {
     coordinator_hint: Mutex<Option<NodeId>>,
     /// Whether the node has given its partitions away, because its disk is overdue.
     resigned: AtomicBool,
+    /// Present value of the setting.
+    disk_timeout_ms: AtomicU64,
     reports: Reports,
     events: EventLog,
     load: Mutex<Load>,
@@ -141,6 +143,7 @@ impl Member {
             checks: Checks::default(),
             coordinator_hint: Mutex::new(parts.coordinator_hint),
             resigned: AtomicBool::new(false),
+            disk_timeout_ms: AtomicU64::new(context.settings.disk_timeout_ms),
             reports: Reports::default(),
             events: EventLog::default(),
             load: Mutex::default(),

@@ -42,12 +42,21 @@ fn holds_last_copy(state: &ClusterState, node: NodeId) -> bool {
 }
 
 impl Member {
+    /// Changes the time after which a sync or read is overdue.
+    pub(crate) fn set_disk_timeout_ms(&self, timeout_ms: u64) {
+        self.disk_timeout_ms.store(timeout_ms, Ordering::Relaxed);
+    }
+
+    fn disk_timeout_ms(&self) -> u64 {
+        self.disk_timeout_ms.load(Ordering::Relaxed)
+    }
+
     /// Watches this node's disk, as long as the node runs.
     pub(crate) async fn run_disk_watch(self: Arc<Self>) {
         let (mut was_overdue, mut resigned_ms) = (false, None);
         loop {
             tokio::time::sleep(SAMPLE_PAUSE).await;
-            let waited = self.plane.sample_disk(self.settings.disk_timeout_ms);
+            let waited = self.plane.sample_disk(self.disk_timeout_ms());
             self.plane.answer_overdue_writes();
             if waited.overdue_since_ms.is_some() != was_overdue {
                 was_overdue = !was_overdue;
@@ -64,7 +73,7 @@ impl Member {
 
     async fn should_resign(&self, waited: Waited) -> bool {
         let Some(since_ms) = waited.overdue_since_ms else { return false };
-        if waited.now_ms < self.settings.disk_timeout_ms || planted(Mutation::KeepHungDisk) {
+        if waited.now_ms < self.disk_timeout_ms() || planted(Mutation::KeepHungDisk) {
             return false;
         }
         let state = self.topology.state();
@@ -90,7 +99,7 @@ impl Member {
     fn should_return(&self, waited: Waited, resigned_ms: u64) -> bool {
         let state = self.topology.state();
         let lease_ended = self.host.monotonic_ms() >= resigned_ms + 2 * u64::from(state.lease_ms);
-        let answers = waited.now_ms < self.settings.disk_timeout_ms;
+        let answers = waited.now_ms < self.disk_timeout_ms();
         waited.overdue_since_ms.is_none() || answers && lease_ended && holds_last_copy(&state, self.id)
     }
 

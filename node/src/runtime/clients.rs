@@ -17,7 +17,7 @@ use crate::api::{Event, HealStats, NodeRow, Nodes, PeerStats, Status};
 use crate::channels::{Channels, Message};
 use crate::cluster::state::{ClusterState, Member};
 use crate::cluster::view;
-use crate::config::{self, Redirect};
+use crate::config::{self, Redirect, Settings};
 use crate::data::{
     ChangesQuery, KeyRange, KeysInOrder, LookBack, Moments, Monitors, NewRecords, Notifications, Plane,
 };
@@ -57,6 +57,7 @@ impl Node {
             never = node.admin.watch_counters(|| {
                 (node.stats.snapshot().connections_refused, access.denials().throttled)
             }) => match never {},
+            never = node.share_default_user(&access) => match never {},
         }
     }
 
@@ -91,7 +92,7 @@ impl Node {
         loop {
             // First the present users: they may have changed since the front end was prepared.
             let state = Arc::clone(&states.borrow_and_update());
-            adopt_users(access, &state);
+            self.adopt_users(access, &state);
             self.adopt_settings(&state);
             if states.changed().await.is_err() {
                 return "the committed states of the cluster have ended".to_owned();
@@ -102,7 +103,7 @@ impl Node {
     fn front_end_context(&self, (security, threads): (Security, Arc<ClientThreads>)) -> FrontEndContext {
         // Before the first client: its user may need a password by now.
         let state = self.topology.state();
-        adopt_users(&security.access, &state);
+        self.adopt_users(&security.access, &state);
         self.adopt_settings(&state);
         FrontEndContext {
             stats: self.stats.clone(),
@@ -129,14 +130,6 @@ impl Node {
         let peer = self.peer_listen_addr();
         let resp = self.addresses.client_place(&self.member.announcement(), None).bracketed();
         format!("ready node={} resp={resp} peer={peer} cluster={}", self.id, self.cluster_id)
-    }
-}
-
-fn adopt_users(access: &Access, state: &ClusterState) {
-    let Some(users) = state.documents.get(&DocumentName::Users) else { return };
-    if let Err(error) = access.adopt(users.since, &users.text) {
-        tracing::error!(%error, "cannot read the users of the cluster, which a newer version may have \
-            written; this node continues with those it has: upgrade it");
     }
 }
 
@@ -402,7 +395,20 @@ impl Keyspace for NodeKeyspace {
     }
 
     fn settings(&self) -> Vec<(String, String)> {
-        config::pairs(&self.0.configured.borrow().node)
+        config::pairs(&self.0.live.in_effect())
+    }
+
+    fn apply_settings(&self, settings: &Settings) {
+        self.0.apply_settings(settings);
+    }
+
+    fn save_settings(
+        &self,
+        values: Vec<(&'static str, Option<String>)>,
+    ) -> BoxFuture<'_, Result<(), String>> {
+        let node = Arc::clone(&self.0);
+        let saving = tokio::task::spawn_blocking(move || node.save_settings(&values));
+        Box::pin(async move { saving.await.map_err(|error| format!("cannot save the settings: {error}"))? })
     }
 
     #[cfg(all(feature = "mutations", debug_assertions))]

@@ -30,6 +30,7 @@ impl Node {
     /// Maintains the partitions, and reports the end of the topology log.
     pub(super) async fn run_maintenance(self: Arc<Self>) {
         let (mut rounds, mut pacer) = (0_u32, Pacer::new(self.settings.background_p99_percent));
+        let mut bytes_per_s = self.settings.background_bytes_per_s;
         loop {
             tokio::time::sleep(MAINTENANCE_PAUSE).await;
             rounds = rounds.wrapping_add(1);
@@ -46,7 +47,12 @@ impl Node {
             self.log_notices();
             let snapshot = self.stats.snapshot();
             self.member.note_load(&snapshot);
-            self.pace(&mut pacer, &snapshot);
+            let settings = self.live.in_effect();
+            pacer.set_target(settings.background_p99_percent);
+            self.pace(&mut pacer, &snapshot, settings.background_bytes_per_s);
+            if std::mem::replace(&mut bytes_per_s, settings.background_bytes_per_s) != bytes_per_s {
+                self.plane.release_background_work();
+            }
             let cleans = rounds.is_multiple_of(CLEAN_ROUNDS);
             let round = || {
                 if cleans || self.plane.time().lacks_record() {
@@ -62,9 +68,9 @@ impl Node {
         }
     }
 
-    /// Sets the rates of background work by the pacer's limits; that of all work never exceeds the setting.
-    fn pace(&self, pacer: &mut Pacer, own: &Snapshot) {
-        let (engine, configured) = (self.plane.engine(), self.settings.background_bytes_per_s);
+    /// Sets the rates of background work by the pacer's limits; that of all work never exceeds `configured`.
+    fn pace(&self, pacer: &mut Pacer, own: &Snapshot, configured: u64) {
+        let engine = self.plane.engine();
         let (all, copies) = (engine.budget().whole(), self.plane.copies_budget());
         let (commands_per_s, p99_us) = self.member.load_of_all_clients(own);
         let rates = pacer.rates(Sample {

@@ -8,8 +8,10 @@ pub(crate) mod fuzz;
 mod inbound;
 mod kept_load;
 mod last_words;
+mod live_settings;
 mod maintenance;
 mod pacer;
+mod passwords;
 mod private;
 pub mod reload;
 pub(crate) mod service_manager;
@@ -27,6 +29,7 @@ use tokio::task::AbortHandle;
 
 use self::from_settings::limits;
 pub use self::last_words::note_last_words;
+use self::live_settings::LiveSettings;
 use crate::admin::Admin;
 use crate::cluster::state::Change;
 use crate::config::Settings;
@@ -90,6 +93,7 @@ pub struct Parts {
 pub struct Node {
     id: NodeId,
     cluster_id: ClusterId,
+    /// The settings at the start; `live` has those in effect.
     settings: Arc<Settings>,
     /// Clocks and tasks.
     pub host: Host,
@@ -111,8 +115,9 @@ pub struct Node {
     pub admin: Arc<Admin>,
     stats: Arc<Stats>,
     client_limits: Arc<ClientLimits>,
-    /// The settings of node and cluster: operators can change a few while the node runs.
+    /// The settings of node and cluster, for the front ends.
     configured: watch::Sender<Configured>,
+    live: LiveSettings,
     tasks: Mutex<Vec<AbortHandle>>,
 }
 
@@ -194,6 +199,7 @@ impl Node {
                 node: context.settings.clone(),
                 cluster: Document::default(),
             }),
+            live: LiveSettings::new(&context.settings),
             settings: context.settings,
             host: context.host,
             peers: context.peers,

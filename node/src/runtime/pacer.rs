@@ -68,6 +68,11 @@ impl Pacer {
         Self { target_percent, ..Self::default() }
     }
 
+    /// Changes the target for the p99.
+    pub(super) fn set_target(&mut self, target_percent: u64) {
+        self.target_percent = target_percent;
+    }
+
     /// Takes a sample. Returns the limits of background work; `None`: clients need none.
     pub(super) fn rates(&mut self, now: Sample) -> Option<Rates> {
         let last = std::mem::replace(&mut self.last, now);

@@ -10,12 +10,13 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 
 use super::Node;
+use super::live_settings::{change_level, changeable};
 use crate::config::{self, Loaded, ServerArgs, Settings};
 use crate::frontend::security::Security;
 use crate::logging::{Level, Log};
-use crate::machine;
 
-/// Settings that a running node adopts.
+/// Some of the settings that a running node adopts;
+/// [`Setting::is_changeable`](crate::config::Setting::is_changeable) identifies all.
 pub const RELOADED: [&str; 7] = [
     "client_idle_s",
     "history_bytes",
@@ -30,17 +31,17 @@ pub const RELOADED: [&str; 7] = [
 pub struct Reload {
     args: ServerArgs,
     log: Log,
-    level: Option<Level>,
+    level: Option<Arc<Level>>,
     security: OnceLock<Security>,
     node: OnceLock<Arc<Node>>,
-    /// The settings of the last read.
+    /// The settings of the last read, without the saved values.
     settings: Mutex<Settings>,
 }
 
 impl Reload {
     /// Creates the state of a process that was started with `args`, which resulted in `settings`.
     pub fn new(args: ServerArgs, settings: Settings, log: Log, level: Option<Level>) -> Arc<Self> {
-        let settings = Mutex::new(settings);
+        let (settings, level) = (Mutex::new(settings.without_saved()), level.map(Arc::new));
         Arc::new(Self { args, log, level, security: OnceLock::new(), node: OnceLock::new(), settings })
     }
 
@@ -51,6 +52,14 @@ impl Reload {
 
     /// Makes later reloads change the settings of this node.
     pub fn set_node(&self, node: Arc<Node>) {
+        let present = self.settings.lock();
+        if let Some(level) = &self.level {
+            drop(node.live.level.set(Arc::clone(level)));
+        }
+        // A reload may have changed them while the node started.
+        if let Err(error) = node.take_reloaded(&present) {
+            tracing::warn!(error, "this node keeps the settings with which it began to start");
+        }
         drop(self.node.set(node));
     }
 
@@ -76,17 +85,21 @@ impl Reload {
                 return self.log.write_to(present.log_file.clone());
             }
         };
-        let Loaded { settings: mut new, warnings } = loaded;
+        let Loaded { settings, warnings } = loaded;
         for warning in warnings {
             tracing::warn!("{warning}");
         }
-        let changed = config::changed(&present, &new);
-        if changed.contains(&"max_clients") {
-            new.max_clients = allowed_clients(&new);
+        // Open the log file again, even under the same name: it may have been moved.
+        self.log.write_to(settings.log_file.clone());
+        if let Err(error) = self.apply(&present, &settings) {
+            return tracing::error!(
+                error,
+                "SIGHUP: the new settings are not valid; the old ones stay in use"
+            );
         }
-        self.apply(&present, &new);
+        let (new, changeable) = (settings.without_saved(), changeable());
         let (applied, waiting): (Vec<_>, Vec<_>) =
-            changed.iter().copied().partition(|key| RELOADED.contains(key));
+            config::changed(&present, &new).into_iter().partition(|key| changeable.contains(key));
         tracing::info!(changed = applied.join(" "), "SIGHUP: adopted the changed settings");
         if !waiting.is_empty() {
             tracing::warn!(
@@ -95,28 +108,20 @@ impl Reload {
             );
         }
         // Settings that need a restart are reported again at the next reload.
-        present.adopt(&new, &RELOADED);
-        if let Some(node) = self.node.get() {
-            let settings = Arc::new(present.clone());
-            node.configured.send_modify(|configured| configured.node = settings);
-        }
+        present.adopt(&new, &changeable);
     }
 
-    fn apply(&self, before: &Settings, new: &Settings) {
-        if before.log_level != new.log_level
-            && let Some(level) = &self.level
-            && let Err(error) = level.set(&new.log_level)
-        {
-            tracing::error!(error, "SIGHUP: cannot change the level of the log; the old one stays");
-        }
-        // Open the log file again, even under the same name: it may have been moved.
-        self.log.write_to(new.log_file.clone());
+    /// Puts the settings into effect. Before the node has started, only the log can take them.
+    fn apply(&self, before: &Settings, new: &Settings) -> Result<(), String> {
+        let Some(node) = self.node.get() else {
+            change_level(self.level.as_ref(), before, new);
+            return Ok(());
+        };
+        let in_effect = node.live.in_effect();
+        node.take_reloaded(new)?;
+        node.live.wait_for_others_than(&in_effect);
+        Ok(())
     }
-}
-
-fn allowed_clients(settings: &Settings) -> u32 {
-    let files = machine::OpenFiles::ask(settings.max_clients.into(), settings.max_open_files);
-    u32::try_from(files.clients).unwrap_or(u32::MAX).min(settings.max_clients)
 }
 
 fn reload_security(security: &Security) {

@@ -11,7 +11,7 @@ use tokio::net::TcpListener;
 
 use super::from_settings::{engine_options, network_config};
 use super::wiring::{Inbound, LogTransport};
-use super::{Node, Parts, private};
+use super::{Node, Parts, passwords, private};
 use crate::cluster::state::Change;
 use crate::config::Settings;
 use crate::control::{NoteSuperseded, Returning};
@@ -254,7 +254,8 @@ async fn join_cluster(
     let (replication_factor, lease_ms) = (settings.replicas, settings.lease_ms);
     // The founder's version is the version in use from now on.
     let set = !settings.auto_rebalance;
-    let more = Vec::from_iter(set.then_some(Change::SetAutoRebalance { enabled: false }));
+    let mut more = Vec::from_iter(set.then_some(Change::SetAutoRebalance { enabled: false }));
+    more.extend(passwords::of_founder(settings, identity.node)?);
     let rebuild_delay_ms = settings.rebuild_delay_ms;
     let found = Change::Found { cluster_id, replication_factor, lease_ms, rebuild_delay_ms, founder };
     topology.found(found, more).await?;

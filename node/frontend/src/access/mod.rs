@@ -13,6 +13,7 @@
 mod account;
 pub mod catalogue;
 pub mod categories;
+mod default_user;
 mod describe;
 mod file;
 mod log;
@@ -29,7 +30,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use caskade_api::password::Secret;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Semaphore, watch};
 
@@ -42,6 +42,7 @@ pub(crate) use self::rules::are_rules;
 pub use self::rules::{RuleError, RulesError};
 pub use self::user::{DEFAULT, Refused, Selector, User};
 
+use self::default_user::Origins;
 use self::log::Log;
 use self::throttle::Throttle;
 use self::user::user_name;
@@ -95,6 +96,8 @@ struct Counters {
 pub struct Access {
     options: Options,
     default: Arc<Account>,
+    /// Locked after `accounts`.
+    origins: Mutex<Origins>,
     /// Epoch of the users that all nodes share, as last adopted; 0 if none were.
     adopted: Mutex<u64>,
     accounts: RwLock<BTreeMap<String, Arc<Account>>>,
@@ -147,9 +150,10 @@ impl Access {
     }
 
     fn with(options: Options) -> Self {
-        let default = Arc::new(Account::new(first_default(&options)));
+        let default = Arc::new(Account::new(Origins::default().usual(&options)));
         Self {
             options,
+            origins: Mutex::default(),
             adopted: Mutex::default(),
             accounts: RwLock::new(BTreeMap::from([(DEFAULT.to_owned(), Arc::clone(&default))])),
             default,
@@ -312,6 +316,7 @@ impl Access {
         if !file::reads_back(&user) {
             return Err(ChangeError::Unwritable);
         }
+        self.origins.lock().is_defined |= name == DEFAULT;
         match known {
             Some(account) => account.set(user),
             None if accounts.len() >= USERS_MAX => return Err(ChangeError::TooMany),
@@ -376,6 +381,7 @@ impl Access {
     /// This version cannot read a line.
     pub fn draft(&self, text: &[u8]) -> Result<Self, FileError> {
         let draft = Self::with(Options { file: None, ..self.options.clone() });
+        *draft.origins.lock() = self.origins.lock().clone();
         draft.replace(shared_users(text)?, |_, _| {});
         Ok(draft)
     }
@@ -383,7 +389,8 @@ impl Access {
     /// Returns the users in the form in which nodes share them: that of an ACL file. The default user is only
     /// among them if its rules are others than the settings of the node give it.
     pub fn text(&self) -> Vec<u8> {
-        let (users, usual) = (self.users(), first_default(&self.options));
+        let usual = self.origins.lock().usual(&self.options);
+        let users = self.users();
         file::text(users.iter().map(Arc::as_ref).filter(|user| **user != usual))
     }
 
@@ -395,7 +402,10 @@ impl Access {
         before.remove(DEFAULT);
         accounts.insert(DEFAULT.to_owned(), Arc::clone(&self.default));
         let default = users.iter().find(|user| user.name == DEFAULT).cloned();
-        self.default.set(default.unwrap_or_else(|| first_default(&self.options)));
+        let mut origins = self.origins.lock();
+        origins.is_defined = default.is_some();
+        self.default.set(default.unwrap_or_else(|| origins.usual(&self.options)));
+        drop(origins);
         for user in users.into_iter().filter(|user| user.name != DEFAULT) {
             let same = before.remove(&user.name).filter(|account| {
                 if *account.user() != user {
@@ -426,13 +436,4 @@ impl Access {
 
 fn shared_users(text: &[u8]) -> Result<Vec<User>, FileError> {
     file::parse(text, "the users of the cluster").map_err(FileError::Lines)
-}
-
-fn first_default(options: &Options) -> User {
-    let mut user = User::everybody();
-    if !options.requirepass.is_empty() {
-        user.nopass = false;
-        user.secrets.push(Secret::sha256(options.requirepass.as_bytes()));
-    }
-    user
 }

@@ -164,7 +164,7 @@ impl ConnectionMemory {
         if let Poll::Ready(done) = futures::poll!(step.as_mut()) {
             return done;
         }
-        match tokio::time::timeout(self.limits.patience, step).await {
+        match tokio::time::timeout(self.limits.present_patience(), step).await {
             Ok(done) => {
                 self.active_at = Instant::now();
                 done

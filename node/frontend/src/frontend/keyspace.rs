@@ -15,6 +15,7 @@ use futures::future::BoxFuture;
 
 use crate::api::{HealStats, NodeRow, Nodes, PeerStats, Status, Task, TaskOrder};
 use crate::channels::{Channels, Message};
+use crate::config::Settings;
 use crate::data::{
     ChangesQuery, KeyRange, KeysInOrder, LookBack, Moments, Monitors, NewRecords, Notifications,
 };
@@ -404,6 +405,21 @@ pub trait Keyspace: Send + Sync + 'static {
 
     /// Returns the node's settings by name, for `CONFIG GET` and `INFO`.
     fn settings(&self) -> Vec<(String, String)>;
+
+    /// Puts settings into effect in the parts behind the front ends. Only changeable ones differ from those
+    /// of the last call.
+    fn apply_settings(&self, _settings: &Settings) {}
+
+    /// Durably sets or removes values that this node keeps over restarts, by their keys.
+    ///
+    /// # Errors
+    /// The reason why they were not saved.
+    fn save_settings(
+        &self,
+        _values: Vec<(&'static str, Option<String>)>,
+    ) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async { Err("this server cannot save settings; nothing was changed".to_owned()) })
+    }
 
     /// Ends a part of the node, for a test. Returns whether the node has a part of this name.
     #[cfg(all(feature = "mutations", debug_assertions))]

@@ -9,8 +9,8 @@ use crate::config::Settings;
 /// a reply beyond the largest value.
 const OVERHEAD_BYTES: usize = 16 << 20;
 
-/// Limits of connections, memory and pipelines. `connections_max` and `idle_s` can change while the
-/// node runs.
+/// Limits of connections, memory and pipelines. `connections_max`, `idle_s` and the patience can change
+/// while the node runs.
 #[derive(Debug)]
 pub struct ClientLimits {
     /// Maximum number of open connections.
@@ -19,8 +19,10 @@ pub struct ClientLimits {
     pub data_files: u64,
     /// Seconds without input after which a connection is closed. 0: never.
     pub idle_s: AtomicU64,
-    /// Time without progress in sending a reply after which a connection is closed.
+    /// Time without progress in sending a reply after which a connection is closed, at the start.
     pub patience: Duration,
+    /// The same in seconds, after a change; 0 before.
+    pub(super) patience_s: AtomicU64,
     /// Maximum number of in-flight commands of one connection.
     pub pipeline_max: usize,
     /// Longest value, bytes.
@@ -47,12 +49,26 @@ impl ClientLimits {
             data_files: settings.max_open_files,
             idle_s: AtomicU64::new(settings.client_idle_s),
             patience: Duration::from_secs(settings.client_unread_s),
+            patience_s: AtomicU64::new(0),
             pipeline_max: settings.max_pipeline as usize,
             value_bytes_max: usize::try_from(settings.max_value_bytes).unwrap_or(usize::MAX),
             buffer_bytes_max: settings.client_buffer_bytes,
             debug_commands: settings.debug_commands,
             buffer_bytes: AtomicU64::new(0),
         }
+    }
+
+    /// Returns the present time without progress in sending a reply after which a connection is closed.
+    pub(super) fn present_patience(&self) -> Duration {
+        match self.patience_s.load(Ordering::Relaxed) {
+            0 => self.patience,
+            seconds => Duration::from_secs(seconds),
+        }
+    }
+
+    /// Changes that time, for the sends that begin afterwards.
+    pub(super) fn set_patience_s(&self, seconds: u64) {
+        self.patience_s.store(seconds, Ordering::Relaxed);
     }
 
     /// Returns the length limit of a request, and of the reply to one command, in bytes.

@@ -19,8 +19,8 @@ rows! {
     cask::commit => spec("cask.commit", -3, GROUP, OF_ADMIN)
         .docs("operation... token", "Executes the plan with the given token, and returns the plan as JSON."),
     tuning::config => spec("cask.config", -2, GROUP, OF_ADMIN)
-        .docs("GET [pattern...]|SET (name value)...|RESET name...",
-              "Returns settings with their sources, or changes those of the cluster."),
+        .docs("GET [pattern...]|SET (name value)...|RESET name...|SAVE (name value)...|UNSAVE name...",
+              "Returns settings with their sources, or changes the cluster's or the saved ones."),
     cask::digests => spec("cask.digests", 1, GROUP, OF_ADMIN)
         .docs("", "Returns role, keys and digest of every partition of which this node has a copy, as JSON."),
     cask::drain => spec("cask.drain", 2, GROUP, OF_ADMIN)

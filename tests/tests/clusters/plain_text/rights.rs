@@ -16,6 +16,7 @@ const WRITING: &str = "CAS k 1 v|LOAD REPLACE k v 0 0";
 /// The forms that change or show the node or the cluster, and forms that do not exist: only `+@admin` allows
 /// them.
 const ADMINISTERING: &str = "BACKUP 1|COMMIT REBALANCE t|CONFIG GET|CONFIG SET timeout 1|\
+    CONFIG SAVE timeout 0|CONFIG UNSAVE timeout|\
     CONFIG RESET timeout|DIGESTS|DRAIN n|EVENTS|FIGURES|FILES|GIVEUP ALL|GIVEUP ALL CONFIRM x|\
     HISTORY OTHER k|HOT|LOGS|NODES|PARTITIONS|PLAN STATUS|PLAN ABORT|PLAN STAGE REBALANCE|REBUILD n|RING|\
     SNAPSHOT d|STATUS|TAKEOVER|TAKEOVER YES|TASK REPORT backup t 1 2|TASK PAUSE t|TASK RESUME t|\

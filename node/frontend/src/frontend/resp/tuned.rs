@@ -1,14 +1,20 @@
-//! The state of the parameters that change while the node runs; `commands/tuning.rs` has the rules.
+//! The state of the parameters that change while the node runs; `commands/sources.rs` has the rules.
 
 use std::collections::BTreeMap;
 
+use crate::config::Settings;
+use crate::documents::SharedSettings;
 use crate::frontend::context::Configured;
 
-/// The values of CONFIG SET, and the configuration as last applied.
+/// The values of CONFIG SET, the configuration as last applied, and the result of both.
 #[derive(Debug, Default)]
 pub(super) struct Tuned {
-    pub(super) by_client: BTreeMap<&'static str, i64>,
+    /// Values by the names of their parameters.
+    pub(super) by_client: BTreeMap<&'static str, String>,
     pub(super) configured: Configured,
-    /// Values at the start of the node.
-    pub(super) defaults: BTreeMap<&'static str, i64>,
+    /// The content of the cluster's document in `configured`.
+    pub(super) shared: SharedSettings,
+    pub(super) in_effect: Settings,
+    /// Whether `in_effect` was applied.
+    pub(super) has_begun: bool,
 }

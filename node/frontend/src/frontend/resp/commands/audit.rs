@@ -7,8 +7,8 @@
 use caskade_api::escape;
 
 use super::command::{Command, Kind};
-use super::config::Tunable;
 use super::context::{Context, Handled};
+use super::parameter::Parameter;
 use crate::access::{Access, are_rules};
 use crate::config::SETTINGS;
 use crate::frontend::resp::parser::Args;
@@ -25,7 +25,7 @@ const CHANGES: &[(&str, &[&str])] = &[
     ("acl", &["setuser", "deluser", "load", "save"]),
     ("cask.backup", &[]),
     ("cask.commit", &[]),
-    ("cask.config", &["set", "reset"]),
+    ("cask.config", &["set", "reset", "save", "unsave"]),
     ("cask.drain", &[]),
     ("cask.giveup", &["confirm"]),
     ("cask.plan", &["pause", "resume", "abort", "throttle", "auto", "stage", "unstage"]),
@@ -76,9 +76,9 @@ fn is_public_of_acl(args: Args<'_>, at: usize, access: &Access) -> bool {
 /// no secret.
 fn is_public_of_config(args: Args<'_>, at: usize) -> bool {
     let name = |at| String::from_utf8_lossy(args.get(at)).to_ascii_lowercase();
-    Tunable::named(&name(at)).is_some()
+    Parameter::named(&name(at)).is_some()
         || SETTINGS.iter().any(|setting| setting.key == name(at))
-        || Tunable::named(&name(at - 1)).is_some_and(|tunable| tunable.form.read(args.get(at)).is_ok())
+        || Parameter::named(&name(at - 1)).is_some_and(|parameter| parameter.read(args.get(at)).is_ok())
 }
 
 /// Returns a command as text: without passwords, and without the code of functions.

@@ -34,9 +34,11 @@ mod migrate;
 mod moment;
 mod monitor;
 mod optimistic;
+mod parameter;
 mod pubsub;
 mod range;
 mod scripting;
+mod sources;
 mod strings;
 mod table;
 mod tracking;
@@ -47,11 +49,11 @@ mod wait;
 
 pub(super) use self::admit::handle;
 pub(super) use self::command::Command;
-#[cfg(feature = "internals")]
-pub use self::config::parameter_of;
 pub(super) use self::context::{Context, Handled, Reply};
 pub(super) use self::monitor::write as write_sightings;
+#[cfg(feature = "internals")]
+pub use self::parameter::parameter_of;
 pub(super) use self::pubsub::write as write_message;
+pub(super) use self::sources::follow as follow_settings;
 pub(super) use self::table::TABLE;
 pub(super) use self::tracking::write_invalid;
-pub(super) use self::tuning::follow as follow_settings;

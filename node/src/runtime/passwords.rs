@@ -1,0 +1,85 @@
+//! The passwords of a cluster: each node that asks for one commits its default user, and the nodes without
+//! one of their own take it.
+//!
+//! Invariants: a founder commits its user with the founding, so every state that has a second member has it.
+//! The user of a node that left stays until a member commits one: replacing all nodes opens no cluster.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use super::Node;
+use crate::access::Access;
+use crate::cluster::state::{Change, ClusterState};
+use crate::config::Settings;
+use crate::documents::{Document, DocumentName, SharedSettings};
+use crate::frontend::security::{Security, SecurityError};
+use crate::id::NodeId;
+
+/// Interval at which the node compares its default user with the committed one.
+const COMPARE_PAUSE: Duration = Duration::from_secs(1);
+
+/// Returns the change that commits the default user of a founder, if it asks for a password.
+pub(super) fn of_founder(settings: &Settings, founder: NodeId) -> Result<Option<Change>, SecurityError> {
+    Ok(Security::from_settings(settings)?.access.own_default_user().map(|line| {
+        let mut shared = SharedSettings::default();
+        shared.set_default_user(&founder.to_string(), Some(&line));
+        Change::WriteDocument { name: DocumentName::Settings, replaces: 0, text: shared.encode() }
+    }))
+}
+
+fn document(state: &ClusterState, name: DocumentName) -> Document {
+    state.documents.get(&name).cloned().unwrap_or_default()
+}
+
+fn is_member(state: &ClusterState, node: &str) -> bool {
+    state.members.keys().any(|member| member.to_string() == node)
+}
+
+impl Node {
+    /// Gives the front ends the users of a committed state.
+    pub(super) fn adopt_users(&self, access: &Access, state: &ClusterState) {
+        let (users, settings) =
+            (document(state, DocumentName::Users), document(state, DocumentName::Settings));
+        let (shared, own) = (SharedSettings::read(&settings).unwrap_or_default(), self.id.to_string());
+        let others = shared.default_users().filter(|(node, _)| *node != own);
+        let of_other = others.min_by_key(|(node, _)| !is_member(state, node)).map(|(_, line)| line);
+        if let Err(error) = access.adopt(users.since, &users.text) {
+            tracing::error!(%error, "cannot read the users of the cluster, which a newer version may have \
+                written; this node continues with those it has: upgrade it");
+        }
+        access.follow_cluster(users.since.max(settings.since), &users.text, of_other);
+    }
+
+    /// Keeps this node's default user in the committed state, and logs each new warning about it.
+    pub(super) async fn share_default_user(&self, access: &Access) -> Infallible {
+        let mut warned = None;
+        loop {
+            let warning = access.default_user_warning();
+            if let Some(warning) = warning.filter(|_| warning != warned) {
+                tracing::warn!("{warning}");
+            }
+            warned = warning;
+            if let Err(error) = self.commit_default_user(access.own_default_user()).await {
+                tracing::debug!(error, "cannot commit the default user; this node retries");
+            }
+            tokio::time::sleep(COMPARE_PAUSE).await;
+        }
+    }
+
+    async fn commit_default_user(&self, line: Option<String>) -> Result<(), String> {
+        let state = self.topology.state();
+        let present = document(&state, DocumentName::Settings);
+        let before = SharedSettings::read(&present)?;
+        let mut shared = before.clone();
+        if line.is_some() {
+            for (former, _) in before.default_users().filter(|(node, _)| !is_member(&state, node)) {
+                shared.set_default_user(former, None);
+            }
+        }
+        shared.set_default_user(&self.id.to_string(), line.as_deref());
+        if shared == before || state.member(self.id).is_none() {
+            return Ok(());
+        }
+        self.admin.write_document(DocumentName::Settings, present.since, shared.encode()).await.map(drop)
+    }
+}
