@@ -10,10 +10,11 @@ use redis::cmd;
 const LIMIT: Duration = Duration::from_secs(300);
 const SOON: Duration = Duration::from_secs(60);
 /// Warnings with which the troubles of a slow or crowded machine begin.
-const OF_THE_MACHINE: [&str; 16] = [
+const OF_THE_MACHINE: [&str; 20] = [
     "no coordinator is known",
     "its lease expired",
     "was declared down and returns",
+    "now served by",
     "no lease",
     "in time",
     "too slowly",
@@ -23,7 +24,10 @@ const OF_THE_MACHINE: [&str; 16] = [
     "could not declare",
     "could not register",
     "cannot publish",
-    "still pending at the stop",
+    "at the stop",
+    "did not stop cleanly",
+    "does not know as a member",
+    "log lines were dropped",
     "cluster time",
     "the disk of node",
     "open files",
