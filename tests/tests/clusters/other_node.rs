@@ -135,20 +135,22 @@ fn read_is_repeated_at_another_node_and_a_write_never() {
     with_cluster(Builder::new(1), LIMIT, async |cluster| {
         let node = cluster.node(0)?;
         node.client().await?.set("k", "v").await?;
-        let get_past = async |failure| {
+        let read_past = async |failure, read: &str| {
             let failing = Failing::start(node.addr(), failure).await?;
-            let get = caskctl(&format!("{},{}", failing.addr, node.addr()), &["get", "k"]).await?;
-            ensure!(get.success()? == "v");
+            let get = caskctl(&format!("{},{}", failing.addr, node.addr()), &[read, "k"]).await?;
+            ensure!(get.success()? == if read == "get" { "v" } else { "1\n" });
             Ok(())
         };
         let dying = Failing::start(node.addr(), Failure::Dies).await?;
         let addrs = format!("{},{}", dying.addr, node.addr());
         tokio::try_join!(
-            get_past(Failure::Hangs),
-            get_past(Failure::IsCutOff),
+            read_past(Failure::Hangs, "get"),
+            read_past(Failure::Hangs, "STRLEN"),
+            read_past(Failure::Dies, "STRLEN"),
+            read_past(Failure::IsCutOff, "STRLEN"),
+            read_past(Failure::IsCutOff, "get"),
             assert_commands_work(&addrs)
         )?;
-        ensure!(caskctl(&addrs, &["STRLEN", "k"]).await?.success()? == "1\n");
 
         // Both fail, so that it does not matter which of them answers first.
         let second = Failing::start(node.addr(), Failure::Dies).await?;

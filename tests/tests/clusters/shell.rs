@@ -153,6 +153,7 @@ fn prompt_completes_hints_helps_streams_and_remembers() {
         let publish = async || Ok(node.client().await?.ask(cmd("PUBLISH").arg("news").arg("extra")).await?);
         stream(&shell, "SUBSCRIBE other news", publish, "3) \"extra\"").await?;
         stream(&shell, "MONITOR", publish, "\"PUBLISH\" \"news\"").await?;
+        stream(&shell, "events --follow --json", async || Ok(()), "\"epoch\"").await?;
         converse(&shell, &[("CONFIG GET databases", "1# \"databases\""), ("get k", "\"abc\"")]).await?;
         shell.type_keys("\x04")?;
         ensure!(shell.ended(SOON).await? == Some(0));
@@ -189,6 +190,23 @@ fn piped_lines_and_command_lines_decide_the_exit_code() {
             let done = run(caskctl(&addr, &line.split(' ').collect::<Vec<_>>())?).await?;
             let is_right = if code == 2 { done.stderr.contains(text) } else { done.stdout == text };
             ensure!(done.code == Some(code) && is_right, "{line}: {done:?}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn node_wins_every_name_that_caskctl_has_too() {
+    with_cluster(Builder::new(1), LIMIT, async |cluster| {
+        let node = cluster.node(0)?;
+        let help = run(caskctl(&node.addr(), &["--help"])?).await?.success()?;
+        let mut shared: Vec<String> = node.client().await?.ask(cmd("COMMAND").arg("LIST")).await?;
+        shared.retain(|name| help.contains(&format!("\n  {name} ")));
+        ensure!(shared.iter().any(|name| name == "wait"), "{shared:?}");
+        let input: String = shared.iter().map(|name| format!("help {name}\n")).collect();
+        let printed = fed(caskctl(&node.addr(), &["shell"])?, &input).await?.success()?;
+        for name in shared {
+            ensure!(printed.contains(&format!("`help caskctl {name}`")), "{name} is missing in SHARED_NAMES");
         }
         Ok(())
     });

@@ -84,8 +84,8 @@ impl Shell<'_> {
             "nothing was sent: a transaction needs one connection; type or pipe it into `caskctl shell`"
         );
         let reply = self.send(words).await?;
-        if let Some(answer) = error_of(&reply) {
-            return Err(ClientError::Refused { addr: self.session.any.present(), answer, hint: "" }.into());
+        if let Value::ServerError(error) = reply {
+            return Err(ClientError::of(&self.session.any.present(), &error.into()).into());
         }
         self.show(words, &reply).await?;
         Ok(Exit::yes(reply != Value::Nil))
@@ -161,18 +161,21 @@ impl Shell<'_> {
         Ok(worst)
     }
 
-    /// Runs a line; `None`: it ends the shell. `is_unseen`: the next line follows whatever becomes of it.
+    /// Runs a line; `None`: it ends the shell. `is_unseen`: the next line was given before this one's outcome.
     async fn line(&mut self, line: &[u8], is_unseen: bool) -> anyhow::Result<Option<Exit>> {
+        let outcome = self.dispatch(line).await;
+        // EXEC would execute the transaction without this command.
+        if outcome.is_err() && is_unseen && self.session.transaction != Transaction::None {
+            self.session.take_link();
+        }
+        outcome
+    }
+
+    async fn dispatch(&mut self, line: &[u8]) -> anyhow::Result<Option<Exit>> {
         if line.trim_ascii_start().first().is_none_or(|first| *first == b'#') {
             return Ok(Some(Exit::Done));
         }
-        let words = Words::of(line).map_err(|why| {
-            // EXEC would execute the transaction without this command.
-            if is_unseen && self.session.transaction != Transaction::None {
-                self.session.take_link();
-            }
-            anyhow!("not sent: {why}")
-        })?;
+        let words = Words::of(line).map_err(|why| anyhow!("not sent: {why}"))?;
         let own = self.own.arguments(&words).filter(|_| !self.session.transaction.is_queue());
         Ok(Some(match (words.name(0).as_str(), own) {
             ("exit" | "quit", _) => return Ok(None),

@@ -158,6 +158,10 @@ impl Session {
             match self.ask(&mut link, &command).await {
                 Ok(reply) => match redirection(&reply, &link.addr).filter(|_| moves_left > 0) {
                     Some(primary) => self.any.prefer(&primary),
+                    // This node may be cut off from a majority that serves. One more is enough to tell.
+                    None if moves_left == MOVES_MAX
+                        && is_unserved(&reply)
+                        && self.any.pass_over(&link.addr) => {}
                     None => {
                         self.link = Some(link);
                         return Ok(reply);
@@ -253,6 +257,11 @@ impl Session {
             self.any.learn(named.map(|(_, host, port)| Address { host, port }));
         }
     }
+}
+
+/// Returns whether a node has rejected a command that it cannot serve now.
+fn is_unserved(reply: &Value) -> bool {
+    error_of(reply).is_some_and(|error| error.starts_with("TRYAGAIN"))
 }
 
 /// Returns the node that a reply of `node` redirects to.
