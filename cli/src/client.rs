@@ -35,7 +35,13 @@ const LOG_IN: &str =
     "; log in with --askpass or CASKADE_PASSWORD, and --user for a user other than the default";
 
 /// Time without an answer after which a node is checked for a sign of life, and between two checks.
-pub(crate) const CHECK_EVERY: Duration = Duration::from_secs(2);
+const CHECK_EVERY: Duration = Duration::from_secs(2);
+/// The same time for a stream of messages, in which silence is usual.
+const STREAM_CHECK_EVERY: Duration = Duration::from_secs(10);
+/// The command of a check: it needs no login and no right.
+const GREETING: &[&str] = &["QUIT"];
+/// The command of a check that MONITOR does not show. Its rejection is a sign of life, too.
+const UNSEEN_GREETING: &[&str] = &["SLOWLOG", "LEN"];
 /// Maximum number of further nodes at which one read is repeated.
 pub(crate) const MOVES_MAX: u32 = 4;
 
@@ -69,7 +75,7 @@ impl Addr {
         if choice.has_several() {
             let answering = choice.first(|address| {
                 let node = first.at(address);
-                async move { node.check().await.map(|()| node.address) }
+                async move { node.check(GREETING).await.map(|()| node.address) }
             });
             address = answering.await.unwrap_or(address);
         }
@@ -151,23 +157,34 @@ impl Addr {
     }
 
     /// Checks that the node answers on a new connection. The system accepts one for a stopped process, too.
-    async fn check(&self) -> io::Result<()> {
+    async fn check(&self, greeting: &[&str]) -> io::Result<()> {
         let asking = async {
             let mut stream = stream::open(&self.address, &self.login).await?;
-            // QUIT needs no login and no right.
-            stream.write_all(&redis::cmd("QUIT").get_packed_command()).await?;
+            stream.write_all(&Cmd::new().arg(greeting).get_packed_command()).await?;
             stream.flush().await?;
             stream.read_u8().await.map(drop)
         };
         timeout(CONNECT_TIMEOUT, asking).await?
     }
 
-    /// Returns when the node has stopped answering new connections; checks it after each `pause`. A node that
-    /// refuses them may be stopping, and still answers the requests that it has.
-    pub(crate) async fn hangs(&self, pause: Duration) -> ClientError {
+    /// Returns when the node has stopped answering new connections. A node that refuses them may be
+    /// stopping, and still answers the requests that it has.
+    pub(crate) async fn hangs(&self) -> ClientError {
+        self.check_until_silent(CHECK_EVERY, GREETING).await
+    }
+
+    /// Returns as [`Self::hangs`] does, with checks that are rare and add no line to MONITOR.
+    pub(crate) async fn hangs_in_stream(&self) -> ClientError {
+        self.check_until_silent(STREAM_CHECK_EVERY, UNSEEN_GREETING).await
+    }
+
+    async fn check_until_silent(&self, pause: Duration, greeting: &[&str]) -> ClientError {
         loop {
             sleep(pause).await;
-            if Box::pin(self.check()).await.is_err_and(|error| error.kind() == io::ErrorKind::TimedOut) {
+            if Box::pin(self.check(greeting))
+                .await
+                .is_err_and(|error| error.kind() == io::ErrorKind::TimedOut)
+            {
                 return ClientError::NoAnswer { addr: self.clone(), cause: "it hangs".to_owned() };
             }
         }
@@ -269,7 +286,7 @@ impl Client {
                 sent = self.connection.send_packed_command(command) => {
                     sent.map_err(|error| ClientError::of(&self.addr, &error))
                 }
-                error = self.addr.hangs(CHECK_EVERY), if moves_left > 0 => Err(error),
+                error = self.addr.hangs(), if moves_left > 0 => Err(error),
             };
             match answer {
                 Err(error) if error.is_silence() && moves_left > 0 => self.any.leave(&self.addr, &error),
@@ -301,7 +318,7 @@ impl Client {
             sent = self.connection.send_packed_commands(commands, 0, commands.len()) => {
                 sent.map_err(|error| ClientError::of(&self.addr, &error))
             }
-            error = self.addr.hangs(CHECK_EVERY), if can_move => Err(error),
+            error = self.addr.hangs(), if can_move => Err(error),
         }
     }
 

@@ -14,7 +14,6 @@ mod transaction;
 mod words;
 
 use std::io::{self, IsTerminal as _};
-use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use caskade_client::target::TargetArgs;
@@ -35,9 +34,6 @@ use crate::client::{Addr, ClientError};
 use crate::delay;
 use crate::exit::{Exit, is_broken_pipe};
 use crate::output::{Output, note};
-
-/// Time without a message after which the node of a subscription or of MONITOR is checked.
-const STREAM_CHECK_EVERY: Duration = Duration::from_secs(10);
 
 const HELP: &str = "\
 Type a command of a node, quoted as in redis-cli, or one of caskctl, such as status, nodes or plan.
@@ -256,7 +252,7 @@ impl Shell<'_> {
                     Ok(message) => self.form.print(words, &message, self.out)?,
                     Err(error) => break Some(error),
                 },
-                error = node.hangs(STREAM_CHECK_EVERY) => break Some(error),
+                error = node.hangs_in_stream() => break Some(error),
             }
         };
         drop(link);

@@ -15,7 +15,7 @@ use super::link::Link;
 use super::reply::error_of;
 use super::transaction::{Outcome, Transaction};
 use super::words::Words;
-use crate::client::{Addr, CHECK_EVERY, ClientError, MOVES_MAX, is_read};
+use crate::client::{Addr, ClientError, MOVES_MAX, is_read};
 use crate::output::note;
 use crate::router::{moved, ranges};
 
@@ -184,7 +184,7 @@ impl Session {
         tokio::select! {
             biased;
             reply = link.ask(command) => reply,
-            error = node.hangs(CHECK_EVERY), if self.any.has_others() => Err(error),
+            error = node.hangs(), if self.any.has_others() => Err(error),
         }
     }
 
