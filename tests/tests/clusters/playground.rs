@@ -94,7 +94,8 @@ fn samples_come_with_the_dashboard_only_and_leave_the_keys_of_a_user_alone() {
             let mut command = Command::new(binary("caskctl")?);
             command.args(["--addr", &addr, "key", "history", "user:1001"]);
             let history = run(command).await?.success()?;
-            ensure!(history.matches("Ada").count() == 3, "{history}");
+            let versions = history.lines().filter(|line| line.starts_with(|c: char| c.is_ascii_digit()));
+            ensure!(versions.count() == 3, "{history}");
             ensure!(playground.quit().await?.lost == 0);
         }
         Ok(())

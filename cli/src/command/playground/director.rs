@@ -126,7 +126,7 @@ impl Director<'_> {
         self.fleet.nodes[index].crash().await;
         self.starting.retain(|other| *other != index);
         self.dead.push(index);
-        format!("killed {} with SIGKILL: watch the lost writes; B brings it back", self.name(index))
+        format!("killed {} with SIGKILL: watch the counter; B brings it back", self.name(index))
     }
 
     /// Starts the node that died last: it may have writes that no other node has.
@@ -157,7 +157,7 @@ impl Director<'_> {
                 self.dead.push(index);
                 format!("{} has ended; B starts it again, q shows its log", node.name())
             } else if node.is_ready() && self.starting.contains(&index) {
-                format!("{} serves, and receives its share of the keys while the load goes on", node.name())
+                format!("{} serves; it gets its share of the keys while clients continue", node.name())
             } else {
                 continue;
             };
@@ -194,19 +194,21 @@ impl Director<'_> {
         (dead > 0 && 2 * dead >= voters.len()).then_some((dead, voters.len()))
     }
 
-    /// Returns the most urgent of: a lost majority, news, a failing load, a tip.
+    /// Returns the most urgent of: an outage, news, a failing load, a dead node, a tip.
     fn notice(&self) -> String {
         if let Some((dead, voters)) = self.lost_majority() {
             return format!(
                 "no majority ({dead} of {voters} voters dead): no service, no loss; B brings one back"
             );
         }
+        if self.report.failure.is_some() && !self.dead.is_empty() {
+            return "some keys are unavailable, not lost; B brings a node back".to_owned();
+        }
         if let Some((news, _)) = self.news.as_ref().filter(|(_, at)| at.elapsed() < NOTICE_FOR) {
             return news.clone();
         }
         match (&self.report.failure, self.dead.last()) {
-            (Some(_), Some(_)) => "some keys are unavailable, not lost; B brings a node back".to_owned(),
-            (Some(failure), None) => format!("the load fails: {failure}"),
+            (Some(failure), _) => format!("the load fails: {failure}"),
             (None, Some(&index)) => format!("{} is dead; B brings it back", self.name(index)),
             (None, None) => self.tip(),
         }

@@ -15,6 +15,8 @@ use super::{CHECK_EVERY, START_MAX, connect};
 
 /// Time limit for the nodes to stop; after it they are killed.
 const STOP_MAX: Duration = Duration::from_secs(15);
+/// Time limit of the wait for the first copies; after it the dashboard shows their progress.
+const SETTLE_MAX: Duration = Duration::from_secs(15);
 /// Settings of a playground with samples: a day of history, and bounds for the disk space of an endless load.
 /// Only complete files are merged, so they get the smallest size that holds the largest value.
 const SAMPLE_SETTINGS: [(&str, &str); 3] =
@@ -61,6 +63,20 @@ impl Fleet {
             }
             tokio::time::sleep(CHECK_EVERY).await;
         }
+    }
+
+    /// Waits until the nodes have their copies and votes: until then the cluster depends on its founder.
+    pub(super) async fn settle(&self) {
+        let voters = if self.nodes.len() < 3 { 1 } else { 3 };
+        let is_settled = |status: Status| {
+            status.plan.is_none() && status.partitions_moving == 0 && status.voters.len() >= voters
+        };
+        let settled = async {
+            while !status(self.plan.first_addr()).await.is_ok_and(is_settled) {
+                tokio::time::sleep(CHECK_EVERY).await;
+            }
+        };
+        let _ = tokio::time::timeout(SETTLE_MAX, settled).await;
     }
 
     /// Starts one more node, and returns its index.

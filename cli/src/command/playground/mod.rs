@@ -93,10 +93,15 @@ async fn play(
     Ok(out.flush()?)
 }
 
-/// Starts the nodes. A directory gets its samples once, so that a sample which the user deleted stays deleted.
-async fn start(fleet: &mut Fleet, gets_samples: bool) -> anyhow::Result<()> {
+/// Starts the nodes, and prepares them for the dashboard.
+async fn start(fleet: &mut Fleet, has_dashboard: bool) -> anyhow::Result<()> {
     fleet.start().await?;
-    if gets_samples && !fleet.plan.has_samples {
+    if !has_dashboard {
+        return Ok(());
+    }
+    fleet.settle().await;
+    // Only once, so that a sample which the user has deleted stays deleted.
+    if !fleet.plan.has_samples {
         samples::write(fleet.plan.first_addr()).await?;
         fleet.plan.has_samples = true;
         fleet.folder.store(&fleet.plan)?;
