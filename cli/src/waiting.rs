@@ -96,7 +96,7 @@ impl ProgressLine {
         Self { bar, next: Instant::now() }
     }
 
-    fn show(&mut self, Present { holds, text, left, .. }: &Present) -> io::Result<()> {
+    fn show(&mut self, Present { holds, text, left, is_stuck }: &Present) -> io::Result<()> {
         if *holds {
             self.bar.finish_and_clear();
         } else if !self.bar.is_hidden() {
@@ -106,7 +106,8 @@ impl ProgressLine {
             self.bar.set_position(if *left == 0 { 0 } else { whole - left });
             self.bar.set_message(text.clone());
             return Ok(());
-        } else if Instant::now() < self.next {
+        } else if *is_stuck || Instant::now() < self.next {
+            // The text of a stuck wait becomes its error.
             return Ok(());
         }
         self.next = Instant::now() + LINE_EVERY;

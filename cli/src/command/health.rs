@@ -16,7 +16,7 @@ use crate::waiting::{self, Present};
 /// Time limit of `wait` without `--timeout`.
 const WAIT_MAX: Duration = Duration::from_secs(600);
 /// Seconds after the start of a node in which a script may still be starting the next one.
-const STARTING_S: u64 = 5;
+const STARTING_S: u64 = 3;
 
 /// Runs `caskctl health`.
 pub(crate) async fn health(addr: &Addr, out: &mut Output) -> anyhow::Result<Exit> {
@@ -125,8 +125,8 @@ fn remedy_for_too_few_nodes(status: &Status) -> Option<String> {
         return Some("give the new nodes their data with `caskctl plan rebalance --commit`".to_owned());
     }
     Some(format!(
-        "start another node with --bootstrap and a peer address of this one, or accept that with `caskctl plan \
-         replicas {nodes} --commit`"
+        "start another node with --bootstrap and a peer address of this one, or accept that with `caskctl \
+         plan replicas {nodes} --commit`"
     ))
 }
 

@@ -175,7 +175,8 @@ fn a_collected_file_answers_like_the_cluster_without_its_names() {
             (&["nodes"], "up"),
             (&["ring"], "341"),
             (&["events"], "member"),
-            (&["slowlog", "--all"], "set (redacted)"),
+            // Under load, slow commands of the other nodes are among the newest.
+            (&["slowlog", "--all", "-n", "400"], "set (redacted)"),
         ] {
             let shown = from("caskctl", args)?.await?.success()?;
             ensure!(shown.contains(expected), "{args:?}: {shown}");

@@ -141,7 +141,7 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
     let details = model.snapshot.as_ref().and_then(|snapshot| snapshot.details.partitions.as_deref());
     let all = details.unwrap_or_default();
     let (heading, scale) = match figure(model.ring_figure) {
-        None if model.lacks_lease() => (format!("as last known, {}", states(ring)), None),
+        None if model.lacks_lease() => (format!("{}, as last known", ring.partitions.len()), None),
         None => (states(ring), None),
         Some((words, value, shown)) => {
             let most = all.iter().map(value).fold(0.0, f64::max);
