@@ -156,7 +156,9 @@ fn last_copies(status: &Status, ring: &RingView) -> BTreeMap<String, u64> {
 /// returns all of them. The coordinator is the last one, so that its duties move once.
 fn order<'a>(status: &Status, nodes: &'a Nodes) -> Vec<&'a NodeRow> {
     let up = || nodes.nodes.iter().filter(|row| row.state == "up");
-    let mut order: Vec<&NodeRow> = up().filter(|row| row.build != VERSION).collect();
+    // An older node shows the name of a newer one as metadata of its version: `0.1.0+name.oak`.
+    let is_other = |row: &&NodeRow| row.build.split('+').next() != Some(VERSION);
+    let mut order: Vec<&NodeRow> = up().filter(is_other).collect();
     if order.is_empty() {
         order = up().collect();
     }
@@ -212,6 +214,7 @@ mod tests {
         assert!(found(&status, &nodes, &ring).is_empty());
         let ids = |nodes: &Nodes| order(&status, nodes).iter().map(|row| row.id.clone()).collect::<String>();
         assert_eq!(ids(&nodes), "bca");
+        nodes.nodes[1].build = format!("{VERSION}+name.oak");
         nodes.nodes[2].build = "0.0.1".into();
         assert_eq!(ids(&nodes), "c", "the others have the new version already");
     }

@@ -63,7 +63,10 @@ pub(super) fn compact(model: &Model, area: Rect, buf: &mut Buffer) {
 
 /// Returns whether an event only reports that a copy advances, as nodes of older releases do many times.
 fn is_step(event: &Event) -> bool {
-    event.severity == "info" && event.kind == "migration" && event.message.contains("became in-sync")
+    let steps = ["became in-sync", "left to make", "all copies from"];
+    event.severity == "info"
+        && event.kind == "migration"
+        && steps.iter().any(|step| event.message.contains(step))
 }
 
 /// Draws the panel of the node screen: the newest events of this node.
