@@ -9,11 +9,9 @@ use crossterm::event::{KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 use crate::browser::Browser;
 use crate::keymap::{self, Action};
 use crate::lookup::{Dated, Lookup, Reply};
-use crate::model::{Mode, Model, Notice, Screen};
+use crate::model::{Mode, Model, Screen};
+use crate::panel::{self, Panel, Request};
 use crate::plan::PlanScreen;
-use crate::playground::{self, Panel, Request};
-use crate::shell::{INTERVAL_MS_MIN, Options};
-use crate::theme::Level;
 use crate::update::{self, Effect, Message, update};
 
 /// The key that opens the plan screen.
@@ -54,19 +52,6 @@ impl From<Model> for Dashboard {
 }
 
 impl Dashboard {
-    /// Creates the state before the first answer.
-    pub fn new(options: &Options) -> Self {
-        let notice = |text: &String| Notice { level: Level::Good, text: text.clone(), at_ms: 0 };
-        Self::from(Model {
-            key: options.key.clone(),
-            read_only: options.read_only,
-            mouse: options.mouse,
-            recorded: options.from.is_some(),
-            notice: options.notice.as_ref().map(notice),
-            ..Model::new(options.interval_ms.max(INTERVAL_MS_MIN), options.screen)
-        })
-    }
-
     /// Returns the dashboard on the plan screen.
     pub(crate) fn with_plan_open(mut self) -> Self {
         (self.model.screen, self.plan) = (Screen::Tasks, Some(PlanScreen::default()));
@@ -110,9 +95,9 @@ impl Dashboard {
             return None;
         }
         if let Some(plan) = self.plan.as_mut().filter(|plan| plan.confirming.is_some()) {
-            return plan.decide(&mut self.model, update::decision(key)?);
+            return plan.decide(&mut self.model, update::decision(key)?).map(Work::Commit);
         }
-        if let Some(request) = self.panel.as_ref().and_then(|of| playground::request(of, &self.model, key)) {
+        if let Some(request) = self.panel.as_ref().and_then(|of| panel::request(of, &self.model, key)) {
             return Some(Work::Playground(request));
         }
         match key.code {
@@ -133,7 +118,7 @@ impl Dashboard {
     fn act(&mut self, action: Action, of_model: impl FnOnce(&mut Model) -> Option<Effect>) -> Option<Work> {
         let (is_browsing, model) = (self.is_browsing(), &mut self.model);
         let is_used = match &mut self.plan {
-            Some(plan) if plan.confirming.is_some() => return plan.decide(model, action),
+            Some(plan) if plan.confirming.is_some() => return plan.decide(model, action).map(Work::Commit),
             Some(plan) if matches!(action, Action::Back | Action::Go(_)) => {
                 let stays = action == Action::Back && plan.is_from_tasks;
                 self.plan = None;

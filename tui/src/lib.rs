@@ -1,7 +1,7 @@
 //! `casktop`: the terminal dashboard of a Caskade cluster.
 //!
 //! [`source`] asks the nodes, [`update`] applies answers and keys to the [`model`], [`view`] draws it. The
-//! [`dashboard`] adds the key browser, the [`plan`] screen and the panel of a [`playground`]. Only
+//! [`dashboard`] adds the key browser, the plan screen and the panel of a [`playground`]. Only
 //! [`source`], [`collected`], [`recording`], [`feed`], [`shell`], [`login`], [`target`], [`private`] and
 //! [`terminal`] do I/O; the rest is pure and tested on buffers. The dashboard reads (`CASK.*`), and sends an
 //! [`order`] only after the operator has confirmed it.
@@ -18,7 +18,8 @@ pub mod lookup;
 mod members;
 pub mod model;
 pub mod order;
-pub mod plan;
+mod panel;
+mod plan;
 pub mod playground;
 pub mod recording;
 pub mod shell;

@@ -10,7 +10,7 @@ use caskade_tui::collected::Collected;
 use caskade_tui::look::{Look, Theme};
 use caskade_tui::model::Screen;
 use caskade_tui::target::{Target, TargetArgs, error_text, exit_with};
-use caskade_tui::{Options, plan, private, svg, view};
+use caskade_tui::{Options, private, shell, svg, view};
 use clap::{CommandFactory as _, Parser, Subcommand};
 
 /// Terminal dashboard of a Caskade cluster.
@@ -196,10 +196,14 @@ fn start(args: Args) -> anyhow::Result<()> {
     };
     let is_plan = args.screen == FirstScreen::Plan;
     if !args.once && args.svg.is_none() {
-        return runtime.block_on(if is_plan { plan::run(options) } else { caskade_tui::run(options) });
+        return runtime.block_on(if is_plan {
+            shell::run_at_plan(options)
+        } else {
+            caskade_tui::run(options)
+        });
     }
     let Size { width, height } = args.size.unwrap_or_else(size_of_terminal);
-    let frame = if is_plan { plan::frame } else { caskade_tui::frame };
+    let frame = if is_plan { shell::frame_of_plan } else { caskade_tui::frame };
     let frame = runtime.block_on(frame(options, width, height))?;
     match &args.svg {
         Some(file) => write_picture(file, &svg::render(&frame, theme))

@@ -4,34 +4,15 @@
 //! node executes exactly that plan, or nothing.
 
 use caskade_api::PlanPreview;
-use ratatui::buffer::Buffer;
 
-use crate::dashboard::{Dashboard, Work};
 use crate::keymap::Action;
 use crate::lookup::{Dated, Plans};
 use crate::model::Model;
-use crate::shell::{self, Boxed, Options};
 use crate::theme::Level;
 use crate::update::{note, reason_for_no_orders};
 
 /// Interval at which the plans are read while the screen is open, in milliseconds.
 const READ_MS: u64 = 2_000;
-
-/// Shows the dashboard as [`crate::run`] does, with the plan screen first.
-///
-/// # Errors
-/// As [`crate::run`].
-pub fn run(options: Options) -> Boxed<()> {
-    Box::pin(shell::show(Dashboard::new(&options).with_plan_open(), options, None))
-}
-
-/// Returns one frame of the plan screen.
-///
-/// # Errors
-/// As [`crate::frame`].
-pub fn frame(options: Options, width: u16, height: u16) -> Boxed<Buffer> {
-    shell::frame_of(Dashboard::new(&options).with_plan_open(), options, width, height)
-}
 
 /// State of the open plan screen.
 #[derive(Clone, Debug, Default)]
@@ -92,12 +73,12 @@ impl PlanScreen {
         true
     }
 
-    /// Applies the operator's answer to the confirmation.
-    pub(crate) fn decide(&mut self, model: &mut Model, action: Action) -> Option<Work> {
+    /// Applies the operator's answer to the confirmation. Returns the command to send.
+    pub(crate) fn decide(&mut self, model: &mut Model, action: Action) -> Option<Vec<String>> {
         let shown = self.confirming.take_if(|_| matches!(action, Action::Confirm | Action::Close))?;
         (action == Action::Confirm).then(|| {
             note(model, Level::Busy, "approve the staged plan: waiting for the node's answer");
-            Work::Commit([vec!["CASK.COMMIT".to_owned()], shown.words, vec![shown.token]].concat())
+            [vec!["CASK.COMMIT".to_owned()], shown.words, vec![shown.token]].concat()
         })
     }
 }

@@ -20,13 +20,14 @@ use crate::dashboard::{Dashboard, Work};
 use crate::login::Login;
 use crate::look::Look;
 use crate::lookup::Reply;
-use crate::model::{Model, Screen};
+use crate::model::{Model, Notice, Screen};
 use crate::order::Order;
-use crate::playground::Controls;
+use crate::panel::Controls;
 use crate::recording::{Recorder, Recording};
 use crate::source::{self, Lookups, Source};
 use crate::target::TargetArgs;
 use crate::terminal::{self, Taken};
+use crate::theme::Level;
 use crate::update::{Effect, Message};
 use crate::{private, svg, units, view};
 use tasks::Feed;
@@ -40,7 +41,7 @@ const KEYS_MS: u64 = 200;
 /// Maximum number of saves of one screen with the same time.
 const SAVES_MAX: u32 = 100;
 /// Minimum interval between two rounds, in milliseconds.
-pub(crate) const INTERVAL_MS_MIN: u64 = 100;
+const INTERVAL_MS_MIN: u64 = 100;
 
 /// Nodes to ask, and what to show of them.
 #[derive(Clone, Debug)]
@@ -123,7 +124,28 @@ impl Options {
 /// Standard input or output is not a terminal, or the terminal fails. A cluster that does not answer is not
 /// an error: the dashboard shows the failure and asks again.
 pub fn run(options: Options) -> Boxed<()> {
-    Box::pin(show(Dashboard::new(&options), options, None))
+    Box::pin(show(first_state(&options), options, None))
+}
+
+/// Shows the dashboard as [`run`] does, with the plan screen first.
+///
+/// # Errors
+/// As [`run`].
+pub fn run_at_plan(options: Options) -> Boxed<()> {
+    Box::pin(show(first_state(&options).with_plan_open(), options, None))
+}
+
+/// Returns the state before the first answer.
+pub(crate) fn first_state(options: &Options) -> Dashboard {
+    let notice = |text: &String| Notice { level: Level::Good, text: text.clone(), at_ms: 0 };
+    Dashboard::from(Model {
+        key: options.key.clone(),
+        read_only: options.read_only,
+        mouse: options.mouse,
+        recorded: options.from.is_some(),
+        notice: options.notice.as_ref().map(notice),
+        ..Model::new(options.interval_ms.max(INTERVAL_MS_MIN), options.screen)
+    })
 }
 
 /// Runs the event loop from this first state.
@@ -179,7 +201,7 @@ pub(crate) async fn show(
     }
 }
 
-/// What the event loop works with.
+/// The terminal and the queues of the event loop.
 struct Shell {
     options: Options,
     taken: Taken,
@@ -225,7 +247,7 @@ impl Shell {
                     while self.inbox.try_recv().is_ok() {}
                     self.feed = Feed::start(&self.options, self.messages.clone())?;
                     *dashboard =
-                        Dashboard::new(&Options { screen: dashboard.model.screen, ..self.options.clone() });
+                        first_state(&Options { screen: dashboard.model.screen, ..self.options.clone() });
                 }
                 return Ok(Some(message_of(changed)));
             }
@@ -297,11 +319,19 @@ pub async fn once(options: Options, width: u16, height: u16) -> anyhow::Result<S
 /// # Errors
 /// No node answers; the message names each node and its error.
 pub fn frame(options: Options, width: u16, height: u16) -> Boxed<Buffer> {
-    frame_of(Dashboard::new(&options), options, width, height)
+    frame_of(first_state(&options), options, width, height)
+}
+
+/// Returns one frame of the plan screen.
+///
+/// # Errors
+/// As [`frame`].
+pub fn frame_of_plan(options: Options, width: u16, height: u16) -> Boxed<Buffer> {
+    frame_of(first_state(&options).with_plan_open(), options, width, height)
 }
 
 /// Returns one frame of the screen that this first state has open.
-pub(crate) fn frame_of(first: Dashboard, options: Options, width: u16, height: u16) -> Boxed<Buffer> {
+fn frame_of(first: Dashboard, options: Options, width: u16, height: u16) -> Boxed<Buffer> {
     Box::pin(async move {
         let look = options.look;
         Ok(drawn(&ask(first, options).await?, look, width, height))

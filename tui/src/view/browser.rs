@@ -77,7 +77,7 @@ fn remark(browser: &Browser) -> String {
         Some(Ok(KeyPage { is_cut: true, .. })) => {
             "the slot has more keys than were read: use a pattern alone"
         }
-        Some(Ok(KeyPage { next: Some(_), .. })) => "not all keys were searched: ] goes on",
+        Some(Ok(KeyPage { next: Some(_), .. })) => "not all keys were searched: ] continues",
         Some(Ok(page)) if !page.keys.is_empty() => "",
         Some(Ok(_)) if browser.pages_before > 0 => "no further key",
         Some(Ok(_)) if is_filtered => "no key matches; Esc removes the filter",

@@ -6,7 +6,7 @@ use ratatui::style::{Modifier, Style};
 use ratatui::text::{Line, Span};
 
 use super::widgets::{cut, lines};
-use crate::playground::{KEYS, Panel, PanelNode};
+use crate::panel::{KEYS, Panel, PanelNode};
 use crate::theme::{self, Level};
 
 /// Maximum number of lines with addresses.
@@ -76,15 +76,15 @@ fn address(node: &PanelNode, with_name: bool) -> Vec<Span<'static>> {
     ]
 }
 
-/// Returns the keys; where their words do not fit, with the first word only.
+/// Returns the keys; where their words do not fit, with one word each.
 fn keys(width: usize) -> Line<'static> {
-    let line = |words: fn(&str) -> &str| {
-        let spans = KEYS.iter().flat_map(|(key, text)| {
-            let text = Span::styled(format!(" {} ", words(text)), theme::muted());
+    let line = |form: usize| {
+        let spans = KEYS.iter().flat_map(|(key, words)| {
+            let text = Span::styled(format!(" {} ", words[form]), theme::muted());
             [Span::styled(format!(" {key}"), theme::ACCENT), text]
         });
         spans.collect::<Line<'static>>()
     };
-    let whole = line(|text| text);
-    if whole.width() <= width { whole } else { line(|text| text.split(' ').next().unwrap_or(text)) }
+    let whole = line(0);
+    if whole.width() <= width { whole } else { line(1) }
 }
