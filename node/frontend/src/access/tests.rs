@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use caskade_api::password::Secret;
+
 use super::catalogue::{self, Asked, KeyAccess};
 use super::rules::apply;
 use super::*;
