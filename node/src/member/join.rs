@@ -21,8 +21,6 @@ const GRACE: Duration = Duration::from_millis(500);
 const CHECK_MAX: Duration = Duration::from_secs(2);
 /// Pause between two rounds over the bootstrap peers.
 const ROUND_PAUSE: Duration = Duration::from_millis(500);
-/// Rounds between two checks for ports for clients.
-const PROBE_ROUNDS: u32 = 10;
 /// Words in the reasons of dials that ended by a time limit: a node may run at such an address.
 const SILENCE: [&str; 3] = ["timeout", "timed out", "did not finish admission"];
 
@@ -90,8 +88,9 @@ pub(crate) async fn find_cluster(
             Round::Found(introduction, _) => return Ok(Some(introduction)),
             Round::Nobody(peers) => {
                 rounds += 1;
-                if rounds % PROBE_ROUNDS == 1 {
-                    check_ports(bootstrap, &peers).await?;
+                let mistakes = client_ports(bootstrap, &peers).await?;
+                if !mistakes.is_empty() && rounds % 20 == 1 {
+                    tracing::warn!("{}", mistakes.join(". "));
                 }
                 if founding.founds_after(&peers) {
                     return Ok(None);
@@ -115,8 +114,8 @@ pub(crate) async fn find_cluster(
     }
 }
 
-/// Warns of the addresses that are ports for clients; fails if all of them are.
-async fn check_ports(bootstrap: &[String], peers: &[Peer]) -> anyhow::Result<()> {
+/// Returns a text for each address that is a port for clients; fails if all of them are.
+async fn client_ports(bootstrap: &[String], peers: &[Peer]) -> anyhow::Result<Vec<String>> {
     let failed = bootstrap.iter().zip(peers).filter(|(_, peer)| matches!(peer, Peer::Silent | Peer::Absent));
     let explained = futures::future::join_all(failed.map(|(addr, _)| client_port::explain(addr))).await;
     let mistakes: Vec<String> = explained.into_iter().flatten().collect();
@@ -125,10 +124,7 @@ async fn check_ports(bootstrap: &[String], peers: &[Peer]) -> anyhow::Result<()>
         "{}. This node did not join, and no data changed",
         mistakes.join(". ")
     );
-    for mistake in mistakes {
-        tracing::warn!("{mistake}");
-    }
-    Ok(())
+    Ok(mistakes)
 }
 
 /// Looks for the cluster of which this node was a member, until it answers. Never founds a cluster.
