@@ -28,11 +28,12 @@ const PAGE_HEAD: &str = "\
 
 All settings of `caskd`. Each is a key of the settings file (TOML), a variable (`max_clients`:
 `CASKADE_MAX_CLIENTS`) and a flag (`--max-clients`); of several values a saved one counts, then the flag,
-the variable, the file. `caskd config` prints the values in use with their sources, and is itself a settings file.
-`caskd check` examines them before a start.
+the variable, the file. `caskd config` prints the values in use with their sources, and is itself a settings
+file. `caskd check` examines them before a start.
 
-The column *while it runs* marks the settings that [change without a restart](operating.md#change-settings-while-it-runs),
-with their names in Redis. Sizes take the units K, M and G, which are powers of 1024.
+The column *while it runs* marks the settings that
+[change without a restart](operating.md#change-settings-while-it-runs), with their names in Redis. Sizes take
+the units K, M and G, which are powers of 1024.
 
 | setting | default | allowed | while it runs | meaning |
 |---|---|---|---|---|

@@ -20,7 +20,7 @@ pub(crate) enum ConfigCommand {
     ///
     /// Without --all or --save, the value holds on one node until that node stops. `caskd --help` marks the
     /// settings that can change.
-    #[command(after_help = examples!("config set log_level debug", "config set merge_window 01:00-05:00 --all"))]
+    #[command(after_help = examples!("config set log_level debug", "config set merge_window never --all"))]
     Set {
         /// Name of the setting, as `config get` prints it.
         name: String,

@@ -27,7 +27,8 @@ const CIRCLE_FILES_MAX: usize = 3;
 const PASSED_ON_MAX: usize = 8;
 /// For each folder of the node, the others that it may import, beside `FOUNDATION`. `exceptions.txt` counts
 /// the folders that one imports at present beyond its row.
-const MAY_IMPORT: [(&str, &[&str]); 20] = [
+const MAY_IMPORT: [(&str, &[&str]); 21] = [
+    ("documents", &[]),
     ("cluster", &["documents"]),
     ("net", &["exchange", "identity", "supervise", "reserve"]),
     ("topology", &["cluster", "durable", "identity", "reserve", "supervise"]),

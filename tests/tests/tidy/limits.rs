@@ -113,6 +113,8 @@ fn find(source: &Source, name: &str) -> Option<Value> {
     let begin = format!("    {name}: ");
     code.lines().filter(|line| line.contains(&begin)).find_map(|line| {
         let rest = line.split_once(&begin)?.1.trim_end_matches([';', ',']);
+        // In the table of settings, the default may be followed by the way in which the setting changes.
+        let rest = rest.trim_end_matches(", Live").trim_end_matches(", AtFounding");
         evaluate(rest.rsplit(", ").next()?, source)
     })
 }

@@ -11,7 +11,8 @@ use super::source::{FILES, Kind, SOURCES, is_word, read};
 
 const FILE_ENDS: [&str; 8] = [".rs", ".md", ".toml", ".py", ".sh", ".svg", ".yml", ".txt"];
 /// Names of other projects and of the system, and files that a running node creates.
-const FOREIGN: [&str; 4] = ["protocol.txt", "caskd.toml", "CLOCK_BOOTTIME", "shuttle::replay"];
+const FOREIGN: [&str; 5] =
+    ["protocol.txt", "caskd.toml", "saved-settings.toml", "CLOCK_BOOTTIME", "shuttle::replay"];
 
 /// Returns the names that do not exist.
 ///

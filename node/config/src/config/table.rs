@@ -112,7 +112,10 @@ macro_rules! changes {
 }
 
 macro_rules! settings {
-    ($( $(#[doc = $doc:literal])+ $key:ident: $type:ty, $kind:expr, $default:expr $(, $changes:ident)?; )+) => {
+    ($(
+        $(#[doc = $doc:literal])+
+        $key:ident: $type:ty, $kind:expr, $default:expr $(, $changes:ident)?;
+    )+) => {
         /// Every setting of a node, with the source of each value.
         #[derive(Clone, Debug)]
         pub struct Settings {
@@ -125,7 +128,8 @@ macro_rules! settings {
 
         impl Default for Settings {
             fn default() -> Self {
-                Self { $( $key: $default, )+ sources: vec![Source::Default; SETTINGS.len()], beneath_saved: None }
+                let sources = vec![Source::Default; SETTINGS.len()];
+                Self { $( $key: $default, )+ sources, beneath_saved: None }
             }
         }
 
@@ -395,7 +399,7 @@ impl Settings {
     /// Parses and stores the value of a setting, as a start does. Its source stays.
     ///
     /// # Errors
-    /// The allowed values, if the text is none of them. Nothing was changed.
+    /// The text is not allowed; the error names the allowed values. Nothing was changed.
     pub fn set(&mut self, setting: &Setting, text: &str) -> Result<(), String> {
         self.read(setting.key, text).ok_or_else(|| format!("must be {}", setting.allowed()))
     }

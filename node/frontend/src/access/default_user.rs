@@ -79,7 +79,8 @@ impl Access {
         match by_requirepass(&self.options) {
             Some(own) if accepts(&own) => None,
             Some(_) if self.has_file() => Some(
-                "requirepass is ignored, because the ACL file defines the default user: remove one of the two",
+                "requirepass is ignored, because the ACL file defines the default user: remove one of the \
+                 two",
             ),
             Some(_) => Some(
                 "requirepass is ignored, because the users of the cluster define the default user: remove \
@@ -91,8 +92,8 @@ impl Access {
                  clients must log in here, too; give this node the requirepass or aclfile of the others",
             ),
             None => user.is_open().then_some(
-                "the default user of this node is defined with nopass, although other nodes ask for a password: \
-                 clients reach all keys here without one; give that user a password",
+                "the default user of this node is defined with nopass, although other nodes ask for a \
+                 password: clients reach all keys here without one; give that user a password",
             ),
         }
     }

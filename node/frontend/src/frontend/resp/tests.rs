@@ -509,8 +509,9 @@ async fn a_setting_of_the_cluster_holds_until_a_client_or_the_node_sets_another(
         let present = format!("*2\r\n$7\r\ntimeout\r\n${}\r\n{value}\r\n", value.len());
         ask(&mut stream, "CONFIG GET timeout\r\n", &present).await;
     }
-    let refused = "-ERR CONFIG SET failed (possibly related to argument 'sync') - can't set immutable config: sync \
-         needs a restart: set it in the settings file, by --sync or by CASKADE_SYNC, and restart the node\r\n";
+    let refused = "-ERR CONFIG SET failed (possibly related to argument 'sync') - can't set immutable \
+        config: sync needs a restart: set it in the settings file, by --sync or by CASKADE_SYNC, and restart \
+        the node\r\n";
     ask(&mut stream, "CASK.CONFIG SET sync never\r\n", refused).await;
     ask(&mut stream, "CASK.CONFIG SET timeout\r\n", "-ERR CASK.CONFIG takes GET").await;
 }

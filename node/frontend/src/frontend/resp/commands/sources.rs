@@ -110,7 +110,7 @@ pub(super) fn refresh(server: &ServerState, edit: impl FnOnce(&mut Tuned)) {
     for parameter in Parameter::all() {
         let (value, _) = tuned.value(parameter);
         match parameter.target {
-            // An error keeps the node's own value, which only a program that embeds the node can make invalid.
+            // Only a program that embeds the node can give it a value that is not allowed: that one stays.
             Target::Setting(setting) => drop(settings.set(setting, &value)),
             Target::Limit(limit) => {
                 if let Some(value) = value.parse().ok().filter(|value| *value != (limit.get)(&server.slowlog))

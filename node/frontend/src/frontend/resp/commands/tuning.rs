@@ -19,8 +19,8 @@ use crate::frontend::resp::reply::Refusal;
 use crate::frontend::resp::state::ServerState;
 use crate::glob;
 
-const USAGE: &str = "ERR CASK.CONFIG takes GET [pattern ...], SET or SAVE name value [name value ...], or RESET \
-                     or UNSAVE name [name ...]";
+const USAGE: &str = "ERR CASK.CONFIG takes GET [pattern ...], SET or SAVE name value [name value ...], or \
+                     RESET or UNSAVE name [name ...]";
 
 /// Parameters, each with a new value, or `None` to remove its value.
 type Edits = Vec<(Parameter, Option<String>)>;
