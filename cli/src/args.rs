@@ -46,7 +46,7 @@ use self::values::{WatchOption, parse_ttl};
 
 /// Command line client of a Caskade cluster.
 ///
-/// A command in capitals that is not listed here, such as STRLEN KEY, goes to a node as in Redis.
+/// A command in capitals that is not listed here, such as STRLEN KEY, is sent to a node as in Redis.
 ///
 /// Exit codes: 0 done, 1 the answer is no (absent key, condition not met, damaged store), 2 failed.
 #[derive(Debug, Parser)]

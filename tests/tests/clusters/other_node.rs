@@ -94,7 +94,9 @@ impl Failing {
             let mut connections = JoinSet::new();
             loop {
                 tokio::select! {
-                    client = listener.accept() => drop(connections.spawn(relay(client?.0, node.clone(), failure))),
+                    client = listener.accept() => {
+                        connections.spawn(relay(client?.0, node.clone(), failure));
+                    }
                     Some(Ok(Ok(Some(_hung)))) = connections.join_next() => std::future::pending().await,
                 }
             }

@@ -30,6 +30,11 @@ async fn fed(mut command: Command, input: &str) -> Result<Finished> {
     Ok(Finished { code: output.status.code(), stdout, stderr })
 }
 
+fn ends_with_prompt(text: &str) -> bool {
+    let last = text.trim_end().lines().last().unwrap_or_default();
+    last.ends_with('>') && (last.starts_with("127.") || last.starts_with("not connected"))
+}
+
 /// Types a line at the prompt, waits for the next prompt, and returns what was printed up to its end.
 async fn enter(shell: &Terminal, line: &str) -> Result<String> {
     let row = shell.screen().lines().count();
@@ -37,7 +42,7 @@ async fn enter(shell: &Terminal, line: &str) -> Result<String> {
     eventually(&format!("a prompt after {line:?}"), SOON, async || {
         let screen = shell.screen();
         let printed = screen.lines().skip(row).collect::<Vec<_>>().join("\n");
-        ensure!(printed.trim_end().ends_with('>'), "the screen is:\n{screen}");
+        ensure!(ends_with_prompt(&printed), "the screen is:\n{screen}");
         Ok(printed)
     })
     .await
@@ -127,7 +132,7 @@ async fn stream(shell: &Terminal, line: &str, cause: impl AsyncFn() -> Result<()
     shell.type_keys("\x03")?;
     eventually("the prompt returns", SOON, async || {
         let screen = shell.screen();
-        ensure!(screen.trim_end().ends_with('>'), "the screen is:\n{screen}");
+        ensure!(ends_with_prompt(&screen), "the screen is:\n{screen}");
         Ok(())
     })
     .await

@@ -157,7 +157,7 @@ impl Shell<'_> {
         Ok(worst)
     }
 
-    /// Runs a line; `None`: it ends the shell. `is_unseen`: the next line was given before this one's outcome.
+    /// Runs a line; `None`: it ends the shell. `is_unseen`: the next line is given already.
     async fn line(&mut self, line: &[u8], is_unseen: bool) -> anyhow::Result<Option<Exit>> {
         let outcome = self.dispatch(line).await;
         // EXEC would execute the transaction without this command.
@@ -224,7 +224,7 @@ impl Shell<'_> {
             biased;
             reply = delay::announced(&addr, self.session.send(words)) => reply,
             () = interrupted(&mut self.interrupt) => {
-                bail!("interrupted; a write may or may not have been applied: read the key before you repeat it")
+                bail!("interrupted; a write may or may not have been applied: read the key first")
             }
         }
     }
