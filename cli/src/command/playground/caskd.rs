@@ -7,7 +7,7 @@ use std::process::Stdio;
 
 use anyhow::{Context as _, bail};
 
-use super::START_MAX;
+use super::ask::START_MAX;
 
 /// An installed `caskd`.
 pub(super) struct Caskd {

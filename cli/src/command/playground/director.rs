@@ -10,10 +10,11 @@ use caskade_tui::Options;
 use caskade_tui::playground::{Controls, Panel, PanelNode, Request};
 use tokio::sync::{mpsc, watch};
 
+use super::ask::CHECK_EVERY;
 use super::fleet::Fleet;
 use super::ledger::Counts;
 use super::load::{self, Demand, Report};
-use super::{CHECK_EVERY, samples};
+use super::samples;
 use crate::args::PlaygroundArgs;
 
 /// Steps of the load, in writes a second.
@@ -27,8 +28,7 @@ const NOTICE_FOR: Duration = Duration::from_secs(12);
 
 /// Shows the dashboard, with a load on the cluster, until the user leaves it. Returns the load's totals.
 pub(super) async fn run(fleet: &mut Fleet) -> anyhow::Result<Counts> {
-    let options =
-        Options { key: samples::WITH_HISTORY.to_owned(), ..Options::from(fleet.plan.addrs().as_str()) };
+    let options = Options::from(fleet.plan.addrs().as_str());
     let (requests, inbox) = mpsc::channel(REQUESTS_MAX);
     let (demands, demanded) = watch::channel(Demand::default());
     let (reports, reported) = watch::channel(Report::default());
@@ -217,11 +217,12 @@ impl Director<'_> {
     fn tip(&self) -> String {
         let key = samples::WITH_HISTORY;
         let (redis_cli, caskctl) = self.fleet.plan.clients();
-        match self.began.elapsed().as_secs() / NOTICE_FOR.as_secs() % 5 {
+        match self.began.elapsed().as_secs() / NOTICE_FOR.as_secs() % 6 {
             0 => "try K: it kills a node under load, and no acknowledged write is lost".to_owned(),
             1 => "try A, then 3: a new node takes over its share of the ring".to_owned(),
-            2 => format!("in another terminal: {redis_cli} GET {key}"),
-            3 => format!("former values: {caskctl} key history {key}"),
+            2 => "try 9, then / user:* to browse sample keys and their history".to_owned(),
+            3 => format!("in another terminal: {redis_cli} GET {key}"),
+            4 => format!("former values: {caskctl} key history {key}"),
             _ => format!("test the counter: {redis_cli} DEL playground:000"),
         }
     }

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use caskade_api::Status;
 
+use super::ask::{CHECK_EVERY, START_MAX, status};
 use super::caskd::Caskd;
 use super::folder::{Folder, Plan, PlannedNode, quoted};
 use super::process::NodeProcess;
-use super::{CHECK_EVERY, START_MAX, connect};
 
 /// Time limit for the nodes to stop; after it they are killed.
 const STOP_MAX: Duration = Duration::from_secs(15);
@@ -166,10 +166,4 @@ async fn unlike(plan: &Plan) -> Option<String> {
     }
     epochs.dedup();
     (epochs.len() != 1).then(|| format!("the nodes hold different epochs: {epochs:?}"))
-}
-
-async fn status(addr: &str) -> anyhow::Result<Status> {
-    let mut client = connect(addr).await?;
-    let json = client.question(&redis::cmd("CASK.STATUS")).await?;
-    Ok(client.read(&json)?)
 }

@@ -8,13 +8,13 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use caskade_api::Status;
-use redis::{Pipeline, Value};
+use redis::Value;
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 
-use super::connect;
+use super::ask::{ask_all, connect};
 use super::ledger::{self, Counts, Ledger, Write};
-use crate::client::{Client, ClientError, words};
+use crate::client::{Client, words};
 
 const ROUNDS_PER_S: u32 = 10;
 /// Time limit of a round: longer than a node waits for a partition without a primary.
@@ -120,18 +120,6 @@ impl Load {
         self.clients.insert(addr.to_owned(), client);
         Ok(failure)
     }
-}
-
-/// Sends the commands, if there are any, in one pipeline.
-pub(super) async fn ask_all(
-    client: &mut Client,
-    commands: impl Iterator<Item = redis::Cmd>,
-) -> Result<Vec<Value>, ClientError> {
-    let mut pipeline = Pipeline::new();
-    for command in commands {
-        pipeline.add_command(command);
-    }
-    if pipeline.is_empty() { Ok(Vec::new()) } else { client.ask_all(&pipeline).await }
 }
 
 fn error_of(answer: Value) -> String {

@@ -5,6 +5,7 @@
 //! same ports. With the dashboard the cluster gets sample keys, a history and a load. Without it the cluster
 //! stays as `caskd` starts it, because scripts count on that; the user kills and adds nodes by hand.
 
+mod ask;
 mod caskd;
 mod director;
 mod fleet;
@@ -17,24 +18,18 @@ mod samples;
 use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 
-use caskade_client::login::Login;
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
+use self::ask::CHECK_EVERY;
 use self::caskd::Caskd;
 use self::fleet::Fleet;
 use self::folder::{Folder, Plan};
 use self::ledger::Counts;
 use self::process::NodeProcess;
 use crate::args::PlaygroundArgs;
-use crate::client::{Addr, Client};
 use crate::exit::Exit;
 use crate::output::Output;
-
-/// Time limit until all nodes serve.
-const START_MAX: Duration = Duration::from_secs(60);
-/// Interval of the checks of the nodes.
-const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// Starts the cluster, shows the dashboard or waits for a signal, and stops the cluster.
 pub(crate) async fn run(args: &PlaygroundArgs, out: &mut Output) -> anyhow::Result<Exit> {
@@ -107,12 +102,6 @@ async fn start(fleet: &mut Fleet, has_dashboard: bool) -> anyhow::Result<()> {
         fleet.folder.store(&fleet.plan)?;
     }
     Ok(())
-}
-
-/// Connects to a node of the playground.
-async fn connect(addr: &str) -> anyhow::Result<Client> {
-    let addr = Addr::new(addr.parse().map_err(anyhow::Error::msg)?, Login::default());
-    Ok(Client::connect(&addr).await?)
 }
 
 /// Waits for a signal, and reports nodes that end meanwhile.

@@ -7,8 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use redis::{Cmd, Value};
 
-use super::load::ask_all;
-use super::{CHECK_EVERY, START_MAX, connect};
+use super::ask::{CHECK_EVERY, START_MAX, ask_all, connect};
 use crate::client::Client;
 
 /// A key with several former values.

@@ -1,0 +1,37 @@
+//! Requests of the playground to its own nodes, and the pace of its waits for them.
+
+use std::time::Duration;
+
+use caskade_api::Status;
+use caskade_client::login::Login;
+use redis::{Cmd, Pipeline, Value};
+
+use crate::client::{Addr, Client};
+
+/// Time limit until all nodes serve.
+pub(super) const START_MAX: Duration = Duration::from_secs(60);
+/// Interval of the checks of the nodes.
+pub(super) const CHECK_EVERY: Duration = Duration::from_millis(100);
+
+pub(super) async fn connect(addr: &str) -> anyhow::Result<Client> {
+    let addr = Addr::new(addr.parse().map_err(anyhow::Error::msg)?, Login::default());
+    Ok(Client::connect(&addr).await?)
+}
+
+pub(super) async fn status(addr: &str) -> anyhow::Result<Status> {
+    let mut client = connect(addr).await?;
+    let json = client.question(&redis::cmd("CASK.STATUS")).await?;
+    Ok(client.read(&json)?)
+}
+
+/// Sends the commands, if there are any, in one pipeline.
+pub(super) async fn ask_all(
+    client: &mut Client,
+    commands: impl Iterator<Item = Cmd>,
+) -> anyhow::Result<Vec<Value>> {
+    let mut pipeline = Pipeline::new();
+    for command in commands {
+        pipeline.add_command(command);
+    }
+    Ok(if pipeline.is_empty() { Vec::new() } else { client.ask_all(&pipeline).await? })
+}
