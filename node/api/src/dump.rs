@@ -183,7 +183,7 @@ mod tests {
         let codes: [&[u8]; 3] = [b"#!lua name=a\n1", b"", b"12"];
         let dump = encode_libraries(codes.into_iter());
         assert_eq!(decode_libraries(&dump).unwrap(), codes);
-        assert_eq!(decode_libraries(&encode_libraries(std::iter::empty())).unwrap(), [[]; 0]);
+        assert!(decode_libraries(&encode_libraries(std::iter::empty())).unwrap().is_empty());
         for place in 0..dump.len() {
             let mut damaged = dump.clone();
             damaged[place] ^= 4;

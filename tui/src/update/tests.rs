@@ -108,7 +108,7 @@ fn selected_node_stays_selected_when_rows_move_and_another_is_when_it_leaves() {
 fn node_that_needs_attention_is_first_unless_another_order_is_chosen() {
     let mut model = Model::new(1000, Screen::Nodes);
     let mut snapshot = two_nodes();
-    snapshot.nodes.nodes.push(NodeRow { state: "down".into(), ..row("z", 5.0, 0, 0) });
+    snapshot.nodes.nodes.push(NodeRow { state: "joining".into(), ..row("z", 5.0, 0, 0) });
     polled(&mut model, 1, Some(snapshot), &[]);
     let shown = |model: &Model| table::keys(model, TableName::Nodes).concat();
     assert_eq!(shown(&model), "zxy");
