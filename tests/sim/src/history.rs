@@ -348,6 +348,8 @@ pub(crate) fn check(events: &[Event]) -> Result<(), Stuck> {
     let certain = events.iter().filter(|event| is_certain(event)).count();
     let mut done = Bits::none_of(&events);
     let mut visited = Visited::new(&events);
+    let is_plain =
+        events.iter().all(|event| !event.side.lost && !matches!(event.ask, Ask::SetFor(..) | Ask::Expire(_)));
     let mut value: Value = None;
     // Operation taken, value before it, and the place to continue from if it leads nowhere.
     let mut path: Vec<(usize, Value)> = Vec::new();
@@ -356,7 +358,7 @@ pub(crate) fn check(events: &[Event]) -> Result<(), Stuck> {
         if taken_certain == certain {
             return Ok(());
         }
-        match next(&events, &done, from, &value) {
+        match next(&events, &done, from, &value, is_plain) {
             Some(_) if visited.count >= STATES_MAX => return Err((events, Vec::new())),
             Some((way, after)) => {
                 let i = way / 2;
@@ -450,9 +452,19 @@ fn writes(event: &Event) -> bool {
 }
 
 /// Returns the first of them, from place `from` on, that fits the value, and the value after it. Each
-/// operation has two places: it finds the key as it is, or expired.
-fn next(events: &[Event], done: &Bits, from: usize, value: &Value) -> Option<(usize, Value)> {
-    let due = candidates(events, done);
+/// operation has two places: it finds the key as it is, or expired. `is_plain`: the key never expires, and
+/// has no operation of a side that was given up.
+fn next(events: &[Event], done: &Bits, from: usize, value: &Value, is_plain: bool) -> Option<(usize, Value)> {
+    let mut due = candidates(events, done);
+    // An operation that changes nothing and fits here can be moved here in any order that explains the rest.
+    // Trying its other places would multiply the states, most of all when many requests waited for a node.
+    let only_looks = |i: &&usize| {
+        let event = &events[**i];
+        is_plain && is_certain(event) && !writes(event) && apply(value, event, false).is_some()
+    };
+    if let Some(&i) = due.iter().find(only_looks) {
+        due = vec![i];
+    }
     // Of equal operations with an unknown outcome, the first one that is due can stand for any.
     let stands_for_itself = |i: usize| {
         let event = &events[i];
@@ -574,6 +586,17 @@ mod tests {
         };
         assert!(history(Some("a")).is_ok());
         assert!(history(None).is_err_and(|(_, stuck)| !stuck.is_empty()), "refuted, not given up");
+    }
+
+    #[test]
+    fn many_reads_at_one_time_leave_the_search_short() {
+        let history = |last| {
+            let reads = (0..40).map(|n| read(Some("a"), 10 + n, 100));
+            let others = [set("a", 0, 1, Reply::Set(true)), set("b", 5, 100, Reply::Set(true))];
+            check(&reads.chain(others).chain([read(last, 101, 102)]).collect::<Vec<_>>())
+        };
+        assert!(history(Some("b")).is_ok());
+        assert!(history(Some("a")).is_err_and(|(_, stuck)| !stuck.is_empty()), "refuted, not given up");
     }
 
     #[test]
