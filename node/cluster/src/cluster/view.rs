@@ -188,8 +188,8 @@ fn unavailable(state: &ClusterState) -> Option<String> {
     (count > 0).then(|| {
         format!(
             "{} unavailable: the last complete copy is on {}, which is down. Requests for their keys wait, \
-             then fail. Start it again with its data directory, which has the acknowledged writes; if that \
-             is lost, see `caskctl partition give-up all`",
+             then fail. Start it again: its directory has the acknowledged writes; if that is lost, \
+             see `caskctl partition give-up all`",
             counted(count, "partition"),
             named(state, &waited_for),
         )
@@ -230,7 +230,7 @@ fn stood_in_for(state: &ClusterState) -> Option<String> {
     (count > 0).then(|| {
         format!(
             "{} with one copy of the older records; new writes also have a copy on a stand-in. The older \
-             records are copied to it when the node they wait for has been down for {} s, or at once by \
+             records are copied to it when their node has been down for {} s, or at once by \
              `caskctl node rebuild`: each waits for {}",
             counted(count, "partition"),
             state.rebuild_delay_ms / 1000,
