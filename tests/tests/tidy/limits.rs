@@ -1,6 +1,6 @@
 //! Compares each row of `docs/limits.md` with the constant, setting or option that it names.
 //!
-//! A row is `` | `NAME`: meaning | value | unit | `file` | at the limit | ``. Values of the source are
+//! A row is `` | `NAME`: meaning | value and unit | `file` | at the limit | ``. Values of the source are
 //! numbers, shifts, sums and products of them, other constants, and `Duration`s.
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -69,17 +69,16 @@ pub(crate) fn without_row() -> Result<Vec<Found>> {
 /// Returns a row with the value that the source has.
 fn row(line: &str) -> Result<String> {
     let mut cells: Vec<&str> = line.split(" | ").collect();
-    let [first, value, unit, path, _] = cells[..] else { bail!("a row has five cells") };
+    let [first, value, path, _] = cells[..] else { bail!("a row has four cells") };
+    let unit = value.split_once(' ').map_or("", |(_, unit)| unit);
     let name = first.split('`').nth(1).context("no name in backticks")?;
     let path = path.trim_matches('`');
     let source = SOURCES.iter().find(|source| source.path == path).context("no such file")?;
     let found = find(source, name).context("the file does not define it, or not as a number")?;
     let (scale, divided) = (scale(name, found.is_time, unit)?, found.number);
     ensure!(divided % scale == 0, "{divided} is no whole number of {unit}");
-    let made = (divided / scale).to_string();
-    if value != made {
-        cells[1] = &made;
-    }
+    let made = format!("{} {unit}", divided / scale);
+    cells[1] = made.trim_end();
     Ok(cells.join(" | "))
 }
 
