@@ -50,6 +50,10 @@ use crate::task::{Merged, TaskKind, TaskState, TaskStatus};
 
 /// Merges the due files, as long as `merges` allows that, and writes the missing hints.
 pub(crate) fn run_once(core: &Core, merges: &dyn Fn() -> bool) -> Result<Merged, MergeError> {
+    // A stop is meant for the merge that was running, not for later rounds.
+    if let Some(_idle) = core.merges.running.try_lock() {
+        core.merges.stop.store(false, Ordering::Release);
+    }
     fit_file_limit(core);
     core.active_hints.age();
     core.history.prune(core.merges.is_space_low());

@@ -320,6 +320,15 @@ fn merge_that_is_stopped_leaves_everything_as_it_was() {
 }
 
 #[test]
+fn later_round_merges_again_after_a_stop() {
+    let directory = fast_directory();
+    let engine = open(&options(directory.path()));
+    (0..4).for_each(|round| fill(&engine, round, 500));
+    engine.stop_merge();
+    assert!(engine.run_once().unwrap().files > 0);
+}
+
+#[test]
 fn readers_and_writers_see_nothing_of_a_merge() {
     let directory = fast_directory();
     let options = Options { background: true, max_open_files: 2, ..options(directory.path()) };
