@@ -1,5 +1,6 @@
-//! The passwords of a cluster: each node that asks for one commits its default user, and the nodes without
-//! one of their own take it.
+//! The passwords of a cluster: each node that asks for one commits its default user. Once all members
+//! have, the cluster is protected, and the nodes without a password of their own take one of these users. So
+//! a node that brings a password into an open cluster locks no client out of the others.
 //!
 //! Invariants: a founder commits its user with the founding, so every state that has a second member has it.
 //! The user of a node that left stays until a member commits one: replacing all nodes opens no cluster.
@@ -23,6 +24,7 @@ pub(super) fn of_founder(settings: &Settings, founder: NodeId) -> Result<Option<
     Ok(Security::from_settings(settings)?.access.own_default_user().map(|line| {
         let mut shared = SharedSettings::default();
         shared.set_default_user(&founder.to_string(), Some(&line));
+        shared.update_protection(&[founder.to_string()]);
         Change::WriteDocument { name: DocumentName::Settings, replaces: 0, text: shared.encode() }
     }))
 }
@@ -41,7 +43,7 @@ impl Node {
         let (users, settings) =
             (document(state, DocumentName::Users), document(state, DocumentName::Settings));
         let (shared, own) = (SharedSettings::read(&settings).unwrap_or_default(), self.id.to_string());
-        let others = shared.default_users().filter(|(node, _)| *node != own);
+        let others = shared.default_users().filter(|(node, _)| shared.is_protected() && *node != own);
         let of_other = others.min_by_key(|(node, _)| !is_member(state, node)).map(|(_, line)| line);
         if let Err(error) = access.adopt(users.since, &users.text) {
             tracing::error!(%error, "cannot read the users of the cluster, which a newer version may have \
@@ -71,12 +73,13 @@ impl Node {
         let present = document(&state, DocumentName::Settings);
         let before = SharedSettings::read(&present)?;
         let mut shared = before.clone();
-        if line.is_some() {
+        if line.is_some() || !before.is_protected() {
             for (former, _) in before.default_users().filter(|(node, _)| !is_member(&state, node)) {
                 shared.set_default_user(former, None);
             }
         }
         shared.set_default_user(&self.id.to_string(), line.as_deref());
+        shared.update_protection(&state.members.keys().map(NodeId::to_string).collect::<Vec<_>>());
         if shared == before || state.member(self.id).is_none() {
             return Ok(());
         }

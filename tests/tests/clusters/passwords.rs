@@ -98,6 +98,33 @@ fn node_without_a_password_asks_for_that_of_its_cluster() {
 }
 
 #[test]
+fn node_that_brings_a_password_into_an_open_cluster_closes_no_other() {
+    with_own_nodes(LIMIT, async || {
+        let mut cluster = Builder::new(2).node_variable(1, "CASKADE_REQUIREPASS", "stray").prepare()?;
+        start(&mut cluster, 0).await?;
+        start(&mut cluster, 1).await?;
+        let (open, stray) = (cluster.node(0)?, cluster.node(1)?);
+        // The node commits its password at its start, and its cluster then has settings of a later epoch.
+        eventually("a shared setting is committed", SOON, async || {
+            ask(stray, ":stray", "CASK.CONFIG SET merge_trigger 44").await
+        })
+        .await?;
+        eventually("the open node adopts it", SOON, async || {
+            let mut client = open.client().await?;
+            let found: Vec<String> = client.ask(redis::cmd("CONFIG").arg("GET").arg("merge_trigger")).await?;
+            ensure!(found == ["merge_trigger", "44"], "{found:?}");
+            Ok(())
+        })
+        .await?;
+        cluster.node_mut(0)?.stop().await?;
+        start(&mut cluster, 0).await?;
+        let reply = say(&cluster.node(0)?.addr(), "PING").await?;
+        ensure!(reply == "+PONG", "{reply}");
+        Ok(())
+    });
+}
+
+#[test]
 fn node_without_a_password_takes_the_default_user_of_an_acl_file() {
     with_own_nodes(LIMIT, async || {
         let folder = tempfile::tempdir()?;

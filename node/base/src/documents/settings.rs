@@ -12,6 +12,8 @@ use super::Document;
 
 /// Begins the name of a node's default user; the node's id follows.
 const DEFAULT_USER: &str = "default-user:";
+/// The name that marks a cluster as protected.
+const PROTECTED: &str = "default-user:all";
 
 /// The content of the document.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -80,6 +82,22 @@ impl SharedSettings {
         }
     }
 
+    /// Returns whether the nodes without a password must take the default user of another node.
+    pub fn is_protected(&self) -> bool {
+        self.0.contains_key(PROTECTED)
+    }
+
+    /// Marks the cluster as protected once all these members ask for a password, and until no node does.
+    pub fn update_protection(&mut self, members: &[String]) {
+        let asking: Vec<&str> = self.default_users().map(|(node, _)| node).collect();
+        let all_ask = members.iter().all(|member| asking.contains(&member.as_str()));
+        if !asking.is_empty() && (all_ask || self.is_protected()) {
+            self.set_number(PROTECTED, 1);
+        } else {
+            self.remove(PROTECTED);
+        }
+    }
+
     /// Returns whether two documents differ in more than default users, which no operator writes.
     pub fn differ(old: Option<&Document>, new: &Document) -> bool {
         let of_operators = |document: &Document| {
@@ -108,6 +126,20 @@ mod tests {
         assert_eq!(shared.encode(), r#"{"log_level=info,a=debug":0,"timeout":7}"#);
         let read = SharedSettings::read(&document(&shared)).unwrap();
         assert_eq!((read.number("timeout"), read.text("log_level")), (Some(7), Some("info,a=debug")));
+    }
+
+    #[test]
+    fn cluster_is_protected_from_the_last_password_that_is_set_to_the_last_that_is_removed() {
+        let (mut shared, members) = (SharedSettings::default(), ["a".to_owned(), "b".to_owned()]);
+        for (node, asks, is_protected) in
+            [("a", true, false), ("b", true, true), ("a", false, true), ("b", false, false)]
+        {
+            shared.set_default_user(node, asks.then_some("user default off"));
+            shared.update_protection(&members);
+            assert_eq!(shared.is_protected(), is_protected, "{shared:?}");
+            assert!(!SharedSettings::differ(None, &document(&shared)));
+        }
+        assert_eq!(shared, SharedSettings::default());
     }
 
     #[test]
