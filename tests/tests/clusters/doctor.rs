@@ -149,6 +149,10 @@ const PLANTED: &[(&str, Plant)] = &[
     }),
     ("insecure", |of| of.set("insecure", "true")),
     ("no-protection", |of| of.set("protected_mode", "false")),
+    ("node-open", |of| {
+        *of.at(1, "ACL LIST", "")? = json!(["user default off"]);
+        Ok(())
+    }),
     ("foreign-peers", |of| of.count("caskade_peer_refused_secret", 2)),
     ("guessed-passwords", |of| of.count("caskade_auth_throttled", 2)),
     ("debug-commands", |of| of.set("debug_commands", "true")),

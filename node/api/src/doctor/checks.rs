@@ -52,7 +52,8 @@ pub(super) const CHECKS: &[Check<Examined>] = checks! {
     "node-down" Warning node_down: "start it; if it is lost for good, use `caskctl plan remove NODE`";
     "node-silent" Warning node_silent: "check its machine and its network to the other nodes";
     "node-unreachable" Warning node_unreachable:
-        "check that this machine can reach its client port; set advertise_clients if the address is wrong";
+        "check that this machine can reach its client port, and that all nodes have the same users and \
+         passwords; set advertise_clients if the address is wrong";
     "node-behind" Warning node_behind:
         "check its load and its disk: it follows the cluster's changes too slowly";
     "under-replicated" Warning under_replicated:
@@ -102,6 +103,8 @@ pub(super) const CHECKS: &[Check<Examined>] = checks! {
     "insecure" Warning insecure: "set a cluster secret and a password, then remove insecure";
     "no-protection" Warning no_protection:
         "set a password, or protected_mode to true: other machines may read and change the data";
+    "node-open" Warning node_open:
+        "give all nodes the same requirepass or aclfile: every node serves all keys";
     "foreign-peers" Warning foreign_peers:
         "look for nodes with another cluster secret; the log names their addresses";
     "guessed-passwords" Warning guessed_passwords:
@@ -385,6 +388,17 @@ fn no_protection(of: &Examined) -> Vec<String> {
         format!("node {} serves clients on other machines without a password", of.status.name_of(id))
     })
     .collect()
+}
+
+fn node_open(of: &Examined) -> Vec<String> {
+    let answering = || of.members.iter().filter(|(_, member)| member.unreachable.is_none());
+    let Some((closed, _)) = answering().find(|(_, member)| !member.needs_no_password) else {
+        return Vec::new();
+    };
+    let closed = of.status.name_of(closed);
+    let open = answering().filter(|(_, member)| member.needs_no_password);
+    open.map(|(id, _)| format!("node {} asks for no password, but node {closed} does", of.status.name_of(id)))
+        .collect()
 }
 
 fn debug_commands(of: &Examined) -> Vec<String> {

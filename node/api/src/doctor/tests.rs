@@ -143,8 +143,9 @@ const PLANTED: &[(&str, Plant)] = &[
     ("insecure", |of| set(of, "insecure", "true")),
     ("no-protection", |of| {
         set(of, "protected_mode", "false");
-        member(of).needs_no_password = true;
+        of.members.values_mut().for_each(|member| member.needs_no_password = true);
     }),
+    ("node-open", |of| member(of).needs_no_password = true),
     ("foreign-peers", |of| count(of, "caskade_peer_refused_secret", "2")),
     ("guessed-passwords", |of| count(of, "caskade_auth_throttled", "2")),
     ("debug-commands", |of| set(of, "debug_commands", "true")),
