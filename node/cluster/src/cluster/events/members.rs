@@ -79,7 +79,8 @@ impl Differences<'_> {
         };
         let returned = self.known(|old, new| newer(old, new) && !is_up(old));
         let restarted = self.known(|old, new| newer(old, new) && is_up(old));
-        for (nodes, what) in [(returned, "returned"), (restarted, "restarted before they were declared down")]
+        for (nodes, what) in
+            [(returned, "returned"), (restarted, "restarted or resumed before they were declared down")]
         {
             self.each(Severity::Info, nodes, what, |news, node| {
                 let syncing = news.new.replicas_on(node).filter(|(_, r)| r.role == ReplicaRole::Syncing);

@@ -115,7 +115,7 @@ impl Differences<'_> {
                 let why = if !news.new.is_up(former) {
                     "which went down"
                 } else if !news.same_incarnation(former) {
-                    "which restarted"
+                    "which restarted or resumed"
                 } else {
                     "which gave them up"
                 };

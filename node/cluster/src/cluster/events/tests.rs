@@ -181,7 +181,12 @@ fn a_return_is_reported_and_that_every_copy_is_in_sync_again() {
 fn a_restart_that_nobody_missed_is_reported_with_who_took_over() {
     let before = cluster_of(3);
     let events = reported(&before, &restarted(&before, 3));
-    assert_reported(&events, "info", "member", &["restarted before it was declared down: incarnation 2"]);
+    assert_reported(
+        &events,
+        "info",
+        "member",
+        &["restarted or resumed before it was declared down: incarnation 2"],
+    );
     assert_reported(&events, "warning", "failover", &["which restarted"]);
     assert_eq!(events.len(), 2);
 }
