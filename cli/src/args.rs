@@ -22,6 +22,7 @@ mod store;
 mod transfer;
 mod values;
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use caskade_api::manual::Shell;
@@ -43,6 +44,7 @@ pub(crate) use self::store::{SnapshotArgs, StoreCommand};
 pub(crate) use self::transfer::{ExportArgs, Form, ImportArgs, WatchArgs};
 pub(crate) use self::values::Throttle;
 use self::values::{WatchOption, parse_ttl};
+use crate::output::note;
 
 /// Command line client of a Caskade cluster.
 ///
@@ -88,7 +90,19 @@ const GROUPS: [(&str, &[&str]); 6] = [
 /// Parses the command line; ends the program after a help text or an error.
 pub(crate) fn parse() -> Args {
     let line: Vec<_> = std::env::args_os().collect();
-    spelling::parse(&with_groups(Args::command()), &line).unwrap_or_else(|error| exit_with(error))
+    let args = spelling::parse(&with_groups(Args::command()), &line).unwrap_or_else(|error| exit_with(error));
+    if let Some(flag) = ignored_flag(&args.command, &line) {
+        note(&format!("{flag} is ignored: the playground starts its own nodes; --ip sets their address"));
+    }
+    args
+}
+
+/// Returns the flag by which the command line names a cluster for the playground, which asks none.
+fn ignored_flag(command: &Command, line: &[OsString]) -> Option<&'static str> {
+    let is_given =
+        |flag: &&str| line.iter().any(|word| word.to_string_lossy().split('=').next() == Some(flag));
+    let is_playground = matches!(command, Command::Local(LocalCommand::Playground(_)));
+    ["--addr", "--profile"].into_iter().find(is_given).filter(|_| is_playground)
 }
 
 /// Lists the commands in the help by their groups.
@@ -317,6 +331,19 @@ mod tests {
     #[test]
     fn command_line_is_consistent() {
         Args::command().debug_assert();
+    }
+
+    #[test]
+    fn playground_reports_the_flags_of_another_cluster() {
+        for (line, flag) in [
+            ("caskctl playground --addr db1:1", Some("--addr")),
+            ("caskctl --profile=prod playground", Some("--profile")),
+            ("caskctl playground", None),
+            ("caskctl status --addr db1:1", None),
+        ] {
+            let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+            assert_eq!(ignored_flag(&Args::parse_from(&words).command, &words), flag, "{line}");
+        }
     }
 
     /// Checks the help of a command and of its subcommands.

@@ -33,6 +33,8 @@ pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 const LOG_IN: &str =
     "; log in with --askpass or CASKADE_PASSWORD, and --user for a user other than the default";
+/// End of the cause if a connection was accepted, and then closed or answered in another protocol.
+const FOREIGN: &str = "; something listens there that does not speak the Redis protocol, or that wants TLS";
 
 /// Time without an answer after which a node is checked for a sign of life, and between two checks.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
@@ -52,6 +54,8 @@ pub(crate) struct Addr {
     login: Arc<Login>,
     /// The nodes that serve equally well; `None`: only the node at `address` does.
     choice: Option<Arc<Choice>>,
+    /// Whether it is one member of a cluster that was reached at another address.
+    is_member: bool,
 }
 
 impl PartialEq for Addr {
@@ -64,7 +68,7 @@ impl Eq for Addr {}
 
 impl Addr {
     pub(crate) fn new(address: Address, login: Login) -> Self {
-        Self { address, login: Arc::new(login), choice: None }
+        Self { address, login: Arc::new(login), choice: None, is_member: false }
     }
 
     /// Returns the address of any node of a cluster, beginning with the first one that answers.
@@ -84,7 +88,7 @@ impl Addr {
 
     /// Returns the address of exactly one node, with the same login.
     pub(crate) fn at(&self, address: Address) -> Self {
-        Self { address, login: Arc::clone(&self.login), choice: None }
+        Self { address, login: Arc::clone(&self.login), choice: None, is_member: true }
     }
 
     /// Returns the address of exactly the node that is tried first.
@@ -152,7 +156,7 @@ impl Addr {
             let mut errors = errors.into_iter();
             let (addr, mut cause) = errors.next().unwrap_or_else(|| (self.clone(), String::new()));
             cause.extend(errors.map(|(other, cause)| format!(", nor to {other}: {cause}")));
-            Err(ClientError::NoConnection { addr, cause })
+            Err(ClientError::NoConnection { addr: Self { is_member: false, ..addr }, cause })
         })
     }
 
@@ -216,11 +220,7 @@ impl fmt::Display for Addr {
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum ClientError {
     /// No connection was established; nothing was sent.
-    #[error(
-        "cannot connect to {addr}: {cause}; nothing was sent; start a node there with \
-         `caskd --data-dir DIR --listen {addr}`, start a local cluster with `caskctl playground`, or name \
-         another node with --addr"
-    )]
+    #[error("cannot connect to {addr}: {cause}; nothing was sent; {}", remedy(addr, cause))]
     NoConnection {
         /// The node that was called.
         addr: Addr,
@@ -259,6 +259,22 @@ pub(crate) enum ClientError {
         /// The error of the parser.
         cause: String,
     },
+}
+
+/// Returns what to do about a failed connection.
+fn remedy(addr: &Addr, cause: &str) -> String {
+    if addr.is_member {
+        "check that this member runs and that this machine can reach it; `caskctl nodes` shows its state"
+            .to_owned()
+    } else if cause.contains(FOREIGN) {
+        "give --addr the node's `listen` address, not that for peers or HTTP; add --tls if it uses TLS"
+            .to_owned()
+    } else {
+        format!(
+            "start a node there with `caskd --data-dir DIR --listen {addr}`, start a local cluster with \
+             `caskctl playground`, or name another node with --addr"
+        )
+    }
 }
 
 /// A connection to one node.
@@ -427,10 +443,24 @@ pub(crate) fn not_let_in(addr: &Addr, error: &RedisError) -> ClientError {
         "; check the password (--askpass prompts for it) and the user (--user)"
     } else if matches!(error.kind(), redis::ErrorKind::Server(_)) {
         ""
+    } else if is_foreign(error) {
+        return not_greeted(addr, &answer);
     } else {
         return ClientError::NoConnection { addr: addr.clone(), cause: answer };
     };
     ClientError::Refused { addr: addr.clone(), answer, hint }
+}
+
+/// Returns whether the other side has accepted a connection, and has not answered in the Redis protocol.
+fn is_foreign(error: &RedisError) -> bool {
+    matches!(error.kind(), redis::ErrorKind::Parse | redis::ErrorKind::UnexpectedReturnType)
+        || (error.is_connection_dropped() && !error.is_connection_refusal())
+}
+
+/// Returns the error of a connection that was accepted, and whose first command got no readable answer.
+pub(crate) fn not_greeted(addr: &Addr, cause: &str) -> ClientError {
+    let cause = cause.lines().next().unwrap_or_default();
+    ClientError::NoConnection { addr: addr.clone(), cause: format!("{cause}{FOREIGN}") }
 }
 
 /// Returns the text of an error: the node's own words if it sent any.
@@ -463,6 +493,25 @@ mod tests {
         let addr = Addr::new(address, Login::default());
         let error = Client::connect(&addr).await.err().unwrap().to_string();
         assert!(error.contains("refused") && error.contains("caskctl playground"), "{error}");
+        let error = Client::connect(&addr.at(addr.address.clone())).await.err().unwrap().to_string();
+        assert!(error.contains("caskctl nodes") && !error.contains("caskctl playground"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn port_of_another_protocol_is_named_as_such() {
+        for answer in ["", "HTTP/1.1 400 Bad Request\r\n\r\n"] {
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let address = listener.local_addr().unwrap().to_string().parse().unwrap();
+            let addr = Addr::new(address, Login::default());
+            let serving = async {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                stream.read_u8().await.unwrap();
+                stream.write_all(answer.as_bytes()).await.unwrap();
+            };
+            let (connected, ()) = tokio::join!(Client::connect(&addr), serving);
+            let error = connected.err().unwrap().to_string();
+            assert!(error.contains(FOREIGN) && error.contains("`listen`"), "{error}");
+        }
     }
 
     #[tokio::test]

@@ -1,5 +1,6 @@
 //! `call`: any command of the node, on one node or on all.
 
+use caskade_api::MemberStatus;
 use redis::{Cmd, Value};
 use serde_json::json;
 
@@ -35,13 +36,21 @@ pub(crate) async fn run(addr: &Addr, args: &CallArgs, out: &mut Output) -> anyho
             out.line(&json!({ "node": member.id, "reply": reply, "error": error }).to_string())?;
             continue;
         }
-        out.line(&format!("# {} ({})", member.client_addr, member.id))?;
+        out.line(&header(&member))?;
         match answer {
             Ok(reply) => out.raw(&text_of(&reply, view))?,
             Err(why) => out.line(&format!("error: {why}"))?,
         }
     }
     Ok(if all_answered { Exit::Done } else { Exit::No })
+}
+
+/// Returns the line above the reply of a member.
+fn header(member: &MemberStatus) -> String {
+    match member.label() {
+        name if name == member.client_addr => format!("# {name}"),
+        name => format!("# {} ({name})", member.client_addr),
+    }
 }
 
 /// Returns a reply as JSON.
@@ -121,6 +130,17 @@ fn bytes_of(single: &Value) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn header_has_the_name_of_the_member() {
+        for (name, line) in [("oak", "# db1:7900 (oak)"), ("db1:7900", "# db1:7900")] {
+            let (id, client_addr) = ("12D3aaQ7vTnm".into(), "db1:7900".into());
+            assert_eq!(
+                header(&MemberStatus { id, name: name.into(), client_addr, ..Default::default() }),
+                line
+            );
+        }
+    }
 
     #[test]
     fn nested_replies_are_indented() {

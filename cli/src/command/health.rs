@@ -95,6 +95,9 @@ fn judge(command: &WaitCommand, status: &Status, nodes: &Nodes) -> Present {
 }
 
 const RESUME: &str = "the plan is paused: continue it with `caskctl plan resume`";
+const REGAIN_MAJORITY: &str = "start the voters that are down, and check the network between the nodes; if a \
+                               majority is lost for good, see docs/loss-of-majority.md";
+const FREE_SPACE: &str = "delete keys, enlarge the file system, or add a node";
 
 fn healthy(status: &Status, nodes: &Nodes) -> Present {
     let health = Health::of(status, nodes);
@@ -103,11 +106,18 @@ fn healthy(status: &Status, nodes: &Nodes) -> Present {
     let present = Present { holds: health.condition == Condition::Whole, text, left, is_stuck: false };
     let (remedy, is_stuck) = match remedy_for_too_few_nodes(status) {
         _ if present.holds => return present,
+        // A restart of all nodes passes through this condition.
+        _ if status.lacks_lease() => (REGAIN_MAJORITY.to_owned(), false),
+        _ if nodes.nodes.iter().any(lacks_space) => (FREE_SPACE.to_owned(), true),
         Some(remedy) => (remedy, nodes.nodes.iter().all(|row| row.state != "joining" && !is_starting(row))),
         None if left > 0 && status.plan.as_ref().is_some_and(|plan| plan.paused) => (RESUME.to_owned(), true),
         None => return present,
     };
     Present { text: format!("{}; {remedy}", present.text), is_stuck, ..present }
+}
+
+fn lacks_space(row: &NodeRow) -> bool {
+    row.state == "up" && ["minimum", "full"].contains(&row.disk_state.as_str())
 }
 
 fn is_starting(row: &NodeRow) -> bool {
@@ -204,6 +214,17 @@ mod tests {
         assert!(!with(&status, &[("up", 60), ("joining", 60)]).is_stuck);
         status.members.push(MemberStatus { weight: 100, waiting: true, ..MemberStatus::default() });
         assert!(with(&status, &[("up", 60)]).text.contains("plan rebalance"));
+    }
+
+    #[test]
+    fn full_disk_is_stuck_and_a_lost_majority_only_gets_its_remedy() {
+        let row = NodeRow { state: "up".into(), disk_state: "minimum".into(), ..NodeRow::default() };
+        let nodes = Nodes { now_ms: 0, nodes: vec![row] };
+        let status = Status { cluster_id: "c0".into(), ..status() };
+        let full = healthy(&status, &nodes);
+        assert!(full.is_stuck && full.text.ends_with(FREE_SPACE), "{full:?}");
+        let lost = healthy(&Status { state: "no-lease".into(), ..status }, &nodes);
+        assert!(!lost.is_stuck && !lost.holds && lost.text.ends_with(REGAIN_MAJORITY), "{lost:?}");
     }
 
     #[test]

@@ -39,7 +39,11 @@ pub(crate) async fn run(addr: &Addr, args: &PlanArgs, out: &mut Output) -> anyho
     }
     if !is_operation(&args.command) {
         let json = ask(&mut client, "CASK.PLAN", &words).await?;
-        return print(out, &json, &answer(&client.read(&json)?));
+        let mut state: PlanAnswer = client.read(&json)?;
+        if !state.staged.is_empty() {
+            state.staged = with_names(&state.staged, &members::names(&mut client).await);
+        }
+        return print(out, &json, &answer(&state));
     }
     let json = ask(&mut client, "CASK.PLAN", &words).await?;
     let plan: PlanPreview = client.read(&json)?;
@@ -174,6 +178,12 @@ fn nodes_in(words: &mut [String]) -> &mut [String] {
     words.get_mut(1..=count).unwrap_or_default()
 }
 
+/// Replaces the ids of members in a node's text by their names.
+fn with_names(text: &str, names: &Status) -> String {
+    let named = names.members.iter().filter(|member| !member.id.is_empty() && !member.name.is_empty());
+    named.fold(text.to_owned(), |text, member| text.replace(&member.id, &member.name))
+}
+
 fn preview(plan: &PlanPreview, names: &Status) -> String {
     let unknown = match plan.partitions_unknown {
         0 => String::new(),
@@ -185,7 +195,7 @@ fn preview(plan: &PlanPreview, names: &Status) -> String {
     );
     let time = units::seconds(plan.eta_s.max(0.0).ceil() as u64);
     let mut text = [
-        row("operation", &plan.operation),
+        row("operation", with_names(&plan.operation, names)),
         row("ring", format!("{} -> {}, epoch {}", plan.ring_hash_before, plan.ring_hash_after, plan.epoch)),
         row("copies", copies),
         row("data", format!("{} keys, {}{unknown}", count(plan.keys), units::bytes(plan.bytes as f64))),
@@ -309,6 +319,13 @@ fn status(plan: &PlanStatus) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn operation_has_names_for_the_ids_of_members() {
+        let oak = caskade_api::MemberStatus { id: "12D3aa".into(), name: "oak".into(), ..Default::default() };
+        let names = Status { members: vec![oak], ..Status::default() };
+        assert_eq!(with_names("REPLACE 12D3aa 12D3bb", &names), "REPLACE oak 12D3bb");
+    }
 
     #[test]
     fn command_is_the_words_a_node_reads() {

@@ -24,7 +24,9 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) {
     let place = table::place(model, &rows);
     let Some(row) = rows.get(place) else {
         let inner = panel(title("Node", ""), area, buf);
-        lines([Line::from(Span::styled("no node has answered yet", theme::muted()))], inner, buf);
+        let is_filtered = !model.node_rows().is_empty();
+        let text = if is_filtered { "no node passes the filter" } else { "no node has answered yet" };
+        lines([Line::from(Span::styled(text, theme::muted()))], inner, buf);
         return;
     };
     let member = model

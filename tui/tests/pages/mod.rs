@@ -93,6 +93,13 @@ fn browser_filters_turns_pages_and_opens_a_key() {
 }
 
 #[test]
+fn node_screen_blames_the_filter_if_no_node_passes_it() {
+    let mut dashboard = dashboard(Screen::Nodes);
+    typed(&mut dashboard, "/nonesuch\r\r");
+    assert!(shown(&dashboard).contains("no node passes the filter"), "{}", shown(&dashboard));
+}
+
+#[test]
 fn key_is_still_opened_by_its_name() {
     for keys in ["\ruser:7\r", "/user:7\r"] {
         let mut dashboard = dashboard(Screen::Keys);

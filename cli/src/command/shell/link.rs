@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use super::reply::error_of;
-use crate::client::{ANSWER_TIMEOUT, Addr, CONNECT_TIMEOUT, ClientError, not_let_in};
+use crate::client::{ANSWER_TIMEOUT, Addr, CONNECT_TIMEOUT, ClientError, not_greeted, not_let_in};
 
 /// Bytes that are read at once.
 const READ_BYTES: usize = 64 << 10;
@@ -51,8 +51,7 @@ impl Link {
         };
         let reply = timeout(CONNECT_TIMEOUT, link.ask(&greeting)).await;
         let reply = reply.map_err(|late| not_let_in(&addr, &io::Error::from(late).into()))?;
-        let reply =
-            reply.map_err(|it| ClientError::NoConnection { addr: addr.clone(), cause: it.cause() })?;
+        let reply = reply.map_err(|it| not_greeted(&addr, &it.cause()))?;
         // Without a password, the user can still type AUTH.
         let may_log_in = |error: String| error.starts_with("NOAUTH") || error.starts_with("NOPERM");
         if login.password().is_none() && error_of(&reply).is_some_and(may_log_in) {

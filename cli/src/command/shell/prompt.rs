@@ -67,7 +67,10 @@ impl Prompt {
             Err(error) => return Err(error).context("cannot read the terminal"),
         };
         for line in input.lines().filter(|line| line.len() <= LINE_BYTES_MAX && !may_have_password(line)) {
-            self.editor.add_history_entry(line)?;
+            // An unknown command may be a mistyped AUTH, or the password itself.
+            if self.editor.helper().is_some_and(|assistant| assistant.knows_command(line)) {
+                self.editor.add_history_entry(line)?;
+            }
         }
         if let Some(file) = self.file.take() {
             match self.save(&file) {
@@ -114,6 +117,17 @@ struct Assistant {
 }
 
 impl Assistant {
+    /// Returns whether a line begins with a command of the node, of caskctl or of the shell.
+    fn knows_command(&self, line: &str) -> bool {
+        let mut words = line.split_whitespace().map(str::to_ascii_lowercase);
+        let is_own = |name: &str| name == "help" || self.program.find_subcommand(name).is_some();
+        match words.next().as_deref() {
+            None => false,
+            Some(PREFIX) => words.find(|word| !word.starts_with('-')).is_some_and(|name| is_own(&name)),
+            Some(name) => ["?", "exit", "quit"].contains(&name) || is_own(name) || self.specs.has(name),
+        }
+    }
+
     /// Returns the words that can follow these.
     fn next_words(&self, words: &[String]) -> BTreeSet<String> {
         let name = words.first().map(|name| name.to_ascii_lowercase());
@@ -208,7 +222,23 @@ impl Helper for Assistant {}
 
 #[cfg(test)]
 mod tests {
+    use clap::CommandFactory as _;
+    use redis::Value;
+
     use super::*;
+
+    #[test]
+    fn unknown_commands_stay_out_of_the_history() {
+        let docs = Value::Map(vec![(Value::BulkString("STRLEN".into()), Value::Map(Vec::new()))]);
+        let program = crate::args::Args::command();
+        let assistant = Assistant { specs: Specs::of(&docs), program, has_colours: false };
+        for line in ["aut Leak1", "Leak1", "caskctl aut Leak1", "strle k", ""] {
+            assert!(!assistant.knows_command(line), "{line}");
+        }
+        for line in ["StrLen \"k", "nodes", "caskctl --json wait healthy", "help set", "exit"] {
+            assert!(assistant.knows_command(line), "{line}");
+        }
+    }
 
     #[test]
     fn lines_with_passwords_stay_out_of_the_history() {

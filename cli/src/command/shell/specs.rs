@@ -40,6 +40,11 @@ impl Specs {
         self.0.is_empty()
     }
 
+    /// Returns whether the node has a command of this name, in lower case.
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
     /// Returns the description of the command that the words begin with, and its arguments.
     fn find<'a>(&self, words: &'a [String]) -> Option<(&Spec, &'a [String])> {
         [2, 1].into_iter().find_map(|length| {
