@@ -33,8 +33,8 @@ impl Admin {
         let change = Change::WriteDocument { name, replaces, text };
         let verdicts = self.control.propose(vec![change]).await.map_err(|reason| {
             format!(
-                "{reason}; the change may or may not have been made; list the users, functions or settings to \
-                 find out"
+                "{reason}; the change may or may not have been made; list the users, functions or \
+                 settings to find out"
             )
         })?;
         let is_written = verdicts == [Verdict::Applied];
