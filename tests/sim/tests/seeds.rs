@@ -95,6 +95,13 @@ fn every_key_takes_writes_despite_hung_and_slow_disks_and_silent_connections() {
     must_be_clean("half", HALF);
 }
 
+/// 10282: a copy returns with an unacknowledged write that is older than `history_keep_s`.
+#[test]
+fn seeds_that_have_found_a_bug_are_clean() {
+    let (clean, output) = simulate(&["--faults", "mixed", "--from", "10282", "--seeds", "1"]);
+    assert!(clean, "{output}");
+}
+
 /// Returns a seed that shows a planted bug, or the output of the search that found none.
 fn find(bug: &str, from: u64, seeds: u64) -> Result<u64, String> {
     let (clean, output) =

@@ -130,9 +130,12 @@ impl LookBack {
         self.shared.engine.inherit(former, move |appended| send(reply, &after(appended, BulkAnswer::Stored)));
     }
 
-    /// Takes the inherited period, unless the copy is complete since an earlier time.
+    /// Takes the inherited period, unless the copy is complete since an earlier time that is still to be kept.
     fn end_inheritance(&self, partition: Partition, inherited: Period) -> BulkAnswer {
-        let store_ms = self.shared.engine.history().complete_since_ms;
+        let history = self.shared.engine.history();
+        let store_ms = history.complete_since_ms;
+        let kept_ms =
+            known_ms(&self.shared).map_or(0, |now_ms| now_ms.saturating_sub(history.limits.keep_ms));
         let mut periods = self.begun_periods();
         let period =
             periods.of.get_mut(usize::from(partition)).filter(|period| period.begun == inherited.begun);
@@ -140,9 +143,14 @@ impl LookBack {
             return refused("the copy has missed writes meanwhile, or its store is damaged");
         };
         let since_ms = |period: &Period| period.complete_since_ms(store_ms).unwrap_or(u64::MAX);
+        // Older times were not compared, and may have writes that only this copy received.
+        let compared_ms = inherited.since_ms.min(kept_ms);
         if since_ms(&inherited) < since_ms(period) {
             *period = inherited;
             (periods.is_unsaved, periods.is_urgent) = (true, true);
+        } else if since_ms(period) < compared_ms {
+            period.since_ms = compared_ms;
+            periods.is_unsaved = true;
         }
         BulkAnswer::Stored
     }
