@@ -3,7 +3,7 @@
 //! For moments of the run, the state that a restore would write must be one that the clients can have left:
 //! each key has the value of an operation that began before the moment, and no later operation had ended by
 //! then. (This is Lamport's regular register: unlike a client, a copy also has writes that are not published
-//! yet.) All copies that claim a moment must agree on it exactly. Where nodes only come, go and crash, some
+//! yet.) If all copies claim a moment, they must agree on it exactly. Where nodes only come, go and crash, some
 //! copy of each partition must claim all moments.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -108,7 +108,17 @@ fn check_agreement(rng: &mut StdRng, world: &World, history: &History) -> Result
         let fewest = holders.values().min().copied();
         let times: Vec<u64> = holders.into_iter().filter(|it| Some(it.1) == fewest).map(|it| it.0).collect();
         let Some(&time_ms) = times.choose(rng) else { continue };
-        let at = |process| values_at(process, partition_of(key), [key].into_iter(), time_ms).ok().flatten();
+        // A primary cannot settle the differences of its followers in a time that it does not know itself.
+        let (state, partition) = (world.log.state(), partition_of(key));
+        let is_unsettled = world.nodes.iter().any(|node| {
+            let since_ms = |process: &Process| process.node.plane.look_back().complete_since_ms(partition);
+            state.partition(partition).is_some_and(|entry| entry.is_in_sync(node.id))
+                && node.process.as_ref().and_then(since_ms).is_none_or(|since_ms| since_ms > time_ms)
+        });
+        if is_unsettled {
+            continue;
+        }
+        let at = |process| values_at(process, partition, [key].into_iter(), time_ms).ok().flatten();
         let values: BTreeSet<_> = processes().filter_map(at).map(|mut values| values.remove(key)).collect();
         if values.len() > 1 {
             let known: Vec<_> = processes().map(|process| process.engine.versions_of(key)).collect();
