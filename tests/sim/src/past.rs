@@ -3,8 +3,8 @@
 //! For moments of the run, the state that a restore would write must be one that the clients can have left:
 //! each key has the value of an operation that began before the moment, and no later operation had ended by
 //! then. (This is Lamport's regular register: unlike a client, a copy also has writes that are not published
-//! yet.) If all copies claim a moment, they must agree on it exactly. Where nodes only come, go and crash, some
-//! copy of each partition must claim all moments.
+//! yet.) If all copies claim a moment, they must agree on it exactly. Where nodes only come, go and crash,
+//! some copy of each partition must claim all moments.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;

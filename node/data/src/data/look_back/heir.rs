@@ -130,7 +130,7 @@ impl LookBack {
         self.shared.engine.inherit(former, move |appended| send(reply, &after(appended, BulkAnswer::Stored)));
     }
 
-    /// Takes the inherited period, unless the copy is complete since an earlier time that is still to be kept.
+    /// Takes the inherited period, unless the copy is complete since an earlier time that it must keep.
     fn end_inheritance(&self, partition: Partition, inherited: Period) -> BulkAnswer {
         let history = self.shared.engine.history();
         let store_ms = history.complete_since_ms;
