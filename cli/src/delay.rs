@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use crate::client::{Addr, Client};
+use crate::members;
 use crate::output::{count, note};
 
 /// Time after which a request counts as delayed, and between two questions about the cause.
@@ -62,8 +63,7 @@ async fn print_causes(addr: &Addr) -> Infallible {
 pub(crate) async fn cause(addr: &Addr) -> Option<String> {
     let asking = async {
         let mut client = Client::connect(&addr.present()).await.ok()?;
-        let status = client.question(&redis::cmd("CASK.STATUS")).await.ok()?;
-        cause_in(&client.read(&status).ok()?)
+        cause_in(&members::status(&mut client).await.ok()?)
     };
     timeout(QUESTION_TIMEOUT, asking).await.ok()?
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
-use caskade_api::{SettingValue, Status};
+use caskade_api::SettingValue;
 use redis::cmd;
 use serde_json::json;
 
@@ -106,13 +106,10 @@ fn print(settings: &Settings, out: &mut Output) -> anyhow::Result<()> {
 
 /// Waits until the nodes that are up have the committed state of the asked one, at most [`FOLLOW_MAX`].
 async fn wait_for_others(addr: &Addr) -> anyhow::Result<()> {
-    async fn epoch_of(client: &mut Client) -> Result<u64, ClientError> {
-        let json = client.question(&cmd("CASK.STATUS")).await?;
-        Ok(client.read::<Status>(&json)?.epoch)
-    }
-    let (epoch, began) = (epoch_of(&mut Client::connect(addr).await?).await?, Instant::now());
+    let epoch = members::status(&mut Client::connect(addr).await?).await?.epoch;
+    let began = Instant::now();
     let follow = move |mut client: Client| async move {
-        while epoch_of(&mut client).await? < epoch && began.elapsed() < FOLLOW_MAX {
+        while members::status(&mut client).await?.epoch < epoch && began.elapsed() < FOLLOW_MAX {
             tokio::time::sleep(FOLLOW_PAUSE).await;
         }
         Ok(())

@@ -7,6 +7,7 @@ use caskade_client::login::Login;
 use redis::{Cmd, Pipeline, Value};
 
 use crate::client::{Addr, Client};
+use crate::members;
 
 /// Time limit until all nodes serve.
 pub(super) const START_MAX: Duration = Duration::from_secs(60);
@@ -19,9 +20,7 @@ pub(super) async fn connect(addr: &str) -> anyhow::Result<Client> {
 }
 
 pub(super) async fn status(addr: &str) -> anyhow::Result<Status> {
-    let mut client = connect(addr).await?;
-    let json = client.question(&redis::cmd("CASK.STATUS")).await?;
-    Ok(client.read(&json)?)
+    Ok(members::status(&mut connect(addr).await?).await?)
 }
 
 /// Sends the commands, if there are any, in one pipeline.

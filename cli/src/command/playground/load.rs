@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use caskade_api::Status;
 use redis::Value;
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
@@ -15,6 +14,7 @@ use tokio::time::MissedTickBehavior;
 use super::ask::{ask_all, connect};
 use super::ledger::{self, Counts, Ledger, Write};
 use crate::client::{Client, words};
+use crate::members;
 
 const ROUNDS_PER_S: u32 = 10;
 /// Time limit of a round: longer than a node waits for a partition without a primary.
@@ -89,8 +89,7 @@ impl Load {
             None => connect(addr).await?,
         };
         if asks_voters || self.voters.is_empty() {
-            let json = client.question(&redis::cmd("CASK.STATUS")).await?;
-            let status: Status = client.read(&json)?;
+            let status = members::status(&mut client).await?;
             let voters = status.members.into_iter().filter(|member| status.voters.contains(&member.id));
             self.voters = voters.map(|member| member.client_addr).collect();
         }
