@@ -134,8 +134,8 @@ impl Dashboard {
         if is_used { None } else { of_model(model).map(Work::Effect) }
     }
 
-    /// Returns the next question of the open screen, with the address to ask. There is none until the last
-    /// one has its reply.
+    /// Returns the next question of the open screen, with the address to ask; `None` while the last question
+    /// awaits its reply.
     pub fn next_lookup(&mut self) -> Option<(String, Lookup)> {
         let snapshot =
             self.model.snapshot.as_ref().filter(|_| !self.is_looking_up && !self.model.recorded)?;

@@ -45,7 +45,7 @@ pub enum Lookup {
     Plans,
 }
 
-/// The answer to a [`Lookup`] or to an approval, or the reason why there is none.
+/// The answer to a [`Lookup`] or to an approval, or the reason why it failed.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum Reply {

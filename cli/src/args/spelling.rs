@@ -1,7 +1,7 @@
 //! Command lines in the spelling of Redis: `caskctl GET k`, `caskctl SET k v EX 10`, `caskctl STRLEN k`.
 //!
-//! The names of caskctl's commands count in any letter case. A line that is none of them goes to the node if
-//! its first word has a capital letter. In lower case it stays an error, so that a typo reaches no node.
+//! The names of caskctl's commands are case-insensitive. Any other command is sent to the node if its name
+//! has a capital letter. In lower case it stays an error, so that a typo reaches no node.
 
 use std::ffi::OsString;
 

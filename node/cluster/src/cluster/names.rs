@@ -69,7 +69,7 @@ fn without_domain(host: &str) -> &str {
     host.split_once('.').filter(|_| !is_ip).map_or(host, |(first, _)| first)
 }
 
-/// Returns the name with the end of the id, which tells nodes of one name apart.
+/// Returns `NAME@END_OF_ID`, which distinguishes nodes that share a name.
 fn qualified(announcement: &Announcement) -> String {
     format!("{}@{}", announcement.name(), announcement.node.short())
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Pause between two log lines of one kind: a sender may send many rejected messages.
 pub const LOG_PAUSE_MS: u64 = 10_000;
-/// Longest time between two rejections of a sender that goes on sending.
+/// Longest gap between two rejections that count as one continuing series.
 const GOES_ON_MS: u64 = 1_500;
 
 /// Reason why data of a peer, or of an unknown sender, was rejected.

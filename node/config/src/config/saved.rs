@@ -31,7 +31,7 @@ pub struct Saved {
 }
 
 impl Saved {
-    /// Reads the file; no values if there is none. Blocks.
+    /// Reads the file; a missing file counts as empty. Blocks.
     ///
     /// # Errors
     /// The file cannot be read, or is no list of keys and values. The text has the path and the remedy.

@@ -194,7 +194,7 @@ pub(super) fn exec(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 /// Ends the open transaction of the connection, and returns it for its execution.
 ///
 /// # Errors
-/// There is none, or it is discarded.
+/// No transaction is open, or it is discarded.
 fn prepare(context: &mut Context<'_>) -> Result<Execution, Refusal> {
     let Some(queue) = context.client.queue.take() else { return Err(without_multi("EXEC")) };
     let watched = std::mem::take(&mut *std::mem::take(&mut context.client.watched).lock());
