@@ -96,10 +96,13 @@ fn every_key_takes_writes_despite_hung_and_slow_disks_and_silent_connections() {
 }
 
 /// 10282: a copy returns with an unacknowledged write that is older than `history_keep_s`.
+/// 11192 and 11823: a copy returns with an unacknowledged commit, to a primary that does not know the time.
 #[test]
 fn seeds_that_have_found_a_bug_are_clean() {
-    let (clean, output) = simulate(&["--faults", "mixed", "--from", "10282", "--seeds", "1"]);
-    assert!(clean, "{output}");
+    for seed in ["10282", "11192", "11823"] {
+        let (clean, output) = simulate(&["--faults", "mixed", "--from", seed, "--seeds", "1"]);
+        assert!(clean, "{output}");
+    }
 }
 
 /// Returns a seed that shows a planted bug, or the output of the search that found none.

@@ -9,6 +9,7 @@
 //! inherited the history of its primary ([`heir`]) is complete since an earlier time.
 
 mod heir;
+mod returned;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use caskade_engine::{ReadError, Record, SyncPolicy, Version};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
+use self::returned::Returned;
 use super::numbers;
 use super::shared::Shared;
 use crate::api::{KeyHistory, KeyVersion};
@@ -87,6 +89,7 @@ impl Period {
 }
 
 /// The periods of all partitions.
+#[derive(Default)]
 struct Periods {
     of: Vec<Period>,
     /// Whether the disk has other ones.
@@ -97,6 +100,7 @@ struct Periods {
     has_begun: bool,
     /// Whether the store may have lost records since the former process.
     has_lost: bool,
+    returned: Returned,
 }
 
 impl Periods {
@@ -110,6 +114,9 @@ impl Periods {
         for period in self.of.iter_mut().filter(|period| begins(period.since_ms)) {
             (period.since_ms, period.store_ms) = (now_ms, 0);
             self.is_unsaved = true;
+        }
+        if self.has_lost {
+            self.returned = Returned::default();
         }
     }
 }
@@ -169,13 +176,7 @@ impl LookBack {
         let has_lost = is_damaged || has_rebooted && shared.engine.sync_policy() != SyncPolicy::Always;
         Self {
             shared: Arc::clone(shared),
-            periods: Mutex::new(Periods {
-                of,
-                is_unsaved: false,
-                is_urgent: false,
-                has_begun: false,
-                has_lost,
-            }),
+            periods: Mutex::new(Periods { of, has_lost, ..Periods::default() }),
             lookups: Semaphore::new(LOOKUPS_MAX),
             inheritances: Semaphore::new(LOOKUPS_MAX),
             walks: Mutex::default(),
@@ -235,10 +236,15 @@ impl LookBack {
         let mut periods = self.periods.lock();
         let before = periods.of.clone();
         let mut has_new = false;
-        for ((_, entry), period) in state.partitions().zip(&mut periods.of) {
-            if let Some(replica) = entry.replica(self.shared.node) {
-                has_new |= period.follow(replica, now_ms);
-            }
+        let Periods { of, returned, .. } = &mut *periods;
+        let can_inherit = state.uses_protocol_2();
+        for ((partition, entry), period) in state.partitions().zip(of) {
+            let Some(replica) = entry.replica(self.shared.node) else { continue };
+            let digest = || self.shared.engine.partition_stats(partition).digest;
+            has_new |= match can_inherit {
+                true => returned.follow((partition, period), replica, now_ms, digest),
+                false => period.follow(replica, now_ms),
+            };
         }
         periods.is_unsaved |= periods.of != before;
         // The state may make an heir the only copy that has the history.
@@ -294,6 +300,12 @@ impl LookBack {
         let period = self.period(partition)?;
         let is_known = replica.role == ReplicaRole::InSync && period.begun == replica.syncing_since;
         period.complete_since_ms(self.shared.engine.history().complete_since_ms?).filter(|_| is_known)
+    }
+
+    /// Returns whether a history is kept, and cluster time is not known yet. Until then this node can pass no
+    /// history on, and a write of its own would end the one that it has. Its first lease brings the time.
+    pub(super) fn awaits_time(&self) -> bool {
+        self.shared.engine.keeps_history() && known_ms(&self.shared).is_none()
     }
 
     /// Locks the periods. They begin if cluster time is known by now.
@@ -442,7 +454,7 @@ mod tests {
     use super::*;
     use crate::cluster::samples::node;
 
-    fn replica(role: ReplicaRole, syncing_since: Epoch, complete: bool) -> Replica {
+    pub(super) fn replica(role: ReplicaRole, syncing_since: Epoch, complete: bool) -> Replica {
         let node = node(1);
         Replica { node, role, assigned: 1, syncing_since, stand_in: None, complete, unmerged: None }
     }
@@ -492,7 +504,7 @@ mod tests {
         let since = [700, NOT_YET, period.since_ms];
         for (has_lost, expected) in [(false, [700, NOT_YET, 9_000]), (true, [9_000, NOT_YET, 9_000])] {
             let of = since.map(|since_ms| Period { begun: 3, since_ms, store_ms: 0 }).to_vec();
-            let mut periods = Periods { of, is_unsaved: false, is_urgent: false, has_begun: false, has_lost };
+            let mut periods = Periods { of, has_lost, ..Periods::default() };
             periods.begin(9_000);
             periods.begin(10_000);
             assert_eq!(periods.of.iter().map(|period| period.since_ms).collect::<Vec<_>>(), expected);

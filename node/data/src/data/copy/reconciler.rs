@@ -31,7 +31,7 @@ use crate::id::{NodeId, Partition, Term};
 use crate::mutation::{Mutation, planted};
 use crate::partition::{Follower, Phase, version};
 
-/// Interval of the checks whether the appends of former roles have ended.
+/// Interval of the checks whether the appends of former roles have ended, and cluster time is known.
 const APPENDS_PAUSE: Duration = Duration::from_millis(5);
 
 /// Makes replicas equal to this node's copies, of which it is the primary.
@@ -72,9 +72,8 @@ impl Reconciler {
         sent: &mut Sent,
     ) -> Result<Compared, CopyError> {
         // No frame carries the records of those appends: a copy that is equal before they end differs after.
-        while self.cells.with_primary(partition, term, |primary| primary.awaits_former_appends())
-            == Some(true)
-        {
+        let awaits_appends = || self.cells.with_primary(partition, term, |it| it.awaits_former_appends());
+        while awaits_appends().is_some_and(|awaits| awaits || self.look_back.awaits_time()) {
             tokio::time::sleep(APPENDS_PAUSE).await;
         }
         if self.shared.damage.is_in(partition) {

@@ -1,0 +1,74 @@
+//! The past of copies that return from a restart with every acknowledged write.
+//!
+//! Such a copy may have writes that were never acknowledged, or lack some that its primary has kept. Later
+//! writes hide that from the comparison of the copies, but not from an undo. Invariant: it claims its former
+//! time only if it becomes in-sync with the very records that it returned with. Otherwise it has the time
+//! that it inherits, or that of its flip.
+
+use std::collections::BTreeMap;
+
+use super::{AT_ONCE, NOT_YET, Period};
+use crate::cluster::state::{Replica, ReplicaRole};
+use crate::id::Partition;
+
+/// The former periods of the returned copies that are not in-sync yet, each with the copy's digest at its
+/// return.
+#[derive(Default)]
+pub(super) struct Returned(BTreeMap<Partition, (Period, u64)>);
+
+impl Returned {
+    /// Follows the committed state of a copy that can inherit, as [`Period::follow`] does for others.
+    pub(super) fn follow(
+        &mut self,
+        (partition, period): (Partition, &mut Period),
+        replica: &Replica,
+        now_ms: Option<u64>,
+        digest: impl FnOnce() -> u64,
+    ) -> bool {
+        let is_same = period.begun == replica.syncing_since;
+        if !replica.complete {
+            if let Some((former, returned_with)) = self.0.remove(&partition)
+                && replica.role == ReplicaRole::InSync
+                && is_same
+                && period.since_ms == NOT_YET
+                && digest() == returned_with
+            {
+                *period = Period { begun: period.begun, ..former };
+            }
+        } else if !is_same && period.since_ms < AT_ONCE {
+            self.0.insert(partition, (*period, digest()));
+        }
+        period.follow(&Replica { complete: false, ..*replica }, now_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::state::ReplicaRole::{Away, InSync, Syncing};
+    use crate::data::look_back::tests::replica;
+
+    /// Returns the time that a copy claims after these states, each with its digest then.
+    fn claim_after(states: &[(ReplicaRole, u64, bool, u64)]) -> u64 {
+        let (mut returned, mut period) =
+            (Returned::default(), Period { begun: 3, since_ms: 20, store_ms: 0 });
+        for &(role, begun, complete, digest) in states {
+            let is_new = role != Away && begun != period.begun;
+            let replica = replica(role, begun, complete);
+            assert_eq!(returned.follow((0, &mut period), &replica, Some(90), || digest), is_new);
+        }
+        period.since_ms
+    }
+
+    #[test]
+    fn restarted_copy_keeps_its_past_only_if_its_records_are_those_of_the_partition() {
+        let back = (Syncing, 5, true, 7);
+        assert_eq!(claim_after(&[back]), NOT_YET, "the next process must not claim it either");
+        assert_eq!(claim_after(&[back, (InSync, 5, false, 7)]), 20);
+        assert_eq!(claim_after(&[back, (Syncing, 6, true, 7), (InSync, 6, false, 7)]), 20);
+        assert_eq!(claim_after(&[back, (InSync, 5, false, 8)]), 90, "a write may have replaced a stray");
+        assert_eq!(claim_after(&[back, (Syncing, 6, true, 8), (InSync, 6, false, 8)]), 90);
+        assert_eq!(claim_after(&[back, (Away, 5, false, 7), (InSync, 5, false, 7)]), 90);
+        assert_eq!(claim_after(&[back, (InSync, 6, false, 7)]), 90, "a state was missed");
+    }
+}
