@@ -11,6 +11,10 @@ pub type Version = u64;
 /// Highest flags of an owner: 38 bits.
 pub const USER_FLAGS_MAX: u64 = (1 << 38) - 1;
 
+/// Flag of a record that is the head of a collection, and no string. It lies above [`USER_FLAGS_MAX`], so no
+/// client can set it.
+pub const HEAD: u64 = 1 << 38;
+
 /// One record of a data file: a version of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {

@@ -41,7 +41,7 @@ pub fn partition_of_prefix(prefix: &[u8]) -> Option<Partition> {
 }
 
 /// Prefix of the keys that nodes use for their own records. Nodes reject it in the requests of clients.
-const RESERVED: &[u8] = b"\0caskade:";
+pub(crate) const RESERVED: &[u8] = b"\0caskade:";
 
 /// For each partition, a number whose digits are a hash tag of that partition.
 static TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
@@ -60,9 +60,14 @@ static TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
     tags.into_iter().flatten().collect()
 });
 
+/// Returns a number whose digits are a hash tag of a partition.
+pub(crate) fn tag_of(partition: Partition) -> u32 {
+    TAGS.get(usize::from(partition)).copied().unwrap_or_default()
+}
+
 /// Returns the reserved key of this name in a partition.
 pub fn reserved_key(partition: Partition, name: &str) -> Vec<u8> {
-    let tag = TAGS.get(usize::from(partition)).copied().unwrap_or_default();
+    let tag = tag_of(partition);
     [RESERVED, format!("{name}{{{tag}}}").as_bytes()].concat()
 }
 
