@@ -171,7 +171,7 @@ impl Spec {
             *name = self.name.into();
         }
         let key_places = self.keys.of(&args[..]).map(|place| place as u32).collect();
-        Call { args, key_places, writes: self.writes(), now_ms: None }
+        Call { args, key_places, writes: self.writes(), ..Call::default() }
     }
 
     /// Returns whether the command has one of these flags.

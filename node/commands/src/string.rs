@@ -17,7 +17,7 @@ pub(crate) const COMMANDS: &[Command] = &[spec("msetex", -4, "string", WRITE | D
     )
     .runs(msetex)];
 
-fn msetex(args: &[Bytes], view: &mut View) -> Result<Reply, Stop> {
+fn msetex(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
     let count = args.get(1).and_then(|text| i32::try_from(parse_integer(text)?).ok());
     let count = count.filter(|count| *count > 0).ok_or("ERR invalid numkeys value")?;
     let parts = args.get(2..).and_then(|rest| rest.split_at_checked(2 * count as usize));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use caskade_kv::{At, Effect, Entry, Failure, Outcome, Reply, Transaction, conclude_with};
+use caskade_kv::{At, Call, Effect, Entry, Failure, Outcome, Reply, Transaction, Tuning, conclude_with};
 
 use crate::families::{all, function};
 
@@ -16,23 +16,41 @@ pub struct Store {
     pub now_ms: u64,
     /// The events of the last command, each as its name, a blank and its key.
     pub events: Vec<String>,
+    /// The settings of its commands. Small pages make a deep tree of every collection.
+    pub tuning: Tuning,
+    /// Number of the commands so far, which is also the seed of the next one.
+    pub calls: u64,
+    /// Bytes of the keys and values that the last command wrote.
+    pub written_bytes: usize,
 }
 
 impl Store {
     /// Runs a command whose arguments are separated by blanks. Returns its reply; `None` if the command is
     /// unknown, its arity does not fit, or a primary would refuse it.
     pub fn run(&mut self, line: &str) -> Option<Reply> {
-        let args: Vec<Bytes> = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
+        self.run_args(line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect())
+    }
+
+    /// Runs a command as [`Store::run`] does, and returns its reply as [`shown`] does.
+    pub fn show(&mut self, line: &str) -> String {
+        self.run(line).as_ref().map_or_else(|| "no reply".to_owned(), shown)
+    }
+
+    /// Runs a command with these arguments, as [`Store::run`] does.
+    pub fn run_args(&mut self, args: Vec<Bytes>) -> Option<Reply> {
         let name = args.first()?.to_ascii_lowercase();
         let command = all().find(|command| command.spec.name.as_bytes() == name)?;
         let call = command.spec.takes(args.len()).then(|| command.spec.call(args))?;
-        let at = At { now_ms: self.now_ms, version: 1, value_bytes_max: 1 << 20 };
+        (self.calls, self.written_bytes) = (self.calls + 1, 0);
+        let call = Call { seed: self.calls, tuning: self.tuning, ..call };
+        let at = At { now_ms: self.now_ms, version: self.calls, value_bytes_max: 1 << 20 };
         let read = |key: &Bytes| Ok::<_, Failure>(self.entries.get(key).cloned());
         let done = conclude_with(function, &Transaction::of(call.into()), &at, read).ok()?;
         for (key, effect) in done.effects {
             match effect {
                 Effect::Write { value, user_flags, expiry_ms } => {
-                    self.entries.insert(key, Entry { value, user_flags, expiry_ms, version: at.version });
+                    self.written_bytes += key.len() + value.len();
+                    self.entries.insert(key, Entry { value, user_flags, expiry_ms, version: 1 });
                 }
                 Effect::Remove | Effect::Nothing => drop(self.entries.remove(&key)),
             }
@@ -47,5 +65,23 @@ impl Store {
     /// Returns the value and the expiry of a key.
     pub fn get(&self, key: &str) -> Option<(&[u8], u64)> {
         self.entries.get(key.as_bytes()).map(|entry| (&entry.value[..], entry.expiry_ms))
+    }
+}
+
+/// Returns a reply in one line: `[a 1 nil]` for arrays and sets, `{a: 1}` for pairs, `-` before an error.
+pub fn shown(reply: &Reply) -> String {
+    match reply {
+        Reply::Status(text) | Reply::Bulk(text) => text.escape_ascii().to_string(),
+        Reply::Error(text) => format!("-{}", String::from_utf8_lossy(text)),
+        Reply::Integer(number) => number.to_string(),
+        Reply::Decimal(digits) => digits.clone(),
+        Reply::Null | Reply::NullArray => "nil".to_owned(),
+        Reply::Array(replies) | Reply::Set(replies) => {
+            format!("[{}]", replies.iter().map(shown).collect::<Vec<_>>().join(" "))
+        }
+        Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::Keyed(pairs) => {
+            let pairs = pairs.iter().map(|(name, value)| format!("{}: {}", shown(name), shown(value)));
+            format!("{{{}}}", pairs.collect::<Vec<_>>().join(", "))
+        }
     }
 }

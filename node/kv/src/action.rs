@@ -175,6 +175,9 @@ pub enum Action {
     /// A command that is a pure function, on the keys that it names. Only as a step of a transaction. Answers
     /// [`Outcome::Reply`](super::Outcome::Reply). Protocol 2.
     Call(Box<Call>),
+    /// Reads the record of a key of any type: of a collection, its head. Answers
+    /// [`Outcome::Entry`](super::Outcome::Entry). Protocol 2.
+    ReadRecord,
 }
 
 /// Condition for setting an expiry.
@@ -199,6 +202,7 @@ impl Action {
     pub fn writes(&self) -> bool {
         match self {
             Self::Read
+            | Self::ReadRecord
             | Self::Inspect
             | Self::ReadRange(..)
             | Self::ReadBit(_)
@@ -211,6 +215,19 @@ impl Action {
             Self::Fetch(fetch) => fetch.writes(),
             Self::Call(call) => call.writes,
             _ => true,
+        }
+    }
+
+    /// Returns whether the action is possible on a key of any type.
+    pub(super) fn takes_any_type(&self) -> bool {
+        match self {
+            Self::Set { condition, return_old, .. } => {
+                !return_old && !matches!(condition, Condition::Value(_))
+            }
+            Self::ReadRecord | Self::Inspect | Self::Delete | Self::Expire(..) | Self::Persist => true,
+            // The inner action is checked when it is evaluated.
+            Self::IfVersion(..) => true,
+            _ => false,
         }
     }
 

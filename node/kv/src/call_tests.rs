@@ -10,7 +10,7 @@ use super::{
 const AT: At = At { now_ms: 1000, version: 50, value_bytes_max: 8 };
 
 /// `stamp key ...` writes the time to each key, and returns the number of those that were present.
-fn stamp(args: &[Bytes], view: &mut View) -> Result<Reply, Stop> {
+fn stamp(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
     let mut present = 0;
     for key in &args[1..] {
         present += i64::from(view.get(key)?.is_some());
@@ -27,7 +27,7 @@ fn functions(name: &[u8]) -> Option<Function> {
 fn call(keys: &[&'static str]) -> Call {
     let keys: Vec<Bytes> = keys.iter().map(|key| Bytes::from(*key)).collect();
     let key_places = (1..=keys.len() as u32).collect();
-    Call { args: [&["stamp".into()], &keys[..]].concat(), key_places, writes: true, now_ms: None }
+    Call { args: [&["stamp".into()], &keys[..]].concat(), key_places, writes: true, ..Call::default() }
 }
 
 /// Returns the record of a key: `old` is present, `gone` has expired, and all others are absent.

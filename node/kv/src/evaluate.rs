@@ -3,7 +3,8 @@
 //!
 //! Invariants: an entry whose expiry is not in the future counts as absent. A read of it has no effect; an
 //! action that leaves the key absent writes its tombstone. An unchanged value is shared, never copied.
-//! Rejects arithmetic on values that are not numbers, and values that would become too long.
+//! Rejects arithmetic on values that are not numbers, values that would become too long, and actions on the
+//! bytes of a collection.
 
 use bytes::Bytes;
 
@@ -15,7 +16,7 @@ use super::marks;
 use super::number::{parse_count, parse_integer};
 use super::{
     Action, ActionError, At, CLIENT_FLAGS, Condition, Effect, Entry, ExpireCondition, ExpiryPolicy, Fetch,
-    Field, Fresh, Outcome,
+    Field, Fresh, Outcome, is_head,
 };
 
 /// Returns the effect and the answer of `action`. `current` is the newest record of the key, published or
@@ -26,9 +27,12 @@ use super::{
 pub fn evaluate(action: &Action, current: Option<&Entry>, at: &At) -> Evaluated {
     let now_ms = at.now_ms;
     let live = current.filter(|entry| entry.expiry_ms == 0 || entry.expiry_ms > now_ms);
+    if live.is_some_and(|entry| is_head(entry.user_flags)) && !action.takes_any_type() {
+        return Err(ActionError::WrongType);
+    }
     let bytes = live.map_or(&[][..], |entry| &entry.value);
     Ok(match action {
-        Action::Read => (Effect::Nothing, Outcome::Entry(live.cloned())),
+        Action::Read | Action::ReadRecord => (Effect::Nothing, Outcome::Entry(live.cloned())),
         Action::Inspect => (Effect::Nothing, Outcome::Meta(live.map(|entry| meta(entry, now_ms)))),
         Action::Set { value, user_flags, expiry, condition, return_old } => {
             let old = live.filter(|_| *return_old).cloned();

@@ -6,78 +6,112 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// A change to a key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Event {
-    /// Bytes were added to its value.
-    Append,
-    /// It is the target of COPY.
-    CopyTo,
-    /// It was removed.
-    Delete,
-    /// Its expiry was set.
-    Expire,
-    /// It was removed because it had expired.
-    Expired,
-    /// A whole number was added to its value, or subtracted.
-    IncrementBy,
-    /// A decimal number was added to its value.
-    IncrementByFloat,
-    /// It was absent before.
-    New,
-    /// Its expiry was removed.
-    Persist,
-    /// It is the former name of a renamed key.
-    RenameFrom,
-    /// It is the new name of a renamed key.
-    RenameTo,
-    /// A value was written.
-    Set,
-    /// Bits of its value were changed.
-    SetBit,
-    /// A part of its value was overwritten.
-    SetRange,
+/// Defines [`Event`] by one row for each: its name in Redis, and the letter of its class. Nodes exchange the
+/// position of a row, so new ones are added at the end.
+macro_rules! events {
+    ($($(#[$doc:meta])* $event:ident = ($name:literal, $class:literal),)*) => {
+        /// A change to a key.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+        pub enum Event {
+            $(#[doc = concat!("`", $name, "`.")] $(#[$doc])* $event,)*
+        }
+
+        impl Event {
+            /// Returns Redis's name of the event.
+            pub fn name(self) -> &'static str {
+                match self {
+                    $(Self::$event => $name,)*
+                }
+            }
+
+            fn class(self) -> u8 {
+                match self {
+                    $(Self::$event => $class,)*
+                }
+            }
+        }
+    };
 }
 
-impl Event {
-    /// Returns Redis's name of the event.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Append => "append",
-            Self::CopyTo => "copy_to",
-            Self::Delete => "del",
-            Self::Expire => "expire",
-            Self::Expired => "expired",
-            Self::IncrementBy => "incrby",
-            Self::IncrementByFloat => "incrbyfloat",
-            Self::New => "new",
-            Self::Persist => "persist",
-            Self::RenameFrom => "rename_from",
-            Self::RenameTo => "rename_to",
-            Self::Set => "set",
-            Self::SetBit => "setbit",
-            Self::SetRange => "setrange",
-        }
-    }
-
-    fn class(self) -> u8 {
-        match self {
-            Self::CopyTo
-            | Self::Delete
-            | Self::Expire
-            | Self::Persist
-            | Self::RenameFrom
-            | Self::RenameTo => b'g',
-            Self::Append
-            | Self::IncrementBy
-            | Self::IncrementByFloat
-            | Self::Set
-            | Self::SetBit
-            | Self::SetRange => b'$',
-            Self::Expired => b'x',
-            Self::New => b'n',
-        }
-    }
+events! {
+    /// Bytes were added to its value.
+    Append = ("append", b'$'),
+    /// It is the target of COPY.
+    CopyTo = ("copy_to", b'g'),
+    /// It was removed.
+    Delete = ("del", b'g'),
+    /// Its expiry was set.
+    Expire = ("expire", b'g'),
+    /// It was removed because it had expired.
+    Expired = ("expired", b'x'),
+    /// A whole number was added to its value, or subtracted.
+    IncrementBy = ("incrby", b'$'),
+    /// A decimal number was added to its value.
+    IncrementByFloat = ("incrbyfloat", b'$'),
+    /// It was absent before.
+    New = ("new", b'n'),
+    /// Its expiry was removed.
+    Persist = ("persist", b'g'),
+    /// It is the former name of a renamed key.
+    RenameFrom = ("rename_from", b'g'),
+    /// It is the new name of a renamed key.
+    RenameTo = ("rename_to", b'g'),
+    /// A value was written.
+    Set = ("set", b'$'),
+    /// Bits of its value were changed.
+    SetBit = ("setbit", b'$'),
+    /// A part of its value was overwritten.
+    SetRange = ("setrange", b'$'),
+    // Protocol 2.
+    MoveFrom = ("move_from", b'g'),
+    MoveTo = ("move_to", b'g'),
+    Restore = ("restore", b'g'),
+    PfAdd = ("pfadd", b'$'),
+    LPush = ("lpush", b'l'),
+    RPush = ("rpush", b'l'),
+    LPop = ("lpop", b'l'),
+    RPop = ("rpop", b'l'),
+    LInsert = ("linsert", b'l'),
+    LSet = ("lset", b'l'),
+    LRem = ("lrem", b'l'),
+    LTrim = ("ltrim", b'l'),
+    SortStore = ("sortstore", b'l'),
+    HSet = ("hset", b'h'),
+    HDel = ("hdel", b'h'),
+    HIncrBy = ("hincrby", b'h'),
+    HIncrByFloat = ("hincrbyfloat", b'h'),
+    HExpire = ("hexpire", b'h'),
+    HExpired = ("hexpired", b'h'),
+    HPersist = ("hpersist", b'h'),
+    SAdd = ("sadd", b's'),
+    SRem = ("srem", b's'),
+    SPop = ("spop", b's'),
+    SInterStore = ("sinterstore", b's'),
+    SUnionStore = ("sunionstore", b's'),
+    SDiffStore = ("sdiffstore", b's'),
+    ZAdd = ("zadd", b'z'),
+    ZIncr = ("zincr", b'z'),
+    ZRem = ("zrem", b'z'),
+    ZRemRangeByScore = ("zremrangebyscore", b'z'),
+    ZRemRangeByRank = ("zremrangebyrank", b'z'),
+    ZRemRangeByLex = ("zremrangebylex", b'z'),
+    ZInterStore = ("zinterstore", b'z'),
+    ZUnionStore = ("zunionstore", b'z'),
+    ZDiffStore = ("zdiffstore", b'z'),
+    ZRangeStore = ("zrangestore", b'z'),
+    ZPopMin = ("zpopmin", b'z'),
+    ZPopMax = ("zpopmax", b'z'),
+    GeoSearchStore = ("geosearchstore", b'z'),
+    GeoRadiusStore = ("georadiusstore", b'z'),
+    XAdd = ("xadd", b't'),
+    XTrim = ("xtrim", b't'),
+    XDel = ("xdel", b't'),
+    XSetId = ("xsetid", b't'),
+    XGroupCreate = ("xgroup-create", b't'),
+    XGroupCreateConsumer = ("xgroup-createconsumer", b't'),
+    XGroupDelConsumer = ("xgroup-delconsumer", b't'),
+    XGroupDestroy = ("xgroup-destroy", b't'),
+    XGroupSetId = ("xgroup-setid", b't'),
 }
 
 /// An event and its key.

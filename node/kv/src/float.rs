@@ -33,7 +33,7 @@ enum Number {
 
 /// Reason why two texts have no sum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum NoSum {
+pub enum NoSum {
     /// One of the texts is not a number.
     NotANumber,
     /// The sum is infinite or not a number.
@@ -105,7 +105,7 @@ impl Number {
 }
 
 /// Returns the sum of two numbers, as text.
-pub(super) fn add(a: &[u8], b: &[u8]) -> Result<String, NoSum> {
+pub fn add(a: &[u8], b: &[u8]) -> Result<String, NoSum> {
     let (a, b) = (parse(a).ok_or(NoSum::NotANumber)?, parse(b).ok_or(NoSum::NotANumber)?);
     a.plus(&b).text().ok_or(NoSum::NotFinite)
 }

@@ -3,6 +3,7 @@
 //! An [`Action`] is a command on one key, and [`evaluate()`] returns its effect and its answer. A
 //! [`Transaction`] has several actions on keys, and [`conclude`] evaluates it as one. If the keys lie in
 //! several partitions, [`TwoPhase`] has the messages to them. A [`Call`] is a step that runs a [`Function`].
+//! Keys that are no strings are in [`collection`].
 //!
 //! The crate `caskade-kv` is internal: `caskade_node::kv` is the interface.
 
@@ -11,6 +12,7 @@ mod bits;
 mod call;
 #[cfg(test)]
 mod call_tests;
+pub mod collection;
 mod effects;
 mod evaluate;
 mod event;
@@ -23,11 +25,14 @@ mod number;
 mod outcome;
 mod results;
 mod transaction;
+mod tree;
 mod two_phase;
+mod varint;
+mod view;
 
 pub use action::{Action, Comparison, Condition, ExpireCondition, Operation, digest};
 pub use bits::{BitRange, BitRangeUnit, Bitwise, Field, FieldAction, Overflow};
-pub use call::{Call, Function, Functions, Stop, View};
+pub use call::{Call, Function, Functions, Stop, Tuning};
 pub use effects::At;
 pub use evaluate::evaluate;
 #[doc(hidden)]
@@ -35,10 +40,16 @@ pub use evaluate::events;
 pub use event::{Event, EventClasses, KeyEvent};
 pub use expiry::{Deadline, ExpiryPolicy, Fresh};
 pub use float::compare as compare_decimals;
+#[doc(hidden)]
+pub use float::{NoSum, add as add_decimals};
 pub use increase::{Amount, Increase};
 pub use marks::{CLIENT_FLAGS, Fetch, Recache, STALE, WIN_SENT, WON};
 pub use number::parse_integer;
-pub use outcome::{ActionError, Effect, Entry, Failure, Meta, NewEntry, Outcome, Reply};
+pub use outcome::{ActionError, Effect, Entry, Failure, Meta, NewEntry, Outcome, Reply, is_head};
 pub use results::{Answer, CURSOR_MAX, Newest, ScanPage};
-pub use transaction::{Concluded, STEPS_MAX, Step, Transaction, check_created, conclude, conclude_with};
+pub use transaction::{
+    Concluded, STEPS_MAX, Step, TOO_LARGE_TO_COPY, Transaction, check_created, conclude, conclude_as,
+    conclude_with,
+};
 pub use two_phase::{Share, TransactionId, TwoPhase};
+pub use view::{ELEMENTS_MAX, PAGES_READ_BYTES_MAX, View};

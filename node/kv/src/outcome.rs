@@ -3,6 +3,12 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+/// Returns whether a record with these flags is the head of a collection, and so no string.
+#[inline]
+pub fn is_head(user_flags: u64) -> bool {
+    user_flags & caskade_engine::HEAD != 0
+}
+
 /// The live record of a key, without the key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
@@ -115,6 +121,10 @@ pub enum Reply {
     Set(#[serde(deserialize_with = "crate::nesting::bounded")] Vec<Reply>),
     /// Names with values.
     Map(#[serde(deserialize_with = "crate::nesting::bounded")] Vec<(Reply, Reply)>),
+    /// Pairs, such as members with their scores: arrays of two in RESP3, one flat array in RESP2.
+    Pairs(#[serde(deserialize_with = "crate::nesting::bounded")] Vec<(Reply, Reply)>),
+    /// Names with values: a map in RESP3, arrays of two in RESP2, as XREAD replies.
+    Keyed(#[serde(deserialize_with = "crate::nesting::bounded")] Vec<(Reply, Reply)>),
 }
 
 impl Reply {
@@ -126,7 +136,9 @@ impl Reply {
                 Self::Decimal(digits) => digits.len(),
                 Self::Integer(_) | Self::Null | Self::NullArray => 0,
                 Self::Array(replies) | Self::Set(replies) => replies.iter().map(Self::bytes).sum(),
-                Self::Map(pairs) => pairs.iter().map(|(name, value)| name.bytes() + value.bytes()).sum(),
+                Self::Map(pairs) | Self::Pairs(pairs) | Self::Keyed(pairs) => {
+                    pairs.iter().map(|(name, value)| name.bytes() + value.bytes()).sum()
+                }
             }
     }
 }
@@ -204,6 +216,9 @@ pub enum ActionError {
     /// The value is an infinity.
     #[error("value cannot be Infinity")]
     ValueInfinite,
+    /// The key is a collection, and the action is one on strings. Protocol 2.
+    #[error("Operation against a key holding the wrong kind of value")]
+    WrongType,
 }
 
 /// Reason why an operation failed. The variant states the consequence for the data.

@@ -5,23 +5,24 @@
 //! transaction writes one record for each changed key, in the order of the keys' first writes. If a changed
 //! key is absent in the end, its record is a tombstone.
 
-use std::collections::BTreeMap;
+mod run;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::call::{Call, Called, Functions};
-use super::event::{Event, KeyEvent};
-use super::{
-    Action, ActionError, At, Bitwise, Effect, Entry, Failure, NewEntry, Operation, Outcome, bits, evaluate,
-    events,
-};
+pub use self::run::conclude_as;
+use super::call::{Call, Functions};
+use super::event::KeyEvent;
+use super::{Action, At, Bitwise, Effect, Entry, Failure, NewEntry, Operation, Outcome};
 
 /// Maximum number of steps of one transaction.
 pub const STEPS_MAX: usize = 16 * 1024;
 /// Upper bound of the bytes of new values and of answers while a transaction is evaluated. A command of a few
 /// bytes, such as SETRANGE, can create a value of the largest size.
 const CREATED_BYTES_MAX: usize = 192 << 20;
+/// Reason of the refusal of a transaction that has to copy a large collection.
+pub const TOO_LARGE_TO_COPY: &str =
+    "the collection is too large to be copied within a transaction or a script; nothing was done";
 
 /// Several steps, and the watched keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -163,7 +164,7 @@ pub struct Concluded {
 }
 
 /// Evaluates a transaction. `at.version` is the version of the first written record. `read` returns the
-/// newest record of a key, published or pending, or `None` if it is a tombstone, as for [`evaluate()`].
+/// newest record of a key, published or pending, or `None` if it is a tombstone, as for [`evaluate`](crate::evaluate()).
 ///
 /// # Errors
 /// Those of `read` and of [`check_created`]. Refuses a transaction with a call: see [`conclude_with`].
@@ -175,7 +176,8 @@ pub fn conclude<E: From<Failure>>(
     conclude_with(|_| None, transaction, at, read)
 }
 
-/// Evaluates a transaction as [`conclude`] does, and its calls by these functions.
+/// Evaluates a transaction as [`conclude`] does, and its calls by these functions. `read` is also asked for
+/// the pages of collections, for each any number of times.
 ///
 /// # Errors
 /// Those of `read` and of [`check_created`]. Refuses a transaction with a call that has no function.
@@ -185,21 +187,7 @@ pub fn conclude_with<E: From<Failure>>(
     at: &At,
     read: impl FnMut(&Bytes) -> Result<Option<Entry>, E>,
 ) -> Result<Concluded, E> {
-    let (keys, written, events) = Default::default();
-    let mut run = Run { at: *at, functions, read, keys, written, events, created_bytes: 0 };
-    for (key, version) in &transaction.watched {
-        if run.live(key)?.map_or(0, |entry| entry.version) != *version {
-            return Ok(run.concluded(None));
-        }
-    }
-    let mut outcomes = Vec::with_capacity(transaction.steps.len());
-    for step in &transaction.steps {
-        let outcome = run.step(step)?;
-        run.created_bytes += outcome.as_ref().map_or(0, Outcome::bytes);
-        check_created(run.created_bytes)?;
-        outcomes.push(outcome);
-    }
-    Ok(run.concluded(Some(outcomes)))
+    conclude_as(at.version.into(), functions, transaction, at, read)
 }
 
 /// Checks the bytes that the evaluation of a transaction has created so far.
@@ -211,213 +199,14 @@ pub fn check_created(bytes: usize) -> Result<(), Failure> {
     if bytes > CREATED_BYTES_MAX { Err(Failure::Refused(text.into())) } else { Ok(()) }
 }
 
-/// State of a key after the steps executed so far.
-struct Key {
-    entry: Option<Entry>,
-    /// Its index among the written keys.
-    place: Option<usize>,
-}
-
-struct Run<R> {
-    at: At,
-    functions: Functions,
-    read: R,
-    keys: BTreeMap<Bytes, Key>,
-    written: Vec<Bytes>,
-    events: Vec<KeyEvent>,
-    /// Bytes of the written keys' values, and of the answers.
-    created_bytes: usize,
-}
-
-impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<R> {
-    /// Returns the present state of the key. Removes an expired key at once: only an ordered tombstone
-    /// expires a key (rule R13).
-    fn live(&mut self, key: &Bytes) -> Result<Option<Entry>, E> {
-        if !self.keys.contains_key(key) {
-            let entry = (self.read)(key)?;
-            self.keys.insert(key.clone(), Key { entry, place: None });
-        }
-        let now_ms = self.at.now_ms;
-        let entry = self.keys.get(key).and_then(|key| key.entry.clone());
-        if entry.as_ref().is_some_and(|entry| entry.expiry_ms != 0 && entry.expiry_ms <= now_ms) {
-            self.write(key, Effect::Remove);
-            self.note(key, [Event::Expired]);
-            return Ok(None);
-        }
-        Ok(entry)
-    }
-
-    /// Returns the version of the key's record if it is written already, else the version it would get.
-    fn version(&self, key: &Bytes) -> u64 {
-        let place = self.keys.get(key).and_then(|key| key.place).unwrap_or(self.written.len());
-        self.at.version + place as u64
-    }
-
-    fn write(&mut self, key: &Bytes, effect: Effect) {
-        let version = self.version(key);
-        let entry = match effect {
-            Effect::Nothing => return,
-            Effect::Write { value, user_flags, expiry_ms } => {
-                Some(Entry { value, user_flags, expiry_ms, version })
-            }
-            Effect::Remove => None,
-        };
-        if let Some(state) = self.keys.get_mut(key) {
-            self.created_bytes += entry.as_ref().map_or(0, |entry| entry.value.len());
-            let former = std::mem::replace(&mut state.entry, entry);
-            if state.place.is_some() {
-                self.created_bytes -= former.map_or(0, |entry| entry.value.len());
-            } else {
-                state.place = Some(self.written.len());
-                self.written.push(key.clone());
-            }
-        }
-    }
-
-    fn note(&mut self, key: &Bytes, events: impl IntoIterator<Item = Event>) {
-        self.events.extend(events.into_iter().map(|event| (key.clone(), event)));
-    }
-
-    fn step(&mut self, step: &Step) -> Result<Result<Outcome, ActionError>, E> {
-        match step {
-            Step::One(Operation { action: Action::Call(call), .. }) => self.call(call).map(Ok),
-            Step::One(operation) => self.one(operation),
-            Step::Give { from, to, remove, replace } => self.give(from, to, *remove, *replace).map(Ok),
-            Step::SetAllIfAbsent(pairs) => self.set_all_if_absent(pairs).map(Ok),
-            Step::Load { entries, replace } => self.load(entries, *replace).map(Ok),
-            Step::Combine { how, from, to } => self.combine(*how, from, to),
-        }
-    }
-
-    fn one(&mut self, operation: &Operation) -> Result<Result<Outcome, ActionError>, E> {
-        let live = self.live(&operation.key)?;
-        let at = At { version: self.version(&operation.key), ..self.at };
-        Ok(evaluate(&operation.action, live.as_ref(), &at).map(|(effect, outcome)| {
-            self.note(&operation.key, events(&operation.action, live.as_ref(), &effect));
-            self.write(&operation.key, effect);
-            outcome
-        }))
-    }
-
-    fn call(&mut self, call: &Call) -> Result<Outcome, E> {
-        let Some(function) = call.args.first().and_then(|name| (self.functions)(name)) else {
-            let text =
-                "the node that executes this command does not have it; nothing was done; upgrade all nodes";
-            return Err(Failure::Refused(text.into()).into());
-        };
-        let mut entries = BTreeMap::new();
-        for key in call.keys() {
-            // Without its version, which differs between a script's copy and the primary.
-            let entry =
-                |Entry { value, user_flags, expiry_ms, .. }| NewEntry { value, user_flags, expiry_ms };
-            entries.insert(key.clone(), self.live(key)?.map(entry));
-        }
-        let Called { reply, writes, events } = call.run(function, entries, &self.at);
-        for (key, entry) in writes {
-            let write =
-                |NewEntry { value, user_flags, expiry_ms }| Effect::Write { value, user_flags, expiry_ms };
-            self.write(&key, entry.map_or(Effect::Remove, write));
-        }
-        self.events.extend(events);
-        Ok(Outcome::Reply(reply))
-    }
-
-    fn give(&mut self, from: &Bytes, to: &Bytes, remove: bool, replace: bool) -> Result<Outcome, E> {
-        let Some(entry) = self.live(from)? else { return Ok(Outcome::Absent) };
-        if from == to {
-            return Ok(Outcome::Changed(replace));
-        }
-        if self.live(to)?.is_some() && !replace {
-            return Ok(Outcome::Changed(false));
-        }
-        let Entry { value, user_flags, expiry_ms, .. } = entry;
-        self.write(to, Effect::Write { value, user_flags, expiry_ms });
-        // Redis removes the target first, so that it is always new.
-        self.note(to, [Event::New]);
-        if remove {
-            self.write(from, Effect::Remove);
-            self.note(from, [Event::RenameFrom]);
-            self.note(to, [Event::RenameTo]);
-        } else {
-            self.note(to, [Event::CopyTo]);
-        }
-        Ok(Outcome::Changed(true))
-    }
-
-    fn set_all_if_absent(&mut self, pairs: &[(Bytes, Bytes)]) -> Result<Outcome, E> {
-        for (key, _) in pairs {
-            if self.live(key)?.is_some() {
-                return Ok(Outcome::Changed(false));
-            }
-        }
-        for (key, value) in pairs {
-            self.write(key, Effect::Write { value: value.clone(), user_flags: 0, expiry_ms: 0 });
-            self.note(key, [Event::New, Event::Set]);
-        }
-        Ok(Outcome::Changed(true))
-    }
-
-    fn load(&mut self, entries: &[(Bytes, NewEntry)], replace: bool) -> Result<Outcome, E> {
-        let mut written = 0;
-        for (key, NewEntry { value, user_flags, expiry_ms }) in entries {
-            let there = self.live(key)?.is_some();
-            let has_expired = *expiry_ms != 0 && *expiry_ms <= self.at.now_ms;
-            if has_expired || there && !replace {
-                continue;
-            }
-            let (value, user_flags, expiry_ms) = (value.clone(), *user_flags, *expiry_ms);
-            self.write(key, Effect::Write { value, user_flags, expiry_ms });
-            self.note(key, (!there).then_some(Event::New));
-            self.note(key, [Event::Set]);
-            written += 1;
-        }
-        Ok(Outcome::Integer(written))
-    }
-
-    fn combine(
-        &mut self,
-        how: Bitwise,
-        from: &[Bytes],
-        to: &Bytes,
-    ) -> Result<Result<Outcome, ActionError>, E> {
-        let mut values = Vec::with_capacity(from.len());
-        for key in from {
-            values.push(self.live(key)?.map(|entry| entry.value).unwrap_or_default());
-        }
-        let there = self.live(to)?.is_some();
-        let slices: Vec<&[u8]> = values.iter().map(|value| &value[..]).collect();
-        let value = bits::combine(how, &slices);
-        let len = value.len() as i64;
-        if value.is_empty() && there {
-            self.write(to, Effect::Remove);
-            self.note(to, [Event::Delete]);
-        } else if !value.is_empty() {
-            self.write(to, Effect::Write { value: value.into(), user_flags: 0, expiry_ms: 0 });
-            self.note(to, (!there).then_some(Event::New));
-            self.note(to, [Event::Set]);
-        }
-        Ok(Ok(Outcome::Integer(len)))
-    }
-
-    fn concluded(mut self, outcomes: Option<Vec<Result<Outcome, ActionError>>>) -> Concluded {
-        let effect = |key: &Bytes| match self.keys.get(key).and_then(|state| state.entry.clone()) {
-            None => Effect::Remove,
-            Some(Entry { value, user_flags, expiry_ms, .. }) => {
-                Effect::Write { value, user_flags, expiry_ms }
-            }
-        };
-        let effects = self.written.iter().map(|key| (key.clone(), effect(key))).collect();
-        self.written.clear();
-        Concluded { effects, outcome: Outcome::Transaction(outcomes), events: self.events }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use proptest::prelude::*;
 
     use super::*;
-    use crate::{Condition, Deadline, ExpireCondition, ExpiryPolicy};
+    use crate::{ActionError, Condition, Deadline, ExpireCondition, ExpiryPolicy};
 
     const AT: At = At { now_ms: 1000, version: 50, value_bytes_max: 1 << 20 };
 

@@ -25,7 +25,7 @@ use crate::exchange::{Ticket, abandoned};
 use crate::frontend::order::of_only_step;
 use crate::frontend::pipeline::{LARGE_BYTES, PendingReply, answer_of, poll_settled, settle};
 use crate::frontend::stats::Tally;
-use crate::kv::{Answer, Entry, Failure, Outcome, Reply, Stop, digest, parse_integer};
+use crate::kv::{ActionError, Answer, Entry, Failure, Outcome, Reply, Stop, digest, parse_integer};
 
 /// Longest value that Redis keeps within its object.
 const EMBEDDED_BYTES_MAX: usize = 44;
@@ -347,6 +347,21 @@ fn encode_reply(reply: &Reply, to: &mut Encoder<'_>, tally: &mut Tally) {
                 .flat_map(|(name, value)| [name, value])
                 .for_each(|reply| encode_reply(reply, to, tally));
         }
+        Reply::Pairs(pairs) | Reply::Keyed(pairs) => {
+            let is_nested = matches!(reply, Reply::Pairs(_)) == (to.protocol == Protocol::Resp3);
+            match reply {
+                _ if is_nested => to.array(pairs.len()),
+                Reply::Pairs(_) => to.array(2 * pairs.len()),
+                _ => to.map(pairs.len()),
+            }
+            for (first, second) in pairs {
+                if is_nested {
+                    to.array(2);
+                }
+                encode_reply(first, to, tally);
+                encode_reply(second, to, tally);
+            }
+        }
     }
 }
 
@@ -483,6 +498,7 @@ fn encode_failure(failure: &Failure, write: bool, to: &mut Encoder<'_>, tally: &
 
 fn failure_text(failure: &Failure, write: bool, text: &mut Vec<u8>) {
     let prefix = match failure {
+        Failure::Action(ActionError::WrongType) => "WRONGTYPE ",
         Failure::Action(_) => "ERR ",
         Failure::Refused(_) => "TRYAGAIN ",
         Failure::Unknown(_) if write => "UNKNOWN the outcome of this write is not known: ",

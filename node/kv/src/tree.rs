@@ -1,0 +1,271 @@
+//! A counted B+tree whose root lies in the head of a collection, and whose other nodes are pages: records of
+//! the same partition. Pure.
+//!
+//! One tree serves all types: as a sequence (by rank, with empty keys), as a sorted map (by the bytes of its
+//! keys), or as a [map](Tree::map_get) with a cursor. Each operation reads and changes a number of pages that
+//! grows with the logarithm of the size. Changes stay in memory until the collection is saved.
+//!
+//! Invariants: each pointer has the count, the bytes and the checksum of what is below it. A page that is
+//! absent or differs is an error, never an empty one (R4). Every method fails as the [`Source`] does, or
+//! with [`Stop::Damaged`]; a tree must be dropped after that.
+
+mod edit;
+mod items;
+mod leaf;
+mod map;
+mod node;
+mod pages;
+#[cfg(test)]
+mod tests;
+
+use std::borrow::Cow;
+use std::ops::Range;
+
+use bytes::Bytes;
+
+pub(crate) use self::edit::Unused;
+use self::edit::{Edit, Place};
+pub use self::items::Items;
+use self::leaf::Leaf;
+use self::node::{Node, checksum, child_at, child_for};
+pub(crate) use self::pages::Pages;
+pub use self::pages::{Pointer, Source};
+use crate::Stop;
+
+/// An entry of a tree.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Item {
+    /// Its key; empty in a sequence.
+    pub key: Bytes,
+    /// Its value.
+    pub value: Bytes,
+}
+
+/// A tree with its unsaved changes.
+#[derive(Debug)]
+pub struct Tree<'a> {
+    pages: Pages<'a>,
+    root: Node,
+    /// Of a map: whether its keys begin with a hash.
+    is_hashed: bool,
+    unused: Unused,
+}
+
+impl<'a> Tree<'a> {
+    pub(crate) fn empty(pages: Pages<'a>) -> Self {
+        Self { pages, root: Node::default(), is_hashed: false, unused: Unused::default() }
+    }
+
+    /// Opens a tree by what [`Tree::store`] returned; `None` if the bytes are no node.
+    pub(crate) fn open(pages: Pages<'a>, (is_hashed, root): (bool, Bytes)) -> Option<Self> {
+        Some(Self { root: Node::decode(root)?, is_hashed, ..Self::empty(pages) })
+    }
+
+    /// Returns the number of its items.
+    pub fn len(&self) -> u64 {
+        self.root.totals().0
+    }
+
+    /// Returns whether it has no item.
+    pub fn is_empty(&self) -> bool {
+        matches!(&self.root, Node::Leaf(leaf) if leaf.len() == 0)
+    }
+
+    /// Returns the stored bytes of its items: their keys and values, and about 2 more for each.
+    pub fn bytes(&self) -> u64 {
+        self.root.totals().1
+    }
+
+    /// Returns whether all its items are in the head, so that a search through them reads no page.
+    pub fn is_inline(&self) -> bool {
+        self.root.height() == 0
+    }
+
+    /// Returns the pointers of its root.
+    pub fn pointers(&self) -> Vec<Pointer> {
+        Pointer::of_children(&self.root)
+    }
+
+    /// Returns the leaf that may have a key, and the rank of its first item.
+    fn leaf_for(&self, key: &[u8]) -> Result<(u64, &Leaf), Stop> {
+        let (mut node, mut first) = (&self.root, 0);
+        loop {
+            match node {
+                Node::Leaf(leaf) => return Ok((first, leaf)),
+                Node::Inner(height, children) => {
+                    let index = child_for(children, key);
+                    first += children[..index].iter().map(|child| child.count).sum::<u64>();
+                    node = self.pages.node(&children[index], *height)?;
+                }
+            }
+        }
+    }
+
+    /// Returns the leaf of a rank, and the rank of its first item. Does not keep the leaf: a walk through all
+    /// items must not hold them all.
+    fn leaf_at(&self, rank: u64) -> Result<(u64, Cow<'_, Leaf>), Stop> {
+        let (mut node, mut rest) = (&self.root, rank);
+        loop {
+            let (height, children) = match node {
+                Node::Leaf(leaf) => return Ok((rank - rest, Cow::Borrowed(leaf))),
+                Node::Inner(height, children) => (*height, children),
+            };
+            let (index, within) = child_at(children, rest);
+            let child = &children[index];
+            if height == 1 && child.node.get().is_none() {
+                let Node::Leaf(leaf) = self.pages.read(child, height)? else { return Err(Stop::Damaged) };
+                return Ok((rank - within, Cow::Owned(leaf)));
+            }
+            (node, rest) = (self.pages.node(child, height)?, within);
+        }
+    }
+
+    /// Returns the item of a rank, counted from 0.
+    pub fn at(&self, rank: u64) -> Result<Option<Item>, Stop> {
+        self.range(rank..rank.saturating_add(1)).next().transpose()
+    }
+
+    /// Returns the items of a range of ranks, as far as they exist.
+    pub fn range(&self, ranks: Range<u64>) -> Items<'_> {
+        Items::new(self, ranks)
+    }
+
+    /// Returns all items.
+    pub fn iter(&self) -> Items<'_> {
+        self.range(0..u64::MAX)
+    }
+
+    /// Returns the value of a key.
+    pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Stop> {
+        let (_, leaf) = self.leaf_for(key)?;
+        Ok(leaf.search(key).ok().and_then(|index| leaf.item(index)).map(|item| item.value))
+    }
+
+    /// Returns the number of the items whose keys are lower than this one.
+    pub fn rank(&self, key: &[u8]) -> Result<u64, Stop> {
+        let (first, leaf) = self.leaf_for(key)?;
+        Ok(first + leaf.search(key).unwrap_or_else(|index| index) as u64)
+    }
+
+    fn edit(
+        &mut self,
+        place: Place<'_>,
+        mut change: impl FnMut(&mut Leaf, Result<usize, usize>) -> Option<usize>,
+    ) -> Result<(), Stop> {
+        Edit { pages: self.pages, unused: &mut self.unused }.at(&mut self.root, place, &mut change)
+    }
+
+    /// Sets the value of a key, and returns the former one.
+    pub fn insert(&mut self, key: &[u8], value: &[u8]) -> Result<Option<Bytes>, Stop> {
+        let mut former = None;
+        self.edit(Place::Key(key), |leaf, found| {
+            former = found.ok().and_then(|index| leaf.item(index)).map(|item| item.value);
+            leaf.splice(
+                found.map_or_else(|index| index..index, |index| index..index + 1),
+                Some((key, value)),
+            );
+            found.err()
+        })?;
+        Ok(former)
+    }
+
+    /// Removes a key, and returns its value.
+    pub fn remove(&mut self, key: &[u8]) -> Result<Option<Bytes>, Stop> {
+        Ok(self.take(Place::Key(key))?.map(|item| item.value))
+    }
+
+    /// Removes the item of a rank, and returns it.
+    pub fn remove_at(&mut self, rank: u64) -> Result<Option<Item>, Stop> {
+        self.take(Place::Rank(rank))
+    }
+
+    fn take(&mut self, place: Place<'_>) -> Result<Option<Item>, Stop> {
+        let mut taken = None;
+        self.edit(place, |leaf, found| {
+            if let Ok(index) = found {
+                taken = leaf.item(index);
+                leaf.splice(index..index + 1, None);
+            }
+            None
+        })?;
+        Ok(taken)
+    }
+
+    /// Adds a value to a sequence, before the item of this rank, or at the end if there is none.
+    pub fn insert_at(&mut self, rank: u64, value: &[u8]) -> Result<(), Stop> {
+        self.edit(Place::Rank(rank), |leaf, found| {
+            let index = found.unwrap_or_else(|end| end);
+            leaf.splice(index..index, Some((&[], value)));
+            Some(index)
+        })
+    }
+
+    /// Replaces the value of the item of a rank. Returns whether there is one.
+    pub fn set_at(&mut self, rank: u64, value: &[u8]) -> Result<bool, Stop> {
+        let mut is_present = false;
+        self.edit(Place::Rank(rank), |leaf, found| {
+            if let Some((index, item)) = found.ok().and_then(|index| Some((index, leaf.item(index)?))) {
+                leaf.splice(index..index + 1, Some((&item.key, value)));
+                is_present = true;
+            }
+            None
+        })?;
+        Ok(is_present)
+    }
+
+    /// Removes the items of a range of ranks, as far as they exist. Reads no leaf but the first and the last,
+    /// and takes bounded time whatever the range.
+    pub fn remove_range(&mut self, ranks: Range<u64>) -> Result<(), Stop> {
+        let ranks = ranks.start..ranks.end.min(self.len());
+        if ranks.is_empty() {
+            return Ok(());
+        }
+        Edit { pages: self.pages, unused: &mut self.unused }.remove(&mut self.root, ranks)
+    }
+
+    /// Returns the pages that it has stopped using since the last call.
+    pub(crate) fn take_unused(&mut self) -> Unused {
+        std::mem::take(&mut self.unused)
+    }
+
+    /// Adds the pages that have changed to `written`, by number, and returns what the head keeps of the tree.
+    /// `allocate` returns the number for a new page.
+    pub(crate) fn store(
+        &mut self,
+        allocate: &mut dyn FnMut() -> u64,
+        written: &mut Vec<(u64, Bytes)>,
+    ) -> (bool, Bytes) {
+        (self.is_hashed && !self.is_empty(), store(&mut self.root, allocate, written))
+    }
+
+    /// Reads all pages, and checks that the keys are in order and are found.
+    pub(crate) fn check(&self) -> Result<(), Stop> {
+        let mut last: Option<Bytes> = None;
+        for (rank, item) in (0..).zip(self.iter()) {
+            let key = item?.key;
+            // Sequences have no keys, and maps in their heads no order.
+            let is_sorted = !key.is_empty() && (self.is_hashed || !self.is_inline());
+            if is_sorted && (last.is_some_and(|last| last >= key) || self.rank(&key)? != rank) {
+                return Err(Stop::Damaged);
+            }
+            last = Some(key);
+        }
+        Ok(())
+    }
+}
+
+/// Stores the changed nodes below a node, and returns its bytes.
+fn store(node: &mut Node, allocate: &mut dyn FnMut() -> u64, written: &mut Vec<(u64, Bytes)>) -> Bytes {
+    if let Node::Inner(_, children) = node {
+        for child in children.iter_mut().filter(|child| child.is_changed) {
+            let Some(node) = child.node.get_mut() else { continue };
+            let page = store(node, allocate, written);
+            let stored = (child.page.map_or_else(&mut *allocate, |(number, _)| number), checksum(&page));
+            if child.page != Some(stored) {
+                written.push((stored.0, page));
+            }
+            (child.page, child.is_changed) = (Some(stored), false);
+        }
+    }
+    node.encode()
+}

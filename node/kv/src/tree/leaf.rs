@@ -1,0 +1,136 @@
+//! The items of one leaf, in the bytes in which they are stored.
+//!
+//! ```text
+//! leaf:  | height 0 | item | item | ...
+//! item:  | key length | value length | key | value |      lengths are varints
+//! ```
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::Item;
+use crate::varint;
+
+/// Bytes before the first item.
+const HEADER: [u8; 1] = [0];
+
+/// A sequence of items.
+#[derive(Clone, Debug)]
+pub(super) struct Leaf {
+    bytes: Bytes,
+    /// Offset of each item in `bytes`.
+    starts: Vec<u32>,
+}
+
+impl Default for Leaf {
+    fn default() -> Self {
+        Self { bytes: Bytes::from_static(&HEADER), starts: Vec::new() }
+    }
+}
+
+/// Returns the places of key and value of the item at this offset.
+#[inline]
+fn parts_at(bytes: &[u8], mut at: usize) -> Option<(Range<usize>, Range<usize>)> {
+    let key_len = usize::try_from(varint::take(bytes, &mut at)?).ok()?;
+    let value_len = usize::try_from(varint::take(bytes, &mut at)?).ok()?;
+    let value_at = at.checked_add(key_len)?;
+    let end = value_at.checked_add(value_len).filter(|end| *end <= bytes.len())?;
+    Some((at..value_at, value_at..end))
+}
+
+impl Leaf {
+    /// Reads a leaf; `None` if the bytes are none.
+    pub(super) fn decode(bytes: Bytes) -> Option<Self> {
+        let (mut starts, mut at) = (Vec::with_capacity((bytes.len() / 16).min(256)), HEADER.len());
+        while at < bytes.len() {
+            starts.push(u32::try_from(at).ok()?);
+            at = parts_at(&bytes, at)?.1.end;
+        }
+        bytes.starts_with(&HEADER).then_some(Self { bytes, starts })
+    }
+
+    pub(super) fn encoded(&self) -> &Bytes {
+        &self.bytes
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.starts.len()
+    }
+
+    /// Returns the bytes of its items.
+    pub(super) fn size(&self) -> usize {
+        self.bytes.len() - HEADER.len()
+    }
+
+    /// Returns the offset of an item, or the end if there is no such item.
+    fn start(&self, index: usize) -> usize {
+        self.starts.get(index).map_or(self.bytes.len(), |start| *start as usize)
+    }
+
+    /// Returns the key of an item; empty if there is no such item.
+    pub(super) fn key(&self, index: usize) -> &[u8] {
+        self.key_at(self.start(index))
+    }
+
+    #[inline]
+    fn key_at(&self, start: usize) -> &[u8] {
+        parts_at(&self.bytes, start).and_then(|(key, _)| self.bytes.get(key)).unwrap_or_default()
+    }
+
+    pub(super) fn item(&self, index: usize) -> Option<Item> {
+        let (key, value) = parts_at(&self.bytes, self.start(index))?;
+        Some(Item { key: self.bytes.slice(key), value: self.bytes.slice(value) })
+    }
+
+    /// Searches items that are sorted by key, as `slice::binary_search` does.
+    pub(super) fn search(&self, key: &[u8]) -> Result<usize, usize> {
+        self.starts.binary_search_by(|start| self.key_at(*start as usize).cmp(key))
+    }
+
+    /// Searches items in any order.
+    pub(super) fn find(&self, key: &[u8]) -> Option<usize> {
+        self.starts.iter().position(|start| self.key_at(*start as usize) == key)
+    }
+
+    /// Replaces the items of a range by one or none.
+    pub(super) fn splice(&mut self, range: Range<usize>, item: Option<(&[u8], &[u8])>) {
+        let (from, to) = (self.start(range.start), self.start(range.end));
+        let added = item.map_or(0, |(key, value)| key.len() + value.len() + 2 * size_of::<u32>());
+        let mut bytes = Vec::with_capacity(self.bytes.len() - (to - from) + added);
+        bytes.extend_from_slice(&self.bytes[..from]);
+        if let Some((key, value)) = item {
+            varint::put(&mut bytes, key.len() as u64);
+            varint::put(&mut bytes, value.len() as u64);
+            bytes.extend_from_slice(key);
+            bytes.extend_from_slice(value);
+        }
+        let moved_to = bytes.len() as u32;
+        bytes.extend_from_slice(&self.bytes[to..]);
+        self.starts[range.end..].iter_mut().for_each(|start| *start = *start - to as u32 + moved_to);
+        self.starts.splice(range, item.map(|_| from as u32));
+        self.bytes = bytes.into();
+    }
+
+    /// Returns the index that divides the bytes most evenly. Both parts have an item, if the leaf has two.
+    pub(super) fn middle(&self) -> usize {
+        let half = self.bytes.len() / 2;
+        (1..self.len()).min_by_key(|index| self.start(*index).abs_diff(half)).unwrap_or(0)
+    }
+
+    /// Removes the items from this index on, and returns them.
+    pub(super) fn split_off(&mut self, index: usize) -> Self {
+        let from = self.start(index);
+        let starts = self.starts.drain(index..).map(|start| start - (from - HEADER.len()) as u32).collect();
+        let bytes = [&HEADER, &self.bytes[from..]].concat().into();
+        self.bytes.truncate(from);
+        Self { bytes, starts }
+    }
+
+    /// Adds the items of another leaf at the end.
+    pub(super) fn append(&mut self, other: &Self) {
+        let size = self.size() as u32;
+        self.starts.extend(other.starts.iter().map(|start| start + size));
+        self.bytes = [&self.bytes, &other.bytes[HEADER.len()..]].concat().into();
+    }
+}

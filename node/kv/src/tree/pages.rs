@@ -1,0 +1,107 @@
+//! The reading of a tree's pages. A page is used only if it is exactly what its parent names.
+
+use bytes::Bytes;
+use caskade_engine::slots::Partition;
+use caskade_engine::spaces::{TreeId, page_key};
+
+use super::node::{Child, Node, checksum};
+use crate::Stop;
+
+/// The records from which trees read their pages.
+pub trait Source {
+    /// Returns the value of a page's record; `None` if it is absent.
+    ///
+    /// # Errors
+    /// The record is not at hand, or the reader has read too much.
+    fn page(&self, key: &Bytes) -> Result<Option<Bytes>, Stop>;
+}
+
+/// What a parent knows about a page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Pointer {
+    /// Number of the page among those of its collection.
+    pub number: u64,
+    /// Checksum of its content.
+    pub checksum: u64,
+    /// Levels below it; 0 for a leaf.
+    pub height: u8,
+    /// Number of the items in and below it.
+    pub count: u64,
+    /// Bytes of these items.
+    pub bytes: u64,
+}
+
+impl Pointer {
+    /// Returns whether a page has the content that this pointer names.
+    pub fn fits(&self, page: &[u8]) -> bool {
+        checksum(page) == self.checksum
+    }
+
+    /// Returns the pointers in a page; `None` if the bytes are no page.
+    pub fn all_in(page: &Bytes) -> Option<Vec<Self>> {
+        Node::decode(page.clone()).as_ref().map(Self::of_children)
+    }
+
+    /// Returns the pointers in the page that this one names; `None` if these bytes are not that page.
+    pub fn children_in(&self, page: &Bytes) -> Option<Vec<Self>> {
+        self.node_of(page.clone()).as_ref().map(Self::of_children)
+    }
+
+    pub(super) fn of_children(node: &Node) -> Vec<Self> {
+        let Node::Inner(height, children) = node else { return Vec::new() };
+        children.iter().filter_map(|child| child.pointer(*height)).collect()
+    }
+
+    pub(super) fn node_of(&self, page: Bytes) -> Option<Node> {
+        let node = Node::decode(Some(page).filter(|page| self.fits(page))?)?;
+        (node.height() == self.height && node.totals() == (self.count, self.bytes)).then_some(node)
+    }
+}
+
+/// The pages of one collection.
+#[derive(Clone, Copy)]
+pub(crate) struct Pages<'a> {
+    pub(crate) source: &'a dyn Source,
+    pub(crate) partition: Partition,
+    pub(crate) id: TreeId,
+    /// Size up to which new leaves are filled, bytes.
+    pub(crate) page_bytes: usize,
+}
+
+impl std::fmt::Debug for Pages<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Pages").field("id", &self.id).finish_non_exhaustive()
+    }
+}
+
+impl Pages<'_> {
+    /// Reads the node of a child, whose parent has this height.
+    pub(super) fn read(&self, child: &Child, height: u8) -> Result<Node, Stop> {
+        let pointer = child.pointer(height).ok_or(Stop::Damaged)?;
+        let page = self.source.page(&page_key(self.partition, self.id, pointer.number).into())?;
+        page.and_then(|page| pointer.node_of(page)).ok_or(Stop::Damaged)
+    }
+
+    /// Returns the node of a child, and keeps it.
+    pub(super) fn node<'c>(&self, child: &'c Child, height: u8) -> Result<&'c Node, Stop> {
+        match child.node.get() {
+            Some(node) => Ok(node),
+            None => {
+                let node = self.read(child, height)?;
+                Ok(child.node.get_or_init(|| Box::new(node)))
+            }
+        }
+    }
+
+    /// Returns the node of a child for a change.
+    pub(super) fn node_mut<'c>(&self, child: &'c mut Child, height: u8) -> Result<&'c mut Node, Stop> {
+        self.node(child, height)?;
+        child.is_changed = true;
+        child.node.get_mut().map(AsMut::as_mut).ok_or(Stop::Damaged)
+    }
+
+    /// Takes the node out of a child.
+    pub(super) fn take(&self, child: &mut Child, height: u8) -> Result<Node, Stop> {
+        child.node.take().map_or_else(|| self.read(child, height), |node| Ok(*node))
+    }
+}

@@ -1,0 +1,71 @@
+//! Unsigned numbers in LEB128, and a reader of bytes that consist of them.
+
+use bytes::Bytes;
+
+/// Appends a number.
+#[inline]
+pub(crate) fn put(out: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
+}
+
+/// Returns the bytes that [`put`] appends.
+#[inline]
+pub(crate) fn len(number: u64) -> usize {
+    (u64::BITS - (number | 1).leading_zeros()).div_ceil(7) as usize
+}
+
+/// Returns the number at `*at`, and moves behind it.
+#[inline]
+pub(crate) fn take(bytes: &[u8], at: &mut usize) -> Option<u64> {
+    let mut number = 0;
+    for shift in (0..u64::BITS).step_by(7) {
+        let byte = *bytes.get(*at)?;
+        *at += 1;
+        number |= u64::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Some(number);
+        }
+    }
+    None
+}
+
+/// The unread bytes of a record. Each method returns `None` if they end too early.
+pub(crate) struct Reader<'a> {
+    bytes: &'a Bytes,
+    at: usize,
+}
+
+impl<'a> Reader<'a> {
+    pub(crate) fn new(bytes: &'a Bytes) -> Self {
+        Self { bytes, at: 0 }
+    }
+
+    pub(crate) fn is_at_end(&self) -> bool {
+        self.at >= self.bytes.len()
+    }
+
+    pub(crate) fn number(&mut self) -> Option<u64> {
+        take(self.bytes, &mut self.at)
+    }
+
+    pub(crate) fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
+        let array = *self.bytes.get(self.at..)?.first_chunk()?;
+        self.at += N;
+        Some(array)
+    }
+
+    /// Reads a length, and that many bytes.
+    pub(crate) fn counted(&mut self) -> Option<Bytes> {
+        let len = usize::try_from(self.number()?).ok()?;
+        let end = self.at.checked_add(len).filter(|end| *end <= self.bytes.len())?;
+        Some(self.bytes.slice(std::mem::replace(&mut self.at, end)..end))
+    }
+
+    pub(crate) fn rest(self) -> Bytes {
+        self.bytes.slice(self.at..)
+    }
+}
