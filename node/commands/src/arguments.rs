@@ -1,6 +1,9 @@
 //! Arguments that many commands have: numbers and times, with Redis's errors.
 
-use caskade_kv::{Deadline, Stop, parse_integer};
+use std::ops::Range;
+
+use bytes::Bytes;
+use caskade_kv::{Deadline, ELEMENTS_MAX, Reply, Stop, parse_integer};
 
 /// Returns Redis's error for options that do not fit.
 pub fn syntax_error() -> Stop {
@@ -13,6 +16,49 @@ pub fn syntax_error() -> Stop {
 /// The text is no integer of 64 bits.
 pub fn integer(text: &[u8]) -> Result<i64, Stop> {
     parse_integer(text).ok_or_else(|| "ERR value is not an integer or out of range".into())
+}
+
+/// Returns argument `index`; empty if there is none. The arity of a command guarantees the first ones.
+pub fn arg(args: &[Bytes], index: usize) -> &Bytes {
+    static EMPTY: Bytes = Bytes::new();
+    args.get(index).unwrap_or(&EMPTY)
+}
+
+/// Returns whether an argument is this lower-case word, in any case.
+pub fn is(argument: &[u8], word: &str) -> bool {
+    argument.eq_ignore_ascii_case(word.as_bytes())
+}
+
+/// Returns Redis's error for a number of arguments that does not fit.
+pub fn wrong_arity(command: &str) -> Stop {
+    format!("ERR wrong number of arguments for '{command}' command").into()
+}
+
+/// Returns the ranks from a first to a last index, both inclusive, among `len` elements. Negative indices
+/// count from the end.
+pub fn ranks(first: i64, last: i64, len: u64) -> Range<u64> {
+    let from_start = |index: i64| i128::from(index) + if index < 0 { i128::from(len) } else { 0 };
+    let within = |rank: i128| rank.clamp(0, len.into()) as u64;
+    let start = within(from_start(first));
+    start..within(from_start(last) + 1).max(start)
+}
+
+/// Checks the number of the elements that a command is about to return or store.
+///
+/// # Errors
+/// They are more than one command may.
+pub fn check_count(count: u64) -> Result<(), Stop> {
+    if count > ELEMENTS_MAX { Err(Stop::too_large()) } else { Ok(()) }
+}
+
+/// Returns a count as a reply.
+pub fn number(count: u64) -> Reply {
+    Reply::Integer(i64::try_from(count).unwrap_or(i64::MAX))
+}
+
+/// Returns the reply `OK`.
+pub fn ok() -> Reply {
+    Reply::Status("OK".into())
 }
 
 /// Returns Redis's error for a time that is out of range.

@@ -8,9 +8,11 @@
 
 pub mod acl;
 pub mod arguments;
+pub mod content;
 mod families;
 pub mod flags;
 pub mod keys;
+pub mod scan;
 mod spec;
 mod string;
 pub mod testing;
