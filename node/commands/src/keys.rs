@@ -1,10 +1,10 @@
 //! The keys of a command: their specifications as Redis reports them, and their positions among arguments.
 
-use std::iter::StepBy;
 use std::ops::Range;
 
 use caskade_kv::parse_integer;
 
+use crate::arguments::is;
 use crate::flags::names_of;
 
 /// Flags of key specifications, in the order of their bits, in which Redis lists them.
@@ -89,6 +89,20 @@ pub enum KeyPlace {
     },
     /// All arguments after the option KEYS.
     Listed,
+    /// The first half of the arguments after the option STREAMS.
+    Streams {
+        /// Position from which clients are told to search the option.
+        start_from: i32,
+    },
+    /// The argument after the last STORE or STOREDIST of a search by radius.
+    Stored {
+        /// The option that this specification describes.
+        keyword: &'static str,
+        /// Position of the first option.
+        start_from: i32,
+    },
+    /// The argument after the last STORE of SORT. Clients are told that it is unknown.
+    Sorted,
     /// The arguments alone do not determine it.
     Unknown,
 }
@@ -144,6 +158,21 @@ pub const fn listed(flags: u32) -> KeySpec {
     KeySpec { flags: flags | INCOMPLETE, place: KeyPlace::Listed, note: None }
 }
 
+/// Specifies the keys after the option STREAMS of XREAD and XREADGROUP.
+pub const fn after_streams(start_from: i32, flags: u32) -> KeySpec {
+    KeySpec { flags, place: KeyPlace::Streams { start_from }, note: None }
+}
+
+/// Specifies the key after the option STORE or STOREDIST of a search by radius.
+pub const fn after_store(keyword: &'static str, start_from: i32, flags: u32) -> KeySpec {
+    KeySpec { flags, place: KeyPlace::Stored { keyword, start_from }, note: None }
+}
+
+/// Specifies the key after SORT's option STORE.
+pub const fn sorted_into(flags: u32) -> KeySpec {
+    KeySpec { flags, place: KeyPlace::Sorted, note: None }
+}
+
 /// Specifies keys that the arguments do not determine.
 pub const fn unknown(flags: u32) -> KeySpec {
     KeySpec { flags, place: KeyPlace::Unknown, note: None }
@@ -168,8 +197,42 @@ impl<T: AsRef<[u8]>> Arguments for &[T] {
     }
 }
 
-/// Positions among the arguments, in ascending order.
-pub type Positions = StepBy<Range<usize>>;
+/// Positions among the arguments, in ascending order. All but the first are evenly spaced.
+#[derive(Clone, Debug)]
+pub struct Positions {
+    next: usize,
+    after_next: usize,
+    end: usize,
+    step: usize,
+}
+
+impl Positions {
+    const NONE: Self = Self::spaced(0..0, 1);
+
+    #[inline]
+    const fn spaced(range: Range<usize>, step: usize) -> Self {
+        Self { next: range.start, after_next: range.start + step, end: range.end, step }
+    }
+
+    /// Puts a lower position before evenly spaced ones.
+    fn after(self, first: usize) -> Self {
+        match self.next < self.end {
+            true => Self { next: first, after_next: self.next, ..self },
+            false => Self::spaced(first..first + 1, 1),
+        }
+    }
+}
+
+impl Iterator for Positions {
+    type Item = usize;
+
+    #[inline]
+    fn next(&mut self) -> Option<usize> {
+        let position = Some(self.next).filter(|next| *next < self.end)?;
+        (self.next, self.after_next) = (self.after_next, self.after_next + self.step);
+        Some(position)
+    }
+}
 
 /// Positions of the keys of all specifications of a command.
 #[derive(Clone, Copy, Debug)]
@@ -194,20 +257,26 @@ impl Keys {
         Self { first, last, step, movable: KeyPlace::Unknown, channels: false }
     }
 
-    /// Joins specifications. Panics, and so fails to compile a row, if its keys are not evenly spaced: a key
-    /// that is missed would escape the ACLs.
+    /// Joins specifications. Panics, and so fails to compile a row, if [`Positions`] cannot hold its keys: a
+    /// key that is missed would escape the ACLs.
     pub(crate) const fn of_specs(mut specs: &[KeySpec]) -> Self {
         let mut keys = Self::NONE;
         while let [spec, rest @ ..] = specs {
             let is_first = keys.first == 0 && matches!(keys.movable, KeyPlace::Unknown);
             match spec.place {
                 KeyPlace::Range { begin, last, step } => {
+                    assert!(matches!(keys.movable, KeyPlace::Unknown));
                     assert!(is_first || keys.last + 1 == begin && keys.step == 1 && step == 1);
                     keys.first = if is_first { begin } else { keys.first };
                     (keys.last, keys.step) = (if last < 0 { last } else { begin + last }, step);
                 }
-                KeyPlace::Counted { .. } => {
-                    assert!(is_first && rest.is_empty());
+                KeyPlace::Counted { .. } | KeyPlace::Streams { .. } | KeyPlace::Sorted => {
+                    assert!(keys.first == keys.last && matches!(keys.movable, KeyPlace::Unknown));
+                    keys.movable = spec.place;
+                }
+                KeyPlace::Stored { .. } => {
+                    assert!(keys.first == keys.last);
+                    assert!(matches!(keys.movable, KeyPlace::Unknown | KeyPlace::Stored { .. }));
                     keys.movable = spec.place;
                 }
                 KeyPlace::Listed => keys.movable = spec.place,
@@ -227,36 +296,85 @@ impl Keys {
     /// Returns the positions of a command's keys among its arguments.
     #[inline]
     pub fn of(&self, args: impl Arguments) -> Positions {
-        if self.channels { (0..0).step_by(1) } else { self.places(args) }
+        if self.channels { Positions::NONE } else { self.places(args) }
     }
 
     /// Returns the positions of a command's sharded channels among its arguments.
     #[inline]
     pub fn channels_of(&self, args: impl Arguments) -> Positions {
-        if self.channels { self.places(args) } else { (0..0).step_by(1) }
+        if self.channels { self.places(args) } else { Positions::NONE }
     }
 
     #[inline]
     fn places(&self, args: impl Arguments) -> Positions {
-        let count = args.count();
-        match self.movable {
-            KeyPlace::Counted { begin, step } => return after_number(args, begin as usize, step as usize),
-            KeyPlace::Listed if let Some(option) = keys_option(args) => {
-                return (option + 1..count).step_by(1);
-            }
-            _ => {}
-        }
+        if matches!(self.movable, KeyPlace::Unknown) { self.fixed(args.count()) } else { self.searched(args) }
+    }
+
+    #[inline]
+    fn fixed(&self, count: usize) -> Positions {
         let last = if self.last < 0 { count as i32 + self.last } else { self.last };
         let end = if self.first > 0 { ((last + 1).max(0) as usize).min(count) } else { 0 };
-        (self.first as usize..end).step_by(self.step.max(1) as usize)
+        Positions::spaced(self.first as usize..end, self.step.max(1) as usize)
     }
+
+    #[cold]
+    fn searched(&self, args: impl Arguments) -> Positions {
+        let count = args.count();
+        let movable = match self.movable {
+            KeyPlace::Counted { begin, step } => after_number(args, begin as usize, step as usize),
+            KeyPlace::Listed if let Some(option) = keys_option(args) => {
+                return Positions::spaced(option + 1..count, 1);
+            }
+            KeyPlace::Streams { .. } => streams(args),
+            KeyPlace::Stored { start_from, .. } => {
+                destination(args, start_from as usize, &["store", "storedist"], &[])
+            }
+            KeyPlace::Sorted => destination(args, 2, &["store"], &[("limit", 2), ("by", 1), ("get", 1)]),
+            KeyPlace::Range { .. } | KeyPlace::Listed | KeyPlace::Unknown => Positions::NONE,
+        };
+        match self.fixed(count).next() {
+            Some(first) => movable.after(first),
+            None => movable,
+        }
+    }
+}
+
+/// Returns the number of an option's arguments; 0 if it is none of these.
+fn arguments_of(word: &[u8], options: &[(&str, usize)]) -> usize {
+    options.iter().find(|(name, _)| is(word, name)).map_or(0, |(_, count)| *count)
+}
+
+/// Returns the positions of the keys after the option STREAMS; none unless each has its id. A group or
+/// consumer of that name is not the option.
+fn streams(args: impl Arguments) -> Positions {
+    let mut index = 1;
+    while index < args.count() && !is(args.at(index), "streams") {
+        index += 1 + arguments_of(args.at(index), &[("block", 1), ("count", 1), ("group", 2)]);
+    }
+    let (first, rest) = (index + 1, args.count().saturating_sub(index + 1));
+    if rest.is_multiple_of(2) { Positions::spaced(first..first + rest / 2, 1) } else { Positions::NONE }
+}
+
+/// Returns the position after the last of the `keywords`, since that one counts. `others` are the options
+/// whose arguments can be any word.
+fn destination(args: impl Arguments, start: usize, keywords: &[&str], others: &[(&str, usize)]) -> Positions {
+    let (mut index, mut found) = (start, Positions::NONE);
+    while index + 1 < args.count() {
+        if keywords.iter().any(|keyword| is(args.at(index), keyword)) {
+            found = Positions::spaced(index + 1..index + 2, 1);
+            index += 2;
+        } else {
+            index += 1 + arguments_of(args.at(index), others);
+        }
+    }
+    found
 }
 
 /// Returns the positions of the keys that follow their number; none if the arguments lack one of them.
 fn after_number(args: impl Arguments, begin: usize, step: usize) -> Positions {
     let (first, number) = (begin + 1, parse_integer(args.at(begin)).and_then(|n| usize::try_from(n).ok()));
     let number = number.filter(|number| *number <= args.count().saturating_sub(first).div_ceil(step));
-    (first..first + number.unwrap_or(0) * step).step_by(step)
+    Positions::spaced(first..first + number.unwrap_or(0) * step, step)
 }
 
 /// Returns the position of MIGRATE's option KEYS. A user or password of that name is not the option.
@@ -295,5 +413,32 @@ mod tests {
         }
         assert_eq!(keys(&[one(3, RW), listed(RW)], "x h p a 0 9 auth keys"), "a");
         assert_eq!(keys(&[one(3, RW), listed(RW)], "x h p - 0 9 keys b c"), "bc");
+    }
+
+    #[test]
+    fn a_fixed_key_comes_before_those_that_are_searched() {
+        let union = [one(1, OW), counted(2, 1, RO)];
+        for (line, expected) in
+            [("x d 2 a b weights 1 2", "dab"), ("x d 3 a b", "d"), ("x d 0", "d"), ("x", "")]
+        {
+            assert_eq!(keys(&union, line), expected, "{line}");
+        }
+        let radius = [one(1, RO), after_store("STORE", 3, OW), after_store("STOREDIST", 3, OW)];
+        assert_eq!(keys(&radius, "x a store asc"), "a");
+        assert_eq!(keys(&radius, "x a m STORE b storedist c asc"), "ac");
+        assert_eq!(keys(&radius, "x a m store store asc store"), "astore");
+        let sort = [one(1, RO), unknown(RO), sorted_into(OW)];
+        assert_eq!(keys(&sort, "x a by store get store alpha"), "a");
+        assert_eq!(keys(&sort, "x a store b limit 0 1 store by desc"), "aby");
+    }
+
+    #[test]
+    fn a_group_or_key_named_streams_is_not_the_option() {
+        let read = [after_streams(1, RO)];
+        assert_eq!(keys(&read, "x count 1 STREAMS a b 0 0"), "ab");
+        assert_eq!(keys(&read, "x group streams streams noack streams streams a > >"), "streamsa");
+        for wrong in ["x streams a b 0", "x streams", "x group streams a 0", "x count"] {
+            assert_eq!(keys(&read, wrong), "", "{wrong}");
+        }
     }
 }

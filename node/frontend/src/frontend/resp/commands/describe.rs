@@ -138,29 +138,32 @@ fn write_key_spec(to: &mut Encoder<'_>, keys: &KeySpec) {
     }
     to.name("flags");
     write_statuses(to, &keys.flags());
-    let known = if keys.place == KeyPlace::Unknown { "unknown" } else { "index" };
     match keys.place {
         KeyPlace::Range { begin, last, step } => {
-            write_spec_part(to, "begin_search", known, &[("index", begin)]);
+            write_spec_part(to, "begin_search", "index", &[("index", begin)]);
             let find = [("lastkey", last), ("keystep", step), ("limit", 0)];
             write_spec_part(to, "find_keys", "range", &find);
         }
         KeyPlace::Counted { begin, step } => {
-            write_spec_part(to, "begin_search", known, &[("index", begin)]);
+            write_spec_part(to, "begin_search", "index", &[("index", begin)]);
             let find = [("keynumidx", 0), ("firstkey", 1), ("keystep", step)];
             write_spec_part(to, "find_keys", "keynum", &find);
         }
-        KeyPlace::Listed => {
-            begin_spec_part(to, "begin_search", "keyword", 2);
-            ["keyword", "KEYS", "startfrom"].into_iter().for_each(|word| to.name(word));
-            to.integer(-2);
-            write_spec_part(to, "find_keys", "range", &[("lastkey", -1), ("keystep", 1), ("limit", 0)]);
-        }
-        KeyPlace::Unknown => {
-            write_spec_part(to, "begin_search", known, &[]);
-            write_spec_part(to, "find_keys", known, &[]);
+        KeyPlace::Listed => write_keyword_spec(to, ("KEYS", -2), -1, 0),
+        KeyPlace::Streams { start_from } => write_keyword_spec(to, ("STREAMS", start_from), -1, 2),
+        KeyPlace::Stored { keyword, start_from } => write_keyword_spec(to, (keyword, start_from), 0, 0),
+        KeyPlace::Sorted | KeyPlace::Unknown => {
+            write_spec_part(to, "begin_search", "unknown", &[]);
+            write_spec_part(to, "find_keys", "unknown", &[]);
         }
     }
+}
+
+fn write_keyword_spec(to: &mut Encoder<'_>, (keyword, start_from): (&str, i32), last: i32, limit: i32) {
+    begin_spec_part(to, "begin_search", "keyword", 2);
+    ["keyword", keyword, "startfrom"].into_iter().for_each(|word| to.name(word));
+    to.integer(start_from.into());
+    write_spec_part(to, "find_keys", "range", &[("lastkey", last), ("keystep", 1), ("limit", limit)]);
 }
 
 fn begin_spec_part(to: &mut Encoder<'_>, name: &str, kind: &str, fields: usize) {
