@@ -18,13 +18,14 @@ use crate::file_system::Space;
 use crate::format::Eras;
 use crate::format::standing::ERA_MAX;
 use crate::history::History;
-use crate::keydir::{Candidate, Keydir, Published, position_of};
+use crate::keydir::{Candidate, Found, Keydir, Published, position_of};
 use crate::log::Log;
 use crate::log::record::{Appended, AppendedRecord, Done, Unwritten};
 use crate::merge_state::Merges;
 use crate::options::Options;
 use crate::record::{InventoryEntry, Record, Version};
 use crate::slots::{Partition, all_partitions, partition_of};
+use crate::spaces::space_of;
 use crate::stats::{DataFileStats, EngineStats};
 use crate::stripes::Embedded;
 use crate::table::Entry;
@@ -58,7 +59,9 @@ impl Core {
 
     /// Returns the newest published record of the key, in the form in which it was read.
     pub(crate) fn find(&self, key: &[u8]) -> Result<Option<Stored>, ReadError> {
-        self.read_at(partition_of(key), position_of(key), |entries| {
+        let (partition, space, position) = (partition_of(key), space_of(key), position_of(key));
+        let look_up = || self.keydir.entries_in(partition, space, position);
+        self.read_found(look_up, |entries| {
             for entry in entries {
                 let stored = self.read_entry(entry)?;
                 if stored.key() == key {
@@ -77,14 +80,23 @@ impl Core {
         position: u64,
         read: impl Fn(&[Entry]) -> Result<T, ReadError>,
     ) -> Result<T, ReadError> {
-        let mut found = self.keydir.entries_at(partition, position);
+        self.read_found(|| self.keydir.entries_at(partition, position), read)
+    }
+
+    /// Reads like [`Self::read_at`] the entries that `look_up` returns.
+    fn read_found<T>(
+        &self,
+        look_up: impl Fn() -> Found,
+        read: impl Fn(&[Entry]) -> Result<T, ReadError>,
+    ) -> Result<T, ReadError> {
+        let mut found = look_up();
         let mut tries_left = READ_RETRIES_MAX;
         loop {
             let error = match read(found.as_slice()) {
                 Ok(done) => return Ok(done),
                 Err(error) => error,
             };
-            let now = self.keydir.entries_at(partition, position);
+            let now = look_up();
             if tries_left == 0 || now.as_slice() == found.as_slice() {
                 self.note_damage(&error);
                 return Err(error);
@@ -206,6 +218,7 @@ impl Core {
 
     /// Appends records, waits, and publishes them.
     pub(crate) fn apply(&self, records: Vec<Record>) -> Result<(), AppendError> {
+        self.directory.format().expect(&records);
         let unwritten = |record| AppendedRecord::new(record, &self.keydir).unwritten(record);
         self.append_and_publish(&mut records.iter().map(unwritten).collect::<Vec<_>>())
     }

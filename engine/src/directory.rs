@@ -17,6 +17,7 @@ use crate::error::{IoError, OpenError};
 use crate::file_system::{FileHandle, FileSystem, OpenMode};
 use crate::format::marker::MARKER_LEN_MAX;
 use crate::format::{Bad, ERAS_LEN_MAX, Eras, FILE_ID_MAX, decode_ids, encode_ids, first_release};
+use crate::format_version::FormatVersion;
 use crate::reserve::{Reserve, TRIES};
 
 const LOCK_NAME: &str = "lock";
@@ -58,6 +59,7 @@ pub(crate) struct Directory {
     /// invalid.
     ids_ceiling: Mutex<Option<u64>>,
     reserve: Reserve,
+    format: FormatVersion,
 }
 
 /// Ids of a directory's data, hint and history files, ascending.
@@ -133,7 +135,8 @@ impl Directory {
         let reserve = Reserve::open(file_system.clone(), path, reserve_bytes);
         let path = path.to_owned();
         let highest_id = AtomicU64::new(0);
-        let mut directory = Self { file_system, path, _lock: lock, highest_id, ids_ceiling, reserve };
+        let format = FormatVersion::default();
+        let mut directory = Self { file_system, path, _lock: lock, highest_id, ids_ceiling, reserve, format };
         let listing = directory.list()?;
         // A killed process may have left names that are not durable. Bytes written to such a file could be
         // lost with its name.
@@ -162,6 +165,15 @@ impl Directory {
     /// Returns the space reserved for operations that free space.
     pub(crate) fn reserve(&self) -> &Reserve {
         &self.reserve
+    }
+
+    pub(crate) fn format(&self) -> &FormatVersion {
+        &self.format
+    }
+
+    /// Raises the format version durably, if a record that waits for the log needs it.
+    pub(crate) fn raise_format(&self) -> Result<(), IoError> {
+        self.format.raise_if_needed(|bytes| self.write_eras(bytes))
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -324,6 +336,7 @@ impl Directory {
     pub(crate) fn load_eras(&self, listing: &mut Listing) -> Result<Eras, OpenError> {
         match read_eras_file(&*self.file_system, &self.path)? {
             Some((mut eras, is_of_first_release)) => {
+                self.format.loaded(&eras);
                 if is_of_first_release {
                     // That release rejects the present eras file. It must not open the store after the first
                     // append, because it would cut or quarantine records with flags that it does not know.
@@ -368,14 +381,17 @@ impl Directory {
 
     /// Replaces the eras file durably; on a full disk with space from the reserve.
     pub(crate) fn store_eras(&self, eras: &Eras) -> Result<(), StoreErasError> {
-        let bytes = eras.encode();
-        let mut stored = self.store_eras_once(&bytes);
+        self.format.store(eras, |bytes| self.write_eras(bytes))
+    }
+
+    fn write_eras(&self, bytes: &[u8]) -> Result<(), StoreErasError> {
+        let mut stored = self.store_eras_once(bytes);
         for _ in 0..TRIES {
             let is_full = matches!(&stored, Err(failed) if failed.settled && failed.error.is_no_space());
             if !is_full || !self.reserve.release(bytes.len() as u64) {
                 break;
             }
-            stored = self.store_eras_once(&bytes);
+            stored = self.store_eras_once(bytes);
         }
         stored
     }

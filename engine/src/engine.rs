@@ -155,7 +155,7 @@ impl Engine {
         end: Bound<&[u8]>,
         limit: usize,
     ) -> Result<RangePage, ScanError> {
-        scan::range_page(&self.0, partitions, start, end, limit)
+        scan::range_page(&self.0, partitions, scan::Scope::All, (start, end), limit)
     }
 
     /// Returns the figures of a partition, in constant time.

@@ -3,6 +3,7 @@
 //! Each forwards to the present item of the same meaning, so that programs of that release compile. The
 //! documentation hides them: a new program uses the modules and [`Store`].
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ pub use crate::inspect::{
     inspect_on,
 };
 pub use crate::options::{BadIndex, BadMergeWindow, BadSyncPolicy, Budget, Index, MergeWindow};
-use crate::record::{Record, Version};
+use crate::record::{Record, USER_FLAGS_MAX, Version};
 use crate::replicated::Store;
 pub use crate::replicated::{Appended, Conflict, DamagedStretch, InventoryEntry, Scrubbed};
 pub use crate::scan::{KeyInfo, KeysPage, POSITION_STEP, RangePage, Scan, after_prefix};
@@ -48,7 +49,6 @@ macro_rules! forward {
 impl Engine {
     forward! {
         fn publish(appended: Appended) = publish;
-        fn apply(records: Vec<Record>) -> Result<(), AppendError> = apply;
         fn inventory(partition: Partition) -> Vec<InventoryEntry> = inventory;
         fn read_positions(partition: Partition, at: &[u64])
             -> Result<Vec<Record>, ReadError> = read_positions;
@@ -73,12 +73,30 @@ impl Engine {
         fn give_up_lost() -> Result<(), MergeError> = give_up_lost;
     }
 
+    /// Rejects flags that only a replicated store takes, such as those of a head.
+    fn check_flags(&self, records: &[Record]) -> Result<(), AppendError> {
+        if records.iter().all(|record| record.user_flags <= USER_FLAGS_MAX) {
+            return Ok(());
+        }
+        let reason = io::Error::new(io::ErrorKind::InvalidInput, "a record's flags have more than 38 bits");
+        Err(AppendError::Io(IoError::new("append to", self.0.directory.path(), reason)))
+    }
+
+    #[doc(hidden)]
+    pub fn apply(&self, records: Vec<Record>) -> Result<(), AppendError> {
+        self.check_flags(&records)?;
+        self.0.apply(records)
+    }
+
     #[doc(hidden)]
     pub fn append<F>(&self, records: Vec<Record>, done: F)
     where
         F: FnOnce(Result<Appended, AppendError>) + Send + 'static,
     {
-        Store(self.0.clone()).append(records, done);
+        match self.check_flags(&records) {
+            Ok(()) => Store(self.0.clone()).append(records, done),
+            Err(error) => done(Err(error)),
+        }
     }
 
     #[doc(hidden)]

@@ -11,7 +11,6 @@
 //! | crc 4 | kind 1 | flags 1 | key len 2 | value len 4 | user flags 4 | version 8 | expiry 8 | era 4 | key | value |
 //!
 //! kind 1 value      the key's value
-//!
 //!      2 tombstone  value = its bound, a file id (8); 0 stands for the id of its own file. A file may hold
 //!                   an older record of the key only if its id or its reach is at most the bound: see `merge`
 //!      3 batch      no key; user flags = number of records, value = those records, whole, flagged IN_BATCH:
@@ -19,6 +18,7 @@
 //!      4 mark       no key, no value; version = offset below which this file was durable before the mark was
 //!                   written, expiry = salt ^ the mark's own offset
 //!                   a complete file ends with a mark that covers all before it, so that a cut is detected
+//!      5 head       a value whose user flags also have `HEAD`, for which the fields have no bit
 //!
 //! flags bit 0       IN_BATCH: valid only within its batch
 //!       bit 1       TIMED: the value is followed by the time of the append (8), in milliseconds since 1970;
@@ -32,6 +32,7 @@
 //! | separator 8 | newest collected tombstone 8 x 1024 | crc 4 |
 //!
 //!   the separator (all bits set) and the versions after it are absent while all these versions are 0
+//!   format version 2, in the same layout: the store may have heads; see `format_version`
 //!
 //! ids file
 //! | magic 8 | file id ceiling 8 | crc 4 |
@@ -56,6 +57,7 @@ pub(crate) mod standing;
 
 use std::fmt;
 
+use crate::record::HEAD;
 use crate::slots::PARTITIONS;
 
 /// Number of times that a partition was dropped.
@@ -63,6 +65,8 @@ pub(crate) type Era = u32;
 
 /// Version of the layout; files of another version are rejected.
 pub(crate) const FORMAT_VERSION: u32 = 1;
+/// Version in the eras file of a store that may have heads, pages, or keys of numbered databases.
+const RAISED_VERSION: u32 = 2;
 
 const FILE_MAGIC: [u8; 8] = *b"CKADDATA";
 const FILE_VERSION_AT: usize = FILE_MAGIC.len();
@@ -235,7 +239,7 @@ impl fmt::Display for Bad {
                 f.write_str("a build before the first release wrote it; this build cannot read it")
             }
             Self::FormatVersion(version) => {
-                write!(f, "its format version is {version}, this build reads {FORMAT_VERSION}")
+                write!(f, "its format version is {version}, which this build cannot read")
             }
             Self::Checksum => f.write_str("its checksum is wrong"),
             Self::Kind(kind) => write!(f, "its kind {kind} is unknown"),
@@ -337,6 +341,9 @@ pub(crate) enum Kind {
     Mark = 4,
 }
 
+/// Kind on disk of a [`Kind::Value`] that is a head.
+const KIND_OF_HEAD: u8 = 5;
+
 /// The fixed part of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
@@ -376,7 +383,8 @@ impl Header {
 
     pub(crate) fn encode(&self) -> [u8; RECORD_HEADER_LEN] {
         let mut bytes = [0; RECORD_HEADER_LEN];
-        bytes[KIND_AT] = self.kind as u8;
+        let is_head = self.user_flags & HEAD != 0 && self.kind == Kind::Value;
+        bytes[KIND_AT] = if is_head { KIND_OF_HEAD } else { self.kind as u8 };
         bytes[FLAGS_AT] = self.flags | ((self.user_flags >> LOW_USER_FLAGS) as u8) << HIGH_USER_FLAGS_AT;
         put(&mut bytes, KEY_LEN_AT, self.key_len.to_le_bytes());
         put(&mut bytes, VALUE_LEN_AT, self.value_len.to_le_bytes());
@@ -390,11 +398,12 @@ impl Header {
     /// Decodes the fixed part; its fields are not reliable until the checksum is verified.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Bad> {
         let bytes: &[u8; RECORD_HEADER_LEN] = bytes.first_chunk().ok_or(Bad::Short)?;
-        let kind = match bytes[KIND_AT] {
-            1 => Kind::Value,
-            2 => Kind::Tombstone,
-            3 => Kind::Batch,
-            4 => Kind::Mark,
+        let (kind, head) = match bytes[KIND_AT] {
+            1 => (Kind::Value, 0),
+            2 => (Kind::Tombstone, 0),
+            3 => (Kind::Batch, 0),
+            4 => (Kind::Mark, 0),
+            KIND_OF_HEAD => (Kind::Value, HEAD),
             kind => return Err(Bad::Kind(kind.into())),
         };
         let low = u32_at(bytes, USER_FLAGS_AT).ok_or(Bad::Short)?;
@@ -404,7 +413,7 @@ impl Header {
             flags: bytes[FLAGS_AT] & (FLAG_IN_BATCH | FLAG_TIMED),
             key_len: array_at(bytes, KEY_LEN_AT).map(u16::from_le_bytes).ok_or(Bad::Short)?,
             value_len: u32_at(bytes, VALUE_LEN_AT).ok_or(Bad::Short)?,
-            user_flags: u64::from(high) << LOW_USER_FLAGS | u64::from(low),
+            user_flags: head | u64::from(high) << LOW_USER_FLAGS | u64::from(low),
             version: u64_at(bytes, VERSION_AT).ok_or(Bad::Short)?,
             expiry_ms: u64_at(bytes, EXPIRY_AT).ok_or(Bad::Short)?,
             era: u32_at(bytes, ERA_AT).ok_or(Bad::Short)?,
@@ -560,6 +569,8 @@ pub(crate) struct Eras {
     pub(crate) removed: Vec<u64>,
     /// Version of the newest tombstone that merges have dropped, by partition; 0: none.
     pub(crate) collected: Vec<u64>,
+    /// Whether the file has the second format version.
+    pub(crate) is_raised: bool,
 }
 
 impl Eras {
@@ -571,6 +582,7 @@ impl Eras {
             eras: vec![0; PARTITIONS.into()],
             removed: Vec::new(),
             collected: vec![0; PARTITIONS.into()],
+            is_raised: false,
         }
     }
 
@@ -578,7 +590,8 @@ impl Eras {
         debug_assert!(self.removed.len() <= ERAS_REMOVED_MAX);
         let mut bytes = Vec::with_capacity(ERAS_LEN_MAX);
         bytes.extend_from_slice(&ERAS_MAGIC);
-        bytes.extend_from_slice(&FORMAT_VERSION.to_le_bytes());
+        let version = if self.is_raised { RAISED_VERSION } else { FORMAT_VERSION };
+        bytes.extend_from_slice(&version.to_le_bytes());
         bytes.extend_from_slice(&self.file_id_floor.to_le_bytes());
         bytes.extend_from_slice(&self.version_floor.to_le_bytes());
         for era in &self.eras {
@@ -600,7 +613,10 @@ impl Eras {
         if bytes.len() > ERAS_LEN_MAX {
             return Err(Bad::Fields);
         }
-        let body = checked_body(bytes, (ERAS_MAGIC, first_release::ERAS_MAGIC))?;
+        let (body, is_raised) = match checked_body(bytes, (ERAS_MAGIC, first_release::ERAS_MAGIC)) {
+            Err(Bad::FormatVersion(RAISED_VERSION)) => (&bytes[..bytes.len() - CRC_LEN], true),
+            checked => (checked?, false),
+        };
         let file_id_floor = u64_at(body, ERAS_FLOOR_AT).ok_or(Bad::Short)?;
         let version_floor = u64_at(body, ERAS_VERSION_FLOOR_AT).ok_or(Bad::Short)?;
         let (eras, _) = body.get(ERAS_AT..ERAS_REMOVED_AT).ok_or(Bad::Short)?.as_chunks();
@@ -620,6 +636,7 @@ impl Eras {
             eras: eras.iter().map(|era| Era::from_le_bytes(*era)).collect(),
             removed,
             collected,
+            is_raised,
         })
     }
 }

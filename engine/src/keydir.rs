@@ -8,6 +8,7 @@
 
 mod newer;
 mod steps;
+mod tables;
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -21,6 +22,8 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 pub use self::newer::ChangesSearch;
 pub(crate) use self::newer::Following;
 use self::newer::Newer;
+use self::tables::Tables;
+pub(crate) use self::tables::{Listed, Sorted};
 use crate::data_file::{FileSlot, FileTable, Location};
 use crate::file_stats::FileStats;
 use crate::format::Era;
@@ -28,8 +31,9 @@ use crate::options::Index;
 use crate::ordered::{KeyRun, OrderedKeys};
 use crate::record::Version;
 use crate::slots::{PARTITIONS, Partition};
-use crate::stats::PartitionStats;
-use crate::table::{Entry, Table};
+use crate::spaces::{Space, is_part_of_collection, space_of};
+use crate::stats::{PartitionStats, SpaceStats};
+use crate::table::Entry;
 
 /// Number of keys to prefetch together: a processor can wait for about so many cache misses at once.
 pub const PREFETCH_GROUP: usize = 16;
@@ -86,7 +90,7 @@ enum Relation {
 
 #[derive(Debug, Default)]
 struct Slice {
-    table: Table,
+    tables: Tables,
     stats: PartitionStats,
     /// The live keys, if the index is ordered.
     keys: Option<OrderedKeys>,
@@ -115,21 +119,14 @@ impl Slice {
         stats.digest =
             if sign > 0 { stats.digest.wrapping_add(digest) } else { stats.digest.wrapping_sub(digest) };
     }
-
-    /// Updates the ordered keys for an entry that was inserted.
-    fn note_key(&mut self, candidate: &Candidate<'_>) {
-        match &mut self.keys {
-            None => {}
-            Some(keys) if candidate.entry.is_tombstone() => keys.remove(candidate.key),
-            Some(keys) => keys.insert(candidate.key),
-        }
-    }
 }
 
 /// The entries of all partitions.
 #[derive(Debug)]
 pub(crate) struct Keydir {
     index: Index,
+    /// Whether the store may have collections, whose pages the ordered index leaves out.
+    has_collections: bool,
     slices: Vec<Mutex<Slice>>,
     /// The era of each partition. It changes under the lock of its slice; an append reads it without.
     eras: Vec<AtomicU32>,
@@ -142,14 +139,33 @@ impl Keydir {
         let slices = eras.iter().map(|_| Mutex::new(Slice::empty(index))).collect();
         Self {
             index,
+            has_collections: false,
             slices,
             eras: eras.iter().copied().map(AtomicU32::new).collect(),
             figures: FileStats::new(),
         }
     }
 
+    pub(crate) fn with_collections(self, has_collections: bool) -> Self {
+        Self { has_collections, ..self }
+    }
+
     pub(crate) fn index(&self) -> Index {
         self.index
+    }
+
+    /// Returns whether the ordered index holds this key while it is live.
+    pub(crate) fn orders(&self, key: &[u8]) -> bool {
+        self.index == Index::Ordered && !(self.has_collections && is_part_of_collection(key))
+    }
+
+    /// Updates the ordered keys for an entry that was inserted.
+    fn note_key(&self, slice: &mut Slice, candidate: &Candidate<'_>) {
+        match &mut slice.keys {
+            Some(keys) if candidate.entry.is_tombstone() => keys.remove(candidate.key),
+            Some(keys) if self.orders(candidate.key) => keys.insert(candidate.key),
+            _ => {}
+        }
     }
 
     /// Returns the slice of a partition.
@@ -176,6 +192,19 @@ impl Keydir {
         self.slice(partition).lock().stats
     }
 
+    /// Returns the spaces of a partition that have live keys, ascending, with their figures.
+    pub(crate) fn spaces(&self, partition: Partition) -> Vec<(Space, SpaceStats)> {
+        let slice = self.slice(partition).lock();
+        slice.tables.figures(&slice.stats).filter(|(_, stats)| stats.live_keys > 0).collect()
+    }
+
+    /// Returns the sum of the figures of those spaces of a partition for which `counts` returns true.
+    pub(crate) fn sum_of_spaces(&self, partition: Partition, counts: impl Fn(Space) -> bool) -> SpaceStats {
+        let slice = self.slice(partition).lock();
+        let counted = slice.tables.figures(&slice.stats).filter(|(space, _)| counts(*space));
+        counted.fold(SpaceStats::default(), |sum, (_, stats)| sum.plus(stats))
+    }
+
     /// Returns the sums of all partitions' figures; the highest version is their maximum.
     pub(crate) fn totals(&self) -> PartitionStats {
         let mut totals = PartitionStats::default();
@@ -193,14 +222,14 @@ impl Keydir {
 
     /// Begins to load the entries of these positions into the processor's cache.
     pub(crate) fn prefetch_entries(&self, places: impl Iterator<Item = (Partition, u64)>) {
-        places.for_each(|(partition, position)| self.slice(partition).lock().table.prefetch(position));
+        places.for_each(|(partition, position)| self.slice(partition).lock().tables.prefetch(position));
     }
 
     /// Begins to load the entries of these positions into the processor's cache, and then their records.
     pub(crate) fn prefetch(&self, files: &FileTable, places: impl Iterator<Item = (Partition, u64)> + Clone) {
         self.prefetch_entries(places.clone());
         // Collected first: the locks between two prefetches would keep their page walks from overlapping.
-        let entry = |(partition, position)| self.slice(partition).lock().table.at(position).next().copied();
+        let entry = |(partition, position)| self.slice(partition).lock().tables.at(position).next().copied();
         let mut locations: SmallVec<[_; PREFETCH_GROUP]> =
             places.filter_map(entry).map(|entry| entry.location()).collect();
         files.prefetch(&mut locations);
@@ -208,15 +237,12 @@ impl Keydir {
 
     /// Returns the entries of this position: at most one, unless several keys share it.
     pub(crate) fn entries_at(&self, partition: Partition, position: u64) -> Found {
-        let slice = self.slice(partition).lock();
-        let mut found = slice.table.at(position);
-        match (found.next(), found.next()) {
-            (None, _) => Found::None,
-            (Some(entry), None) => Found::One(*entry),
-            (Some(first), Some(second)) => {
-                Found::Several([*first, *second].into_iter().chain(found.copied()).collect())
-            }
-        }
+        Found::of(self.slice(partition).lock().tables.at(position))
+    }
+
+    /// Returns the entries of this position in one space.
+    pub(crate) fn entries_in(&self, partition: Partition, space: Space, position: u64) -> Found {
+        Found::of(self.slice(partition).lock().tables.of(space).at(position))
     }
 
     /// Returns the partition's highest version, and its entry of this position and version, if it exists.
@@ -232,7 +258,7 @@ impl Keydir {
             // The usual case, which must not wait for the table's memory.
             return (highest, None);
         }
-        (highest, slice.table.at(position).find(|entry| entry.version == version).copied())
+        (highest, slice.tables.at(position).find(|entry| entry.version == version).copied())
     }
 
     /// Empties a partition and sets its new era.
@@ -240,18 +266,18 @@ impl Keydir {
         self.exchange(partition, Slice::empty(self.index), Some(era));
     }
 
-    /// Replaces the content of a partition, in its present era, by entries sorted by position, one for each
+    /// Replaces the content of a partition, in its present era, by these entries, one for each
     /// key. `highest_version` may be above theirs. `keys` are the live keys, in any order; only an ordered
     /// index needs them.
     pub(crate) fn load(
         &self,
         partition: Partition,
-        entries: &[Entry],
+        entries: &Sorted,
         highest_version: Version,
         keys: Vec<Box<[u8]>>,
     ) {
-        let mut loaded = Slice { table: Table::from_sorted(entries), ..Slice::empty(self.index) };
-        for entry in entries {
+        let mut loaded = Slice { tables: Tables::from_sorted(entries), ..Slice::empty(self.index) };
+        for entry in entries.entries() {
             loaded.count(entry, 1);
             self.figures.add(entry);
             loaded.stats.highest_version = loaded.stats.highest_version.max(entry.version);
@@ -270,7 +296,7 @@ impl Keydir {
         }
         let old = std::mem::replace(&mut *slice, new);
         drop(slice);
-        old.table.from(0).for_each(|entry| self.figures.subtract(entry));
+        old.tables.entries().for_each(|entry| self.figures.subtract(entry));
     }
 
     /// Returns the first live keys in this range, in order; `None` if the index is not ordered.
@@ -314,7 +340,7 @@ impl Keydir {
             let mut unknown = Vec::new();
             for (index, (candidate, known)) in candidates.iter().zip(&known).enumerate() {
                 let Some(slice) = place(candidate).and_then(|at| slices.get(at)) else { continue };
-                let in_the_way = slice.table.at(candidate.entry.position);
+                let in_the_way = slice.tables.of(space_of(candidate.key)).at(candidate.entry.position);
                 let is_unknown = |old: &&Entry| !known.iter().any(|(entry, _)| entry == *old);
                 unknown.extend(in_the_way.filter(is_unknown).map(|old| (index, *old)));
             }
@@ -364,12 +390,12 @@ impl Keydir {
         candidate: &Candidate<'_>,
         known: &[(Entry, Relation)],
     ) -> Result<Published, Entry> {
-        let new = candidate.entry;
+        let (space, new) = (space_of(candidate.key), candidate.entry);
         if self.era(candidate.partition) != candidate.era {
             return Ok(Published::Void);
         }
         let mut same = None;
-        for old in slice.table.at(new.position) {
+        for old in slice.tables.of(space).at(new.position) {
             if old.location() == new.location() {
                 return Ok(Published::Void);
             }
@@ -390,22 +416,22 @@ impl Keydir {
             }
             Some((old, _)) if old.version > new.version => Published::Overtaken(old),
             Some((old, _)) => {
-                self.replace(slice, &old, new);
-                slice.note_key(candidate);
+                self.replace(slice, space, &old, new);
+                self.note_key(slice, candidate);
                 Published::Replaced(old)
             }
             None => {
-                slice.table.insert(new);
+                slice.tables.insert(space, new);
                 slice.count(&new, 1);
                 self.figures.add(&new);
-                slice.note_key(candidate);
+                self.note_key(slice, candidate);
                 Published::New
             }
         })
     }
 
-    fn replace(&self, slice: &mut Slice, old: &Entry, new: Entry) {
-        if slice.table.replace(old, new) {
+    fn replace(&self, slice: &mut Slice, space: Space, old: &Entry, new: Entry) {
+        if slice.tables.replace(space, old, new) {
             slice.count(&new, 1);
             slice.count(old, -1);
             self.figures.add(&new);
@@ -448,10 +474,11 @@ impl Keydir {
         if self.era(copy.partition) != copy.era {
             return Ok(false);
         }
-        let is_alone = slice.table.at(copy.entry.position).count() == 1;
+        let space = space_of(copy.key);
+        let is_alone = slice.tables.of(space).at(copy.entry.position).count() == 1;
         let moves = |old: &&Entry| old.is_copy_of(&copy.entry) && may_move(old.location().file);
         let mut moved = None;
-        for old in slice.table.at(copy.entry.position).filter(moves) {
+        for old in slice.tables.of(space).at(copy.entry.position).filter(moves) {
             match known.iter().find(|(entry, _)| entry == old) {
                 Some((_, Relation::Same)) => moved = Some(*old),
                 _ if is_alone => moved = Some(*old),
@@ -460,7 +487,7 @@ impl Keydir {
             }
         }
         let Some(old) = moved else { return Ok(false) };
-        self.replace(&mut slice, &old, copy.entry);
+        self.replace(&mut slice, space, &old, copy.entry);
         Ok(true)
     }
 
@@ -474,13 +501,13 @@ impl Keydir {
     ) -> bool {
         let slice = self.slice(partition).lock();
         let here = |entry: &Entry| (entry.location().file, entry.location().offset) == (file, offset);
-        self.era(partition) == era && slice.table.at(position).any(here)
+        self.era(partition) == era && slice.tables.at(position).any(here)
     }
 
     /// Removes a tombstone if it is still exactly this entry; returns whether it did.
     pub(crate) fn remove_tombstone(&self, partition: Partition, tombstone: &Entry) -> bool {
         let mut slice = self.slice(partition).lock();
-        if !tombstone.is_tombstone() || !slice.table.remove(tombstone) {
+        if !tombstone.is_tombstone() || !slice.tables.remove(tombstone) {
             return false;
         }
         slice.count(tombstone, -1);
@@ -492,7 +519,7 @@ impl Keydir {
     pub(crate) fn forget(&self, partition: Partition, entry: &Entry) -> bool {
         let key = self.ordered_key_at(partition, entry.position);
         let mut slice = self.slice(partition).lock();
-        if !slice.table.remove(entry) {
+        if !slice.tables.remove(entry) {
             return false;
         }
         if let (Some(keys), Some(key)) = (&mut slice.keys, key) {
@@ -536,6 +563,17 @@ pub(crate) enum Found {
 }
 
 impl Found {
+    #[inline]
+    fn of<'a>(mut found: impl Iterator<Item = &'a Entry>) -> Self {
+        match (found.next(), found.next()) {
+            (None, _) => Self::None,
+            (Some(entry), None) => Self::One(*entry),
+            (Some(first), Some(second)) => {
+                Self::Several([*first, *second].into_iter().chain(found.copied()).collect())
+            }
+        }
+    }
+
     pub(crate) fn as_slice(&self) -> &[Entry] {
         match self {
             Self::None => &[],

@@ -114,7 +114,7 @@ fn loading_is_publishing() {
     // The former content is removed.
     loaded.publish(&no_files(), &candidate(b"gone", 77, 9, at(1, 1, 99)));
     let keys = entries.iter().filter(|entry| !entry.is_tombstone()).map(name).collect();
-    loaded.load(1, &entries, 3, keys);
+    loaded.load(1, &entries.into(), 3, keys);
     assert_eq!(loaded.stats(1), published.stats(1));
     assert_eq!(loaded.entries(1), published.entries(1));
     let run = |keydir: &Keydir| keydir.keys_in(1, Bound::Unbounded, Bound::Unbounded, 1000).unwrap().keys;
@@ -122,7 +122,7 @@ fn loading_is_publishing() {
     for file in 1..=3 {
         assert_eq!(loaded.figures().of(file), published.figures().of(file));
     }
-    loaded.load(1, &[], 800, Vec::new());
+    loaded.load(1, &Sorted::default(), 800, Vec::new());
     assert_eq!(loaded.stats(1), PartitionStats { highest_version: 800, ..PartitionStats::default() });
     assert_eq!(loaded.figures().of(1), LiveBytes::default());
 }
@@ -312,10 +312,10 @@ proptest! {
             .map(|(number, position)| Entry::new(*position, number, at(1, number as u32 * 100, 100), false))
             .collect();
         let keydir = keydir(Index::Hash);
-        keydir.load(1, &entries, 0, Vec::new());
+        keydir.load(1, &entries.into(), 0, Vec::new());
         let (mut from, mut found) = (0, Vec::new());
         loop {
-            let (page, next) = keydir.page(1, from, limit, crate::scan::POSITION_STEP, false);
+            let (page, next) = keydir.page(1, from, limit, crate::scan::POSITION_STEP, Listed::All);
             prop_assert!(page.iter().all(|entry| entry.position >= from));
             found.extend(page.iter().map(|entry| entry.position));
             let Some(next) = next else { break };

@@ -66,6 +66,7 @@ mod file_stats;
 mod file_system;
 mod first_release;
 mod format;
+mod format_version;
 #[cfg(any(test, feature = "internals"))]
 #[doc(hidden)]
 pub mod fuzz;

@@ -201,6 +201,7 @@ impl Log {
             Err(error) => return done(Err(error)),
         };
         shared.counters.appends.fetch_add(1, Ordering::Relaxed);
+        shared.directory.format().expect(records);
         // An empty append needs no time: it must not end the history while the clock does not know one.
         let written_ms = written_ms.or(records.is_empty().then_some(0));
         let prepared = records.iter().map(|record| AppendedRecord::new(record, &shared.keydir));

@@ -25,7 +25,7 @@ pub struct Record {
     /// Time at which the key expires, in milliseconds since 1970; 0: never. An [`Engine`](crate::Engine)
     /// treats an expired key as absent; a [`replicated::Store`](crate::replicated::Store) judges no time.
     pub expiry_ms: u64,
-    /// Flags of the owner, at most [`USER_FLAGS_MAX`]; the engine stores them unchanged.
+    /// Flags of the owner, at most [`USER_FLAGS_MAX`], plus [`HEAD`] for a head; stored unchanged.
     pub user_flags: u64,
     /// The value. `None` is a tombstone: the key was deleted.
     pub value: Option<Bytes>,

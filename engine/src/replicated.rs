@@ -3,6 +3,8 @@
 //! The owner assigns the versions, judges expiry, publishes what it appended, declares up to which versions
 //! partitions are clean, and heals damage from another copy. The store creates no record by itself.
 
+mod spaces;
+
 use std::fmt;
 use std::ops::Bound;
 use std::path::Path;
@@ -19,7 +21,7 @@ use crate::error::{AppendError, IoError, MergeError, OpenError, ReadError, ScanE
 pub use crate::file_system::prefetch_to_write;
 use crate::file_system::{FileSystem, RealFileSystem, Space};
 use crate::history::{HistoryLimits, HistoryStatus};
-use crate::keydir::{self, position_of};
+use crate::keydir::{self, Listed, position_of};
 pub use crate::keydir::{ChangesSearch, PREFETCH_GROUP};
 pub use crate::log::TakenGroup;
 pub use crate::log::record::Appended;
@@ -30,7 +32,7 @@ use crate::past::{self, ChangedKeys, ChangedPage, ChangedWalk, KeyVersion};
 pub use crate::record::InventoryEntry;
 use crate::record::{Record, Version};
 use crate::recovery::Recovery;
-use crate::scan::{self, KeysPage, RangePage};
+use crate::scan::{self, KeysPage, RangePage, Scope};
 pub use crate::scrub::{DamagedStretch, Scrubbed};
 use crate::slots::{Partition, partition_of};
 use crate::snapshot::{self, Snapshot};
@@ -269,7 +271,7 @@ impl Store {
     /// complete: it has every live key with `from <= position < next`. Among many tombstones a page may be
     /// empty without being the last.
     pub fn keys_page(&self, partition: Partition, from: u64, limit: usize) -> Result<KeysPage, ReadError> {
-        scan::keys_page(&self.0, partition, from, limit, false)
+        scan::keys_page(&self.0, partition, from, limit, Listed::All, |_| true)
     }
 
     /// Returns a page like [`Store::keys_page`], of the keys that have an expiry.
@@ -279,7 +281,7 @@ impl Store {
         from: u64,
         limit: usize,
     ) -> Result<KeysPage, ReadError> {
-        scan::keys_page(&self.0, partition, from, limit, true)
+        scan::keys_page(&self.0, partition, from, limit, Listed::Expiring, |_| true)
     }
 
     /// Returns the first keys between these bounds, of the given partitions or of all, in key order. Examines
@@ -298,7 +300,7 @@ impl Store {
         end: Bound<&[u8]>,
         limit: usize,
     ) -> Result<RangePage, ScanError> {
-        scan::range_page(&self.0, partitions, start, end, limit)
+        scan::range_page(&self.0, partitions, Scope::All, (start, end), limit)
     }
 
     /// Does the work of the log's thread (see [`Options::log_thread`]) in the calling thread: commits the

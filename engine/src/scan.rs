@@ -16,10 +16,13 @@ use bytes::Bytes;
 use crate::clock::now_ms;
 use crate::core::Core;
 use crate::error::{ReadError, ScanError};
+use crate::keydir::Listed;
 use crate::open::OpenStore;
 use crate::options::Index;
+use crate::ordered::KeyRun;
 use crate::record::{Record, Version};
-use crate::slots::{Partition, all_partitions, partition_of_prefix};
+use crate::slots::{Partition, RESERVED, all_partitions, is_reserved, partition_of_prefix};
+use crate::spaces::{Database, Placement, database_prefix, space_of, stored_key};
 
 /// Number of keys taken from a partition at once: few at first, since a scan may be short; then it doubles.
 const STEP_MIN: usize = 4;
@@ -62,22 +65,28 @@ pub struct RangePage {
     pub next: Option<Bytes>,
 }
 
-/// Returns a page of about `limit` live keys of a partition from this position on. `expiring`: only of those
-/// with an expiry.
+/// Returns a page of about `limit` live keys of a partition from this position on, without those for
+/// whose records `keep` returns false.
 pub(crate) fn keys_page(
     core: &Core,
     partition: Partition,
     from: u64,
     limit: usize,
-    expiring: bool,
+    listed: Listed,
+    mut keep: impl FnMut(&Record) -> bool,
 ) -> Result<KeysPage, ReadError> {
-    let (entries, next) = core.keydir.page(partition, from, limit, POSITION_STEP, expiring);
+    let (entries, next) = core.keydir.page(partition, from, limit, POSITION_STEP, listed);
     let mut keys = Vec::with_capacity(entries.len());
+    let is_listed = |record: &Record| match listed {
+        Listed::Of(space) => space_of(&record.key) == space,
+        Listed::All | Listed::Expiring => true,
+    };
     // Keys that share a position are read together.
     for same in entries.chunk_by(|a, b| a.position == b.position) {
         let Some(first) = same.first() else { continue };
         let records = core.read_position(partition, first.position)?;
-        for record in records.into_iter().filter(|record| record.value.is_some()) {
+        let live = records.into_iter().filter(|record| record.value.is_some() && is_listed(record));
+        for record in live.filter(&mut keep) {
             // Copied, so that a listed key does not keep its value in memory.
             let key = Bytes::copy_from_slice(&record.key);
             keys.push(KeyInfo { key, expiry_ms: record.expiry_ms, version: record.version });
@@ -86,12 +95,63 @@ pub(crate) fn keys_page(
     Ok(KeysPage { keys, next })
 }
 
+/// The keys among which a scan runs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Scope {
+    /// All keys, as they are stored.
+    All,
+    /// The keys of one database, as its clients name them.
+    Of(Database, Placement),
+}
+
+/// The bounds of a scan.
+type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
+
+impl Scope {
+    /// Returns the first keys of a partition between these bounds.
+    fn run(self, core: &Core, partition: Partition, (start, end): Bounds<'_>, keys_max: usize) -> KeyRun {
+        let run = |start: Bound<&[u8]>, end: Bound<&[u8]>| {
+            core.keydir.keys_in(partition, start, end, keys_max).unwrap_or_default()
+        };
+        match self {
+            Self::All => run(start, end),
+            // The reserved keys lie between those of database 0.
+            Self::Of(0, _) => {
+                let mut found = run(start, end);
+                match (found.keys.iter().position(|key| is_reserved(key)), after_prefix(RESERVED)) {
+                    (Some(0), Some(after)) => found = run(Bound::Included(&after), end),
+                    (Some(first), _) => {
+                        found.keys.truncate(first);
+                        found.more = true;
+                    }
+                    (None, _) => {}
+                }
+                found
+            }
+            Self::Of(database, placement) => {
+                let prefix = database_prefix(database, placement, partition);
+                let stored = |bound: Bound<&[u8]>| bound.map(|name| [&prefix[..], name].concat());
+                let start = stored(if start == Bound::Unbounded { Bound::Included(&[]) } else { start });
+                let end = match end {
+                    Bound::Unbounded => after_prefix(&prefix).map_or(Bound::Unbounded, Bound::Excluded),
+                    end => stored(end),
+                };
+                let mut found = run(start.as_ref().map(Vec::as_slice), end.as_ref().map(Vec::as_slice));
+                for key in &mut found.keys {
+                    *key = key.get(prefix.len()..).unwrap_or_default().into();
+                }
+                found
+            }
+        }
+    }
+}
+
 /// Returns the first keys between these bounds, of the given partitions or of all, in key order.
 pub(crate) fn range_page(
     core: &Core,
     partitions: Option<&[Partition]>,
-    start: Bound<&[u8]>,
-    end: Bound<&[u8]>,
+    scope: Scope,
+    bounds: Bounds<'_>,
     limit: usize,
 ) -> Result<RangePage, ScanError> {
     let mut chosen = partitions.map_or_else(|| all_partitions().collect(), <[Partition]>::to_vec);
@@ -99,12 +159,16 @@ pub(crate) fn range_page(
     chosen.dedup();
     let limit = limit.clamp(1, PAGE_KEYS_MAX);
     let step = (limit / chosen.len().max(1) + STEP_MIN).min(STEP_MAX);
-    let mut merged = MergedKeys::begin(core, chosen, start, end, step)?;
+    let mut merged = MergedKeys::begin(core, chosen, scope, bounds, step)?;
     let mut page = RangePage::default();
     let mut last = None;
     for _ in 0..limit {
         let Some(key) = merged.next(core) else { return Ok(page) };
-        let record = core.read(&key)?.filter(|record| record.value.is_some());
+        let record = match scope {
+            Scope::All => core.read(&key)?,
+            Scope::Of(database, placement) => core.read(&stored_key(database, placement, &key))?,
+        };
+        let record = record.filter(|record| record.value.is_some());
         let key = Bytes::from(key);
         page.keys.extend(record.map(|record| KeyInfo {
             key: key.clone(),
@@ -142,7 +206,7 @@ impl Scan {
         start: Bound<&[u8]>,
         end: Bound<&[u8]>,
     ) -> Result<Self, ScanError> {
-        let keys = MergedKeys::begin(&store, all_partitions(), start, end, STEP_MIN)?;
+        let keys = MergedKeys::begin(&store, all_partitions(), Scope::All, (start, end), STEP_MIN)?;
         Ok(Self { store, keys })
     }
 
@@ -154,7 +218,8 @@ impl Scan {
         };
         let after = after_prefix(prefix);
         let end = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let keys = MergedKeys::begin(&store, partitions, Bound::Included(prefix), end, STEP_MIN)?;
+        let keys =
+            MergedKeys::begin(&store, partitions, Scope::All, (Bound::Included(prefix), end), STEP_MIN)?;
         Ok(Self { store, keys })
     }
 }
@@ -187,6 +252,7 @@ struct MergedKeys {
 #[derive(Debug)]
 struct Cursor {
     partition: Partition,
+    scope: Scope,
     /// Keys taken from the partition and not returned yet.
     ready: std::vec::IntoIter<Box<[u8]>>,
     /// Whether the partition had more keys than these.
@@ -199,8 +265,8 @@ impl MergedKeys {
     fn begin(
         core: &Core,
         partitions: impl IntoIterator<Item = Partition>,
-        start: Bound<&[u8]>,
-        end: Bound<&[u8]>,
+        scope: Scope,
+        (start, end): Bounds<'_>,
         step: usize,
     ) -> Result<Self, ScanError> {
         if core.keydir.index() != Index::Ordered {
@@ -209,7 +275,7 @@ impl MergedKeys {
         let mut merged =
             Self { end: end.map(<[u8]>::to_vec), partitions: Vec::new(), heads: BinaryHeap::new() };
         for (index, partition) in partitions.into_iter().enumerate() {
-            let mut cursor = Cursor { partition, ready: Vec::new().into_iter(), more: true, step };
+            let mut cursor = Cursor { partition, scope, ready: Vec::new().into_iter(), more: true, step };
             if let Some(head) = cursor.next(core, start, merged.end.as_ref().map(Vec::as_slice)) {
                 merged.heads.push(Reverse((head, index)));
             }
@@ -237,7 +303,7 @@ impl Cursor {
     /// Returns the partition's next key; takes more keys from `start` on if none is ready.
     fn next(&mut self, core: &Core, start: Bound<&[u8]>, end: Bound<&[u8]>) -> Option<Box<[u8]>> {
         if self.ready.as_slice().is_empty() && self.more {
-            let run = core.keydir.keys_in(self.partition, start, end, self.step).unwrap_or_default();
+            let run = self.scope.run(core, self.partition, (start, end), self.step);
             self.ready = run.keys.into_iter();
             self.more = run.more;
             self.step = (self.step * 2).min(STEP_MAX);

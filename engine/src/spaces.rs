@@ -91,6 +91,25 @@ pub fn is_internal(key: &[u8]) -> bool {
     !matches!(space_of(key), Space::Keys(_))
 }
 
+/// Returns whether a stored key is of a page, an anchor, a scrap or an alarm.
+#[inline]
+pub fn is_part_of_collection(key: &[u8]) -> bool {
+    matches!(split(key), Some((b'p' | b'r' | b'a', _)))
+}
+
+/// Returns whether a store needs its second format version for a record of this key.
+#[inline]
+pub(crate) fn is_of_second_format(key: &[u8]) -> bool {
+    matches!(split(key), Some((b'd' | b'k' | b'p' | b'r' | b'a', _)))
+}
+
+/// Returns the bytes before the clients' keys of a database other than 0, in one partition.
+pub(crate) fn database_prefix(database: Database, placement: Placement, partition: Partition) -> Vec<u8> {
+    let mut key = prefix(if placement == Placement::Spread { b'd' } else { b'k' }, partition, 0);
+    key.extend_from_slice(&database.to_be_bytes());
+    key
+}
+
 /// Returns the partition that holds a database that is kept together.
 pub fn home_of(database: Database) -> Partition {
     // An odd factor gives each of the first 1024 databases a partition of its own.

@@ -117,6 +117,29 @@ pub struct PartitionStats {
     pub digest: u64,
 }
 
+/// Figures of one [space](crate::spaces::Space) of a partition, or of several.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SpaceStats {
+    /// Number of keys whose newest record is a value, expired or not.
+    pub live_keys: u64,
+    /// Number of live keys whose record has an expiry, past or not.
+    pub expiring_keys: u64,
+    /// Bytes of the live keys' records, including headers and keys.
+    pub live_bytes: u64,
+}
+
+impl SpaceStats {
+    /// Returns the figures of two disjoint sets of keys.
+    #[must_use]
+    pub fn plus(self, other: Self) -> Self {
+        Self {
+            live_keys: self.live_keys + other.live_keys,
+            expiring_keys: self.expiring_keys + other.expiring_keys,
+            live_bytes: self.live_bytes + other.live_bytes,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

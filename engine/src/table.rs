@@ -117,6 +117,8 @@ pub(crate) struct Table {
 }
 
 impl Table {
+    pub(crate) const EMPTY: Self = Self { blocks: Vec::new(), homes: 0, len: 0, crowded_len: 0 };
+
     /// Creates a table of these entries, which are sorted by position, with some room to grow.
     pub(crate) fn from_sorted(entries: &[Entry]) -> Self {
         debug_assert!(entries.is_sorted_by_key(|entry| entry.position));

@@ -78,7 +78,7 @@ impl Slice {
             return;
         }
         let notes = &mut newer.notes;
-        if notes.entries.len() > self.table.len() / ENTRIES_PER_LISTED
+        if notes.entries.len() > self.tables.len() / ENTRIES_PER_LISTED
             && let Some((oldest, _)) = notes.entries.pop_front()
         {
             notes.after = oldest;
@@ -133,7 +133,7 @@ impl Keydir {
             let mut runs = [&newer.notes].into_iter().chain(&newer.runs);
             return runs.find(|run| run.has_next(after)).map(|run| run.following(after, highest));
         }
-        let newer = slice.table.from(0).filter(|entry| entry.version > after);
+        let newer = slice.tables.entries().filter(|entry| entry.version > after);
         let mut entries: Vec<Listed> = newer.map(|entry| (entry.version, entry.position)).collect();
         drop(slice);
         entries.sort_unstable();
@@ -162,7 +162,7 @@ impl Keydir {
     /// Begins a search for the entries after a version.
     pub(crate) fn begin_search(&self, partition: Partition, after: Version) -> ChangesSearch {
         let mut slice = self.slice(partition).lock();
-        let (highest, wanted) = (slice.stats.highest_version, slice.table.len() / ENTRIES_PER_LISTED);
+        let (highest, wanted) = (slice.stats.highest_version, slice.tables.len() / ENTRIES_PER_LISTED);
         let notes = Run { after: highest, up_to: highest, entries: VecDeque::new() };
         let newer = slice.newer.get_or_insert_with(|| Box::new(Newer { notes, ..Newer::default() }));
         ChangesSearch {

@@ -7,6 +7,7 @@ use std::ops::Bound;
 
 use parking_lot::MutexGuard;
 
+use super::tables::{Listed, between, end_of_step};
 use super::{Keydir, Slice, position_of};
 use crate::data_file::FileSlot;
 use crate::record::Version;
@@ -19,7 +20,7 @@ pub(crate) const STEP_SLOTS_MAX: usize = 16 << 10;
 impl Slice {
     /// Returns whether a listing takes several steps.
     pub(super) fn is_large(&self) -> bool {
-        self.table.slot_count() > STEP_SLOTS_MAX
+        self.tables.slot_count() > STEP_SLOTS_MAX
     }
 }
 
@@ -33,8 +34,7 @@ impl Keydir {
     /// lock: `show` must be short. Returns the position of the next step; `None` after the last one.
     pub(crate) fn step(&self, partition: Partition, from: u64, show: impl FnMut(&Entry)) -> Option<u64> {
         let slice = self.slice(partition).lock();
-        let end = slice.table.end_of_step(from, STEP_SLOTS_MAX);
-        slice.table.between(from, end).for_each(show);
+        let end = slice.tables.step(from, STEP_SLOTS_MAX, show);
         // Otherwise the next step would take the lock again before a waiting thread wakes.
         MutexGuard::unlock_fair(slice);
         end
@@ -50,7 +50,7 @@ impl Keydir {
 
     /// Returns all entries, ordered by position.
     pub(crate) fn entries(&self, partition: Partition) -> Vec<Entry> {
-        let len = self.slice(partition).lock().table.len();
+        let len = self.slice(partition).lock().tables.len();
         let mut entries = Vec::with_capacity(len);
         self.visit(partition, |entry| entries.push(*entry));
         entries
@@ -58,20 +58,22 @@ impl Keydir {
 
     /// Returns live entries from this position on, and the position of the next page: a multiple of `step`.
     /// The page has all live entries below that position: at least `limit`, unless the partition ends or a
-    /// step finds fewer. `expiring`: only keys with an expiry count.
+    /// step finds fewer.
     pub(crate) fn page(
         &self,
         partition: Partition,
         from: u64,
         limit: usize,
         step: u64,
-        expiring: bool,
+        keys: Listed,
     ) -> (Vec<Entry>, Option<u64>) {
         let slice = self.slice(partition).lock();
-        let bound = slice.table.end_of_step(from, STEP_SLOTS_MAX.max(limit.saturating_mul(2)));
+        let tables = slice.tables.with(keys, &slice.stats);
+        let bound = end_of_step(&tables, from, STEP_SLOTS_MAX.max(limit.saturating_mul(2)));
         let bound = bound.and_then(|bound| bound.checked_next_multiple_of(step));
-        let is_wanted = |entry: &&Entry| !entry.is_tombstone() && (entry.expires() || !expiring);
-        let mut live = slice.table.between(from, bound).filter(is_wanted).peekable();
+        let is_wanted =
+            |entry: &&Entry| !entry.is_tombstone() && (entry.expires() || keys != Listed::Expiring);
+        let mut live = between(&tables, from, bound, is_wanted).peekable();
         let mut page: Vec<Entry> = live.by_ref().take(limit.max(1)).copied().collect();
         let last = page.last().map_or(from, |entry| entry.position);
         let end = (last / step + 1).checked_mul(step);

@@ -11,9 +11,9 @@ use crate::error::OpenError;
 use crate::format::Bad;
 use crate::format::hint::{HintEntry, SectionHead, section_entries};
 use crate::hint_file::HintSource;
-use crate::keydir::{Keydir, position_of};
-use crate::options::Index;
+use crate::keydir::{Keydir, Sorted, position_of};
 use crate::slots::{PARTITIONS, Partition};
+use crate::spaces::space_of;
 use crate::table::Entry;
 
 /// Approximate memory of one block's sections.
@@ -128,16 +128,16 @@ fn load_partition(
     let era = keydir.era(partition);
     found.retain(|found| found.entry.era == era);
     let highest_of_era = found.iter().map(|found| found.entry.version).max().unwrap_or(0);
-    let mut entries = Vec::with_capacity(found.len());
+    let mut entries = Sorted::from(Vec::with_capacity(found.len()));
     let mut keys = Vec::new();
     for (newest, older) in newest_of_each_key(&mut found, |found| id_of(sources, found)) {
         let Some(entry) = keydir_entry(sources, newest) else { continue };
         match newest.entry.bound {
             Some(bound) => older.iter().for_each(|older| lower_reach(sources, older, bound)),
-            None if keydir.index() == Index::Ordered => keys.push(newest.entry.key.into()),
+            None if keydir.orders(newest.entry.key) => keys.push(newest.entry.key.into()),
             None => {}
         }
-        entries.push(entry);
+        entries.push(space_of(newest.entry.key), entry);
     }
     keydir.load(partition, &entries, highest_of_era, keys);
     Ok(highest_version)

@@ -1,0 +1,74 @@
+//! The operations of a [`Store`] on one space of a partition.
+
+use std::ops::Bound;
+
+use super::Store;
+use crate::error::{ReadError, ScanError};
+use crate::keydir::{Listed, position_of};
+use crate::record::Record;
+use crate::scan::{self, KeysPage, RangePage, Scope};
+use crate::slots::{Partition, all_partitions, partition_of};
+use crate::spaces::{Database, Placement, Space, space_of};
+use crate::stats::SpaceStats;
+
+impl Store {
+    /// Returns the figures of one space of a partition, in constant time.
+    pub fn space_stats(&self, partition: Partition, space: Space) -> SpaceStats {
+        self.0.keydir.sum_of_spaces(partition, |other| other == space)
+    }
+
+    /// Returns the figures of a partition's keys in all databases, without the records of the nodes.
+    pub fn client_stats(&self, partition: Partition) -> SpaceStats {
+        self.0.keydir.sum_of_spaces(partition, |space| matches!(space, Space::Keys(_)))
+    }
+
+    /// Returns the number of live keys in all databases and partitions.
+    pub fn client_keys(&self) -> u64 {
+        all_partitions().map(|partition| self.client_stats(partition).live_keys).sum()
+    }
+
+    /// Returns the spaces of a partition that have live keys, ascending, with their figures.
+    pub fn spaces(&self, partition: Partition) -> Vec<(Space, SpaceStats)> {
+        self.0.keydir.spaces(partition)
+    }
+
+    /// Returns a page like [`Store::keys_page`] of one space, and reads no record of another. The page has
+    /// the stored keys of those live records for which `keep` returns true; the others count for `limit` too.
+    ///
+    /// # Errors
+    /// One damaged record fails the whole call.
+    pub fn space_page(
+        &self,
+        partition: Partition,
+        space: Space,
+        from: u64,
+        limit: usize,
+        keep: impl FnMut(&Record) -> bool,
+    ) -> Result<KeysPage, ReadError> {
+        scan::keys_page(&self.0, partition, from, limit, Listed::Of(space), keep)
+    }
+
+    /// Returns whether the newest published record of a key is a value, damaged or not. Reads no disk, so
+    /// another key of the same space and position counts too.
+    pub fn is_live(&self, key: &[u8]) -> bool {
+        let found = self.0.keydir.entries_in(partition_of(key), space_of(key), position_of(key));
+        found.as_slice().iter().any(|entry| !entry.is_tombstone())
+    }
+
+    /// Returns a page like [`Store::range_page`] of one database. The bounds and the keys of the page are
+    /// those of the client, without the database's prefix.
+    ///
+    /// # Errors
+    /// The index is not ordered, or a record is damaged.
+    pub fn database_range_page(
+        &self,
+        database: Database,
+        placement: Placement,
+        partitions: &[Partition],
+        start: Bound<&[u8]>,
+        end: Bound<&[u8]>,
+        limit: usize,
+    ) -> Result<RangePage, ScanError> {
+        scan::range_page(&self.0, Some(partitions), Scope::Of(database, placement), (start, end), limit)
+    }
+}
