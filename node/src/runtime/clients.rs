@@ -355,7 +355,7 @@ impl Keyspace for NodeKeyspace {
 
     fn store(&self) -> (EngineStats, Option<TaskStatus>) {
         let engine = self.0.plane.engine();
-        (engine.stats(), engine.merge_status())
+        (EngineStats { live_keys: engine.client_keys(), ..engine.stats() }, engine.merge_status())
     }
 
     fn healing(&self) -> HealStats {

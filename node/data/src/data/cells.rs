@@ -437,8 +437,8 @@ impl Cells {
             Role::Primary(primary) if primary.phase() == Phase::Serving => Some("primary"),
             Role::Primary(_) => Some("primary-not-serving"),
         })?;
-        let stats = self.shared.engine.partition_stats(partition);
-        Some((role, stats.live_keys, stats.digest))
+        let engine = &self.shared.engine;
+        Some((role, engine.client_stats(partition).live_keys, engine.partition_stats(partition).digest))
     }
 
     /// Returns whether this node serves a partition now, as its primary with a lease.

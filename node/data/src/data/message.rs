@@ -22,7 +22,7 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use caskade_engine::inheritance::{Extent, Offer, Rank};
 use caskade_engine::slots::all_partitions;
-use caskade_engine::{Record, USER_FLAGS_MAX};
+use caskade_engine::{HEAD, Record, USER_FLAGS_MAX};
 use serde::{Deserialize, Serialize};
 
 use super::key_range::KeyRange;
@@ -184,7 +184,7 @@ fn put_record(out: &mut BytesMut, record: &Record) {
 fn take_record(body: &mut Bytes) -> Option<Record> {
     let version = body.try_get_u64_le().ok()?;
     let expiry_ms = body.try_get_u64_le().ok()?;
-    let user_flags = body.try_get_u64_le().ok().filter(|flags| *flags <= USER_FLAGS_MAX)?;
+    let user_flags = body.try_get_u64_le().ok().filter(|flags| *flags <= HEAD | USER_FLAGS_MAX)?;
     let has_value = body.try_get_u8().ok()?;
     let key_len = usize::from(body.try_get_u16_le().ok()?);
     let value_len = body.try_get_u32_le().ok()? as usize;
@@ -634,7 +634,7 @@ mod tests {
 
         #[test]
         fn records_in_bulk_messages_decode_to_the_same_records(
-            version: u64, user_flags in 0..=USER_FLAGS_MAX, count in 0..4_usize,
+            version: u64, user_flags in 0..=HEAD | USER_FLAGS_MAX, count in 0..4_usize,
             key in proptest::collection::vec(any::<u8>(), 0..40),
             value in proptest::option::of(proptest::collection::vec(any::<u8>(), 0..200)),
         ) {

@@ -286,7 +286,7 @@ impl Plane {
             let Some(write_age_ms) = self.cells.oldest_write_ms(partition) else { continue };
             let stats = self.shared.engine.partition_stats(partition);
             loads.partitions.push(partition);
-            loads.keys.push(stats.live_keys);
+            loads.keys.push(self.shared.engine.client_stats(partition).live_keys);
             loads.bytes.push(stats.live_bytes);
             loads.ops_per_s.push(ops_per_s.get(usize::from(partition)).copied().unwrap_or(0.0));
             loads.write_age_ms.push(write_age_ms);

@@ -108,7 +108,7 @@ impl Healer {
     /// Returns the damage of a partition without its known records.
     fn damaged_partition(self: &Arc<Self>, partition: Partition) -> DamagedPartition {
         let lacks = self.lacks(partition);
-        let keys = self.shared.engine.partition_stats(partition).live_keys;
+        let keys = self.shared.engine.client_stats(partition).live_keys;
         let uncertain = |entry: &&caskade_engine::replicated::InventoryEntry| {
             !entry.tombstone && !self.shared.damage.proves(partition, Some(entry.version))
         };

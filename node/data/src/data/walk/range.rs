@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caskade_engine::error::ScanError;
 use caskade_engine::slots::all_partitions;
+use caskade_engine::spaces::Placement;
 use tokio::time::Instant;
 
 use super::walker::Walker;
@@ -117,13 +118,15 @@ impl Walker {
         }
         let start = range.start.as_ref().map(|key| &key[..]);
         let end = range.end.as_ref().map(|key| &key[..]);
-        let page = match self.shared.engine.range_page(Some(partitions), start, end, limit as usize) {
-            Ok(page) => page,
-            Err(ScanError::Read(error)) => return Answer::Failed(damaged(&error)),
-            Err(ScanError::NoOrderedIndex) => {
-                return Answer::Failed(Failure::Action(ActionError::NoOrderedIndex));
-            }
-        };
+        let engine = &self.shared.engine;
+        let page =
+            match engine.database_range_page(0, Placement::Spread, partitions, start, end, limit as usize) {
+                Ok(page) => page,
+                Err(ScanError::Read(error)) => return Answer::Failed(damaged(&error)),
+                Err(ScanError::NoOrderedIndex) => {
+                    return Answer::Failed(Failure::Action(ActionError::NoOrderedIndex));
+                }
+            };
         let keys = self.visible(page.keys);
         // A partition may have moved, and its data been dropped, during the read.
         if serves_all() { Answer::KeysInOrder { keys, next: page.next } } else { self.shared.not_primary() }

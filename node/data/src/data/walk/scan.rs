@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use caskade_engine::scan::POSITION_STEP;
 use caskade_engine::slots::{PARTITIONS, all_partitions};
+use caskade_engine::spaces::Space;
 
 use super::walker::Walker;
 use crate::data::ask::damaged;
@@ -72,10 +73,11 @@ impl Walker {
         if self.shared.damage.is_in(partition) {
             return Answer::Failed(self.shared.damage.lost(&self.shared.state(), partition));
         }
-        let page = match self.shared.engine.keys_page(partition, from, limit as usize) {
-            Ok(page) => page,
-            Err(error) => return Answer::Failed(damaged(&error)),
-        };
+        let page =
+            match self.shared.engine.space_page(partition, Space::Keys(0), from, limit as usize, |_| true) {
+                Ok(page) => page,
+                Err(error) => return Answer::Failed(damaged(&error)),
+            };
         let keys = self.visible(page.keys);
         // The partition may have moved, and its data been dropped, during the read.
         if self.cells.serves(partition) {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use caskade_engine::slots::all_partitions;
+use caskade_engine::spaces::Space;
 use futures::future::join_all;
 use tokio::time::Instant;
 
@@ -13,7 +14,7 @@ use crate::data::cells::Role;
 use crate::data::message::{Answer, Counted, Request};
 use crate::id::{NodeId, Partition};
 use crate::kv::Failure;
-use crate::partition::{Phase, entry, journal_key};
+use crate::partition::Phase;
 
 /// Longest time for which a count waits for a primary that does not serve. Shorter than the time limit of a
 /// request, because INFO counts, too, and must answer during a failure.
@@ -132,13 +133,11 @@ impl Walker {
     /// Returns the number of keys of a partition that this node serves. Nothing is published meanwhile.
     fn keys_of(&self, partition: Partition, counted: Counted) -> Option<u64> {
         let engine = &self.shared.engine;
-        let has_journal =
-            || engine.read(&journal_key(partition)).is_ok_and(|found| found.and_then(entry).is_some());
         self.cells.with_role(partition, |role| {
             let serves = matches!(role, Role::Primary(primary) if primary.phase() == Phase::Serving);
             serves.then(|| match counted {
-                Counted::Live => engine.partition_stats(partition).live_keys - u64::from(has_journal()),
-                Counted::Expiring => engine.partition_stats(partition).expiring_keys,
+                Counted::Live => engine.space_stats(partition, Space::Keys(0)).live_keys,
+                Counted::Expiring => engine.space_stats(partition, Space::Keys(0)).expiring_keys,
             })
         })
     }
@@ -168,8 +167,12 @@ impl Walker {
     /// Returns live keys and bytes of each partition this node is primary of.
     pub(crate) fn local_sizes(&self) -> Vec<(Partition, u64, u64)> {
         let figure = |partition| {
-            let stats = self.shared.engine.partition_stats(partition);
-            (partition, stats.live_keys, stats.live_bytes)
+            let engine = &self.shared.engine;
+            (
+                partition,
+                engine.client_stats(partition).live_keys,
+                engine.partition_stats(partition).live_bytes,
+            )
         };
         all_partitions().filter(|partition| self.cells.is_primary_of(*partition)).map(figure).collect()
     }
