@@ -10,6 +10,7 @@ macro_rules! examples {
 mod backup;
 mod bench;
 mod cluster;
+mod database;
 mod health;
 mod inspection;
 mod keys;
@@ -32,6 +33,7 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 pub(crate) use self::backup::{BackupCommand, BucketUrl, CreateArgs, Place, RestoreArgs, TransferArgs};
 pub(crate) use self::bench::{BenchArgs, Distribution, Load};
 pub(crate) use self::cluster::{ClusterCommand, OrderArgs, PartitionCommand, WholeCommand};
+pub(crate) use self::database::DatabaseCommand;
 pub(crate) use self::health::{Awaited, UpgradeCommand, WaitCommand};
 pub(crate) use self::inspection::{CallArgs, ConfigCommand, DebugCommand, EventsArgs, Severity, SlowlogArgs};
 pub(crate) use self::keys::{KeyCommand, KeysCommand, OutlierArgs, ScanArgs, SetArgs, UndoArgs};
@@ -75,7 +77,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
         "Find trouble",
         &["doctor", "logs", "slowlog", "hotkeys", "bigkeys", "verify", "call", "debug", "bench"],
     ),
-    ("Operate", &["plan", "node", "wait", "config", "upgrade", "cluster", "partition"]),
+    ("Operate", &["plan", "node", "wait", "config", "database", "upgrade", "cluster", "partition"]),
     (
         "Keys",
         &[
@@ -224,6 +226,12 @@ pub(crate) enum AskingCommand {
     Config {
         #[command(subcommand)]
         command: ConfigCommand,
+    },
+    /// List the numbered databases, or keep one together in one partition.
+    #[command(after_help = examples!("database list", "database together 1"))]
+    Database {
+        #[command(subcommand)]
+        command: DatabaseCommand,
     },
     /// Send any command to a node, or to all nodes, and print the replies.
     #[command(after_help = examples!("call CLIENT LIST", "call --all SLOWLOG GET 5"))]

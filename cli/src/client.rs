@@ -4,6 +4,7 @@
 //! repeated at the next one. A write is not, because it may have been applied (R7).
 
 mod choice;
+mod databases;
 mod reads;
 
 use std::fmt;

@@ -129,6 +129,7 @@ async fn ask(addr: &Addr, command: AskingCommand, out: &mut Output) -> anyhow::R
         Asking::Bigkeys(args) => command::outliers::bigkeys(addr, &args, out).await,
         Asking::Verify => command::copies::verify(addr, out).await,
         Asking::Config { command } => command::config::run(addr, &command, out).await,
+        Asking::Database { command } => command::database::run(addr, &command, out).await,
         Asking::Call(call) => command::call::run(addr, &call, out).await,
         Asking::Slowlog(args) => command::slowlog::run(addr, &args, out).await,
         Asking::Scan(scan) => command::scan::run(addr, &scan, out).await,

@@ -7,6 +7,7 @@ pub(crate) mod cert;
 pub(crate) mod cluster;
 pub(crate) mod config;
 pub(crate) mod copies;
+pub(crate) mod database;
 pub(crate) mod debug;
 pub(crate) mod doctor;
 pub(crate) mod events;

@@ -10,6 +10,7 @@
 
 mod answers;
 mod condition;
+pub mod databases;
 pub mod doctor;
 pub mod dump;
 pub mod escape;

@@ -54,6 +54,9 @@ pub struct LoginArgs {
     /// File with the private key of --cert.
     #[arg(long = "key", global = true, help_heading = CONNECTION, value_name = "FILE")]
     pub(crate) tls_key: Option<PathBuf>,
+    /// Number of the database; also the path of a URL, as in redis://db1:7900/1 [default: 0].
+    #[arg(long, global = true, help_heading = CONNECTION, value_name = "NUMBER")]
+    pub(crate) db: Option<u16>,
 }
 
 /// Login with the contents of the certificate files.
@@ -62,6 +65,7 @@ pub struct Login {
     user: Option<String>,
     password: Option<String>,
     tls: Option<Tls>,
+    database: Option<u16>,
     /// Answers in place of those of running nodes.
     collected: Option<Arc<Collected>>,
 }
@@ -105,6 +109,7 @@ impl LoginArgs {
             tls_ca: self.tls_ca.or(other.tls_ca),
             tls_cert: self.tls_cert.or(other.tls_cert),
             tls_key: self.tls_key.or(other.tls_key),
+            db: self.db.or(other.db),
         }
     }
 
@@ -131,7 +136,7 @@ impl LoginArgs {
         let ca = self.tls_ca.as_deref().map(read).transpose()?;
         ensure!(self.tls || (own.is_none() && ca.is_none()), "--cacert, --cert and --key need --tls");
         let tls = self.tls.then_some(Tls { ca, own });
-        Ok(Login { user: self.user.clone(), password, tls, collected: None })
+        Ok(Login { user: self.user.clone(), password, tls, database: self.db, collected: None })
     }
 }
 
@@ -157,15 +162,31 @@ impl Login {
         Self { user, password, ..self.clone() }
     }
 
+    /// Returns the database that connections select, if one was given.
+    pub fn database(&self) -> Option<u16> {
+        self.database
+    }
+
+    /// Returns the same login for another database.
+    #[must_use]
+    pub fn in_database(&self, number: u16) -> Self {
+        Self { database: Some(number), ..self.clone() }
+    }
+
+    /// Returns the command that selects the database; `None` for database 0, where a connection begins.
+    pub fn selection(&self) -> Option<redis::Cmd> {
+        self.database.filter(|number| *number != 0).map(|number| redis::cmd("SELECT").arg(number).to_owned())
+    }
+
     pub(crate) fn tls(&self) -> Option<&Tls> {
         self.tls.as_ref()
     }
 
-    /// Connects to the node at `host` and `port`, and logs in with AUTH. The client library does not get the
-    /// password, because it would hide the node's error text.
+    /// Connects to the node at `host` and `port`, logs in with AUTH, and selects the database. The client
+    /// library does not get the password, because it would hide the node's error text.
     ///
     /// # Errors
-    /// The certificates cannot be used, no node answers, or the node rejects the login.
+    /// The certificates cannot be used, no node answers, or the node rejects the login or the database.
     pub async fn connect(
         &self,
         host: &str,
@@ -182,6 +203,9 @@ impl Login {
             let mut auth = redis::cmd("AUTH");
             auth.arg(self.user.as_slice()).arg(password);
             auth.exec_async(&mut connection).await?;
+        }
+        if let Some(select) = self.selection() {
+            select.exec_async(&mut connection).await?;
         }
         Ok(connection)
     }

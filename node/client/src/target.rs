@@ -106,10 +106,13 @@ impl FromStr for Place {
             _ => return Err("nodes listen on no Unix sockets; write redis://HOST:PORT".to_owned()),
         };
         let settings = info.redis_settings();
-        if settings.db() != 0 {
-            return Err(format!("a node has database 0 only, not {}", settings.db()));
-        }
-        let login = LoginArgs::of(settings.username(), settings.password(), tls);
+        let number = settings.db();
+        let number = u16::try_from(number).map_err(|_| format!("a node has no database {number}"))?;
+        // The library does not tell `/0` from no path.
+        let path = text.rsplit_once('/').filter(|(before, _)| !before.ends_with('/'));
+        let db = path.is_some_and(|(_, path)| path.starts_with(|first: char| first.is_ascii_digit()));
+        let db = (db || number != 0).then_some(number);
+        let login = LoginArgs { db, ..LoginArgs::of(settings.username(), settings.password(), tls) };
         Ok(Self { address: Address { host, port }, login })
     }
 }
@@ -125,6 +128,9 @@ pub struct TargetArgs {
     /// Profile with addresses and login, from ~/.config/caskade/config.toml.
     #[arg(long, global = true, help_heading = CONNECTION, env = "CASKADE_PROFILE", value_name = "NAME")]
     profile: Option<String>,
+    /// The same as --db, before the command.
+    #[arg(short = 'n', help_heading = CONNECTION, value_name = "NUMBER", conflicts_with = "db")]
+    db_number: Option<u16>,
     #[command(flatten)]
     login: LoginArgs,
 }
@@ -192,7 +198,7 @@ impl TargetArgs {
         let Ok(profiles) = Profiles::read(profile_file(&variable).as_deref()) else { return Vec::new() };
         let target = |name: &String| {
             let (addr, profile, login) = (Vec::new(), Some(name.clone()), LoginArgs::default());
-            (name.clone(), Self { addr, profile, login })
+            (name.clone(), Self { addr, profile, db_number: None, login })
         };
         let mut all: Vec<(String, Self)> = profiles.profile.keys().map(target).collect();
         let used = self.profile.as_ref().or(profiles.default.as_ref());
@@ -226,7 +232,8 @@ impl TargetArgs {
         variable: &dyn Fn(&str) -> Option<String>,
         file: Option<&Path>,
     ) -> anyhow::Result<Layer> {
-        let mut layers = vec![Layer { places: self.addr.clone(), login: self.login.clone() }];
+        let login = LoginArgs { db: self.login.db.or(self.db_number), ..self.login.clone() };
+        let mut layers = vec![Layer { places: self.addr.clone(), login }];
         if let Some(name) = &self.profile {
             layers.push(Profiles::read(file)?.named(name, file)?);
         }
@@ -241,7 +248,10 @@ impl TargetArgs {
         let places = layers.iter().map(|layer| &layer.places).find(|places| !places.is_empty());
         let places = places.cloned().map_or_else(|| self::places([USUAL_ADDRESS]), Ok)?;
         let url = places.first().map(|place| place.login.clone()).unwrap_or_default();
-        ensure!(places.iter().all(|place| place.login == url), "the addresses have different logins");
+        ensure!(
+            places.iter().all(|place| place.login == url),
+            "the addresses have different logins or databases"
+        );
         let mut logins = layers.into_iter().map(|layer| layer.login);
         let flags = logins.next().unwrap_or_default();
         Ok(Layer { places, login: logins.fold(flags.or(url), LoginArgs::or) })
@@ -391,14 +401,26 @@ password_command = 'echo secret; echo more'";
     }
 
     #[test]
+    fn path_of_a_url_names_the_database() {
+        for (url, expected) in [
+            ("redis://10.0.0.1:1", None),
+            ("redis://db1:1/", None),
+            ("redis://db1:1/0", Some(0)),
+            ("rediss://a:b@db1:1/15", Some(15)),
+        ] {
+            assert_eq!(Target::of_url(url).unwrap().login.database(), expected, "{url}");
+        }
+    }
+
+    #[test]
     fn wrong_addresses_and_profiles_are_errors_that_show_no_password() {
         for text in
             ["7900", "host", ":7900", "host:0", "::1:7900", "u@h:1", "[]:1", "h:99999", "redis+unix:///s"]
         {
             assert!(text.parse::<Place>().is_err(), "{text}");
         }
-        let wrong = "redis://a:hidden@db1:1/5".parse::<Place>().unwrap_err();
-        assert!(wrong.contains("database 0") && !wrong.contains("hidden"), "{wrong}");
+        let wrong = "redis://a:hidden@db1:1/70000".parse::<Place>().unwrap_err();
+        assert!(wrong.contains("no database 70000") && !wrong.contains("hidden"), "{wrong}");
         let absent = chosen(&["--profile", "x"], &[]).unwrap_err().to_string();
         assert!(absent.contains("no profile 'x'") && absent.contains("prod, test"), "{absent}");
         let two = chosen(&["--addr", "redis://a:b@db1:1,db2:1"], &[]).unwrap_err().to_string();

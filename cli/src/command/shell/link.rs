@@ -22,6 +22,8 @@ pub(super) struct Link {
     pub(super) addr: Addr,
     /// Messages of RESP3 that arrived between replies, such as those of CLIENT TRACKING.
     pub(super) messages: VecDeque<Value>,
+    /// Whether the database could not be selected yet, because the user has not logged in.
+    pub(super) lacks_database: bool,
     stream: Box<dyn Stream>,
     parser: Parser,
     received: Received,
@@ -38,12 +40,23 @@ impl Read for Received {
 }
 
 impl Link {
-    /// Connects to exactly one node and logs in. The node has answered then.
+    /// Connects to exactly one node, logs in, and selects the database. The node has answered then.
     pub(super) async fn connect(addr: Addr) -> Result<Self, ClientError> {
+        let mut link = Self::log_in(addr.clone()).await?;
+        let Some(select) = addr.login().selection() else { return Ok(link) };
+        let reply = link.ask(&select).await.map_err(|it| not_greeted(&addr, &it.cause()))?;
+        match reply.extract_error() {
+            Ok(_) => Ok(link),
+            Err(error) if error.code() == Some("NOAUTH") => Ok(Self { lacks_database: true, ..link }),
+            Err(error) => Err(ClientError::of(&addr, &error)),
+        }
+    }
+
+    async fn log_in(addr: Addr) -> Result<Self, ClientError> {
         let opened = timeout(CONNECT_TIMEOUT, stream::open(addr.address(), addr.login())).await;
         let stream = opened.map_err(io::Error::from).flatten().map_err(|it| not_let_in(&addr, &it.into()))?;
         let (messages, parser, received) = Default::default();
-        let mut link = Self { addr: addr.clone(), messages, stream, parser, received };
+        let mut link = Self { addr: addr.clone(), messages, lacks_database: false, stream, parser, received };
         let login = addr.login();
         let greeting = match login.password() {
             Some(password) => redis::cmd("AUTH").arg(login.user().as_slice()).arg(password).to_owned(),

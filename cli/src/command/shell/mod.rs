@@ -1,7 +1,7 @@
 //! `shell`: commands of a node and of caskctl, from a prompt, from a pipe, or one from the command line.
 //!
 //! A command that fails does not end the shell. With a pipe it decides the exit code, and the shell stops
-//! early only if no node answers.
+//! early only if no node answers, or SELECT is rejected.
 
 mod link;
 mod own;
@@ -189,6 +189,10 @@ impl Shell<'_> {
     /// Runs a command of the node.
     async fn command(&mut self, words: &Words) -> anyhow::Result<Exit> {
         let reply = self.send(words).await?;
+        // The lines after it, which may be given already, are meant for another database.
+        if let ("select", Value::ServerError(error)) = (words.name(0).as_str(), &reply) {
+            return Err(ClientError::of(&self.session.any.present(), &error.clone().into()).into());
+        }
         self.show(words, &reply).await?;
         let error = error_of(&reply);
         if own::was_meant(words, error.as_ref().is_some_and(|error| error.starts_with("ERR"))) {

@@ -48,6 +48,10 @@ impl Own {
         let program = std::env::current_exe().context("cannot find caskctl; the command was not run")?;
         let mut command = tokio::process::Command::new(program);
         let addresses: Vec<String> = addr.addresses().iter().map(ToString::to_string).collect();
+        let names_database =
+            line.iter().any(|word| is_flag(word, "--db")) || line.first() == Some(&"-n".into());
+        let database = addr.database().filter(|number| *number != 0 && !names_database);
+        command.args(database.map(|number| format!("--db={number}")));
         // Other users can read a command line, but not the variables.
         command
             .env("CASKADE_ADDR", addresses.join(","))

@@ -1,7 +1,7 @@
 //! The commands of the shell on their way to a node: it changes the node when that fails or redirects.
 //!
 //! Invariant: a command is sent again only if it has no effect or was rejected (R7), and never in a
-//! transaction. The next node gets the login, the protocol and the name of the connection.
+//! transaction. The next node gets the login, the database, the protocol and the name of the connection.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -30,6 +30,8 @@ pub(super) struct Session {
     link: Option<Link>,
     /// The commands that set up the connection, by what they set.
     setup: BTreeMap<&'static str, Cmd>,
+    /// For each command that MULTI has queued, the database that it selects, if any.
+    queued: Vec<Option<u16>>,
     /// Time of the last question for the members.
     learned: Option<Instant>,
     /// Whether this user was refused the state of the cluster. Each refusal is an entry of ACL LOG.
@@ -39,12 +41,14 @@ pub(super) struct Session {
 impl Session {
     pub(super) fn new(any: Addr) -> Self {
         let (transaction, link, setup, learned) = Default::default();
-        Self { any, transaction, link, setup, learned, is_limited: false }
+        Self { any, transaction, link, setup, queued: Vec::new(), learned, is_limited: false }
     }
 
     pub(super) fn prompt(&self) -> String {
         let node = self.link.as_ref().map_or_else(|| "not connected".to_owned(), |it| it.addr.to_string());
-        format!("{node}{}> ", self.transaction.mark())
+        let database = self.any.database().filter(|number| *number != 0);
+        let database = database.map(|number| format!("[{number}]")).unwrap_or_default();
+        format!("{node}{database}{}> ", self.transaction.mark())
     }
 
     /// Connects to the first node that answers, unless the connection is still open.
@@ -125,7 +129,24 @@ impl Session {
         if outcome == Outcome::Accepted && (!before.is_queue() || name == "reset") {
             self.remember(words);
         }
+        self.follow_queue(words, &reply, before.is_queue() && outcome == Outcome::Accepted);
         Ok(reply)
+    }
+
+    /// Keeps the database that a transaction has selected. `is_part`: the node took the command in MULTI.
+    fn follow_queue(&mut self, words: &Words, reply: &Value, is_part: bool) {
+        match (words.name(0).as_str(), reply) {
+            _ if !is_part && !self.transaction.is_queue() => self.queued.clear(),
+            ("multi", Value::Okay) => self.queued.clear(),
+            ("exec", Value::Array(replies)) => {
+                let done = self.queued.iter().zip(replies).filter(|(_, reply)| **reply == Value::Okay);
+                if let Some(number) = done.filter_map(|(number, _)| *number).next_back() {
+                    self.any = self.any.in_database(number);
+                }
+            }
+            _ if is_part => self.queued.push(selected_by(words)),
+            _ => {}
+        }
     }
 
     fn withhold(&self, name: &str) -> anyhow::Result<Value> {
@@ -145,7 +166,8 @@ impl Session {
     /// Sends a command. `is_alone`: it depends on no earlier command, so any node can take it.
     async fn deliver(&mut self, words: &Words, is_alone: bool) -> Result<Value, ClientError> {
         let (command, name) = (words.command(), words.name(0));
-        let is_harmless = is_read(&command) || ["auth", "hello", "multi", "watch"].contains(&name.as_str());
+        let is_harmless =
+            is_read(&command) || ["auth", "hello", "multi", "select", "watch"].contains(&name.as_str());
         let mut moves_left = if is_alone { MOVES_MAX } else { 0 };
         loop {
             let mut link = match self.take_or_connect().await {
@@ -211,15 +233,20 @@ impl Session {
             ("readonly" | "readwrite", _) => drop(self.setup.insert("reads", words.command())),
             ("reset", _) => {
                 self.setup.clear();
+                self.any = self.any.in_database(0);
                 self.log_in(None, None);
             }
-            _ => {}
+            _ => {
+                self.any = selected_by(words).map_or_else(|| self.any.clone(), |it| self.any.in_database(it))
+            }
         }
     }
 
     fn log_in(&mut self, user: Option<String>, password: Option<String>) {
         self.any = self.any.with_login(self.any.login().as_user(user, password));
         (self.learned, self.is_limited) = (None, false);
+        // The next connection logs in first, and so can select the database.
+        self.link.take_if(|link| link.lacks_database);
     }
 
     /// Sends a question of the shell itself. Returns `None` after an error, without a connection, and in a
@@ -257,6 +284,11 @@ impl Session {
             self.any.learn(named.map(|(_, host, port)| Address { host, port }));
         }
     }
+}
+
+/// Returns the database that a command selects; `None` if it is no SELECT.
+fn selected_by(words: &Words) -> Option<u16> {
+    (words.name(0) == "select").then(|| words.text(1).parse().ok()).flatten()
 }
 
 /// Returns whether a node has rejected a command that it cannot serve now.

@@ -1,0 +1,30 @@
+//! The numbered databases, as a connection selects them and asks for them.
+
+use caskade_api::databases::Databases;
+
+use super::{Addr, Client, ClientError};
+
+impl Addr {
+    /// Returns the same nodes, with connections that select this database.
+    pub(crate) fn in_database(&self, number: u16) -> Self {
+        self.with_login(self.login().in_database(number))
+    }
+
+    /// Returns the database that the connections select, if one was given.
+    pub(crate) fn database(&self) -> Option<u16> {
+        self.login().database()
+    }
+}
+
+impl Client {
+    /// Returns the stored database of each number. A server that lacks the command has swapped none.
+    pub(crate) async fn databases(&mut self) -> Result<Databases, ClientError> {
+        match self.question(&redis::cmd("CASK.DATABASES")).await {
+            Ok(json) => self.read(&json),
+            Err(ClientError::Refused { answer, .. }) if answer.starts_with("ERR unknown command") => {
+                Ok(Databases::default())
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
