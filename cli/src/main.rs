@@ -9,6 +9,8 @@
 mod args;
 mod client;
 mod clock;
+#[expect(dead_code, reason = "backups and imports do not use all of it yet")]
+mod collections;
 mod command;
 mod compare;
 mod compressed;

@@ -21,7 +21,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Bytes that each record counts more than it has, in the rate of a backup or restore: for the work that does
 /// not depend on its size.
-const RECORD_COST: u64 = 256;
+pub(crate) const RECORD_COST: u64 = 256;
 
 /// Returns the bytes that these records count in the rate of a backup or restore.
 pub(crate) fn cost(records: &[Record]) -> u64 {
@@ -54,6 +54,8 @@ pub(crate) enum Role {
 pub(crate) struct Source {
     cluster: Arc<Cluster>,
     clients: BTreeMap<(usize, Role), Client>,
+    /// Connections to nodes of a release without collections and databases.
+    without_types: BTreeSet<(usize, Role)>,
     /// Nodes that failed.
     failed: BTreeSet<usize>,
     /// Pace of the pages of all sources that [`Source::several`] returned together.
@@ -93,7 +95,8 @@ impl Source {
     /// The node at `addr` does not name the members.
     pub(crate) async fn several(addr: &Addr, count: usize, bytes_per_s: u64) -> anyhow::Result<Vec<Self>> {
         let (cluster, budget) = (Arc::new(Cluster::read(addr).await?), Budget::new(bytes_per_s));
-        Ok(vec![Self { cluster, clients: BTreeMap::new(), failed: BTreeSet::new(), budget }; count])
+        let (clients, without_types, failed) = Default::default();
+        Ok(vec![Self { cluster, clients, without_types, failed, budget }; count])
     }
 
     /// Returns the addresses of the nodes; the last is the given one.
@@ -118,7 +121,7 @@ impl Source {
     ) -> Result<Page, ClientError> {
         let mut command = redis::cmd("CASK.CHANGES");
         command.arg(partition).arg("FROM").arg(after);
-        let page = self.ask(role, partition, &command, read_page).await?;
+        let page = self.ask(role, partition, (&command, true), read_page).await?;
         tokio::time::sleep(self.budget.take(cost(&page.records))).await;
         Ok(page)
     }
@@ -132,7 +135,7 @@ impl Source {
         loop {
             let mut command = redis::cmd("CASK.CHANGES");
             command.arg(partition).arg("FROM").arg(after).arg("SUM");
-            let page = self.ask(Role::Primary, partition, &command, read_sum).await?;
+            let page = self.ask(Role::Primary, partition, (&command, true), read_sum).await?;
             (sum, after) = (sum.plus(page.sum), page.up_to);
             tokio::time::sleep(self.budget.take(page.bytes + page.sum.keys * RECORD_COST)).await;
             if page.is_last {
@@ -147,15 +150,15 @@ impl Source {
             let (seconds, micros): (u64, u64) = redis::from_redis_value(answer).ok()?;
             Some(seconds * 1000 + micros / 1000)
         };
-        self.ask(Role::Primary, partition, &redis::cmd("TIME"), read).await
+        self.ask(Role::Primary, partition, (&redis::cmd("TIME"), false), read).await
     }
 
-    /// Asks the node with a copy or, if it fails, other nodes.
+    /// Asks the node with a copy or, if it fails, other nodes. The flag: the command takes the option TYPES.
     async fn ask<T>(
         &mut self,
         role: Role,
         partition: Partition,
-        command: &Cmd,
+        command: (&Cmd, bool),
         read: impl Fn(Value) -> Option<T>,
     ) -> Result<T, ClientError> {
         let mut attempt = 1;
@@ -165,6 +168,7 @@ impl Source {
             match delay::explained(&addr, self.try_node((node, role), command, &read)).await {
                 Err(error) if attempt < ATTEMPTS_MAX && error.may_pass() => {
                     self.clients.remove(&(node, role));
+                    self.without_types.remove(&(node, role));
                     self.failed.insert(node);
                     attempt += 1;
                     tokio::time::sleep(RETRY_PAUSE).await;
@@ -191,7 +195,7 @@ impl Source {
     async fn try_node<T>(
         &mut self,
         (node, role): (usize, Role),
-        command: &Cmd,
+        (command, takes_types): (&Cmd, bool),
         read: impl Fn(Value) -> Option<T>,
     ) -> Result<T, ClientError> {
         let client = match self.clients.entry((node, role)) {
@@ -204,7 +208,19 @@ impl Source {
                 place.insert(client)
             }
         };
-        let answer: Value = client.ask(command).await?;
+        let mut answer = None;
+        if takes_types && !self.without_types.contains(&(node, role)) {
+            match client.ask(command.clone().arg("TYPES")).await {
+                Err(ClientError::Refused { answer, .. }) if answer == "ERR syntax error" => {
+                    self.without_types.insert((node, role));
+                }
+                typed => answer = Some(typed?),
+            }
+        }
+        let answer: Value = match answer {
+            Some(answer) => answer,
+            None => client.ask(command).await?,
+        };
         read(answer).ok_or_else(|| client.unreadable(&"it has another form than this build knows"))
     }
 }

@@ -3,6 +3,7 @@
 //! The state of a key at a time is its highest version that was written by then. An inherited value
 //! ([`crate::inheritance`]) counts until its end, and a void record never counts.
 
+mod near;
 pub(crate) mod sources;
 
 use std::collections::BTreeMap;
@@ -53,7 +54,7 @@ pub struct ChangedKeys {
     pub after_ms: u64,
     /// End of the time: keys that have changed later are left out.
     pub until_ms: u64,
-    /// Prefix of the keys.
+    /// Prefix of the keys, as clients know them in any database.
     pub prefix: Bytes,
     /// Position at which the page begins: 0, or [`ChangedPage::next`] of the last page.
     pub from: u64,
@@ -216,7 +217,9 @@ impl ChangedWalk {
             *records += 1;
             let position = position_of(entry.key);
             let is_here = position >= question.from && window.end.is_none_or(|end| position < end);
-            if is_here && entry.key.starts_with(&question.prefix) && !sources.is_unpublished(entry, standing)
+            if is_here
+                && near::selects(&question.prefix, entry.key)
+                && !sources.is_unpublished(entry, standing)
             {
                 window.note(position, entry.key, |seen| seen.note(place, entry, standing, question));
             }

@@ -8,6 +8,7 @@
 mod copy;
 mod element;
 mod head;
+mod records;
 
 use bytes::Bytes;
 use caskade_engine::slots::partition_of;
@@ -17,6 +18,7 @@ pub(crate) use self::copy::give;
 pub use self::copy::{COPY_BYTES_MAX, PageWalk, attach};
 pub use self::element::{Element, EntryId};
 pub use self::head::{Anchor, Head, Kind, Paging};
+pub use self::records::{add_content, needs_types};
 use crate::tree::Pages;
 pub use crate::tree::{Item, Items, Pointer, Source, Tree};
 use crate::{NewEntry, Stop};

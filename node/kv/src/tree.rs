@@ -14,6 +14,7 @@ mod items;
 mod leaf;
 mod map;
 mod node;
+mod outline;
 mod pages;
 #[cfg(test)]
 mod tests;

@@ -9,6 +9,7 @@
 //! inherited the history of its primary ([`heir`]) is complete since an earlier time.
 
 mod heir;
+mod pages;
 mod returned;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -18,7 +19,8 @@ use bytes::Bytes;
 use caskade_engine::history::HistoryLimits;
 use caskade_engine::past::{ChangedKeys, ChangedPage, ChangedWalk};
 use caskade_engine::replicated::Store;
-use caskade_engine::slots::{PARTITIONS, is_reserved, partition_of};
+use caskade_engine::slots::{PARTITIONS, partition_of};
+use caskade_engine::spaces::is_internal;
 use caskade_engine::{ReadError, Record, SyncPolicy, Version};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
@@ -397,13 +399,13 @@ impl LookBack {
         });
         let (mut page, mut walk) = page.await?;
         let mut later = walk.take_later();
-        later.retain(|key| !is_reserved(key));
+        later.retain(|key| !is_internal(key));
         if page.next.is_some() && before_ms.is_some() {
             let mut walks = self.walks.lock();
             walks.push_front((self.shared.host.monotonic_ms(), walk));
             walks.truncate(WALKS_MAX);
         }
-        page.keys.retain(|changed| !is_reserved(&changed.key));
+        page.keys.retain(|changed| !is_internal(&changed.key));
         // Read last: what a merge removed during the lookup makes the time later.
         let since_ms = before_ms.zip(self.complete_since_ms(partition));
         Ok((since_ms.map(|(before_ms, after_ms)| before_ms.max(after_ms)), page, later))

@@ -14,7 +14,7 @@ rows! {
               "Writes a value if the key has the given version, and returns the new version."),
     changes::changes => spec("cask.changes", -4, GROUP, READONLY | RETURNS_ANY_KEY)
         .acl(acl::KEYSPACE | acl::DANGEROUS)
-        .docs("partition FROM version [COUNT n] [BLOCK ms] [SUM]",
+        .docs("partition FROM version [COUNT n] [BLOCK ms] [SUM] [TYPES]",
               "Returns the records of a partition that are newer than a version."),
     cask::commit => spec("cask.commit", -3, GROUP, OF_ADMIN)
         .docs("operation... token", "Executes the plan with the given token, and returns the plan as JSON."),
@@ -38,8 +38,9 @@ rows! {
         .docs("partitions [CONFIRM word...]",
               "Lists the loss of giving up last copies, or gives them up, as JSON."),
     history::history => spec("cask.history", -3, GROUP, READONLY | RETURNS_ANY_KEY)
-        .acl(acl::KEYSPACE | acl::DANGEROUS).reading_forms(&["changed", "get", "key"])
-        .docs("KEY key|GET key version|CHANGED partition after until prefix from [LATER]",
+        .acl(acl::KEYSPACE | acl::DANGEROUS).reading_forms(&["changed", "get", "key", "pages"])
+        .docs("KEY key|GET key version [TYPES]|CHANGED partition after until prefix from [LATER] [TYPES]|\
+               PAGES partition id version (number checksum)...",
               "Returns former versions of keys, as this node has them."),
     cask::hot => spec("cask.hot", -1, GROUP, OF_ADMIN)
         .docs("[count]", "Returns the hottest keys that this node is primary of, as JSON."),
@@ -67,6 +68,9 @@ rows! {
         .acl(acl::KEYSPACE | acl::DANGEROUS)
         .docs("start end [LIMIT n] [AFTER key] [WITHVALUES]",
               "Lists the keys of a range in order, with their values if requested."),
+    record::record => spec("cask.record", 2, GROUP, READONLY | FAST | SHOWS_VERSION)
+        .on(&[one(1, RO | ACCESS)]).acl(acl::KEYSPACE)
+        .docs("key", "Returns the stored record of a key."),
     cask::rebuild => spec("cask.rebuild", 2, GROUP, OF_ADMIN)
         .docs("node", "Rebuilds the copies of an absent node on other nodes."),
     cask::ring => spec("cask.ring", 1, GROUP, OF_ADMIN)

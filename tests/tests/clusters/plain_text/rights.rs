@@ -10,7 +10,8 @@ use super::{LIMIT, ask, caskctl};
 
 /// The forms of `CASK.*` that `+@read` allows. None of them changes anything.
 const READING: &str = "BACKUP|CHANGES 0 FROM 0|GETV k|HISTORY KEY k|HISTORY GET k 1|\
-    HISTORY CHANGED 0 0 1 k 0|MOMENT TAKE|MOMENT READ 1 0 0|MOMENT END 1|PREFIX k|RANGE a z";
+    HISTORY CHANGED 0 0 1 k 0|MOMENT TAKE|MOMENT READ 1 0 0|MOMENT END 1|PREFIX k|RANGE a z|\
+    HISTORY PAGES 0 1 1 0 0|RECORD k";
 /// The forms that change keys: `+@write` allows them.
 const WRITING: &str = "CAS k 1 v|LOAD REPLACE k v 0 0";
 /// The forms that change or show the node or the cluster, and forms that do not exist: only `+@admin` allows

@@ -175,6 +175,8 @@ pub(super) enum Shape {
     Restored,
     /// The value and its version, or null (CASK.GETV).
     Versioned,
+    /// Value, version, expiry and flags, or null (CASK.RECORD).
+    Record,
     /// The written version, or null (CASK.CAS).
     NewVersion,
     /// An empty list, or an error if the key exists: no key holds a list (SORT).
@@ -305,6 +307,7 @@ pub(super) fn encode_one(answer: Answer, shape: Shape, to: &mut Encoder<'_>, tal
             count_read(false, tally);
             to.null()
         }
+        (Shape::Record, Outcome::Entry(found)) => encode_record(found.as_ref(), to),
         (shape, Outcome::Entry(Some(entry))) => {
             count_read(true, tally);
             encode_entry(&entry, shape, to);
@@ -414,6 +417,13 @@ fn encode_entry(entry: &Entry, shape: Shape, to: &mut Encoder<'_>) {
             to.integer(entry.version as i64);
         }
     }
+}
+
+fn encode_record(found: Option<&Entry>, to: &mut Encoder<'_>) {
+    let Some(entry) = found else { return to.null() };
+    to.array(4);
+    to.bulk(&entry.value);
+    [entry.version, entry.expiry_ms, entry.user_flags].iter().for_each(|it| to.integer(it.cast_signed()));
 }
 
 /// Returns the number that a TTL command reports for a key with this expiry.

@@ -23,7 +23,7 @@ const GENPASS_BITS: (i64, i64) = (4096, 256);
 /// Entries of ACL LOG without a count.
 const LOG_COUNT: usize = 10;
 /// Commands that release 8164da6 does not know. Its nodes cannot read users with a rule that names one.
-const OF_PROTOCOL_2: [&str; 3] = ["cask.moment", "monitor", "msetex"];
+const OF_PROTOCOL_2: [&str; 4] = ["cask.moment", "cask.record", "monitor", "msetex"];
 const NO_FILE: &str = "ERR This node is not configured to use an ACL file: the nodes of the cluster share \
                        their users, and keep them. You may want to specify users by node with the setting \
                        aclfile.";

@@ -1,5 +1,5 @@
-//! `CASK.CHANGES partition FROM version [COUNT n] [BLOCK ms] [SUM]`: the records of a partition that are
-//! newer than a version. `$` stands for the newest version.
+//! `CASK.CHANGES partition FROM version [COUNT n] [BLOCK ms] [SUM] [TYPES]`: the records of a partition that
+//! are newer than a version. `$` stands for the newest version.
 //!
 //! The reply has the version up to which these are all new records, the digest of the partition at that
 //! version (null: there are newer records), the horizon (see [`crate::api::feed`]), and the records in the
@@ -12,10 +12,14 @@
 //! With SUM, the reply has three numbers in place of the records: how many live keys these are, the sum of
 //! the hashes of their contents (hexadecimal), and the bytes of all these records. So a reader that has the
 //! same keys compares without receiving them.
+//!
+//! With TYPES, a reader states that it knows collections and databases. It receives their records as they are
+//! stored: heads, pages, anchors, and keys with the prefix of their database. Any other reader is rejected
+//! where there are such records.
 
 use std::num::NonZeroU32;
 
-use caskade_engine::slots::{all_partitions, is_reserved};
+use caskade_engine::slots::all_partitions;
 use caskade_engine::{ContentSum, Record};
 
 use super::context::{Context, Handled, later};
@@ -25,12 +29,24 @@ use crate::frontend::resp::encoder::Encoder;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
 use crate::id::Partition;
+use crate::kv::collection::{add_content, needs_types};
 
 /// Longest wait for a change, in milliseconds. BLOCK 0 waits this long, too.
 const BLOCK_MS_MAX: u64 = 60_000;
 
-/// Parses the arguments. Returns the query, and whether the client wants sums.
-fn parse(args: Args<'_>) -> Result<(ChangesQuery, bool), Refusal> {
+/// The reply to a reader that would misread a record, or leave it out.
+pub(super) const NEEDS_TYPES: &str = "ERR the cluster has collections or several databases, which this reader \
+                                      does not know; nothing was returned; use a newer caskctl, or the option \
+                                      TYPES";
+
+/// What a reader wants to receive.
+#[derive(Clone, Copy, Default)]
+struct Reader {
+    wants_sums: bool,
+    knows_types: bool,
+}
+
+fn parse(args: Args<'_>) -> Result<(ChangesQuery, Reader), Refusal> {
     let partition = partition(args.get(1))?;
     let after = match args.get(3) {
         _ if !args.get(2).eq_ignore_ascii_case(b"from") => return Err(syntax_error()),
@@ -40,11 +56,12 @@ fn parse(args: Args<'_>) -> Result<(ChangesQuery, bool), Refusal> {
         })?),
     };
     let mut query = ChangesQuery { partition, after, count: NonZeroU32::MAX, wait_ms: 0 };
-    let (mut options, mut sums) = (args.from(4), false);
+    let (mut options, mut reader) = (args.from(4), Reader::default());
     while let Some(option) = options.next() {
         let mut value = || options.next().ok_or_else(syntax_error);
         match &option.to_ascii_lowercase()[..] {
-            b"sum" => sums = true,
+            b"sum" => reader.wants_sums = true,
+            b"types" => reader.knows_types = true,
             b"count" => {
                 let count = integer(value()?)?.clamp(0, u32::MAX.into()) as u32;
                 query.count = NonZeroU32::new(count).ok_or("ERR COUNT must be > 0")?;
@@ -56,23 +73,30 @@ fn parse(args: Args<'_>) -> Result<(ChangesQuery, bool), Refusal> {
             _ => return Err(syntax_error()),
         }
     }
-    Ok((query, sums))
+    Ok((query, reader))
 }
 
-/// `CASK.CHANGES partition FROM version [COUNT n] [BLOCK ms] [SUM]`
+/// `CASK.CHANGES partition FROM version [COUNT n] [BLOCK ms] [SUM] [TYPES]`
 pub(super) fn changes(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    let (mut query, sums) = parse(args)?;
+    let (mut query, Reader { wants_sums, knows_types }) = parse(args)?;
+    if !knows_types {
+        check_strings_only(context, query.partition)?;
+    }
     if context.within.is_some() {
         // As in Redis, no command blocks within a transaction.
         query.wait_ms = 0;
     }
     let readonly = context.client.readonly && query.wait_ms == 0;
     let (keyspace, mut room) = (context.server.keyspace.clone(), context.room());
-    if sums {
-        let found = async move {
-            let found = keyspace.changes(query, readonly).await.map_err(Refusal::from)?;
-            Ok((sum(&found, keyspace.cluster_ms()), found))
-        };
+    let found = async move {
+        let found = keyspace.changes(query, readonly).await.map_err(Refusal::from)?;
+        if !knows_types && found.records.iter().any(needs_types) {
+            return Err(NEEDS_TYPES.into());
+        }
+        Ok::<_, Refusal>((found, keyspace.cluster_ms()))
+    };
+    if wants_sums {
+        let found = async move { found.await.map(|(found, now_ms)| (sum(&found, now_ms), found)) };
         return later(context, found, |(sum, found), to| {
             write_begin(&found, to);
             to.array(3);
@@ -82,11 +106,20 @@ pub(super) fn changes(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         });
     }
     let found = async move {
-        let found = keyspace.changes(query, readonly).await.map_err(Refusal::from)?;
+        let (found, _) = found.await?;
         room.take(found.records.iter().map(|record| record.stored_bytes() as usize).sum())?;
         Ok(found)
     };
     later(context, found, write)
+}
+
+/// Rejects a reader that knows only strings of database 0, if this node's copy of a partition shows more.
+pub(super) fn check_strings_only(context: &Context<'_>, partition: Partition) -> Result<(), Refusal> {
+    let keyspace = &context.server.keyspace;
+    if keyspace.look_back().is_some_and(|look_back| look_back.has_types(partition)) {
+        return Err(NEEDS_TYPES.into());
+    }
+    Ok(())
 }
 
 /// Parses the number of a partition.
@@ -97,8 +130,7 @@ pub(super) fn partition(text: &[u8]) -> Result<Partition, Refusal> {
 
 fn sum(found: &NewRecords, now_ms: u64) -> ContentSum {
     let mut sum = ContentSum::default();
-    let visible = found.records.iter().filter(|record| !is_reserved(&record.key));
-    visible.for_each(|record| sum.add(record, now_ms));
+    found.records.iter().for_each(|record| add_content(&mut sum, record, now_ms));
     sum
 }
 

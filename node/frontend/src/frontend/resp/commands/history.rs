@@ -9,68 +9,135 @@
 //!   (version 0: the key was absent), and whether the key is present now. Keys that have changed after
 //!   `until` are left out. With a last argument `LATER`, a fourth element names those of them that have
 //!   changed before `until`, too.
+//! - `CASK.HISTORY PAGES partition id version number checksum [number checksum ...]` returns the first of these
+//!   pages of a collection, whose head has this tree id (hexadecimal) and version; null for an unknown one.
+//!
+//! KEY and GET take a key of the connection's database. CHANGED returns the stored keys of all databases, and
+//! never a page. GET and CHANGED return a head, or a key of another database than 0, only to a reader that ends
+//! its command with `TYPES`.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
-use caskade_engine::Record;
-use caskade_engine::past::{ChangedKeys, ChangedPage};
+use caskade_engine::past::{ChangedKey, ChangedKeys, ChangedPage};
+use caskade_engine::slots::is_reserved;
+use caskade_engine::spaces::TreeId;
+use caskade_engine::{HEAD, Record};
 
-use super::changes::{partition, write_record};
+use super::changes::{NEEDS_TYPES, check_strings_only, partition, write_record};
 use super::context::{Context, Handled, later};
+use crate::data::LookBack;
 use crate::frontend::resp::encoder::Encoder;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
 
-const USAGE: &str = "ERR CASK.HISTORY takes KEY key, GET key version, or CHANGED partition after until \
-                     prefix from [LATER]";
+const USAGE: &str = "ERR CASK.HISTORY takes KEY key, GET key version [TYPES], CHANGED partition after until \
+                     prefix from [LATER] [TYPES], or PAGES partition id version (number checksum)...";
+/// Upper bound of the pages in one question.
+const PAGES_MAX: usize = 4096;
 
-/// `CASK.HISTORY KEY key | GET key version | CHANGED partition after until prefix from [LATER]`
+/// `CASK.HISTORY KEY ... | GET ... | CHANGED ... | PAGES ...`
 pub(super) fn history(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let Some(look_back) = context.server.keyspace.look_back().cloned() else {
         return Err("ERR this node keeps no history".into());
     };
-    let (what, mut room) = (args.get(1).to_ascii_lowercase(), context.room());
-    match (&what[..], args.len()) {
+    match (&args.get(1).to_ascii_lowercase()[..], args.len()) {
         (b"key", 3) => {
-            let key = Bytes::copy_from_slice(args.get(2));
+            let key = stored_key(context, args.get(2))?;
             let found = async move {
                 let found = look_back.versions(key).await.map_err(Refusal::from)?;
                 serde_json::to_string(&found).map_err(|error| format!("ERR {error}").into())
             };
             later(context, found, |json, to| to.bulk(json.as_bytes()))
         }
-        (b"get", 4) => {
-            let (key, version) = (Bytes::copy_from_slice(args.get(2)), number(args.get(3))?);
-            let found = async move {
-                let found = look_back.record(key, version).await.map_err(Refusal::from)?;
-                room.take(found.as_ref().map_or(0, |record| record.stored_bytes() as usize))?;
-                Ok(found)
-            };
-            later(context, found, |found, to| match found {
-                Some(record) => write_record(&record, to),
-                None => to.null(),
-            })
-        }
-        (b"changed", 7 | 8) if args.len() == 7 || args.get(7).eq_ignore_ascii_case(b"later") => {
-            let names_later = args.len() == 8;
-            let partition = partition(args.get(2))?;
-            let question = ChangedKeys {
-                after_ms: number(args.get(3))?,
-                until_ms: number(args.get(4))?,
-                prefix: Bytes::copy_from_slice(args.get(5)),
-                from: number(args.get(6))?,
-            };
-            let found = async move {
-                let found = look_back.changed_and_later(partition, question).await.map_err(Refusal::from)?;
-                let bytes = |key: &caskade_engine::past::ChangedKey| {
-                    key.key.len() + key.then.as_ref().map_or(0, |record| record.stored_bytes() as usize)
-                };
-                room.take(found.1.keys.iter().map(bytes).chain(found.2.iter().map(Bytes::len)).sum())?;
-                Ok((found.0, found.1, names_later.then_some(found.2)))
-            };
-            later(context, found, write_changed)
-        }
+        (b"get", 4..) => get(context, look_back, args),
+        (b"changed", 7..) => changed(context, look_back, args),
+        (b"pages", len @ 7..) if len % 2 == 1 => pages(context, look_back, args),
         _ => Err(USAGE.into()),
     }
+}
+
+/// Returns the stored key of a key in the connection's database.
+fn stored_key(_context: &Context<'_>, name: &[u8]) -> Result<Bytes, Refusal> {
+    if is_reserved(name) {
+        return Err("ERR this key is reserved for the nodes, and has no history".into());
+    }
+    Ok(Bytes::copy_from_slice(name))
+}
+
+/// Returns for each of these options whether it is among the arguments from this index on.
+fn options<const N: usize>(args: Args<'_>, from: usize, names: [&str; N]) -> Result<[bool; N], Refusal> {
+    let given = names.map(|name| args.from(from).any(|option| option.eq_ignore_ascii_case(name.as_bytes())));
+    let count = given.iter().filter(|is_given| **is_given).count();
+    if from + count == args.len() { Ok(given) } else { Err(USAGE.into()) }
+}
+
+fn is_head(record: &Record) -> bool {
+    record.user_flags & HEAD != 0
+}
+
+fn get(context: &Context<'_>, look_back: Arc<LookBack>, args: Args<'_>) -> Handled {
+    let [knows_types] = options(args, 4, ["types"])?;
+    let (key, version, mut room) = (stored_key(context, args.get(2))?, number(args.get(3))?, context.room());
+    let found = async move {
+        let found = look_back.record(key, version).await.map_err(Refusal::from)?;
+        if !knows_types && found.as_ref().is_some_and(|record| is_head(record) || is_reserved(&record.key)) {
+            return Err(NEEDS_TYPES.into());
+        }
+        room.take(found.as_ref().map_or(0, |record| record.stored_bytes() as usize))?;
+        Ok(found)
+    };
+    later(context, found, |found, to| match found {
+        Some(record) => write_record(&record, to),
+        None => to.null(),
+    })
+}
+
+fn changed(context: &Context<'_>, look_back: Arc<LookBack>, args: Args<'_>) -> Handled {
+    let [names_later, knows_types] = options(args, 7, ["later", "types"])?;
+    let (partition, mut room) = (partition(args.get(2))?, context.room());
+    if !knows_types {
+        check_strings_only(context, partition)?;
+    }
+    let question = ChangedKeys {
+        after_ms: number(args.get(3))?,
+        until_ms: number(args.get(4))?,
+        prefix: Bytes::copy_from_slice(args.get(5)),
+        from: number(args.get(6))?,
+    };
+    let found = async move {
+        let (since_ms, page, later) = look_back.changed_and_later(partition, question).await?;
+        let needs_types = |key: &ChangedKey| is_reserved(&key.key) || key.then.as_ref().is_some_and(is_head);
+        if !knows_types && page.keys.iter().any(needs_types) {
+            return Err(NEEDS_TYPES.into());
+        }
+        let bytes = |key: &ChangedKey| {
+            key.key.len() + key.then.as_ref().map_or(0, |record| record.stored_bytes() as usize)
+        };
+        room.take(page.keys.iter().map(bytes).chain(later.iter().map(Bytes::len)).sum())?;
+        Ok((since_ms, page, names_later.then_some(later)))
+    };
+    later(context, found, write_changed)
+}
+
+fn pages(context: &Context<'_>, look_back: Arc<LookBack>, args: Args<'_>) -> Handled {
+    if args.len() > 5 + 2 * PAGES_MAX {
+        return Err(format!("ERR a question names at most {PAGES_MAX} pages").into());
+    }
+    let id = std::str::from_utf8(args.get(3)).ok().and_then(|text| TreeId::from_str_radix(text, 16).ok());
+    let tree = (partition(args.get(2))?, id.ok_or("ERR a tree id has up to 32 hexadecimal digits")?);
+    let page = |at| Ok((number(args.get(at))?, number(args.get(at + 1))?));
+    let pages = (5..args.len()).step_by(2).map(page).collect::<Result<_, Refusal>>()?;
+    let (version, mut room) = (number(args.get(4))?, context.room());
+    let found = async move {
+        let found = look_back.pages(tree, version, pages).await?;
+        room.take(found.iter().flatten().map(Bytes::len).sum())?;
+        Ok(found)
+    };
+    later(context, found, |found, to| {
+        to.array(found.len());
+        found.iter().for_each(|page| to.value_or_null(page.as_deref()));
+    })
 }
 
 /// Parses a version, a time or a position: the whole range of 64 bits.

@@ -37,6 +37,7 @@ mod optimistic;
 mod parameter;
 mod pubsub;
 mod range;
+mod record;
 mod scripting;
 mod sources;
 mod strings;

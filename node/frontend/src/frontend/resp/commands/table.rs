@@ -8,7 +8,7 @@ use super::command::{self, Command, CommandTable, Handler, Runs};
 use super::{
     acl, all_keys, auth, backup, bits, cask, changes, client, client_list, cluster, config, describe, expiry,
     functions, history, increase, info, keys, latency, memory, migrate, moment, monitor, pubsub, range,
-    scripting, strings, tracking, transactions, tuning, values, wait,
+    record, scripting, strings, tracking, transactions, tuning, values, wait,
 };
 use crate::rows;
 

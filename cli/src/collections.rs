@@ -1,0 +1,80 @@
+//! Collections as the tools meet them: a head under the key, and pages under reserved keys.
+
+pub(crate) mod present;
+pub(crate) mod stage;
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use bytes::Bytes;
+use caskade_engine::Record;
+use caskade_engine::replicated::Store;
+use caskade_engine::spaces::{Database, TreeId};
+use caskade_kv::collection::{Collection, Head, Kind, PAGE_BYTES, Source};
+use caskade_kv::{NewEntry, Stop};
+
+use crate::client::{Addr, ClientError};
+use crate::router::Router;
+
+/// Returns the head that a record has; `None` for a string, a tombstone, and a head that cannot be read.
+pub(crate) fn head_of(record: &Record) -> Option<Head> {
+    Kind::of(record.user_flags).and(record.value.as_ref()).and_then(Head::decode)
+}
+
+/// Returns the tree id of a record that is a head with pages.
+pub(crate) fn tree_id(record: &Record) -> Option<TreeId> {
+    Some(head_of(record)?.paging?.id)
+}
+
+/// Opens the collection whose head is this record.
+pub(crate) fn open<'a>(head: &Record, pages: &'a dyn Source) -> Result<Collection<'a>, Stop> {
+    let value = head.value.clone().ok_or(Stop::Damaged)?;
+    let entry = NewEntry { value, user_flags: head.user_flags, expiry_ms: head.expiry_ms };
+    Collection::open(&head.key, &entry, pages, PAGE_BYTES)
+}
+
+/// Returns the number of the elements of a collection, which its head alone shows.
+pub(crate) fn len(head: &Record) -> Option<u64> {
+    open(head, &NoPages).ok().as_ref().map(caskade_commands::content::len)
+}
+
+/// A source without any page.
+pub(crate) struct NoPages;
+
+impl Source for NoPages {
+    fn page(&self, _key: &Bytes) -> Result<Option<Bytes>, Stop> {
+        Ok(None)
+    }
+}
+
+/// The pages in a store. One that cannot be read is damaged.
+pub(crate) struct StoredPages<'a>(pub(crate) &'a Store);
+
+impl Source for StoredPages<'_> {
+    fn page(&self, key: &Bytes) -> Result<Option<Bytes>, Stop> {
+        Ok(self.0.read(key).map_err(|_| Stop::Damaged)?.and_then(|record| record.value))
+    }
+}
+
+/// A router for each database of a cluster, connected on first use.
+pub(crate) struct Routers {
+    addr: Addr,
+    routers: BTreeMap<Database, Router>,
+}
+
+impl Routers {
+    /// Creates them without a connection.
+    pub(crate) fn new(addr: &Addr) -> Self {
+        Self { addr: addr.clone(), routers: BTreeMap::new() }
+    }
+
+    /// Returns the router of the database that clients know by this number.
+    pub(crate) async fn of(&mut self, database: Database) -> Result<&mut Router, ClientError> {
+        Ok(match self.routers.entry(database) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(place) => {
+                place.insert(Router::to_primaries(&self.addr.in_database(database)).await?)
+            }
+        })
+    }
+}

@@ -1,0 +1,48 @@
+//! Finds the pages that a former head has named.
+//!
+//! A page is known by its checksum, so any copy may answer, however short its history is.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use caskade_engine::Version;
+use caskade_engine::spaces::{Space, TreeId, page_key};
+
+use super::LookBack;
+use crate::id::Partition;
+use crate::kv::Failure;
+use crate::kv::collection::Pointer;
+
+/// Bytes of pages after which an answer ends.
+const ANSWER_BYTES: usize = 2 << 20;
+
+impl LookBack {
+    /// Returns the first of these pages, by number and checksum; `None` for one that this node does not find.
+    /// `version` is that of the head.
+    ///
+    /// # Errors
+    /// The disk failed.
+    #[doc(hidden)]
+    pub async fn pages(
+        self: Arc<Self>,
+        (partition, id): (Partition, TreeId),
+        version: Version,
+        pages: Vec<(u64, u64)>,
+    ) -> Result<Vec<Option<Bytes>>, Failure> {
+        self.look_up(move |shared| {
+            let keys: Vec<Bytes> =
+                pages.iter().map(|(number, _)| page_key(partition, id, *number).into()).collect();
+            shared.engine.read_near((partition, &keys), version, ANSWER_BYTES, |index, page| {
+                pages.get(index).is_some_and(|(_, checksum)| Pointer::has_checksum(page, *checksum))
+            })
+        })
+        .await
+    }
+
+    /// Returns whether this node's copy of a partition has pages, or keys of another database than 0.
+    #[doc(hidden)]
+    pub fn has_types(&self, partition: Partition) -> bool {
+        let spaces = self.shared.engine.spaces(partition);
+        spaces.iter().any(|(space, _)| !matches!(space, Space::Keys(0) | Space::Other))
+    }
+}
