@@ -3,17 +3,22 @@
 use caskade_kv::Stop;
 use caskade_kv::collection::{Collection, Element, Kind};
 
+use crate::hash::fields;
+use crate::list::layout;
+
 /// The elements of a collection. Holds a few pages in memory, whatever its size.
 pub type Elements<'c> = Box<dyn Iterator<Item = Result<Element, Stop>> + 'c>;
 
 /// Returns the elements of a collection, in an order in which [`add`] builds an equal one.
 pub fn elements<'c>(collection: &'c Collection<'_>) -> Elements<'c> {
     match collection.kind() {
-        Kind::List => Box::new(std::iter::once(Err(unfitting()))),
+        Kind::List => {
+            Box::new(layout::range(collection, 0..u64::MAX).map(|value| value.map(Element::Member)))
+        }
 
-        Kind::Set => Box::new(std::iter::once(Err(unfitting()))),
+        Kind::Set => crate::set::elements(collection),
 
-        Kind::Hash => Box::new(std::iter::once(Err(unfitting()))),
+        Kind::Hash => fields::elements(collection),
 
         Kind::SortedSet => Box::new(std::iter::once(Err(unfitting()))),
 
@@ -27,11 +32,20 @@ pub fn elements<'c>(collection: &'c Collection<'_>) -> Elements<'c> {
 /// The element is of another type, is present already, or contradicts earlier ones. A page cannot be read.
 pub fn add(collection: &mut Collection<'_>, element: Element) -> Result<(), Stop> {
     match collection.kind() {
-        Kind::List => Err(unfitting()),
+        Kind::List => match element {
+            Element::Member(value) => layout::append(collection, &value),
+            _ => Err(unfitting()),
+        },
 
-        Kind::Set => Err(unfitting()),
+        Kind::Set => match element {
+            Element::Member(member) => crate::set::add(collection, &member),
+            _ => Err(unfitting()),
+        },
 
-        Kind::Hash => Err(unfitting()),
+        Kind::Hash => match element {
+            Element::Field { name, value, expiry_ms } => fields::add(collection, &name, &value, expiry_ms),
+            _ => Err(unfitting()),
+        },
 
         Kind::SortedSet => Err(unfitting()),
 
@@ -44,6 +58,7 @@ pub fn len(collection: &Collection<'_>) -> u64 {
     let [first, second, third, ..] = &collection.trees;
     match collection.kind() {
         Kind::List => first.len() + second.len() + third.len(),
+        Kind::Hash => fields::len(collection),
         _ => first.len(),
     }
 }

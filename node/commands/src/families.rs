@@ -4,11 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use caskade_kv::Function;
+use caskade_kv::collection::ALARM_FUNCTION;
 
+use crate::hash::fields::answer_alarm;
 use crate::spec::Command;
 use crate::string;
 
-const FAMILIES: &[&[Command]] = &[string::COMMANDS];
+const FAMILIES: &[&[Command]] =
+    &[string::COMMANDS, crate::hash::COMMANDS, crate::list::COMMANDS, crate::set::COMMANDS];
 
 /// Returns all pure commands.
 pub fn all() -> impl Iterator<Item = &'static Command> {
@@ -17,7 +20,9 @@ pub fn all() -> impl Iterator<Item = &'static Command> {
 
 /// Returns the function of the command with this lower-case name.
 pub fn function(name: &[u8]) -> Option<Function> {
-    static BY_NAME: LazyLock<BTreeMap<&[u8], Function>> =
-        LazyLock::new(|| all().map(|command| (command.spec.name.as_bytes(), command.function)).collect());
+    static BY_NAME: LazyLock<BTreeMap<&[u8], Function>> = LazyLock::new(|| {
+        let commands = all().map(|command| (command.spec.name.as_bytes(), command.function));
+        commands.chain([(ALARM_FUNCTION.as_bytes(), answer_alarm as Function)]).collect()
+    });
     BY_NAME.get(name).copied()
 }

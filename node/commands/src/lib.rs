@@ -9,10 +9,15 @@
 pub mod acl;
 pub mod arguments;
 pub mod content;
+mod counts;
 mod families;
 pub mod flags;
+mod hash;
 pub mod keys;
+mod list;
+mod pick;
 pub mod scan;
+mod set;
 mod spec;
 mod string;
 pub mod testing;

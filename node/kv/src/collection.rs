@@ -5,6 +5,7 @@
 //! so a write that replaces its head need not read it: the sweeper of its primary finds the pages. A *scrap*
 //! names a subtree that a collection has given up; its value is the height of that subtree.
 
+mod alarm;
 mod copy;
 mod element;
 mod head;
@@ -14,6 +15,7 @@ use bytes::Bytes;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{TreeId, alarm_key, anchor_key, client_key, page_key, scrap_key};
 
+pub use self::alarm::{ALARM_FUNCTION, answer_alarm};
 pub(crate) use self::copy::give;
 pub use self::copy::{COPY_BYTES_MAX, PageWalk, attach};
 pub use self::element::{Element, EntryId};

@@ -1,14 +1,17 @@
 //! Removal of expired keys that no client reads: their space is freed, and subscribers are notified soon.
 //!
 //! Only the primary expires a key (rule R13), so this reads the key like a client: the primary then orders
-//! the tombstone.
+//! the tombstone. An expired *alarm* stands for the due fields of a hash.
 
+use bytes::Bytes;
 use caskade_engine::slots::{PARTITIONS, all_partitions};
+use caskade_engine::spaces::is_alarm;
 
 use super::cells::Reply;
 use super::maintenance::Maintenance;
 use crate::id::Partition;
-use crate::kv::{Action, Operation};
+use crate::kv::collection::answer_alarm;
+use crate::kv::{Action, Operation, Tuning};
 
 /// Longest time of one round. The next one continues where it ended.
 const ROUND_MS_MAX: u64 = 10;
@@ -25,7 +28,7 @@ impl Maintenance {
             let (partition, from) = *place;
             let is_due = self.shared.engine.partition_stats(partition).expiring_keys > 0
                 && self.cells.serves(partition);
-            let next = if is_due { self.remove_expired_of(partition, from) } else { None };
+            let next = if is_due { self.remove_expired_of(partition, from, end_ms) } else { None };
             *place = next.map_or(((partition + 1) % PARTITIONS, 0), |next| (partition, next));
             if is_due && self.shared.host.monotonic_ms() >= end_ms {
                 return;
@@ -35,14 +38,34 @@ impl Maintenance {
 
     /// Removes the expired keys of a page that begins at this position. Returns the position of the next
     /// page.
-    fn remove_expired_of(&self, partition: Partition, from: u64) -> Option<u64> {
+    fn remove_expired_of(&self, partition: Partition, from: u64, end_ms: u64) -> Option<u64> {
         // Of a damaged record, the healer takes care: the next pass finds it restored.
         let page = self.shared.engine.expiring_page(partition, from, PAGE_KEYS).ok()?;
-        let now_ms = self.shared.time.now_ms();
+        let (now_ms, mut has_answered) = (self.shared.time.now_ms(), false);
         for expired in page.keys.into_iter().filter(|key| key.expiry_ms != 0 && key.expiry_ms <= now_ms) {
-            let read = Operation { key: expired.key, action: Action::Inspect };
-            drop(self.cells.execute_once(partition, &read, Reply::Nobody));
+            let action = match is_alarm(&expired.key) {
+                false => Some(Action::Inspect),
+                // An alarm may cost hundreds of pages. The next pass finds those that this round has no time for.
+                true if has_answered && self.shared.host.monotonic_ms() >= end_ms => None,
+                true => {
+                    has_answered = true;
+                    self.answer(&expired.key)
+                }
+            };
+            if let Some(action) = action {
+                drop(self.cells.execute_once(
+                    partition,
+                    &Operation { key: expired.key, action },
+                    Reply::Nobody,
+                ));
+            }
         }
         page.next
+    }
+
+    /// Returns the action that removes the due fields of the hash that an alarm names.
+    fn answer(&self, alarm: &Bytes) -> Option<Action> {
+        let key = self.shared.engine.read(alarm).ok()??.value?;
+        Some(Action::Transaction(answer_alarm(alarm.clone(), key, Tuning::default())))
     }
 }

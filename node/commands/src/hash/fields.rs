@@ -1,0 +1,233 @@
+//! The fields of a hash in its trees, and their expiry.
+//!
+//! ```text
+//! tree 0   map of names to values
+//! tree 1   map of names to deadlines      only of the fields that expire
+//! tree 2   deadline 8 | name              sorted
+//! ```
+//!
+//! A field never expires by the clock alone (R13). A write raises a time in the head, which makes all fields
+//! up to that deadline *dead* at once. Dead fields are absent to every command, and are removed from the trees
+//! in bounded steps. Invariants: the dead fields are the first ones of tree 2. A saved hash has a live field.
+//! Its alarm is due while it has dead fields, and else is its first deadline.
+
+use bytes::Bytes;
+use caskade_kv::collection::{Collection, Element, Item, Kind};
+use caskade_kv::{Event, Reply, Stop, View};
+
+use crate::arguments::{arg, ok};
+use crate::content::{Elements, unfitting};
+
+pub(super) const VALUES: usize = 0;
+const DEADLINES: usize = 1;
+const BY_DEADLINE: usize = 2;
+
+/// Among the numbers of the head: the count of the dead fields.
+const DEAD: usize = 0;
+/// The deadline up to which fields are dead; 0 if none is.
+const DEAD_UNTIL: usize = 1;
+/// The first deadline of a live field; 0 if none has one.
+const NEXT_DEADLINE: usize = 2;
+
+/// Dead fields that a client's command removes when it finds that fields have expired.
+const REMOVED_BY_COMMAND_MAX: u64 = 16;
+/// Dead fields that one alarm removes.
+const REMOVED_BY_ALARM_MAX: u64 = 256;
+
+fn decode(bytes: &[u8]) -> Result<u64, Stop> {
+    bytes.first_chunk().map(|bytes| u64::from_be_bytes(*bytes)).ok_or(Stop::Damaged)
+}
+
+fn index_key(deadline_ms: u64, name: &[u8]) -> Vec<u8> {
+    [&deadline_ms.to_be_bytes()[..], name].concat()
+}
+
+/// Returns the number of the live fields.
+pub(crate) fn len(hash: &Collection<'_>) -> u64 {
+    hash.trees[VALUES].len().saturating_sub(hash.numbers[DEAD])
+}
+
+/// Returns the deadline of a field, live or dead.
+pub(super) fn deadline(hash: &Collection<'_>, name: &[u8]) -> Result<Option<u64>, Stop> {
+    hash.trees[DEADLINES].map_get(name)?.map(|bytes| decode(&bytes)).transpose()
+}
+
+/// Returns whether a field with this deadline would have expired. The clock of a new primary may be behind.
+pub(super) fn is_past(hash: &Collection<'_>, deadline_ms: u64, now_ms: u64) -> bool {
+    deadline_ms <= now_ms.max(hash.numbers[DEAD_UNTIL])
+}
+
+fn is_dead(hash: &Collection<'_>, name: &[u8]) -> Result<bool, Stop> {
+    Ok(hash.numbers[DEAD] > 0 && deadline(hash, name)?.is_some_and(|at_ms| is_past(hash, at_ms, 0)))
+}
+
+/// Returns the value of a live field.
+pub(super) fn get(hash: &Collection<'_>, name: &[u8]) -> Result<Option<Bytes>, Stop> {
+    if is_dead(hash, name)? { Ok(None) } else { hash.trees[VALUES].map_get(name) }
+}
+
+/// Returns the value of a field whose deadline is not past. Open the hash by [`open`].
+pub(crate) fn field(hash: &Collection<'_>, name: &[u8], now_ms: u64) -> Result<Option<Bytes>, Stop> {
+    let has_expired = deadline(hash, name)?.is_some_and(|at_ms| is_past(hash, at_ms, now_ms));
+    if has_expired { Ok(None) } else { hash.trees[VALUES].map_get(name) }
+}
+
+/// Returns those of these fields that are live.
+pub(super) fn live(
+    hash: &Collection<'_>,
+    items: impl Iterator<Item = Result<Item, Stop>>,
+) -> impl Iterator<Item = Result<Item, Stop>> {
+    let keep = |item: Item| Ok((!is_dead(hash, &item.key)?).then_some(item));
+    items.filter_map(move |item| item.and_then(keep).transpose())
+}
+
+/// Writes a field, and returns whether it is new. A live field keeps its deadline.
+pub(super) fn put(hash: &mut Collection<'_>, name: &[u8], value: &[u8]) -> Result<bool, Stop> {
+    let was_dead = is_dead(hash, name)?;
+    if was_dead {
+        persist(hash, name)?;
+    }
+    Ok(hash.trees[VALUES].map_insert(name, value)?.is_none() || was_dead)
+}
+
+/// Removes a live field, and returns its value.
+pub(super) fn remove(hash: &mut Collection<'_>, name: &[u8]) -> Result<Option<Bytes>, Stop> {
+    if is_dead(hash, name)? {
+        return Ok(None);
+    }
+    persist(hash, name)?;
+    hash.trees[VALUES].map_remove(name)
+}
+
+/// Removes the deadline of a field, and returns whether it had one.
+pub(super) fn persist(hash: &mut Collection<'_>, name: &[u8]) -> Result<bool, Stop> {
+    if hash.trees[DEADLINES].is_empty() {
+        return Ok(false);
+    }
+    let Some(bytes) = hash.trees[DEADLINES].map_remove(name)? else { return Ok(false) };
+    let deadline_ms = decode(&bytes)?;
+    hash.trees[BY_DEADLINE].remove(&index_key(deadline_ms, name))?;
+    if is_past(hash, deadline_ms, 0) {
+        hash.numbers[DEAD] = hash.numbers[DEAD].saturating_sub(1);
+    } else if deadline_ms == hash.numbers[NEXT_DEADLINE] {
+        find_next_deadline(hash)?;
+    }
+    settle(hash);
+    Ok(true)
+}
+
+/// Gives a live field a deadline that is not past.
+pub(super) fn expire(hash: &mut Collection<'_>, name: &[u8], deadline_ms: u64) -> Result<(), Stop> {
+    persist(hash, name)?;
+    hash.trees[DEADLINES].map_insert(name, &deadline_ms.to_be_bytes())?;
+    hash.trees[BY_DEADLINE].insert(&index_key(deadline_ms, name), &[])?;
+    let next = &mut hash.numbers[NEXT_DEADLINE];
+    *next = if *next == 0 { deadline_ms } else { deadline_ms.min(*next) };
+    settle(hash);
+    Ok(())
+}
+
+fn find_next_deadline(hash: &mut Collection<'_>) -> Result<(), Stop> {
+    let first_live = hash.trees[BY_DEADLINE].at(hash.numbers[DEAD])?;
+    hash.numbers[NEXT_DEADLINE] = first_live.map_or(Ok(0), |item| decode(&item.key))?;
+    Ok(())
+}
+
+/// Sets the alarm of a hash without dead fields. That of another hash is due already.
+fn settle(hash: &mut Collection<'_>) {
+    if hash.numbers[DEAD] == 0 {
+        (hash.numbers[DEAD_UNTIL], hash.alarm_ms) = (0, hash.numbers[NEXT_DEADLINE]);
+    }
+}
+
+/// Empties the trees of a hash that has only dead fields, in bounded time, so that its key ends.
+fn end_if_empty(hash: &mut Collection<'_>) -> Result<(), Stop> {
+    if len(hash) == 0 {
+        hash.trees.iter_mut().try_for_each(|tree| tree.remove_range(0..tree.len()))?;
+        hash.numbers = Default::default();
+    }
+    Ok(())
+}
+
+fn has_due_fields(hash: &Collection<'_>, now_ms: u64) -> bool {
+    (1..=now_ms).contains(&hash.numbers[NEXT_DEADLINE])
+}
+
+/// Makes all due fields dead, and removes up to `removed_max` dead ones.
+fn reap(hash: &mut Collection<'_>, now_ms: u64, removed_max: u64) -> Result<(), Stop> {
+    if has_due_fields(hash, now_ms) {
+        hash.numbers[DEAD] = hash.trees[BY_DEADLINE].rank(&now_ms.saturating_add(1).to_be_bytes())?;
+        hash.numbers[DEAD_UNTIL] = now_ms;
+        find_next_deadline(hash)?;
+    }
+    end_if_empty(hash)?;
+    let count = hash.numbers[DEAD].min(removed_max);
+    let [values, deadlines, by_deadline, ..] = &mut hash.trees;
+    for item in by_deadline.range(0..count) {
+        let key = item?.key;
+        let name = key.get(size_of::<u64>()..).ok_or(Stop::Damaged)?;
+        values.map_remove(name)?.and(deadlines.map_remove(name)?).ok_or(Stop::Damaged)?;
+    }
+    by_deadline.remove_range(0..count)?;
+    hash.numbers[DEAD] -= count;
+    settle(hash);
+    Ok(())
+}
+
+/// Opens the hash of a key. If fields are due, first writes that they have expired.
+pub(crate) fn open<'a>(view: &mut View<'a>, key: &Bytes) -> Result<Option<Collection<'a>>, Stop> {
+    match view.open(key, Kind::Hash)? {
+        Some(mut hash) if has_due_fields(&hash, view.now_ms()) => {
+            reap(&mut hash, view.now_ms(), REMOVED_BY_COMMAND_MAX)?;
+            view.save_expired(hash, &[Event::HExpired])?;
+            view.open(key, Kind::Hash)
+        }
+        hash => Ok(hash),
+    }
+}
+
+/// Opens a hash as [`open`] does, or an empty one.
+pub(super) fn open_or_create<'a>(view: &mut View<'a>, key: &Bytes) -> Result<Collection<'a>, Stop> {
+    Ok(open(view, key)?.unwrap_or_else(|| view.create(key, Kind::Hash)))
+}
+
+/// Writes a changed hash.
+pub(super) fn save(view: &mut View<'_>, mut hash: Collection<'_>, events: &[Event]) -> Result<(), Stop> {
+    end_if_empty(&mut hash)?;
+    view.save(hash, events)
+}
+
+/// Answers the alarm of a key: expires the due fields, and removes some dead ones. The key may have been
+/// removed or replaced since the alarm was set.
+pub(crate) fn answer_alarm(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
+    let (key, now_ms) = (arg(args, 1), view.now_ms());
+    if view.get(key)?.is_some_and(|entry| entry.user_flags == Kind::Hash.flags())
+        && let Some(mut hash) = view.open(key, Kind::Hash)?
+        && (1..=now_ms).contains(&hash.alarm_ms)
+    {
+        let event = has_due_fields(&hash, now_ms).then_some(Event::HExpired);
+        reap(&mut hash, now_ms, REMOVED_BY_ALARM_MAX)?;
+        if hash.numbers[DEAD] > 0 {
+            // The record of the alarm has expired, and only another time writes it again.
+            hash.alarm_ms = now_ms + 1;
+        }
+        view.save(hash, event.as_slice())?;
+    }
+    Ok(ok())
+}
+
+/// Returns the live fields of a hash for [`crate::content::elements`].
+pub(crate) fn elements<'c>(hash: &'c Collection<'_>) -> Elements<'c> {
+    let element = |Item { key: name, value }| {
+        Ok(Element::Field { expiry_ms: deadline(hash, &name)?.unwrap_or(0), name, value })
+    };
+    Box::new(live(hash, hash.trees[VALUES].map_iter()).map(move |item| item.and_then(element)))
+}
+
+/// Adds a field to a hash that is being built, and rejects one that it has. `expiry_ms`: 0 for none.
+pub(crate) fn add(hash: &mut Collection<'_>, name: &[u8], value: &[u8], expiry_ms: u64) -> Result<(), Stop> {
+    if !put(hash, name, value)? {
+        return Err(unfitting());
+    }
+    if expiry_ms == 0 { Ok(()) } else { expire(hash, name, expiry_ms) }
+}

@@ -1,0 +1,191 @@
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use caskade_kv::collection::answer_alarm;
+use caskade_kv::{At, Effect, Entry, Failure, Reply, Tuning, conclude_with};
+use proptest::prelude::*;
+
+use crate::testing::{Store, shown};
+
+/// Values and deadlines by name.
+type Model = BTreeMap<String, (i64, Option<u64>)>;
+
+fn store(page_bytes: u32) -> Store {
+    Store { now_ms: 1000, tuning: Tuning { page_bytes, ..Tuning::default() }, ..Store::default() }
+}
+
+/// Returns the key and the time of the only record that expires.
+fn alarm(store: &Store) -> Option<(Bytes, u64)> {
+    let mut expiring = store.entries.iter().filter(|(_, entry)| entry.expiry_ms != 0);
+    expiring.next().map(|(key, entry)| (key.clone(), entry.expiry_ms))
+}
+
+/// Answers the alarm as a primary does, if it is due. Returns the bytes that this wrote.
+fn answer(store: &mut Store) -> Option<usize> {
+    let (alarm, _) = alarm(store).filter(|(_, at_ms)| *at_ms <= store.now_ms)?;
+    let transaction = answer_alarm(alarm.clone(), store.entries[&alarm].value.clone(), store.tuning);
+    store.calls += 1;
+    let at = At { now_ms: store.now_ms, version: store.calls, value_bytes_max: 1 << 20 };
+    let read = |key: &Bytes| Ok::<_, Failure>(store.entries.get(key).cloned());
+    let mut written = 0;
+    for (key, effect) in conclude_with(crate::function, &transaction, &at, read).unwrap().effects {
+        if let Effect::Write { value, user_flags, expiry_ms } = effect {
+            written += value.len();
+            store.entries.insert(key, Entry { value, user_flags, expiry_ms, version: 1 });
+        } else {
+            store.entries.remove(&key);
+        }
+    }
+    Some(written)
+}
+
+/// Applies a change of a run of fields to the model. Returns its command, and the reply that is due.
+fn step(model: &mut Model, now_ms: u64, (choice, first, count): (u8, u64, u64)) -> (String, String) {
+    let names: Vec<String> = (first..first + count).map(|number| format!("f{number}")).collect();
+    let (listed, at_ms) = (names.join(" "), now_ms + first % 5);
+    let each = |reply: &mut dyn FnMut(&String) -> i64| names.iter().map(reply).collect::<Vec<_>>();
+    let array = |replies: Vec<i64>| shown(&Reply::Array(replies.into_iter().map(Reply::Integer).collect()));
+    let sum = |replies: Vec<i64>| replies.iter().sum::<i64>().to_string();
+    match choice {
+        0..3 => {
+            let added = each(&mut |name| model.insert(name.clone(), (7, None)).is_none().into());
+            (format!("HSET k {} 7", names.join(" 7 ")), sum(added))
+        }
+        3..6 => {
+            let replies = each(&mut |name| match model.get_mut(name) {
+                None => -2,
+                Some(field) => {
+                    field.1 = Some(at_ms);
+                    1 + i64::from(at_ms == now_ms)
+                }
+            });
+            (format!("HPEXPIREAT k {at_ms} FIELDS {count} {listed}"), array(replies))
+        }
+        6 => (format!("HDEL k {listed}"), sum(each(&mut |name| model.remove(name).is_some().into()))),
+        7 => {
+            let persist = |field: &mut (i64, Option<u64>)| field.1.take().map_or(-1, |_| 1);
+            let replies = each(&mut |name| model.get_mut(name).map_or(-2, persist));
+            (format!("HPERSIST k FIELDS {count} {listed}"), array(replies))
+        }
+        8 => {
+            let field = model.entry(names[0].clone()).or_default();
+            field.0 += 1;
+            (format!("HINCRBY k {} 1", names[0]), field.0.to_string())
+        }
+        _ => {
+            let left =
+                |field: &(i64, Option<u64>)| field.1.map_or(-1, |at_ms| (at_ms - now_ms).cast_signed());
+            let replies = each(&mut |name| model.get(name).map_or(-2, left));
+            (format!("HPTTL k FIELDS {count} {listed}"), array(replies))
+        }
+    }
+}
+
+fn pairs(reply: Option<Reply>) -> BTreeSet<(String, String)> {
+    let Some(Reply::Map(pairs) | Reply::Pairs(pairs)) = reply else { panic!("{reply:?}") };
+    pairs.iter().map(|(name, value)| (shown(name), shown(value))).collect()
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
+
+    #[test]
+    fn hash_with_expiring_fields_behaves_as_a_map(
+        page_bytes in prop::sample::select(vec![64, 2048]),
+        steps in prop::collection::vec(((0..10u8, 0..80u64, 1..60u64), 0..3u64, 0..6u8), 1..60),
+    ) {
+        let (mut store, mut model) = (store(page_bytes), Model::new());
+        for (choice, waited_ms, alarms) in steps {
+            store.now_ms += waited_ms;
+            let now_ms = store.now_ms;
+            let is_live = |_: &String, field: &mut (i64, Option<u64>)| field.1.is_none_or(|at_ms| at_ms > now_ms);
+            model.retain(is_live);
+            if alarms == 0 {
+                answer(&mut store);
+            }
+            let (line, reply) = step(&mut model, now_ms, choice);
+            prop_assert_eq!(store.show(&line), reply, "{}", line);
+            model.retain(is_live);
+            let all: BTreeSet<_> = model.iter().map(|(name, field)| (name.clone(), field.0.to_string())).collect();
+            prop_assert_eq!(&pairs(store.run("HGETALL k")), &all);
+            let some = pairs(store.run("HRANDFIELD k 5 WITHVALUES"));
+            prop_assert!(some.len() == all.len().min(5) && some.is_subset(&all));
+            prop_assert_eq!(store.show("HLEN k"), model.len().to_string());
+            prop_assert_eq!(store.get("k").is_some(), !model.is_empty());
+            if let Some(first_ms) = model.values().filter_map(|field| field.1).min() {
+                prop_assert!(alarm(&store).is_some_and(|(_, at_ms)| at_ms <= first_ms));
+            }
+        }
+    }
+}
+
+/// Returns a store with the field `kept`, and 3000 fields that expire at second 2.
+fn with_many_fields() -> Store {
+    let (mut store, fields) =
+        (store(256), (0..3000).map(|number| format!(" f{number} v")).collect::<String>());
+    assert_eq!(store.show(&format!("HSETEX k PXAT 2000 FIELDS 3000{fields}")), "1");
+    assert_eq!(store.show("HSET k kept v"), "1");
+    store
+}
+
+#[test]
+fn one_small_write_expires_many_fields_for_every_later_clock() {
+    let mut store = with_many_fields();
+    store.now_ms = 2000;
+    assert_eq!((store.show("HGET k f9"), store.events.join(", ")), ("nil".into(), "hexpired k".into()));
+    assert!((1..30_000).contains(&store.written_bytes), "{}", store.written_bytes);
+    store.now_ms = 1500;
+    for (line, reply) in [("HLEN k", "1"), ("HKEYS k", "[kept]"), ("HRANDFIELD k -2", "[kept kept]")] {
+        assert_eq!((store.show(line), store.written_bytes), (reply.into(), 0), "{line}");
+    }
+    assert_eq!(store.show("HSCAN k 0 COUNT 9000"), "[0 [kept v]]");
+    assert_eq!(store.show("HSETNX k f2999 new"), "1");
+    assert_eq!(store.show("HTTL k FIELDS 2 f2999 f2998"), "[-1 -2]");
+}
+
+#[test]
+fn alarms_remove_expired_fields_in_steps_and_then_end() {
+    let (mut store, mut steps) = (with_many_fields(), 0);
+    store.now_ms = 2000;
+    while answer(&mut store).is_some() {
+        (store.now_ms, steps) = (store.now_ms + 1, steps + 1);
+    }
+    assert_eq!((steps, alarm(&store), store.show("HGETALL k")), (12, None, "{kept: v}".into()));
+    assert_eq!(store.entries.len(), 1, "no page is left");
+}
+
+#[test]
+fn alarm_ends_a_hash_whose_fields_have_all_expired_and_spares_another_key() {
+    let mut store = with_many_fields();
+    store.run("HDEL k kept");
+    let mut replaced = store.clone();
+    replaced.run("MSETEX 1 k text");
+    for (store, value) in [(&mut store, None), (&mut replaced, Some((&b"text"[..], 0)))] {
+        store.now_ms = 2000;
+        assert!(answer(store).is_some());
+        assert_eq!((store.get("k"), alarm(store)), (value, None));
+    }
+}
+
+#[test]
+fn hash_commands_have_the_replies_and_events_of_redis() {
+    let mut store = store(2048);
+    for (line, reply, events) in [
+        ("HSET k b 1 a 2 b 3", "2", "new k, hset k"),
+        ("HGETALL k", "{b: 3, a: 2}", ""),
+        ("HMSET k a 1 b", "-ERR wrong number of arguments for 'hmset' command", ""),
+        ("HINCRBYFLOAT k a 0.5", "2.5", "hincrbyfloat k"),
+        ("HINCRBY k a 1", "-ERR hash value is not an integer", ""),
+        ("HINCRBYFLOAT k a inf", "-ERR value is NaN or Infinity", ""),
+        ("HPEXPIRE k 1500 GT FIELDS 2 a c", "[0 -2]", ""),
+        ("HPEXPIRE k 1500 FIELDS 1 a LT", "[1]", "hexpire k"),
+        ("HTTL k FIELDS 3 a b c", "[2 -1 -2]", ""),
+        ("HSETEX k FXX KEEPTTL FIELDS 1 a x", "1", "hset k"),
+        ("HGETEX k PERSIST FIELDS 2 a c", "[x nil]", "hpersist k"),
+        ("HEXPIRE k 0 FIELDS 2 a a", "[2 -2]", "hdel k"),
+        ("HGETDEL k FIELDS 1 b", "[3]", "hdel k, del k"),
+    ] {
+        assert_eq!((store.show(line), store.events.join(", ")), (reply.into(), events.into()), "{line}");
+    }
+    assert!(store.entries.is_empty());
+}
