@@ -20,7 +20,7 @@ pub fn elements<'c>(collection: &'c Collection<'_>) -> Elements<'c> {
 
         Kind::Hash => fields::elements(collection),
 
-        Kind::SortedSet => Box::new(std::iter::once(Err(unfitting()))),
+        Kind::SortedSet => crate::sorted_set::elements(collection),
 
         Kind::Stream => Box::new(std::iter::once(Err(unfitting()))),
     }
@@ -47,7 +47,7 @@ pub fn add(collection: &mut Collection<'_>, element: Element) -> Result<(), Stop
             _ => Err(unfitting()),
         },
 
-        Kind::SortedSet => Err(unfitting()),
+        Kind::SortedSet => crate::sorted_set::add(collection, element),
 
         Kind::Stream => Err(unfitting()).inspect(|()| drop(element)),
     }

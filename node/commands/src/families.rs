@@ -10,8 +10,15 @@ use crate::hash::fields::answer_alarm;
 use crate::spec::Command;
 use crate::string;
 
-const FAMILIES: &[&[Command]] =
-    &[string::COMMANDS, crate::hash::COMMANDS, crate::list::COMMANDS, crate::set::COMMANDS];
+const FAMILIES: &[&[Command]] = &[
+    string::COMMANDS,
+    crate::hash::COMMANDS,
+    crate::list::COMMANDS,
+    crate::set::COMMANDS,
+    crate::sorted_set::COMMANDS,
+    crate::geo::COMMANDS,
+    crate::hyperloglog::COMMANDS,
+];
 
 /// Returns all pure commands.
 pub fn all() -> impl Iterator<Item = &'static Command> {

@@ -3,6 +3,8 @@
 //! Invariants: changes stay in the view until the function has returned a reply. A view rejects keys that the
 //! call does not name, writes of a call that only reads, and work beyond the limits of one command.
 
+mod equivalent;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 

@@ -23,6 +23,7 @@ pub(crate) mod caskade;
 pub(crate) mod cluster;
 pub(crate) mod connection;
 pub(crate) mod generic;
+pub(crate) mod hyperloglog;
 pub(crate) mod pubsub;
 pub(crate) mod scripting;
 pub(crate) mod server;
@@ -38,6 +39,7 @@ pub(crate) fn specs() -> impl Iterator<Item = &'static Spec> {
         cluster::SPECS,
         connection::SPECS,
         generic::SPECS,
+        hyperloglog::SPECS,
         pubsub::SPECS,
         scripting::SPECS,
         server::SPECS,

@@ -24,6 +24,7 @@ mod errors;
 mod expiry;
 mod functions;
 mod history;
+mod hyperloglog;
 mod increase;
 mod info;
 mod instead;

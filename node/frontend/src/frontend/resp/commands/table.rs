@@ -7,8 +7,8 @@ use caskade_commands::Spec;
 use super::command::{self, Command, CommandTable, Handler, Runs};
 use super::{
     acl, all_keys, auth, backup, bits, cask, changes, client, client_list, cluster, config, describe, expiry,
-    functions, history, increase, info, keys, latency, memory, migrate, moment, monitor, pubsub, range,
-    record, scripting, strings, tracking, transactions, tuning, values, wait,
+    functions, history, hyperloglog, increase, info, keys, latency, memory, migrate, moment, monitor, pubsub,
+    range, record, scripting, strings, tracking, transactions, tuning, values, wait,
 };
 use crate::rows;
 
@@ -18,6 +18,7 @@ const GROUPS: &[(&[Spec], &[Handler])] = &[
     (rows::cluster::SPECS, rows::cluster::handlers!()),
     (rows::connection::SPECS, rows::connection::handlers!()),
     (rows::generic::SPECS, rows::generic::handlers!()),
+    (rows::hyperloglog::SPECS, rows::hyperloglog::handlers!()),
     (rows::pubsub::SPECS, rows::pubsub::handlers!()),
     (rows::scripting::SPECS, rows::scripting::handlers!()),
     (rows::server::SPECS, rows::server::handlers!()),
