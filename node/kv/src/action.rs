@@ -178,6 +178,8 @@ pub enum Action {
     /// Reads the record of a key of any type: of a collection, its head. Answers
     /// [`Outcome::Entry`](super::Outcome::Entry). Protocol 2.
     ReadRecord,
+    /// A request about the pages of the key's collection. Protocol 2.
+    Pages(Box<super::PageRequest>),
 }
 
 /// Condition for setting an expiry.
@@ -214,6 +216,7 @@ impl Action {
             Self::TwoPhase(_, message) => message.writes(),
             Self::Fetch(fetch) => fetch.writes(),
             Self::Call(call) => call.writes,
+            Self::Pages(request) => request.writes(),
             _ => true,
         }
     }
@@ -235,7 +238,7 @@ impl Action {
     #[doc(hidden)]
     #[inline]
     pub fn is_of_one_key(&self) -> bool {
-        !matches!(self, Self::Transaction(_) | Self::TwoPhase(..) | Self::Call(_))
+        !matches!(self, Self::Transaction(_) | Self::TwoPhase(..) | Self::Call(_) | Self::Pages(_))
     }
 
     /// Returns whether the action concerns one key and never writes.
@@ -309,6 +312,7 @@ impl Action {
             Self::Transaction(transaction) => transaction.bytes(),
             Self::TwoPhase(_, message) => message.bytes(),
             Self::Call(call) => call.bytes(),
+            Self::Pages(request) => request.bytes(),
             _ => 0,
         }
     }

@@ -9,6 +9,7 @@ mod alarm;
 mod copy;
 mod element;
 mod head;
+mod near;
 mod records;
 
 use bytes::Bytes;
@@ -16,10 +17,11 @@ use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{TreeId, alarm_key, anchor_key, client_key, page_key, scrap_key};
 
 pub use self::alarm::{ALARM_FUNCTION, answer_alarm};
-pub(crate) use self::copy::give;
-pub use self::copy::{COPY_BYTES_MAX, PageWalk, attach};
+pub use self::copy::{COPY_BYTES_MAX, PageWalk, attach, check_foreign, shrinks};
+pub(crate) use self::copy::{give, load};
 pub use self::element::{Element, EntryId};
-pub use self::head::{Anchor, Head, Kind, Paging};
+pub use self::head::{Anchor, Head, Kind, Paging, Stage};
+pub use self::near::pages_near;
 pub use self::records::{add_content, needs_types};
 use crate::tree::Pages;
 pub use crate::tree::{Item, Items, Pointer, Source, Tree};

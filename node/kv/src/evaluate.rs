@@ -87,7 +87,7 @@ pub fn evaluate(action: &Action, current: Option<&Entry>, at: &At) -> Evaluated 
         Action::Fetch(fetch) => fetch.evaluate(live, at),
         Action::Invalidate(expiry) => marks::invalidate(*expiry, live, now_ms),
         Action::Recache(recache) => recache.evaluate(current, live, at),
-        Action::Transaction(_) | Action::TwoPhase(..) | Action::Call(_) => {
+        Action::Transaction(_) | Action::TwoPhase(..) | Action::Call(_) | Action::Pages(_) => {
             return Err(ActionError::Impossible);
         }
     })

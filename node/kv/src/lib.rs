@@ -19,10 +19,12 @@ mod event;
 mod expiry;
 mod float;
 mod increase;
+mod limit;
 mod marks;
 mod nesting;
 mod number;
 mod outcome;
+mod page_request;
 mod results;
 mod transaction;
 mod tree;
@@ -43,9 +45,11 @@ pub use float::compare as compare_decimals;
 #[doc(hidden)]
 pub use float::{NoSum, add as add_decimals};
 pub use increase::{Amount, Increase};
+pub use limit::beyond_limit;
 pub use marks::{CLIENT_FLAGS, Fetch, Recache, STALE, WIN_SENT, WON};
 pub use number::parse_integer;
 pub use outcome::{ActionError, Effect, Entry, Failure, Meta, NewEntry, Outcome, Reply, is_head};
+pub use page_request::PageRequest;
 pub use results::{Answer, CURSOR_MAX, Newest, ScanPage};
 pub use transaction::{
     Concluded, STEPS_MAX, Step, TOO_LARGE_TO_COPY, Transaction, check_created, conclude, conclude_as,

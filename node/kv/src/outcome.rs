@@ -96,6 +96,8 @@ pub enum Outcome {
     },
     /// To [`Action::Call`](super::Action::Call). Protocol 2.
     Reply(Reply),
+    /// Keys and values of pages; `None`: the page is absent. Protocol 2.
+    Pages(Vec<(Bytes, Option<Bytes>)>),
 }
 
 /// The reply of a command, in the types of RESP3. The front end encodes them for RESP2 as Redis does.
@@ -152,6 +154,7 @@ impl Outcome {
             Self::Value(Some(value)) => value.len(),
             Self::Sum { value, added } => value.len() + added.len(),
             Self::Reply(reply) => reply.bytes(),
+            Self::Pages(pages) => pages.iter().flat_map(|(_, page)| page).map(Bytes::len).sum(),
             Self::Integers(numbers) => size_of_val(numbers.as_slice()),
             Self::Transaction(Some(outcomes)) => outcomes.iter().flatten().map(Self::bytes).sum(),
             _ => 0,

@@ -21,8 +21,8 @@ pub const STEPS_MAX: usize = 16 * 1024;
 /// bytes, such as SETRANGE, can create a value of the largest size.
 const CREATED_BYTES_MAX: usize = 192 << 20;
 /// Reason of the refusal of a transaction that has to copy a large collection.
-pub const TOO_LARGE_TO_COPY: &str =
-    "the collection is too large to be copied within a transaction or a script; nothing was done";
+pub const TOO_LARGE_TO_COPY: &str = "the collection is too large to be copied within a transaction or a script; nothing was done; send the \
+     command alone";
 
 /// Several steps, and the watched keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -195,8 +195,8 @@ pub fn conclude_with<E: From<Failure>>(
 /// # Errors
 /// They exceed [`CREATED_BYTES_MAX`].
 pub fn check_created(bytes: usize) -> Result<(), Failure> {
-    let text = "the values that one transaction writes and returns are too large together; nothing was done";
-    if bytes > CREATED_BYTES_MAX { Err(Failure::Refused(text.into())) } else { Ok(()) }
+    let text = "the values that one transaction writes and returns are too large together";
+    if bytes > CREATED_BYTES_MAX { Err(crate::beyond_limit(text)) } else { Ok(()) }
 }
 
 #[cfg(test)]

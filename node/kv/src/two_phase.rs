@@ -101,6 +101,16 @@ pub enum TwoPhase {
         /// Cluster time, in milliseconds since 1970.
         time_ms: u64,
     },
+    /// Renews the lock, and reads pages of a locked collection as [`PageRequest::Near`](super::PageRequest)
+    /// does. Answers [`Outcome::Pages`], or [`Outcome::Unmet`] if the keys are no longer locked. Protocol 2.
+    Fetch {
+        /// Key of the collection and key of the page; `None`: the message only renews the lock.
+        wanted: Option<(Bytes, Bytes)>,
+        /// About as many bytes of neighbours are read.
+        bytes_max: u64,
+        /// Time for which the keys stay locked, if the primary allows that much.
+        hold_ms: u64,
+    },
 }
 
 impl TwoPhase {
@@ -129,7 +139,7 @@ impl TwoPhase {
 
     /// Returns whether it counts as a write: its outcome is unknown after a lost answer.
     pub fn writes(&self) -> bool {
-        !matches!(self, Self::Lock { .. } | Self::Resolve { .. })
+        !matches!(self, Self::Lock { .. } | Self::Resolve { .. } | Self::Fetch { .. })
     }
 
     /// Returns the bytes of its keys and values.
@@ -140,7 +150,7 @@ impl TwoPhase {
             | Self::Commit { share, .. }
             | Self::PrepareAt { share, .. }
             | Self::CommitAt { share, .. } => share.bytes(),
-            Self::Finish { .. } | Self::Forget => 0,
+            Self::Finish { .. } | Self::Forget | Self::Fetch { .. } => 0,
         }
     }
 }

@@ -173,6 +173,10 @@ impl Keyspace for NodeKeyspace {
         self.0.plane.newest(keys)
     }
 
+    fn page_at_hand(&self, page: &Bytes) -> Option<Option<Bytes>> {
+        self.0.plane.page_at_hand(page)
+    }
+
     fn prefetch(&self, keys: &[&[u8]], with_records: bool) {
         self.0.plane.prefetch(keys, with_records);
     }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caskade_engine::replicated::prefetch_to_write;
-use caskade_engine::slots::{is_reserved, partition_of};
+use caskade_engine::slots::partition_of;
+use caskade_engine::spaces::{Space, is_internal, space_of};
 use caskade_engine::{ReadError, Record};
 
 use super::ask::damaged;
@@ -14,7 +15,10 @@ use super::shared::{Lease, Shared, full, is_near_whole_second};
 use crate::id::Partition;
 use crate::kv::{Action, Failure, Functions, Newest, Operation, Outcome, Step, TransactionId};
 use crate::mutation::{Mutation, planted};
-use crate::partition::{self, Conditions, Cut, Primary, Surroundings, Unfinished, Unknown, entry};
+use crate::partition::{self, Conditions, Cut, Primary, Surroundings, Swept, Unfinished, Unknown, entry};
+
+/// Request time-outs for which a stage lasts without a renewal.
+const STAGE_TIMEOUTS: u64 = 24;
 
 /// Immediate result of an operation at its primary.
 pub(super) type Executed = partition::Executed<Reply, ReadError>;
@@ -36,6 +40,14 @@ impl Surroundings for Here<'_> {
             return Err(Unknown::Lost(self.shared.damage.lost(&self.shared.state(), self.partition)));
         }
         Ok(found)
+    }
+
+    fn is_live(&self, key: &[u8]) -> bool {
+        self.shared.engine.is_live(key)
+    }
+
+    fn stage_ms(&self) -> u64 {
+        STAGE_TIMEOUTS * self.shared.live.request_timeout_ms()
     }
 
     fn functions(&self) -> Functions {
@@ -120,10 +132,13 @@ impl Cells {
     fn note_heat(&self, partition: Partition, operation: &Operation) {
         let note = |key: &Bytes| self.shared.heat.note(partition, key, &self.shared.host);
         match &operation.action {
-            Action::TwoPhase(..) => {}
+            Action::TwoPhase(..) | Action::Pages(_) => {}
             Action::Transaction(transaction) if !transaction.steps.is_empty() => {
                 for step in &transaction.steps {
-                    note(if let Step::One(step) = step { &step.key } else { &operation.key });
+                    let key = if let Step::One(step) = step { &step.key } else { &operation.key };
+                    if !is_internal(key) {
+                        note(key);
+                    }
                 }
             }
             _ => note(&operation.key),
@@ -133,8 +148,42 @@ impl Cells {
     /// Returns the newest states of keys, published or pending, if all are of one partition that this node
     /// serves, and an execution would find them as they are.
     pub(super) fn newest(self: &Arc<Self>, keys: &[Bytes]) -> Option<Newest> {
+        if keys.iter().any(|key| is_internal(key)) { None } else { self.newest_records(keys) }
+    }
+
+    /// Returns the newest state of a page as [`Cells::newest`] does.
+    pub(super) fn page_at_hand(self: &Arc<Self>, page: &Bytes) -> Option<Option<Bytes>> {
+        let page = Some(page).filter(|page| space_of(page) == Space::Pages)?;
+        let (_, entry) = self.newest_records(std::slice::from_ref(page))?.entries.pop()?;
+        Some(entry.map(|entry| entry.value))
+    }
+
+    /// Returns whether this node has ordered a write of the key that is not published.
+    pub(super) fn has_pending(self: &Arc<Self>, key: &[u8]) -> bool {
+        self.with_role(
+            partition_of(key),
+            |role| matches!(role, Role::Primary(primary) if primary.newest_pending(key).is_some()),
+        )
+    }
+
+    /// Removes pages of these anchors and scraps that no key needs; `None` unless this node serves the
+    /// partition. `reply` is answered when that write is published, or is dropped if there is none.
+    pub(super) fn sweep(
+        self: &Arc<Self>,
+        partition: Partition,
+        roots: &[Bytes],
+        reply: Reply,
+    ) -> Option<Swept> {
+        self.with_role(partition, |role| {
+            let Role::Primary(primary) = role else { return None };
+            let (here, now) = self.surroundings(partition);
+            primary.sweep(&here, &now, partition, roots, reply)
+        })
+    }
+
+    fn newest_records(self: &Arc<Self>, keys: &[Bytes]) -> Option<Newest> {
         let partition = partition_of(keys.first()?);
-        if keys.iter().any(|key| is_reserved(key) || partition_of(key) != partition) {
+        if keys.iter().any(|key| partition_of(key) != partition) {
             return None;
         }
         self.with_role(partition, |role| {

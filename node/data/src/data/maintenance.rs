@@ -1,5 +1,5 @@
-//! Periodic work on the partitions: suspends slow replicas, gives up partitions whose writes are stuck, and
-//! removes expired keys.
+//! Periodic work on the partitions: suspends slow replicas, gives up partitions whose writes are stuck,
+//! removes expired keys, and starts the sweeper.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use super::cells::{Cells, Reply, Role};
 use super::retention::Retention;
 use super::shared::Shared;
+use super::sweeper::Sweeper;
 use crate::cluster::events::Severity;
 use crate::cluster::state::{Change, ClusterState, PrimaryRef};
 use crate::id::{NodeId, Partition};
@@ -28,6 +29,7 @@ pub(super) struct Maintenance {
     pub(super) expiring_from: Mutex<(Partition, u64)>,
     /// Ages of versions, by which tombstones are kept.
     pub(super) retention: Mutex<Retention>,
+    sweeper: Arc<Sweeper>,
 }
 
 impl Maintenance {
@@ -38,6 +40,7 @@ impl Maintenance {
             cells: Arc::clone(cells),
             expiring_from: Mutex::default(),
             retention: Mutex::default(),
+            sweeper: Sweeper::new(cells),
         }
     }
 
@@ -48,6 +51,7 @@ impl Maintenance {
         }
         self.check_pending_writes();
         self.remove_expired();
+        self.sweeper.start_if_due();
         self.shared.attend_to_gaps();
     }
 

@@ -8,7 +8,8 @@
 //! - [`walk`]: requests about many keys; [`heal`]: damaged records; [`route`]: the way of a request to its
 //!   primary; [`moment`]: all partitions at one point in time;
 //! - [`copy`]: makes replicas equal to their primary;
-//! - [`roles`]: follows the committed state; [`maintenance`], [`clean`] and [`expire`]: periodic work;
+//! - [`roles`]: follows the committed state; [`maintenance`], [`clean`], [`expire`] and [`sweeper`]:
+//!   periodic work;
 //!   [`serve`]: peers' calls; [`publish`] and [`notify`]: messages to subscribers; [`listen`] and
 //!   [`listeners`]: changes of keys, for clients that cache values; [`monitor`]: the commands of all nodes.
 
@@ -44,6 +45,7 @@ mod route;
 mod serve;
 mod shared;
 mod store;
+mod sweeper;
 mod tasks;
 mod tool_tasks;
 mod walk;

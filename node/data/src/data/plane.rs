@@ -250,6 +250,11 @@ impl Plane {
         self.router.newest(keys)
     }
 
+    /// Returns the newest state of a page, published or pending; `None`: read it by [`Plane::submit`].
+    pub fn page_at_hand(&self, page: &Bytes) -> Option<Option<Bytes>> {
+        self.cells.page_at_hand(page)
+    }
+
     /// Returns the number of keys that this node, as their primary, found expired and removed or replaced
     /// since its start. A plain SET does not read the key, so it is not counted.
     pub fn expired_keys(&self) -> u64 {

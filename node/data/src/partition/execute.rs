@@ -8,11 +8,13 @@
 
 use bytes::Bytes;
 use caskade_engine::Record;
-use caskade_engine::slots::{is_reserved, partition_of};
+use caskade_engine::slots::partition_of;
+use caskade_engine::spaces::is_internal;
 use smallvec::smallvec;
 
 use super::pending::Records;
 use super::primary::{Phase, Primary};
+use super::transaction::RECORDS_MAX;
 use super::version::{SEQUENCE_MAX, version};
 use crate::kv::{
     Action, At, Condition, Effect, Entry, Event, EventClasses, ExpiryPolicy, Failure, Functions, KeyEvent,
@@ -28,6 +30,14 @@ pub(crate) trait Surroundings {
 
     /// Returns the newest published record of a key.
     fn published(&self, key: &[u8]) -> Result<Option<Record>, Unknown<Self::Damage>>;
+
+    /// Returns whether the newest published record of a key is a value, whole or damaged.
+    fn is_live(&self, key: &[u8]) -> bool {
+        self.published(key).map_or(true, |found| found.is_some_and(|record| record.value.is_some()))
+    }
+
+    /// Returns the time for which a stage lasts without a renewal, in milliseconds.
+    fn stage_ms(&self) -> u64;
 
     /// Returns the lookup of the functions that calls name.
     fn functions(&self) -> Functions;
@@ -117,6 +127,14 @@ pub(super) struct Decided {
     pub(super) time_ms: Option<u64>,
 }
 
+impl Decided {
+    /// Returns the decision on an answer that depends on no pending write, and on these records.
+    pub(super) fn of(outcome: Outcome, records: Vec<Record>) -> Self {
+        let (result, records) = (Ok(outcome), records.into());
+        Self { result, records, saw_pending: false, events: Vec::new(), time_ms: None }
+    }
+}
+
 /// Reason why an operation was not decided.
 pub(super) enum Stopped<E> {
     /// It fails.
@@ -182,8 +200,14 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         if records.is_empty() {
             let waits = match action {
                 _ if !saw_pending => Err(waiter),
-                // Publication is in order: all writes that it saw are published with the newest one.
-                Action::Transaction(_) | Action::TwoPhase(..) => self.wait_for_all(waiter),
+                // Publication is in order: all writes that it saw are published with the newest one. Every
+                // change of a page is also one of its head.
+                Action::Transaction(transaction) if transaction.has_calls() => {
+                    let version = |key: &&Bytes| self.newest_pending(key).map(|record| record.version);
+                    let newest = transaction.keys().max_by_key(version);
+                    self.wait_for_newest(newest.unwrap_or(key), waiter)
+                }
+                Action::Transaction(_) | Action::TwoPhase(..) | Action::Pages(_) => self.wait_for_all(waiter),
                 _ => self.wait_for_newest(key, waiter),
             };
             return match waits {
@@ -198,7 +222,9 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         }
         let (expires, adds) =
             (matches!(action, Action::Expire(..)), records.iter().any(|record| record.value.is_some()));
-        if let Err(failure) = node.check_room(self, expires, adds) {
+        if let Err(failure) = node.check_room(self, expires, adds)
+            && !(self.only_shrinks(node, &records) && node.check_room(self, true, adds).is_ok())
+        {
             if planted(Mutation::RefuseAfterOrdering) {
                 self.order_decided(records, now.now_ms, time_ms, None);
             }
@@ -226,12 +252,15 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         if let Action::TwoPhase(id, message) = action {
             return self.decide_two_phase(node, now, partition_of(key), (*id, message));
         }
+        if let Action::Pages(request) = action {
+            return self.decide_pages(node, now, key, request);
+        }
         self.check_locks(operation)?;
         let decided = match action {
             Action::Transaction(transaction) => {
                 self.decide_transaction(node, now, partition_of(key), transaction)?
             }
-            _ if is_reserved(key) => return Err(Stopped::Failed(reserved())),
+            _ if is_internal(key) => return Err(Stopped::Failed(reserved())),
             action => self.decide(node, now, key, action)?,
         };
         // A read writes a tombstone if it finds its key expired.
@@ -250,7 +279,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         if action.writes() {
             node.check_in_flight()?;
         }
-        if self.last() >= SEQUENCE_MAX {
+        if self.last() + RECORDS_MAX >= SEQUENCE_MAX {
             // 2^40 writes in one term: any change of the primary begins a new term.
             let text = "the version numbers of this partition's term are used up; nothing was done; restart \
                         the partition's primary";
@@ -341,6 +370,23 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             Some(pending) => Ok((Some(pending.clone()), true)),
             None => Ok((node.published(key)?, false)),
         }
+    }
+
+    /// Returns the value of the newest record of a key. Sets `saw_pending` if that is still pending.
+    pub(super) fn newest_entry<N: Surroundings>(
+        &self,
+        node: &N,
+        key: &Bytes,
+        saw_pending: &mut bool,
+    ) -> Result<Option<Entry>, Stopped<N::Damage>> {
+        let (found, is_pending) = self.newest(node, key).map_err(|unknown| Stopped::by(key, unknown))?;
+        *saw_pending |= is_pending;
+        Ok(found.and_then(entry))
+    }
+
+    /// Returns whether the newest record of a key, published or pending, is a value. Reads no file.
+    pub(super) fn is_live<N: Surroundings>(&self, node: &N, key: &[u8]) -> bool {
+        self.newest_pending(key).map_or_else(|| node.is_live(key), |record| record.value.is_some())
     }
 
     /// Returns the time of the next write in the history, if this primary gives times.

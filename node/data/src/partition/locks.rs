@@ -2,11 +2,12 @@
 //! Pure: no I/O, no clock.
 //!
 //! Invariant: the journal has each prepared share and each decision. Locks, and shares whose records are
-//! pending, are only in memory.
+//! pending, are only in memory. The lock of a head covers its pages, its anchor and its alarm.
 
 use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::slots::reserved_key;
+use caskade_engine::spaces::is_internal;
 use serde::{Deserialize, Serialize};
 
 use crate::id::Partition;
@@ -135,11 +136,21 @@ impl Locks {
     pub(super) fn blocks<'a>(
         &self,
         but: Option<TransactionId>,
-        mut keys: impl Iterator<Item = &'a Bytes>,
+        keys: impl Iterator<Item = &'a Bytes>,
         writes: bool,
     ) -> bool {
         let concerned = |held: &Held| Some(held.id) != but && (writes || held.hides());
-        keys.any(|key| self.held.iter().any(|held| concerned(held) && held.keys.contains(key)))
+        let is_held = |key| self.held.iter().any(|held| concerned(held) && held.keys.contains(key));
+        // A write may have thousands of pages, which nobody locks.
+        !self.held.is_empty() && keys.filter(|key| !is_internal(key)).any(is_held)
+    }
+
+    /// Extends the lock of a transaction to this time. Returns whether its keys are still locked.
+    pub(super) fn renew(&mut self, id: TransactionId, renewed_ms: u64) -> bool {
+        let held = self.held.iter_mut().find(|held| held.id == id);
+        let Some(Held { stage: Stage::Locked { until_ms }, .. }) = held else { return false };
+        *until_ms = renewed_ms.max(*until_ms);
+        true
     }
 
     /// Returns the transactions whose writes are prepared, or applied and not published. Resets the growing
@@ -181,10 +192,17 @@ impl Locks {
     }
 
     pub(super) fn prepared_bytes(&self) -> u64 {
-        let bytes =
-            |held: &Held| if let Stage::Prepared { share, .. } = &held.stage { share.bytes() } else { 0 };
+        let bytes = |held: &Held| match &held.stage {
+            Stage::Prepared { share, decider_keys, .. } => journal_bytes(share, decider_keys),
+            _ => 0,
+        };
         self.held.iter().map(bytes).sum()
     }
+}
+
+/// Returns about the bytes that a prepared share takes in the journal.
+pub(super) fn journal_bytes(share: &Share, decider_keys: &[Bytes]) -> u64 {
+    share.bytes() + decider_keys.iter().map(|key| key.len() as u64).sum::<u64>()
 }
 
 #[expect(clippy::expect_used, reason = "as in `net::wire`: plain data always encode")]

@@ -13,19 +13,25 @@
 //! for its copies, [`follower`] is a replica as its primary sees it, [`replica`] accepts frames, [`event`]
 //! has the inputs and [`action`] the outputs, [`mod@version`] is the layout of a record's version. The traces
 //! in `node/data/tests/scripts/partition` show each machine.
+//!
+//! For collections, [`pages`] reads and stages their pages, [`chains`] keeps dependent writes in order on the
+//! disk, and [`sweep`] removes the pages that no key needs.
 
 mod action;
 mod assignment;
+mod chains;
 mod cut;
 mod event;
 mod execute;
 mod follower;
 mod locks;
+mod pages;
 mod pending;
 mod primary;
 mod recovery;
 mod replica;
 mod role;
+mod sweep;
 #[cfg(test)]
 mod tests;
 mod transaction;
@@ -44,6 +50,7 @@ pub(crate) use primary::{Phase, Primary};
 pub(crate) use recovery::{RecoveryStep, StepFailure};
 pub(crate) use replica::ReplicaLog;
 pub(crate) use role::{LocalCopy, Role};
+pub(crate) use sweep::Swept;
 pub(crate) use transaction::{BATCH_BYTES_MAX, OUTCOME_BYTES_MAX, READ_BYTES_MAX, batch_bytes, check_size};
-pub(crate) use two_phase::Unfinished;
+pub(crate) use two_phase::{Unfinished, check_share};
 pub(crate) use version::{SEQUENCE_MAX, version};

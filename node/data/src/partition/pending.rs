@@ -1,5 +1,7 @@
 //! A write between its ordering and its publication, as its primary holds it.
 
+use std::cell::OnceCell;
+
 use bytes::Bytes;
 use caskade_engine::Record;
 use smallvec::SmallVec;
@@ -9,11 +11,16 @@ use super::action::Writes;
 /// The records of one write. Nearly all writes have one, which needs no allocation.
 pub(super) type Records = SmallVec<[Record; 1]>;
 
+/// Upper bound of the records of a write that are searched one by one.
+const SEARCHED_MAX: usize = 16;
+
 /// A write that is ordered but not published.
 #[derive(Debug)]
 pub(super) struct Pending<A, W> {
     /// The records, at least one, with consecutive versions.
     pub(super) records: Records,
+    /// Places of the records in the order of their keys, once a large write was searched.
+    pub(super) by_key: OnceCell<Box<[usize]>>,
     /// Bytes of the keys and values.
     pub(super) bytes: u64,
     /// Sequence of the last record; identifies the write.
@@ -38,6 +45,22 @@ impl<A, W> Pending<A, W> {
     /// Returns the sequences of its records.
     pub(super) fn writes(&self) -> Writes {
         Writes { first: self.last + 1 - self.records.len() as u64, last: self.last }
+    }
+
+    /// Returns its record of a key.
+    #[inline]
+    pub(super) fn record_of(&self, key: &[u8]) -> Option<&Record> {
+        let records = &self.records[..];
+        if records.len() <= SEARCHED_MAX {
+            return records.iter().rev().find(|record| record.key == key);
+        }
+        let by_key = self.by_key.get_or_init(|| {
+            let mut places: Box<[usize]> = (0..records.len()).collect();
+            places.sort_unstable_by_key(|place| &records[*place].key);
+            places
+        });
+        let found = by_key.binary_search_by_key(&key, |place| &records[*place].key).ok()?;
+        records.get(by_key[found])
     }
 }
 

@@ -13,10 +13,11 @@ use std::collections::{BTreeSet, VecDeque};
 
 use caskade_engine::Record;
 use caskade_engine::replicated::prefetch_to_write;
-use caskade_engine::slots::is_reserved;
+use caskade_engine::spaces::{Space, space_of};
 use smallvec::smallvec;
 
 use super::action::{self, PrimaryAction, Writes};
+use super::chains::Chains;
 use super::event::{AppendFailure, PrimaryEvent, Rejection};
 use super::follower::{AssignedFollower, Follower, Place};
 use super::locks::Locks;
@@ -71,6 +72,8 @@ pub(crate) struct Primary<A, W, D> {
     digest_waiters: Vec<(u64, D)>,
     /// Appends to repeat: time and write.
     retries: BTreeSet<(u64, u64)>,
+    /// The writes of collections that wait for earlier appends, and those that they wait for.
+    chains: Chains,
     /// Number of pending writes whose local append found no disk space and has not succeeded yet.
     failed: usize,
     /// Whether it gave the partition up for lack of disk space: true until a committed state ends its
@@ -104,6 +107,7 @@ impl<A, W, D> Primary<A, W, D> {
             published: 0,
             digest_waiters: Vec::new(),
             retries: BTreeSet::new(),
+            chains: Chains::default(),
             failed: 0,
             steps_down: false,
             locks: Locks::default(),
@@ -181,10 +185,7 @@ impl<A, W, D> Primary<A, W, D> {
     }
 
     fn newest_write(&self, key: &[u8]) -> Option<(usize, &Record)> {
-        self.pending.iter().enumerate().rev().find_map(|(index, pending)| {
-            let record = pending.records.iter().rev().find(|record| record.key == key)?;
-            Some((index, record))
-        })
+        self.pending.iter().enumerate().rev().find_map(|(index, write)| Some((index, write.record_of(key)?)))
     }
 
     /// Returns these pending writes, oldest first, each with its last sequence and its time in the history.
@@ -232,7 +233,7 @@ impl<A, W, D> Primary<A, W, D> {
         cluster_ms: Option<u64>,
         waiter: Option<W>,
     ) {
-        if records.iter().any(|record| is_reserved(&record.key)) {
+        if records.iter().any(|record| space_of(&record.key) == Space::Other) {
             self.locks.read_again();
         }
         let time_ms = cluster_ms.map(|cluster_ms| cluster_ms.max(self.latest_ms));
@@ -263,15 +264,18 @@ impl<A, W, D> Primary<A, W, D> {
         for (record, sequence) in records.iter_mut().zip(previous + 1..) {
             record.version = version(self.term, sequence);
         }
+        let last = previous + records.len() as u64;
+        let appending = self.chains.admit(last, &records);
         let pending = Pending {
             bytes: records_bytes(&records),
-            last: previous + records.len() as u64,
+            last,
             records,
+            by_key: Default::default(),
             ordered_ms: now_ms,
             time_ms,
             appended: None,
             failed_ms: None,
-            appending: true,
+            appending,
             sent: !self.followers.is_empty(),
             waiters: waiter.into_iter().collect(),
         };
@@ -282,7 +286,9 @@ impl<A, W, D> Primary<A, W, D> {
             let (to, place) = (follower.node(), follower.place(previous));
             self.actions.push(PrimaryAction::Send { to, place, writes });
         }
-        self.actions.push(PrimaryAction::Append(writes));
+        if appending {
+            self.actions.push(PrimaryAction::Append(writes));
+        }
     }
 
     /// Notes that an operation found its key expired, and removes or replaces it.
@@ -430,7 +436,7 @@ impl<A, W, D> Primary<A, W, D> {
     pub(crate) fn abandon(&mut self) {
         self.digest_waiters.clear();
         self.retries.clear();
-        self.failed = 0;
+        (self.failed, self.chains) = Default::default();
         for pending in self.pending.drain(..) {
             self.actions.push(PrimaryAction::Released { bytes: pending.bytes });
             let appended = pending.appended.filter(|_| !planted(Mutation::HideAbandoned));
@@ -468,6 +474,16 @@ impl<A, W, D> Primary<A, W, D> {
         if pending.failed_ms.take().is_some() {
             self.failed -= 1;
         }
+        if !self.chains.is_empty() {
+            self.chains.end(sequence).into_iter().for_each(|sequence| self.append(sequence));
+        }
+    }
+
+    fn append(&mut self, sequence: u64) {
+        let Some(pending) = self.at(sequence) else { return };
+        pending.appending = true;
+        let writes = pending.writes();
+        self.actions.push(PrimaryAction::Append(writes));
     }
 
     fn on_append_failed(&mut self, sequence: u64, failure: AppendFailure, now_ms: u64) {
@@ -495,15 +511,15 @@ impl<A, W, D> Primary<A, W, D> {
     /// none: a later write may have seen an earlier one. Returns whether it removed them. Digests after
     /// them are never answered.
     fn take_back(&mut self) -> bool {
-        let nowhere =
-            |pending: &Pending<A, W>| pending.failed_ms.is_some() && !pending.appending && !pending.sent;
+        let is_off_disk = |write: &Pending<A, W>| write.failed_ms.is_some() || self.chains.holds(write.last);
+        let nowhere = |pending: &Pending<A, W>| is_off_disk(pending) && !pending.appending && !pending.sent;
         if !self.pending.iter().all(nowhere) {
             return false;
         }
         (self.published, self.failed) = (self.last(), 0);
         self.retries.clear();
         self.digest_waiters.clear();
-        self.locks = Locks::default();
+        (self.locks, self.chains) = Default::default();
         for pending in self.pending.drain(..) {
             self.actions.push(PrimaryAction::Released { bytes: pending.bytes });
             self.actions.extend(pending.waiters.into_iter().map(PrimaryAction::Refuse));
@@ -543,11 +559,7 @@ impl<A, W, D> Primary<A, W, D> {
             && at_ms <= now_ms
         {
             self.retries.pop_first();
-            if let Some(pending) = self.at(sequence) {
-                pending.appending = true;
-                let writes = pending.writes();
-                self.actions.push(PrimaryAction::Append(writes));
-            }
+            self.append(sequence);
         }
         while let Some(due) = self.followers.iter().find(|follower| follower.is_due(now_ms)) {
             self.open_session(due.node());

@@ -9,16 +9,20 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use caskade_engine::Record;
-use caskade_engine::slots::{is_reserved, partition_of};
+use caskade_engine::slots::partition_of;
+use caskade_engine::spaces::{is_alarm, is_internal};
 
 use super::execute::{Conditions, Decided, Stopped, Surroundings, Waiter, entry, record, reserved};
 use super::pending::{Records, records_bytes};
 use super::primary::{Phase, Primary};
-use super::version::SEQUENCE_MAX;
 use crate::id::Partition;
-use crate::kv::{Concluded, Entry, Failure, Newest, STEPS_MAX, Transaction, conclude_with};
+use crate::kv::collection::shrinks;
+use crate::kv::{
+    Action, Concluded, Entry, Failure, NewEntry, Newest, Operation, STEPS_MAX, Step, Transaction,
+    beyond_limit, conclude_with, is_head,
+};
 
-/// Upper bound of the keys of one transaction, and so of the records of one write.
+/// Upper bound of the keys of one transaction. Pages do not count.
 const KEYS_MAX: usize = 1024;
 /// Upper bound of the bytes of values that one transaction reads: they are in memory at the same time.
 pub(crate) const READ_BYTES_MAX: usize = 256 << 20;
@@ -29,7 +33,9 @@ pub(crate) const OUTCOME_BYTES_MAX: usize = 72 << 20;
 /// log.
 pub(crate) const BATCH_BYTES_MAX: u64 = 48 << 20;
 /// Upper bound of a record's header in a frame or a data file, bytes.
-const BATCH_RECORD_OVERHEAD: u64 = 64;
+pub(super) const BATCH_RECORD_OVERHEAD: u64 = 64;
+/// Upper bound of the records of one write.
+pub(super) const RECORDS_MAX: u64 = BATCH_BYTES_MAX / BATCH_RECORD_OVERHEAD;
 pub(super) const TOO_MUCH: &str = "the values that one transaction reads are too large together";
 pub(super) const TOO_LARGE: &str = "the keys and values of one transaction are too large together";
 
@@ -43,16 +49,9 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         transaction: &Transaction,
     ) -> Result<Decided, Stopped<N::Damage>> {
         check(partition, transaction)?;
-        if self.last() + KEYS_MAX as u64 > SEQUENCE_MAX {
-            return Err(refused(
-                "the version numbers of this partition's term are used up: restart the partition's primary",
-            ));
-        }
         let (mut saw_pending, mut room) = (false, READ_BYTES_MAX);
         let read = |key: &Bytes| {
-            let (found, is_pending) = self.newest(node, key).map_err(|unknown| Stopped::by(key, unknown))?;
-            saw_pending |= is_pending;
-            let found = found.and_then(entry);
+            let found = self.newest_entry(node, key, &mut saw_pending)?;
             let bytes = found.as_ref().map_or(0, |entry| entry.value.len());
             room = room.checked_sub(bytes).ok_or_else(|| refused(TOO_MUCH))?;
             Ok::<_, Stopped<N::Damage>>(found)
@@ -63,11 +62,21 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             return Err(refused(TOO_MUCH));
         }
         let records: Records = effects.into_iter().map(|(key, effect)| record(key, effect)).collect();
-        if records.len() > 1 && records.iter().map(batch_bytes).sum::<u64>() > BATCH_BYTES_MAX {
-            return Err(refused(TOO_LARGE));
-        }
-        events.retain(|(_, event)| now.notified.select(*event));
+        check_write(&records, now.value_bytes_max)?;
+        events.retain(|(key, event)| now.notified.select(*event) && !is_internal(key));
         Ok(Decided { result: Ok(outcome), records, saw_pending, events, time_ms: None })
+    }
+
+    /// Returns whether a write removes elements from collections, and adds nothing to any key.
+    pub(super) fn only_shrinks<N: Surroundings>(&self, node: &N, records: &[Record]) -> bool {
+        let of = |Entry { value, user_flags, expiry_ms, .. }| NewEntry { value, user_flags, expiry_ms };
+        let is_smaller = |record: &Record| {
+            let Some(new) = entry(record.clone()).map(of) else { return true };
+            let old = self.newest(node, &record.key).ok().and_then(|(old, _)| entry(old?));
+            old.is_some_and(|old| shrinks(&of(old), &new))
+        };
+        let mut of_clients = records.iter().filter(|record| !is_internal(&record.key)).peekable();
+        of_clients.peek().is_some() && of_clients.all(is_smaller)
     }
 
     /// Returns the newest states of keys of this partition, for a transaction that watches their versions.
@@ -106,32 +115,51 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
 fn check(partition: Partition, transaction: &Transaction) -> Result<(), Failure> {
     check_size(transaction)?;
     if transaction.keys().any(|key| partition_of(key) != partition) {
-        return Err(failure("the primary of one partition cannot execute a transaction over several"));
+        let why = "the primary of one partition cannot execute a transaction over several; nothing was done";
+        return Err(Failure::Refused(why.into()));
     }
     Ok(())
 }
 
-/// Checks that a transaction has no more steps and keys than allowed, and no reserved key.
+/// Checks that a transaction has no more steps and keys than allowed, and no internal key.
 ///
 /// # Errors
 /// The reason of the rejection; nothing was done.
 pub(crate) fn check_size(transaction: &Transaction) -> Result<(), Failure> {
     if transaction.steps.len() > STEPS_MAX {
-        return Err(failure(&format!("the transaction has more than {STEPS_MAX} commands")));
+        return Err(beyond_limit(&format!("the transaction has more than {STEPS_MAX} commands")));
     }
     let keys: BTreeSet<&Bytes> = transaction.keys().collect();
     if keys.len() > KEYS_MAX {
-        return Err(failure(&format!("the transaction has more than {KEYS_MAX} keys")));
+        return Err(beyond_limit(&format!("the transaction has more than {KEYS_MAX} keys")));
     }
-    if keys.iter().any(|key| is_reserved(key)) { Err(reserved()) } else { Ok(()) }
+    // The expiry of a collection's elements begins with a look at its alarm.
+    let inspects_alarm = |key: &Bytes| {
+        let inspect = Step::One(Operation { key: key.clone(), action: Action::Inspect });
+        is_alarm(key) && transaction.steps.iter().all(|step| *step == inspect || !step.keys().contains(&key))
+    };
+    if keys.iter().any(|key| is_internal(key) && !inspects_alarm(key)) { Err(reserved()) } else { Ok(()) }
 }
 
+/// Checks that records fit into one write.
+pub(super) fn check_write(records: &[Record], value_bytes_max: u64) -> Result<(), Failure> {
+    if records.len() > 1 && records.iter().map(batch_bytes).sum::<u64>() > BATCH_BYTES_MAX {
+        return Err(beyond_limit(TOO_LARGE));
+    }
+    let of_collections =
+        records.iter().filter(|record| is_head(record.user_flags) || is_internal(&record.key));
+    of_collections.flat_map(|record| &record.value).try_for_each(|value| check_value(value, value_bytes_max))
+}
+
+/// Checks that a store takes a head, a page or a journal. It would reject it only after the ordering.
+pub(super) fn check_value(value: &[u8], value_bytes_max: u64) -> Result<(), Failure> {
+    let why = "the command needs a record that is larger than the setting max_value_bytes";
+    if value.len() as u64 > value_bytes_max { Err(beyond_limit(why)) } else { Ok(()) }
+}
+
+/// Returns the refusal of an operation that exceeds a fixed limit.
 pub(super) fn refused<E>(why: &str) -> Stopped<E> {
-    Stopped::Failed(failure(why))
-}
-
-fn failure(why: &str) -> Failure {
-    Failure::Refused(format!("{why}; nothing was done"))
+    Stopped::Failed(beyond_limit(why))
 }
 
 /// Returns the bytes that a record counts for in [`BATCH_BYTES_MAX`]: key, value and overhead.

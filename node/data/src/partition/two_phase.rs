@@ -12,18 +12,23 @@
 
 use bytes::Bytes;
 use caskade_engine::Record;
+use caskade_engine::spaces::is_internal;
 
-use super::execute::{Conditions, Decided, Stopped, Surroundings, Unknown, Waiter, entry, record};
-use super::locks::{Held, Stage, journal_key};
+use super::execute::{Conditions, Decided, Stopped, Surroundings, Unknown, Waiter, record};
+use super::locks::{Held, Stage, journal_bytes, journal_key};
 use super::primary::{Phase, Primary};
-use super::transaction::{TOO_LARGE, TOO_MUCH, refused};
+use super::transaction::{BATCH_BYTES_MAX, BATCH_RECORD_OVERHEAD, TOO_LARGE, TOO_MUCH, check_value, refused};
 use super::version::version;
 use crate::id::Partition;
-use crate::kv::{Action, Effect, Operation, Outcome, Share, TransactionId, TwoPhase};
+use crate::kv::{
+    Action, Effect, Failure, Operation, Outcome, Share, TransactionId, TwoPhase, beyond_limit, is_head,
+};
 use crate::mutation::{Mutation, planted};
 
 /// Time for which keys stay locked before their share is prepared.
 const LOCK_MS: u64 = 2_000;
+/// Upper bound of the time by which one renewal extends a lock.
+const RENEWED_MS_MAX: u64 = 10_000;
 /// Time after which this primary finishes a transaction itself, because the entry node may be down.
 const UNFINISHED_MS: u64 = 1_000;
 /// Time for which the decider keeps a decision unless the entry node drops it: the entry node may still ask.
@@ -76,6 +81,12 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         Ok(())
     }
 
+    /// Returns whether the journal is still to be read, and cannot be. For callers that restore no record, and
+    /// whose attempts therefore must not count towards [`DAMAGED_TRIES`].
+    pub(super) fn has_damaged_journal<N: Surroundings>(&self, node: &N, partition: Partition) -> bool {
+        !self.locks.read && self.newest(node, &journal_key(partition)).is_err()
+    }
+
     /// Checks that no transaction over several partitions blocks this operation.
     pub(super) fn check_locks<E>(&self, operation: &Operation) -> Result<(), Stopped<E>> {
         let writes = operation.action.writes();
@@ -103,21 +114,23 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             TwoPhase::Lock { keys, waits, bytes_max } => self.lock(node, now, id, keys, (*waits, *bytes_max)),
             TwoPhase::Prepare { decider, decider_keys, share }
             | TwoPhase::PrepareAt { decider, decider_keys, share, .. } => {
-                if !self.locks.is_locked(id) {
-                    return Ok(decided(Outcome::Unmet, Vec::new()));
-                }
-                if self.locks.prepared_bytes() + share.bytes() > JOURNAL_BYTES_MAX {
-                    return Err(refused(TOO_LARGE));
-                }
-                node.check_room(self, false, true)?;
+                let bytes = journal_bytes(share, decider_keys);
                 let (decider_keys, share) = (decider_keys.clone(), share.clone());
                 let stage = Stage::Prepared { decider: *decider, decider_keys, share };
-                self.locks.advance(id, stage, now.now_ms, message.time_ms());
-                Ok(decided(Outcome::Changed(true), vec![self.locks.journal(partition)]))
+                self.prepare(node, now, partition, (id, stage, bytes), message.time_ms())
+            }
+            TwoPhase::Fetch { wanted, bytes_max, hold_ms } => {
+                if !self.locks.renew(id, now.now_ms + hold_ms.clamp(&LOCK_MS, &RENEWED_MS_MAX)) {
+                    return Ok(Decided::of(Outcome::Unmet, Vec::new()));
+                }
+                let Some((owner, page)) = wanted else {
+                    return Ok(Decided::of(Outcome::Pages(Vec::new()), Vec::new()));
+                };
+                self.read_near(node, owner, page, *bytes_max)
             }
             TwoPhase::Commit { participants, share } | TwoPhase::CommitAt { participants, share, .. } => {
                 if !self.locks.is_locked(id) && !planted(Mutation::CommitUnlocked) {
-                    return Ok(decided(Outcome::Unmet, Vec::new()));
+                    return Ok(Decided::of(Outcome::Unmet, Vec::new()));
                 }
                 node.check_room(self, false, true)?;
                 self.locks.remove(id);
@@ -133,11 +146,11 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
                 if let Some(Stage::Committed { version, .. }) = self.locks.stage(id) {
                     let outcome = Outcome::Set { version: Some(*version), old: None };
                     // The decision may be pending still.
-                    return Ok(Decided { saw_pending: true, ..decided(outcome, Vec::new()) });
+                    return Ok(Decided { saw_pending: true, ..Decided::of(outcome, Vec::new()) });
                 }
                 if self.locks.is_locked(id) {
                     self.locks.remove(id);
-                    return Ok(decided(Outcome::Unmet, Vec::new()));
+                    return Ok(Decided::of(Outcome::Unmet, Vec::new()));
                 }
                 // A primary of an earlier term may have ordered the decision without publishing it. A disk
                 // that still has it must not bring it back: newer records of the same keys supersede it.
@@ -147,14 +160,44 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
                     records.push(newest.0.unwrap_or_else(|| record(key.clone(), Effect::Remove)));
                 }
                 records.push(self.locks.journal(partition));
-                Ok(decided(Outcome::Unmet, records))
+                Ok(Decided::of(Outcome::Unmet, records))
             }
             TwoPhase::Forget => {
                 let known = self.locks.remove(id).is_some();
                 let records = if known { vec![self.locks.journal(partition)] } else { Vec::new() };
-                Ok(decided(Outcome::Changed(known), records))
+                Ok(Decided::of(Outcome::Changed(known), records))
             }
         }
+    }
+
+    /// Adds a share to the journal, where it takes about `bytes`.
+    fn prepare<N: Surroundings>(
+        &mut self,
+        node: &N,
+        now: &Conditions,
+        partition: Partition,
+        (id, stage, bytes): (TransactionId, Stage, u64),
+        time_ms: Option<u64>,
+    ) -> Result<Decided, Stopped<N::Damage>> {
+        if !self.locks.is_locked(id) {
+            return Ok(Decided::of(Outcome::Unmet, Vec::new()));
+        }
+        let others_bytes = self.locks.prepared_bytes();
+        let full = || {
+            let why = "the partition's journal is full of other transactions; nothing was done; retry";
+            Stopped::Failed(Failure::Refused(why.into()))
+        };
+        if others_bytes + bytes > JOURNAL_BYTES_MAX {
+            return Err(if bytes > JOURNAL_BYTES_MAX { refused(TOO_LARGE) } else { full() });
+        }
+        node.check_room(self, false, true)?;
+        self.locks.advance(id, stage, now.now_ms, time_ms);
+        let journal = self.locks.journal(partition);
+        if let Err(failure) = check_value(journal.value.as_deref().unwrap_or_default(), now.value_bytes_max) {
+            self.locks.remove(id);
+            return Err(if others_bytes == 0 { failure.into() } else { full() });
+        }
+        Ok(Decided::of(Outcome::Changed(true), vec![journal]))
     }
 
     fn lock<N: Surroundings>(
@@ -168,20 +211,18 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         // Entry nodes of peer protocol 1 repeat a lock whose answer was lost, so the original may arrive at
         // any later stage. Nobody waits for its answer.
         if self.locks.stage(id).is_some() && !self.locks.is_locked(id) && !planted(Mutation::LateLock) {
-            return Ok(decided(Outcome::Unmet, Vec::new()));
+            return Ok(Decided::of(Outcome::Unmet, Vec::new()));
         }
         let locking = self.locks.held.iter().filter(|held| !held.keys.is_empty()).count();
         let is_full = locking >= HELD_MAX || self.locks.held.len() >= NOTES_MAX;
         // The entry node repeats the message if this node's lease ended during the first execution.
         let is_full = is_full && self.locks.stage(id).is_none();
         if is_full || self.locks.blocks(Some(id), keys.iter(), true) {
-            return if waits { Err(Stopped::Locked) } else { Ok(decided(Outcome::Unmet, Vec::new())) };
+            return if waits { Err(Stopped::Locked) } else { Ok(Decided::of(Outcome::Unmet, Vec::new())) };
         }
         let (mut saw_pending, mut room, mut entries) = (false, bytes_max, Vec::with_capacity(keys.len()));
         for key in keys {
-            let (found, is_pending) = self.newest(node, key).map_err(|unknown| Stopped::by(key, unknown))?;
-            saw_pending |= is_pending;
-            let found = found.and_then(entry);
+            let found = self.newest_entry(node, key, &mut saw_pending)?;
             let bytes = found.as_ref().map_or(0, |entry| entry.value.len() as u64);
             room = room.checked_sub(bytes).ok_or_else(|| refused(TOO_MUCH))?;
             entries.push(Ok(Outcome::Entry(found)));
@@ -190,7 +231,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         self.locks.remove(id);
         let stage = Stage::Locked { until_ms: now.now_ms + LOCK_MS };
         self.locks.hold(id, keys.to_vec(), stage, now.now_ms);
-        Ok(Decided { saw_pending, ..decided(Outcome::Transaction(Some(entries)), Vec::new()) })
+        Ok(Decided { saw_pending, ..Decided::of(Outcome::Transaction(Some(entries)), Vec::new()) })
     }
 
     fn finish(
@@ -213,13 +254,13 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
                 decided
             }
             Some(held) if held.is_in_journal() => {
-                decided(Outcome::Changed(true), vec![self.locks.journal(partition)])
+                Decided::of(Outcome::Changed(true), vec![self.locks.journal(partition)])
             }
             Some(held @ Held { stage: Stage::Applied { .. }, .. }) => {
                 self.locks.held.push(held);
-                Decided { saw_pending: true, ..decided(Outcome::Changed(false), Vec::new()) }
+                Decided { saw_pending: true, ..Decided::of(Outcome::Changed(false), Vec::new()) }
             }
-            held => decided(Outcome::Changed(held.is_some()), Vec::new()),
+            held => Decided::of(Outcome::Changed(held.is_some()), Vec::new()),
         }
     }
 
@@ -231,7 +272,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         let mut records: Vec<Record> = writes.into_iter().map(|(key, effect)| record(key, effect)).collect();
         records.push(self.locks.journal(partition));
         let outcome = Outcome::Set { version: Some(first), old: None };
-        Decided { events, time_ms, ..decided(outcome, records) }
+        Decided { events, time_ms, ..Decided::of(outcome, records) }
     }
 
     /// Returns whether transactions over several partitions may have locked keys.
@@ -307,12 +348,21 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
     }
 }
 
-fn decided(outcome: Outcome, records: Vec<Record>) -> Decided {
-    Decided {
-        result: Ok(outcome),
-        records: records.into(),
-        saw_pending: false,
-        events: Vec::new(),
-        time_ms: None,
+/// Checks that the heads and pages of a share fit into one write, together with a journal.
+///
+/// # Errors
+/// The limit that they exceed.
+pub(crate) fn check_share(share: &Share, value_bytes_max: u64) -> Result<(), Failure> {
+    let mut has_collection = false;
+    for (key, effect) in &share.writes {
+        if let Effect::Write { value, user_flags, .. } = effect
+            && (is_head(*user_flags) || is_internal(key))
+        {
+            check_value(value, value_bytes_max)?;
+            has_collection = true;
+        }
     }
+    let bytes = share.bytes() + share.writes.len() as u64 * BATCH_RECORD_OVERHEAD;
+    let fits = !has_collection || bytes + JOURNAL_BYTES_MAX <= BATCH_BYTES_MAX;
+    if fits { Ok(()) } else { Err(beyond_limit(TOO_LARGE)) }
 }

@@ -228,6 +228,9 @@ pub struct NodeStats {
     pub lease_margins: Durations,
 }
 
+/// Keys and values of pages; `None`: the page is absent.
+pub type Pages = Vec<(Bytes, Option<Bytes>)>;
+
 /// The interface of the node for front ends.
 pub trait Keyspace: Send + Sync + 'static {
     /// Starts an operation on one key. Never blocks.
@@ -247,6 +250,27 @@ pub trait Keyspace: Send + Sync + 'static {
     /// [`Keyspace::submit`].
     fn newest(&self, _keys: &[Bytes]) -> Option<Newest> {
         None
+    }
+
+    /// Returns the newest state of a page, if this node has it at hand. `None`: read it by
+    /// [`Keyspace::pages`].
+    fn page_at_hand(&self, _page: &Bytes) -> Option<Option<Bytes>> {
+        None
+    }
+
+    /// Returns a page of the collection of `owner`, and then about `bytes_max` of its neighbours. Takes no
+    /// lock, so the caller checks them by their checksums.
+    ///
+    /// # Errors
+    /// No node serves the partition, or the page is damaged.
+    fn pages(&self, owner: Bytes, page: Bytes, bytes_max: u64) -> BoxFuture<'static, Result<Pages, Failure>> {
+        let ticket = self.submit(crate::kv::PageRequest::Near { page, bytes_max }.about(owner));
+        Box::pin(async move {
+            match ticket.wait().await? {
+                crate::kv::Outcome::Pages(pages) => Ok(pages),
+                _ => Err(crate::kv::ActionError::Impossible.into()),
+            }
+        })
     }
 
     /// Returns this node's estimate of cluster time, in milliseconds since 1970.

@@ -78,6 +78,10 @@ rows! {
     cask::snapshot => spec("cask.snapshot", 2, GROUP, OF_ADMIN)
         .docs("directory",
               "Makes a snapshot of this node's store in a directory, and returns its size as JSON."),
+    stage::stage => spec("cask.stage", -3, GROUP, WRITE | DENYOOM | NOSCRIPT).on(&[one(2, OW | UPDATE)])
+        .acl(acl::KEYSPACE)
+        .docs("BEGIN key|PAGES key id (number page)...|ATTACH key id KEEP|REPLACE expiry_ms flags head",
+              "Loads a large collection page by page."),
     cask::status => spec("cask.status", 1, GROUP, OF_ADMIN)
         .docs("", "Returns the state of the cluster as this node sees it, as JSON."),
     cask::takeover => spec("cask.takeover", -1, GROUP, OF_ADMIN)

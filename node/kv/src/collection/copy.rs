@@ -6,11 +6,15 @@ use bytes::Bytes;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{TreeId, anchor_key, page_key};
 
-use super::{Anchor, Head, Pointer, Source, Writes, alarm, plain};
-use crate::{NewEntry, Stop};
+use super::{Anchor, Collection, Head, PAGE_BYTES, Pointer, Source, Writes, alarm, plain};
+use crate::{NewEntry, Stop, is_head};
 
 /// Upper bound of the bytes of the elements that one step of a transaction copies.
 pub const COPY_BYTES_MAX: u64 = 4 << 20;
+/// Upper bound of the pages of one batch of a walk.
+const BATCH_PAGES_MAX: usize = 1024;
+/// Bytes of leaves after which a batch ends.
+const BATCH_BYTES: u64 = 1 << 20;
 
 /// The pages that a head reaches, parents before their children. Holds the pointers of one path only.
 #[derive(Clone, Debug)]
@@ -49,6 +53,65 @@ impl PageWalk {
     pub fn skip(&mut self) {
         self.waiting.pop();
     }
+
+    /// Removes as many waiting pages as one request should read. The caller passes each to
+    /// [`PageWalk::accept`]. There are none at the end of the walk.
+    pub fn next_batch(&mut self) -> Vec<Pointer> {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while batch.len() < BATCH_PAGES_MAX
+            && let Some(next) = self.waiting.last()
+        {
+            bytes += if next.height == 0 { next.bytes } else { 0 };
+            if bytes > BATCH_BYTES && !batch.is_empty() {
+                break;
+            }
+            batch.extend(self.waiting.pop());
+        }
+        batch
+    }
+
+    /// Takes the value of the record of a page of a batch, and returns the page.
+    ///
+    /// # Errors
+    /// It is not the page that the pointer names.
+    pub fn accept(&mut self, pointer: Pointer, page: Option<Bytes>) -> Result<Bytes, Stop> {
+        self.waiting.push(pointer);
+        self.advance(page)
+    }
+}
+
+/// The pages of a collection that is opened for its head only.
+struct NoPages;
+
+impl Source for NoPages {
+    fn page(&self, _: &Bytes) -> Result<Option<Bytes>, Stop> {
+        Ok(None)
+    }
+}
+
+/// Checks a head that a client has sent, without its pages. Returns whether it has pages; `None` if no
+/// command could have written it.
+pub fn check_foreign(entry: &NewEntry) -> Option<bool> {
+    let collection = Collection::open(&Bytes::new(), entry, &NoPages, PAGE_BYTES).ok()?;
+    let has_pages = !collection.is_inline();
+    let are_roots_sound = collection.trees.iter().all(|tree| !tree.is_inline() || tree.check().is_ok());
+    (are_roots_sound && !collection.has_ended() && has_pages == collection.paging.is_some())
+        .then_some(has_pages)
+}
+
+/// Returns whether both records are heads, and the new one has fewer bytes of elements.
+pub fn shrinks(old: &NewEntry, new: &NewEntry) -> bool {
+    let bytes = |entry| Collection::open(&Bytes::new(), entry, &NoPages, PAGE_BYTES).map(|open| open.bytes());
+    matches!((bytes(old), bytes(new)), (Ok(old), Ok(new)) if new < old)
+}
+
+/// Returns the records that store a value of any type. The pages of a head must exist under its tree id.
+pub(crate) fn load(key: &Bytes, entry: NewEntry) -> Writes {
+    let Some(head) = is_head(entry.user_flags).then(|| Head::decode(&entry.value)).flatten() else {
+        return vec![(key.clone(), Some(entry))];
+    };
+    let id = head.paging.as_ref().map_or(0, |paging| paging.id);
+    attach(key, head, &entry, id)
 }
 
 /// Returns the records by which the key `to` gets a head whose pages, if it has any, exist under this id:

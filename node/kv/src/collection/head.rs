@@ -5,6 +5,7 @@
 //! paging:  | tree id 16 | next number | ceiling | n | n times: first free number, count |
 //! tree:    | hashed 1 | length | root node |                trees after the last one are empty
 //! anchor:  | layout 1 | ceiling | key of the owner |
+//! stage:   | layout 2 | end | pages | sealed 1 | ceiling | key of the owner |
 //! ```
 //!
 //! Numbers are varints. The flags of a head's record have [`HEAD`] and the [`Kind`].
@@ -20,6 +21,8 @@ use crate::varint::{self, Reader};
 
 /// Version of these layouts, and of those of the pages.
 const LAYOUT: u8 = 1;
+/// First byte of the anchor of a stage.
+const STAGE_LAYOUT: u8 = 2;
 /// Upper bound of the ranges of free page numbers in a head. Further free numbers are not used again.
 const FREE_RANGES_MAX: usize = 16;
 /// Page numbers by which a ceiling grows at least.
@@ -86,6 +89,11 @@ pub struct Paging {
 impl Paging {
     pub(super) fn new(id: TreeId) -> Self {
         Self { id, ..Self::default() }
+    }
+
+    /// Returns the paging of a stage's pages. No number below its ceiling is used again.
+    pub fn of_stage(id: TreeId, stage: &Stage) -> Self {
+        Self { next: stage.anchor.ceiling, ceiling: stage.anchor.ceiling, ..Self::new(id) }
     }
 
     /// Returns the lowest free number. So a steady queue overwrites the tombstones of its own pages.
@@ -204,19 +212,60 @@ pub struct Anchor {
 }
 
 impl Anchor {
-    /// Reads an anchor; `None` if the bytes are none, or are of a later layout.
+    /// Reads an anchor, also that of a stage; `None` if the bytes are none, or are of a later layout.
     pub fn decode(value: &Bytes) -> Option<Self> {
         let mut reader = Reader::new(value);
-        let [LAYOUT] = reader.array()? else { return None };
+        match reader.array()? {
+            [LAYOUT] => Self::read(reader),
+            _ => Stage::decode(value).map(|stage| stage.anchor),
+        }
+    }
+
+    fn read(mut reader: Reader<'_>) -> Option<Self> {
         let ceiling = reader.number().filter(|ceiling| *ceiling <= NUMBER_MAX)?;
         Some(Self { ceiling, owner: reader.rest() })
     }
 
     /// Returns its bytes.
     pub fn encode(&self) -> Bytes {
-        let mut out = vec![LAYOUT];
+        self.after(vec![LAYOUT])
+    }
+
+    fn after(&self, mut out: Vec<u8>) -> Bytes {
         varint::put(&mut out, self.ceiling);
         out.extend_from_slice(&self.owner);
         out.into()
+    }
+}
+
+/// The anchor of pages that their owner does not have yet. The sweeper spares them until the stage ends.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Stage {
+    /// The future owner, and the ceiling.
+    pub anchor: Anchor,
+    /// Cluster time at which it ends unless it is renewed, in milliseconds since 1970.
+    pub until_ms: u64,
+    /// Number of its pages.
+    pub pages: u64,
+    /// Whether it takes no further page.
+    pub is_sealed: bool,
+}
+
+impl Stage {
+    /// Reads a stage; `None` if the bytes are none, for instance those of another anchor.
+    pub fn decode(value: &Bytes) -> Option<Self> {
+        let mut reader = Reader::new(value);
+        let [STAGE_LAYOUT] = reader.array()? else { return None };
+        let (until_ms, pages, is_sealed) = (reader.number()?, reader.number()?, reader.array()? != [0]);
+        Some(Self { anchor: Anchor::read(reader)?, until_ms, pages, is_sealed })
+    }
+
+    /// Returns its bytes.
+    pub fn encode(&self) -> Bytes {
+        let mut out = vec![STAGE_LAYOUT];
+        varint::put(&mut out, self.until_ms);
+        varint::put(&mut out, self.pages);
+        out.push(self.is_sealed.into());
+        self.anchor.after(out)
     }
 }

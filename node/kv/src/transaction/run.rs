@@ -257,7 +257,7 @@ impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<R> {
                 continue;
             }
             let (value, user_flags, expiry_ms) = (value.clone(), *user_flags, *expiry_ms);
-            self.write(key, Effect::Write { value, user_flags, expiry_ms });
+            self.write_all(collection::load(key, NewEntry { value, user_flags, expiry_ms }));
             self.note(key, (!there).then_some(Event::New));
             self.note(key, [Event::Set]);
             written += 1;

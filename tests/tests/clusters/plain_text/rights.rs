@@ -13,7 +13,8 @@ const READING: &str = "BACKUP|CHANGES 0 FROM 0|GETV k|HISTORY KEY k|HISTORY GET 
     HISTORY CHANGED 0 0 1 k 0|MOMENT TAKE|MOMENT READ 1 0 0|MOMENT END 1|PREFIX k|RANGE a z|\
     HISTORY PAGES 0 1 1 0 0|RECORD k";
 /// The forms that change keys: `+@write` allows them.
-const WRITING: &str = "CAS k 1 v|LOAD REPLACE k v 0 0";
+const WRITING: &str = "CAS k 1 v|LOAD REPLACE k v 0 0|STAGE BEGIN k|STAGE PAGES k i 0 p|\
+    STAGE ATTACH k i KEEP 0 0 h";
 /// The forms that change or show the node or the cluster, and forms that do not exist: only `+@admin` allows
 /// them.
 const ADMINISTERING: &str = "BACKUP 1|COMMIT REBALANCE t|CONFIG GET|CONFIG SET timeout 1|\

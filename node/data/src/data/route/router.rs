@@ -15,7 +15,9 @@ use tokio::time::Instant;
 use super::forwards::{Forwards, Receive, unanswered};
 use super::reads::{self, Reads, Retry};
 use super::runs::{Receiver, Runs};
+use super::staged::may_copy;
 use super::two_phase::spans_partitions;
+use super::versions::needs_protocol_2;
 use crate::data::ask::damaged;
 use crate::data::cells::{Cells, Reply};
 use crate::data::execute::Executed;
@@ -86,30 +88,38 @@ impl Router {
 
     /// Starts an operation; never blocks.
     pub(crate) fn submit(self: &Arc<Self>, operation: Operation) -> Ticket {
-        let operation = self.as_entered(operation);
+        let mut operation = self.as_entered(operation);
+        // Also if this node is the primary: the operation may still be sent to another one.
+        if needs_protocol_2(&operation)
+            && let Err(failure) = self.fit_to_protocol(&mut operation)
+        {
+            return Ticket::Ready(Err(failure));
+        }
         self.submit_after_runs(&operation).unwrap_or_else(|| self.submit_now(operation))
     }
 
     /// Starts an operation that waits for no run, unless it is a write of one key.
     pub(super) fn submit_now(self: &Arc<Self>, operation: Operation) -> Ticket {
+        match operation {
+            Operation { action: Action::Transaction(transaction), .. } if spans_partitions(&transaction) => {
+                self.begin_over_partitions(transaction)
+            }
+            Operation { key, action: Action::Transaction(transaction) } if may_copy(&transaction) => {
+                self.begin_copy(key, transaction)
+            }
+            operation => self.submit_to_primary(operation),
+        }
+    }
+
+    /// Starts an operation whose keys are of one partition.
+    #[inline]
+    pub(super) fn submit_to_primary(self: &Arc<Self>, operation: Operation) -> Ticket {
         let partition = partition_of(&operation.key);
         let primary = self.shared.view.load().primaries[usize::from(partition)];
         let elsewhere = primary.filter(|node| *node != self.shared.node);
-        let operation = match operation {
-            // Also if this node is the primary: the operation may still be sent to another one.
-            Operation { action: Action::Transaction(transaction), .. }
-                if transaction.has_calls() && !self.shared.state().uses_protocol_2() =>
-            {
-                return Ticket::Ready(Err(needs_protocol_2()));
-            }
-            Operation { action: Action::Transaction(transaction), .. } if spans_partitions(&transaction) => {
-                return self.begin_over_partitions(transaction);
-            }
-            operation if self.needs_run(&operation, elsewhere.is_some()) && !planted(Mutation::Overtake) => {
-                return self.submit_in_run(operation);
-            }
-            operation => operation,
-        };
+        if self.needs_run(&operation, elsewhere.is_some()) && !planted(Mutation::Overtake) {
+            return self.submit_in_run(operation);
+        }
         let (sender, answer) = AnswerSender::new();
         if let Some(primary) = elsewhere {
             if operation.action.reads_one_key() {
@@ -369,14 +379,6 @@ fn locked(waited_ms: u64) -> Failure {
         "a transaction over several slots has locked this key (waited {waited_ms} ms); nothing was done; \
          retry; if that lasts, `caskctl status` shows which nodes are down"
     ))
-}
-
-fn needs_protocol_2() -> Failure {
-    Failure::Refused(
-        "this command needs version 2 of the peer protocol, and the cluster uses version 1; nothing was \
-         done; upgrade all nodes, and remove their setting protocol_max"
-            .into(),
-    )
 }
 
 fn stopped() -> Failure {

@@ -6,6 +6,8 @@
 //! only reads the key joins a run like a write, so that it does not divide the writes around it. Invariant:
 //! the end of a run, whatever its result, starts the next one. Refuses writes that waited for the request
 //! time-out.
+//!
+//! Writes of a collection form runs on its primary's node, too, so that a run writes each page once.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -48,7 +50,7 @@ impl Receive for Receiver {
     }
 }
 
-/// A write of one key, or a transaction of one read between such writes.
+/// A write of one key, or a transaction of one call or one read of that key.
 struct Write {
     operation: Operation,
     sender: AnswerSender,
@@ -181,7 +183,7 @@ impl Run {
                         // more of a version are alone in their run.
                         outcome.renumber(&|version| version.saturating_sub(1));
                     }
-                    write.sender.send(match only_read(&write.operation) {
+                    write.sender.send(match only_step(&write.operation) {
                         Some(_) => Ok(Outcome::Transaction(Some(vec![outcome]))),
                         None => outcome.map_err(Failure::Action),
                     });
@@ -215,8 +217,11 @@ impl Drop for Run {
 
 impl Router {
     /// Returns whether a write of one key has to go in a run: another node orders it (`elsewhere`), or it
-    /// follows such a write in flight.
+    /// follows such a write in flight. A call also goes in a run if it follows a pending write.
     pub(super) fn needs_run(&self, operation: &Operation, elsewhere: bool) -> bool {
+        if let Some(Operation { key, action: Action::Call(call) }) = only_step(operation) {
+            return call.writes && (elsewhere || self.cells.has_pending(key));
+        }
         let writes_one_key = operation.action.writes() && operation.action.is_of_one_key();
         writes_one_key && (elsewhere || self.runs.has_any([&operation.key].into_iter()))
     }
@@ -228,15 +233,15 @@ impl Router {
         };
         let (sender, answer) = AnswerSender::new();
         let deadline = self.forwards.deadline();
-        let alone = !operation.action.shares_record() && only_read(&operation).is_none();
+        let alone = !operation.action.shares_record() && only_step(&operation).is_none();
         let write = Write { operation, sender, deadline, alone, _waiting: waiting };
         let (mut queues, key) = self.runs.lock(&write.operation.key);
         match queues.entry(key) {
             Entry::Occupied(mut queue) => queue.get_mut().push_back(Queued::Write(write)),
             Entry::Vacant(place) => {
                 place.insert(VecDeque::new());
-                drop(queues);
                 self.runs.count.fetch_add(1, Ordering::Release);
+                drop(queues);
                 self.start_run(vec![write]);
             }
         }
@@ -263,7 +268,7 @@ impl Router {
         if !self.runs.has_any(transaction.keys()) {
             return None;
         }
-        if only_read(operation).is_some() {
+        if only_step(operation).is_some() {
             return Some(self.submit_in_run(operation.clone()));
         }
         let Some(waiting) = self.begin_waiting(operation) else {
@@ -295,16 +300,21 @@ fn as_one(writes: &[Write]) -> Operation {
         return write.operation.clone();
     }
     let key = writes.first().map(|write| write.operation.key.clone()).unwrap_or_default();
-    let step = |write: &Write| Step::One(only_read(&write.operation).unwrap_or(&write.operation).clone());
+    let step = |write: &Write| Step::One(only_step(&write.operation).unwrap_or(&write.operation).clone());
     let steps = writes.iter().map(step).collect();
     Operation { key, action: Action::Transaction(Transaction { watched: Vec::new(), steps }) }
 }
 
-/// Returns the step of a transaction that does nothing but read the key of its operation.
-fn only_read(operation: &Operation) -> Option<&Operation> {
+/// Returns the step of a transaction that is nothing but a read of the key of its operation, or a call on it.
+#[inline]
+fn only_step(operation: &Operation) -> Option<&Operation> {
     let Action::Transaction(Transaction { watched, steps }) = &operation.action else { return None };
-    let [Step::One(read)] = &steps[..] else { return None };
-    (watched.is_empty() && read.key == operation.key && read.action.reads_one_key()).then_some(read)
+    let [Step::One(step)] = &steps[..] else { return None };
+    let is_of_key = match &step.action {
+        Action::Call(call) => call.keys().all(|key| *key == operation.key),
+        action => action.reads_one_key(),
+    };
+    (watched.is_empty() && step.key == operation.key && is_of_key).then_some(step)
 }
 
 fn bytes_of(operation: &Operation) -> u64 {

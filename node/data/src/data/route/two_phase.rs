@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use caskade_engine::slots::{all_partitions, partition_of};
+use caskade_engine::spaces::is_internal;
 use futures::future::join_all;
 use tokio::time::Instant;
 
@@ -20,22 +21,21 @@ use crate::data::shared::full;
 use crate::exchange::{AnswerSender, Ticket};
 use crate::id::{Incarnation, Partition};
 use crate::kv::{
-    Action, At, Concluded, Entry, Failure, Operation, Outcome, Share, Transaction, TransactionId, TwoPhase,
-    conclude_with,
+    Action, Concluded, Entry, Failure, Operation, Outcome, Share, Transaction, TransactionId, TwoPhase,
 };
 use crate::mutation::{Mutation, planted};
-use crate::partition::{OUTCOME_BYTES_MAX, READ_BYTES_MAX, Unfinished, check_size, journal_key};
+use crate::partition::{OUTCOME_BYTES_MAX, READ_BYTES_MAX, Unfinished, check_share, check_size, journal_key};
 
 /// Stands for the version of the first written record while a transaction is evaluated; the others follow. No
 /// record has such a version.
-const UNNUMBERED: u64 = u64::MAX << 32;
+pub(super) const UNNUMBERED: u64 = u64::MAX << 32;
 
 /// Time after the begin of a commit for which an answer "not committed" is trusted. Shorter than the time for
 /// which the decider keeps a decision.
 const DECISION_KNOWN_MS: u64 = 50_000;
 
 /// The keys of a transaction by partition.
-type KeysByPartition = BTreeMap<Partition, Vec<Bytes>>;
+pub(super) type KeysByPartition = BTreeMap<Partition, Vec<Bytes>>;
 
 /// Returns whether the keys of a transaction lie in several partitions.
 pub(super) fn spans_partitions(transaction: &Transaction) -> bool {
@@ -43,11 +43,19 @@ pub(super) fn spans_partitions(transaction: &Transaction) -> bool {
     partitions.next().is_some_and(|first| partitions.any(|other| other != first))
 }
 
+/// One attempt to execute a transaction.
+#[derive(Clone, Copy)]
+pub(super) struct Attempt<'a> {
+    pub(super) id: TransactionId,
+    pub(super) transaction: &'a Transaction,
+    pub(super) keys: &'a KeysByPartition,
+}
+
 /// The locked keys of a transaction.
 #[derive(Default)]
-struct Locked {
+pub(super) struct Locked {
     /// The records of those that are present.
-    entries: BTreeMap<Bytes, Entry>,
+    pub(super) entries: BTreeMap<Bytes, Entry>,
     /// Time of the transaction in the history: not before that of any write that it has seen or replaces.
     time_ms: Option<u64>,
 }
@@ -62,6 +70,30 @@ struct Evaluated {
 }
 
 impl Evaluated {
+    fn of(Concluded { effects, outcome, events }: Concluded, keys: &KeysByPartition) -> Self {
+        let mut shares: BTreeMap<Partition, Share> =
+            keys.keys().map(|part| (*part, Share::default())).collect();
+        let mut places = Vec::with_capacity(effects.len());
+        for (key, effect) in effects {
+            let partition = partition_of(&key);
+            let share = shares.entry(partition).or_default();
+            places.push((partition, share.writes.len() as u64));
+            share.writes.push((key, effect));
+        }
+        for event in events {
+            shares.entry(partition_of(&event.0)).or_default().events.push(event);
+        }
+        Self { outcome, shares, places }
+    }
+
+    /// Returns the partition whose write commits the transaction; `None` if it writes nothing. That is the one
+    /// with the most pages, because the decider's share passes through no journal.
+    fn decider(&self) -> Option<Partition> {
+        let pages = |share: &Share| share.writes.iter().filter(|(key, _)| is_internal(key)).count();
+        let writers = self.shares.iter().filter(|(_, share)| !share.writes.is_empty());
+        writers.min_by_key(|(_, share)| std::cmp::Reverse(pages(share))).map(|(partition, _)| *partition)
+    }
+
     /// Returns the outcome, given the versions of the first records. A version that no node reported is 0,
     /// which fits no present record.
     fn numbered(mut self, first: &BTreeMap<Partition, u64>) -> Outcome {
@@ -129,22 +161,27 @@ impl Router {
     ) -> Result<Option<Outcome>, Failure> {
         let starting = || Failure::Refused("this node is starting; nothing was done; retry".to_owned());
         let id = self.next_transaction().ok_or_else(starting)?;
-        let Locked { entries, time_ms } = match self.lock(id, keys, waits).await {
+        let mut locked = match self.lock(id, keys, waits).await {
             Ok(Some(locked)) => locked,
             other => {
                 self.release(id, keys);
                 return other.map(|_| None);
             }
         };
-        let evaluated = self.evaluate(transaction, keys, entries).inspect_err(|_| self.release(id, keys))?;
-        let writer = evaluated.shares.iter().find(|(_, share)| !share.writes.is_empty());
-        let Some(decider) = writer.map(|(partition, _)| *partition) else {
+        let evaluated = match self.evaluate(Attempt { id, transaction, keys }, &mut locked).await {
+            Ok(Some(evaluated)) => evaluated,
+            other => {
+                self.release(id, keys);
+                return other.map(|_| None);
+            }
+        };
+        let Some(decider) = evaluated.decider() else {
             // The keys were read at one moment if all locks have lasted until now.
             let unlocked = self.finish_all(id, keys.keys().copied(), false).await;
             let all = unlocked.into_iter().all(|answer| answer == Ok(Outcome::Changed(true)));
             return Ok(all.then_some(evaluated.outcome));
         };
-        match self.commit(id, decider, &evaluated.shares, time_ms).await {
+        match self.commit(id, decider, &evaluated.shares, locked.time_ms).await {
             Ok(Some(version)) => {
                 let first = self.apply(id, decider, version, keys).await;
                 Ok(Some(evaluated.numbered(&first)))
@@ -174,7 +211,7 @@ impl Router {
     }
 
     /// Sends a message of a transaction to the primary of a partition.
-    async fn send_to(
+    pub(super) async fn send_to(
         self: &Arc<Self>,
         id: TransactionId,
         partition: Partition,
@@ -185,7 +222,7 @@ impl Router {
     }
 
     /// Locks and reads all keys. Returns `None` if another transaction has one of them, or an answer is lost.
-    async fn lock(
+    pub(super) async fn lock(
         self: &Arc<Self>,
         id: TransactionId,
         keys: &KeysByPartition,
@@ -226,34 +263,23 @@ impl Router {
         Ok(Some(locked))
     }
 
-    fn evaluate(
-        &self,
-        transaction: &Transaction,
-        keys: &KeysByPartition,
-        mut entries: BTreeMap<Bytes, Entry>,
-    ) -> Result<Evaluated, Failure> {
-        let at = At {
-            now_ms: self.shared.time.now_ms(),
-            version: UNNUMBERED,
-            value_bytes_max: self.shared.limits.value_bytes_max,
+    /// Evaluates a transaction whose keys are locked. Returns `None` if a lock was lost.
+    async fn evaluate(
+        self: &Arc<Self>,
+        attempt: Attempt<'_>,
+        locked: &mut Locked,
+    ) -> Result<Option<Evaluated>, Failure> {
+        let concluded = match self.conclude_locked(attempt, &locked.entries).await {
+            Err(failure) if failure.is_too_large_to_copy() => self.copy_by_stage(attempt, locked).await?,
+            concluded => concluded?,
         };
-        // Each key is read once.
-        let read = |key: &Bytes| Ok::<_, Failure>(entries.remove(key));
-        let Concluded { effects, outcome, events } =
-            conclude_with(self.shared.functions(), transaction, &at, read)?;
-        let mut shares: BTreeMap<Partition, Share> =
-            keys.keys().map(|part| (*part, Share::default())).collect();
-        let mut places = Vec::with_capacity(effects.len());
-        for (key, effect) in effects {
-            let partition = partition_of(&key);
-            let share = shares.entry(partition).or_default();
-            places.push((partition, share.writes.len() as u64));
-            share.writes.push((key, effect));
-        }
-        for event in events {
-            shares.entry(partition_of(&event.0)).or_default().events.push(event);
-        }
-        Ok(Evaluated { outcome, shares, places })
+        let Some(concluded) = concluded else { return Ok(None) };
+        let evaluated = Evaluated::of(concluded, attempt.keys);
+        evaluated
+            .shares
+            .values()
+            .try_for_each(|share| check_share(share, self.shared.limits.value_bytes_max))?;
+        Ok(Some(evaluated))
     }
 
     /// Prepares all shares but the decider's, and commits. Returns the version of the decider's first record.

@@ -38,6 +38,10 @@ impl Surroundings for Map {
         Ok(self.published.get(key).cloned())
     }
 
+    fn stage_ms(&self) -> u64 {
+        1000
+    }
+
     fn functions(&self) -> crate::kv::Functions {
         |_| None
     }

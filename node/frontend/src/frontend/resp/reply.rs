@@ -510,6 +510,7 @@ fn failure_text(failure: &Failure, write: bool, text: &mut Vec<u8>) {
     let prefix = match failure {
         Failure::Action(ActionError::WrongType) => "WRONGTYPE ",
         Failure::Action(_) => "ERR ",
+        Failure::Refused(_) if failure.is_beyond_limit() => "ERR ",
         Failure::Refused(_) => "TRYAGAIN ",
         Failure::Unknown(_) if write => "UNKNOWN the outcome of this write is not known: ",
         Failure::Unknown(_) => "TRYAGAIN nothing was changed, but there was no answer: ",

@@ -41,6 +41,7 @@ mod range;
 mod record;
 mod scripting;
 mod sources;
+mod stage;
 mod strings;
 mod table;
 mod tracking;

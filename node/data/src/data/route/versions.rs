@@ -1,0 +1,80 @@
+//! Keeps calls, collections and databases out of a cluster that still uses version 1 of the peer protocol.
+//!
+//! The entry node refuses them, so none of their records is written or sent. A primary takes them from any
+//! node, because its own committed state may lag.
+
+use caskade_engine::slots::is_reserved;
+use caskade_engine::spaces::is_internal;
+
+use super::router::Router;
+use crate::cluster::state::ClusterState;
+use crate::kv::{Action, Failure, Operation, Step, is_head};
+
+/// Returns whether a node of protocol 1 would misread the operation, or a record that it writes.
+#[inline]
+pub(super) fn needs_protocol_2(Operation { key, action }: &Operation) -> bool {
+    match action {
+        Action::Transaction(transaction) => {
+            transaction.keys().any(|key| is_of_a_database(key)) || transaction.steps.iter().any(step_needs_it)
+        }
+        Action::Call(_) | Action::Pages(_) | Action::ReadRecord => true,
+        Action::Set { user_flags, .. } if is_head(*user_flags) => true,
+        _ => is_of_a_database(key),
+    }
+}
+
+fn step_needs_it(step: &Step) -> bool {
+    match step {
+        Step::One(operation) => needs_protocol_2(operation),
+        Step::Load { entries, .. } => entries.iter().any(|(_, entry)| is_head(entry.user_flags)),
+        _ => false,
+    }
+}
+
+#[inline]
+fn is_of_a_database(key: &[u8]) -> bool {
+    is_reserved(key) && !is_internal(key)
+}
+
+/// Replaces reads of records of any type by reads of strings, the only type of protocol 1.
+fn read_strings(action: &mut Action) {
+    match action {
+        Action::ReadRecord => *action = Action::Read,
+        Action::Transaction(transaction) => {
+            for step in &mut transaction.steps {
+                if let Step::One(operation) = step {
+                    read_strings(&mut operation.action);
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
+impl Router {
+    /// Gives an operation a form that all members decode.
+    ///
+    /// # Errors
+    /// It has none.
+    pub(super) fn fit_to_protocol(&self, operation: &mut Operation) -> Result<(), Failure> {
+        let view = self.shared.view.load();
+        if view.state.uses_protocol_2() {
+            return Ok(());
+        }
+        read_strings(&mut operation.action);
+        if needs_protocol_2(operation) { Err(refusal(&view.state)) } else { Ok(()) }
+    }
+}
+
+fn refusal(state: &ClusterState) -> Failure {
+    let old = state.members.iter().filter(|(_, member)| member.announcement.protocol < 2);
+    let names: Vec<String> = old.map(|(node, _)| state.name_of(*node)).collect();
+    let remedy = match names.is_empty() {
+        true => "retry".to_owned(),
+        false => format!("upgrade these nodes, or remove their setting protocol_max: {}", names.join(", ")),
+    };
+    Failure::Refused(format!(
+        "this command needs version 2 of the peer protocol, and the cluster uses version 1; nothing was \
+         done; {remedy}"
+    ))
+}

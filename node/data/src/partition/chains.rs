@@ -1,0 +1,84 @@
+//! Keeps the writes of one collection in order on the primary's disk. Pure.
+//!
+//! An append can fail while a later one succeeds. That does no harm to a string, but a head would name pages
+//! that are on no disk. Invariant: a write of a key is appended only when each earlier write of that key that
+//! has pages is durable here.
+
+use bytes::Bytes;
+use caskade_engine::Record;
+use caskade_engine::spaces::{Space, is_internal, space_of};
+
+/// A write that has pages and is not durable, or that waits for such a write.
+#[derive(Debug)]
+struct Link {
+    /// Its last sequence.
+    last: u64,
+    /// Its keys of clients, sorted.
+    keys: Vec<Bytes>,
+    has_pages: bool,
+    /// Whether its append waits.
+    is_held: bool,
+}
+
+impl Link {
+    fn must_follow(&self, earlier: &[Link]) -> bool {
+        let shares_key = |other: &Link| self.keys.iter().any(|key| other.keys.binary_search(key).is_ok());
+        earlier.iter().any(shares_key)
+    }
+}
+
+/// Such writes of one partition, oldest first. The limit of pending writes bounds their number.
+#[derive(Debug, Default)]
+pub(super) struct Chains(Vec<Link>);
+
+impl Chains {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Notes a new write. Returns whether it can be appended now.
+    #[inline]
+    pub(super) fn admit(&mut self, last: u64, records: &[Record]) -> bool {
+        self.is_empty() && records.len() == 1 || self.link(last, records)
+    }
+
+    fn link(&mut self, last: u64, records: &[Record]) -> bool {
+        let keys = records.iter().map(|record| &record.key);
+        let has_pages = keys.clone().any(|key| matches!(space_of(key), Space::Pages | Space::Roots));
+        if self.is_empty() && !has_pages {
+            return true;
+        }
+        let mut keys: Vec<Bytes> = keys.filter(|key| !is_internal(key)).cloned().collect();
+        keys.sort_unstable();
+        let link = Link { last, keys, has_pages, is_held: false };
+        let is_held = link.must_follow(&self.0);
+        if has_pages || is_held {
+            self.0.push(Link { is_held, ..link });
+        }
+        !is_held
+    }
+
+    /// Returns whether the append of a write waits.
+    pub(super) fn holds(&self, last: u64) -> bool {
+        self.0.iter().any(|link| link.last == last && link.is_held)
+    }
+
+    /// Notes that a write is durable. Returns the writes that can be appended now, oldest first.
+    pub(super) fn end(&mut self, last: u64) -> Vec<u64> {
+        let mut released = Vec::new();
+        let Ok(mut place) = self.0.binary_search_by_key(&last, |link| link.last) else { return released };
+        self.0.remove(place);
+        while let Some((earlier, [link, ..])) = self.0.split_at_mut_checked(place) {
+            if link.is_held && !link.must_follow(earlier) {
+                link.is_held = false;
+                released.push(link.last);
+            }
+            if link.is_held || link.has_pages {
+                place += 1;
+            } else {
+                self.0.remove(place);
+            }
+        }
+        released
+    }
+}

@@ -1,0 +1,198 @@
+//! Decides [`PageRequest`]s at the primary: reads of pages, and the writes that build a stage. Pure: no I/O, no
+//! clock.
+//!
+//! Invariants: pages are added only to a stage of the request's key, so no request changes a collection that a
+//! key has. Each addition rewrites the stage's anchor, whose ceiling stays above all its pages. A stage that
+//! the sweeper has touched is none any more. Rejects internal keys as owners.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use caskade_engine::Record;
+use caskade_engine::slots::partition_of;
+use caskade_engine::spaces::{Space, TreeId, anchor_key, is_internal, page_key, space_of, tree_of};
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::execute::{Conditions, Decided, Stopped, Surroundings, Waiter, reserved};
+use super::primary::Primary;
+use super::transaction::{OUTCOME_BYTES_MAX, TOO_MUCH, check_write, refused};
+use crate::kv::collection::{Anchor, Head, Paging, Stage, pages_near};
+use crate::kv::{ActionError, Entry, Failure, NewEntry, Outcome, PageRequest, Step, Transaction, is_head};
+
+/// Upper bound of the bytes of the neighbours of a page that one request reads.
+const NEAR_BYTES_MAX: u64 = 16 << 20;
+
+impl<A, R, D> Primary<A, Waiter<R>, D> {
+    /// Decides a request about the pages of the key `owner`.
+    pub(super) fn decide_pages<N: Surroundings>(
+        &self,
+        node: &N,
+        now: &Conditions,
+        owner: &Bytes,
+        request: &PageRequest,
+    ) -> Result<Decided, Stopped<N::Damage>> {
+        if is_internal(owner) {
+            return Err(reserved().into());
+        }
+        // A stage may grow while its owner is locked.
+        let attaches = matches!(request, PageRequest::Attach { .. });
+        if (attaches || !request.writes()) && self.locks.blocks(None, [owner].into_iter(), attaches) {
+            return Err(Stopped::Locked);
+        }
+        let until_ms = now.cluster_ms + node.stage_ms();
+        let decided = match request {
+            PageRequest::Near { page, bytes_max } => self.read_near(node, owner, page, *bytes_max)?,
+            PageRequest::Read { id, numbers } => self.read_pages(node, owner, *id, numbers)?,
+            PageRequest::Begin => {
+                // No other write has this version.
+                let id = xxh3_128(&self.next_at(now).version.to_be_bytes());
+                let anchor = Anchor { ceiling: 0, owner: owner.clone() };
+                let stage = Stage { anchor, until_ms, pages: 0, is_sealed: false };
+                let outcome = Outcome::Value(Some(id.to_be_bytes().to_vec().into()));
+                Decided::of(outcome, vec![anchor_record(owner, id, stage.encode())])
+            }
+            PageRequest::Put { id, pages, seals } => match self.stage(node, owner, *id)? {
+                Some(stage) if pages.is_empty() || !stage.is_sealed => self.put(
+                    node,
+                    *id,
+                    Stage { until_ms, is_sealed: stage.is_sealed || *seals, ..stage },
+                    pages,
+                ),
+                _ => no_stage(),
+            },
+            PageRequest::Abandon(id) => self.stage(node, owner, *id)?.map_or_else(no_stage, |stage| {
+                Decided::of(Outcome::Changed(true), vec![anchor_record(owner, *id, stage.anchor.encode())])
+            }),
+            PageRequest::Attach { id, entry, pages, replace } => match self.stage(node, owner, *id)? {
+                Some(stage) if stage.is_sealed && stage.pages == *pages => {
+                    self.attach(node, now, (*id, &stage), entry, *replace)?
+                }
+                Some(_) => Decided { saw_pending: true, ..Decided::of(Outcome::Unmet, Vec::new()) },
+                None => no_stage(),
+            },
+        };
+        check_write(&decided.records, now.value_bytes_max)?;
+        Ok(decided)
+    }
+
+    /// Reads a page of the key `owner`, and about `bytes_max` of its neighbours.
+    pub(super) fn read_near<N: Surroundings>(
+        &self,
+        node: &N,
+        owner: &Bytes,
+        key: &Bytes,
+        bytes_max: u64,
+    ) -> Result<Decided, Stopped<N::Damage>> {
+        let partition = partition_of(owner);
+        let is_page = space_of(key) == Space::Pages && partition_of(key) == partition;
+        let Some((id, Some(number))) = tree_of(key).filter(|_| is_page) else { return Err(impossible()) };
+        let mut saw_pending = false;
+        let page = self.newest_entry(node, key, &mut saw_pending)?.map(|entry| entry.value);
+        let head = self.newest_entry(node, owner, &mut saw_pending)?.as_ref().and_then(head_of);
+        let mut pages = vec![(key.clone(), page.clone())];
+        if let Some((head, page)) = head.zip(page)
+            && head.paging.as_ref().is_some_and(|paging| paging.id == id)
+        {
+            let key = |number| Bytes::from(page_key(partition, id, number));
+            let read = |number| Some(self.newest_entry(node, &key(number), &mut saw_pending).ok()??.value);
+            let near = pages_near(&head, (number, &page), bytes_max.min(NEAR_BYTES_MAX), read);
+            // A page of the largest size fills a message alone.
+            let is_small = page.len() as u64 + NEAR_BYTES_MAX <= OUTCOME_BYTES_MAX as u64;
+            pages.extend(
+                near.into_iter().filter(|_| is_small).map(|(number, page)| (key(number), Some(page))),
+            );
+        }
+        Ok(Decided { saw_pending, ..Decided::of(Outcome::Pages(pages), Vec::new()) })
+    }
+
+    fn read_pages<N: Surroundings>(
+        &self,
+        node: &N,
+        owner: &Bytes,
+        id: TreeId,
+        numbers: &[u64],
+    ) -> Result<Decided, Stopped<N::Damage>> {
+        let (partition, mut saw_pending, mut room) = (partition_of(owner), false, OUTCOME_BYTES_MAX);
+        let mut pages = Vec::with_capacity(numbers.len());
+        for number in numbers {
+            let key = page_key(partition, id, *number).into();
+            let page = self.newest_entry(node, &key, &mut saw_pending)?.map(|entry| entry.value);
+            room = room.checked_sub(page.as_ref().map_or(0, Bytes::len)).ok_or_else(|| refused(TOO_MUCH))?;
+            pages.push((key, page));
+        }
+        Ok(Decided { saw_pending, ..Decided::of(Outcome::Pages(pages), Vec::new()) })
+    }
+
+    /// Returns the stage with this id, if it is one of this key. It may be overdue: its pages are all there.
+    fn stage<N: Surroundings>(
+        &self,
+        node: &N,
+        owner: &Bytes,
+        id: TreeId,
+    ) -> Result<Option<Stage>, Stopped<N::Damage>> {
+        let anchor = self.newest_entry(node, &anchor_key(partition_of(owner), id).into(), &mut false)?;
+        Ok(anchor.and_then(|entry| Stage::decode(&entry.value)).filter(|stage| stage.anchor.owner == *owner))
+    }
+
+    fn put<N: Surroundings>(
+        &self,
+        node: &N,
+        id: TreeId,
+        mut stage: Stage,
+        pages: &[(u64, Bytes)],
+    ) -> Decided {
+        let (partition, mut records) =
+            (partition_of(&stage.anchor.owner), Vec::with_capacity(pages.len() + 1));
+        for (number, page) in pages.iter().cloned().collect::<BTreeMap<_, _>>() {
+            let key = page_key(partition, id, number);
+            stage.pages += u64::from(!self.is_live(node, &key));
+            stage.anchor.ceiling = stage.anchor.ceiling.max(number.saturating_add(1));
+            records.push(plain_record(key.into(), Some(page)));
+        }
+        records.push(anchor_record(&stage.anchor.owner, id, stage.encode()));
+        Decided::of(Outcome::Changed(true), records)
+    }
+
+    fn attach<N: Surroundings>(
+        &self,
+        node: &N,
+        now: &Conditions,
+        (id, stage): (TreeId, &Stage),
+        entry: &NewEntry,
+        replace: bool,
+    ) -> Result<Decided, Stopped<N::Damage>> {
+        let (owner, mut head) = (&stage.anchor.owner, Head::decode(&entry.value).ok_or_else(impossible)?);
+        head.paging = Some(Paging::of_stage(id, stage));
+        let entries = vec![(owner.clone(), NewEntry { value: head.encode(), ..*entry })];
+        let load = Transaction::of(Step::Load { entries, replace });
+        let mut decided = self.decide_transaction(node, now, partition_of(owner), &load)?;
+        // If the key keeps its value, the stage ends all the same.
+        let anchor = anchor_record(owner, id, stage.anchor.encode());
+        if decided.records.iter().all(|record| record.key != anchor.key) {
+            decided.records.push(anchor);
+        }
+        Ok(decided)
+    }
+}
+
+fn head_of(entry: &Entry) -> Option<Head> {
+    is_head(entry.user_flags).then(|| Head::decode(&entry.value)).flatten()
+}
+
+/// Returns a record without flags and expiry; a tombstone if it has no value.
+pub(super) fn plain_record(key: Bytes, value: Option<Bytes>) -> Record {
+    Record { key, version: 0, expiry_ms: 0, user_flags: 0, value }
+}
+
+fn anchor_record(owner: &[u8], id: TreeId, value: Bytes) -> Record {
+    plain_record(anchor_key(partition_of(owner), id).into(), Some(value))
+}
+
+/// Returns the answer that a stage is gone. The write that has ended it may be pending.
+fn no_stage() -> Decided {
+    Decided { saw_pending: true, ..Decided::of(Outcome::Absent, Vec::new()) }
+}
+
+fn impossible<E>() -> Stopped<E> {
+    Failure::Action(ActionError::Impossible).into()
+}

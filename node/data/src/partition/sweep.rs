@@ -1,0 +1,180 @@
+//! Decides which pages no key needs, and removes them in bounded writes. Pure: no I/O, no clock.
+//!
+//! The pages of an anchor are garbage if its owner has another tree id, or none. They go from the highest
+//! number down, and each write lowers the anchor's ceiling. The pages of a scrap go from the leaves up. The
+//! anchor or scrap goes last, so any primary can continue at any time.
+//!
+//! Invariants: only the published record of an owner that no transaction has locked condemns pages. An owner
+//! that has expired keeps them until its tombstone (R13), and one that is damaged or may be lost keeps them,
+//! too. A stage keeps them until it ends.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use caskade_engine::spaces::{TreeId, page_key, tree_of};
+
+use super::execute::{Conditions, Surroundings, Waiter};
+use super::pages::plain_record;
+use super::primary::{Phase, Primary};
+use super::transaction::RECORDS_MAX;
+use super::version::SEQUENCE_MAX;
+use crate::id::Partition;
+use crate::kv::collection::{Anchor, Head, Pointer, Stage};
+use crate::kv::{Outcome, is_head};
+
+/// Number of records after which a write of the sweeper removes no further page.
+const SWEPT_RECORDS_MAX: usize = 512;
+/// Upper bound of the page numbers that are looked up for one write.
+const PROBES_MAX: usize = 8 * 1024;
+
+/// Result of one step of the sweeper.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Swept {
+    /// Number of the anchors and scraps that it has looked at.
+    pub(crate) roots: usize,
+    /// Number of the page numbers that it has looked up.
+    pub(crate) probes: usize,
+    /// Number of the records of its write.
+    pub(crate) records: usize,
+    /// Whether these roots need another step.
+    pub(crate) has_more: bool,
+    /// Whether one of them could not be judged now.
+    pub(crate) has_undecided: bool,
+}
+
+/// State of an anchor or a scrap after a step.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Root {
+    /// It is needed, or gone.
+    Settled,
+    /// The write is full.
+    Unfinished,
+}
+
+/// One write of the sweeper. Its methods return `None` if a root cannot be judged now.
+struct Sweep<'a, N, A, R, D> {
+    primary: &'a Primary<A, Waiter<R>, D>,
+    node: &'a N,
+    partition: Partition,
+    cluster_ms: u64,
+    /// The values by key; `None`: a tombstone.
+    records: BTreeMap<Bytes, Option<Bytes>>,
+    probes: usize,
+}
+
+impl<A, R, D> Primary<A, Waiter<R>, D> {
+    /// Orders one write that removes garbage of these anchors and scraps, if they have any. `reply` is
+    /// answered when it is published. Returns `None` unless this primary can write now.
+    pub(crate) fn sweep<N: Surroundings>(
+        &mut self,
+        node: &N,
+        now: &Conditions,
+        partition: Partition,
+        roots: &[Bytes],
+        reply: R,
+    ) -> Option<Swept> {
+        let has_place = self.pending_len() < now.pending_max && self.last() + RECORDS_MAX < SEQUENCE_MAX;
+        if self.phase() != Phase::Serving || !now.leased || now.is_paused || !has_place {
+            return None;
+        }
+        // The write frees more than it adds, so a disk below its minimum takes it.
+        node.check_room(self, false, false).ok()?;
+        // A prepared share may give any tree to its owner.
+        if self.has_damaged_journal(node, partition) || self.read_locks(node, now, partition).is_err() {
+            return None;
+        }
+        let (records, cluster_ms) = (BTreeMap::new(), now.cluster_ms);
+        let mut sweep = Sweep { primary: self, node, partition, cluster_ms, records, probes: 0 };
+        let mut swept = Swept::default();
+        for root in roots {
+            swept.roots += 1;
+            match sweep.root(root) {
+                None => swept.has_undecided = true,
+                Some(Root::Settled) => {}
+                Some(Root::Unfinished) => {
+                    swept.has_more = true;
+                    break;
+                }
+            }
+        }
+        let Sweep { records, probes, .. } = sweep;
+        (swept.records, swept.probes) = (records.len(), probes);
+        if !records.is_empty() {
+            let records = records.into_iter().map(|(key, value)| plain_record(key, value)).collect();
+            let waiter = Waiter { result: Ok(Outcome::Changed(true)), reply, events: Vec::new() };
+            self.order_decided(records, now.now_ms, self.next_time_ms(now), Some(waiter));
+        }
+        Some(swept)
+    }
+}
+
+impl<N: Surroundings, A, R, D> Sweep<'_, N, A, R, D> {
+    fn root(&mut self, key: &Bytes) -> Option<Root> {
+        let (found, false) = self.primary.newest(self.node, key).ok()? else { return None };
+        let Some(value) = found.and_then(|record| record.value) else { return Some(Root::Settled) };
+        match tree_of(key)? {
+            (id, None) => self.anchor(key, id, &value),
+            (id, Some(number)) => {
+                let root = self.subtree(id, number, *value.first()?)?;
+                if root == Root::Settled {
+                    self.records.insert(key.clone(), None);
+                }
+                Some(root)
+            }
+        }
+    }
+
+    fn anchor(&mut self, key: &Bytes, id: TreeId, value: &Bytes) -> Option<Root> {
+        let mut anchor = Anchor::decode(value)?;
+        if Stage::decode(value).is_some_and(|stage| stage.until_ms > self.cluster_ms) {
+            return None;
+        }
+        let (owner, is_pending) = self.primary.newest(self.node, &anchor.owner).ok()?;
+        if let Some(head) = owner.filter(|owner| is_head(owner.user_flags)).and_then(|owner| owner.value)
+            && Head::decode(&head)?.paging.is_some_and(|paging| paging.id == id)
+        {
+            // A later write of the owner brings the sweeper back.
+            return Some(Root::Settled);
+        }
+        if is_pending || self.primary.locks.blocks(None, [&anchor.owner].into_iter(), true) {
+            return None;
+        }
+        while anchor.ceiling > 0 && !self.is_full() {
+            anchor.ceiling -= 1;
+            if let Some(page) = self.live_page(id, anchor.ceiling) {
+                self.records.insert(page, None);
+            }
+        }
+        self.records.insert(key.clone(), (anchor.ceiling > 0).then(|| anchor.encode()));
+        Some(if anchor.ceiling > 0 { Root::Unfinished } else { Root::Settled })
+    }
+
+    /// Removes a page after all below it. So below an absent page there is none.
+    fn subtree(&mut self, id: TreeId, number: u64, height: u8) -> Option<Root> {
+        let Some(key) = self.live_page(id, number) else { return Some(Root::Settled) };
+        if height > 0 {
+            let page = self.primary.newest(self.node, &key).ok()?.0?.value?;
+            for child in Pointer::all_in(&page)? {
+                if self.subtree(id, child.number, child.height.min(height - 1))? == Root::Unfinished {
+                    return Some(Root::Unfinished);
+                }
+            }
+        }
+        if self.records.len() >= SWEPT_RECORDS_MAX {
+            return Some(Root::Unfinished);
+        }
+        self.records.insert(key, None);
+        Some(Root::Settled)
+    }
+
+    /// Returns the key of a page that exists.
+    fn live_page(&mut self, id: TreeId, number: u64) -> Option<Bytes> {
+        self.probes += 1;
+        let key = page_key(self.partition, id, number);
+        (!self.records.contains_key(&key[..]) && self.primary.is_live(self.node, &key)).then(|| key.into())
+    }
+
+    fn is_full(&self) -> bool {
+        self.records.len() >= SWEPT_RECORDS_MAX || self.probes >= PROBES_MAX
+    }
+}

@@ -1,0 +1,172 @@
+//! `CASK.STAGE`: loads a collection that has pages, as a backup or the feed has them.
+//!
+//! - `CASK.STAGE BEGIN key` returns the id of a new stage.
+//! - `CASK.STAGE PAGES key id number page ...` adds pages, in any order, and renews the stage.
+//! - `CASK.STAGE ATTACH key id KEEP|REPLACE expiry_ms flags head` gives the stage to the key in one write, and
+//!   returns whether it did. The stage takes no page after it.
+//!
+//! Rejects a head unless it reaches each page of its stage exactly once, with the right checksum and counts.
+//! The head gets the stage's tree id, so it cannot name the pages of another collection.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use caskade_engine::spaces::TreeId;
+
+use super::context::{Context, Handled, later};
+use super::errors::integer;
+use crate::frontend::keyspace::Keyspace;
+use crate::frontend::resp::parser::Args;
+use crate::frontend::resp::reply::Refusal;
+use crate::kv::collection::{Head, Kind, PageWalk, Pointer, check_foreign};
+use crate::kv::{Action, Failure, NewEntry, Operation, Outcome, PageRequest, is_head};
+
+/// Upper bound of the bytes of the pages of one command, unless it has only one.
+const STAGED_BYTES_MAX: usize = 4 << 20;
+/// Upper bound of a staged page's number. The sweeper has to look up every lower one.
+const STAGED_NUMBER_MAX: u64 = 1 << 30;
+/// Batches of pages that are checked between two renewals of their stage.
+const RENEWAL_BATCHES: u64 = 8;
+
+const USAGE: &str = "ERR CASK.STAGE takes BEGIN key, PAGES key id number page ..., or ATTACH key id \
+                     KEEP|REPLACE expiry_ms flags head";
+const NO_STAGE: &str = "ERR this key has no open stage with this id: it has ended, or was unused for too long; \
+                        the key was not changed; begin a new stage";
+const NO_HEAD: &str = "ERR the value is not the head of a collection of this type; nothing was written";
+const OTHER_PAGES: &str = "ERR the stage does not have exactly the pages that this head names; the key was not \
+                           changed; begin a new stage";
+
+/// Checks a value of CASK.LOAD: a head must be whole without pages.
+pub(super) fn check_loaded(entry: &NewEntry) -> Result<(), Refusal> {
+    if is_head(entry.user_flags) && check_foreign(entry).ok_or(NO_HEAD)? {
+        return Err("ERR the collection has pages; nothing was written; load it with CASK.STAGE".into());
+    }
+    Ok(())
+}
+
+/// The stages of one key.
+struct Stages {
+    keyspace: Arc<dyn Keyspace>,
+    key: Bytes,
+}
+
+/// `CASK.STAGE BEGIN key | PAGES key id (number page)... | ATTACH key id KEEP|REPLACE expiry_ms flags head`
+pub(super) fn stage(context: &mut Context<'_>, args: Args<'_>) -> Handled {
+    if context.within.is_some() {
+        return Err("ERR CASK.STAGE is not allowed in a transaction; send it alone".into());
+    }
+    let stages = Stages { keyspace: Arc::clone(&context.server.keyspace), key: args.bytes(2) };
+    let id = || args.get(3).try_into().map(TreeId::from_be_bytes).map_err(|_| NO_STAGE);
+    match (&args.get(1).to_ascii_lowercase()[..], args.len()) {
+        (b"begin", 3) => later(context, async move { stages.begin().await }, |id, to| to.bulk(&id)),
+        (b"pages", count) if count >= 6 && count.is_multiple_of(2) => {
+            let (id, pages) = (id()?, pages(args)?);
+            later(context, async move { stages.put(id, pages, false).await }, |(), to| to.ok())
+        }
+        (b"attach", 8) => {
+            let replace = args.get(4).eq_ignore_ascii_case(b"replace");
+            if !replace && !args.get(4).eq_ignore_ascii_case(b"keep") {
+                return Err(USAGE.into());
+            }
+            let (id, expiry_ms, user_flags) = (id()?, number(args.get(5))?, number(args.get(6))?);
+            let entry = NewEntry { value: args.bytes(7), user_flags, expiry_ms };
+            if !Kind::of(user_flags).and_then(|_| check_foreign(&entry)).ok_or(NO_HEAD)? {
+                return Err("ERR the collection has no pages; nothing was written; use CASK.LOAD".into());
+            }
+            context.client.written.note(&stages.key);
+            later(context, async move { stages.attach(id, entry, replace).await }, |count, to| {
+                to.integer(count)
+            })
+        }
+        _ => Err(USAGE.into()),
+    }
+}
+
+fn number(text: &[u8]) -> Result<u64, Refusal> {
+    u64::try_from(integer(text)?).map_err(|_| "ERR numbers of CASK.STAGE are integers from 0 on".into())
+}
+
+fn pages(args: Args<'_>) -> Result<Vec<(u64, Bytes)>, Refusal> {
+    let page = |at| {
+        let (number, page) = (number(args.get(at))?, args.bytes(at + 1));
+        if number > STAGED_NUMBER_MAX || Pointer::all_in(&page).is_none() {
+            return Err("ERR a page is malformed, or its number is too high; nothing was written".into());
+        }
+        Ok((number, page))
+    };
+    let pages = (4..args.len()).step_by(2).map(page).collect::<Result<Vec<_>, Refusal>>()?;
+    if pages.len() > 1 && pages.iter().map(|(_, page)| page.len()).sum::<usize>() > STAGED_BYTES_MAX {
+        return Err("ERR the pages have more than 4 MiB; nothing was written; send fewer at a time".into());
+    }
+    Ok(pages)
+}
+
+impl Stages {
+    async fn request(&self, request: PageRequest) -> Result<Outcome, Failure> {
+        self.keyspace.submit(request.about(self.key.clone())).wait().await
+    }
+
+    async fn begin(&self) -> Result<Bytes, Refusal> {
+        match self.request(PageRequest::Begin).await? {
+            Outcome::Value(Some(id)) => Ok(id),
+            _ => Err(NO_STAGE.into()),
+        }
+    }
+
+    async fn put(&self, id: TreeId, pages: Vec<(u64, Bytes)>, seals: bool) -> Result<(), Refusal> {
+        match self.request(PageRequest::Put { id, pages, seals }).await? {
+            Outcome::Changed(true) => Ok(()),
+            _ => Err(NO_STAGE.into()),
+        }
+    }
+
+    async fn attach(&self, id: TreeId, entry: NewEntry, replace: bool) -> Result<i64, Refusal> {
+        if self.is_attached(id).await {
+            return Ok(1);
+        }
+        let pages = self.check_pages(id, &Head::decode(&entry.value).ok_or(NO_HEAD)?).await?;
+        match self.request(PageRequest::Attach { id, entry, pages, replace }).await {
+            Ok(Outcome::Transaction(Some(loaded))) => Ok((loaded == [Ok(Outcome::Integer(1))]).into()),
+            Ok(Outcome::Unmet) => Err(OTHER_PAGES.into()),
+            Ok(_) => Err(NO_STAGE.into()),
+            Err(Failure::Unknown(why)) => {
+                let text = format!("UNKNOWN the outcome of this write is not known: {why}");
+                Err(Refusal(text.into_bytes().into()))
+            }
+            Err(failure) => Err(failure.into()),
+        }
+    }
+
+    /// Returns whether the key has this stage already: the reply to an earlier ATTACH may have been lost.
+    async fn is_attached(&self, id: TreeId) -> bool {
+        let read = Operation { key: self.key.clone(), action: Action::ReadRecord };
+        let Ok(Outcome::Entry(Some(entry))) = self.keyspace.submit(read).wait().await else { return false };
+        let paging = || Head::decode(&entry.value)?.paging;
+        is_head(entry.user_flags) && paging().is_some_and(|paging| paging.id == id)
+    }
+
+    /// Seals the stage, reads all pages that a head reaches, and returns their number.
+    async fn check_pages(&self, id: TreeId, head: &Head) -> Result<u64, Refusal> {
+        let (mut walk, mut seen) = (PageWalk::new(head).map_err(|_| NO_HEAD)?, BTreeSet::new());
+        for round in 0_u64.. {
+            if round.is_multiple_of(RENEWAL_BATCHES) {
+                self.put(id, Vec::new(), true).await?;
+            }
+            let batch = walk.next_batch();
+            if batch.is_empty() {
+                break;
+            }
+            let read =
+                PageRequest::Read { id, numbers: batch.iter().map(|pointer| pointer.number).collect() };
+            let Outcome::Pages(pages) = self.request(read).await? else { return Err(NO_STAGE.into()) };
+            let mut pages = pages.into_iter().map(|(_, page)| page);
+            for pointer in batch {
+                if !seen.insert(pointer.number) || walk.accept(pointer, pages.next().flatten()).is_err() {
+                    return Err(OTHER_PAGES.into());
+                }
+            }
+        }
+        Ok(seen.len() as u64)
+    }
+}
