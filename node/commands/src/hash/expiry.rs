@@ -118,11 +118,20 @@ pub(super) fn hsetex(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop>
             }
         }
     }
-    let mut event = None;
     for [name, value] in pairs {
         fields::put(&mut hash, name, value)?;
-        event = apply(&mut hash, name, options.change, now_ms)?.filter(|event| *event != Event::HPersist);
+        if options.change == Change::Remove {
+            fields::persist(&mut hash, name)?;
+        }
     }
-    fields::save(view, hash, &[Event::HSet].into_iter().chain(event).collect::<Vec<_>>())?;
+    // Saved first, so that a new key has its events also if a past deadline ends it.
+    fields::save(view, hash, &[Event::HSet])?;
+    if let Change::To(_) = options.change {
+        let (mut hash, mut event) = (fields::open_or_create(view, arg(args, 1))?, None);
+        for [name, _] in pairs {
+            event = apply(&mut hash, name, options.change, now_ms)?;
+        }
+        fields::save(view, hash, event.as_slice())?;
+    }
     Ok(number(1))
 }
