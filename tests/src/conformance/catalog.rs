@@ -1,7 +1,7 @@
 //! The commands of Redis 7.2, and later ones that Caskade has. For each command that random sequences do not
 //! contain: the reason, and its other tests.
 
-/// Redis's commands by group. Groups of types that Caskade does not have are in [`ABSENT`].
+/// Redis's commands by group; of the groups of collections, only those that Caskade lacks.
 pub const GROUPS: &[(&str, &[&str])] = &[
     (
         "string",
@@ -34,6 +34,8 @@ pub const GROUPS: &[(&str, &[&str])] = &[
             "SUBSTR",
         ],
     ),
+    ("list", &["BLMOVE", "BLMPOP", "BLPOP", "BRPOP", "BRPOPLPUSH"]),
+    ("sorted-set", &["BZMPOP", "BZPOPMAX", "BZPOPMIN"]),
     ("bitmap", &["BITCOUNT", "BITFIELD", "BITFIELD_RO", "BITOP", "BITPOS", "GETBIT", "SETBIT"]),
     (
         "generic",
@@ -260,20 +262,8 @@ pub const GROUPS: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// Groups of which Caskade has no command: name, an example, the reason.
-pub const ABSENT: &[(&str, &str, &str)] = &[
-    ("geo", "GEOADD", "values are strings"),
-    ("hash", "HSET", "values are strings"),
-    ("hyperloglog", "PFADD", "values are strings"),
-    ("list", "LPUSH", "values are strings"),
-    ("set", "SADD", "values are strings"),
-    ("sorted-set", "ZADD", "values are strings"),
-    ("stream", "XADD", "values are strings"),
-];
-
 /// Commands that the `redis-server` of Debian (7.0) does not have; compared if a newer one is installed.
-pub const NEWER: &[&str] =
-    &["CLIENT|NO-TOUCH", "CLIENT|SETINFO", "CLUSTER|MYSHARDID", "DELEX", "DIGEST", "INCREX", "WAITAOF"];
+pub const NEWER: &[&str] = &["CLIENT|NO-TOUCH", "CLIENT|SETINFO", "CLUSTER|MYSHARDID", "WAITAOF"];
 
 /// Commands that random sequences do not contain.
 #[derive(Clone, Copy, Debug)]

@@ -3,6 +3,9 @@
 use super::differences::{DIFFERENCES, Exchange};
 use super::forms::{Rule, form_of};
 use super::reply::Reply;
+use super::sequence::is_one_of;
+use super::themed::scripted;
+use super::varying::{same_description, same_groups, same_shape, same_walk};
 use super::wire::Words;
 
 /// Maximum difference of times left, in seconds; the same in milliseconds for commands that answer in those.
@@ -24,15 +27,15 @@ pub enum Verdict {
 /// Compares the replies to a command. `queued` are the commands of the transaction, if the command is EXEC.
 pub fn compare(words: &Words, queued: &[Words], theirs: &Reply, ours: &Reply) -> Verdict {
     let verdict = compare_one(&Exchange { words, theirs, ours });
-    let executed = words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"exec"));
-    match (theirs, ours) {
-        (Reply::Many(b'*', theirs), Reply::Many(b'*', ours))
-            if verdict == Verdict::Different
-                && executed
-                && theirs.len() == queued.len()
-                && ours.len() == queued.len() =>
+    if verdict != Verdict::Different {
+        return verdict;
+    }
+    let parts = if is_one_of(words, &["EXEC"]) { Some(queued.to_vec()) } else { scripted(words) };
+    match (parts, theirs, ours) {
+        (Some(parts), Reply::Many(b'*', theirs), Reply::Many(b'*', ours))
+            if theirs.len() == parts.len() && ours.len() == parts.len() =>
         {
-            let pairs = queued.iter().zip(theirs.iter().zip(ours));
+            let pairs = parts.iter().zip(theirs.iter().zip(ours));
             let verdicts =
                 pairs.map(|(words, (theirs, ours))| compare_one(&Exchange { words, theirs, ours }));
             verdicts.fold(Verdict::Same, |all, one| if one == Verdict::Same { all } else { worse(all, one) })
@@ -47,7 +50,7 @@ fn compare_one(exchange: &Exchange<'_>) -> Verdict {
         return Verdict::Same;
     }
     let rule = form_of(words).map_or(Rule::Exact, |form| form.rule);
-    if follows(rule, theirs, ours) {
+    if follows(rule, exchange) {
         return Verdict::Same;
     }
     let known = DIFFERENCES.iter().position(|difference| difference.explains(exchange));
@@ -58,37 +61,36 @@ fn worse(one: Verdict, other: Verdict) -> Verdict {
     if one == Verdict::Different { one } else { other }
 }
 
-fn follows(rule: Rule, theirs: &Reply, ours: &Reply) -> bool {
+fn follows(rule: Rule, exchange: &Exchange<'_>) -> bool {
+    let Exchange { words, theirs, ours } = *exchange;
     if theirs.error().is_some() || ours.error().is_some() {
         return false;
     }
     match rule {
         Rule::Exact => false,
         Rule::Near => near(theirs, ours),
-        Rule::Unordered => sorted(theirs) == sorted(ours) && theirs.same_type(ours),
-        Rule::Page => is_page(theirs) && is_page(ours),
+        Rule::Unordered => same_groups(theirs, ours, 1),
+        Rule::Entries => same_groups(theirs, ours, 2),
+        Rule::Walk => same_walk(words, theirs, ours),
+        Rule::Sample => same_shape(theirs, ours),
+        Rule::Described => same_description(theirs, ours),
         Rule::Presence => theirs.is_null() == ours.is_null() && theirs.same_type(ours),
         Rule::Type => theirs.same_type(ours),
         Rule::Names => names(theirs, ours),
     }
 }
 
-fn is_page(reply: &Reply) -> bool {
-    matches!(reply.elements(), Some([Reply::Bulk(_), Reply::Many(b'*', _)]))
-}
-
-fn near(theirs: &Reply, ours: &Reply) -> bool {
-    let (Reply::Integer(theirs), Reply::Integer(ours)) = (theirs, ours) else {
-        return false;
-    };
-    // Negative numbers have a special meaning, such as "no expiry".
-    *theirs >= 0 && *ours >= 0 && theirs.abs_diff(*ours) <= (NEAR_S as u64) * 1000
-}
-
-fn sorted(reply: &Reply) -> Option<Vec<&Reply>> {
-    let mut elements: Vec<_> = reply.elements()?.iter().collect();
-    elements.sort();
-    Some(elements)
+pub(super) fn near(theirs: &Reply, ours: &Reply) -> bool {
+    match (theirs, ours) {
+        // Negative numbers have a special meaning, such as "no expiry".
+        (Reply::Integer(theirs @ 0..), Reply::Integer(ours @ 0..)) => {
+            theirs.abs_diff(*ours) <= (NEAR_S as u64) * 1000
+        }
+        (Reply::Many(b'*', theirs), Reply::Many(b'*', ours)) => {
+            theirs.len() == ours.len() && theirs.iter().zip(ours).all(|(theirs, ours)| near(theirs, ours))
+        }
+        _ => theirs == ours,
+    }
 }
 
 fn names(theirs: &Reply, ours: &Reply) -> bool {

@@ -1,5 +1,6 @@
 //! The form of every command of Redis that Caskade could have, and the rule that compares its replies.
 
+use super::families;
 use super::grammar::Piece::{self, *};
 
 /// Rule that compares two replies. Errors are always compared byte for byte.
@@ -11,14 +12,20 @@ pub enum Rule {
     Near,
     /// Arrays without an order: sorted, then byte for byte.
     Unordered,
-    /// A page of SCAN: its keys are specific to the server; whole walks are compared after each sequence.
-    Page,
     /// Whether the reply is null; the value itself is random or specific to the server.
     Presence,
     /// The type of the reply; its content is specific to the server.
     Type,
     /// A map: equal names, and values that are equal or, for some names, of equal type.
     Names,
+    /// Names with values, without an order.
+    Entries,
+    /// A page of a scan: its elements without an order, if it is a whole walk.
+    Walk,
+    /// Random elements: types and lengths. Outside transactions and scripts, also that the key has them.
+    Sample,
+    /// A description of a stream: byte for byte, except for times and what only Redis 8 describes.
+    Described,
 }
 
 /// One command or subcommand.
@@ -34,11 +41,11 @@ pub struct Form {
     pub rule: Rule,
 }
 
-const fn f(name: &'static str, weight: u32, rule: Rule, form: &'static [Piece]) -> Form {
+pub(super) const fn f(name: &'static str, weight: u32, rule: Rule, form: &'static [Piece]) -> Form {
     Form { name, form, weight, rule }
 }
 
-use Rule::{Exact, Names, Near, Page, Presence, Type, Unordered};
+use Rule::{Exact, Names, Near, Presence, Type, Unordered, Walk};
 
 const EXPIRIES: Piece = Options(&[
     &[W("EX"), Seconds],
@@ -61,7 +68,7 @@ const SET: &[Piece] = &[
         &[W("PXAT"), UnixMillis],
     ]),
 ];
-const INCREX: &[Piece] = &[
+pub(super) const INCREX: &[Piece] = &[
     Key,
     Options(&[
         &[W("BYINT"), Int],
@@ -97,7 +104,7 @@ const SORT: &[Piece] = &[
     ]),
 ];
 
-/// All forms. The generator uses those that both servers have.
+/// The forms that are compared with Redis 7.0. The generator uses those that both servers have.
 #[rustfmt::skip]
 pub const FORMS: &[Form] = &[
     // Strings.
@@ -158,7 +165,7 @@ pub const FORMS: &[Form] = &[
     f("RENAME", 4, Exact, &[Key, Key]),
     f("RENAMENX", 4, Exact, &[Key, Key]),
     f("RESTORE", 1, Exact, &[Key, Int, Text, Options(&[&[W("REPLACE")], &[W("ABSTTL")], &[W("IDLETIME"), Int], &[W("FREQ"), Int]])]),
-    f("SCAN", 2, Page, &[W("0"), W("COUNT"), W("1000"), Options(&[&[W("MATCH"), Pattern], &[W("TYPE"), One(&[&[W("string")], &[W("hash")], &[Text]])]])]),
+    f("SCAN", 2, Walk, &[W("0"), W("COUNT"), W("1000"), Options(&[&[W("MATCH"), Pattern], &[W("TYPE"), One(&[&[W("string")], &[W("hash")], &[Text]])]])]),
     f("SORT", 1, Exact, SORT),
     f("SORT_RO", 1, Exact, SORT),
     f("TOUCH", 2, Exact, &[Keys]),
@@ -248,9 +255,14 @@ pub const FORMS: &[Form] = &[
     f("READWRITE", 1, Exact, &[]),
 ];
 
+/// Returns these forms and those of all families.
+pub fn all() -> impl Iterator<Item = &'static Form> {
+    FORMS.iter().chain(families::all())
+}
+
 /// Returns the form of a command, by its name in any case; for a subcommand, the form of the subcommand.
 pub fn form_of(words: &[Vec<u8>]) -> Option<&'static Form> {
-    let named = |name: &[u8]| FORMS.iter().find(|form| name.eq_ignore_ascii_case(form.name.as_bytes()));
+    let named = |name: &[u8]| all().find(|form| name.eq_ignore_ascii_case(form.name.as_bytes()));
     let first = words.first()?;
     let second = words.get(1).map(|second| [first, b"|".as_slice(), second].concat());
     second.as_deref().and_then(named).or_else(|| named(first))

@@ -5,11 +5,27 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 
 use super::scripts;
+use super::sequence::is_one_of;
 use super::wire::Words;
 
 /// Hash tags: keys with the same tag share a slot. Few, so that commands use the same keys.
 const TAGS: [&str; 3] = ["{a}", "{b}", "{user1000}"];
 const NAMES: [&str; 5] = ["", "1", "2", ":long:name:of:a:key", "\u{e9}\r\n"];
+const FEW_NAMES: [&str; 2] = ["1", "\u{e9}\r\n"];
+/// Steps of a sequence whose new entries of streams have the same first number.
+const STEPS_OF_MILLISECOND: usize = 50;
+/// Ids at the limits, and texts that are no ids.
+const ODD_IDS: [&str; 9] = [
+    "0-0",
+    "18446744073709551615-18446744073709551615",
+    "18446744073709551616",
+    "1-",
+    "1-2-3",
+    "-",
+    "+",
+    "",
+    "abc",
+];
 /// Whole numbers: ordinary ones, limits of types, and texts that are not numbers.
 const INTEGERS: [&str; 36] = [
     "0",
@@ -219,6 +235,28 @@ pub enum Piece {
     Script,
     /// A command and its arguments.
     Command,
+    /// An element, a member or a field. They are few, so that commands meet them again.
+    Member,
+    /// A position in a collection, from either end.
+    Index,
+    /// A number of elements.
+    Count,
+    /// A number of random elements, which may be negative, and is never huge.
+    Draws,
+    /// The id of an entry that a stream may have.
+    Id,
+    /// An exclusive bound of a range of ids.
+    Bound,
+    /// An id for a new entry, mostly higher than those before it.
+    NewId,
+    /// One of these words, as it is.
+    Of(&'static [&'static str]),
+    /// The word that this function draws.
+    Draw(fn(&mut StdRng) -> String),
+    /// These pieces, mostly a few times, and sometimes dozens of times.
+    Many(&'static [Piece]),
+    /// A small number, and these pieces as often.
+    Counted(&'static [Piece]),
     /// One of these.
     One(&'static [&'static [Piece]]),
     /// These pieces, or nothing.
@@ -237,12 +275,29 @@ pub struct Drawer<'a> {
     /// All forms, for [`Piece::Command`].
     pub forms: &'a [(&'static str, &'static [Piece])],
     tag: &'static str,
+    /// The names of its keys, after their tags.
+    names: &'static [&'static str],
+    /// One of this many keys may have another slot than the other keys of its command.
+    strays: u32,
+    /// Position of the command in its sequence.
+    place: usize,
+    may_spoil: bool,
 }
 
 impl<'a> Drawer<'a> {
     /// Creates a generator with these forms.
     pub fn new(random: &'a mut StdRng, forms: &'a [(&'static str, &'static [Piece])]) -> Self {
-        Self { random, forms, tag: "{a}" }
+        Self { random, forms, tag: "{a}", names: &NAMES, strays: 12, place: 0, may_spoil: true }
+    }
+
+    /// Creates a generator for a position in a sequence. It draws only the [`Drawer::few_keys`], so that
+    /// collections grow.
+    pub(super) fn on_few_keys(random: &'a mut StdRng, place: usize, may_spoil: bool) -> Self {
+        Self { names: &FEW_NAMES, strays: 2, place, may_spoil, ..Self::new(random, &[]) }
+    }
+
+    pub(super) fn few_keys() -> impl Iterator<Item = String> {
+        TAGS.into_iter().flat_map(|tag| FEW_NAMES.map(|name| [tag, name].concat()))
     }
 
     /// Draws a command of this form, mostly a valid one.
@@ -252,10 +307,11 @@ impl<'a> Drawer<'a> {
         let fixed = words.len();
         self.write(form, &mut words);
         // Without its keys, a script would use others, which Redis allows.
-        if !matches!(form, [Piece::Script]) && self.one_in(12) {
+        if self.may_spoil && !matches!(form, [Piece::Script]) && self.one_in(12) {
             self.spoil(fixed, &mut words);
         }
         lengthen_times(&mut words);
+        avoid_clock(&mut words);
         words
     }
 
@@ -329,6 +385,19 @@ impl<'a> Drawer<'a> {
                     self.write(form, words);
                 }
             }
+            Piece::Many(form) => {
+                let most = if self.one_in(5) { 40 } else { 4 };
+                for _ in 0..self.random.random_range(1..=most) {
+                    self.write(form, words);
+                }
+            }
+            Piece::Counted(form) => {
+                let count = self.random.random_range(1..5);
+                words.push(count.to_string().into_bytes());
+                for _ in 0..count {
+                    self.write(form, words);
+                }
+            }
             single => {
                 let word = self.word(single);
                 words.push(word);
@@ -377,14 +446,46 @@ impl<'a> Drawer<'a> {
             Piece::UnixMillis => self.mostly(4_000_000_000_000..5_000_000_000_000),
             Piece::Pattern => self.pick(&PATTERNS).into(),
             Piece::Small => self.mostly(1..20),
+            Piece::Member => self.member(),
+            Piece::Index if self.one_in(4) => self.number(-60..60),
+            Piece::Index => self.mostly(-6..7),
+            Piece::Count => self.mostly(0..9),
+            Piece::Draws if self.one_in(10) => {
+                self.pick(&["abc", "", "4611686018427387904", "-9223372036854775808"]).into()
+            }
+            Piece::Draws => self.number(-20..30),
+            Piece::Id => self.id(),
+            Piece::Bound => [b"(".to_vec(), self.id()].concat(),
+            Piece::NewId if self.one_in(8) => self.id(),
+            Piece::NewId => format!("{}-*", self.place / STEPS_OF_MILLISECOND).into_bytes(),
+            Piece::Of(words) => self.pick(words).into(),
+            Piece::Draw(draw) => draw(self.random).into_bytes(),
             _ => self.pick(&TEXTS).to_vec(),
+        }
+    }
+
+    fn member(&mut self) -> Vec<u8> {
+        match self.random.random_range(0..20) {
+            0..9 => self.number(-2..12),
+            9..16 => [b"m".to_vec(), self.number(0..10)].concat(),
+            16..19 => [b"member:of:some:length:".to_vec(), self.number(0..40)].concat(),
+            _ => self.pick(&TEXTS).to_vec(),
+        }
+    }
+
+    fn id(&mut self) -> Vec<u8> {
+        let ms = self.random.random_range(0..=self.place / STEPS_OF_MILLISECOND);
+        match self.random.random_range(0..40) {
+            0 => self.pick(&ODD_IDS).into(),
+            1..6 => ms.to_string().into_bytes(),
+            _ => format!("{ms}-{}", self.random.random_range(0..3)).into_bytes(),
         }
     }
 
     /// Draws a key of the command's slot, rarely of another slot.
     pub(super) fn key(&mut self) -> Vec<u8> {
-        let tag = if self.one_in(12) { self.pick(&TAGS) } else { self.tag };
-        [tag, self.pick(&NAMES)].concat().into_bytes()
+        let tag = if self.one_in(self.strays) { self.pick(&TAGS) } else { self.tag };
+        [tag, self.pick(self.names)].concat().into_bytes()
     }
 
     pub(super) fn value(&mut self) -> Vec<u8> {
@@ -416,17 +517,25 @@ impl<'a> Drawer<'a> {
 /// Lengthens times that could expire while a sequence runs: the replies would depend on the speed of the
 /// servers.
 fn lengthen_times(words: &mut Words) {
-    const NAMES: [&str; 5] = ["SETEX", "PSETEX", "EXPIRE", "PEXPIRE", "RESTORE"];
+    const NAMES: [&str; 7] = ["SETEX", "PSETEX", "EXPIRE", "PEXPIRE", "RESTORE", "HEXPIRE", "HPEXPIRE"];
     let is =
         |word: &[u8], names: &[&str]| names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()));
     for index in 1..words.len() {
-        let option = is(&words[index - 1], &["EX", "PX"]);
-        let argument = index >= 2 && is(&words[index - 2], &NAMES);
+        let option = is(&words[index - 1], &["EX", "PX", "IDLE"]);
+        let argument = index >= 2 && is(&words[index - 2], &NAMES)
+            || index == 4 && is(&words[0], &["XCLAIM", "XAUTOCLAIM"]);
         let soon = |word: &[u8]| {
             std::str::from_utf8(word).is_ok_and(|text| matches!(text.parse(), Ok(1..100_000u64)))
         };
         if (option || argument) && soon(&words[index]) {
             words[index] = b"100000000".to_vec();
         }
+    }
+}
+
+/// Replaces the id by which XADD would read the clock.
+fn avoid_clock(words: &mut Words) {
+    if is_one_of(words, &["XADD"]) {
+        words.iter_mut().filter(|word| *word == b"*").for_each(|word| *word = b"1-*".to_vec());
     }
 }

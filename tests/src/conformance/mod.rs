@@ -5,12 +5,15 @@
 //! commands of a form; [`sequence`] draws sequences and shrinks those that fail; [`pair`] runs them;
 //! [`differences`] lists known differences with reasons; [`page`] renders `docs/commands.md`. The test asks
 //! the node for its commands and skips those that the node does not have: a new command is compared as soon
-//! as the node has it.
+//! as the node has it. [`families`] has the forms that are compared with Redis 8, and [`themed`] their
+//! sequences.
 
 pub mod catalog;
 pub mod compare;
 pub mod described;
 pub mod differences;
+mod events;
+pub mod families;
 pub mod forms;
 pub mod grammar;
 pub mod page;
@@ -19,4 +22,6 @@ pub mod reference;
 pub mod reply;
 mod scripts;
 pub mod sequence;
+pub mod themed;
+mod varying;
 pub mod wire;

@@ -6,9 +6,9 @@ use std::fmt::Write as _;
 
 use anyhow::{Context, Result, bail};
 
-use super::catalog::{ABSENT, APART, GROUPS, NEWER, apart};
+use super::catalog::{APART, GROUPS, NEWER, apart};
 use super::differences::DIFFERENCES;
-use super::forms::{FORMS, Rule};
+use super::forms::{self, Rule};
 use super::reply::Reply;
 use super::wire::Wire;
 
@@ -24,7 +24,8 @@ const COMPARISON: &str = "
 ## Comparison with Redis
 
 Every run of the gate sends 200,000 random commands, valid and invalid, alone and within transactions, in
-RESP2 and RESP3, to a node and to Debian's `redis-server` 7.0. `CASKADE_CONFORMANCE_COMMANDS=N` and
+RESP2 and RESP3, to a node and to Debian's `redis-server` 7.0. Collections, databases and newer commands are
+compared with Redis 8.8, also in scripts. `CASKADE_CONFORMANCE_COMMANDS=N` and
 `CASKADE_CONFORMANCE_SEED=N` run more and others. Replies must be equal **byte for byte**, except:
 
 | commands | compared |
@@ -96,10 +97,6 @@ pub fn render(wire: &mut Wire) -> Result<String> {
             writeln!(page, "\nUnsupported: {}.", rejected(wire, &missing)?)?;
         }
     }
-    page.push_str("\n## Groups without a command\n\n");
-    for (group, name, why) in ABSENT.iter().filter(|(group, ..)| !of_node.contains(group)) {
-        writeln!(page, "- {group}, such as {}: {why}", rejected(wire, &[name])?)?;
-    }
     page.push_str(COMPARISON);
     let mut by_rule: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for (name, docs) in shown_commands(&has) {
@@ -124,15 +121,14 @@ fn shown_commands(all: &BTreeMap<String, Docs>) -> impl Iterator<Item = (&String
 
 /// Returns how a command is compared with Redis; `None`: byte for byte, or the catalog has the reason.
 fn exception(name: &str, docs: &Docs) -> Result<Option<String>> {
-    Ok(match (FORMS.iter().find(|form| form.name == name), field(docs, "since")) {
+    Ok(match (forms::all().find(|form| form.name == name), field(docs, "since")) {
         (Some(_), "") if NEWER.contains(&name) => Some("only with Redis 7.2 or newer".to_owned()),
-        (Some(form), "") => rule(form.rule).map(str::to_owned),
+        (Some(form), _) => rule(form.rule).map(str::to_owned),
         (None, "") if apart(name).is_some() => None,
         (None, "") => bail!(
             "the node has {name}, which is not compared: add a form (tests/src/conformance/forms.rs) or a \
              reason (catalog.rs)"
         ),
-        (Some(_), since) => Some(format!("only with Redis {since} or newer")),
         (None, since) => Some(format!("no: new in Redis {since}")),
     })
 }
@@ -141,8 +137,10 @@ fn rule(rule: Rule) -> Option<&'static str> {
     Some(match rule {
         Rule::Exact => return None,
         Rule::Near => "times may differ by up to 20 s",
-        Rule::Unordered => "in any order",
-        Rule::Page => "errors; the keys of whole walks, in any order",
+        Rule::Unordered | Rule::Entries => "in any order",
+        Rule::Walk => "whole walks, in any order",
+        Rule::Sample => "the number of elements, and that the key has them",
+        Rule::Described => "except times, `radix-tree-*` and the fields of Redis 8",
         Rule::Presence => "whether it is null",
         Rule::Type => "the type of the reply, and errors",
         Rule::Names => "names, and all values except version, id and mode",

@@ -3,13 +3,19 @@
 use anyhow::{Context, Result, bail, ensure};
 
 use super::compare::{Verdict, compare};
+use super::events::Events;
+use super::forms::{Rule, form_of};
 use super::reply::Reply;
+use super::sequence::is_one_of;
+use super::varying::{is_sample, leaves, same_groups};
 use super::wire::{Wire, Words, encoded};
 
 /// Connections to each server. Writes on one connection break the WATCH of the other.
 pub const CONNECTIONS: usize = 2;
 /// Bytes sent before replies are read; less than a socket buffers, so that neither side waits for the other.
 const PIPELINE_BYTES_MAX: usize = 32 * 1024;
+/// Keys or events that are shown of two lists, from their first difference on.
+const SHOWN_MAX: usize = 8;
 
 /// A command of a sequence.
 #[derive(Clone, Debug)]
@@ -25,7 +31,7 @@ pub struct Step {
 /// The first step with different replies.
 #[derive(Clone, Debug)]
 pub struct Mismatch {
-    /// Index of the step.
+    /// Index of the step; their number if the final keys or the events differ.
     pub index: usize,
     /// Reply of Redis.
     pub theirs: Reply,
@@ -40,6 +46,10 @@ pub struct Pair {
     pub theirs: String,
     /// Address of the node.
     pub ours: String,
+    /// Address of the node of the second connection.
+    pub second: String,
+    /// Whether the keyspace events of each sequence are compared. Needs a cluster of one node.
+    pub compares_events: bool,
     /// Number of occurrences of each known difference.
     pub known: Vec<u64>,
 }
@@ -62,20 +72,45 @@ struct Link {
 }
 
 impl Link {
-    fn new(pair: &Pair) -> Result<Self> {
+    fn new(pair: &Pair, index: usize) -> Result<Self> {
         Ok(Self {
             theirs: Wire::connect(&pair.theirs)?,
-            ours: Wire::connect(&pair.ours)?,
+            ours: Wire::connect(if index == 0 { &pair.ours } else { &pair.second })?,
             queued: Vec::new(),
             unread: Vec::new(),
         })
+    }
+
+    /// Returns whether the node's random elements are those of the key. After a pop, Redis takes back its
+    /// members and gives up the node's.
+    fn has_sample(&mut self, words: &Words, theirs: &Reply, ours: &Reply) -> Result<bool> {
+        let ask = |wire: &mut Wire, words: Words| wire.send(&encoded(&words)).and_then(|()| wire.read());
+        let key = words.get(1).context("a command without a key")?;
+        if !is_one_of(words, &["SPOP"]) {
+            let all = [&words[..2], &[b"1000000".to_vec()], words.get(3..).unwrap_or_default()].concat();
+            return Ok(is_sample(words, ours, &ask(&mut self.theirs, all)?));
+        }
+        if same_groups(theirs, ours, 1) {
+            return Ok(true);
+        }
+        let command = |name: &str, members: &Reply| {
+            let text =
+                |member: &Reply| if let Reply::Bulk(text) = member { text.clone() } else { Vec::new() };
+            [name.into(), key.clone()].into_iter().chain(leaves(members).into_iter().map(text)).collect()
+        };
+        let mut counts = Vec::new();
+        // The node does the same, so that both have the same events.
+        for (wire, popped) in [(&mut self.theirs, theirs), (&mut self.ours, ours)] {
+            counts.extend([ask(wire, command("SADD", popped))?, ask(wire, command("SREM", ours))?]);
+        }
+        Ok(counts.iter().all(|count| *count == Reply::Integer(leaves(ours).len() as i64)))
     }
 
     fn answered(&mut self, words: &Words, theirs: &Reply) {
         let name = words.first().map(|name| name.to_ascii_lowercase()).unwrap_or_default();
         match theirs {
             Reply::Status(text) if text == b"QUEUED" => self.queued.push(words.clone()),
-            Reply::Error(_) => {}
+            Reply::Error(_) if name != b"exec" => {}
             _ if [b"multi".as_slice(), b"exec", b"discard", b"reset"].contains(&name.as_slice()) => {
                 self.queued.clear();
             }
@@ -88,7 +123,13 @@ impl Pair {
     /// Creates a pair of the servers at these addresses.
     pub fn new(theirs: &str, ours: &str) -> Self {
         let known = vec![0; super::differences::DIFFERENCES.len()];
-        Self { theirs: theirs.to_owned(), ours: ours.to_owned(), known }
+        Self {
+            theirs: theirs.to_owned(),
+            ours: ours.to_owned(),
+            second: ours.to_owned(),
+            compares_events: false,
+            known,
+        }
     }
 
     /// Empties the keyspaces and runs a sequence on new connections, to its end or the first difference.
@@ -98,9 +139,11 @@ impl Pair {
     pub fn run(&mut self, steps: &[Step]) -> Result<Option<Mismatch>> {
         self.empty().context("emptying the keyspaces")?;
         let mut links = Vec::new();
-        for _ in 0..CONNECTIONS {
-            links.push(Link::new(self)?);
+        for index in 0..CONNECTIONS {
+            links.push(Link::new(self, index)?);
         }
+        let subscribe = || anyhow::Ok([Events::subscribe(&self.theirs)?, Events::subscribe(&self.ours)?]);
+        let subscribers = self.compares_events.then(subscribe).transpose()?;
         let mut from = 0;
         while let Some(rest) = steps.get(from..).filter(|rest| !rest.is_empty()) {
             let count = pipeline(rest);
@@ -116,10 +159,16 @@ impl Pair {
             }
             from += count;
         }
-        let [theirs, ours] = self.keys()?;
-        let index = steps.len().saturating_sub(1);
-        let mismatch = Mismatch { index, theirs: Reply::Many(b'*', theirs), ours: Reply::Many(b'*', ours) };
-        Ok((mismatch.theirs != mismatch.ours).then_some(mismatch))
+        let mut ends = vec![self.keys()?];
+        if let Some([theirs, ours]) = subscribers {
+            ends.push([theirs.received()?, ours.received()?]);
+        }
+        Ok(ends.into_iter().find(|[theirs, ours]| theirs != ours).map(|[theirs, ours]| {
+            let common = theirs.iter().zip(&ours).take_while(|(theirs, ours)| theirs == ours).count();
+            let rest =
+                |all: Vec<Reply>| Reply::Many(b'*', all.into_iter().skip(common).take(SHOWN_MAX).collect());
+            Mismatch { index: steps.len(), theirs: rest(theirs), ours: rest(ours) }
+        }))
     }
 
     fn read(&mut self, link: &mut Link, steps: &[Step]) -> Result<Read> {
@@ -134,6 +183,12 @@ impl Pair {
                     self.known.iter_mut().skip(known).take(1).for_each(|count| *count += 1)
                 }
                 Verdict::Different => return Ok(Read::Different(Mismatch { index, theirs, ours })),
+            }
+            let is_sample = step.waits
+                && theirs != ours
+                && form_of(&step.words).is_some_and(|form| form.rule == Rule::Sample);
+            if is_sample && theirs.error().is_none() && !link.has_sample(&step.words, &theirs, &ours)? {
+                return Ok(Read::Different(Mismatch { index, theirs, ours }));
             }
             link.answered(&step.words, &theirs);
         }

@@ -14,6 +14,8 @@ use crate::program::Program;
 use crate::tools;
 
 const PROGRAM: &str = "redis-server";
+/// A `redis-server` of version 8.8, under a name of its own.
+const NEWER_PROGRAM: &str = "redis-server-8";
 const READY_MAX: Duration = Duration::from_secs(20);
 
 /// The server that Caskade is compared with. Dropping it ends the process. Without the program, every
@@ -49,7 +51,7 @@ impl Reference {
     /// # Errors
     /// The server does not serve in time.
     pub async fn start_with(flags: &[&str]) -> Result<Self> {
-        let started = Self::launch(None, &[&["--cluster-enabled", "yes"], flags].concat()).await?;
+        let started = Self::launch(PROGRAM, None, &[&["--cluster-enabled", "yes"], flags].concat()).await?;
         started.take_all_slots().await?;
         Ok(started)
     }
@@ -59,7 +61,15 @@ impl Reference {
     /// # Errors
     /// The server does not serve in time.
     pub async fn start_alone() -> Result<Self> {
-        Self::launch(None, &[]).await
+        Self::launch(PROGRAM, None, &[]).await
+    }
+
+    /// Starts Redis 8 as [`Reference::start_alone`] starts Debian's server.
+    ///
+    /// # Errors
+    /// The server does not serve in time.
+    pub async fn start_newer() -> Result<Self> {
+        Self::launch(NEWER_PROGRAM, None, &[]).await
     }
 
     /// Starts a server that is no cluster and loads this file (RDB).
@@ -67,14 +77,14 @@ impl Reference {
     /// # Errors
     /// The server does not serve in time, as when it rejects the file.
     pub async fn start_from(file: &Path) -> Result<Self> {
-        Self::launch(Some(file), &[]).await
+        Self::launch(PROGRAM, Some(file), &[]).await
     }
 
-    async fn launch(file: Option<&Path>, flags: &[&str]) -> Result<Self> {
+    async fn launch(program: &str, file: Option<&Path>, flags: &[&str]) -> Result<Self> {
         let folder = tempfile::Builder::new().prefix("redis-").tempdir()?;
         // By default the bus has the client port plus 10,000, which an outgoing connection may use.
         let (port, bus_port) = (free_port()?, free_port()?);
-        let mut command = tools::command(PROGRAM)?;
+        let mut command = tools::command(program)?;
         command.args(["--port", &port.to_string(), "--cluster-port", &bus_port.to_string()]);
         command.args(["--bind", "127.0.0.1", "--save", "", "--appendonly", "no"]);
         command.args(["--proto-max-bulk-len", "64mb"]).args(flags).current_dir(folder.path());

@@ -30,11 +30,6 @@ impl Vocabulary {
         Self { forms, plain, weights, transactions }
     }
 
-    /// Returns the names of the commands.
-    pub fn names(&self) -> impl Iterator<Item = &'static str> + '_ {
-        self.forms.iter().map(|form| form.name)
-    }
-
     /// Returns the sequence of this seed.
     pub fn sequence(&self, seed: u64, length: usize) -> Vec<Step> {
         let mut random = StdRng::seed_from_u64(seed);
@@ -122,7 +117,7 @@ fn is_apart(words: &Words) -> bool {
     is_one_of(words, &["CLUSTER", "COMMAND", "EVAL"])
 }
 
-fn is_one_of(words: &Words, names: &[&str]) -> bool {
+pub(super) fn is_one_of(words: &Words, names: &[&str]) -> bool {
     words.first().is_some_and(|word| names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes())))
 }
 

@@ -10,18 +10,24 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use caskade_tests::conformance::described::{self, descriptions};
 use caskade_tests::conformance::differences::DIFFERENCES;
+use caskade_tests::conformance::families;
 use caskade_tests::conformance::page::{commands_of, render};
 use caskade_tests::conformance::pair::{Mismatch, Pair, Step, shown};
 use caskade_tests::conformance::reference::Reference;
 use caskade_tests::conformance::reply::Reply;
 use caskade_tests::conformance::sequence::{Vocabulary, shrink};
+use caskade_tests::conformance::themed::Themes;
 use caskade_tests::conformance::wire::Wire;
-use caskade_tests::{Builder, Cluster, with_cluster};
+use caskade_tests::{Builder, Cluster, eventually, with_cluster};
 
 const LIMIT: Duration = Duration::from_secs(60);
 /// Commands per sequence; a sequence begins with an empty keyspace.
 const SEQUENCE: usize = 400;
 const COMMANDS: u64 = 100_000;
+/// Commands of each comparison of the families: two sequences of every theme.
+const FAMILY_COMMANDS: u64 = 8_600;
+/// A command on a collection, which may span nodes, gets the time of this many others.
+const FAMILY_TIME_FACTOR: u64 = 5;
 /// Time limit per command.
 const COMMAND_TIME_MAX: Duration = Duration::from_millis(3);
 /// Number of commands with different replies after which the test stops.
@@ -47,6 +53,50 @@ fn random_commands_are_answered_as_by_a_single_redis() {
     let commands = number("CASKADE_CONFORMANCE_COMMANDS", COMMANDS);
     with_cluster(builder(), limit_for(commands), async |cluster| {
         compare_many(cluster, Reference::start_alone, commands, BARRED_FROM_SINGLE).await
+    });
+}
+
+/// Pages of this size make a deep tree of a few dozen elements.
+const SMALL_PAGES: (&str, &str) = ("--page-bytes", "64");
+
+#[test]
+fn collections_on_one_node_are_answered_as_by_redis() {
+    compare_families(builder(), 1_000);
+}
+
+#[test]
+fn collections_in_small_pages_are_answered_as_by_redis() {
+    compare_families(builder().arg(SMALL_PAGES.0, SMALL_PAGES.1), 1_000_000);
+}
+
+#[test]
+fn collections_on_three_nodes_are_answered_as_by_redis() {
+    compare_families(Builder::new(3).sync("never").arg(SMALL_PAGES.0, SMALL_PAGES.1), 2_000_000);
+}
+
+/// Compares the families with Redis 8. Each test begins at a seed of its own.
+fn compare_families(builder: Builder, first_seed: u64) {
+    let commands = number("CASKADE_CONFORMANCE_COMMANDS", FAMILY_COMMANDS);
+    with_cluster(builder, limit_for(commands.saturating_mul(FAMILY_TIME_FACTOR)), async |cluster| {
+        let (redis, addrs) = (Reference::start_newer().await?, cluster.addrs());
+        for addr in &addrs {
+            eventually("the node has collections", LIMIT, async || {
+                let length = Wire::connect(addr)?.ask(&["LLEN", "k"])?;
+                ensure!(length == Reply::Integer(0), "{length:?}");
+                Ok(())
+            })
+            .await?;
+        }
+        let mut pair = Pair::new(redis.addr(), &cluster.node(0)?.addr());
+        pair.second = addrs.last().context("a node")?.clone();
+        pair.compares_events = addrs.len() == 1;
+        let only = std::env::var("CASKADE_CONFORMANCE_THEMES").ok();
+        let has_theme =
+            |name: &str| only.as_ref().is_none_or(|only| only.split(',').any(|other| other == name));
+        let themes = Themes::new(has_theme, |name| !is_left_out(name));
+        tokio::task::block_in_place(|| {
+            compare_seeds(pair, commands, first_seed, |seed| themes.sequence(seed, SEQUENCE))
+        })
     });
 }
 
@@ -123,8 +173,20 @@ fn command_info_is_that_of_redis() {
             let entry = theirs.get_mut(name).with_context(|| format!("redis-server has no {name}"))?;
             entry.insert("arity", Reply::Integer(-3));
         }
-        let (common, different) = described::compare(&theirs, &ours);
-        ensure!(common > 140, "{common} commands and subcommands in common");
+        let (common, mut different) = described::compare(&theirs, &ours);
+        ensure!(common > 240, "{common} commands and subcommands in common");
+        // Redis 8 describes the commands that 7.0 lacks, and those whose description was corrected since.
+        let mut newer = descriptions(Reference::start_newer().await?.addr())?;
+        newer.retain(|name, _| families::all().any(|form| form.name.eq_ignore_ascii_case(name)));
+        for (name, entry) in &mut newer {
+            for (field, value) in theirs.get(name).into_iter().flatten() {
+                if ours.get(name).is_some_and(|ours| ours.get(field) == Some(value)) {
+                    entry.insert(field, value.clone());
+                }
+            }
+        }
+        different.retain(|line| line.split_once(',').is_none_or(|(name, _)| !newer.contains_key(name)));
+        different.extend(described::compare(&newer, &ours).1);
         ensure!(different.is_empty(), "{} fields differ:\n{}", different.len(), different.join("\n"));
         Ok(())
     });
@@ -232,26 +294,34 @@ async fn compare_many(
     tokio::task::block_in_place(|| compare_pair(pair, commands, barred))
 }
 
-fn compare_pair(mut pair: Pair, commands: u64, barred: &[&str]) -> Result<()> {
+fn is_left_out(name: &str) -> bool {
+    std::env::var("CASKADE_CONFORMANCE_WITHOUT")
+        .is_ok_and(|names| names.split(',').any(|other| other == name))
+}
+
+fn compare_pair(pair: Pair, commands: u64, barred: &[&str]) -> Result<()> {
     let has = |addr: &str| commands_of(&mut Wire::connect(addr)?);
     let (theirs, ours) = (has(&pair.theirs)?, has(&pair.ours)?);
-    let without = std::env::var("CASKADE_CONFORMANCE_WITHOUT").unwrap_or_default();
     let is_barred = |name: &str| {
         let command = name.split(['|', ' ']).next().unwrap_or(name);
         barred.iter().any(|barred| command.eq_ignore_ascii_case(barred))
     };
-    let wanted = |name: &str| !is_barred(name) && !without.split(',').any(|other| other == name);
+    let wanted = |name: &str| !is_barred(name) && !is_left_out(name);
     let vocabulary = Vocabulary::new(|name| theirs.contains(name) && ours.contains(name) && wanted(name));
-    let first = number("CASKADE_CONFORMANCE_SEED", 1);
+    compare_seeds(pair, commands, 1, |seed| vocabulary.sequence(seed, SEQUENCE))
+}
+
+fn compare_seeds(mut pair: Pair, commands: u64, first: u64, draw: impl Fn(u64) -> Vec<Step>) -> Result<()> {
+    let first = number("CASKADE_CONFORMANCE_SEED", first);
     let (began, mut failures) = (Instant::now(), BTreeMap::new());
     let mut done = 0;
     for seed in first.. {
         if done >= commands || failures.len() >= FAILURES_MAX {
             break;
         }
-        let steps = vocabulary.sequence(seed, SEQUENCE);
+        let steps = draw(seed);
         let outcome = pair.run(&steps).with_context(|| format!("seed {seed}"))?;
-        done += steps.len() as u64;
+        done += outcome.as_ref().map_or(steps.len(), |mismatch| mismatch.index + 1) as u64;
         if let Some(mismatch) = outcome {
             let name = command_name(&steps, &mismatch);
             if let Entry::Vacant(place) = failures.entry(name) {
@@ -260,9 +330,8 @@ fn compare_pair(mut pair: Pair, commands: u64, barred: &[&str]) -> Result<()> {
         }
     }
     let mut log = std::io::stderr().lock();
-    let kinds = vocabulary.names().count();
-    writeln!(log, "{done} commands of {kinds} kinds from seed {first} in {:?}", began.elapsed())?;
-    for (difference, met) in DIFFERENCES.iter().zip(&pair.known) {
+    writeln!(log, "{done} commands from seed {first} in {:?}", began.elapsed())?;
+    for (difference, met) in DIFFERENCES.iter().zip(&pair.known).filter(|(_, met)| **met > 0) {
         writeln!(log, "known difference, seen {met} times: {:?}: {}", difference.commands, difference.what)?;
     }
     if failures.is_empty() {

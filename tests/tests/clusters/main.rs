@@ -25,6 +25,7 @@ mod doctor;
 mod drain;
 mod failover;
 mod feed;
+mod field_expiry;
 mod founding;
 mod frameworks;
 mod give_up;
