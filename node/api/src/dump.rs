@@ -11,7 +11,7 @@
 //! ```text
 //! "CASK" | version u8 = 1 or 2 | user flags u64 | value | crc32 u32 of everything before it
 //! ```
-//! Integers are little-endian. Lists, sets and other types are rejected.
+//! Integers are little-endian. A collection has another type and value, which `caskade_commands::dump` reads.
 //!
 //! Release 13ac6ed wrote every value as version 1 of that form, with user flags of 4 bytes. So version 1 has
 //! flags of 8 bytes only where [`is_version_1`] holds for them; other flags are written as version 2.
@@ -24,7 +24,7 @@
 
 use std::borrow::Cow;
 
-use crate::rdb::{CRC_64, Reader, STRING, VERSION, put_string};
+use crate::rdb::{CRC_64, RdbInput, Reader, STRING, VERSION, put_string};
 
 const FOOTER_LEN: usize = 2 + 8;
 
@@ -50,7 +50,7 @@ pub fn encode(value: &[u8], user_flags: u64) -> Vec<u8> {
     }
     out.push(STRING);
     put_string(&mut out, value);
-    seal(out)
+    seal(out, VERSION)
 }
 
 /// Encodes the codes of libraries of functions.
@@ -60,7 +60,7 @@ pub fn encode_libraries<'a>(codes: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
         out.push(LIBRARY);
         put_string(&mut out, code);
     }
-    seal(out)
+    seal(out, VERSION)
 }
 
 /// Decodes the codes of libraries of functions; `None` if the bytes are damaged, or contain anything else.
@@ -76,8 +76,8 @@ pub fn decode_libraries(dump: &[u8]) -> Option<Vec<Vec<u8>>> {
 }
 
 /// Appends version and checksum.
-fn seal(mut out: Vec<u8>) -> Vec<u8> {
-    out.extend_from_slice(&VERSION.to_le_bytes());
+pub fn seal(mut out: Vec<u8>, version: u16) -> Vec<u8> {
+    out.extend_from_slice(&version.to_le_bytes());
     let checksum = CRC_64.checksum(&out);
     out.extend_from_slice(&checksum.to_le_bytes());
     out
@@ -90,6 +90,13 @@ fn open(dump: &[u8]) -> Option<Reader<'_>> {
         return None;
     }
     Some(Reader(dump.get(..dump.len().checked_sub(FOOTER_LEN)?)?))
+}
+
+/// Returns the value of any type in a payload, its encoding first; `None` if the bytes are damaged.
+pub fn input(dump: &[u8]) -> Option<RdbInput<&[u8]>> {
+    let Reader(value) = open(dump)?;
+    let version = u16::from_le_bytes(*dump.get(value.len()..)?.first_chunk()?);
+    Some(RdbInput::of_payload(value, version.into()))
 }
 
 /// Decodes a value and its user flags; `None` if the bytes are damaged, or no string.

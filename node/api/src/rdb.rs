@@ -1,4 +1,4 @@
-//! Redis's file format (RDB), as far as strings need it.
+//! Redis's file format (RDB). The values of collections are in `caskade_commands::dump`.
 //!
 //! ```text
 //! file:    "REDIS0006" | 0xfe 0: database 0 | entry ... | 0xff | crc64 u64 of everything before it
@@ -8,18 +8,22 @@
 //! Integers are little-endian, but lengths of strings big-endian. [`RdbReader`] reads what later versions of
 //! Redis add to this.
 
+mod input;
 mod read;
+mod skip;
 
 use std::borrow::Cow;
 
-pub use self::read::{RdbEntry, RdbExtras, RdbReader, RdbValue};
 use crc::{CRC_64_REDIS, Crc, Digest, Table};
+
+pub use self::input::RdbInput;
+pub use self::read::{RdbEntry, RdbExtras, RdbKey, RdbReader, RdbValue};
 
 pub(crate) static CRC_64: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 /// Type of a string.
 pub(crate) const STRING: u8 = 0;
-/// Version of the format: that of Redis 2.6, which all later ones read.
-pub(crate) const VERSION: u16 = 6;
+/// Version of the format for strings: that of Redis 2.6, which all later ones read.
+pub const VERSION: u16 = 6;
 /// First bytes of the encodings of integers and compressed strings.
 const INT_8: u8 = 0xc0;
 const INT_16: u8 = 0xc1;
@@ -35,8 +39,14 @@ impl RdbEncoder {
     /// Begins a file, and returns its first bytes.
     #[must_use]
     pub fn begin() -> (Self, Vec<u8>) {
+        Self::begin_version(VERSION)
+    }
+
+    /// Begins a file whose values need this version of the format, and returns its first bytes.
+    #[must_use]
+    pub fn begin_version(version: u16) -> (Self, Vec<u8>) {
         let mut file = Self(CRC_64.digest());
-        let mut first = format!("REDIS{VERSION:04}").into_bytes();
+        let mut first = format!("REDIS{version:04}").into_bytes();
         first.extend_from_slice(&[0xfe, 0]);
         let first = file.count(first);
         (file, first)
@@ -45,13 +55,22 @@ impl RdbEncoder {
     /// Returns the bytes of a key and its value. `expiry_ms`: milliseconds since 1970; 0: none.
     pub fn entry(&mut self, key: &[u8], value: &[u8], expiry_ms: u64) -> Vec<u8> {
         let mut out = Vec::with_capacity(key.len() + value.len() + 24);
-        if expiry_ms != 0 {
-            out.push(0xfc);
-            out.extend_from_slice(&expiry_ms.to_le_bytes());
-        }
-        out.push(STRING);
-        put_string(&mut out, key);
+        put_key(&mut out, key, STRING, expiry_ms);
         put_string(&mut out, value);
+        self.count(out)
+    }
+
+    /// Returns the bytes after which the keys are of this database.
+    pub fn select(&mut self, database: u64) -> Vec<u8> {
+        let mut out = vec![0xfe];
+        put_length(&mut out, database);
+        self.count(out)
+    }
+
+    /// Returns the bytes of a key whose value follows in parts, through [`RdbEncoder::count`].
+    pub fn key(&mut self, key: &[u8], encoding: u8, expiry_ms: u64) -> Vec<u8> {
+        let mut out = Vec::new();
+        put_key(&mut out, key, encoding, expiry_ms);
         self.count(out)
     }
 
@@ -63,18 +82,28 @@ impl RdbEncoder {
         out
     }
 
-    fn count(&mut self, bytes: Vec<u8>) -> Vec<u8> {
+    /// Adds the next bytes of the file to its checksum, and returns them.
+    pub fn count(&mut self, bytes: Vec<u8>) -> Vec<u8> {
         self.0.update(&bytes);
         bytes
     }
 }
 
+fn put_key(out: &mut Vec<u8>, key: &[u8], encoding: u8, expiry_ms: u64) {
+    if expiry_ms != 0 {
+        out.push(0xfc);
+        out.extend_from_slice(&expiry_ms.to_le_bytes());
+    }
+    out.push(encoding);
+    put_string(out, key);
+}
+
 /// Appends a string: as an integer where Redis does, never compressed.
-pub(crate) fn put_string(out: &mut Vec<u8>, value: &[u8]) {
+pub fn put_string(out: &mut Vec<u8>, value: &[u8]) {
     match integer(value) {
         Some(number) => put_integer(out, number),
         None => {
-            put_length(out, value.len());
+            put_length(out, value.len() as u64);
             out.extend_from_slice(value);
         }
     }
@@ -99,14 +128,18 @@ fn put_integer(out: &mut Vec<u8>, number: i32) {
     }
 }
 
-fn put_length(out: &mut Vec<u8>, length: usize) {
+/// Appends a length, or another number in its form.
+pub fn put_length(out: &mut Vec<u8>, length: u64) {
     match length {
         0..0x40 => out.push(length as u8),
         0x40..0x4000 => out.extend_from_slice(&(0x4000 | length as u16).to_be_bytes()),
-        _ => {
+        0x4000..=0xffff_ffff => {
             out.push(0x80);
-            // Values have at most 512 MiB.
             out.extend_from_slice(&(length as u32).to_be_bytes());
+        }
+        _ => {
+            out.push(0x81);
+            out.extend_from_slice(&length.to_be_bytes());
         }
     }
 }

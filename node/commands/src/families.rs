@@ -25,10 +25,15 @@ pub fn all() -> impl Iterator<Item = &'static Command> {
     FAMILIES.iter().copied().flatten()
 }
 
+/// Returns the pure commands, and those that a handler of the front end calls.
+pub(crate) fn callable() -> impl Iterator<Item = &'static Command> {
+    all().chain(crate::dump::COMMANDS)
+}
+
 /// Returns the function of the command with this lower-case name.
 pub fn function(name: &[u8]) -> Option<Function> {
     static BY_NAME: LazyLock<BTreeMap<&[u8], Function>> = LazyLock::new(|| {
-        let commands = all().map(|command| (command.spec.name.as_bytes(), command.function));
+        let commands = callable().map(|command| (command.spec.name.as_bytes(), command.function));
         commands.chain([(ALARM_FUNCTION.as_bytes(), answer_alarm as Function)]).collect()
     });
     BY_NAME.get(name).copied()

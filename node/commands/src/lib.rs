@@ -11,6 +11,7 @@ pub mod arguments;
 pub mod content;
 mod counts;
 pub mod double;
+pub mod dump;
 mod families;
 pub mod flags;
 mod geo;

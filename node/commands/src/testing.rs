@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use caskade_kv::{At, Call, Effect, Entry, Failure, Outcome, Reply, Transaction, Tuning, conclude_with};
 
-use crate::families::{all, function};
+use crate::families::{callable, function};
 
 /// Keys, the time, and the events of the last command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,7 +39,7 @@ impl Store {
     /// Runs a command with these arguments, as [`Store::run`] does.
     pub fn run_args(&mut self, args: Vec<Bytes>) -> Option<Reply> {
         let name = args.first()?.to_ascii_lowercase();
-        let command = all().find(|command| command.spec.name.as_bytes() == name)?;
+        let command = callable().find(|command| command.spec.name.as_bytes() == name)?;
         let call = command.spec.takes(args.len()).then(|| command.spec.call(args))?;
         (self.calls, self.written_bytes) = (self.calls + 1, 0);
         let call = Call { seed: self.calls, tuning: self.tuning, ..call };

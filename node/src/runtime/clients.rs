@@ -244,6 +244,10 @@ impl Keyspace for NodeKeyspace {
         Some(self.0.plane.moments())
     }
 
+    fn uses_protocol_2(&self) -> bool {
+        self.0.plane.state().uses_protocol_2()
+    }
+
     fn monitors(&self) -> Option<&Arc<Monitors>> {
         Some(self.0.plane.monitors())
     }

@@ -364,6 +364,11 @@ pub trait Keyspace: Send + Sync + 'static {
         0
     }
 
+    /// Returns whether all nodes use version 2 of the peer protocol, and so run pure commands.
+    fn uses_protocol_2(&self) -> bool {
+        true
+    }
+
     /// Returns the range of [`Keyspace::scan`] cursors that holds the keys of a slot: the first cursor, and
     /// the one after the last.
     fn walk_of_slot(&self, _slot: u16) -> (u64, u64) {

@@ -15,9 +15,7 @@ rows! {
     keys::del => spec("del", -2, GROUP, WRITE).on(&[many(1, -1, 1, RM | DELETE)]).acl(acl::KEYSPACE)
         .kind(Kind::Delete).tips(&[MULTI_SHARD, AGG_SUM])
         .docs("key...", "Removes keys."),
-    values::dump => spec("dump", 2, GROUP, READONLY).on(&[one(1, RO | ACCESS)]).acl(acl::KEYSPACE)
-        .tips(&[VARYING])
-        .docs("key", "Returns a key in the format of RESTORE."),
+    dump::dump => caskade_commands::dump::DUMP,
     keys::exists => spec("exists", -2, GROUP, READONLY | FAST).on(&[many(1, -1, 1, RO)]).acl(acl::KEYSPACE)
         .tips(&[MULTI_SHARD, AGG_SUM])
         .docs("key...", "Counts the keys that exist."),
@@ -79,9 +77,7 @@ rows! {
     values::renamenx => spec("renamenx", 3, GROUP, WRITE | FAST)
         .on(&[one(1, RW | ACCESS | DELETE), one(2, OW | INSERT)]).acl(acl::KEYSPACE)
         .docs("key newkey", "Renames a key if no key has the new name."),
-    values::restore => spec("restore", -4, GROUP, WRITE | DENYOOM).on(&[one(1, OW | UPDATE)])
-        .acl(acl::KEYSPACE | acl::DANGEROUS)
-        .docs("key ms dump [REPLACE] [ABSTTL] [IDLETIME s|FREQ n]", "Writes a key in the format of DUMP."),
+    dump::restore => caskade_commands::dump::RESTORE,
     all_keys::scan => spec("scan", -2, GROUP, READONLY).acl(acl::KEYSPACE)
         .tips(&[VARYING, "request_policy:special"])
         .docs("cursor [MATCH pattern] [COUNT n] [TYPE type]",

@@ -1,9 +1,12 @@
 //! The fuzz target `resp`: see `caskade_node::fuzz`.
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
+use caskade_commands::testing::Store;
 
 use super::parser::{Batch, Bounds, Parser};
+use crate::api::dump;
 use crate::fuzz::pieces;
+use crate::kv::Reply;
 
 const BOUNDS: Bounds = Bounds { bulk_bytes_max: 1000, args_max: 64, request_bytes_max: 6000 };
 
@@ -47,6 +50,19 @@ fn encoded(command: &[Vec<u8>]) -> Vec<u8> {
     bytes
 }
 
+/// Restores a value, which gets a right checksum here, and checks that its dump can be restored.
+fn restore(value: &[u8]) {
+    let mut store = Store::default();
+    let restore = |store: &mut Store, key: &'static str, payload: Bytes| {
+        store.run_args(vec!["RESTORE".into(), key.into(), "0".into(), payload])
+            == Some(Reply::Status("OK".into()))
+    };
+    if restore(&mut store, "a", dump::seal(value.to_vec(), 14).into()) {
+        let Some(Reply::Bulk(payload)) = store.run("DUMP a") else { panic!("a restored key has no dump") };
+        assert!(restore(&mut store, "b", payload), "a dump is refused");
+    }
+}
+
 /// Checks that the commands do not depend on how the input is cut, and that commands encoded as arrays are
 /// parsed as the same commands.
 pub fn run(input: &[u8]) {
@@ -55,6 +71,11 @@ pub fn run(input: &[u8]) {
     let (in_pieces, error_in_pieces) = read(pieces(*cut, bytes));
     assert_eq!(commands, in_pieces, "in pieces");
     assert_eq!(error, error_in_pieces, "in pieces");
+    commands
+        .iter()
+        .filter(|command| command[0] == b"RESTORE")
+        .filter_map(|command| command.last())
+        .for_each(|value| restore(value));
     let within = |command: &&Vec<Vec<u8>>| {
         command.len() <= BOUNDS.args_max
             && encoded(command).len() <= BOUNDS.request_bytes_max
@@ -75,5 +96,13 @@ pub fn seeds() -> Vec<Vec<u8>> {
         b"\x02*1\r\n$1001\r\n",
         b"\x07GET \"a\"b\r\n",
     ];
-    inputs.map(<[u8]>::to_vec).to_vec()
+    // A stream with a group, a listpack, a ziplist, and a hash with an expiry.
+    let values: [&[u8]; 4] = [
+        b"\x0f\0\0\x01\x01\x01\x01g\0\0\0\x01\x01c\0\0\0\0\0\0\0\0\0",
+        b"\x11\x0c\x0c\0\0\0\x02\0\x81a\x02\x07\x01\xff",
+        b"\x0e\x01\x0e\x0e\0\0\0\x0a\0\0\0\x01\0\0\x01a\xff",
+        b"\x18\x09\0\0\0\0\0\0\0\x01\x01\x01a\x01b",
+    ];
+    let restores = values.map(|value| [vec![0], encoded(&[b"RESTORE".to_vec(), value.to_vec()])].concat());
+    inputs.map(<[u8]>::to_vec).into_iter().chain(restores).collect()
 }

@@ -293,6 +293,7 @@ pub(super) fn encode_one(answer: Answer, shape: Shape, to: &mut Encoder<'_>, tal
         }
         (Shape::NewVersion, Outcome::Set { version: Some(version), .. }) => to.integer(version as i64),
         (Shape::NewVersion, Outcome::Set { .. } | Outcome::Unmet | Outcome::Absent) => to.null(),
+        (Shape::Dump, Outcome::Reply(reply)) => encode_dump(&reply, to, tally),
         (_, Outcome::Reply(reply)) => encode_reply(&reply, to, tally),
         (shape, Outcome::Sum { value, added }) => encode_sum([value, added], shape, to),
         (Shape::Frequency | Shape::IdleTime, Outcome::Meta(meta)) => {
@@ -366,6 +367,11 @@ fn encode_reply(reply: &Reply, to: &mut Encoder<'_>, tally: &mut Tally) {
             }
         }
     }
+}
+
+fn encode_dump(reply: &Reply, to: &mut Encoder<'_>, tally: &mut Tally) {
+    count_read(*reply != Reply::Null, tally);
+    encode_reply(reply, to, tally);
 }
 
 fn encode_sum(numbers: [Bytes; 2], shape: Shape, to: &mut Encoder<'_>) {

@@ -7,6 +7,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_commands::dump::DUMP;
 use caskade_commands::keys::Keys;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
@@ -19,12 +20,14 @@ use crate::frontend::keyspace::Keyspace;
 use crate::frontend::resp::encoder::{Encoder, Protocol};
 use crate::frontend::resp::parser::{Args, LINE_BYTES_MAX};
 use crate::frontend::resp::reply::Refusal;
-use crate::kv::{Action, Operation, Outcome};
+use crate::kv::collection::name_of;
+use crate::kv::{Action, ActionError, Entry, Failure, Meta, Operation, Outcome, Reply, Step, Transaction};
 
 /// Time limit of each exchange with the target if the client names none, as in Redis.
 const TIMEOUT_MS: u64 = 1_000;
 /// Upper bound of that time limit.
 const TIMEOUT_MS_MAX: u64 = 600_000;
+const NO_DUMP: &str = "ERR internal error: the primary has returned no dump; the key stays here";
 
 /// The arguments of one command.
 #[derive(Default)]
@@ -47,6 +50,34 @@ pub(super) fn migrate(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let keys = context.table.find(args).map_or(Keys::NONE, |command| command.keys);
     let (migration, keyspace) = (Migration::parse(args, keys)?, context.server.keyspace.clone());
     later(context, async move { migration.run(&*keyspace).await }, |status, to| to.status(status))
+}
+
+/// Returns the record of a key, with its payload of DUMP as the value.
+async fn dumped(keyspace: &dyn Keyspace, key: &Bytes) -> Result<Option<Entry>, Refusal> {
+    let operation = |action| Operation { key: key.clone(), action };
+    // Every node can read a string, also one that runs no pure command.
+    match keyspace.submit(operation(Action::Read)).wait().await {
+        Err(Failure::Action(ActionError::WrongType)) => {}
+        read => {
+            let Outcome::Entry(Some(entry)) = read? else { return Ok(None) };
+            return Ok(Some(Entry { value: dump::encode(&entry.value, entry.user_flags).into(), ..entry }));
+        }
+    }
+    let steps =
+        vec![DUMP.call(vec![Bytes::new(), key.clone()]).into(), Step::One(operation(Action::Inspect))];
+    let both = Action::Transaction(Transaction { watched: Vec::new(), steps });
+    let Outcome::Transaction(Some(outcomes)) = keyspace.submit(operation(both)).wait().await? else {
+        return Err(NO_DUMP.into());
+    };
+    match &outcomes[..] {
+        [Ok(Outcome::Reply(Reply::Bulk(value))), Ok(Outcome::Meta(Some(meta)))] => {
+            let Meta { user_flags, expiry_ms, version, .. } = *meta;
+            Ok(Some(Entry { value: value.clone(), user_flags, expiry_ms, version }))
+        }
+        [Ok(Outcome::Reply(Reply::Null)), _] => Ok(None),
+        [Ok(Outcome::Reply(Reply::Error(text))), _] => Err(String::from_utf8_lossy(text).into_owned().into()),
+        _ => Err(NO_DUMP.into()),
+    }
 }
 
 impl Migration {
@@ -89,15 +120,15 @@ impl Migration {
         let mut connected = None;
         for key in &self.keys {
             let submit = |action| keyspace.submit(Operation { key: key.clone(), action }).wait();
-            let Outcome::Entry(Some(entry)) = submit(Action::Read).await? else { continue };
+            let Some(entry) = dumped(keyspace, key).await? else { continue };
             let target = match &mut connected {
                 Some(target) => target,
                 none => none.insert(self.connect().await?),
             };
             let left_ms = entry.expiry_ms.saturating_sub(keyspace.cluster_ms()).max(1);
             let ttl = if entry.expiry_ms == 0 { 0 } else { left_ms }.to_string();
-            let value = dump::encode(&entry.value, entry.user_flags);
-            let mut restore = vec![&b"RESTORE"[..], key, ttl.as_bytes(), &value];
+            let name = name_of(key);
+            let mut restore = vec![&b"RESTORE"[..], &name, ttl.as_bytes(), &entry.value];
             restore.extend(self.replace.then_some(&b"REPLACE"[..]));
             self.ask(target, &restore).await?;
             if self.copy {

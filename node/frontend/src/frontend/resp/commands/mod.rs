@@ -20,6 +20,7 @@ mod config;
 mod context;
 mod copies;
 mod describe;
+mod dump;
 mod errors;
 mod expiry;
 mod functions;

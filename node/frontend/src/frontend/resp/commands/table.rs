@@ -6,9 +6,9 @@ use caskade_commands::Spec;
 
 use super::command::{self, Command, CommandTable, Handler, Runs};
 use super::{
-    acl, all_keys, auth, backup, bits, cask, changes, client, client_list, cluster, config, describe, expiry,
-    functions, history, hyperloglog, increase, info, keys, latency, memory, migrate, moment, monitor, pubsub,
-    range, record, scripting, stage, strings, tracking, transactions, tuning, values, wait,
+    acl, all_keys, auth, backup, bits, cask, changes, client, client_list, cluster, config, describe, dump,
+    expiry, functions, history, hyperloglog, increase, info, keys, latency, memory, migrate, moment, monitor,
+    pubsub, range, record, scripting, stage, strings, tracking, transactions, tuning, values, wait,
 };
 use crate::rows;
 

@@ -1,14 +1,11 @@
 //! Commands that move, copy and describe whole keys.
 
-use std::borrow::Cow;
-
 use caskade_commands::arguments::Unit;
 use caskade_engine::USER_FLAGS_MAX;
 
 use super::context::{Context, Handled, Reply};
 use super::errors::{integer, syntax_error, unknown_subcommand, wrong_arity};
 use super::expiry::positive;
-use crate::api::dump;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
 use crate::frontend::resp::reply::Shape;
@@ -56,56 +53,6 @@ pub(super) fn copy(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     }
     let step = Step::Give { from: args.bytes(1), to: args.bytes(2), remove: false, replace };
     Ok(Reply::One(context.submit_step(step), Shape::Copied))
-}
-
-pub(super) fn dump(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    Ok(Reply::One(context.submit(args.bytes(1), Action::Read), Shape::Dump))
-}
-
-/// `RESTORE key ttl value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]`
-pub(super) fn restore(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    let (mut replace, mut absolute, mut index) = (false, false, 4);
-    while index < args.len() {
-        let is = |name: &str| args.get(index).eq_ignore_ascii_case(name.as_bytes());
-        if is("replace") {
-            replace = true;
-        } else if is("absttl") {
-            absolute = true;
-        } else if is("idletime") && index + 1 < args.len() {
-            index += 1;
-            if integer(args.get(index))? < 0 {
-                return Err("ERR Invalid IDLETIME value, must be >= 0".into());
-            }
-        } else if is("freq") && index + 1 < args.len() {
-            index += 1;
-            if !(0..=255).contains(&integer(args.get(index))?) {
-                return Err("ERR Invalid FREQ value, must be >= 0 and <= 255".into());
-            }
-        } else {
-            return Err(syntax_error());
-        }
-        index += 1;
-    }
-    let expiry = match integer(args.get(2))? {
-        0 => ExpiryPolicy::Clear,
-        ..0 => return Err("ERR Invalid TTL value, must be >= 0".into()),
-        _ => {
-            let unit = if absolute { Unit::UnixMillis } else { Unit::Millis };
-            ExpiryPolicy::Until(positive(unit, args.get(2), "restore")?)
-        }
-    };
-    let dump = args.bytes(3);
-    let value = match dump::decode(&dump) {
-        Some((Cow::Borrowed(value), user_flags)) => Some((dump.slice_ref(value), user_flags)),
-        Some((Cow::Owned(value), user_flags)) => Some((value.into(), user_flags)),
-        None => None,
-    };
-    let Some((value, user_flags)) = value.filter(|(_, user_flags)| *user_flags <= USER_FLAGS_MAX) else {
-        return Err("ERR DUMP payload version or checksum are wrong".into());
-    };
-    let condition = if replace { Condition::Always } else { Condition::Absent };
-    let action = Action::Set { value, user_flags, expiry, condition, return_old: false };
-    Ok(Reply::One(context.submit(args.bytes(1), action), Shape::Restored))
 }
 
 pub(super) fn object(context: &mut Context<'_>, args: Args<'_>) -> Handled {

@@ -1,0 +1,155 @@
+//! Skips a value of an RDB file by its structure, of which each version of Redis has added some.
+
+use std::io::{self, Read};
+
+use super::input::RdbInput;
+
+/// Bytes of the id of an entry in a stream.
+const STREAM_ID_LEN: u64 = 16;
+
+impl<R: Read> RdbInput<R> {
+    /// Skips a value, and returns its type.
+    pub(super) fn skip_value(&mut self, kind: u8) -> io::Result<&'static str> {
+        match kind {
+            1 | 2 | 14 => self.skip_list(1)?,
+            3 => self.skip_scores()?,
+            4 => self.skip_list(2)?,
+            5 => {
+                for _ in 0..self.length()? {
+                    self.skip_strings(1)?;
+                    self.skip(8)?;
+                }
+            }
+            7 => {
+                self.skip_lengths(1)?;
+                self.skip_module()?;
+            }
+            9..=13 | 16 | 17 | 20 => self.skip_strings(1)?,
+            15 | 19 | 21 | 26 | 27 => self.skip_stream(kind)?,
+            18 => {
+                for _ in 0..self.length()? {
+                    self.skip_lengths(1)?;
+                    self.skip_strings(1)?;
+                }
+            }
+            // Valkey's hash with an expiry for each field.
+            22 => {
+                for _ in 0..self.length()? {
+                    self.skip_strings(2)?;
+                    self.skip(8)?;
+                }
+            }
+            24 => {
+                self.skip(8)?;
+                for _ in 0..self.length()? {
+                    self.skip_lengths(1)?;
+                    self.skip_strings(2)?;
+                }
+            }
+            25 => {
+                self.skip(8)?;
+                self.skip_strings(1)?;
+            }
+            28 => self.skip_array()?,
+            _ => return Err(self.unknown(kind)),
+        }
+        Ok(match kind {
+            1 | 10 | 14 | 18 => "list",
+            2 | 11 | 20 => "set",
+            3 | 5 | 12 | 17 => "zset",
+            15 | 19 | 21 | 26 | 27 => "stream",
+            28 => "array",
+            7 => "module",
+            _ => "hash",
+        })
+    }
+
+    /// Skips a list of groups of `strings`.
+    fn skip_list(&mut self, strings: u64) -> io::Result<()> {
+        (0..self.length()?).try_for_each(|_| self.skip_strings(strings))
+    }
+
+    /// Skips a sorted set with scores as text.
+    fn skip_scores(&mut self) -> io::Result<()> {
+        for _ in 0..self.length()? {
+            self.skip_strings(1)?;
+            match self.byte()? {
+                // Not a number, and the infinities.
+                253..=255 => {}
+                len => self.skip(len.into())?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Skips a sparse array: an optional position of the next insertion, then index, tag and value of each
+    /// element.
+    fn skip_array(&mut self) -> io::Result<()> {
+        let elements = self.length()?;
+        if self.length()? != 0 {
+            self.skip_lengths(1)?;
+        }
+        for _ in 0..elements {
+            self.skip_lengths(1)?;
+            match self.length()? {
+                0 | 3 => self.skip_strings(1)?,
+                1 | 2 => self.skip(8)?,
+                _ => return Err(self.wrong("an element of an array has an unknown type")),
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn skip_module(&mut self) -> io::Result<()> {
+        loop {
+            match self.length()? {
+                0 => return Ok(()),
+                1 | 2 => self.skip_lengths(1)?,
+                3 => self.skip(4)?,
+                4 => self.skip(8)?,
+                5 => self.skip_strings(1)?,
+                _ => return Err(self.wrong("the value of a module has an unknown part")),
+            }
+        }
+    }
+
+    fn skip_stream(&mut self, kind: u8) -> io::Result<()> {
+        let (is_second, is_third) = (kind >= 19, kind >= 21);
+        self.skip_list(2)?;
+        self.skip_lengths(if is_second { 8 } else { 3 })?;
+        for _ in 0..self.length()? {
+            self.skip_strings(1)?;
+            self.skip_lengths(if is_second { 3 } else { 2 })?;
+            for _ in 0..self.length()? {
+                self.skip(STREAM_ID_LEN + 8)?;
+                self.skip_lengths(1)?;
+            }
+            for _ in 0..self.length()? {
+                self.skip_strings(1)?;
+                self.skip(if is_third { 16 } else { 8 })?;
+                let pending = self.length()?;
+                self.skip(pending.saturating_mul(STREAM_ID_LEN))?;
+            }
+            if kind >= 27 {
+                // Entries that XNACK has released.
+                let released = self.length()?;
+                self.skip(released.saturating_mul(STREAM_ID_LEN))?;
+            }
+        }
+        if kind >= 26 { self.skip_producers() } else { Ok(()) }
+    }
+
+    /// Skips the ids by which a stream recognises repeated entries: two settings, the ids of each producer,
+    /// two counters.
+    fn skip_producers(&mut self) -> io::Result<()> {
+        self.skip_lengths(2)?;
+        for _ in 0..self.length()? {
+            self.skip_strings(1)?;
+            for _ in 0..self.length()? {
+                self.skip_strings(1)?;
+                self.skip_lengths(2)?;
+            }
+        }
+        self.skip_lengths(2)
+    }
+}

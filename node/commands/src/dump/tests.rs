@@ -1,0 +1,234 @@
+//! Payloads of every encoding, written by hand or taken from the dumps of real servers.
+
+use std::collections::BTreeMap;
+
+use caskade_api::rdb::{RdbReader, put_length, put_string};
+use proptest::prelude::*;
+use proptest::sample::Index;
+
+use super::packed::Listpack;
+use super::*;
+use crate::testing::{Store, shown};
+
+const REDIS: &[u8] = include_bytes!("../../../../tests/dumps/redis-8.8.rdb");
+const VALKEY: &[u8] = include_bytes!("../../../../tests/dumps/valkey-9.1.rdb");
+const BAD: &str = "-ERR Bad data format";
+
+fn restore(store: &mut Store, options: &str, payload: &[u8]) -> String {
+    let mut args: Vec<Bytes> =
+        format!("RESTORE {options}").split(' ').map(|word| word.to_owned().into()).collect();
+    args.insert(3, Bytes::copy_from_slice(payload));
+    shown(&store.run_args(args).unwrap())
+}
+
+fn dump(store: &mut Store, key: &str) -> Bytes {
+    match store.run(&format!("DUMP {key}")) {
+        Some(Reply::Bulk(payload)) => payload,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Returns the value of an encoding that is one string.
+fn packed(encoding: &[u8], parts: &[&[u8]]) -> Vec<u8> {
+    let mut value = encoding.to_vec();
+    put_string(&mut value, &parts.concat());
+    value
+}
+
+fn ziplist(encoding: &[u8], items: &[&[u8]]) -> Vec<u8> {
+    let body: Vec<u8> = items.iter().flat_map(|item| [&[0], *item].concat()).collect();
+    let (len, count) = (body.len() as u32 + 11, items.len() as u16);
+    packed(encoding, &[&len.to_le_bytes(), &[0; 4], &count.to_le_bytes(), &body, &[0xff]])
+}
+
+/// Returns values in the encodings of Redis 2.6 to 6.2, each with a command and its reply.
+fn old_values() -> Vec<(Vec<u8>, &'static str, &'static str)> {
+    let (list, hash, zset) = ("LRANGE k 0 -1", "HGETALL k", "ZRANGE k 0 -1 WITHSCORES");
+    let numbers: [&[u8]; 6] = [
+        b"\xfd",
+        b"\xfe\xff",
+        b"\xc0\0\x80",
+        b"\xf0\xff\xff\xfe",
+        b"\xd0\0\0\0\x01",
+        b"\xe0\0\0\0\0\x01\0\0\0",
+    ];
+    let mut node = Listpack::default();
+    [1, 1, 1].into_iter().for_each(|number| node.integer(number));
+    node.string(b"f");
+    [0, 3, 0, 0, 7, 4, 2, 1, -1, 8, 4].into_iter().for_each(|number| node.integer(number));
+    let mut stream = packed(&[15, 1], &[&5_u64.to_be_bytes(), &1_u64.to_be_bytes()]);
+    stream.extend(packed(&[], &[&node.finish()]));
+    stream.extend(b"\x01\x06\0\x01\x01g\x06\0\0\0");
+    vec![
+        (b"\x01\x02\x01a\xc3\x04\x09\0a\xc0\0".into(), list, "[a aaaaaaaaa]"),
+        (ziplist(&[10], &numbers), list, "[12 -1 -32768 -65537 16777216 4294967296]"),
+        (ziplist(&[14, 1], &[b"\x01a", b"\x40\x01b", b"\x80\0\0\0\x01c"]), list, "[a b c]"),
+        (packed(&[11], &[b"\x02\0\0\0\x02\0\0\0\xff\xff\x01\0"]), "SMISMEMBER k -1 1 0", "[1 1 0]"),
+        (packed(&[9], &[b"\x02\x01a\x01\x021..\xfe\x01\0\0\0b\x01\x002\xff"]), hash, "{a: 1, b: 2}"),
+        (ziplist(&[13], &[b"\x01a", b"\xf2"]), hash, "{a: 1}"),
+        (ziplist(&[12], &[b"\x01a", b"\x031.5", b"\x01b", b"\x03inf"]), zset, "{a: 1.5, b: inf}"),
+        (b"\x03\x02\x01a\xff\x01b\x042e+3".into(), zset, "{a: -inf, b: 2000}"),
+        ([&b"\x05\x01\x01a"[..], &0.5_f64.to_le_bytes()].concat(), zset, "{a: 0.5}"),
+        (stream, "XRANGE k - +", "[[6-0 [f 8]]]"),
+    ]
+}
+
+/// Returns the payloads of the collections in a file, by key.
+fn payloads(file: &[u8], version: u16) -> BTreeMap<String, Vec<u8>> {
+    let rest = std::cell::Cell::new(file);
+    struct Watched<'w, 'f>(&'w std::cell::Cell<&'f [u8]>);
+    impl std::io::Read for Watched<'_, '_> {
+        fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+            let mut rest = self.0.get();
+            rest.read(buffer).inspect(|_| self.0.set(rest))
+        }
+    }
+    let (mut reader, mut payloads) = (RdbReader::open(Watched(&rest)).unwrap(), BTreeMap::new());
+    while let Some(key) = reader.next_key().unwrap() {
+        let before = rest.get();
+        reader.value(key.encoding).unwrap();
+        if kind_of(key.encoding, reader.input()).is_some() {
+            let value = [&[key.encoding], &before[..before.len() - rest.get().len()]].concat();
+            payloads.insert(String::from_utf8(key.key).unwrap(), payload::seal(value, version));
+        }
+    }
+    payloads
+}
+
+#[test]
+fn encodings_of_old_versions_are_read() {
+    for (value, command, reply) in old_values() {
+        let mut store = Store::default();
+        assert_eq!(restore(&mut store, "k 0", &payload::seal(value.clone(), 6)), "OK", "{value:?}");
+        assert_eq!(store.show(command), reply);
+        for len in 0..value.len() {
+            assert_eq!(
+                restore(&mut store, "cut 0", &payload::seal(value[..len].to_vec(), 6)),
+                BAD,
+                "{value:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn values_of_redis_8_8_and_valkey_9_1_are_read_and_survive_a_dump() {
+    for (file, version) in [(REDIS, 14), (VALKEY, 80)] {
+        let mut store = Store::default();
+        for (key, payload) in payloads(file, version) {
+            assert_eq!(restore(&mut store, &format!("{key} 0"), &payload), "OK", "{key}");
+            let again = dump(&mut store, &key);
+            assert_eq!(restore(&mut store, &format!("{key} 0 REPLACE"), &again), "OK", "{key}");
+        }
+        for (command, reply) in [
+            ("LRANGE list 0 -1", "[a b 300]"),
+            ("SMISMEMBER set a 1 b", "[1 1 0]"),
+            ("SCARD numbers", "3"),
+            ("ZRANGE zset 0 -1 WITHSCORES", "{b: -inf, a: 1.5}"),
+            ("ZCARD large-zset", "1"),
+            ("HSTRLEN large-hash a", "100"),
+            ("HPEXPIRETIME expiring-hash FIELDS 2 a b", "[4102444800000 -1]"),
+            ("HPEXPIRETIME large-expiring-hash FIELDS 2 a b", "[4102444800000 -1]"),
+            ("XRANGE stream - 2", "[[1-1 [a 1]] [1-2 [a 2]]]"),
+            ("XACK stream group 1-1 1-2", "2"),
+        ] {
+            assert_eq!(store.show(command), reply, "{command} of version {version}");
+        }
+    }
+}
+
+#[test]
+fn duplicates_empty_collections_and_contradictions_are_bad_data() {
+    let values: [&[u8]; 8] = [
+        b"\x02\x02\x01a\x01a",
+        b"\x04\x02\x01a\x011\x01a\x012",
+        b"\x03\x02\x01a\x011\x01a\x012",
+        b"\x03\x01\x01a\xfd",
+        b"\x01\0",
+        b"\x01\x01\x01a!",
+        // Streams: a length without entries, and a group twice.
+        b"\x0f\0\x01\x01\x01\0",
+        b"\x0f\0\0\x01\x01\x02\x01g\0\0\0\0\x01g\0\0\0\0",
+    ];
+    let ownerless = [&b"\x0f\0\0\x01\x01\x01\x01g\0\0\x01"[..], &[0; 24], b"\x01\0"].concat();
+    for value in values.into_iter().chain([&ownerless[..]]) {
+        let mut store = Store::default();
+        assert_eq!(restore(&mut store, "k 0", &payload::seal(value.to_vec(), 9)), BAD, "{value:?}");
+        assert!(store.entries.is_empty());
+    }
+}
+
+#[test]
+fn restore_has_the_conditions_and_times_of_redis() {
+    let mut store = Store { now_ms: 1000, ..Store::default() };
+    store.run("HSET k a 1 b 2");
+    store.run("HPEXPIREAT k 2000 FIELDS 1 a");
+    let payload = dump(&mut store, "k");
+    assert_eq!(restore(&mut store, "k 0", &payload), "-BUSYKEY Target key name already exists.");
+    store.now_ms = 3000;
+    assert_eq!(restore(&mut store, "l 500", &payload), "OK");
+    assert_eq!(store.events, ["new l", "restore l"]);
+    assert_eq!((store.get("l").unwrap().1, store.show("HGETALL l").as_str()), (3500, "{b: 2}"));
+    assert_eq!(restore(&mut store, "l 500 ABSTTL REPLACE", &payload), "OK");
+    assert_eq!((store.get("l"), &store.events[..]), (None, &["del l".to_owned()][..]));
+}
+
+#[test]
+fn collection_beyond_the_limit_is_refused_with_advice() {
+    let mut store = Store::default();
+    let list = |count: u64, len: usize| {
+        let mut value = vec![1];
+        put_length(&mut value, count);
+        (0..count).for_each(|_| put_string(&mut value, &vec![b'x'; len]));
+        payload::seal(value, 6)
+    };
+    for payload in [list(DUMPED_ELEMENTS_MAX + 1, 0), list(9, 1 << 20)] {
+        assert!(restore(&mut store, "k 0", &payload).contains("caskctl import"));
+    }
+    assert_eq!(restore(&mut store, "k 0", &list(7, 1 << 20)), "OK");
+    store.run(&format!("RPUSH k {}", "x".repeat(1 << 20)));
+    assert!(store.show("DUMP k").contains("caskctl export"));
+}
+
+fn samples() -> Vec<Vec<u8>> {
+    let old = old_values().into_iter().map(|(value, ..)| payload::seal(value, 6));
+    old.chain(payloads(REDIS, 14).into_values()).chain(payloads(VALKEY, 80).into_values()).collect()
+}
+
+proptest! {
+    #[test]
+    fn changed_payload_is_refused_or_restores_a_collection_whose_dump_is_stable(
+        sample in any::<Index>(),
+        changes in prop::collection::vec((any::<Index>(), any::<u8>()), 1..4),
+    ) {
+        let samples = samples();
+        let sample = sample.get(&samples);
+        let (value, footer) = sample.split_at(sample.len() - 10);
+        let (mut value, mut store) = (value.to_vec(), Store::default());
+        changes.into_iter().for_each(|(place, byte)| *place.get_mut(&mut value) = byte);
+        if restore(&mut store, "k 0", &payload::seal(value, footer[0].into())) == "OK" {
+            let payload = dump(&mut store, "k");
+            prop_assert_eq!(restore(&mut store, "l 0", &payload), "OK");
+            prop_assert_eq!(dump(&mut store, "l"), payload);
+        }
+    }
+
+    #[test]
+    fn arbitrary_values_do_no_harm(encoding in 0_u8..30, rest in prop::collection::vec(any::<u8>(), 0..80)) {
+        let reply = restore(&mut Store::default(), "k 0", &payload::seal([&[encoding], &rest[..]].concat(), 14));
+        prop_assert!(reply == "OK" || reply.starts_with("-ERR"));
+    }
+
+    #[test]
+    fn stream_with_entries_of_any_length_survives_a_dump(
+        lens in prop::collection::vec(prop_oneof![0_usize..200, 4090_usize..4100, 16_375_usize..16_382], 1..12),
+    ) {
+        let mut store = Store::default();
+        for (at, len) in lens.into_iter().enumerate() {
+            store.run(&format!("XADD k {}-{} f{} {}", 1 + at * at * 9000, 50 - at, at % 3 / 2, "x".repeat(len)));
+        }
+        let payload = dump(&mut store, "k");
+        prop_assert_eq!(restore(&mut store, "l 0", &payload), "OK");
+        prop_assert_eq!(store.show("XINFO STREAM l FULL COUNT 0"), store.show("XINFO STREAM k FULL COUNT 0"));
+    }
+}
