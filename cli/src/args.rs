@@ -284,7 +284,7 @@ pub(crate) enum LocalCommand {
     /// Write the keys of a Redis server or cluster, of a memcached server, or of a file into the cluster.
     #[command(after_help = examples!(
         "import redis://old-redis:6379",
-        "import dump.rdb --skip-types"
+        "import dump.rdb --verify"
     ))]
     Import(ImportArgs),
     /// Inspect, dump or restore a store that no process has open, or a snapshot. Connects to no node.

@@ -1,5 +1,7 @@
 //! Collections as the tools meet them: a head under the key, and pages under reserved keys.
 
+pub(crate) mod digest;
+pub(crate) mod fetch;
 pub(crate) mod present;
 pub(crate) mod stage;
 

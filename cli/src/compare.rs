@@ -118,18 +118,23 @@ pub(crate) async fn equalities(
         question.map_or_else(Cmd::new, |(record, name)| redis::cmd(name).arg(&record.key[..]).to_owned())
     };
     let answers = router.ask_all(&Batch { slots, command: &command }).await;
-    let mut answers = answers.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter();
+    let mut answers = answers.into_iter();
     let mut equalities = Vec::with_capacity(records.len());
     for record in records {
         let (dump, expiry) = answers.next().zip(answers.next()).context("no answer")?;
-        let dump: Option<Vec<u8>> = redis::from_redis_value(dump)?;
+        let dump: Option<Vec<u8>> = match dump {
+            Err(error) if error.cause().contains("too large for DUMP") => Some(Vec::new()),
+            dump => redis::from_redis_value(dump?)?,
+        };
         // -1: the key has no expiry, -2: it is absent.
-        let expiry_ms = u64::try_from(redis::from_redis_value::<i64>(expiry)?).unwrap_or(0);
-        let is_equal = dump.as_deref().and_then(dump::decode).map(|(value, user_flags)| {
-            record.value.as_deref() == Some(&*value)
-                && record.user_flags == user_flags
-                && (record.expiry_ms == 0) == (expiry_ms == 0)
-                && record.expiry_ms.abs_diff(expiry_ms) <= expiry_off_ms
+        let expiry_ms = u64::try_from(redis::from_redis_value::<i64>(expiry?)?).unwrap_or(0);
+        let is_equal = dump.as_deref().map(|dump| {
+            dump::decode(dump).is_some_and(|(value, user_flags)| {
+                record.value.as_deref() == Some(&*value)
+                    && record.user_flags == user_flags
+                    && (record.expiry_ms == 0) == (expiry_ms == 0)
+                    && record.expiry_ms.abs_diff(expiry_ms) <= expiry_off_ms
+            })
         });
         equalities.push(is_equal);
     }

@@ -48,7 +48,7 @@ pub(crate) async fn write_accepted<'a>(
 }
 
 /// Returns whether a node rejects a command for one of its keys, and would accept other keys.
-fn concerns_a_key(error: &ClientError) -> bool {
+pub(crate) fn concerns_a_key(error: &ClientError) -> bool {
     let ClientError::Refused { answer, .. } = error else { return false };
     answer.starts_with("NOPERM") && answer.ends_with(" key")
 }

@@ -30,9 +30,10 @@ pub(crate) struct ExportArgs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Form {
     /// Comma-separated values, for spreadsheets and databases: key, value, expiry in milliseconds since 1970
-    /// (0: none), flags.
+    /// (0: none), flags. With collections or several databases also database and type; the value of a
+    /// collection is JSON, in several rows if it is large.
     Csv,
-    /// A line of JSON for each key, for `caskctl import` and scripts.
+    /// A line of JSON for each key, or for each part of a large collection, for `caskctl import` and scripts.
     Jsonl,
     /// Commands for `redis-cli --pipe`.
     Resp,
@@ -57,12 +58,12 @@ pub(crate) struct ImportArgs {
     /// Write nothing: compare the keys of the source and of the cluster, both ways. Exit code 1: some differ.
     #[arg(long, conflicts_with = "replace")]
     pub(crate) verify: bool,
-    /// Accept that lists, sets and other types, functions, and the other databases of a file are left out.
-    /// Without this, the command fails at its end.
+    /// Accept that what the cluster cannot hold is left out: values of modules, functions, and further
+    /// databases of a file. Without this, the command fails at its end.
     #[arg(long)]
     pub(crate) skip_types: bool,
-    /// Import this database of the source, and accept that the others are left out. Without this, database 0
-    /// or that of the URL is imported, and keys in others make the command fail at its end.
+    /// Import only this database of the source, into database 0 or that of --db. Without this, each database
+    /// keeps its number.
     #[arg(long, value_name = "N")]
     pub(crate) database: Option<u64>,
     /// Import, compare and delete only keys that begin with this text.

@@ -1,6 +1,8 @@
 //! `caskctl import` accounts for its whole source, and `caskctl export` leaves a whole file or none.
 
 mod append_only;
+mod collections;
+mod contents;
 mod exports;
 mod files;
 mod memcached;
@@ -126,8 +128,12 @@ struct Redis {
 impl Redis {
     /// Starts a server with flags that are separated by blanks.
     async fn start(flags: &str) -> Result<Self> {
+        Self::start_as("redis-server", flags).await
+    }
+
+    async fn start_as(program: &str, flags: &str) -> Result<Self> {
         let (folder, port, bus_port) = (Folder::new()?, free_port()?, free_port()?);
-        let mut command = tools::command("redis-server")?;
+        let mut command = tools::command(program)?;
         command.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--save", ""]);
         command.args(["--cluster-port", &bus_port.to_string()]).args(flags.split_whitespace());
         command.current_dir(folder.0.path());

@@ -8,8 +8,6 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use caskade_tests::conformance::reference::Reference;
-use caskade_tests::conformance::reply::Reply;
-use caskade_tests::conformance::wire::Wire;
 use caskade_tests::memcached::{Line, Memcached};
 use caskade_tests::tools::Tool;
 use caskade_tests::{Builder, Client, Finished, binary, run_for, with_cluster};
@@ -106,13 +104,11 @@ fn keys_move_from_redis_into_a_cluster_and_back_in_every_form() {
         let redis = Reference::start().await?;
         let mut client = Client::connect(redis.addr()).await?;
         write(&mut client, &keys).await?;
-        client.ask::<()>(cmd("RPUSH").arg("list").arg("a").arg("b")).await?;
         let addr = cluster.node(0)?.addr();
         let source = format!("redis://{}", redis.addr());
-        let refused = caskctl(&addr, &["import", &source]).await?.refusal()?;
-        ensure!(refused.contains("--skip-types"), "{refused}");
-        let again = caskctl(&addr, &["import", &source, "--skip-types"]).await?.success()?;
-        ensure!(again.starts_with("0 keys imported") && again.contains("1 keys of type list"), "{again}");
+        caskctl(&addr, &["import", &source]).await?.success()?;
+        let again = caskctl(&addr, &["import", &source]).await?.success()?;
+        ensure!(again.starts_with("0 keys imported"), "{again}");
         check(&addr, &keys).await?;
 
         let (lines, rdb, resp) = (file("keys.jsonl"), file("dump.rdb"), file("keys.resp"));
@@ -135,30 +131,8 @@ fn keys_move_from_redis_into_a_cluster_and_back_in_every_form() {
     });
 }
 
-/// Writes a value of each type that a node cannot hold, and keys of another database.
-fn write_other_types(redis: &str) -> Result<()> {
-    let mut wire = Wire::connect(redis)?;
-    for command in [
-        "RPUSH list a b 300",
-        "SADD numbers 1 2 3",
-        "SADD set a 1 c",
-        "ZADD zset 1.5 a -inf b 3 c",
-        "HSET hash a 1 b 2",
-        "XADD stream 1-1 a 1",
-        "XADD stream 1-2 a 2",
-        "XGROUP CREATE stream group 0",
-        "XREADGROUP GROUP group reader COUNT 1 STREAMS stream >",
-        "SELECT 3",
-        "SET elsewhere x",
-    ] {
-        let reply = wire.ask(&command.split(' ').collect::<Vec<_>>())?;
-        ensure!(!matches!(reply, Reply::Error(_)), "{command}: {reply:?}");
-    }
-    Ok(())
-}
-
 #[test]
-fn strings_are_imported_from_files_that_redis_wrote_and_other_types_are_counted() {
+fn strings_are_imported_from_a_file_that_redis_wrote() {
     if !Reference::available().unwrap() {
         return;
     }
@@ -168,30 +142,8 @@ fn strings_are_imported_from_files_that_redis_wrote_and_other_types_are_counted(
         let mut client = Client::connect(redis.addr()).await?;
         write(&mut client, &keys).await?;
         let addr = cluster.node(0)?.addr();
-        // Redis writes short values of each type in one string, long ones in parts.
-        for short_max in ["128", "0"] {
-            for setting in
-                ["hash-max-listpack-entries", "zset-max-listpack-entries", "set-max-intset-entries"]
-            {
-                client.ask::<()>(cmd("CONFIG").arg("SET").arg(setting).arg(short_max)).await?;
-            }
-            write_other_types(redis.addr())?;
-            let file = redis.save()?;
-            let file = file.to_str().context("a path")?;
-            let refused = caskctl(&addr, &["import", file, "--replace"]).await?.refusal()?;
-            ensure!(refused.contains("--skip-types"), "{refused}");
-            check(&addr, &keys).await?;
-            let again = caskctl(&addr, &["--json", "import", file, "--skip-types"]).await?.success()?;
-            let again: serde_json::Value = serde_json::from_str(&again)?;
-            let skipped = serde_json::json!({
-                "list": 1, "set": 2, "zset": 1, "hash": 1, "stream": 1, "string in database 3": 1,
-            });
-            ensure!(again["written"] == 0 && again["skipped"] == skipped, "{again}");
-            for name in ["list", "numbers", "set", "zset", "hash", "stream"] {
-                client.ask::<()>(cmd("DEL").arg(name)).await?;
-            }
-        }
-        Ok(())
+        caskctl(&addr, &["import", redis.save()?.to_str().context("a path")?]).await?.success()?;
+        check(&addr, &keys).await
     });
 }
 

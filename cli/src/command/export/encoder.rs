@@ -1,14 +1,41 @@
 //! The formats of an export.
 
-use caskade_api::rdb::RdbEncoder;
+use caskade_api::rdb::{self, RdbEncoder};
+use caskade_commands::{content, dump};
 use caskade_engine::Record;
+use caskade_engine::spaces::Database;
+use caskade_kv::collection::{Collection, Element, Kind};
 use serde_json::{Value, json};
 
+use super::commands::Commands;
+use super::json::{self, line, nonzero, with};
 use crate::args::Form;
 use crate::output::{count, json_bytes};
 
 /// First letters of a formula: those of ASCII, and the wide forms that spreadsheets for East Asia accept.
 const FORMULA: [&str; 8] = ["=", "+", "-", "@", "\u{ff1d}", "\u{ff0b}", "\u{ff0d}", "\u{ff20}"];
+
+/// Upper bound of the elements of a collection in one line, row or command.
+const PART_ELEMENTS_MAX: usize = 1000;
+/// Bytes of elements after which such a part ends.
+const PART_BYTES: u64 = 64 << 10;
+
+/// The receiver of the output. Each call has a record, or another part that is only valid as a whole.
+pub(super) type Out<'a> = &'a mut dyn FnMut(Vec<u8>) -> anyhow::Result<()>;
+
+/// What an output has besides strings of database 0, as far as its begin depends on that.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Survey {
+    pub(super) has_databases: bool,
+    /// The version of RDB that its collections need; `None`: it has none.
+    pub(super) version: Option<u16>,
+}
+
+impl Survey {
+    fn is_plain(self) -> bool {
+        !self.has_databases && self.version.is_none()
+    }
+}
 
 /// Turns records into bytes, and counts what the format changes.
 pub(super) struct Encoder {
@@ -16,6 +43,9 @@ pub(super) struct Encoder {
     /// Whether the cells of CSV stay as they are.
     is_exact: bool,
     rdb: Option<RdbEncoder>,
+    survey: Survey,
+    /// The database that a reader of the output has selected; `None`: unknown.
+    selected: Option<Database>,
     pub(super) keys: u64,
     guarded_cells: u64,
     dropped_flags: u64,
@@ -23,32 +53,39 @@ pub(super) struct Encoder {
 
 impl Encoder {
     /// Returns the encoder and the first bytes of its output.
-    pub(super) fn begin(form: Form, is_exact: bool) -> (Self, Vec<u8>) {
+    pub(super) fn begin(form: Form, is_exact: bool, survey: Survey) -> (Self, Vec<u8>) {
         let (rdb, first) = match form {
-            Form::Csv => (None, b"key,value,expires_ms,flags\n".to_vec()),
+            Form::Csv if survey.is_plain() => (None, b"key,value,expires_ms,flags\n".to_vec()),
+            Form::Csv => (None, b"key,value,expires_ms,flags,database,type\n".to_vec()),
             Form::Jsonl | Form::Resp => (None, Vec::new()),
             Form::Rdb => {
-                let (encoder, first) = RdbEncoder::begin();
+                let (encoder, first) = RdbEncoder::begin_version(survey.version.unwrap_or(rdb::VERSION));
                 (Some(encoder), first)
             }
         };
-        (Self { form, is_exact, rdb, keys: 0, guarded_cells: 0, dropped_flags: 0 }, first)
+        // Commands without SELECT go to the database that their reader has chosen.
+        let selected = (!survey.has_databases).then_some(0);
+        (Self { form, is_exact, rdb, survey, selected, keys: 0, guarded_cells: 0, dropped_flags: 0 }, first)
     }
 
-    pub(super) fn encode(&mut self, record: &Record) -> Vec<u8> {
+    fn select(&mut self, database: Database, out: Out<'_>) -> anyhow::Result<()> {
+        match (self.selected.replace(database) == Some(database), self.form, &mut self.rdb) {
+            (false, _, Some(encoder)) => out(encoder.select(database.into())),
+            (false, Form::Resp, _) => out(redis::cmd("SELECT").arg(database).get_packed_command()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Writes a string. The record has the key by which clients know it.
+    pub(super) fn string(&mut self, database: Database, record: &Record, out: Out<'_>) -> anyhow::Result<()> {
         let value = record.value.as_deref().unwrap_or_default();
         self.keys += 1;
         self.dropped_flags +=
             u64::from(record.user_flags != 0 && matches!(self.form, Form::Resp | Form::Rdb));
-        match (self.form, &mut self.rdb) {
+        self.select(database, out)?;
+        out(match (self.form, &mut self.rdb) {
             (_, Some(encoder)) => encoder.entry(&record.key, value, record.expiry_ms),
-            (Form::Csv, _) => {
-                let mut line = self.cell(&record.key);
-                line.push(b',');
-                line.extend(self.cell(value));
-                line.extend(format!(",{},{}\n", record.expiry_ms, record.user_flags).into_bytes());
-                line
-            }
+            (Form::Csv, _) => self.row(database, record, value),
             (Form::Resp, _) => {
                 let mut command = redis::cmd("SET");
                 command.arg(&record.key[..]).arg(value);
@@ -57,8 +94,75 @@ impl Encoder {
                 }
                 command.get_packed_command()
             }
-            _ => (line(record).to_string() + "\n").into_bytes(),
+            _ => json_line(database, line(record)),
+        })
+    }
+
+    /// Writes a collection, unless all its fields have expired at `time_ms`. `head` has the key by which clients
+    /// know it.
+    pub(super) fn collection(
+        &mut self,
+        (database, head): (Database, &Record),
+        collection: &Collection<'_>,
+        time_ms: u64,
+        out: Out<'_>,
+    ) -> anyhow::Result<()> {
+        let has_expired = |element: &_| matches!(element, Ok(Element::Field { expiry_ms, .. }) if (1..=time_ms).contains(expiry_ms));
+        let mut elements = content::elements(collection).filter(|element| !has_expired(element)).peekable();
+        if elements.peek().is_none() {
+            return Ok(());
         }
+        self.keys += 1;
+        self.select(database, out)?;
+        if let Some(file) = &mut self.rdb {
+            let mut value = dump::Encoder::new(collection)?;
+            out(file.key(&head.key, value.encoding, head.expiry_ms))?;
+            return value.try_for_each(|part| out(file.count(part?)));
+        }
+        let kind = collection.kind();
+        let mut commands =
+            (self.form == Form::Resp).then(|| Commands::new(&head.key, collection)).transpose()?;
+        let mut number = 0;
+        while elements.peek().is_some() {
+            let (mut part, mut bytes) = (Vec::new(), 0);
+            while let Some(element) =
+                elements.next_if(|_| part.len() < PART_ELEMENTS_MAX && bytes < PART_BYTES)
+            {
+                let element = element?;
+                bytes += dump::weight(&element);
+                part.push(element);
+            }
+            let value = || part.iter().map(json::element).collect::<Value>();
+            match &mut commands {
+                Some(commands) => {
+                    commands.of(kind, &part).iter().try_for_each(|one| out(one.get_packed_command()))?
+                }
+                None if self.form == Form::Csv => {
+                    out(self.row(database, head, value().to_string().as_bytes()))?
+                }
+                None => {
+                    let line = json!({ "key": json_bytes(&head.key), "type": kind.name(), "value": value() });
+                    let line =
+                        with(with(line, "expires_ms", nonzero(head.expiry_ms)), "part", nonzero(number));
+                    out(json_line(database, with(line, "more", elements.peek().map(|_| true))))?;
+                }
+            }
+            number += 1;
+        }
+        let last = commands.map(|commands| commands.end(head.expiry_ms));
+        last.iter().flatten().try_for_each(|one| out(one.get_packed_command()))
+    }
+
+    fn row(&mut self, database: Database, record: &Record, value: &[u8]) -> Vec<u8> {
+        let kind = Kind::of(record.user_flags);
+        let flags = if kind.is_some() { 0 } else { record.user_flags };
+        let mut row = [self.cell(&record.key), self.cell(value)].join(&b',');
+        row.extend(format!(",{},{flags}", record.expiry_ms).into_bytes());
+        if !self.survey.is_plain() {
+            row.extend(format!(",{database},{}", kind.map_or("string", Kind::name)).into_bytes());
+        }
+        row.push(b'\n');
+        row
     }
 
     /// Returns the last bytes of the output.
@@ -66,18 +170,26 @@ impl Encoder {
         self.rdb.take().map(RdbEncoder::end).unwrap_or_default()
     }
 
-    /// Returns a sentence about what the output has otherwise than the keys, if there is anything.
-    pub(super) fn changes(&self) -> Option<String> {
+    /// Returns a sentence for each thing that a reader of the output may not expect.
+    pub(super) fn changes(&self) -> Vec<String> {
         let (cells, keys) = (count(self.guarded_cells), count(self.dropped_flags));
-        if self.guarded_cells > 0 {
-            return Some(format!(
-                "{cells} cells begin with an added apostrophe, so that no spreadsheet evaluates them; \
-                 --exact leaves it out"
-            ));
-        }
+        let guarded = format!(
+            "{cells} cells begin with an added apostrophe, so that no spreadsheet evaluates them; --exact \
+             leaves it out"
+        );
         let dropped =
             format!("the output lacks the memcached flags of {keys} keys; --format jsonl keeps them");
-        (self.dropped_flags > 0).then_some(dropped)
+        let rows =
+            "the value of a collection is an array of JSON, and a large one has several rows".to_owned();
+        let fields = "fields of hashes expire, so only Redis 7.4 and later load the file; Valkey 9 takes --format resp";
+        let has_fields = self.survey.version == Some(dump::version_for(Kind::Hash, true));
+        let sentences = [
+            (self.guarded_cells > 0, guarded),
+            (self.dropped_flags > 0, dropped),
+            (self.form == Form::Csv && self.survey.version.is_some(), rows),
+            (self.form == Form::Rdb && has_fields, fields.to_owned()),
+        ];
+        sentences.into_iter().filter_map(|(applies, sentence)| applies.then_some(sentence)).collect()
     }
 
     /// Returns a field of CSV (RFC 4180): the bytes within quotes, each quote twice.
@@ -118,17 +230,8 @@ pub(super) fn torso(form: Form) -> &'static [u8] {
     }
 }
 
-/// Returns a record as JSON. Fields that a key does not have are absent.
-pub(crate) fn line(record: &Record) -> Value {
-    let value = record.value.as_deref().unwrap_or_default();
-    let mut line = json!({ "key": json_bytes(&record.key), "value": json_bytes(value) });
-    if record.expiry_ms != 0 {
-        line["expires_ms"] = record.expiry_ms.into();
-    }
-    if record.user_flags != 0 {
-        line["flags"] = record.user_flags.into();
-    }
-    line
+fn json_line(database: Database, line: Value) -> Vec<u8> {
+    (with(line, "database", nonzero(database.into())).to_string() + "\n").into_bytes()
 }
 
 #[cfg(test)]
@@ -137,10 +240,13 @@ mod tests {
 
     #[test]
     fn csv_has_any_bytes_within_quotes() {
-        let (mut encoder, header) = Encoder::begin(Form::Csv, false);
+        let (mut encoder, header) = Encoder::begin(Form::Csv, false, Survey::default());
         let (key, value) = (b"a,\"b".as_slice().into(), Some(b"x\ny\xff".as_slice().into()));
         let record = Record { key, version: 1, expiry_ms: 5, user_flags: 7, value };
         assert_eq!(header, b"key,value,expires_ms,flags\n");
-        assert_eq!(encoder.encode(&record), b"\"a,\"\"b\",\"x\ny\xff\",5,7\n");
+        assert_eq!(
+            encoder.row(0, &record, record.value.as_deref().unwrap()),
+            b"\"a,\"\"b\",\"x\ny\xff\",5,7\n"
+        );
     }
 }

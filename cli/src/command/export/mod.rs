@@ -4,7 +4,9 @@
 //! continues that copy. Memory holds the index of that store and one page. A file gets its name when it is
 //! complete and synced, and replaces no other file. An output that ends early ends within a record.
 
+mod commands;
 mod encoder;
+mod json;
 mod sink;
 mod workplace;
 
@@ -14,21 +16,26 @@ use std::os::fd::AsFd as _;
 use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+use caskade_api::databases::Databases;
 use caskade_api::{Status, escape};
 use caskade_client::target::TargetArgs;
+use caskade_commands::dump;
 use caskade_engine::replicated::Store;
-use caskade_engine::slots::{Partition, all_partitions, is_reserved};
+use caskade_engine::slots::{Partition, all_partitions};
+use caskade_engine::spaces::{Database, Space, client_key, space_of};
 use caskade_engine::{Record, Version};
+use caskade_kv::collection::{Kind, name_of};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tokio::task::block_in_place;
 
-pub(crate) use self::encoder::line;
-use self::encoder::{Encoder, torso};
+use self::encoder::{Encoder, Survey, torso};
+pub(crate) use self::json::line;
 use self::sink::Sink;
 use self::workplace::{Job, Workplace};
 use crate::args::{ExportArgs, Form};
 use crate::client::{Addr, Client};
+use crate::collections::{self, StoredPages, head_of};
 use crate::command::store::store_in;
 use crate::exit::Exit;
 use crate::mirror::{self, Mirror};
@@ -37,18 +44,69 @@ use crate::read_only;
 
 /// Bytes of records that are read together from a store.
 const PAGE_BYTES: u64 = 4 << 20;
+/// Maximum number of copies of a cluster whose databases are swapped meanwhile.
+const COPIES_MAX: u32 = 10;
 
 /// The keys of an export, in a store that nothing changes any more.
 #[derive(Clone)]
 struct Keys {
     store: Store,
     prefix: Arc<[u8]>,
+    /// The numbers by which clients know the stored databases.
+    databases: Databases,
+    /// The one database that is exported, as database 0; `None`: all are.
+    only: Option<Database>,
     /// Time up to which keys have expired, in milliseconds since 1970; 0: unknown.
     time_ms: u64,
     /// Whether keys are missing, or older than they were.
     is_damaged: bool,
     /// Whether the store is a node's, of which the readable keys are better than none.
     is_rescue: bool,
+}
+
+impl Keys {
+    /// Returns the database that a stored key has in the output; `None` if it is not exported.
+    fn database_of(&self, key: &[u8]) -> Option<Database> {
+        let (stored, ..) = client_key(key).filter(|(.., name)| name.starts_with(&self.prefix))?;
+        let number = self.databases.number_of(stored);
+        self.only.map_or(Some(number), |only| (only == number).then_some(0))
+    }
+
+    /// Passes the exported records to a function, with their databases. Returns whether all could be read.
+    fn each(
+        &self,
+        what: &'static str,
+        mut take: impl FnMut(Database, &Record) -> anyhow::Result<()>,
+    ) -> anyhow::Result<bool> {
+        let (bar, mut is_whole) = (bar(what, all_partitions().len() as u64), true);
+        for partition in all_partitions() {
+            let mut after = Some(0);
+            while let Some(from) = after {
+                let (page, unreadable) = self.store.readable_changes(partition, from, PAGE_BYTES);
+                is_whole &= unreadable == 0;
+                ensure!(is_whole || self.is_rescue, "the copy of the keys on this machine is damaged");
+                after = page.more.then_some(page.up_to);
+                for record in page.records.iter().filter(|record| record.is_present(self.time_ms)) {
+                    self.database_of(&record.key).map_or(Ok(()), |database| take(database, record))?;
+                }
+            }
+            bar.inc(1);
+        }
+        bar.finish_and_clear();
+        Ok(is_whole)
+    }
+
+    fn survey(&self) -> anyhow::Result<Survey> {
+        let mut survey = Survey::default();
+        self.each("read", |database, record| {
+            let head = Kind::of(record.user_flags).zip(head_of(record));
+            survey.version =
+                survey.version.max(head.map(|(kind, head)| dump::version_for(kind, head.alarm_ms != 0)));
+            survey.has_databases |= database != 0;
+            Ok(())
+        })?;
+        Ok(survey)
+    }
 }
 
 /// Keeps only name and version of the keys without the prefix: the digests need no more.
@@ -62,7 +120,12 @@ impl Mirror for Keys {
     }
 
     fn apply(&self, mut records: Vec<Record>) -> anyhow::Result<()> {
-        for record in records.iter_mut().filter(|record| !record.key.starts_with(&self.prefix)) {
+        // A page does not name its key.
+        let is_needed = |key: &[u8]| {
+            space_of(key) == Space::Pages
+                || client_key(key).is_some_and(|(.., name)| name.starts_with(&self.prefix))
+        };
+        for record in records.iter_mut().filter(|record| !is_needed(&record.key)) {
             record.value = record.value.take().map(|_| Default::default());
         }
         Mirror::apply(&self.store, records).context("cannot keep the keys on this machine")
@@ -97,9 +160,7 @@ pub(crate) async fn run(args: &ExportArgs, target: &TargetArgs) -> anyhow::Resul
     // If standard error is closed, the exit code still shows the result.
     let say = |text: &str| drop(writeln!(io::stderr(), "{}", escape::line(text)));
     say(&format!("{} keys exported", count(encoder.keys)));
-    if let Some(changes) = encoder.changes() {
-        say(&format!("caskctl: {changes}"));
-    }
+    encoder.changes().iter().for_each(|change| say(&format!("caskctl: {change}")));
     let extension = args.output.as_ref().and_then(|output| output.extension()?.to_str());
     let named = extension.unwrap_or_default().to_ascii_lowercase();
     if args.format == Form::Jsonl && ["csv", "resp", "rdb"].contains(&named.as_str()) {
@@ -177,12 +238,11 @@ async fn export(
         None => File::from(io::stdout().as_fd().try_clone_to_owned()?),
     };
     progress.is_writing = true;
-    let (encoder, first) = Encoder::begin(args.format, args.exact);
+    let format = (args.format, args.exact);
     let (is_file, (done, written)) = (beside.is_some(), oneshot::channel());
     // The runtime would wait for a thread of its own at the end, also while a pipe blocks it.
     std::thread::spawn(move || {
-        let written =
-            write(&mut keys, (encoder, first), out, is_file).map(|encoder| (encoder, keys.is_damaged));
+        let written = write(&mut keys, format, out, is_file).map(|encoder| (encoder, keys.is_damaged));
         drop(keys);
         drop(done.send(written));
     });
@@ -210,6 +270,8 @@ async fn collect(
         return Ok(Keys {
             store,
             prefix: prefix.into(),
+            databases: Databases::default(),
+            only: target.read().ok().and_then(|target| target.login.database()),
             time_ms: 0,
             is_damaged: recovery.is_damaged(),
             is_rescue: true,
@@ -223,15 +285,30 @@ async fn collect(
         None => Workplace::temporary()?,
     });
     let store = block_in_place(|| workplace.records())?;
-    let keys = Keys { store, prefix: prefix.into(), time_ms: 0, is_damaged: false, is_rescue: false };
-    let updated = mirror::update(&addr, "export", &keys, 0).await?;
-    Ok(Keys { time_ms: updated.moment_ms.unwrap_or(0), ..keys })
+    let (databases, only) = (client.databases().await?, addr.database());
+    let mut keys = Keys {
+        store,
+        prefix: prefix.into(),
+        databases,
+        only,
+        time_ms: 0,
+        is_damaged: false,
+        is_rescue: false,
+    };
+    for _ in 0..COPIES_MAX {
+        keys.time_ms = mirror::update(&addr, "export", &keys, 0).await?.moment_ms.unwrap_or(0);
+        let after = Client::connect(&addr).await?.databases().await?;
+        if std::mem::replace(&mut keys.databases, after) == keys.databases {
+            return Ok(keys);
+        }
+    }
+    bail!("clients swap the databases again and again, so that their numbers at the moment are unknown")
 }
 
 /// Encodes all keys. Blocks.
 fn write(
     keys: &mut Keys,
-    (mut encoder, first): (Encoder, Vec<u8>),
+    (form, is_exact): (Form, bool),
     out: File,
     is_file: bool,
 ) -> anyhow::Result<Encoder> {
@@ -241,28 +318,29 @@ fn write(
         true => sink.add(escape::lines(&part).as_bytes()).context(failed),
         false => sink.add(&part).context(failed),
     };
+    let survey = if form == Form::Jsonl { Survey::default() } else { keys.survey()? };
+    let (mut encoder, first) = Encoder::begin(form, is_exact, survey);
     add(first)?;
-    let bar = bar("write", all_partitions().len() as u64);
-    for partition in all_partitions() {
-        let mut after = Some(0);
-        while let Some(from) = after {
-            let (page, unreadable) = keys.store.readable_changes(partition, from, PAGE_BYTES);
-            keys.is_damaged |= unreadable > 0;
-            ensure!(!keys.is_damaged || keys.is_rescue, "the copy of the keys on this machine is damaged");
-            after = page.more.then_some(page.up_to);
-            for record in page.records.iter().filter(|record| record.is_present(keys.time_ms)) {
-                if record.key.starts_with(&keys.prefix) && !is_reserved(&record.key) {
-                    add(encoder.encode(record))?;
-                }
-            }
+    let (pages, mut lacks_pages) = (StoredPages(&keys.store), false);
+    let is_whole = keys.each("write", |database, stored| {
+        let record = Record { key: name_of(&stored.key), ..stored.clone() };
+        if !caskade_kv::is_head(stored.user_flags) {
+            return encoder.string(database, &record, &mut add);
         }
-        bar.inc(1);
-    }
+        let collection = collections::open(stored, &pages);
+        // A collection is whole or absent.
+        if keys.is_rescue && !collection.as_ref().is_ok_and(|collection| collection.check().is_ok()) {
+            lacks_pages = true;
+            return Ok(());
+        }
+        let written = encoder.collection((database, &record), &collection?, keys.time_ms, &mut add);
+        written.with_context(|| format!("cannot export {}", escape::quoted(&record.key)))
+    })?;
+    keys.is_damaged |= lacks_pages || !is_whole;
     add(encoder.end())?;
     let out = sink.finish().context(failed)?;
     if is_file {
         out.sync_all().context(failed)?;
     }
-    bar.finish_and_clear();
     Ok(encoder)
 }

@@ -3,10 +3,11 @@
 //! Invariant: every part of the source is a key that was seen, is counted under a kind, or is named as a gap.
 //! Memory holds a hash of each key that was seen.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use caskade_api::escape;
 use caskade_engine::Record;
+use caskade_engine::spaces::Database;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
@@ -24,6 +25,9 @@ pub(super) const LONG_VALUE: &str = "string over 64 MiB";
 /// Kind of a key of memcached that `get` cannot name.
 pub(super) const BINARY_KEY: &str = "binary key";
 
+/// Kind of the part of a stream that no node holds.
+pub(super) const PRODUCERS: &str = "ids by which a stream recognises repeated entries (IDMP)";
+
 /// 128 bits of a hash of a key, which stand for the key in memory and in a state file.
 pub(super) type Name = u128;
 
@@ -39,15 +43,15 @@ pub(super) fn record(key: Vec<u8>, value: Vec<u8>, expiry_ms: u64, user_flags: u
 /// Reason for which a part of the source is not imported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Why {
-    /// No node holds a key of this type.
+    /// The cluster holds no key of this type.
     Type,
-    /// The key is in another database of a file.
+    /// The key is in a database of a file that is not imported.
     FileDatabase,
-    /// The key is in another database of a server.
+    /// The key is in a database of a server that is not imported.
     ServerDatabase,
     /// It is a library of functions, or data of a module.
     NoKey,
-    /// The string cannot be read, or the cluster rejects it.
+    /// The key cannot be read, or the cluster rejects it.
     Key,
     /// The effect of this command of an append-only file is unknown.
     Command,
@@ -91,8 +95,14 @@ pub(super) fn shown(text: &[u8]) -> String {
 /// The parts of a source that were seen, and those that are left out.
 #[derive(Default)]
 pub(super) struct Account {
-    /// Number of the database that is imported.
+    /// Number of the database that is imported, or of the first one.
     pub(super) database: u64,
+    /// Whether every database of the source goes into the cluster's database of the same number.
+    pub(super) takes_all: bool,
+    /// The database of the cluster that the present keys are for.
+    pub(super) into: Database,
+    /// The databases of the cluster for which the source has keys.
+    pub(super) filled: BTreeSet<Database>,
     pub(super) prefix: Vec<u8>,
     /// Whether a key of the imported database has the prefix.
     has_match: bool,
@@ -101,7 +111,7 @@ pub(super) struct Account {
     /// Whether the user has chosen the database, and so accepts that the others are left out.
     pub(super) has_chosen: bool,
     skips_types: bool,
-    /// Strings of the source that are selected and have not expired.
+    /// Keys of the source that are selected and have not expired.
     seen: HashSet<Name>,
     /// Keys that an earlier run has written, and this one has not met yet.
     pub(super) done: HashSet<Name>,
@@ -119,14 +129,22 @@ pub(super) struct Account {
 }
 
 impl Account {
-    pub(super) fn new(args: &ImportArgs) -> Self {
+    /// Begins an account. `into`: the database of the cluster, if the user has named one.
+    pub(super) fn new(args: &ImportArgs, into: Option<Database>) -> Self {
         Self {
+            takes_all: args.database.is_none() && into.is_none_or(|number| number == 0),
+            into: into.unwrap_or(0),
             database: args.database.unwrap_or(0),
             prefix: args.prefix.as_encoded_bytes().to_vec(),
             has_chosen: args.database.is_some(),
             skips_types: args.skip_types,
             ..Self::default()
         }
+    }
+
+    /// Returns the name of a key in the present database.
+    pub(super) fn name(&self, key: &[u8]) -> Name {
+        name_of(key).wrapping_add(self.into.into())
     }
 
     /// Returns whether a key of the imported database has the prefix.
@@ -144,7 +162,7 @@ impl Account {
 
     /// Returns whether a key is selected, and this run has not handled it.
     pub(super) fn wants(&mut self, key: &[u8]) -> bool {
-        self.selects(key) && self.is_new(name_of(key))
+        self.selects(key) && self.is_new(self.name(key))
     }
 
     /// Returns whether this run has not handled a key.
@@ -154,11 +172,8 @@ impl Account {
 
     /// Notes a key as seen, and returns whether that is the first time.
     pub(super) fn see(&mut self, name: Name) -> bool {
+        self.filled.insert(self.into);
         self.seen.insert(name)
-    }
-
-    pub(super) fn has_seen(&self, key: &[u8]) -> bool {
-        self.seen.contains(&name_of(key))
     }
 
     /// Counts a key that is left out, unless it is not selected.
@@ -168,11 +183,16 @@ impl Account {
         if !is_selected {
             return;
         }
-        // The source has this string, so the cluster's key of that name is not superfluous.
+        // The source has this key, so the cluster's key of that name is not superfluous.
         if why == Why::Key || [LONG_VALUE, BINARY_KEY].contains(&kind) {
-            self.see(name_of(key));
+            self.see(self.name(key));
         }
-        self.kind(why, kind).add(key);
+        match self.into {
+            number @ 1.. if self.takes_all && why != Why::FileDatabase => {
+                self.kind(why, &format!("{kind} in database {number}")).add(key);
+            }
+            _ => self.kind(why, kind).add(key),
+        }
     }
 
     /// Returns the counter of a kind.
@@ -180,6 +200,13 @@ impl Account {
         let has_room = self.skipped.len() < KINDS_MAX || self.skipped.contains_key(kind);
         let kind = if has_room { kind.to_owned() } else { format!("further kinds ({why:?})") };
         &mut self.skipped.entry(kind).or_insert((why, Counted::default())).1
+    }
+
+    /// Adds a fact to the report, once.
+    pub(super) fn note(&mut self, sentence: String) {
+        if self.notes.len() < KINDS_MAX && !self.notes.contains(&sentence) {
+            self.notes.push(sentence);
+        }
     }
 
     /// Names a part of the source whose keys are unknown.
@@ -200,7 +227,7 @@ impl Account {
         self.skipped.values().any(|(why, _)| whys.contains(why) && !self.accepts(*why))
     }
 
-    /// Returns whether the source may have strings that were not seen.
+    /// Returns whether the source may have keys that were not seen.
     pub(super) fn has_gaps(&self) -> bool {
         !self.gaps.is_empty() || self.lacks(&[Why::Command])
     }
@@ -219,7 +246,10 @@ impl Account {
     /// Returns what the user can do about the parts that are left out and not accepted.
     pub(super) fn remedies(&self) -> Vec<&'static str> {
         let remedies = [
-            (self.lacks(&[Why::Type, Why::NoKey]), "--skip-types accepts that a node holds strings only"),
+            (
+                self.lacks(&[Why::Type, Why::NoKey]),
+                "--skip-types accepts that the cluster cannot hold some of them",
+            ),
             (
                 self.lacks(&[Why::FileDatabase, Why::ServerDatabase]),
                 "--database N imports one database, and accepts that the others are left out",
@@ -241,9 +271,9 @@ impl Account {
         for (kind, (why, keys)) in &self.skipped {
             let (number, kind) = (count(keys.count), shown(kind.as_bytes()));
             text.push_str(&match why {
-                Why::Type | Why::FileDatabase | Why::ServerDatabase => format!(
-                    "\n{number} keys of type {kind} were skipped: a node holds strings only, in one database"
-                ),
+                Why::Type | Why::FileDatabase | Why::ServerDatabase => {
+                    format!("\n{number} keys of type {kind} were skipped")
+                }
                 Why::NoKey => format!("\n{number} parts that are no keys were skipped: {kind}"),
                 Why::Key => format!("\n{number} keys were skipped: {kind}"),
                 Why::Command => {

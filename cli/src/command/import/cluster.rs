@@ -2,33 +2,38 @@
 //!
 //! A key that the cluster rejects is counted, and the others are written. All times are those of the cluster.
 
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::{Instant, UNIX_EPOCH};
 
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, anyhow, bail};
+use caskade_api::Status;
 use caskade_engine::Record;
-use caskade_engine::slots::{is_reserved, slot_of};
+use caskade_engine::options::Budget;
+use caskade_engine::slots::is_reserved;
+use caskade_engine::spaces::{DATABASE_PREFIX_BYTES_MAX, Database};
+use caskade_kv::collection::Kind;
 use redis::cmd;
 use tokio::task::block_in_place;
 
-use super::account::{Account, Counted, LONG_VALUE, NAMED_MAX, Why, name_of};
+use super::account::{Account, Counted, LONG_VALUE, Why};
+use super::spill::Spill;
 use super::state::State;
+use super::verify::EXPIRY_OFF_MS;
+use super::verify::equalities;
 use crate::args::ImportArgs;
 use crate::client::{Addr, Client, ClientError};
-use crate::compare::{Compared, compare, equalities};
-use crate::router::{Batch, Router};
-use crate::write::{write, write_accepted};
+use crate::collections::stage::{self, Loaded};
+use crate::collections::tree_id;
+use crate::compare::Compared;
+use crate::router::Router;
+use crate::write::{concerns_a_key, write_accepted};
 
 /// Maximum number of records that are written together.
 const STEP: usize = 5000;
 /// Bytes of records after which they are written.
 pub(super) const STEP_BYTES: u64 = 1 << 20;
-/// Largest difference between the expiry of a key here and that of an equal one in the source, which has
-/// seconds, or the time left by its own clock.
-const EXPIRY_OFF_MS: u64 = 5000;
 /// Longest value that a node can be set to accept.
 pub(super) const VALUE_BYTES_MAX: usize = 64 << 20;
-/// Keys of the cluster that one SCAN asks for.
-const SCANNED: usize = 1000;
 
 /// The time of the cluster: one reading, and the time that has passed since.
 #[derive(Clone, Debug)]
@@ -44,21 +49,25 @@ impl Clock {
         let read_ms = self.read_ms.clone().context("a time to live needs the TIME of the cluster")?;
         Ok(read_ms + self.since.elapsed().as_millis() as u64)
     }
-}
 
-/// Treatment of the keys that only the cluster has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Surplus {
-    /// The search ends with the first keys that the report names.
-    Sample,
-    Count,
-    Delete,
+    /// Returns the time of the cluster; for a user who may not ask for it, that of this machine.
+    pub(super) fn now_or_own_ms(&self) -> u64 {
+        let own_ms = || UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+        self.read_ms
+            .as_ref()
+            .map_or_else(|_| own_ms(), |read_ms| read_ms + self.since.elapsed().as_millis() as u64)
+    }
 }
 
 /// The cluster, and the results so far.
 pub(super) struct Import {
-    addr: Addr,
-    router: Router,
+    /// The nodes, with the present database.
+    pub(super) addr: Addr,
+    pub(super) router: Router,
+    /// The pages of the collections that are added.
+    pub(super) spill: Arc<Spill>,
+    /// Whether all nodes can hold collections.
+    has_types: bool,
     replace: bool,
     /// Longest key or value in a request to this cluster.
     bytes_max: usize,
@@ -80,13 +89,17 @@ impl Import {
         // For a user who may not read settings, the usual limit counts.
         let setting = client.ask::<(String, usize)>(cmd("CONFIG").arg("GET").arg("proto-max-bulk-len")).await;
         let clock = Clock { read_ms: client.time_ms().await, since: Instant::now() };
+        // For a user who may not ask, the first collection shows whether the nodes take it.
+        let status = client.question(&cmd("CASK.STATUS")).await.and_then(|json| client.read::<Status>(&json));
         Ok(Self {
+            spill: Arc::default(),
+            has_types: !status.is_ok_and(|status| status.protocol < 2),
             addr: addr.clone(),
             router: Router::to_primaries(addr).await?,
             replace: args.replace,
             bytes_max: setting.map_or(VALUE_BYTES_MAX, |(_, bytes)| bytes),
             clock,
-            account: Account::new(args),
+            account: Account::new(args, addr.database()),
             state: None,
             compared: args.verify.then(Compared::default),
             written: 0,
@@ -95,9 +108,64 @@ impl Import {
         })
     }
 
+    /// Returns whether a database of the source is imported; if so, the next records are of it.
+    pub(super) async fn enter(&mut self, database: u64) -> anyhow::Result<bool> {
+        if !self.account.takes_all {
+            return Ok(database == self.account.database);
+        }
+        let refusal = match Database::try_from(database) {
+            Ok(number) => self.select(number).await.map_err(|error| self.ended(&error.into()))?,
+            Err(_) => Some("its number is too high".to_owned()),
+        };
+        let Some(refusal) = refusal else { return Ok(true) };
+        self.account.note(format!("the cluster has no database {database} for this user: {refusal}"));
+        Ok(false)
+    }
+
+    /// Continues in a database of the cluster, or returns the answer by which a node refuses it.
+    pub(super) async fn select(&mut self, number: Database) -> Result<Option<String>, ClientError> {
+        if number != self.account.into {
+            let addr = self.addr.in_database(number);
+            self.router = match Router::to_primaries(&addr).await {
+                Err(error @ ClientError::Refused { .. }) if !error.may_pass() => {
+                    return Ok(Some(error.cause()));
+                }
+                router => router?,
+            };
+            (self.addr, self.account.into) = (addr, number);
+        }
+        Ok(None)
+    }
+
+    /// Returns whether the cluster can hold a collection, and counts the key if not.
+    pub(super) fn holds(&mut self, key: &[u8], kind: Kind) -> bool {
+        if !self.has_types {
+            self.account.skip(Why::Type, kind.name(), key);
+            self.account.note("the cluster holds strings only, until all its nodes are upgraded".to_owned());
+        }
+        self.has_types
+    }
+
+    /// Returns whether the cluster can hold a record, and counts the key if not.
+    fn takes(&mut self, record: &Record) -> bool {
+        let len = record.value.as_deref().map_or(0, <[u8]>::len);
+        let Some(kind) = Kind::of(record.user_flags) else { return self.fits(&record.key, len) };
+        if !(self.holds(&record.key, kind) && self.fits(&record.key, 0)) {
+            return false;
+        }
+        let fits = len.max(tree_id(record).map_or(0, |id| self.spill.longest(id))) <= self.bytes_max;
+        if !fits {
+            let kind =
+                format!("collection with a page over max_value_bytes of the cluster ({})", self.bytes_max);
+            self.account.skip(Why::Key, &kind, &record.key);
+        }
+        fits
+    }
+
     /// Returns whether the cluster can hold a key with a value of this length, and counts the key if not.
     pub(super) fn fits(&mut self, key: &[u8], value_len: usize) -> bool {
-        let key_bytes_max = self.bytes_max.min(u16::MAX.into());
+        let prefix_len = if self.account.into == 0 { 0 } else { DATABASE_PREFIX_BYTES_MAX };
+        let key_bytes_max = self.bytes_max.min(usize::from(u16::MAX) - prefix_len);
         let (why, kind) = if key.len() > key_bytes_max {
             (Why::Key, format!("key over {key_bytes_max} bytes"))
         } else if is_reserved(key) {
@@ -118,9 +186,9 @@ impl Import {
         let (mut records, mut earlier, mut names) = (Vec::new(), Vec::new(), Vec::new());
         let now_ms = self.clock.now_ms().unwrap_or(0);
         for record in found {
-            let (name, len) = (name_of(&record.key), record.value.as_deref().map_or(0, <[u8]>::len));
+            let name = self.account.name(&record.key);
             let is_selected = self.account.selects(&record.key);
-            if !(is_selected && self.account.is_new(name) && self.fits(&record.key, len)) {
+            if !(is_selected && self.account.is_new(name) && self.takes(&record)) {
                 continue;
             }
             // A key that has expired is not in the source: a value that the cluster has for it is stale.
@@ -136,31 +204,59 @@ impl Import {
             }
             records.push(record);
         }
-        records.extend(self.changed(earlier).await);
+        // A key or field whose end is that near may be gone on one side already.
+        let expired_ms = now_ms + EXPIRY_OFF_MS;
+        records.extend(self.changed(earlier, expired_ms).await);
         if let Some(compared) = &mut self.compared {
-            // A key whose end is that near may be gone on one side already.
-            let of_these = compare(&mut self.router, &records, EXPIRY_OFF_MS, now_ms + EXPIRY_OFF_MS).await?;
-            *compared = std::mem::take(compared).plus(of_these);
+            let found = equalities(&mut self.router, &records, &self.spill, expired_ms).await?;
+            let unequal = compared.absent + compared.different;
+            records
+                .iter()
+                .zip(found)
+                .for_each(|(record, is_equal)| compared.add(record, is_equal, expired_ms));
+            if compared.absent + compared.different > unequal
+                && self.account.takes_all
+                && self.account.into != 0
+            {
+                self.account.note(format!("keys of database {} are not equal", self.account.into));
+            }
             return Ok(());
         }
-        let (written, rejected) = write_accepted(&mut self.router, &records, self.replace).await?;
+        let (paged, plain): (Vec<Record>, Vec<Record>) =
+            records.into_iter().partition(|record| tree_id(record).is_some());
+        let (mut written, mut rejected) = write_accepted(&mut self.router, &plain, self.replace).await?;
+        for head in &paged {
+            match stage::load(&mut self.router, &head.key, head, &*self.spill, self.replace, &Budget::new(0))
+                .await
+            {
+                Ok(Loaded::Written) => written += 1,
+                Ok(Loaded::Left) => {}
+                Ok(Loaded::Damaged) => return Err(self.ended(&anyhow!("the temporary file is damaged"))),
+                Err(error) => match error.downcast_ref().filter(|refusal| concerns_a_key(refusal)) {
+                    Some(refusal) => rejected.push((head, refusal.cause())),
+                    None => {
+                        bail!("{error:#}; the keys before it are written; repeat the command to continue")
+                    }
+                },
+            }
+        }
         self.written += written;
-        self.left_out += ((records.len() - rejected.len()) as u64).saturating_sub(written);
+        self.left_out += ((paged.len() + plain.len() - rejected.len()) as u64).saturating_sub(written);
         for (record, answer) in rejected {
             self.account.skip(Why::Key, &format!("the cluster answered {answer}"), &record.key);
-            let name = name_of(&record.key);
+            let name = self.account.name(&record.key);
             names.retain(|other| *other != name);
         }
         self.state.as_mut().map_or(Ok(()), |state| block_in_place(|| state.note(&names)))
     }
 
     /// Returns the records of an earlier run that the cluster does not have as they are, and counts the rest.
-    async fn changed(&mut self, mut earlier: Vec<Record>) -> Vec<Record> {
+    async fn changed(&mut self, mut earlier: Vec<Record>, expired_ms: u64) -> Vec<Record> {
         if earlier.is_empty() {
             return earlier;
         }
         // For a user who may not read the keys, all are written again.
-        let found = equalities(&mut self.router, &earlier, EXPIRY_OFF_MS).await.unwrap_or_default();
+        let found = equalities(&mut self.router, &earlier, &self.spill, expired_ms).await.unwrap_or_default();
         let (before, mut found) = (earlier.len(), found.into_iter());
         earlier.retain(|_| found.next().flatten() != Some(true));
         self.account.resumed += (before - earlier.len()) as u64;
@@ -199,50 +295,6 @@ impl Import {
             0 => anyhow!("{error:#}; nothing was written"),
             written => anyhow!("{error:#}; {written} keys are written; repeat the command for the others"),
         }
-    }
-
-    /// Returns the selected keys that the cluster has and the source has not.
-    pub(super) async fn surplus(&mut self, treatment: Surplus) -> anyhow::Result<Counted> {
-        let mut client = Client::connect(&self.addr).await?;
-        let (mut surplus, mut cursor) = (Counted::default(), "0".to_owned());
-        loop {
-            let (next, mut keys): (String, Vec<Vec<u8>>) =
-                client.ask(&scan(&cursor, &self.account.prefix, SCANNED)).await?;
-            // SCAN may return a key twice.
-            keys.retain(|key| !self.account.has_seen(key) && self.account.see(name_of(key)));
-            if treatment == Surplus::Delete {
-                let tombstone = |key: &Vec<u8>| Record {
-                    key: key.clone().into(),
-                    version: 0,
-                    expiry_ms: 0,
-                    user_flags: 0,
-                    value: None,
-                };
-                write(&mut self.router, &keys.iter().map(tombstone).collect::<Vec<_>>(), true).await?;
-            } else {
-                keys = self.lasting(keys).await?;
-            }
-            keys.iter().for_each(|key| surplus.add(key));
-            if next == "0" || (treatment == Surplus::Sample && surplus.count > NAMED_MAX as u64) {
-                return Ok(surplus);
-            }
-            cursor = next;
-        }
-    }
-
-    /// Returns the keys that outlast [`EXPIRY_OFF_MS`]: the others may just have expired in the source.
-    async fn lasting(&mut self, keys: Vec<Vec<u8>>) -> anyhow::Result<Vec<Vec<u8>>> {
-        let slots = keys.iter().map(|key| Some(slot_of(key))).collect();
-        let command = |at: usize| cmd("PTTL").arg(keys.get(at)).to_owned();
-        let answers = self.router.ask_all(&Batch { slots, command: &command }).await;
-        let mut lasting = Vec::new();
-        for (key, answer) in keys.into_iter().zip(answers) {
-            let left_ms: i64 = redis::from_redis_value(answer?)?;
-            if left_ms == -1 || left_ms > EXPIRY_OFF_MS as i64 {
-                lasting.push(key);
-            }
-        }
-        Ok(lasting)
     }
 }
 

@@ -39,8 +39,13 @@ const FOREIGN: [(usize, &[u8], &str); 12] = [
     (0, b"file ", "the manifest of an append-only file: name its directory"),
 ];
 
-/// Reads a source that is a path, or `-`. Returns its keys, and a text that identifies its bytes.
-pub(super) fn load(source: &str, clock: &Clock, account: &mut Account) -> anyhow::Result<(Stage, String)> {
+/// Reads a source that is a path, or `-`. Returns the stage with its keys, and a text that identifies its bytes.
+pub(super) fn load(
+    source: &str,
+    stage: Stage,
+    clock: &Clock,
+    account: &mut Account,
+) -> anyhow::Result<(Stage, String)> {
     let mut inputs: Vec<(String, Box<dyn Read>)> = Vec::new();
     if source == "-" {
         inputs.push(("standard input".to_owned(), Box::new(io::stdin())));
@@ -52,7 +57,7 @@ pub(super) fn load(source: &str, clock: &Clock, account: &mut Account) -> anyhow
             inputs.push((name, Box::new(file)));
         }
     }
-    let (mut replay, mut sum) = (Replay::new(Stage::new()?, clock.clone()), Sum::default());
+    let (mut replay, mut sum) = (Replay::new(stage, clock.clone()), Sum::default());
     let files = inputs.len();
     for (at, (name, input)) in inputs.into_iter().enumerate() {
         let failed = || format!("cannot import {name}");

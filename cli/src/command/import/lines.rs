@@ -1,15 +1,21 @@
 //! Reads the lines of JSON that `caskctl export` writes, also as editors and shells of Windows save them.
 //!
-//! Rejects every line that is not exactly a record, so that no other JSON is stored as something else.
+//! Rejects every line that is not exactly a record, so that no other JSON is stored as something else, and a
+//! collection of which a line is missing.
 
 use std::io::{BufRead, Read as _};
+use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use caskade_engine::USER_FLAGS_MAX;
+use caskade_kv::collection::Kind;
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::account::{Account, Counted, shown};
+use super::build::{Builder, Built};
+use super::elements::{bytes, element};
+use super::spill::Spill;
 use super::stage::{Content, Entry, Stage};
 use crate::output::count;
 
@@ -32,7 +38,8 @@ pub(super) fn load(
         _ => None,
     };
     account.is_lines = true;
-    let mut repeated = Counted::default();
+    let (mut repeated, spill) = (Counted::default(), Arc::clone(&stage.spill));
+    let mut records = Records { spill: &spill, open: None };
     for number in 1_u64.. {
         let wrong = || format!("line {number} is not a record of `caskctl export`");
         let Some(line) = next_line(&mut lines, utf_16).with_context(wrong)? else { break };
@@ -40,13 +47,16 @@ pub(super) fn load(
         let is_space = |letter: char| letter.is_whitespace() || ['\u{feff}', '\x1a'].contains(&letter);
         let mut rest = line.trim_matches(is_space);
         while !rest.is_empty() {
-            let (entry, len) = first_entry(rest).with_context(wrong)?;
-            if stage.put(0, &entry)? {
+            let (line, len) = first_line(rest).with_context(wrong)?;
+            if let Some((database, entry)) = records.add(line).with_context(wrong)?
+                && stage.put(database, &entry)?
+            {
                 repeated.add(&entry.key);
             }
             rest = rest.get(len..).unwrap_or_default().trim_start_matches(is_space);
         }
     }
+    ensure!(records.open.is_none(), "the file is cut: the last line announces more of its collection");
     if repeated.count > 0 {
         let (lines, keys) = (count(repeated.count), repeated.text());
         account.notes.push(format!("{lines} lines repeat a key; the last line of a key counts{keys}"));
@@ -82,10 +92,66 @@ struct Line {
     expires_ms: u64,
     #[serde(default)]
     flags: u64,
+    #[serde(default)]
+    database: u64,
+    /// Type of a collection, whose `value` is an array of elements.
+    r#type: Option<String>,
+    /// Number of the lines of this collection before this one.
+    #[serde(default)]
+    part: u64,
+    /// Whether the collection continues in the next line.
+    #[serde(default)]
+    more: bool,
 }
 
-/// Returns the record at the begin of a text, and its length.
-fn first_entry(text: &str) -> anyhow::Result<(Entry, usize)> {
+/// Database, key, type and expiry of a collection, and the number of one of its lines.
+type Place = (u64, Vec<u8>, Kind, u64, u64);
+
+/// Joins lines to records.
+struct Records<'s> {
+    spill: &'s Spill,
+    /// The collection that continues, and what its next line must have.
+    open: Option<(Place, Builder<'s>)>,
+}
+
+impl Records<'_> {
+    /// Returns the record that a line ends, if any, and its database.
+    fn add(&mut self, line: Line) -> anyhow::Result<Option<(u64, Entry)>> {
+        let Line { value, expires_ms: expiry_ms, flags: user_flags, database, part, more, .. } = line;
+        let key = bytes(line.key).context("key")?;
+        let missing = "a line of a collection is missing; its lines must stay together, and in their order";
+        let Some(name) = line.r#type.filter(|name| name != "string") else {
+            ensure!(self.open.is_none() && part == 0 && !more, missing);
+            let content = Content::String(bytes(value).context("value")?);
+            return Ok(Some((database, Entry { key, content, expiry_ms, user_flags })));
+        };
+        let kind = Kind::ALL.into_iter().find(|kind| kind.name() == name);
+        let kind = kind.context("type is none of string, list, set, zset, hash and stream")?;
+        ensure!(user_flags == 0, "only a string has flags");
+        let Value::Array(elements) = value else {
+            bail!("the value of a {name} is an array of its elements")
+        };
+        let first = || ((database, key.clone(), kind, expiry_ms, 0), Builder::new(kind, self.spill));
+        let (expected, mut builder) = self.open.take().unwrap_or_else(first);
+        ensure!(expected == (database, key.clone(), kind, expiry_ms, part), missing);
+        for (number, json) in (1..).zip(elements) {
+            builder.add(element(kind, json).with_context(|| format!("element {number}"))?);
+        }
+        if more {
+            self.open = Some(((database, key, kind, expiry_ms, part + 1), builder));
+            return Ok(None);
+        }
+        let content = match builder.finish()? {
+            Built::Head(head) => Content::Collection(kind, head.into()),
+            Built::Empty => bail!("a {name} needs an element"),
+            Built::Unfit(what) => bail!("it is a {what}"),
+        };
+        Ok(Some((database, Entry { key, content, expiry_ms, user_flags })))
+    }
+}
+
+/// Returns the object at the begin of a text, and its length.
+fn first_line(text: &str) -> anyhow::Result<(Line, usize)> {
     // serde would take the elements of an array for the fields.
     ensure!(text.starts_with('{'), "it is no object of JSON");
     let mut records = serde_json::Deserializer::from_str(text).into_iter::<Line>();
@@ -98,32 +164,21 @@ fn first_entry(text: &str) -> anyhow::Result<(Entry, usize)> {
     };
     ensure!(line.flags <= USER_FLAGS_MAX, "flags has more than 38 bits");
     ensure!(i64::try_from(line.expires_ms).is_ok(), "expires_ms has more than 63 bits");
-    let (key, value) = (bytes(line.key).context("key")?, bytes(line.value).context("value")?);
-    let entry =
-        Entry { key, content: Content::String(value), expiry_ms: line.expires_ms, user_flags: line.flags };
-    Ok((entry, records.byte_offset()))
-}
-
-/// Returns a key or value: a text, or an object whose only field has hexadecimal digits.
-fn bytes(json: Value) -> anyhow::Result<Vec<u8>> {
-    let hex = match json {
-        Value::String(text) => return Ok(text.into_bytes()),
-        Value::Object(ref fields) if fields.len() == 1 => fields.get("hex").and_then(Value::as_str),
-        _ => None,
-    };
-    let hex = hex.context(
-        "it is neither a string nor {\"hex\":\"00ff\"}; to store JSON, write it as a string (`tojson` of jq)",
-    )?;
-    hex::decode(hex).ok().context("hex does not have two hexadecimal digits for each byte")
+    Ok((line, records.byte_offset()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn first_entry(text: &str) -> anyhow::Result<Entry> {
+        let spill = Spill::default();
+        Ok(Records { spill: &spill, open: None }.add(first_line(text)?.0)?.context("it continues")?.1)
+    }
+
     #[test]
     fn lines_are_read_and_wrong_ones_are_errors() {
-        let (found, _) = first_entry(r#"{"key":"a","value":{"hex":"00fF"},"expires_ms":7}"#).unwrap();
+        let found = first_entry(r#"{"key":"a","value":{"hex":"00fF"},"expires_ms":7}"#).unwrap();
         assert_eq!(
             (found.key, found.content, found.expiry_ms),
             (b"a".into(), Content::String(vec![0, 255]), 7)

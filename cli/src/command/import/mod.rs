@@ -7,9 +7,13 @@
 mod account;
 mod aof;
 mod bits;
+mod build;
 mod cluster;
+mod elements;
+mod execute;
 mod file;
 mod lines;
+mod live;
 mod manifest;
 mod memcached;
 mod other_types;
@@ -17,8 +21,11 @@ mod rdb;
 mod replay;
 mod server;
 mod shards;
+mod spill;
 mod stage;
 mod state;
+mod surplus;
+mod verify;
 
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -30,8 +37,10 @@ use serde_json::json;
 use tokio::task::block_in_place;
 
 use self::account::{Counted, NAMED_MAX, shown};
-use self::cluster::{Import, Surplus};
+use self::cluster::Import;
+use self::stage::Stage;
 use self::state::{Job, State};
+use self::surplus::{Surplus, Treatment};
 use crate::args::ImportArgs;
 use crate::client::{Addr, Client};
 use crate::exit::Exit;
@@ -44,19 +53,21 @@ pub(crate) async fn run(args: &ImportArgs, target: &TargetArgs, out: &mut Output
     read(&mut import, &addr, args).await?;
     let forbidden = import.account.forbids_deletion().filter(|_| args.delete);
     let treatment = match (args.delete, args.verify) {
-        (true, _) if forbidden.is_none() => Surplus::Delete,
-        (_, true) => Surplus::Count,
-        _ => Surplus::Sample,
+        (true, _) if forbidden.is_none() => Treatment::Delete,
+        (_, true) => Treatment::Count,
+        _ => Treatment::Sample,
     };
-    let surplus = match treatment {
+    let Surplus { keys: surplus, spared } = match treatment {
         // With a gap, a key that was not seen may be in the source nevertheless.
-        _ if import.account.has_gaps() || !(args.replace || args.verify) => Counted::default(),
+        _ if import.account.has_gaps() || !(args.replace || args.verify) => Surplus::default(),
         // The import is done without this search, which needs further rights.
-        Surplus::Sample => import.surplus(treatment).await.unwrap_or_else(|error| {
+        Treatment::Sample => surplus::find(&mut import, treatment).await.unwrap_or_else(|error| {
             import.account.notes.push(format!("keys that only the cluster has are unknown: {error:#}"));
-            Counted::default()
+            Surplus::default()
         }),
-        _ => import.surplus(treatment).await.context("cannot find the keys that only the cluster has")?,
+        _ => surplus::find(&mut import, treatment)
+            .await
+            .context("cannot find the keys that only the cluster has")?,
     };
     import.state.take().map_or(Ok(()), State::finish)?;
     report(&import, (&surplus, treatment), out)?;
@@ -68,6 +79,13 @@ pub(crate) async fn run(args: &ImportArgs, target: &TargetArgs, out: &mut Output
     if let Some(reason) = forbidden {
         let _ = writeln!(io::stderr(), "caskctl: no key was deleted, because {reason}");
     }
+    for number in &spared {
+        let _ = writeln!(
+            io::stderr(),
+            "caskctl: no key of database {number} was deleted, because the source has none there; --database 0 \
+             limits the import to one database"
+        );
+    }
     let misses = import.account.prefix_misses();
     if misses {
         let prefix = shown(&import.account.prefix);
@@ -77,7 +95,7 @@ pub(crate) async fn run(args: &ImportArgs, target: &TargetArgs, out: &mut Output
         return Ok(Exit::Failed);
     }
     let is_equal = import.compared.is_none_or(|compared| compared.is_equal() && surplus.count == 0);
-    Ok(Exit::yes(is_equal && remedies.is_empty() && forbidden.is_none() && !misses))
+    Ok(Exit::yes(is_equal && remedies.is_empty() && forbidden.is_none() && spared.is_empty() && !misses))
 }
 
 /// Passes every key of the source to the import.
@@ -85,6 +103,7 @@ async fn read(import: &mut Import, addr: &Addr, args: &ImportArgs) -> anyhow::Re
     match args.source.split_once("://") {
         Some(("memcached", address)) => {
             ensure!(import.account.database == 0, "memcached has no databases; leave --database out");
+            import.account.takes_all = false;
             let address = memcached::address(address)?;
             resume(import, addr, args, format!("memcached://{address}")).await?;
             let opened = block_in_place(|| memcached::reader(address, &import.clock, &mut import.account));
@@ -104,7 +123,9 @@ async fn read(import: &mut Import, addr: &Addr, args: &ImportArgs) -> anyhow::Re
         ),
         _ => {
             refuse_address(&args.source)?;
-            let loaded = block_in_place(|| file::load(&args.source, &import.clock, &mut import.account));
+            let stage = Stage::new(import.spill.clone()).map_err(|error| import.ended(&error))?;
+            let loaded =
+                block_in_place(|| file::load(&args.source, stage, &import.clock, &mut import.account));
             let (stage, identity) = loaded.map_err(|error| import.ended(&error))?;
             ensure!(
                 !(args.delete && import.account.is_lines),
@@ -113,9 +134,25 @@ async fn read(import: &mut Import, addr: &Addr, args: &ImportArgs) -> anyhow::Re
                  --delete out: --verify names the keys that only the cluster has"
             );
             resume(import, addr, args, identity).await?;
-            import.add_all(stage.into_reader()?).await
+            add_staged(import, stage).await
         }
     }
+}
+
+/// Passes the keys of a file to the import, database by database.
+async fn add_staged(import: &mut Import, mut stage: Stage) -> anyhow::Result<()> {
+    for (database, places) in block_in_place(|| stage.places())? {
+        let mut places = places.into_iter().map(|place| (database, place));
+        if import.enter(database).await? {
+            let next = |account: &mut _| {
+                places.find_map(|place| stage.record(place, account).transpose()).transpose()
+            };
+            import.add_all(next).await?;
+        } else {
+            block_in_place(|| places.try_for_each(|place| stage.leave_out(place, &mut import.account)))?;
+        }
+    }
+    Ok(())
 }
 
 /// Fails for a source that is no file and resembles the address of a server. Repeats no password.
@@ -147,7 +184,7 @@ async fn resume(import: &mut Import, addr: &Addr, args: &ImportArgs, source: Str
     Ok(())
 }
 
-fn report(import: &Import, (surplus, treatment): (&Counted, Surplus), out: &mut Output) -> io::Result<()> {
+fn report(import: &Import, (surplus, treatment): (&Counted, Treatment), out: &mut Output) -> io::Result<()> {
     let Import { written, left_out, expired, account, compared, .. } = import;
     let mut json = json!({ "written": written, "left_out": left_out });
     let mut text = if let Some(compared) = compared {
@@ -171,12 +208,12 @@ fn report(import: &Import, (surplus, treatment): (&Counted, Surplus), out: &mut 
     }
     json["only_in_cluster"] = surplus.count.into();
     json["only_in_cluster_examples"] = surplus.json();
-    json["deleted"] = if treatment == Surplus::Delete { surplus.count } else { 0 }.into();
+    json["deleted"] = if treatment == Treatment::Delete { surplus.count } else { 0 }.into();
     if surplus.count > 0 {
-        let is_sample = treatment == Surplus::Sample && surplus.count > NAMED_MAX as u64;
+        let is_sample = treatment == Treatment::Sample && surplus.count > NAMED_MAX as u64;
         let number = format!("{}{}", if is_sample { "at least " } else { "" }, count(surplus.count));
         text.push_str(&match treatment {
-            Surplus::Delete => format!("\n{number} keys that the source does not have were deleted"),
+            Treatment::Delete => format!("\n{number} keys that the source does not have were deleted"),
             _ if account.is_lines => format!("\n{number} keys are only in the cluster"),
             _ => format!("\n{number} keys are only in the cluster; --replace --delete deletes them"),
         });

@@ -3,22 +3,32 @@
 use std::io::{self, Read};
 
 use anyhow::anyhow;
-use caskade_api::rdb::{RdbReader, RdbValue};
+use caskade_api::rdb::{RdbKey, RdbReader, RdbValue};
 
 use super::account::{Account, LONG_VALUE, Why};
+use super::build::{self, Decoded};
 use super::stage::{Content, Entry, Stage};
 
 /// Reads a dump to its checksum. Returns the number of its libraries of functions.
 pub(super) fn load(file: impl Read, stage: &mut Stage, account: &mut Account) -> anyhow::Result<u64> {
     let mut file = RdbReader::open(file).map_err(explain)?;
-    while let Some(entry) = file.next_entry().map_err(explain)? {
-        let content = match entry.value {
-            RdbValue::String(value) => Content::String(value),
-            RdbValue::Other(LONG_VALUE) => Content::Unknown(LONG_VALUE),
-            RdbValue::Other(kind) => Content::Other { kind, may_be_gone: false },
+    while let Some(RdbKey { database, key, expiry_ms, encoding, .. }) = file.next_key().map_err(explain)? {
+        let content = match build::decode(encoding, file.input(), &stage.spill)?.map_err(explain)? {
+            Some(Decoded { kind, built, had_producers }) => {
+                if had_producers {
+                    stage.note_producers(database, &key);
+                }
+                // Redis leaves out an empty collection, too.
+                let Some(content) = Content::of(kind, built) else { continue };
+                content
+            }
+            None => match file.value(encoding).map_err(explain)? {
+                RdbValue::String(value) => Content::String(value),
+                RdbValue::Other(LONG_VALUE) => Content::Unknown(LONG_VALUE),
+                RdbValue::Other(kind) => Content::Other { kind, may_be_gone: false },
+            },
         };
-        let found = Entry { key: entry.key, content, expiry_ms: entry.expiry_ms, user_flags: 0 };
-        stage.put(entry.database, &found)?;
+        stage.put(database, &Entry { key, content, expiry_ms, user_flags: 0 })?;
     }
     let extras = file.extras();
     account.is_shard |= extras.has_slots;

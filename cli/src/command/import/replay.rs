@@ -1,23 +1,25 @@
 //! Applies the commands of an append-only file to its keys, as Redis does when it loads the file.
 //!
 //! No key expires meanwhile: the server has logged each expiry as a deletion. The file has only commands that
-//! succeeded, so a string command on a value of another type shows that this value was emptied before. An
-//! unknown command is counted, and the strings that it names are left out instead of imported stale.
+//! succeeded, so a string command on a value that is not computed shows that this value was emptied before. An
+//! unknown command is counted, and the keys that it names are left out instead of imported stale.
 
 use std::str::FromStr;
 
+use bytes::Bytes;
 use caskade_api::dump;
 
 use super::account::{Account, Why};
 use super::bits::{self, Bitop};
+use super::build::{self, Decoded};
 use super::cluster::Clock;
-use super::other_types::{self, Effect};
-use super::stage::{Content, Entry, Stage};
+use super::execute::Machine;
+use super::other_types;
+use super::stage::{AFTER_UNKNOWN, Content, Entry, Stage};
 
 /// Longest string of Redis in bytes.
 pub(super) const STRING_BYTES_MAX: usize = 512 << 20;
-const AFTER_UNKNOWN: &str = "an unknown command may have changed the string";
-const NOT_COMPUTED: &str = "only Redis can compute the string from its commands; run BGREWRITEAOF there";
+const NOT_COMPUTED: &str = "only Redis can compute the key from its commands; run BGREWRITEAOF there";
 
 /// Reason for which a command is not applied.
 pub(super) enum Fault {
@@ -83,7 +85,7 @@ impl Replay {
         account.kind(Why::Command, &format!("command {}", name.to_ascii_uppercase())).count += 1;
         for key in args {
             if let Some(mut entry) = self.stage.take(self.database, key)? {
-                if matches!(entry.content, Content::String(_)) {
+                if matches!(entry.content, Content::String(_) | Content::Collection(..)) {
                     entry.content = Content::Unknown(AFTER_UNKNOWN);
                 }
                 self.stage.put(self.database, &entry)?;
@@ -122,7 +124,7 @@ impl Replay {
             ("setbit", [key, offset, bit]) => self.edit(key, |value| bits::setbit(value, offset, bit)),
             ("bitfield", [key, operations @ ..]) => self.edit(key, |value| bits::bitfield(value, operations)),
             ("bitop", [operation, key, sources @ ..]) => self.bitop(operation, key, sources),
-            ("pfadd" | "pfcount" | "pfmerge", [key, ..]) | ("pfdebug", [_, key, ..]) => {
+            ("pfdebug", [_, key, ..]) => {
                 let entry = self.take_string(key)?;
                 self.put_back(Entry { content: Content::Unknown(NOT_COMPUTED), ..entry })
             }
@@ -169,23 +171,30 @@ impl Replay {
                 };
             }
             ("ping" | "publish" | "spublish" | "script", _) => {}
-            _ => {
-                for (key, kind, effect) in other_types::writes(name, args).ok_or(Fault::Unknown)? {
-                    self.on_other_type(key, kind, effect)?;
+            _ => match other_types::written_by(name).zip(args.first()) {
+                Some(((kind, may_be_gone), key)) => {
+                    self.on_other_type(key, Content::Other { kind, may_be_gone })?
                 }
-            }
+                None => self.on_collections(name, args)?,
+            },
         }
         Ok(())
     }
 
-    fn on_other_type(&mut self, key: &[u8], kind: &'static str, effect: Effect) -> Applied {
-        let content = Content::Other { kind, may_be_gone: effect != Effect::Keeps };
-        match self.stage.take(self.database, key)?.filter(|_| effect != Effect::Overwrites) {
+    fn on_collections(&mut self, name: &str, args: &[Vec<u8>]) -> Applied {
+        let words = [name.as_bytes()].into_iter().chain(args.iter().map(Vec::as_slice));
+        let now_ms = self.clock.now_or_own_ms();
+        let mut machine = Machine { stage: &mut self.stage, database: self.database, now_ms };
+        machine.apply(name, words.map(Bytes::copy_from_slice).collect())?.then_some(()).ok_or(Fault::Unknown)
+    }
+
+    fn on_other_type(&mut self, key: &[u8], content: Content) -> Applied {
+        match self.stage.take(self.database, key)? {
             Some(entry @ Entry { content: Content::Other { .. }, .. }) => {
                 self.put_back(Entry { content, ..entry })
             }
             // Redis rejects the command.
-            Some(string) => self.put_back(string),
+            Some(other) => self.put_back(other),
             None => self.put_back(Entry::new(key, content)),
         }
     }
@@ -321,9 +330,12 @@ impl Replay {
             return Ok(());
         }
         let unknown = self.has_skipped.then(|| Entry::new(from, Content::Unknown(AFTER_UNKNOWN)));
-        let Some(entry) = self.stage.take(self.database, from)?.or(unknown) else { return Ok(()) };
+        let Some(mut entry) = self.stage.take(self.database, from)?.or(unknown) else { return Ok(()) };
         if copies {
             self.put_back(entry.clone())?;
+            if let Content::Collection(_, head) = &mut entry.content {
+                *head = self.stage.spill.copy(head)?;
+            }
         }
         Ok(self.stage.put_back(database, Entry { key: to.to_vec(), ..entry })?)
     }
@@ -333,11 +345,22 @@ impl Replay {
         if !has("replace") && self.look(self.database, key, surely_exists)? {
             return Ok(());
         }
-        let content = match (dump::decode(payload), payload.first()) {
+        let content = match (dump::decode(payload), build::decode_payload(payload, &self.stage.spill)?) {
             (Some((value, _)), _) => Content::String(value.into_owned()),
-            // The first byte is the type; higher ones announce data of modules, before any type.
-            (None, Some(1..0x80)) => Content::Other { kind: "restored collection", may_be_gone: false },
-            (None, _) => Content::Unknown(NOT_COMPUTED),
+            (None, Some(Decoded { kind, built, had_producers })) => {
+                if had_producers {
+                    self.stage.note_producers(self.database, key);
+                }
+                Content::of(kind, built).ok_or(Fault::Unknown)?
+            }
+            // The first byte is the type.
+            (None, None) if payload.starts_with(&[7]) => {
+                Content::Other { kind: "module", may_be_gone: false }
+            }
+            (None, None) if payload.starts_with(&[28]) => {
+                Content::Other { kind: "array", may_be_gone: false }
+            }
+            (None, None) => Content::Unknown(NOT_COMPUTED),
         };
         let unit = if has("absttl") { "pxat" } else { "px" };
         let expiry_ms = if time == b"0" { 0 } else { self.expiry_ms(unit, time)? };

@@ -8,10 +8,13 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, ensure};
 use caskade_client::target::Target;
-use redis::{FromRedisValue, Pipeline, Value, cmd};
+use caskade_kv::collection::Kind;
+use redis::{Cmd, FromRedisValue, Pipeline, Value, cmd};
 
-use super::account::{Account, NAMED_MAX, Why, record, shown};
+use super::account::{Account, NAMED_MAX, PRODUCERS, Why, record, shown};
+use super::build::{Built, Decoded};
 use super::cluster::{Import, STEP_BYTES, scan};
+use super::live::{Failure, Live};
 use super::shards::{Shards, of_source};
 use crate::client::{Addr, Client, ClientError, words};
 
@@ -19,20 +22,15 @@ use crate::client::{Addr, Client, ClientError, words};
 const SCANNED: usize = 1000;
 /// Databases that are tried one by one, for a user who may not run INFO.
 const DATABASES_MAX: u64 = 1024;
+/// Bytes of a collection in the source's memory up to which it is read by DUMP, which blocks the source.
+const DUMPED_BYTES_MAX: u64 = 256 << 20;
+/// Bytes that a collection counts if the source does not tell them.
+const UNKNOWN_BYTES: u64 = 64 << 10;
 
-/// The side that has failed.
-enum Failure {
-    Source(ClientError),
-    Cluster(anyhow::Error),
-}
+/// The key of a collection, and its type.
+type Typed = (Vec<u8>, Kind);
 
-impl From<ClientError> for Failure {
-    fn from(error: ClientError) -> Self {
-        Self::Source(error)
-    }
-}
-
-/// Returns the server of a URL, and selects the database that its path names.
+/// Returns the server of a URL, and limits the import to the database that its path names.
 pub(super) async fn of_url(url: &str, account: &mut Account) -> anyhow::Result<Addr> {
     // The URL may contain a password: no error repeats it.
     let wrong = "the source is no URL such as redis://HOST:PORT or rediss://HOST:PORT/DATABASE; nothing was \
@@ -44,7 +42,7 @@ pub(super) async fn of_url(url: &str, account: &mut Account) -> anyhow::Result<A
         let database = path.parse().ok().context(wrong)?;
         let agrees = !account.has_chosen || database == account.database;
         ensure!(agrees, "the URL and --database name different databases; nothing was written");
-        account.database = database;
+        (account.database, account.takes_all) = (database, false);
     }
     let scheme = scheme.replace("valkey", "redis");
     Ok(Addr::of(Target::of_url(&format!("{scheme}://{server}")).ok().context(wrong)?).await)
@@ -76,24 +74,55 @@ pub(super) async fn read(import: &mut Import, first: &Addr) -> anyhow::Result<()
 }
 
 async fn read_server(import: &mut Import, addr: &Addr) -> Result<(), Failure> {
-    let mut client = Client::connect(addr).await?;
-    if import.account.database != 0 {
-        client.ask::<()>(cmd("SELECT").arg(import.account.database)).await?;
+    let (mut client, first) = (Client::connect(addr).await?, import.account.database);
+    if first != 0 {
+        client.ask::<()>(cmd("SELECT").arg(first)).await?;
     }
+    import.enter(first).await?;
+    read_database(import, &mut client, first).await?;
+    for (database, keys) in other_databases(&mut import.account, &mut client).await? {
+        let is_selected = match client.ask::<()>(cmd("SELECT").arg(database)).await {
+            Err(ClientError::Refused { .. }) => false,
+            selected => selected.map(|()| true)?,
+        };
+        if is_selected && import.enter(database).await? {
+            read_database(import, &mut client, database).await?;
+            continue;
+        }
+        // The names only illustrate the number, so a user without SELECT gets the number alone.
+        let mut named = Vec::<Vec<u8>>::new();
+        if is_selected {
+            (_, named) = client.ask::<(String, _)>(&scan("0", b"", NAMED_MAX)).await?;
+        }
+        let counted = import.account.kind(Why::ServerDatabase, &format!("any in database {database}"));
+        named.iter().for_each(|key| counted.add(key));
+        counted.count += keys.saturating_sub(named.len() as u64);
+    }
+    Ok(())
+}
+
+/// Imports the database that a connection has selected.
+async fn read_database(import: &mut Import, client: &mut Client, database: u64) -> Result<(), Failure> {
+    let number = database.try_into().context("the source has a database whose number is too high")?;
+    let mut live = Live::new(&client.addr().in_database(number));
     let mut cursor = "0".to_owned();
     loop {
         let (next, mut keys): (String, Vec<Vec<u8>>) =
             client.ask(&scan(&cursor, &import.account.prefix, SCANNED)).await?;
         keys.retain(|key| import.account.wants(key));
-        for strings in strings_among(import, &mut client, keys).await? {
-            copy(import, &mut client, strings).await?;
+        let (groups, collections) = by_type(import, client, keys).await?;
+        for strings in groups {
+            copy(import, client, strings).await?;
+        }
+        for (keys, is_dumped) in by_size(client, collections).await? {
+            copy_collections(import, (client, &mut live), keys, is_dumped).await?;
         }
         if next == "0" {
             // SCAN has returned no key without the prefix. A user without DBSIZE is likely to have some.
             if !(import.account.prefix.is_empty() || import.account.has_keys) {
                 import.account.has_keys = client.ask::<u64>(&cmd("DBSIZE")).await.unwrap_or(1) > 0;
             }
-            return Ok(count_the_rest(&mut import.account, &mut client).await?);
+            return Ok(());
         }
         cursor = next;
     }
@@ -115,7 +144,10 @@ async fn ask_each<A: FromRedisValue, B: FromRedisValue>(
     }
     let mut questions = Pipeline::new();
     for key in keys {
-        questions.cmd(first).arg(key).cmd(second).arg(key);
+        for question in [first, second] {
+            questions
+                .add_command(Cmd::new().arg(question.split(' ').collect::<Vec<_>>()).arg(key).to_owned());
+        }
     }
     let mut answers = client.ask_all(&questions).await?.into_iter();
     Ok(std::iter::from_fn(|| Some((read(answers.next()?), read(answers.next()?)))).collect())
@@ -128,14 +160,15 @@ fn unreadable(account: &mut Account, key: &[u8], answer: &str) {
     account.skip(Why::Key, &format!("the source answered {answer}"), key);
 }
 
-/// Returns the strings that the cluster can hold, in groups of a bounded size. Counts the other keys.
-async fn strings_among(
+/// Returns the keys that the cluster can hold: strings in groups of a bounded size, and collections. Counts the
+/// other keys.
+async fn by_type(
     import: &mut Import,
     client: &mut Client,
     keys: Vec<Vec<u8>>,
-) -> Result<Vec<Vec<Vec<u8>>>, ClientError> {
+) -> Result<(Vec<Vec<Vec<u8>>>, Vec<Typed>), ClientError> {
     let answers = ask_each::<String, usize>(client, &keys, ["TYPE", "STRLEN"]).await?;
-    let (mut groups, mut group, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let (mut groups, mut group, mut bytes, mut collections) = (Vec::new(), Vec::new(), 0, Vec::new());
     for (key, (kind, len)) in keys.into_iter().zip(answers) {
         // A user may lack the right to STRLEN: the length is then checked with the value.
         let len = len.unwrap_or(0);
@@ -152,11 +185,98 @@ async fn strings_among(
                     bytes = 0;
                 }
             }
-            Ok(kind) => import.account.skip(Why::Type, kind, &key),
+            Ok(name) => match Kind::ALL.into_iter().find(|kind| kind.name() == name) {
+                Some(kind) if import.holds(&key, kind) && import.fits(&key, 0) => {
+                    collections.push((key, kind))
+                }
+                Some(_) => {}
+                None => import.account.skip(Why::Type, name, &key),
+            },
         }
     }
     groups.push(group);
+    Ok((groups, collections))
+}
+
+/// Returns collections in groups of a bounded size, and for each group whether DUMP may read it.
+async fn by_size(
+    client: &mut Client,
+    collections: Vec<Typed>,
+) -> Result<Vec<(Vec<Typed>, bool)>, ClientError> {
+    let keys: Vec<Vec<u8>> = collections.iter().map(|(key, _)| key.clone()).collect();
+    let answers = ask_each::<bool, u64>(client, &keys, ["EXISTS", "MEMORY USAGE"]).await?;
+    let (mut groups, mut group_bytes) = (Vec::<(Vec<Typed>, bool)>::new(), 0_u64);
+    for (collection, (_, bytes)) in
+        collections.into_iter().zip(answers).filter(|(_, (exists, _))| *exists != Ok(false))
+    {
+        let bytes = bytes.unwrap_or(UNKNOWN_BYTES);
+        group_bytes = group_bytes.saturating_add(bytes);
+        match groups.last_mut() {
+            Some((group, _)) if group_bytes <= STEP_BYTES => group.push(collection),
+            _ => {
+                groups.push((vec![collection], bytes <= DUMPED_BYTES_MAX));
+                group_bytes = bytes;
+            }
+        }
+    }
     Ok(groups)
+}
+
+/// Returns the expiry of a key by its time to live at a time of the cluster; 0: none.
+fn expiry_ms(import: &Import, left_ms: i64, now_ms: &anyhow::Result<u64>) -> anyhow::Result<u64> {
+    if left_ms < 0 {
+        return Ok(0);
+    }
+    let now_ms = now_ms.as_ref().map_err(|error| import.ended(error))?;
+    Ok(left_ms.max(1).saturating_add_unsigned(*now_ms).unsigned_abs())
+}
+
+/// Reads collections, and passes them to the import.
+async fn copy_collections(
+    import: &mut Import,
+    (client, live): (&mut Client, &mut Live),
+    collections: Vec<Typed>,
+    is_dumped: bool,
+) -> Result<(), Failure> {
+    let (now_ms, keys) =
+        (import.clock.now_ms(), collections.iter().map(|(key, _)| key.clone()).collect::<Vec<_>>());
+    let questions = ["PTTL", if is_dumped { "DUMP" } else { "TYPE" }];
+    let (answers, mut records) =
+        (ask_each::<i64, Option<Vec<u8>>>(client, &keys, questions).await?, Vec::new());
+    for ((key, kind), answers) in collections.into_iter().zip(answers) {
+        let (left_ms, payload) = match answers {
+            (Err(answer), _) => {
+                unreadable(&mut import.account, &key, &answer);
+                continue;
+            }
+            // It was removed meanwhile.
+            (Ok(-2), _) | (_, Ok(None)) => continue,
+            (Ok(left_ms), payload) => (left_ms, payload.ok().flatten().filter(|_| is_dumped)),
+        };
+        let read = live
+            .read((&key, kind), payload.as_deref(), &import.spill, &|| import.clock.now_or_own_ms())
+            .await;
+        let Decoded { kind, built, had_producers } = match read {
+            Err(Failure::Source(ClientError::Refused { answer, .. })) => {
+                unreadable(&mut import.account, &key, &answer);
+                continue;
+            }
+            read => read?,
+        };
+        if had_producers {
+            import.account.skip(Why::NoKey, PRODUCERS, &key);
+        }
+        match built {
+            Built::Head(head) => {
+                records.push(record(key, head.into(), expiry_ms(import, left_ms, &now_ms)?, kind.flags()))
+            }
+            Built::Empty => {}
+            Built::Unfit(reason) => import.account.skip(Why::Key, reason, &key),
+        }
+    }
+    import.add(records).await?;
+    import.spill.clear();
+    Ok(())
 }
 
 /// Reads strings, and passes them to the import.
@@ -170,19 +290,17 @@ async fn copy(import: &mut Import, client: &mut Client, keys: Vec<Vec<u8>>) -> R
             (Err(answer), _) | (_, Err(answer)) => unreadable(&mut import.account, &key, &answer),
             // It was removed meanwhile.
             (Ok(-2), _) | (_, Ok(None)) => {}
-            (Ok(..0), Ok(Some(value))) => records.push(record(key, value, 0, 0)),
             (Ok(left_ms), Ok(Some(value))) => {
-                let now_ms = now_ms.as_ref().map_err(|error| Failure::Cluster(import.ended(error)))?;
-                let expiry_ms = left_ms.max(1).saturating_add_unsigned(*now_ms);
-                records.push(record(key, value, expiry_ms.unsigned_abs(), 0));
+                records.push(record(key, value, expiry_ms(import, left_ms, &now_ms)?, 0))
             }
         }
     }
     import.add(records).await.map_err(Failure::Cluster)
 }
 
-/// Counts what a server has besides the keys of the imported database. Changes the selected database.
-async fn count_the_rest(account: &mut Account, client: &mut Client) -> Result<(), ClientError> {
+/// Returns the number of keys in each further database that has some, and counts what a server has besides
+/// keys. Changes the selected database.
+async fn other_databases(account: &mut Account, client: &mut Client) -> Result<Vec<(u64, u64)>, ClientError> {
     let info = match client.ask::<String>(&cmd("INFO")).await {
         Err(ClientError::Refused { .. }) => String::new(),
         info => info?,
@@ -199,22 +317,13 @@ async fn count_the_rest(account: &mut Account, client: &mut Client) -> Result<()
         let keys = text.strip_prefix("keys=")?.split(',').next()?.parse().ok()?;
         Some((name.strip_prefix("db")?.parse().ok()?, keys))
     };
-    let sizes = match info.contains("# Keyspace") {
+    let mut sizes: Vec<(u64, u64)> = match info.contains("# Keyspace") {
         true => fields.iter().filter_map(size).collect(),
         false => sizes_by_trial(account, client).await?,
     };
-    let imported = account.database;
-    for (database, keys) in sizes.into_iter().filter(|(database, keys)| *database != imported && *keys > 0) {
-        let mut first = Vec::<Vec<u8>>::new();
-        // The names only illustrate the number, so a user without SELECT gets the number alone.
-        if client.ask::<()>(cmd("SELECT").arg(database)).await.is_ok() {
-            (_, first) = client.ask::<(String, _)>(&scan("0", b"", NAMED_MAX)).await?;
-        }
-        let counted = account.kind(Why::ServerDatabase, &format!("any in database {database}"));
-        first.iter().for_each(|key| counted.add(key));
-        counted.count += keys.saturating_sub(first.len() as u64);
-    }
-    Ok(())
+    sizes.retain(|(database, keys)| *database != account.database && *keys > 0);
+    sizes.sort_unstable();
+    Ok(sizes)
 }
 
 /// Returns the number of keys in each database, by SELECT and DBSIZE.

@@ -115,7 +115,7 @@ pub(super) fn of_source(error: ClientError) -> anyhow::Error {
             let remedy = if ["NOAUTH", "WRONGPASS", "AUTH"].iter().any(|word| cause.contains(word)) {
                 "; the login of the source is part of its URL: write USER:PASSWORD@ before the host"
             } else if cause.contains("NOPERM") {
-                "; the user of the source needs SCAN, TYPE, PTTL and GET"
+                "; the user of the source needs SCAN, TYPE, PTTL, GET and DUMP"
             } else if cause.contains("LOADING") {
                 "; wait until the source has loaded its keys"
             } else {

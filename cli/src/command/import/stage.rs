@@ -1,17 +1,22 @@
 //! The keys of a file, kept from its check until they are written.
 //!
 //! Entries are appended to a temporary file without a name, which vanishes however the process ends. Memory
-//! holds the place of each key, and the long strings that commands change again and again.
+//! holds the place of each key, and the long values that commands change again and again. The pages of
+//! collections are in a [`Spill`].
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs::File;
 use std::io::{self, BufWriter, Write as _};
 use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::Context as _;
 use caskade_engine::Record;
+use caskade_kv::collection::Kind;
 
-use super::account::{Account, LONG_VALUE, Name, Why, name_of, record};
+use super::account::{Account, LONG_VALUE, Name, PRODUCERS, Why, name_of, record};
+use super::build::Built;
+use super::spill::{Spill, failed};
 
 /// Bytes of changed strings in memory, besides the latest one.
 const HELD_BYTES_MAX: usize = 256 << 20;
@@ -23,19 +28,37 @@ const BUFFER_BYTES: usize = 1 << 20;
 const HELD: u64 = 1 << 63;
 /// Numbers before the key and value of an entry: kind, two lengths, expiry, flags.
 const FIELDS: usize = 5;
+pub(super) const AFTER_UNKNOWN: &str = "an unknown command may have changed the key";
 
 /// The content of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Content {
     String(Vec<u8>),
-    /// A value of another type. Redis deletes it without a word in the append-only file if a command takes
-    /// its last element.
+    /// A collection, by its head.
+    Collection(Kind, Vec<u8>),
+    /// A value of a type that no node holds. Redis deletes it without a word in the append-only file if a
+    /// command takes its last element.
     Other {
         kind: &'static str,
         may_be_gone: bool,
     },
-    /// A string whose bytes are unknown, and the reason.
+    /// A string or collection whose content is unknown, and the reason.
     Unknown(&'static str),
+}
+
+impl Content {
+    /// Returns the content of a collection that was built; `None` if it is empty.
+    pub(super) fn of(kind: Kind, built: Built) -> Option<Self> {
+        match built {
+            Built::Head(head) => Some(Self::Collection(kind, head.into())),
+            Built::Empty => None,
+            Built::Unfit(reason) => Some(Self::Unknown(reason)),
+        }
+    }
+
+    fn bytes(&self) -> &[u8] {
+        if let Self::String(bytes) | Self::Collection(_, bytes) = self { bytes } else { &[] }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -56,6 +79,7 @@ impl Entry {
 
 /// The databases of a file.
 pub(super) struct Stage {
+    pub(super) spill: Arc<Spill>,
     file: BufWriter<File>,
     /// Bytes of the file, with those in its buffer.
     len: u64,
@@ -64,17 +88,17 @@ pub(super) struct Stage {
     held: HashMap<u64, Entry>,
     held_bytes: usize,
     held_next: u64,
-    /// The contents that are no strings; the file has their number, from 1.
+    /// The contents that are no strings, without their bytes; the file has their number, from 1.
     kinds: Vec<Content>,
-}
-
-fn failed(error: io::Error) -> anyhow::Error {
-    anyhow!("cannot keep the keys in a temporary file: {error}; TMPDIR selects another directory")
+    /// Database and name of the streams that have lost the ids of their producers.
+    with_producers: HashSet<(u64, Name)>,
 }
 
 impl Stage {
-    pub(super) fn new() -> anyhow::Result<Self> {
+    pub(super) fn new(spill: Arc<Spill>) -> anyhow::Result<Self> {
         Ok(Self {
+            spill,
+            with_producers: HashSet::new(),
             file: BufWriter::with_capacity(BUFFER_BYTES, tempfile::tempfile().map_err(failed)?),
             len: 0,
             databases: BTreeMap::new(),
@@ -133,40 +157,67 @@ impl Stage {
         self.databases.extend(swapped.into_iter().filter_map(|(number, keys)| Some((number, keys?))));
     }
 
-    /// Returns a function that returns the next string of the imported database, and counts all other keys.
-    pub(super) fn into_reader(
-        mut self,
-    ) -> anyhow::Result<impl FnMut(&mut Account) -> anyhow::Result<Option<Record>>> {
+    /// Notes that a stream has ids of producers, which are left out.
+    pub(super) fn note_producers(&mut self, database: u64, key: &[u8]) {
+        self.with_producers.insert((database, name_of(key)));
+    }
+
+    /// Returns each database that has keys, with the places of these keys for [`Stage::record`].
+    pub(super) fn places(&mut self) -> anyhow::Result<Vec<(u64, Vec<u64>)>> {
         self.write_held().map_err(failed)?;
-        let mut places = Vec::new();
-        for (database, keys) in std::mem::take(&mut self.databases) {
-            places.extend(keys.into_values().map(|offset| (offset, database)));
-        }
-        places.sort_unstable();
-        let mut places = places.into_iter();
-        Ok(move |account: &mut Account| {
-            for (offset, database) in places.by_ref() {
-                let entry = self.read(offset).context("cannot read the temporary file")?;
-                let Entry { key, content, expiry_ms, user_flags } = entry;
-                let is_imported = database == account.database;
-                match content {
-                    Content::String(value) if is_imported => {
-                        return Ok(Some(record(key, value, expiry_ms, user_flags)));
-                    }
-                    Content::Unknown(LONG_VALUE) if is_imported => account.skip(Why::Type, LONG_VALUE, &key),
-                    Content::Unknown(reason) if is_imported => account.skip(Why::Key, reason, &key),
-                    Content::Other { kind, may_be_gone } if is_imported || !account.has_chosen => {
-                        let doubt = if may_be_gone { " (unless emptied)" } else { "" };
-                        account.skip(Why::Type, &format!("{kind}{doubt}"), &key);
-                    }
-                    Content::Other { kind, .. } => {
-                        account.skip(Why::FileDatabase, &format!("{kind} in database {database}"), &key);
-                    }
-                    _ => account.skip(Why::FileDatabase, &format!("string in database {database}"), &key),
+        let sorted = |(database, keys): (u64, HashMap<Name, u64>)| {
+            let mut places: Vec<u64> = keys.into_values().collect();
+            places.sort_unstable();
+            (database, places)
+        };
+        Ok(std::mem::take(&mut self.databases)
+            .into_iter()
+            .filter(|(_, keys)| !keys.is_empty())
+            .map(sorted)
+            .collect())
+    }
+
+    /// Returns the record at a place of a database that is imported; counts a key that no node can hold.
+    pub(super) fn record(
+        &mut self,
+        (database, place): (u64, u64),
+        account: &mut Account,
+    ) -> anyhow::Result<Option<Record>> {
+        let Entry { key, content, expiry_ms, user_flags } =
+            self.read(place).context("cannot read the temporary file")?;
+        match content {
+            Content::String(value) => return Ok(Some(record(key, value, expiry_ms, user_flags))),
+            Content::Collection(kind, head) => {
+                if self.with_producers.contains(&(database, name_of(&key))) {
+                    account.skip(Why::NoKey, PRODUCERS, &key);
                 }
+                return Ok(Some(record(key, head, expiry_ms, kind.flags())));
             }
-            Ok(None)
-        })
+            Content::Unknown(LONG_VALUE) => account.skip(Why::Type, LONG_VALUE, &key),
+            Content::Unknown(reason) => account.skip(Why::Key, reason, &key),
+            Content::Other { kind, may_be_gone } => {
+                let doubt = if may_be_gone { " (unless emptied)" } else { "" };
+                account.skip(Why::Type, &format!("{kind}{doubt}"), &key);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Counts the key at a place of a database that is not imported.
+    pub(super) fn leave_out(
+        &mut self,
+        (database, place): (u64, u64),
+        account: &mut Account,
+    ) -> anyhow::Result<()> {
+        let Entry { key, content, .. } = self.read(place).context("cannot read the temporary file")?;
+        let kind = match content {
+            Content::Collection(kind, _) => kind.name(),
+            Content::Other { kind, .. } => kind,
+            Content::String(_) | Content::Unknown(LONG_VALUE) => "string",
+            Content::Unknown(_) => "any",
+        };
+        account.skip(Why::FileDatabase, &format!("{kind} in database {database}"), &key);
+        Ok(())
     }
 
     /// Moves the entries in memory to the file. Replaced and removed ones have no place, and vanish.
@@ -180,15 +231,16 @@ impl Stage {
     }
 
     fn append(&mut self, entry: &Entry) -> io::Result<u64> {
-        let (kind, value) = match &entry.content {
-            Content::String(value) => (0, value.as_slice()),
-            other => {
-                if !self.kinds.contains(other) {
-                    self.kinds.push(other.clone());
-                }
-                (self.kinds.iter().take_while(|kind| *kind != other).count() + 1, &[][..])
-            }
+        let (value, other) = match &entry.content {
+            Content::String(value) => (&value[..], None),
+            Content::Collection(kind, head) => (&head[..], Some(Content::Collection(*kind, Vec::new()))),
+            other => (&[][..], Some(other.clone())),
         };
+        let kind = other.map_or(0, |other| {
+            let at = self.kinds.iter().take_while(|kind| **kind != other).count();
+            self.kinds.extend((at == self.kinds.len()).then_some(other));
+            at + 1
+        });
         let fields: [u64; FIELDS] =
             [kind as u64, entry.key.len() as u64, value.len() as u64, entry.expiry_ms, entry.user_flags];
         let offset = self.len;
@@ -207,12 +259,16 @@ impl Stage {
         let mut value = vec![0; (key_len + value_len) as usize];
         file.read_exact_at(&mut value, offset + size_of_val(&head) as u64)?;
         let key = value.drain(..key_len as usize).collect();
-        let other = (kind as usize).checked_sub(1).and_then(|at| self.kinds.get(at));
-        Ok(Entry { key, content: other.cloned().unwrap_or(Content::String(value)), expiry_ms, user_flags })
+        let content = match (kind as usize).checked_sub(1).and_then(|at| self.kinds.get(at)) {
+            None => Content::String(value),
+            Some(Content::Collection(kind, _)) => Content::Collection(*kind, value),
+            Some(other) => other.clone(),
+        };
+        Ok(Entry { key, content, expiry_ms, user_flags })
     }
 }
 
 /// Returns the bytes of an entry in memory.
 fn weight(entry: &Entry) -> usize {
-    entry.key.len() + if let Content::String(value) = &entry.content { value.len() } else { 0 }
+    entry.key.len() + entry.content.bytes().len()
 }

@@ -28,6 +28,7 @@ pub(super) struct Job {
     pub(super) caskade_import_into: String,
     /// Address of the server, or length and checksum of the files.
     pub(super) source: String,
+    /// The database of the source, if only one is imported, or the first one.
     pub(super) database: u64,
     pub(super) prefix: Vec<u8>,
     pub(super) replace: bool,

@@ -10,6 +10,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use redis::cmd;
 use serde_json::json;
 
+use super::collections::REDIS_8;
 use super::{LIMIT, Redis, Server, with_node};
 
 const FLAGS: &str =
@@ -27,7 +28,11 @@ const FORMS: &str = "SET key text; SET key text NX; SET key text XX GET; SET key
     EXPIRE key time; PEXPIRE key time when; EXPIRE key -1; PERSIST key; RENAME key key; RENAMENX key key; \
     MOVE key db; COPY key key; COPY key key DB db REPLACE; SELECT db; SELECT 0; SWAPDB db db; RPUSH key a; \
     LPOP key; LMOVE key key LEFT LEFT; SADD key 1; SPOP key; SUNIONSTORE key key; SORT key STORE key; \
-    ZADD key 1 a; ZPOPMIN key; HSET key a 1; HDEL key a; XADD key * a 1; \
+    ZADD key 1 a; ZPOPMIN key; HSET key a 1; HDEL key a; XADD key * a 1; RPUSH key many; SADD key many; \
+    LTRIM key small -2; SMOVE key key 1; ZINCRBY key 0.1 text; ZUNIONSTORE key 2 key key; HSET key text text; \
+    HINCRBYFLOAT key a 0.1; XADD key MAXLEN ~ small * a text; XGROUP CREATE key g 0 MKSTREAM; \
+    XREADGROUP GROUP g text COUNT 1 STREAMS key >; XAUTOCLAIM key g text 0 0; XTRIM key MAXLEN bit; \
+    PFADD key text; PFMERGE key key; \
     EVAL redis.call('SET',KEYS[1],1);redis.call('DEL',KEYS[2]) 2 key key";
 
 fn draw(rng: &mut StdRng) -> String {
@@ -35,6 +40,7 @@ fn draw(rng: &mut StdRng) -> String {
     let word = |word: &str| {
         let choices = match word {
             "key" => return format!("k{}", rng.random_range(0..40)),
+            "many" => return (0..60).map(|at| format!("{at:0>80}")).collect::<Vec<_>>().join(" "),
             "text" if rng.random_ratio(1, 8) => return "long".repeat(100),
             "text" => "a bc 0 17 -3 9223372036854775807",
             "time" => "10000000 20000000 30000000",
@@ -97,34 +103,23 @@ fn import_equals_what_redis_loads_after_random_commands() {
             scramble(server, rng, 300).await?;
             rewrite(server).await?;
             // Later commands hide the effect of earlier ones, so the states between are compared too.
-            for round in 0..9 {
-                scramble(server, rng, 150).await?;
+            for round in 0..5 {
+                scramble(server, rng, 270).await?;
                 // KEYS does not log the keys that it finds expired; SCAN does.
-                let database = (round % 3).to_string();
-                server.run(&format!("SELECT {database}; SCAN 0 COUNT 1000; DEBUG LOADAOF")).await?;
+                for database in 0..3 {
+                    server.run(&format!("SELECT {database}; SCAN 0 COUNT 1000")).await?;
+                }
+                server.run("DEBUG LOADAOF; SELECT 0").await?;
                 node.run("FLUSHALL").await?;
-                let command =
-                    node.command(&["--json", "import", &directory, "--skip-types", "--database", &database]);
-                let done = caskade_tests::run_for(command?, LIMIT).await?;
-                let report: serde_json::Value = serde_json::from_str(&done.stdout).context(done.stderr)?;
-                let mut expected = server.strings().await?;
-                let kinds = report["skipped_examples"].as_object().context("no report")?;
-                let unknown = kinds.iter().find(|(kind, _)| kind.starts_with("only Redis can compute"));
-                for key in unknown.and_then(|(_, keys)| keys.as_array()).into_iter().flatten() {
-                    expected.remove(key.as_str().unwrap_or_default().as_bytes());
-                }
-                ensure!(done.code == Some(unknown.is_some().into()), "seed {seed}, round {round}: {report}");
-                let found = node.strings().await?;
-                let differs =
-                    expected.keys().chain(found.keys()).find(|key| expected.get(*key) != found.get(*key));
-                if let Some(key) = differs {
-                    let (name, found, expected) = (key.escape_ascii(), found.get(key), expected.get(key));
-                    anyhow::bail!("seed {seed}, round {round}: {name} is {found:?} instead of {expected:?}");
-                }
-                compared += found.len();
+                let context = format!("round {round} of seed {seed}");
+                node.import(0, &[&directory]).await.context(context.clone())?;
+                let expected = server.contents().await?;
+                node.equals(&expected, &context).await?;
+                ensure!(node.strings().await? == server.strings().await?, "expiries differ after {context}");
+                compared += expected.len();
             }
         }
-        ensure!(compared > 100, "only {compared} strings were compared");
+        ensure!(compared > 100, "only {compared} keys were compared");
         Ok(())
     });
 }
@@ -170,7 +165,8 @@ fn cut_end_and_unknown_commands_are_named_and_forbid_deletions() {
             ensure!(report["not_read"].to_string().contains(&format!(" {len} bytes")), "{report}");
             node.has("a=1 here=1").await?;
         }
-        let file = folder.file("unknown", encoded("MSET b 1 c 1; EVAL script 1 b; PFADD h x"))?;
+        let file =
+            folder.file("unknown", encoded("MSET b 1 c 1; RPUSH h x; EVAL script 2 b h; RPUSH h y"))?;
         let report = node.import(1, &[&file, "--replace", "--delete", "--skip-types"]).await?;
         let named = report["skipped_examples"].to_string();
         ensure!(report["skipped"]["command EVAL"] == 1 && named.contains("\"b\"") && named.contains("\"h\""));
@@ -183,10 +179,36 @@ fn commands_of_redis_8_8_and_valkey_9_1_are_replayed() {
     with_node(async |node, folder| {
         let commands = "msetex 2 x 3 y 6 PXAT 4102444800000; msetex 1 x 5 KEEPTTL; set y 7 IFEQ 6; \
                         set x 0 IFNE 5; bitop diff d y x; bitop one o x y x; arset r 0 a; \
-                        hsetex h PXAT 4102444800000 fields 1 a b";
+                        hsetex h NX PXAT 4102444800000 fields 1 a b";
         let report = node.import(0, &[&folder.file("new", encoded(commands))?, "--skip-types"]).await?;
-        ensure!(report["skipped"] == json!({ "array": 1, "hash (unless emptied)": 1 }), "{report}");
+        ensure!(report["skipped"] == json!({ "array": 1 }), "{report}");
+        ensure!(node.ask::<Vec<u64>>("HPEXPIRETIME h FIELDS 1 a").await? == [4_102_444_800_000]);
         ensure!(node.ask::<u64>("PEXPIRETIME x").await? == 4_102_444_800_000);
         node.has(r"d=\x02 o=\x02 x=5 y=7").await
+    });
+}
+
+#[test]
+fn log_of_redis_8_on_fields_and_streams_is_replayed() {
+    with_node(async |node, _| {
+        let Redis { server, folder, .. } =
+            &mut Redis::start_as(REDIS_8, "--appendonly yes --appendfsync always").await?;
+        server
+            .run(
+                "HSET h a 1 b 2 c 3 d 4; HPEXPIRE h 1 FIELDS 1 d; HPERSIST h FIELDS 1 d; HEXPIRE h 9000 NX FIELDS 1 a; \
+                 HSETEX h FNX EX 5000 FIELDS 1 e 5; HINCRBYFLOAT h e 0.5; HGETEX h EX 7000 FIELDS 1 b; \
+                 HGETDEL h FIELDS 2 c d; XADD x 1 a 1; XADD x 2 a 2; XADD x 3 a 3; XADD x 4 a 4; \
+                 XADD x KEEPREF MAXLEN ~ 9 LIMIT 5 5 a 5; XGROUP CREATE x g 0; XREADGROUP GROUP g c COUNT 3 STREAMS x >; \
+                 XACKDEL x g IDS 2 1 4; XDELEX x KEEPREF IDS 1 2; XADD y IDMP producer one * a 1; PING",
+            )
+            .await?;
+        let directory = folder.path("appendonlydir");
+        ensure!(node.import(1, &[&directory]).await?["skipped"].to_string().contains("IDMP"));
+        node.equals(&server.contents().await?, "the import").await?;
+        node.run("FLUSHALL").await?;
+        server.run("XNACK x g FAIL IDS 1 3").await?;
+        ensure!(node.import(1, &[&directory, "--skip-types"]).await?["skipped"]["command XNACK"] == 1);
+        ensure!(!node.ask::<bool>("EXISTS x").await?, "a stream is imported without one of its writes");
+        Ok(())
     });
 }

@@ -21,17 +21,20 @@ async fn has_strings_of_the_dumps(node: &mut Server) -> Result<()> {
 #[test]
 fn dumps_of_redis_8_8_and_valkey_9_1_are_read() {
     with_node(async |node, folder| {
-        let mut skipped =
-            json!({ "hash": 4, "library of functions": 1, "list": 1, "set": 3, "stream": 1, "zset": 2 });
         let report = node.import(0, &[&folder.file("valkey", VALKEY)?, "--skip-types"]).await?;
-        ensure!(report["skipped"] == skipped, "{report}");
-        has_strings_of_the_dumps(node).await?;
-        (skipped["array"], skipped["module"]) = (2.into(), 1.into());
-        let report = node.import(2, &[&folder.file("redis", REDIS)?]).await?;
         ensure!(
-            report["skipped"] == skipped && report["skipped_examples"]["list"] == json!(["list"]),
+            report["skipped"] == json!({ "library of functions": 1 }) && report["written"] == 15,
             "{report}"
         );
+        ensure!(
+            node.ask::<Vec<i64>>("HPEXPIRETIME expiring-hash FIELDS 2 a b").await? == [4_102_444_800_000, -1]
+        );
+        has_strings_of_the_dumps(node).await?;
+        let report = node.import(2, &[&folder.file("redis", REDIS)?]).await?;
+        let producers = "ids by which a stream recognises repeated entries (IDMP)";
+        let skipped = json!({ "array": 2, "module": 1, "library of functions": 1, producers: 1 });
+        ensure!(report["skipped"] == skipped && report["written"] == 15, "{report}");
+        ensure!(report["skipped_examples"]["module"] == json!(["vectors"]), "{report}");
         has_strings_of_the_dumps(node).await?;
         // `redis-cli --rdb -` leaves the mark that ends the transfer.
         node.import(0, &[&folder.file("fetched", [REDIS, &[b'e'; 40]].concat())?, "--skip-types"]).await?;

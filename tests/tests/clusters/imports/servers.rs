@@ -8,11 +8,11 @@ use serde_json::json;
 use super::{LIMIT, Redis, with_built, with_node};
 
 #[test]
-fn other_databases_and_functions_of_a_server_are_named() {
+fn databases_that_are_not_imported_and_functions_of_a_server_are_named() {
     with_node(async |node, _| {
         let Redis { server, url, .. } = &mut Redis::start("").await?;
         server.run("SET a 0; SELECT 1; SET b 1; ACL SETUSER reader on >pw ~* +@read").await?;
-        let report = node.import(1, &[url, "--skip-types"]).await?;
+        let report = node.import(1, &[&format!("{url}/0"), "--skip-types"]).await?;
         ensure!(report["skipped_examples"] == json!({ "any in database 1": ["b"] }), "{report}");
         node.import(1, &[url, "--verify"]).await?;
         // This user may run neither INFO nor SELECT nor CLUSTER.
@@ -21,8 +21,7 @@ fn other_databases_and_functions_of_a_server_are_named() {
         ensure!(report["not_read"].to_string().contains("other databases"), "{report}");
         node.import(0, &[&reader, "--database", "0"]).await?;
         server.run("ACL SETUSER reader +select").await?;
-        let report = node.import(1, &[&reader]).await?;
-        ensure!(report["skipped"] == json!({ "any in database 1": 1 }), "{report}");
+        ensure!(node.import(0, &[&reader]).await?["written"] == 1);
         node.has("a=0").await?;
         node.import(1, &[&format!("{url}/1")]).await?;
         node.has("a=0 b=1").await?;
@@ -76,7 +75,7 @@ fn keys_deleted_between_two_passes_are_named_and_deleted_on_request() {
         let Redis { server, url, .. } = &mut Redis::start("").await?;
         server.run("MSET a*1 1 a*2 2 ab 3 c 4").await?;
         node.import(0, &[url]).await?;
-        server.run("DEL a*2 ab c; RPUSH c x").await?;
+        server.run("DEL a*2 ab c").await?;
         let report = node.import(1, &[url, "--verify", "--skip-types"]).await?;
         ensure!(report["only_in_cluster"] == 3 && report["equal"] == 1, "{report}");
         let text = node.caskctl(0, &["import", url, "--replace", "--skip-types"]).await?.stdout;
