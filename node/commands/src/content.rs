@@ -17,12 +17,9 @@ pub fn elements<'c>(collection: &'c Collection<'_>) -> Elements<'c> {
         }
 
         Kind::Set => crate::set::elements(collection),
-
         Kind::Hash => fields::elements(collection),
-
         Kind::SortedSet => crate::sorted_set::elements(collection),
-
-        Kind::Stream => Box::new(std::iter::once(Err(unfitting()))),
+        Kind::Stream => crate::stream::elements(collection),
     }
 }
 
@@ -36,20 +33,16 @@ pub fn add(collection: &mut Collection<'_>, element: Element) -> Result<(), Stop
             Element::Member(value) => layout::append(collection, &value),
             _ => Err(unfitting()),
         },
-
         Kind::Set => match element {
             Element::Member(member) => crate::set::add(collection, &member),
             _ => Err(unfitting()),
         },
-
         Kind::Hash => match element {
             Element::Field { name, value, expiry_ms } => fields::add(collection, &name, &value, expiry_ms),
             _ => Err(unfitting()),
         },
-
         Kind::SortedSet => crate::sorted_set::add(collection, element),
-
-        Kind::Stream => Err(unfitting()).inspect(|()| drop(element)),
+        Kind::Stream => crate::stream::add(collection, element),
     }
 }
 

@@ -18,6 +18,7 @@ const FAMILIES: &[&[Command]] = &[
     crate::sorted_set::COMMANDS,
     crate::geo::COMMANDS,
     crate::hyperloglog::COMMANDS,
+    crate::stream::COMMANDS,
 ];
 
 /// Returns all pure commands.

@@ -81,6 +81,8 @@ pub const KEEPS_CACHING: u32 = 1 << 27;
 pub const ADMINISTERS: u32 = 1 << 28;
 /// Is sent by clients when they connect, and is allowed beyond the limit on clients.
 pub const INTRODUCES: u32 = 1 << 29;
+/// May wait for other clients. Redis knows this flag, and lists it after [`NOSCRIPT`].
+pub const BLOCKING: u32 = 1 << 30;
 
 /// The flags of most administrative commands.
 pub const OF_ADMIN: u32 = ADMIN | NOSCRIPT | LOADING | STALE;

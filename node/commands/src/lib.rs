@@ -24,6 +24,7 @@ pub mod scan;
 mod set;
 mod sorted_set;
 mod spec;
+mod stream;
 mod string;
 pub mod testing;
 

@@ -182,7 +182,11 @@ impl Spec {
 
     /// Returns the names of the flags that Redis knows.
     pub fn flag_names(&self) -> Vec<&'static str> {
-        flags::names_of(&flags::NAMES, self.flags)
+        let mut names = flags::names_of(&flags::NAMES, self.flags);
+        if self.has(flags::BLOCKING) {
+            names.insert((self.flags & (2 * flags::NOSCRIPT - 1)).count_ones() as usize, "blocking");
+        }
+        names
     }
 
     /// Returns whether the command can change a key.

@@ -25,6 +25,7 @@ pub use self::near::pages_near;
 pub use self::records::{add_content, needs_types};
 use crate::tree::Pages;
 pub use crate::tree::{Item, Items, Pointer, Source, Tree};
+pub use crate::varint::{pack, unpack};
 use crate::{NewEntry, Stop};
 
 /// Number of the trees of a collection. Those that its type does not use are empty, and take no byte.
@@ -42,6 +43,12 @@ pub type Writes = Vec<(Bytes, Option<NewEntry>)>;
 /// Returns the name by which clients know a stored key.
 pub fn name_of(key: &Bytes) -> Bytes {
     client_key(key).map_or_else(|| key.clone(), |(_, _, name)| key.slice(key.len() - name.len()..))
+}
+
+/// Returns the bytes of the elements that a head has in pages.
+pub fn bytes_in_pages(head: &Bytes) -> u64 {
+    let pointers = Head::decode(head).filter(|head| head.paging.is_some()).and_then(|head| head.pointers());
+    pointers.iter().flatten().map(|pointer| pointer.bytes).sum()
 }
 
 /// Returns a record without flags and expiry.

@@ -33,6 +33,22 @@ pub(crate) fn take(bytes: &[u8], at: &mut usize) -> Option<u64> {
     None
 }
 
+/// Returns texts as one, each after its length.
+pub fn pack<'t>(texts: impl Iterator<Item = &'t Bytes>) -> Vec<u8> {
+    let mut out = Vec::new();
+    for text in texts {
+        put(&mut out, text.len() as u64);
+        out.extend_from_slice(text);
+    }
+    out
+}
+
+/// Returns the texts that [`pack`] was given; `None` for other bytes.
+pub fn unpack(packed: &Bytes) -> Option<Vec<Bytes>> {
+    let mut reader = Reader::new(packed);
+    std::iter::from_fn(|| (!reader.is_at_end()).then(|| reader.counted())).collect()
+}
+
 /// The unread bytes of a record. Each method returns `None` if they end too early.
 pub(crate) struct Reader<'a> {
     bytes: &'a Bytes,

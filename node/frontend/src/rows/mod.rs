@@ -27,6 +27,7 @@ pub(crate) mod hyperloglog;
 pub(crate) mod pubsub;
 pub(crate) mod scripting;
 pub(crate) mod server;
+pub(crate) mod stream;
 pub(crate) mod string;
 pub(crate) mod transactions;
 mod unserved;
@@ -43,6 +44,7 @@ pub(crate) fn specs() -> impl Iterator<Item = &'static Spec> {
         pubsub::SPECS,
         scripting::SPECS,
         server::SPECS,
+        stream::SPECS,
         string::SPECS,
         transactions::SPECS,
         unserved::SPECS,

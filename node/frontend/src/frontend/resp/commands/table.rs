@@ -22,6 +22,7 @@ const GROUPS: &[(&[Spec], &[Handler])] = &[
     (rows::pubsub::SPECS, rows::pubsub::handlers!()),
     (rows::scripting::SPECS, rows::scripting::handlers!()),
     (rows::server::SPECS, rows::server::handlers!()),
+    (rows::stream::SPECS, rows::stream::handlers!()),
     (rows::string::SPECS, rows::string::handlers!()),
     (rows::transactions::SPECS, rows::transactions::handlers!()),
 ];

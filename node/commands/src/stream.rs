@@ -1,0 +1,98 @@
+//! The rows of the commands on streams.
+
+mod add;
+mod claim;
+mod content;
+mod groups;
+mod id;
+mod info;
+mod pending;
+mod read;
+mod state;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use self::content::{add, elements};
+use crate::row::*;
+
+const GROUP: &str = "stream";
+const UPDATED: &[KeySpec] = &[one(1, RW | UPDATE)];
+const SHORTENED: &[KeySpec] = &[one(1, RW | DELETE)];
+const READ: &[KeySpec] = &[one(1, RO | ACCESS)];
+const DESCRIBED: &[KeySpec] = &[one(2, RO | ACCESS)];
+
+const fn row(name: &'static str, arity: i32, flags: u32, keys: &'static [KeySpec]) -> Spec {
+    spec(name, arity, GROUP, flags).on(keys).acl(acl::STREAM)
+}
+
+pub(crate) const COMMANDS: &[Command] = &[
+    row("xack", -4, WRITE | FAST, UPDATED).docs("key group id...", "Acknowledges entries.").runs(pending::xack),
+    row(
+        "xadd",
+        -5,
+        WRITE | DENYOOM | FAST,
+        &[one(1, RW | UPDATE).note("UPDATE instead of INSERT because of the optional trimming feature")],
+    )
+    .tips(&[VARYING])
+    .docs("key [NOMKSTREAM] [MAXLEN|MINID [=|~] bound [LIMIT n]] *|id (field value)...", "Appends an entry.")
+    .runs(add::xadd),
+    row("xautoclaim", -6, WRITE | FAST, SHORTENED)
+        .tips(&[VARYING])
+        .docs("key group consumer idle-ms start [COUNT n] [JUSTID]", "Takes over idle entries.")
+        .runs(claim::xautoclaim),
+    row("xclaim", -6, WRITE | FAST, UPDATED)
+        .tips(&[VARYING])
+        .docs(
+            "key group consumer idle-ms id... [IDLE ms] [TIME ms] [RETRYCOUNT n] [FORCE] [JUSTID] [LASTID id]",
+            "Takes over pending entries.",
+        )
+        .runs(claim::xclaim),
+    row("xdel", -3, WRITE | FAST, SHORTENED).docs("key id...", "Removes entries.").runs(add::xdel),
+    row("xgroup|create", -5, WRITE | DENYOOM, &[one(2, RW | INSERT)])
+        .docs("<key> <group> <id|$> [MKSTREAM] [ENTRIESREAD <n>]", "Create a group.")
+        .runs(groups::create),
+    row("xgroup|createconsumer", 5, WRITE | DENYOOM, &[one(2, RW | INSERT)])
+        .docs("<key> <group> <consumer>", "Create a consumer.")
+        .runs(groups::create_consumer),
+    row("xgroup|delconsumer", 5, WRITE, &[one(2, RW | DELETE)])
+        .docs("<key> <group> <consumer>", "Remove a consumer.")
+        .runs(groups::delete_consumer),
+    row("xgroup|destroy", 4, WRITE, &[one(2, RW | DELETE)])
+        .docs("<key> <group>", "Remove a group.")
+        .runs(groups::destroy),
+    row("xgroup|setid", -5, WRITE, &[one(2, RW | UPDATE)])
+        .docs("<key> <group> <id|$> [ENTRIESREAD <n>]", "Set the position of a group.")
+        .runs(groups::set_id),
+    row("xinfo|consumers", 4, READONLY, DESCRIBED)
+        .tips(&[VARYING])
+        .docs("<key> <group>", "Show the consumers of a group.")
+        .runs(info::consumers),
+    row("xinfo|groups", 3, READONLY, DESCRIBED).docs("<key>", "Show the groups.").runs(info::groups),
+    row("xinfo|stream", -3, READONLY, DESCRIBED)
+        .docs("<key> [FULL [COUNT <n>]]", "Describe a stream.")
+        .runs(info::stream),
+    row("xlen", 2, READONLY | FAST, &[one(1, RO)]).docs("key", "Counts the entries.").runs(read::xlen),
+    row("xpending", -3, READONLY, READ)
+        .tips(&[VARYING])
+        .docs("key group [[IDLE ms] start end count [consumer]]", "Returns pending entries.")
+        .runs(pending::xpending),
+    row("xrange", -4, READONLY, READ).docs("key start end [COUNT n]", "Returns entries.").runs(read::xrange),
+    row("xread", -4, READONLY | BLOCKING | MOVABLEKEYS, &[after_streams(1, RO | ACCESS)])
+        .acl(acl::BLOCKING)
+        .docs("[COUNT n] STREAMS key... id...", "Returns later entries.")
+        .runs(read::xread),
+    row("xreadgroup", -7, WRITE | BLOCKING | MOVABLEKEYS, &[after_streams(4, RO | ACCESS)])
+        .acl(acl::BLOCKING)
+        .docs("GROUP group consumer [COUNT n] [NOACK] STREAMS key... id...", "Delivers entries to a consumer.")
+        .runs(read::xreadgroup),
+    row("xrevrange", -4, READONLY, READ)
+        .docs("key end start [COUNT n]", "Returns entries, newest first.")
+        .runs(read::xrevrange),
+    row("xsetid", -3, WRITE | DENYOOM | FAST, UPDATED)
+        .docs("key id [ENTRIESADDED n] [MAXDELETEDID id]", "Sets the last id.")
+        .runs(add::xsetid),
+    row("xtrim", -4, WRITE, SHORTENED)
+        .tips(&[VARYING])
+        .docs("key MAXLEN|MINID [=|~] bound [LIMIT n]", "Removes the oldest entries.")
+        .runs(add::xtrim),
+];

@@ -1,0 +1,247 @@
+//! The commands that return a stream's entries, to any client or to the consumer of a group.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use caskade_kv::collection::{Collection, name_of};
+use caskade_kv::{Event, Reply, Stop, View, parse_integer};
+
+use super::groups::{Progress, no_key_or_group};
+use super::id::Id;
+use super::state::{Consumer, ENTRIES, Group, Pending, Stream, entry_reply, open};
+use crate::arguments::{arg, check_count, integer, is, number, syntax_error};
+
+pub(super) fn xlen(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
+    Ok(number(open(view, arg(args, 1))?.map_or(0, |stream| stream.len())))
+}
+
+pub(super) fn xrange(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
+    range(args, view, false)
+}
+
+pub(super) fn xrevrange(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
+    range(args, view, true)
+}
+
+fn range(args: &[Bytes], view: &View<'_>, is_reversed: bool) -> Result<Reply, Stop> {
+    let (start, end) = if is_reversed { (3, 2) } else { (2, 3) };
+    let (ids, mut count) = (Id::parse_interval(arg(args, start), arg(args, end))?, u64::MAX);
+    for option in args[4..].chunks(2) {
+        match option {
+            [word, text] if is(word, "count") => count = integer(text)?.max(0).unsigned_abs(),
+            _ => return Err(syntax_error()),
+        }
+    }
+    let Some(stream) = open(view, arg(args, 1))? else { return Ok(Reply::Array(Vec::new())) };
+    if count == 0 {
+        return Ok(Reply::NullArray);
+    }
+    let ranks = stream.ranks(&ids)?;
+    if !is_reversed {
+        return stream.entries(first(ranks, count)).map(Reply::Array);
+    }
+    let mut entries = stream.entries(ranks.start.max(ranks.end.saturating_sub(count))..ranks.end)?;
+    entries.reverse();
+    Ok(Reply::Array(entries))
+}
+
+/// Returns the first `count` ranks of a range.
+pub(super) fn first(ranks: Range<u64>, count: u64) -> Range<u64> {
+    ranks.start..ranks.end.min(ranks.start.saturating_add(count))
+}
+
+/// Returns the ranks of the first `count` entries after an id.
+fn after(stream: &Collection<'_>, id: Id, count: u64) -> Result<Range<u64>, Stop> {
+    id.next().map_or(Ok(0..0), |next| Ok(first(stream.ranks(&(next..=Id::LAST))?, count)))
+}
+
+/// The arguments of XREAD and XREADGROUP.
+struct Request<'r> {
+    count: u64,
+    blocks: bool,
+    /// Names of the group and of the consumer.
+    reader: Option<(&'r Bytes, &'r Bytes)>,
+    is_acknowledged: bool,
+    keys: &'r [Bytes],
+    ids: &'r [Bytes],
+}
+
+impl<'r> Request<'r> {
+    fn read(mut words: &'r [Bytes], of_group: bool) -> Result<Self, Stop> {
+        let only_of_group = |name: &str| -> Stop {
+            format!("ERR The {name} option is only supported by XREADGROUP. You called XREAD instead.").into()
+        };
+        let mut request = Self {
+            count: u64::MAX,
+            blocks: false,
+            reader: None,
+            is_acknowledged: false,
+            keys: &[],
+            ids: &[],
+        };
+        while request.keys.is_empty() {
+            words = match words {
+                [word, timeout, rest @ ..] if is(word, "block") => {
+                    match parse_integer(timeout).ok_or("ERR timeout is not an integer or out of range")? {
+                        ..0 => return Err("ERR timeout is negative".into()),
+                        _ => request.blocks = true,
+                    }
+                    rest
+                }
+                [word, count, rest @ ..] if is(word, "count") => {
+                    request.count =
+                        u64::try_from(integer(count)?).ok().filter(|it| *it > 0).unwrap_or(u64::MAX);
+                    rest
+                }
+                [word, rest @ ..] if is(word, "streams") && !rest.is_empty() => {
+                    if !rest.len().is_multiple_of(2) {
+                        let (name, ids) =
+                            if of_group { ("xreadgroup", "or '>'") } else { ("xread", "or '$'") };
+                        let rule = format!("for each stream key an ID {ids} must be specified.");
+                        return Err(format!("ERR Unbalanced '{name}' list of streams: {rule}").into());
+                    }
+                    (request.keys, request.ids) = rest.split_at(rest.len() / 2);
+                    &[]
+                }
+                [word, _, _, ..] if is(word, "group") && !of_group => return Err(only_of_group("GROUP")),
+                [word, ..] if is(word, "noack") && !of_group => return Err(only_of_group("NOACK")),
+                [word, group, consumer, rest @ ..] if is(word, "group") => {
+                    request.reader = Some((group, consumer));
+                    rest
+                }
+                [word, rest @ ..] if is(word, "noack") => {
+                    request.is_acknowledged = true;
+                    rest
+                }
+                _ => return Err(syntax_error()),
+            };
+        }
+        Ok(request)
+    }
+
+    /// Returns the reply with the entries of each stream that has something to reply.
+    fn reply(&self, found: Vec<(Reply, Reply)>) -> Result<Reply, Stop> {
+        match found.is_empty() {
+            false => Ok(Reply::Keyed(found)),
+            true if self.blocks => {
+                Err("ERR there is no entry to return, and this version cannot wait for one; \
+                                        nothing was changed; repeat the command without BLOCK"
+                    .into())
+            }
+            true => Ok(Reply::NullArray),
+        }
+    }
+}
+
+pub(super) fn xread(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
+    let (request, mut found, mut total) = (Request::read(&args[1..], false)?, Vec::new(), 0);
+    for (key, text) in request.keys.iter().zip(request.ids) {
+        let stream = open(view, key)?;
+        let id = match &text[..] {
+            b"$" => continue,
+            b"+" => None,
+            b">" => {
+                let error = "ERR The > ID can be specified only when calling XREADGROUP using the GROUP \
+                             <group> <consumer> option.";
+                return Err(error.into());
+            }
+            _ => Some(Id::parse(text)?),
+        };
+        let Some(stream) = stream else { continue };
+        let last = stream.len().saturating_sub(1)..stream.len();
+        let ranks = id.map_or(Ok(last), |id| after(&stream, id, request.count))?;
+        total += ranks.end - ranks.start;
+        check_count(total)?;
+        if !ranks.is_empty() {
+            found.push((Reply::Bulk(name_of(key)), Reply::Array(stream.entries(ranks)?)));
+        }
+    }
+    request.reply(found)
+}
+
+/// Parses the id after which a consumer reads its pending entries; `None`: it reads new ones.
+fn history_after(text: &[u8]) -> Result<Option<Id>, Stop> {
+    match text {
+        b">" => Ok(None),
+        [sign @ (b'$' | b'+')] => {
+            let sign = char::from(*sign);
+            Err(format!(
+                "ERR The {sign} ID is meaningless in the context of XREADGROUP: you want to read the history of \
+                 this consumer by specifying a proper ID, or use the > ID to get new messages. The {sign} ID \
+                 would just return an empty result set."
+            )
+            .into())
+        }
+        _ => Ok(Some(Id::parse(text)?).filter(|id| *id != Id::LAST)),
+    }
+}
+
+pub(super) fn xreadgroup(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
+    let (request, now_ms) = (Request::read(&args[1..], true)?, view.now_ms());
+    let (name, consumer) = request.reader.ok_or("ERR Missing GROUP option for XREADGROUP")?;
+    let mut found = Vec::new();
+    for (key, text) in request.keys.iter().zip(request.ids) {
+        let no_group = || no_key_or_group(key, name, " in XREADGROUP with GROUP option");
+        let mut stream = open(view, key)?.ok_or_else(no_group)?;
+        let mut group = stream.group(name)?.ok_or_else(no_group)?;
+        let history = history_after(text)?;
+        let (mut consumer, is_new) = stream.see_consumer(&group, consumer, now_ms)?;
+        let entries = match history {
+            Some(id) => deliver_again(&mut stream, &group, &consumer, id, request.count)?,
+            None => deliver(&mut stream, &mut group, &mut consumer, &request)?,
+        };
+        stream.put_consumer(&group, &consumer)?;
+        view.save(stream, if is_new { &[Event::XGroupCreateConsumer] } else { &[] })?;
+        if history.is_some() || !entries.is_empty() {
+            found.push((Reply::Bulk(name_of(key)), Reply::Array(entries)));
+        }
+    }
+    request.reply(found)
+}
+
+/// Delivers the entries that the group has not read.
+fn deliver(
+    stream: &mut Collection<'_>,
+    group: &mut Group,
+    consumer: &mut Consumer,
+    request: &Request<'_>,
+) -> Result<Vec<Reply>, Stop> {
+    let ranks = after(stream, group.last_id, request.count)?;
+    if ranks.is_empty() {
+        return Ok(Vec::new());
+    }
+    let (entries, progress) = (stream.entries(ranks.clone())?, Progress::of(stream)?);
+    let ids = stream.trees[ENTRIES].range(ranks).map(|item| Id::in_key(&item?.key));
+    for id in ids.collect::<Result<Vec<Id>, Stop>>()? {
+        progress.advance(group, id);
+        if !request.is_acknowledged {
+            stream.put_pending(group, &consumer.delivery(id, consumer.seen_ms, 1))?;
+            consumer.active_ms = Some(consumer.seen_ms);
+        }
+    }
+    stream.put_group(group)?;
+    Ok(entries)
+}
+
+/// Delivers the pending entries of a consumer after an id.
+fn deliver_again(
+    stream: &mut Collection<'_>,
+    group: &Group,
+    consumer: &Consumer,
+    after: Id,
+    count: u64,
+) -> Result<Vec<Reply>, Stop> {
+    check_count(count.min(stream.pending_count(group, Some(consumer))?))?;
+    let pending = stream.pending_in(group, Some(consumer), &(after.next().unwrap_or(after)..=Id::LAST))?;
+    let pending: Vec<Pending> = pending.take(count as usize).collect::<Result<_, _>>()?;
+    let mut entries = Vec::with_capacity(pending.len());
+    for Pending { id, deliveries, .. } in pending {
+        let fields = stream.fields(id)?;
+        if fields.is_some() {
+            stream
+                .put_pending(group, &consumer.delivery(id, consumer.seen_ms, deliveries.saturating_add(1)))?;
+        }
+        entries.push(entry_reply(id, fields.as_ref())?);
+    }
+    Ok(entries)
+}
