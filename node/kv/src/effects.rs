@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 
-use super::{ActionError, Effect, Entry, ExpiryPolicy, Fresh, Meta, Outcome};
+use super::collection::bytes_in_pages;
+use super::{ActionError, Effect, Entry, ExpiryPolicy, Fresh, Meta, Outcome, is_head};
 
 /// Time, version and limit of an evaluation.
 #[derive(Clone, Copy, Debug)]
@@ -20,9 +21,10 @@ pub(super) type Evaluated = Result<(Effect, Outcome), ActionError>;
 
 /// Returns the entry without its value.
 pub(super) fn meta(entry: &Entry, now_ms: u64) -> Meta {
+    let in_pages = if is_head(entry.user_flags) { bytes_in_pages(&entry.value) } else { 0 };
     Meta {
-        // A value has at most 512 MiB, far below the field's limit.
-        value_len: u32::try_from(entry.value.len()).unwrap_or(u32::MAX),
+        // Only a collection can exceed the field's limit.
+        value_len: u32::try_from(entry.value.len() as u64 + in_pages).unwrap_or(u32::MAX),
         user_flags: entry.user_flags,
         expiry_ms: entry.expiry_ms,
         now_ms,

@@ -36,7 +36,7 @@ pub struct NewEntry {
 /// The live record of a key without its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meta {
-    /// Bytes of the value.
+    /// Bytes of the value; of a collection, those of its head and its elements, at most `u32::MAX`.
     pub value_len: u32,
     /// Opaque flags of the client.
     pub user_flags: u64,

@@ -360,6 +360,8 @@ settings! {
     history_bytes: u64, Size(0..=HISTORY_BYTES_MAX, "bytes"), 10 << 30, Live;
     /// Largest value a client may store.
     max_value_bytes: u64, Size(1 << 10..=64 << 20, "bytes"), 64 << 20;
+    /// Size of the pages of large collections. Smaller pages make writes smaller and need more memory.
+    page_bytes: u64, Size(64..=64 << 10, "bytes"), 2 << 10;
     /// Client connections at one time. The node rejects further ones with an error reply and closes them.
     max_clients: u32, Int(1..=1_000_000, "connections"), 10_000, Live;
     /// Reply to a Redis client for a key whose primary is another node. proxy: the node forwards the command

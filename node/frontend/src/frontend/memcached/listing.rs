@@ -8,7 +8,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
 use crate::exchange::Ticket;
 use crate::frontend::keyspace::Keyspace;
-use crate::kv::{Action, Failure, Meta, Operation, Outcome};
+use crate::kv::{Action, Failure, Meta, Operation, Outcome, is_head};
 
 /// Keys of one page.
 const PAGE_KEYS: usize = 500;
@@ -23,8 +23,10 @@ pub(super) async fn page(keyspace: &dyn Keyspace, cursor: u64) -> Result<(Vec<u8
     let tickets: Vec<Ticket> = page.keys.iter().map(inspect).collect();
     let mut lines = String::new();
     for (key, ticket) in page.keys.iter().zip(tickets) {
-        // A key that was removed meanwhile is left out.
-        if let Outcome::Meta(Some(meta)) = ticket.wait().await? {
+        // A key that was removed meanwhile is left out, and so is one that is no string.
+        if let Outcome::Meta(Some(meta)) = ticket.wait().await?
+            && !is_head(meta.user_flags)
+        {
             add_line(&mut lines, key, &meta);
         }
     }

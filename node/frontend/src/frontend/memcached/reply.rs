@@ -9,7 +9,9 @@ use bytes::Bytes;
 
 use super::request::Mode;
 use crate::frontend::stats::Tally;
-use crate::kv::{ActionError, Answer, CLIENT_FLAGS, Entry, Failure, Meta, Outcome, STALE, WIN_SENT, WON};
+use crate::kv::{
+    ActionError, Answer, CLIENT_FLAGS, Entry, Failure, Meta, Outcome, STALE, WIN_SENT, WON, is_head,
+};
 
 /// Longest reason of a failure in a reply, in bytes.
 const REASON_BYTES_MAX: usize = 512;
@@ -123,6 +125,13 @@ impl Writer<'_> {
     /// Writes the reply to one operation. Returns whether the operation failed, which ends a retrieval.
     pub(super) fn reply(&mut self, answer: Answer, shape: &Shape) -> bool {
         let outcome = match answer {
+            // To a client that only knows strings, a collection is a miss. Writes that need its value fail.
+            Ok(Outcome::Meta(Some(meta))) if is_head(meta.user_flags) => Outcome::Meta(None),
+            Err(Failure::Action(ActionError::WrongType))
+                if matches!(shape, Shape::Value { .. } | Shape::MetaValue(_)) =>
+            {
+                Outcome::Entry(None)
+            }
             Ok(outcome) => outcome,
             Err(failure) => {
                 self.failure(&failure, shape);

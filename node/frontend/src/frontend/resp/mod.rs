@@ -24,6 +24,7 @@ mod scripts;
 mod state;
 #[cfg(test)]
 mod tests;
+mod thresholds;
 mod tuned;
 mod written;
 

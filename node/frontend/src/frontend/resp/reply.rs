@@ -25,7 +25,8 @@ use crate::exchange::{Ticket, abandoned};
 use crate::frontend::order::of_only_step;
 use crate::frontend::pipeline::{LARGE_BYTES, PendingReply, answer_of, poll_settled, settle};
 use crate::frontend::stats::Tally;
-use crate::kv::{ActionError, Answer, Entry, Failure, Outcome, Reply, Stop, digest, parse_integer};
+use crate::kv::collection::{Head, Kind};
+use crate::kv::{ActionError, Answer, Entry, Failure, Outcome, Reply, Stop, digest, is_head, parse_integer};
 
 /// Longest value that Redis keeps within its object.
 const EMBEDDED_BYTES_MAX: usize = 44;
@@ -141,7 +142,7 @@ pub(super) enum Shape {
     ExpirySeconds,
     /// Expiry in milliseconds since 1970 (PEXPIRETIME); -1 without expiry, -2 without key.
     ExpiryMillis,
-    /// `string` or `none` (TYPE).
+    /// The name of the type, or `none` (TYPE).
     Type,
     /// Bytes of the value (STRLEN).
     Length,
@@ -270,7 +271,10 @@ pub(super) fn encode_one(answer: Answer, shape: Shape, to: &mut Encoder<'_>, tal
         (Shape::Number, Outcome::Integer(number)) => to.integer(number),
         (Shape::Type, Outcome::Meta(meta)) => {
             count_read(meta.is_some(), tally);
-            to.status(if meta.is_some() { "string" } else { "none" });
+            to.status(meta.map_or("none", |meta| Kind::of(meta.user_flags).map_or("string", Kind::name)));
+        }
+        (Shape::Length, Outcome::Meta(Some(meta))) if is_head(meta.user_flags) => {
+            write_error(WRONG_TYPE, to, tally);
         }
         (Shape::Length, Outcome::Meta(meta)) => {
             count_read(meta.is_some(), tally);
@@ -406,8 +410,9 @@ fn encode_use(found: bool, shape: Shape, to: &mut Encoder<'_>, tally: &mut Tally
 
 /// Writes a reply that is derived from an entry.
 fn encode_entry(entry: &Entry, shape: Shape, to: &mut Encoder<'_>) {
-    let is_integer = parse_integer(&entry.value);
+    let (is_integer, kind) = (parse_integer(&entry.value), Kind::of(entry.user_flags));
     match shape {
+        Shape::Encoding if let Some(kind) = kind => to.bulk(encoding_of(kind, &entry.value).as_bytes()),
         Shape::Digest => to.bulk(format!("{:016x}", digest(&entry.value)).as_bytes()),
         Shape::Dump => to.bulk(&dump::encode(&entry.value, entry.user_flags)),
         Shape::Encoding if is_integer.is_some() => to.bulk(b"int"),
@@ -430,6 +435,17 @@ fn encode_record(found: Option<&Entry>, to: &mut Encoder<'_>) {
     to.array(4);
     to.bulk(&entry.value);
     [entry.version, entry.expiry_ms, entry.user_flags].iter().for_each(|it| to.integer(it.cast_signed()));
+}
+
+/// Returns the name of Redis's encoding for a small collection, or for a large one if it has pages.
+fn encoding_of(kind: Kind, head: &Bytes) -> &'static str {
+    match kind {
+        Kind::Stream => "stream",
+        _ if Head::decode(head).is_some_and(|head| head.paging.is_none()) => "listpack",
+        Kind::List => "quicklist",
+        Kind::Set | Kind::Hash => "hashtable",
+        Kind::SortedSet => "skiplist",
+    }
 }
 
 /// Returns the number that a TTL command reports for a key with this expiry.
@@ -479,6 +495,10 @@ pub(super) fn encode_many(
                 return write_error(&Room::new(most).refusal().0, to, tally);
             }
             (Gather::Values(_), Ok(answer)) => encode_one(Ok(answer), Shape::Value, to, tally),
+            (Gather::Values(_), Err(Failure::Action(ActionError::WrongType))) => to.null(),
+            (Gather::Lcs(_), Err(Failure::Action(ActionError::WrongType))) => {
+                return write_error(b"ERR The specified keys must contain string values", to, tally);
+            }
             (Gather::Ok, Ok(Outcome::Set { .. })) => {}
             (Gather::CountChanged, Ok(Outcome::Changed(changed))) => count += i64::from(changed),
             (Gather::CountPresent, Ok(Outcome::Meta(meta))) => {

@@ -1,7 +1,7 @@
 //! The state that all Redis connections share.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use super::libraries::Loaded;
 use super::reply::Refusal;
 use super::scripts::Scripts;
+use super::thresholds::Thresholds;
 use super::tuned::Tuned;
 use crate::access::Access;
 use crate::data::Monitors;
@@ -17,6 +18,7 @@ use crate::frontend::clients::Clients;
 use crate::frontend::context::FrontEndContext;
 use crate::frontend::keyspace::Keyspace;
 use crate::frontend::slowlog::SlowLog;
+use crate::kv::{Call, Tuning};
 
 /// Attempts of a change of a document while other clients change it, too.
 const TRIES_MAX: usize = 20;
@@ -31,6 +33,10 @@ pub(super) struct ServerState {
     pub(super) scripts: Scripts,
     pub(super) libraries: Loaded,
     pub(super) tuned: Mutex<Tuned>,
+    pub(super) thresholds: Thresholds,
+    page_bytes: u32,
+    /// Seed of the next call.
+    seeds: AtomicU64,
     /// Number of the next connection.
     pub(super) next_client: AtomicU64,
     /// Random id of this start of the node: 40 hexadecimal digits, as in Redis.
@@ -39,6 +45,7 @@ pub(super) struct ServerState {
 
 impl ServerState {
     pub(super) fn new(keyspace: Arc<dyn Keyspace>, front_end: FrontEndContext) -> Self {
+        let page_bytes = u32::try_from(front_end.configured.borrow().node.page_bytes).unwrap_or(u32::MAX);
         Self {
             monitors: keyspace.monitors().cloned(),
             keyspace,
@@ -48,6 +55,9 @@ impl ServerState {
             scripts: Scripts::default(),
             libraries: Loaded::default(),
             tuned: Mutex::default(),
+            thresholds: Thresholds::default(),
+            page_bytes,
+            seeds: AtomicU64::new(rand::random()),
             next_client: AtomicU64::new(1),
             run_id: hex::encode(rand::random::<[u8; 20]>()),
         }
@@ -57,6 +67,13 @@ impl ServerState {
     #[inline]
     pub(super) fn is_monitored(&self) -> bool {
         self.monitors.as_deref().is_some_and(Monitors::is_recording)
+    }
+
+    /// Gives a call its seed, and the settings of this node.
+    pub(super) fn tune(&self, call: Call) -> Call {
+        let stream_node_entries = self.thresholds.stream_node_entries();
+        let tuning = Tuning { page_bytes: self.page_bytes, stream_node_entries };
+        Call { seed: self.seeds.fetch_add(1, Ordering::Relaxed), tuning, ..call }
     }
 
     pub(super) fn access(&self) -> &Arc<Access> {

@@ -8,9 +8,10 @@ use super::errors::syntax_error;
 use super::parameter::{Parameter, Target};
 use super::sources::refresh;
 use crate::config::{Setting, check_change};
-use crate::frontend::resp::parser::Args;
+use crate::frontend::resp::parser::{Args, OwnedArgs};
 use crate::frontend::resp::reply::Refusal;
 use crate::frontend::resp::state::ServerState;
+use crate::frontend::resp::thresholds::Threshold;
 use crate::glob;
 use crate::machine::OpenFiles;
 
@@ -43,6 +44,7 @@ pub(super) fn all(server: &ServerState) -> Vec<(String, String)> {
     let of_redis = Parameter::all().filter(|parameter| parameter.key() != Some(parameter.name));
     all.extend(of_redis.map(|parameter| (parameter.name.to_owned(), present(parameter))));
     drop(tuned);
+    all.extend(server.thresholds.all());
     all.push(("proto-max-bulk-len".to_owned(), server.front_end.limits.value_bytes_max.to_string()));
     let settings = server.keyspace.settings();
     if let Some((host, port)) = listens_on(&settings) {
@@ -65,7 +67,20 @@ pub(super) fn get(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 
 /// `CONFIG SET`: sets all pairs, or none if one is wrong. The values hold until the node stops.
 pub(super) fn set(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    let changes = read_changes(context.server, args)?;
+    let (mut thresholds, mut others) = (Vec::new(), vec![args.get(0), args.get(1)]);
+    for index in (2..args.len()).step_by(2) {
+        let refuse = |why: &str| failed(&String::from_utf8_lossy(args.get(index)), why);
+        match Threshold::named(args.get(index)) {
+            _ if index + 1 == args.len() => return Err(syntax_error()),
+            Some(it) if thresholds.iter().any(|(known, _)| *known == it) => {
+                return Err(refuse("duplicate parameter"));
+            }
+            Some(it) => thresholds.push((it, it.read(args.get(index + 1)).map_err(|why| refuse(&why))?)),
+            None => others.extend([args.get(index), args.get(index + 1)]),
+        }
+    }
+    let changes = read_changes(context.server, OwnedArgs::of(others.into_iter()).as_args())?;
+    thresholds.into_iter().for_each(|(threshold, value)| context.server.thresholds.set(threshold, value));
     let changes = changes.into_iter().map(|(parameter, value)| (parameter.name, value));
     refresh(context.server, |tuned| tuned.by_client.extend(changes));
     context.ok()

@@ -78,6 +78,7 @@ impl Context<'_> {
 
     /// Starts a pure command.
     pub(super) fn call(&self, call: Call) -> Reply {
+        let call = self.server.tune(call);
         let shape = if call.writes { Shape::WritingCall } else { Shape::ReadingCall };
         call.keys().filter(|_| call.writes).for_each(|key| self.client.written.note(key));
         if call.keys().next().is_some() {

@@ -1,10 +1,15 @@
 //! The keys of a script, as its commands change them: copies, until all of its effects are written together.
 
-use bytes::Bytes;
+use std::sync::Arc;
 
+use bytes::Bytes;
+use caskade_engine::spaces::is_internal;
+
+use super::copied_pages::CopiedPages;
+use crate::frontend::keyspace::Keyspace;
 use crate::kv::{
     Answer, At, Concluded, Effect, Entry, Failure, Newest, Outcome, Step, Transaction, check_created,
-    conclude_with, evaluate,
+    conclude_as, evaluate,
 };
 
 /// Copies of the keys of a script.
@@ -16,18 +21,35 @@ pub(in crate::frontend::resp) struct Copies {
     /// Bytes by which the values have grown in this run; negative if they have shrunk.
     growth: isize,
     at: At,
+    pub(super) pages: CopiedPages,
+    /// Whether a page did not fit its head in this run, so that its result counts only if no key has changed.
+    pub(super) is_in_doubt: bool,
 }
 
 impl Copies {
     /// Creates copies of no key. `value_bytes_max`: upper bound of a value.
     pub(super) fn new(value_bytes_max: u64) -> Self {
         let at = At { now_ms: 0, version: 0, value_bytes_max };
-        Self { entries: Vec::new(), steps: Vec::new(), growth: 0, at }
+        Self {
+            entries: Vec::new(),
+            steps: Vec::new(),
+            growth: 0,
+            at,
+            pages: CopiedPages::default(),
+            is_in_doubt: false,
+        }
     }
 
-    /// Begins a run of a script with these keys.
+    /// Lets the steps read the pages of collections from a keyspace.
+    pub(super) fn with_pages(self, keyspace: &Arc<dyn Keyspace>) -> Self {
+        Self { pages: CopiedPages::of(Arc::clone(keyspace)), ..self }
+    }
+
+    /// Begins a run of a script with these keys, and with the pages among them that earlier steps have written.
     pub(super) fn begin(&mut self, newest: &Newest, now_ms: u64) {
         self.entries.clone_from(&newest.entries);
+        self.pages.written = self.entries.extract_if(.., |(key, _)| is_internal(key)).collect();
+        (self.pages.lacked, self.is_in_doubt) = (None, false);
         self.entries.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
         self.entries.dedup_by(|(a, _), (b, _)| a == b);
         self.steps.clear();
@@ -51,6 +73,8 @@ impl Copies {
     /// Ends a run: frees the copies, and returns the steps that changed something.
     pub(super) fn end(&mut self) -> Vec<Step> {
         self.entries.clear();
+        self.pages.written.clear();
+        self.pages.forget_fetched();
         std::mem::take(&mut self.steps)
     }
 
@@ -77,9 +101,13 @@ impl Copies {
     fn execute_as_transaction(&mut self, mut step: Step) -> Answer {
         step.fix_time(self.at.now_ms);
         let mut transaction = Transaction::of(step);
-        let read = |key: &Bytes| Ok::<_, Failure>(self.get(key).cloned());
-        let Concluded { effects, outcome, .. } =
-            conclude_with(caskade_commands::function, &transaction, &self.at, read)?;
+        // The ids of new trees stay in the copies: the primary draws its own.
+        let (origin, at) = (rand::random(), self.at);
+        let read =
+            |key: &Bytes| if is_internal(key) { self.pages.read(key) } else { Ok(self.get(key).cloned()) };
+        let concluded = conclude_as(origin, caskade_commands::function, &transaction, &at, read);
+        self.is_in_doubt |= matches!(concluded, Err(Failure::Damaged(_)));
+        let Concluded { effects, outcome, .. } = concluded?;
         if !effects.is_empty() {
             self.steps.append(&mut transaction.steps);
         }
@@ -92,8 +120,12 @@ impl Copies {
         }
     }
 
-    fn apply(&mut self, key: &[u8], effect: Effect) {
-        let Some((_, entry)) = self.place(key).and_then(|place| self.entries.get_mut(place)) else { return };
+    fn apply(&mut self, key: &Bytes, effect: Effect) {
+        let entry = match self.place(key).and_then(|place| self.entries.get_mut(place)) {
+            Some((_, entry)) => entry,
+            None if is_internal(key) => self.pages.written.entry(key.clone()).or_default(),
+            None => return,
+        };
         let len = |entry: &Option<Entry>| entry.as_ref().map_or(0, |entry| entry.value.len() as isize);
         let before = len(entry);
         match effect {

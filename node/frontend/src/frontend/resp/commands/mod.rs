@@ -18,6 +18,7 @@ mod cluster;
 mod command;
 mod config;
 mod context;
+mod copied_pages;
 mod copies;
 mod describe;
 mod dump;

@@ -27,8 +27,9 @@ pub(super) const CONTENDED: &str =
 /// The outcomes of a transaction's steps; `None` if a watched key had changed.
 pub(super) type Outcomes = Option<Vec<Result<Outcome, ActionError>>>;
 
-/// Runs a script on these states of its keys. Returns its encoded reply, and the steps that wrote.
-pub(super) type RunScript = dyn Fn(Newest) -> BoxFuture<'static, (Later, Vec<Step>)> + Send + Sync;
+/// Runs a script on these states of its keys, given the keys of its transaction as they were read. Returns its
+/// encoded reply, and the steps that wrote.
+pub(super) type RunScript = dyn Fn(Newest, Newest) -> BoxFuture<'static, (Later, Vec<Step>)> + Send + Sync;
 
 /// A script within MULTI.
 pub(super) struct QueuedScript {
@@ -48,7 +49,7 @@ pub(super) fn versions(read: Newest) -> impl Iterator<Item = (Bytes, u64)> {
 /// Reads keys at one moment, wherever they are.
 pub(super) async fn read(server: &ServerState, keys: &[Bytes]) -> Result<Newest, Refusal> {
     let Some(first) = keys.first() else { return Ok(Newest::default()) };
-    let step = |key: &Bytes| Step::One(Operation { key: key.clone(), action: Action::Read });
+    let step = |key: &Bytes| Step::One(Operation { key: key.clone(), action: Action::ReadRecord });
     let transaction = Transaction { watched: Vec::new(), steps: keys.iter().map(step).collect() };
     let read = Operation { key: first.clone(), action: Action::Transaction(transaction) };
     let Outcome::Transaction(Some(outcomes)) = server.keyspace.submit(read).wait().await? else {
@@ -80,7 +81,8 @@ pub(super) async fn execute(
     let end = Instant::now() + REPEAT_MAX;
     while Instant::now() < end {
         let newest = read(server, &keys).await?;
-        let mut copies = Copies::new(server.front_end.limits.value_bytes_max as u64);
+        let mut copies =
+            Copies::new(server.front_end.limits.value_bytes_max as u64).with_pages(&server.keyspace);
         let now_ms = server.keyspace.cluster_ms();
         copies.begin(&newest, now_ms);
         if own
@@ -90,7 +92,7 @@ pub(super) async fn execute(
         {
             return Ok(None);
         }
-        let (mut steps, runs) = run_scripts(copies, &own.steps, &scripts).await;
+        let (mut steps, runs) = run_scripts(copies, &newest, &own.steps, &scripts).await?;
         // The scripts have seen the effects of the calls at this time.
         steps.iter_mut().for_each(|step| step.fix_time(now_ms));
         let whole = Transaction { watched: versions(newest).collect(), steps };
@@ -110,24 +112,32 @@ pub(super) async fn execute(
 /// script its reply and the places of its steps.
 async fn run_scripts(
     mut copies: Copies,
+    read: &Newest,
     own: &[Step],
     scripts: &[QueuedScript],
-) -> (Vec<Step>, Vec<(Later, Range<usize>)>) {
+) -> Result<(Vec<Step>, Vec<(Later, Range<usize>)>), Refusal> {
     let (mut steps, mut runs, mut executed) = (Vec::new(), Vec::new(), 0);
     let mut left = own.iter().cloned();
     for script in scripts {
         let taken = own.len() - left.len();
         steps.extend(left.by_ref().take(script.place - taken));
         // The primary computes the outcomes that the client receives.
-        steps.iter().skip(executed).for_each(|step| drop(copies.execute(step.clone())));
+        for step in steps.iter().skip(executed) {
+            drop(copies.execute(step.clone()));
+            while let Some(fetch) = copies.pages.fetch(read) {
+                copies.pages.add(fetch.await?);
+                drop(copies.execute(step.clone()));
+            }
+        }
         executed = steps.len();
-        let entries = script.keys.iter().map(|key| (key.clone(), copies.get(key).cloned())).collect();
-        let (reply, of_script) = (script.run)(Newest { entries, is_pending: false }).await;
+        let entries = script.keys.iter().map(|key| (key.clone(), copies.get(key).cloned()));
+        let entries = entries.chain(copies.pages.written.clone()).collect();
+        let (reply, of_script) = (script.run)(Newest { entries, is_pending: false }, read.clone()).await;
         steps.extend(of_script);
         runs.push((reply, executed..steps.len()));
     }
     steps.extend(left);
-    (steps, runs)
+    Ok((steps, runs))
 }
 
 /// Sends a transaction to its primaries, and waits for the outcomes of its steps.

@@ -19,7 +19,7 @@ use crate::data::KeyRange;
 use crate::frontend::keyspace::Keyspace;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::{Refusal, Room};
-use crate::kv::{Action, Operation, Outcome};
+use crate::kv::{Action, ActionError, Failure, Operation, Outcome};
 
 /// Keys of a page without LIMIT.
 const LIMIT: usize = 100;
@@ -94,7 +94,11 @@ async fn values(
         let read = |key: &Bytes| keyspace.submit(Operation { key: key.clone(), action: Action::Read });
         let tickets: Vec<_> = step.iter().map(read).collect();
         for ticket in tickets {
-            let outcome = ticket.wait().await?;
+            let outcome = match ticket.wait().await {
+                // A collection has no value, as for MGET.
+                Err(Failure::Action(ActionError::WrongType)) => Outcome::Absent,
+                answer => answer?,
+            };
             room.take(outcome.bytes())?;
             match outcome {
                 Outcome::Entry(entry) => values.push(entry.map(|entry| entry.value)),

@@ -217,11 +217,11 @@ fn queue(
     protocol: Protocol,
 ) -> Handle {
     let (job, called) = (job.shared(), collected.called.clone());
-    let run = move |newest: Newest| {
+    let run = move |newest: Newest, read: Newest| {
         let (job, called) = (job.clone(), called.clone());
         let ran = async move {
             let job = job.await?;
-            let reply = job.run_on(&newest).await?;
+            let reply = job.run_on(&newest, &read).await?;
             let mut calls = job.calls.lock();
             if let Some(called) = called {
                 *called.lock() = std::mem::take(&mut calls.client.called);
@@ -306,6 +306,9 @@ impl Job {
         };
         let newest = if keys.is_empty() { Newest::default() } else { self.server.keyspace.newest(keys)? };
         let reply = self.run_here(&newest)?;
+        if self.calls.lock().copies.get_mut().pages.lacked.is_some() {
+            return None;
+        }
         Some(reply.map(|reply| self.write(newest, reply)))
     }
 
@@ -323,7 +326,7 @@ impl Job {
                 Some(newest) => newest,
                 None => read(&self.server, &self.call.keys).await?,
             };
-            let reply = self.run_on(&newest).await?;
+            let reply = self.run_on(&newest, &newest).await?;
             let Ran { reply, written, called } = self.write(newest, reply);
             if is_at_hand {
                 // The next script sees what this one has written, although it is not published yet.
@@ -358,13 +361,23 @@ impl Job {
         called.record(self.server.monitors.as_deref());
     }
 
-    /// Runs the program once, on these states of its keys.
-    async fn run_on(&self, newest: &Newest) -> Result<Reply, Refusal> {
-        if let Some(reply) = self.run_here(newest) {
-            return reply;
+    /// Runs the program on these states of its keys, again after each fetch of pages that it lacked. `read`:
+    /// the keys as their primaries have them.
+    async fn run_on(&self, newest: &Newest, read: &Newest) -> Result<Reply, Refusal> {
+        self.calls.lock().copies.get_mut().pages.forget_fetched();
+        loop {
+            let reply = match self.run_here(newest) {
+                Some(reply) => reply,
+                None => {
+                    self.calls.lock().begin(newest);
+                    let commands = Box::new(Arc::clone(&self.calls));
+                    self.server.scripts.run(Arc::clone(&self.call), commands).await.map_err(Refusal::from)
+                }
+            };
+            let Some(fetch) = self.calls.lock().copies.get_mut().pages.fetch(read) else { return reply };
+            let fetched = fetch.await?;
+            self.calls.lock().copies.get_mut().pages.add(fetched);
         }
-        self.calls.lock().begin(newest);
-        Ok(self.server.scripts.run(Arc::clone(&self.call), Box::new(Arc::clone(&self.calls))).await?)
     }
 
     /// Runs the program on this thread; `None` if it takes long.
@@ -377,10 +390,11 @@ impl Job {
     /// Starts the write of the effects of a run that saw these states.
     fn write(&self, newest: Newest, reply: Reply) -> Ran {
         let mut calls = self.calls.lock();
+        let is_in_doubt = calls.copies.get_mut().is_in_doubt;
         let (steps, called) = (calls.copies.get_mut().end(), std::mem::take(&mut calls.client.called));
         drop(calls);
         let changes = !steps.is_empty();
-        let key = self.call.keys.first().filter(|_| changes || newest.is_pending);
+        let key = self.call.keys.first().filter(|_| changes || newest.is_pending || is_in_doubt);
         let written = key.map(|key| {
             let action = if_unchanged(newest, steps);
             Written { ticket: self.server.keyspace.submit(Operation { key: key.clone(), action }), changes }
@@ -428,7 +442,7 @@ impl Calls {
     }
 
     fn of(table: &'static CommandTable, server: &Arc<ServerState>, client: &Client) -> Self {
-        let copies = Copies::new(server.front_end.limits.value_bytes_max as u64);
+        let copies = Copies::new(server.front_end.limits.value_bytes_max as u64).with_pages(&server.keyspace);
         let (server, client) = (Arc::clone(server), client.within_script());
         let (copies, tally) = (Mutex::new(copies), Tally::default());
         Self { table, server, client, read_only: false, copies, bytes: 0, tally }
@@ -468,6 +482,11 @@ impl Calls {
             return Err("ERR Write commands are not allowed from read-only scripts.".into());
         }
         let copies = self.copies.get_mut();
+        if copies.pages.lacked.is_some() {
+            return Err(
+                "ERR this run of the script is void; it is repeated with the pages that it lacks".into()
+            );
+        }
         if command.keys.of(args).any(|index| !copies.has(args.get(index))) {
             return Err("ERR Script attempted to access a key that is not among its KEYS".into());
         }

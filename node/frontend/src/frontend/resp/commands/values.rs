@@ -58,8 +58,8 @@ pub(super) fn copy(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 pub(super) fn object(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let name = String::from_utf8_lossy(args.get(1)).to_ascii_lowercase();
     let (action, shape) = match name.as_str() {
-        "encoding" => (Action::Read, Shape::Encoding),
-        "refcount" => (Action::Read, Shape::References),
+        "encoding" => (Action::ReadRecord, Shape::Encoding),
+        "refcount" => (Action::ReadRecord, Shape::References),
         "freq" => (Action::Inspect, Shape::Frequency),
         "idletime" => (Action::Inspect, Shape::IdleTime),
         _ => return Err(unknown_subcommand(args)),
