@@ -1,0 +1,216 @@
+#!/usr/bin/env python3
+"""Measures collections, and prints the tables of docs/performance.md.
+
+`peers` loads one node, Valkey and Kvrocks in turn with redis-benchmark (50 connections); all sync each write.
+It needs valkey-server and kvrocks in PATH. `large` takes a list and a sorted set through kill -9, a join, a backup
+and a restore, and fails unless they stay equal. Servers are on loopback.
+Example: tests/speed_of_types.py --caskd target/dist/caskd peers
+"""
+
+import argparse
+import contextlib
+import hashlib
+import os
+import random
+import socket
+import statistics
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import speed
+
+BATCH = 2000
+SMALL_KEYS = 1000
+SMALL_ELEMENTS = 50
+RAND = "__rand_int__"
+
+
+class Connection:
+    """A connection that speaks RESP2."""
+
+    def __init__(self, port: int) -> None:
+        self.socket = socket.create_connection(("127.0.0.1", port), timeout=speed.RUN_S_MAX)
+        self.replies = self.socket.makefile("rb")
+
+    def send(self, *words: object) -> None:
+        texts = [str(word).encode() for word in words]
+        self.socket.sendall(b"*%d\r\n" % len(texts) + b"".join(b"$%d\r\n%s\r\n" % (len(t), t) for t in texts))
+
+    def read(self) -> Any:
+        line = self.replies.readline()
+        kind, text = line[:1], line[1:-2]
+        if kind in (b"-", b""):
+            raise RuntimeError(f"the server replied {line!r}")
+        if kind == b"*":
+            return [self.read() for _ in range(int(text))]
+        if kind == b"$" and text != b"-1":
+            return self.replies.read(int(text) + 2)[:-2]
+        return int(text) if kind == b":" else text
+
+    def ask(self, *words: object) -> Any:
+        self.send(*words)
+        return self.read()
+
+
+def name(number: int) -> str:
+    """Returns a number as redis-benchmark writes it for RAND."""
+    return f"{number:012}"
+
+
+ADD: dict[str, tuple[str, Callable[[int], tuple[object, ...]]]] = {
+    "list": ("RPUSH", lambda n: (name(n),)),
+    "hash": ("HSET", lambda n: (name(n), "value")),
+    "set": ("SADD", lambda n: (name(n),)),
+    "zset": ("ZADD", lambda n: (n, name(n))),
+}
+
+
+def fill(connection: Connection, kind: str, key: str, count: int) -> None:
+    command, element = ADD[kind]
+    for first in range(0, count, BATCH):
+        connection.ask(command, key, *(word for n in range(first, min(count, first + BATCH)) for word in element(n)))
+
+
+def loads(key: str, member: str, score: str) -> Iterator[tuple[str, list[str]]]:
+    """Yields each command with its arguments. RPOP takes what LPUSH has added."""
+    yield "LPUSH", [f"list{key}", "element"]
+    yield "RPOP", [f"list{key}"]
+    yield "HSET", [f"hash{key}", member, RAND]
+    yield "HGET", [f"hash{key}", member]
+    yield "SADD", [f"set{key}", f"new{member}"]
+    yield "ZADD", [f"zset{key}", score, member]
+    yield "ZRANK", [f"zset{key}", member]
+    yield "LRANGE", [f"list{key}", "0", "99"]
+    yield "XADD", [f"stream{key}", "*", "field", "value"]
+
+
+def start_peers(stack: contextlib.ExitStack) -> list[Any]:
+    ports = [speed.free_port(), speed.free_port()]
+    valkey = f"valkey-server --bind 127.0.0.1 --port {ports[0]} --appendonly yes --appendfsync always --save"
+    kvrocks = f"kvrocks --bind 127.0.0.1 --port {ports[1]} --dir . --rocksdb.write_options.sync yes"
+    pids = [speed.start(stack, [*valkey.split(), ""]), speed.start(stack, kvrocks.split())]
+    for port in ports:
+        speed.wait_for("PONG", "redis-cli", "-p", port, "ping")
+    return [speed.Servers([port], [pid]) for port, pid in zip(ports, pids, strict=True)]
+
+
+def peers(stack: contextlib.ExitStack) -> None:
+    """Compares throughput on 1,000 collections of 50 elements, and on one of `--elements`."""
+    servers = [speed.caskade(stack, 1), *start_peers(stack)]
+    for server in servers:
+        connection = Connection(server.ports[0])
+        for kind in ADD:
+            fill(connection, kind, kind, ARGS.elements)
+            for key in range(SMALL_KEYS):
+                fill(connection, kind, f"{kind}:{name(key)}", SMALL_ELEMENTS)
+        speed.run("redis-benchmark", "-p", server.ports[0], "-n", ARGS.elements, "-P", 200, "XADD", "stream", "*", "a", "b")
+        speed.wait_until_idle(server)
+    print("| size | command | caskd | to Valkey | to Kvrocks |\n|---|---|--:|--:|--:|")
+    sizes = [("small", SMALL_KEYS, f":{RAND}", name(7)), ("large", ARGS.elements, "", RAND)]
+    for size, keys, key, member in sizes:
+        # A random member of a small set would soon be present, and SADD would not write.
+        for command, words in loads(key, member, RAND):
+            words = [words[0], RAND] if (size, command) == ("small", "SADD") else words
+            # Kvrocks scans for a rank.
+            counts = [ARGS.requests] * 2 + [100 if (size, command) == ("large", "ZRANK") else ARGS.requests]
+            load, sides = ["-r", keys, command, *words], list(zip(servers, counts, strict=True))
+            rates = [[speed.measure(server, count, load)[1] for server, count in sides] for _ in range(ARGS.rounds)]
+            own, to_valkey, to_kvrocks = speed.medians([[a, a / b, a / c] for a, b, c in rates])
+            print(f"| {size} | {command} | {own:,.0f}/s | {to_valkey:.2f} | {to_kvrocks:.2f} |", flush=True)
+
+
+def digest(port: int) -> str:
+    """Returns a hash of the elements of both collections."""
+    connection, content = Connection(port), hashlib.sha256()
+    for words in (["LRANGE", "list"], ["ZRANGE", "zset"]):
+        for first in range(0, ARGS.elements + 1, 100_000):
+            scores = ["WITHSCORES"] if words[0] == "ZRANGE" else []
+            content.update(b" ".join(connection.ask(*words, first, first + 99_999, *scores)))
+    return content.hexdigest()
+
+
+def own_memory(pid: int) -> int:
+    """Returns the bytes of a process's memory that are no mapped files."""
+    return 1024 * int(Path(f"/proc/{pid}/status").read_text().split("RssAnon:")[1].split()[0])
+
+
+def median_us(connection: Connection, count: int) -> list[float]:
+    """Returns the median times of LINDEX, ZRANK, LSET and ZADD of random elements, which stay as they are."""
+    commands: list[Callable[[int], list[tuple[object, ...]]]] = [
+        lambda n: [("LINDEX", "list", n)],
+        lambda n: [("ZRANK", "zset", name(n))],
+        lambda n: [("LSET", "list", n, "other"), ("LSET", "list", n, name(n))],
+        lambda n: [("ZADD", "zset", count - n, name(n)), ("ZADD", "zset", n, name(n))],
+    ]
+    medians = []
+    for command in commands:
+        times = []
+        for words in (words for _ in range(500) for words in command(random.randrange(count))):
+            began = time.perf_counter()
+            connection.ask(*words)
+            times.append(1e6 * (time.perf_counter() - began))
+        medians.append(round(statistics.median(times)))
+    return medians
+
+
+def large(stack: contextlib.ExitStack) -> None:
+    """Takes a list and a sorted set of `--elements` through faults."""
+    folder, port, peer = stack.enter_context(tempfile.TemporaryDirectory()), speed.free_port(), speed.free_port()
+    flags = f"--listen 127.0.0.1:{port} --peer-listen 127.0.0.1:{peer} --http-listen 127.0.0.1:0"
+    fast = "--background-bytes-per-s 1G"
+
+    def start() -> int:
+        pid: int = speed.start(stack, [ARGS.caskd.resolve(), "--data-dir", f"{folder}/data", *f"{flags} {fast}".split()])
+        speed.wait_for("OK", "redis-cli", "-p", port, "set", "started", 1)
+        return pid
+
+    def check(what: str, at: int) -> None:
+        if digest(at) != expected:
+            raise SystemExit(f"the collections differ after {what}")
+        print(f"equal after {what}", flush=True)
+
+    pid = start()
+    empty, connection = own_memory(pid), Connection(port)
+    for count in (ARGS.elements // 10, ARGS.elements):
+        connection.ask("DEL", "list", "zset")
+        for kind in ("list", "zset"):
+            fill(connection, kind, kind, count)
+        print(f"{count:,} elements: LINDEX, ZRANK, LSET, ZADD take {median_us(connection, count)} µs", flush=True)
+    expected = digest(port)
+    os.kill(pid, 9)
+    pid = start()
+    time.sleep(5)
+    print(f"{(own_memory(pid) - empty) / (2 * ARGS.elements):.2f} bytes of memory for each element after a start")
+    check("kill -9", port)
+    joined = speed.caskade(stack, 1, founder=f"127.0.0.1:{peer}", more_flags=fast)
+    for words in ("wait plan", "wait healthy", "verify", f"backup create {folder}/backup --rate full"):
+        speed.run(*speed.caskctl(port, words), check=True)
+    check("a join", joined.ports[0])
+    restored = speed.caskade(stack, 1, more_flags=fast).ports[0]
+    speed.run(*speed.caskctl(restored, f"backup restore {folder}/backup --rate full"), check=True)
+    check("a backup and a restore", restored)
+    connection, began = Connection(restored), time.perf_counter()
+    connection.ask("DEL", "zset")
+    print(f"DEL replies after {1000 * (time.perf_counter() - began):.1f} ms")
+    connection.ask("DEL", "list")
+    while (figures := connection.ask("MEMORY", "STATS"))[figures.index(b"dataset.bytes") + 1] > 1000:
+        if time.perf_counter() - began > speed.RUN_S_MAX:
+            raise SystemExit("the pages of the deleted collections are still there")
+        time.sleep(0.2)
+    print(f"their pages are removed after {time.perf_counter() - began:.0f} s")
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("case", choices=["peers", "large"])
+    parser.add_argument("--caskd", type=Path, default=Path("target/dist/caskd"), help="caskctl must be beside it")
+    parser.add_argument("--elements", type=int, help="default: a million for peers, ten million for large")
+    parser.add_argument("--requests", type=int, default=20_000, help="of one command in one round")
+    parser.add_argument("--rounds", type=int, default=3)
+    ARGS = speed.ARGS = parser.parse_args()
+    ARGS.elements = ARGS.elements or (1_000_000 if ARGS.case == "peers" else 10_000_000)
+    with contextlib.ExitStack() as servers_and_folders:
+        {"peers": peers, "large": large}[ARGS.case](servers_and_folders)
