@@ -8,6 +8,7 @@
 //!
 //! `casktop` requests the data of some screens, such as the clients, only while such a screen is open.
 
+mod elements;
 mod key;
 mod load;
 mod lookups;

@@ -24,6 +24,26 @@ const PAUSE: Duration = Duration::from_millis(300);
 /// A copy of a partition: role, number of keys, digest, newest version.
 pub(crate) type Copy = (String, u64, String, u64);
 
+/// Returns the facts about a key's value, as JSON and as text; `None` if the key is absent.
+async fn describe(router: &mut Router, key: &[u8]) -> anyhow::Result<Option<(Value, String)>> {
+    let found = match router.ask(cmd("CASK.GETV").arg(key), Some(slot_of(key))).await {
+        Ok(found) => found,
+        Err(error) if error.to_string().contains("WRONGTYPE") => {
+            let size = super::outliers::sizes(router, &[key.to_vec()]).await?.pop();
+            let facts =
+                |(kind, bytes)| (json!({ "type": kind, "bytes": bytes }), format!("{kind} of {bytes} bytes"));
+            return Ok(size.filter(|(kind, _)| kind != "none").map(facts));
+        }
+        Err(error) => return Err(error.into()),
+    };
+    let found: Option<(Vec<u8>, u64)> =
+        redis::from_redis_value(found).context("cannot read the answer of CASK.GETV")?;
+    Ok(found.map(|(value, version)| {
+        let bytes = value.len();
+        (json!({ "bytes": bytes, "version": version }), format!("{bytes} bytes, version {version}"))
+    }))
+}
+
 /// Runs `key where`.
 pub(crate) async fn key(addr: &Addr, key: &OsStr, out: &mut Output) -> anyhow::Result<Exit> {
     let bytes = key.as_encoded_bytes();
@@ -34,19 +54,14 @@ pub(crate) async fn key(addr: &Addr, key: &OsStr, out: &mut Output) -> anyhow::R
     let slot = slot_of(bytes);
     let partition = ring.partitions.get(usize::from(partition_of(bytes)));
     let partition = partition.context("the node named no partitions: it is starting")?;
-    let mut router = Router::new(addr);
-    let found: Option<(Vec<u8>, u64)> = {
-        let found = router.ask(cmd("CASK.GETV").arg(bytes), Some(slot)).await?;
-        redis::from_redis_value(found).context("cannot read the answer of CASK.GETV")?
-    };
+    let found = describe(&mut Router::new(addr), bytes).await?;
     let copies = members::copies_of(partition, &ring, &status);
     if out.json {
         let copies: Vec<Value> = copies
             .iter()
             .map(|copy| json!({ "node": copy.node, "client_addr": copy.addr, "role": copy.role }))
             .collect();
-        let value =
-            found.as_ref().map(|(value, version)| json!({ "bytes": value.len(), "version": version }));
+        let value = found.as_ref().map(|(value, _)| value);
         let place = json!({
             "key": json_bytes(bytes), "slot": slot, "partition": partition.partition, "term": partition.term,
             "copies": copies, "value": value,
@@ -58,9 +73,7 @@ pub(crate) async fn key(addr: &Addr, key: &OsStr, out: &mut Output) -> anyhow::R
         for copy in copies {
             out.raw(row(&copy.role, format!("{}  {}", status.name_of(&copy.node), copy.addr)).as_bytes())?;
         }
-        let value =
-            found.as_ref().map(|(value, version)| format!("{} bytes, version {version}", value.len()));
-        out.raw(row("value", value.unwrap_or_else(|| "absent".to_owned())).as_bytes())?;
+        out.raw(row("value", found.as_ref().map_or("absent", |(_, text)| text)).as_bytes())?;
     }
     Ok(Exit::yes(found.is_some()))
 }

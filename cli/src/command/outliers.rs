@@ -66,22 +66,42 @@ fn hot_table(ops_per_s: f64, keys: &[(MemberStatus, HotKey)]) -> String {
 /// The largest values that were seen.
 struct Largest {
     keys_max: usize,
-    /// Bytes of the value, and the key; the largest first.
-    found: Vec<(u64, Vec<u8>)>,
+    /// Bytes of the value, the key and its type; the largest first.
+    found: Vec<(u64, Vec<u8>, String)>,
 }
 
 impl Largest {
-    fn add(&mut self, bytes: u64, key: Vec<u8>) {
+    fn add(&mut self, bytes: u64, key: Vec<u8>, kind: String) {
         let is_full = self.found.len() >= self.keys_max;
-        if is_full && self.found.last().is_some_and(|(least, _)| *least >= bytes) {
+        if is_full && self.found.last().is_some_and(|(least, ..)| *least >= bytes) {
             return;
         }
         // SCAN may return a key twice.
-        self.found.retain(|(_, known)| *known != key);
-        let place = self.found.partition_point(|(more, _)| *more >= bytes);
-        self.found.insert(place, (bytes, key));
+        self.found.retain(|(_, known, _)| *known != key);
+        let place = self.found.partition_point(|(more, ..)| *more >= bytes);
+        self.found.insert(place, (bytes, key, kind));
         self.found.truncate(self.keys_max);
     }
+}
+
+/// Returns the type of each key, and the bytes of its string or of its stored elements.
+pub(crate) async fn sizes(router: &mut Router, keys: &[Vec<u8>]) -> anyhow::Result<Vec<(String, u64)>> {
+    let slots = || keys.iter().map(|key| Some(slot_of(key))).collect();
+    let kind = |index: usize| cmd("TYPE").arg(keys.get(index)).to_owned();
+    let mut kinds: Vec<String> = Vec::with_capacity(keys.len());
+    for kind in router.ask_all(&Batch { slots: slots(), command: &kind }).await {
+        kinds.push(redis::from_redis_value(kind?).context("cannot read the answer of TYPE")?);
+    }
+    let size = |index: usize| match kinds.get(index).is_some_and(|kind| kind == "string") {
+        true => cmd("STRLEN").arg(keys.get(index)).to_owned(),
+        false => cmd("MEMORY").arg("USAGE").arg(keys.get(index)).to_owned(),
+    };
+    let sizes = router.ask_all(&Batch { slots: slots(), command: &size }).await;
+    let with_size = |(kind, size): (String, Result<redis::Value, _>)| {
+        let bytes: Option<u64> = redis::from_redis_value(size?).context("cannot read the size of a key")?;
+        Ok((kind, bytes.unwrap_or(0)))
+    };
+    kinds.into_iter().zip(sizes).map(with_size).collect()
 }
 
 /// Runs `bigkeys`: asks the primary of each key for the length of its value.
@@ -93,12 +113,8 @@ pub(crate) async fn bigkeys(addr: &Addr, args: &OutlierArgs, out: &mut Output) -
     loop {
         let page = cmd("SCAN").arg(&cursor).arg("COUNT").arg(PAGE_KEYS).to_owned();
         let (next, keys): (String, Vec<Vec<u8>>) = client.ask(&page).await?;
-        let length = |index: usize| cmd("STRLEN").arg(keys.get(index)).to_owned();
-        let slots = keys.iter().map(|key| Some(slot_of(key))).collect();
-        let lengths = router.ask_all(&Batch { slots, command: &length }).await;
-        for (key, length) in keys.iter().zip(lengths) {
-            let bytes = redis::from_redis_value(length?).context("cannot read the answer of STRLEN")?;
-            largest.add(bytes, key.clone());
+        for (key, (kind, bytes)) in keys.iter().zip(sizes(&mut router, &keys).await?) {
+            largest.add(bytes, key.clone(), kind);
         }
         bar.inc(keys.len() as u64);
         if next == "0" {
@@ -108,16 +124,16 @@ pub(crate) async fn bigkeys(addr: &Addr, args: &OutlierArgs, out: &mut Output) -
     }
     bar.finish_and_clear();
     if out.json {
-        let key = |(bytes, key): &(u64, Vec<u8>)| {
+        let key = |(bytes, key, kind): &(u64, Vec<u8>, String)| {
             let partition = partition_of(key);
-            json!({ "key": json_bytes(key), "bytes": bytes, "partition": partition })
+            json!({ "key": json_bytes(key), "type": kind, "bytes": bytes, "partition": partition })
         };
         out.line(&largest.found.iter().map(key).collect::<serde_json::Value>().to_string())?;
     } else {
-        let row = |(bytes, key): &(u64, Vec<u8>)| {
-            vec![count(*bytes), partition_of(key).to_string(), key.escape_ascii().to_string()]
+        let row = |(bytes, key, kind): &(u64, Vec<u8>, String)| {
+            vec![count(*bytes), partition_of(key).to_string(), kind.clone(), key.escape_ascii().to_string()]
         };
-        out.line(&table(&[">BYTES", ">PARTITION", "KEY"], largest.found.iter().map(row)))?;
+        out.line(&table(&[">BYTES", ">PARTITION", "TYPE", "KEY"], largest.found.iter().map(row)))?;
     }
     out.flush()?;
     Ok(Exit::Done)
@@ -131,9 +147,9 @@ mod tests {
     fn the_largest_values_are_kept_in_order_and_each_key_once() {
         let mut largest = Largest { keys_max: 3, found: Vec::new() };
         for (bytes, key) in [(5, "a"), (9, "b"), (1, "c"), (7, "d"), (9, "b"), (2, "e"), (8, "a")] {
-            largest.add(bytes, key.into());
+            largest.add(bytes, key.into(), String::new());
         }
-        let found: Vec<_> = largest.found.iter().map(|(bytes, key)| (*bytes, &key[..])).collect();
+        let found: Vec<_> = largest.found.iter().map(|(bytes, key, _)| (*bytes, &key[..])).collect();
         assert_eq!(found, [(9, &b"b"[..]), (8, b"a"), (7, b"d")]);
     }
 }

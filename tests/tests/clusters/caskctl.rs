@@ -394,7 +394,7 @@ fn facts_of_all_nodes_are_collected_without_values() {
     });
 }
 
-async fn ctl(cluster: &Cluster, args: &[&str]) -> Result<Finished> {
+pub(crate) async fn ctl(cluster: &Cluster, args: &[&str]) -> Result<Finished> {
     caskctl(&cluster.node(0)?.addr(), args).await
 }
 

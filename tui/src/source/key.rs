@@ -8,7 +8,7 @@ use redis::aio::MultiplexedConnection;
 use redis::{RedisResult, cmd, pipe};
 
 use super::members::Members;
-use super::words;
+use super::{elements, words};
 use crate::browser::SLOTS;
 use crate::details::{KeyCopy, KeyView, VALUE_BYTES_MAX};
 use crate::login::Login;
@@ -63,10 +63,7 @@ pub(super) async fn read(
         Some(primary) => members.connection(&primary.addr, login).await?,
         None => asked.clone(),
     };
-    let mut reading = pipe();
-    reading.cmd("PTTL").arg(key).cmd("STRLEN").arg(key);
-    reading.cmd("GETRANGE").arg(key).arg(0).arg(VALUE_BYTES_MAX - 1);
-    let answer: RedisResult<(i64, u64, Vec<u8>)> = reading.query_async(&mut connection).await;
+    let answer = read_value(key, &mut connection).await;
     let (ttl_ms, length, value) = answer.map_err(|error| {
         primary.iter().for_each(|primary| members.forget(&primary.addr));
         // The commands of the pipeline are all refused for one reason.
@@ -85,6 +82,19 @@ pub(super) async fn read(
     let history = last.as_ref().and_then(|last| last.history.clone().ok().flatten());
     let (partition, term) = (partition.partition, partition.term);
     Ok(KeyView { key: key.to_owned(), slot, partition, term, copies, ttl_ms, length, value, history })
+}
+
+/// Returns the time to live, the length and the start of a value. That of a collection is a text about it.
+async fn read_value(key: &str, connection: &mut MultiplexedConnection) -> RedisResult<(i64, u64, Vec<u8>)> {
+    let mut reading = pipe();
+    reading.cmd("PTTL").arg(key);
+    // A user who may not ask for types may still read strings.
+    if let Ok(Some(text)) = elements::read(key, connection).await {
+        let (ttl_ms,) = reading.query_async(connection).await?;
+        return Ok((ttl_ms, text.len() as u64, text.into_bytes()));
+    }
+    reading.cmd("STRLEN").arg(key).cmd("GETRANGE").arg(key).arg(0).arg(VALUE_BYTES_MAX - 1);
+    reading.query_async(connection).await
 }
 
 /// Returns the versions of a key; `None` if the node keeps no history.
