@@ -39,7 +39,9 @@ impl Store {
     /// Runs a command with these arguments, as [`Store::run`] does.
     pub fn run_args(&mut self, args: Vec<Bytes>) -> Option<Reply> {
         let name = args.first()?.to_ascii_lowercase();
-        let command = callable().find(|command| command.spec.name.as_bytes() == name)?;
+        let of_subcommand = args.get(1).map(|word| [&name[..], b"|", &word.to_ascii_lowercase()].concat());
+        let names = [Some(&name[..]), of_subcommand.as_deref()];
+        let command = callable().find(|command| names.contains(&Some(command.spec.name.as_bytes())))?;
         let call = command.spec.takes(args.len()).then(|| command.spec.call(args))?;
         (self.calls, self.written_bytes) = (self.calls + 1, 0);
         let call = Call { seed: self.calls, tuning: self.tuning, ..call };
