@@ -21,7 +21,7 @@ use crate::error::{AppendError, IoError, MergeError, OpenError, ReadError, ScanE
 pub use crate::file_system::prefetch_to_write;
 use crate::file_system::{FileSystem, RealFileSystem, Space};
 use crate::history::{HistoryLimits, HistoryStatus};
-use crate::keydir::{self, Listed, position_of};
+use crate::keydir::{self, Listed};
 pub use crate::keydir::{ChangesSearch, PREFETCH_GROUP};
 pub use crate::log::TakenGroup;
 pub use crate::log::record::Appended;
@@ -44,6 +44,11 @@ use crate::{merge, metadata, scrub};
 pub fn digest_of<'a>(live: impl IntoIterator<Item = &'a Record>) -> u64 {
     let terms = live.into_iter().map(|record| keydir::digest_of(position_of(&record.key), record.version));
     terms.fold(0, u64::wrapping_add)
+}
+
+/// Returns the position of a key in its partition, as inventories have it.
+pub fn position_of(key: &[u8]) -> u64 {
+    keydir::position_of(key)
 }
 
 /// An open store whose versions its owner assigns. Clones share it; dropping the last clone closes it.

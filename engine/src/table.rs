@@ -9,6 +9,9 @@
 //! Slots are allocated in blocks of one size, and the table grows in place. So growth needs no second copy,
 //! and a freed block fits the next allocation: a thousand tables that grow alike do not fragment memory.
 
+mod segmented;
+
+pub(crate) use self::segmented::SegmentedTable;
 use crate::data_file::{FileSlot, Location};
 use crate::file_system::prefetch;
 use crate::format::{RECORD_HEADER_LEN, TOMBSTONE_VALUE_LEN};
@@ -114,15 +117,23 @@ pub(crate) struct Table {
     len: usize,
     /// Number of entries at which a smaller table was last found crowded; 0: never since it grew.
     crowded_len: usize,
+    /// Number of the highest bits that all positions share, because the table is a segment.
+    shared_bits: u32,
 }
 
 impl Table {
-    pub(crate) const EMPTY: Self = Self { blocks: Vec::new(), homes: 0, len: 0, crowded_len: 0 };
+    pub(crate) const EMPTY: Self =
+        Self { blocks: Vec::new(), homes: 0, len: 0, crowded_len: 0, shared_bits: 0 };
 
     /// Creates a table of these entries, which are sorted by position, with some room to grow.
     pub(crate) fn from_sorted(entries: &[Entry]) -> Self {
+        Self::segment_from_sorted(entries, 0)
+    }
+
+    /// Creates a table for positions that share this many high bits. Its functions take no others.
+    fn segment_from_sorted(entries: &[Entry], shared_bits: u32) -> Self {
         debug_assert!(entries.is_sorted_by_key(|entry| entry.position));
-        let mut table = Self::default();
+        let mut table = Self { shared_bits, ..Self::EMPTY };
         table.set_homes(blocks_for(entries.len()));
         let mut next = 0;
         for entry in entries {
@@ -176,7 +187,11 @@ impl Table {
         let slot = self.slot(stop)?;
         let end = match slot.is_empty() {
             // The lowest position whose home is this slot.
-            true => u64::try_from(((stop as u128) << 64).div_ceil(self.homes as u128)).ok()?,
+            true => {
+                let own = u64::MAX >> self.shared_bits;
+                let low = (stop as u128 * (u128::from(own) + 1)).div_ceil(self.homes as u128);
+                from & !own | u64::try_from(low).ok().filter(|low| *low <= own)?
+            }
             false => slot.position,
         };
         Some(end.max(from.checked_add(1)?))
@@ -219,7 +234,7 @@ impl Table {
     }
 
     fn home(&self, position: u64) -> usize {
-        ((u128::from(position) * self.homes as u128) >> 64) as usize
+        ((u128::from(position << self.shared_bits) * self.homes as u128) >> 64) as usize
     }
 
     /// Returns the first slot from the home of a position on that is empty, or has no lower position.
@@ -339,7 +354,7 @@ impl Table {
             return;
         }
         let entries: Vec<Entry> = self.from(0).copied().collect();
-        let smaller = Self::from_sorted(&entries);
+        let smaller = Self::segment_from_sorted(&entries, self.shared_bits);
         if smaller.displacement() > DISPLACEMENT_MAX {
             self.crowded_len = self.len;
         } else {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use crate::spaces::Space;
 use crate::stats::{PartitionStats, SpaceStats};
-use crate::table::{Entry, Table};
+use crate::table::{Entry, SegmentedTable as Table};
 
 /// The space of the table that every partition has.
 const FIRST: Space = Space::Keys(0);
@@ -145,7 +145,7 @@ impl Tables {
 
     /// Returns all entries, in no order.
     pub(super) fn entries(&self) -> impl Iterator<Item = &Entry> {
-        self.all().flat_map(|table| table.from(0))
+        self.all().flat_map(Table::entries)
     }
 
     /// Calls `show` with the entries in about this many slots from a position on, ascending. Returns the

@@ -17,5 +17,6 @@ mod past;
 mod releases;
 mod scan;
 mod snapshot;
+mod spaces;
 mod stray_files;
 mod support;
