@@ -138,7 +138,10 @@ fn meaning(group: &[&GivenUpPartition], status: &Status) -> String {
              the uncertain ones are there, and may be older than they should be. All are answered as they \
              are afterwards\n"
         ),
-        _ => format!("node {holder} has damaged records that no other copy holds. Their keys are deleted\n"),
+        _ => format!(
+            "node {holder} has damaged records that no other copy holds. Their keys are deleted; a \
+             collection loses only its damaged pages, and commands that need them fail until it is deleted\n"
+        ),
     };
     if !first.merged.is_empty() {
         let what = format!("what only node {} holds", names(&first.merged));

@@ -1,7 +1,8 @@
 //! Reports the damage of this node's store to operators, and deletes the keys of damaged records that an
 //! operator gives up.
 //!
-//! The primary deletes such a key as any client's deletion does: every copy gets the tombstone.
+//! The primary deletes such a key as any client's deletion does: every copy gets the tombstone. A collection
+//! loses only the page: the commands that need it fail until the collection is deleted or replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use caskade_engine::slots::all_partitions;
 use tokio::time::Instant;
 
 use super::healer::{Healed, Healer};
+use super::names::concerned;
 use crate::cluster::events::Severity;
 use crate::data::cells::{Reply, Role};
 use crate::data::message::{Answer, DamagedPartition, DamagedRecord, Request};
@@ -98,7 +100,11 @@ impl Healer {
             of_it.records_total += 1;
             if named < NAMED_MAX {
                 let key = self.shared.engine.key_of_damaged(partition, position, version);
-                of_it.records.push((version, position, key));
+                of_it.records.push((
+                    version,
+                    position,
+                    key.and_then(|key| concerned(&self.shared.engine, &key)),
+                ));
                 named += 1;
             }
         }
@@ -176,7 +182,7 @@ impl Healer {
             let named: Vec<String> = partitions.iter().map(ToString::to_string).collect();
             let message = format!(
                 "an operator gave up {removed} damaged records of partition {} on node {}: their keys are \
-                 deleted",
+                 deleted, but a collection loses only its damaged pages",
                 named.join(", "),
                 self.shared.name_of(self.shared.node)
             );

@@ -16,6 +16,7 @@ use futures::StreamExt as _;
 use tokio::sync::oneshot;
 
 use super::missing::Missing;
+use super::names::{owner_of, shown};
 use crate::api::HealStats;
 use crate::cluster::events::Severity;
 use crate::cluster::state::ReplicaRole;
@@ -183,13 +184,25 @@ impl Healer {
                         self.shared.name_of(node)
                     ),
                 ),
-                Healed::NoCopy => self.report_missing(partition, version),
+                Healed::NoCopy => self.report_missing(partition, entry.position, version),
                 Healed::Rewritten | Healed::Overtaken => {}
             }
         }
     }
 
-    fn report_missing(&self, partition: Partition, version: u64) {
+    fn report_missing(&self, partition: Partition, position: u64, version: u64) {
+        let engine = &self.shared.engine;
+        let key = engine.key_of_damaged(partition, position, version);
+        if let Some(owner) = key.and_then(|key| owner_of(engine, &key)) {
+            let message = format!(
+                "a page of the collection {} on node {} (partition {partition}, version {version}) is \
+                 damaged, and no other node that answers has it whole: commands that need this page fail \
+                 with DAMAGED until a node that has it returns, or the key is deleted or overwritten",
+                shown(&owner).escape_ascii(),
+                self.shared.name_of(self.shared.node)
+            );
+            return self.shared.report(Severity::Error, self.shared.node, message);
+        }
         let message = format!(
             "a record on node {} (partition {partition}, version {version}) is damaged, and no other node \
              that answers has it whole: requests for its key fail with DAMAGED until the key is overwritten, \
@@ -211,7 +224,7 @@ impl Healer {
         let heal = |(partition, entry): (Partition, caskade_engine::replicated::InventoryEntry)| async move {
             let healed = self.heal_record(partition, entry.position, entry.version).await;
             if healed == Healed::NoCopy {
-                self.report_missing(partition, entry.version);
+                self.report_missing(partition, entry.position, entry.version);
             }
             self.tasks.advance(Work::Heal, 1, 0);
             healed

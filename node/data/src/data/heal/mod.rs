@@ -6,6 +6,7 @@
 mod give_up;
 mod healer;
 mod missing;
+pub(crate) mod names;
 mod scrub;
 
 pub(crate) use healer::Healer;
