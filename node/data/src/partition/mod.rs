@@ -25,6 +25,7 @@ mod event;
 mod execute;
 mod follower;
 mod locks;
+mod merged_journal;
 mod pages;
 mod pending;
 mod primary;
@@ -45,6 +46,7 @@ pub(crate) use event::{AppendFailure, Appends, Frame, PrimaryEvent, Rejection, R
 pub(crate) use execute::{Conditions, Executed, Surroundings, Unknown, Waiter, entry, record};
 pub(crate) use follower::{AssignedFollower, Follower, Place};
 pub(crate) use locks::journal_key;
+pub(crate) use merged_journal::{keys_of_paged_shares, without_paged_shares};
 pub(crate) use pending::records_bytes;
 pub(crate) use primary::{Phase, Primary};
 pub(crate) use recovery::{RecoveryStep, StepFailure};

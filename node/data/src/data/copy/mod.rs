@@ -2,7 +2,8 @@
 //!
 //! [`copier`] starts the copies that the committed state asks for, [`repair`] compares in-sync ones from time
 //! to time. Both use [`reconciler`], which compares a replica with the primary and sends what [`differences`]
-//! finds; [`settle`] does so for in-sync replicas. [`rejoin`] merges data of an older generation first.
+//! finds; [`settle`] does so for in-sync replicas. [`rejoin`] merges data of an older generation first,
+//! and [`restage`] the pages of its collections.
 //! [`transfer`] has the calls to the replica's node, [`listing`] the lists of records, [`pace`] the rate.
 //! [`bequest`] passes the history on.
 
@@ -14,10 +15,12 @@ mod pace;
 mod reconciler;
 mod rejoin;
 mod repair;
+mod restage;
 mod settle;
 mod transfer;
 
 pub(crate) use copier::Copier;
 pub(crate) use listing::{Stretch, scattered};
 pub(crate) use reconciler::Reconciler;
+pub(crate) use restage::head_of;
 pub(crate) use transfer::{CopyError, Sent};

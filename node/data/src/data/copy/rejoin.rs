@@ -11,31 +11,39 @@
 //! - Otherwise the present generation's state stands. If the two differ, the key is in conflict: counted,
 //!   logged, and the first keys are named in an event.
 //!
+//! A collection is judged by its head, and taken with all its pages or not at all ([`super::restage`]).
+//!
 //! The merge can be repeated from any point: a record ordered before is found equal, or is the newest one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::replicated::InventoryEntry;
+use caskade_engine::spaces::is_part_of_collection;
 use parking_lot::Mutex;
 
 use super::listing::{Stretch, scattered};
-use super::transfer::{CopyError, POSITIONS_PER_ASK, ROOM_PAUSE, Transfer, Transfers, unexpected};
+use super::restage::{has_same_content, head_of, records_for};
+use super::transfer::{CopyError, POSITIONS_PER_ASK, Transfer, Transfers, unexpected};
 use crate::cluster::events::Severity;
 use crate::cluster::state::{ClusterState, OlderGeneration};
-use crate::data::cells::Cells;
+use crate::data::cells::{Cells, PrimaryState};
+use crate::data::heal::names::shown;
 use crate::data::message::{BulkAction, BulkAnswer};
 use crate::data::shared::Shared;
 use crate::data::tasks::{TaskBoard, Work};
 use crate::id::{NodeId, Partition, Term};
 use crate::mutation::{Mutation, planted};
-use crate::partition::{Phase, PrimaryEvent, SEQUENCE_MAX, version};
+use crate::partition::{PrimaryEvent, SEQUENCE_MAX, keys_of_paged_shares, version, without_paged_shares};
 
 /// Upper bound of the keys in conflict that the event names.
 const NAMED_MAX: usize = 10;
 /// Upper bound of the keys in conflict that are logged for one returned node; further ones are only counted.
 const LOGGED_MAX: u64 = 1000;
+/// Records that the write of one key may have: anchor, alarm and head.
+const KEY_RECORDS: usize = 3;
 
 /// Counts of the records that only one returned node had.
 #[derive(Clone, Debug, Default)]
@@ -44,6 +52,8 @@ struct Rejoined {
     deleted: u64,
     conflicts: u64,
     named: Vec<String>,
+    /// Number of the collections of which the node lacks pages.
+    incomplete: u64,
     /// The node returns from another branch of the log. Versions of two branches do not show every conflict.
     of_branch: bool,
 }
@@ -57,6 +67,8 @@ enum Verdict {
     Leave,
     /// Ignore the record and report the key: both sides changed it.
     Conflict,
+    /// Ignore the record and report the key: it is a head, and neither side has one of its pages.
+    Incomplete,
 }
 
 /// Returns the positions of the replica's records to examine. Both lists ascend by position.
@@ -85,8 +97,7 @@ fn verdict(current: Option<&Record>, theirs: &Record, unmerged: &OlderGeneration
     match current {
         _ if !old => Verdict::Leave,
         Some(mine) if mine.version >= began => {
-            let same = (&mine.value, mine.expiry_ms, mine.user_flags)
-                == (&theirs.value, theirs.expiry_ms, theirs.user_flags);
+            let same = has_same_content(mine, theirs);
             if same || unmerged.seen.is_none() { Verdict::Leave } else { Verdict::Conflict }
         }
         Some(mine) if mine.version >= theirs.version => Verdict::Leave,
@@ -164,6 +175,7 @@ impl Rejoiner {
         positions: &[u64],
     ) -> Result<(), CopyError> {
         let common = self.shared.state().common_term(transfer.node, transfer.partition);
+        let mut journal = None;
         for positions in positions.chunks(POSITIONS_PER_ASK) {
             let mut left = positions;
             while !left.is_empty() {
@@ -174,14 +186,22 @@ impl Rejoiner {
                         }
                         other => return Err(unexpected(&other)),
                     };
-                for record in records {
-                    self.merge_record(transfer, (unmerged, common), record).await?;
+                for record in records.into_iter().filter(|record| !is_part_of_collection(&record.key)) {
+                    if keys_of_paged_shares(&record).is_empty() {
+                        self.merge_record(transfer, (unmerged, common), record).await?;
+                    } else {
+                        // Last, because it depends on what becomes of these keys.
+                        journal = Some(record);
+                    }
                 }
                 self.tasks.advance(Work::Rejoin(transfer.node), done as u64, 0);
                 left = left.get(done..).unwrap_or_default();
             }
         }
-        Ok(())
+        match journal {
+            Some(journal) => self.merge_record(transfer, (unmerged, common), journal).await,
+            None => Ok(()),
+        }
     }
 
     async fn merge_record(
@@ -190,45 +210,84 @@ impl Rejoiner {
         (unmerged, common): (&OlderGeneration, Option<Term>),
         theirs: Record,
     ) -> Result<(), CopyError> {
-        let Transfer { partition, term, node, .. } = transfer;
-        loop {
-            let room = !self.shared.in_flight.is_full();
-            let decided = self.cells.with_primary(partition, term, |primary| {
-                if primary.phase() != Phase::Serving || primary.last() >= SEQUENCE_MAX {
-                    return Err(CopyError::Void);
-                }
-                if !room || primary.pending_len() >= self.shared.limits.pending_max {
-                    return Ok(None);
-                }
-                let current = self.transfers.newest_record(primary, &theirs.key)?;
-                let verdict = verdict(current.as_ref(), &theirs, unmerged);
-                let verdict = across_branches(verdict, current.as_ref(), common);
-                if verdict == Verdict::Write {
-                    self.transfers.order(primary, vec![theirs.clone()]);
-                }
-                Ok(Some(verdict))
-            });
-            match decided.unwrap_or(Err(CopyError::Void))? {
-                Some(verdict) => {
-                    self.note_merged(node, verdict, &theirs, common.is_some());
-                    return Ok(());
-                }
-                None => tokio::time::sleep(ROOM_PAUSE).await,
+        let note = |verdict, key: &Bytes| {
+            self.note_merged(transfer.node, verdict, (key, theirs.value.is_some()), common.is_some());
+        };
+        let decide = |primary: &mut PrimaryState| {
+            let current = self.transfers.newest_record(primary, &theirs.key)?;
+            Ok(across_branches(verdict(current.as_ref(), &theirs, unmerged), current.as_ref(), common))
+        };
+        let mut staged = None;
+        if let Some(head) = head_of(&theirs)
+            && let Some(paging) = &head.paging
+        {
+            let verdict = self.transfers.when_room(transfer, 1, decide).await?;
+            if verdict == Verdict::Write {
+                staged = self.transfers.restage(transfer, &theirs.key, (&head, paging)).await?;
+            }
+            if staged.is_none() {
+                note(if verdict == Verdict::Write { Verdict::Incomplete } else { verdict }, &theirs.key);
+                return Ok(());
             }
         }
+        // Decided again: a client may have written the key while its pages were copied.
+        let write = |primary: &mut PrimaryState| {
+            let verdict = decide(primary)?;
+            if verdict != Verdict::Write {
+                return Ok((verdict, Vec::new()));
+            }
+            staged.iter().try_for_each(|staged| self.transfers.check_stage(primary, staged))?;
+            let (record, dropped) = self.without_stale_shares(primary, &theirs, unmerged)?;
+            self.transfers
+                .order(primary, records_for(&record, staged.as_ref().map_or(0, |staged| staged.id)));
+            Ok((verdict, dropped))
+        };
+        let (verdict, dropped) = self.transfers.when_room(transfer, KEY_RECORDS, write).await?;
+        note(verdict, &theirs.key);
+        dropped.iter().for_each(|key| note(Verdict::Conflict, key));
+        Ok(())
     }
 
-    fn note_merged(&self, node: NodeId, verdict: Verdict, record: &Record, of_branch: bool) {
+    /// Returns a record as it may be written, and the keys of the prepared shares that a journal has lost.
+    fn without_stale_shares(
+        &self,
+        primary: &PrimaryState,
+        theirs: &Record,
+        unmerged: &OlderGeneration,
+    ) -> Result<(Record, Vec<Bytes>), CopyError> {
+        let mut changed = Vec::new();
+        for key in keys_of_paged_shares(theirs) {
+            let current = self.transfers.newest_record(primary, &key)?;
+            if current.is_some_and(|mine| mine.version >= version(unmerged.first_term, 0)) {
+                changed.push(key);
+            }
+        }
+        Ok(if changed.is_empty() {
+            (theirs.clone(), changed)
+        } else {
+            without_paged_shares(theirs, &changed)
+        })
+    }
+
+    fn note_merged(&self, node: NodeId, verdict: Verdict, (key, has_value): (&Bytes, bool), of_branch: bool) {
         let mut merging = self.merged.lock();
         let merged = merging.entry(node).or_default();
         merged.of_branch |= of_branch;
-        match (verdict, &record.value) {
+        match (verdict, has_value) {
             (Verdict::Leave, _) => {}
-            (Verdict::Write, Some(_)) => merged.written += 1,
-            (Verdict::Write, None) => merged.deleted += 1,
+            (Verdict::Write, true) => merged.written += 1,
+            (Verdict::Write, false) => merged.deleted += 1,
+            (Verdict::Incomplete, _) => {
+                merged.incomplete += 1;
+                if merged.incomplete <= LOGGED_MAX {
+                    let key = shown(key).escape_ascii().to_string();
+                    tracing::warn!(%node, key, "a returned node has only parts of a collection that it had \
+                        changed; the key keeps the value of the present generation");
+                }
+            }
             (Verdict::Conflict, _) => {
                 merged.conflicts += 1;
-                let key = record.key.escape_ascii().to_string();
+                let key = shown(key).escape_ascii().to_string();
                 if merged.conflicts <= LOGGED_MAX {
                     tracing::warn!(%node, key, "a key was changed on both sides of a takeover; it keeps the \
                         value of the present generation");
@@ -248,7 +307,7 @@ impl Rejoiner {
         let done: Vec<(NodeId, Rejoined)> =
             self.merged.lock().extract_if(.., |node, _| !waits(*node)).collect();
         for (node, merged) in done {
-            let Rejoined { written, deleted, conflicts, named, of_branch } = merged;
+            let Rejoined { written, deleted, conflicts, named, incomplete, of_branch } = merged;
             let (source, at_least, kept) = if of_branch {
                 ("another branch of the topology log", "at least ", "surviving branch")
             } else {
@@ -267,6 +326,12 @@ impl Rejoiner {
                     message.push_str(" and others (they are in this node's log)");
                 }
             }
+            if incomplete > 0 {
+                message.push_str(&format!(
+                    "; {incomplete} collections were not taken, because the returned node lacks pages of \
+                     them (their keys are in this node's log)"
+                ));
+            }
             self.shared.report(Severity::Warning, node, message);
         }
     }
@@ -278,8 +343,6 @@ fn unmerged(state: &ClusterState, partition: Partition, node: NodeId) -> Option<
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
 
     const SEEN: OlderGeneration = OlderGeneration { first_term: 100, seen: Some(0x0500_0000_0009) };

@@ -86,7 +86,7 @@ pub(crate) struct Transfer {
 #[derive(Clone)]
 pub(crate) struct Transfers {
     pub(super) shared: Arc<Shared>,
-    cells: Arc<Cells>,
+    pub(super) cells: Arc<Cells>,
 }
 
 impl Transfers {

@@ -6,5 +6,6 @@ mod assignments;
 mod follow;
 mod hand_over;
 mod recovery;
+mod tail;
 
 pub(crate) use follow::Roles;

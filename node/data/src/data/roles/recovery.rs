@@ -18,7 +18,9 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::follow::Roles;
+use super::tail::{Copies, Place, TailOfCollections};
 use crate::data::copy::{CopyError, Sent, Stretch, scattered};
+use crate::data::shared::Shared;
 use crate::id::{NodeId, Partition, Term};
 use crate::partition::{PrimaryEvent, RecoveryStep, StepFailure};
 
@@ -121,21 +123,42 @@ impl Roles {
                 theirs.into_iter().map(|(position, version, _)| (position, version)).filter(is_newer),
             );
         }
-        let mut taken = 0;
-        for (position, version) in scattered(&lost) {
-            let Some(record) = self.shared.fetch_from(node, partition, position, version).await else {
-                return Err(CopyError::Refused("it did not return a record that it holds".to_owned()));
-            };
-            self.store_tail(record).await?;
-            taken += 1;
+        let copies = TailSource { shared: &self.shared, partition, node };
+        let (mut taken, mut collections) = (0, TailOfCollections::default());
+        for place in scattered(&lost) {
+            let record = copies.fetch(place).await?;
+            if !collections.holds_back(&record, place) {
+                copies.store(vec![record]).await?;
+                taken += 1;
+            }
         }
-        Ok(taken)
+        Ok(taken + collections.take(&copies, partition).await?)
+    }
+}
+
+/// This node's copy of a partition, and the node from which it fetches lost records.
+struct TailSource<'a> {
+    shared: &'a Shared,
+    partition: Partition,
+    node: NodeId,
+}
+
+impl Copies for TailSource<'_> {
+    type Error = CopyError;
+
+    fn own(&self, key: &[u8]) -> Option<Record> {
+        self.shared.engine.read(key).ok().flatten()
     }
 
-    async fn store_tail(&self, record: Record) -> Result<(), CopyError> {
+    async fn fetch(&self, (position, version): Place) -> Result<Record, CopyError> {
+        let fetched = self.shared.fetch_from(self.node, self.partition, position, version).await;
+        fetched.ok_or_else(|| CopyError::Refused("it did not return a record that it holds".to_owned()))
+    }
+
+    async fn store(&self, records: Vec<Record>) -> Result<(), CopyError> {
         let (sender, stored) = oneshot::channel();
         let engine = self.shared.engine.clone();
-        self.shared.engine.append(vec![record], move |result| {
+        self.shared.engine.append(records, move |result| {
             let result = result.map(|appended| engine.publish(appended));
             drop(sender.send(result));
         });

@@ -1,0 +1,152 @@
+//! Tests of tails with a source that lacks records, or fails.
+
+use std::cell::{Cell, RefCell};
+use std::ops::Range;
+
+use caskade_engine::slots::partition_of;
+use futures::executor::block_on;
+
+use super::*;
+use crate::kv::collection::{Collection, Head, Kind, PAGE_BYTES_MIN, Source, Writes, attach};
+use crate::kv::{NewEntry, Stop};
+
+const FIRST: Bytes = Bytes::from_static(b"{tag}first");
+const SECOND: Bytes = Bytes::from_static(b"{tag}second");
+
+/// The newest record of each key.
+#[derive(Clone, Default)]
+struct Disk(BTreeMap<Bytes, Record>);
+
+impl Source for Disk {
+    fn page(&self, key: &Bytes) -> Result<Option<Bytes>, Stop> {
+        Ok(self.0.get(key).and_then(|record| record.value.clone()))
+    }
+}
+
+impl Disk {
+    fn entry(&self, key: &Bytes) -> Option<NewEntry> {
+        let Record { value, user_flags, expiry_ms, .. } = self.0.get(key)?.clone();
+        Some(NewEntry { value: value?, user_flags, expiry_ms })
+    }
+
+    fn open(&self, key: &Bytes) -> Collection<'_> {
+        match self.entry(key) {
+            Some(entry) => Collection::open(key, &entry, self, PAGE_BYTES_MIN).unwrap(),
+            None => Collection::new(key, Kind::Set, self, PAGE_BYTES_MIN),
+        }
+    }
+
+    fn highest_version(&self) -> u64 {
+        self.0.values().map(|record| record.version).max().unwrap_or(0)
+    }
+
+    fn write(&mut self, writes: Writes) {
+        for ((key, entry), version) in writes.into_iter().zip(self.highest_version() + 1..) {
+            let user_flags = entry.as_ref().map_or(0, |entry| entry.user_flags);
+            let value = entry.map(|entry| entry.value);
+            self.0.insert(key.clone(), Record { key, version, expiry_ms: 0, user_flags, value });
+        }
+    }
+
+    fn add(&mut self, key: &Bytes, numbers: Range<u32>) {
+        let mut collection = self.open(key);
+        for number in numbers {
+            collection.trees[0].insert(&(number * 37 % 211).to_be_bytes(), b"value").unwrap();
+        }
+        let writes = collection.finish(|| self.highest_version().into());
+        self.write(writes);
+    }
+
+    /// Returns the number of a collection's elements, after a check of all its pages.
+    fn len(&self, key: &Bytes) -> u64 {
+        let collection = self.open(key);
+        collection.check().unwrap();
+        collection.trees[0].len()
+    }
+}
+
+struct Fake {
+    own: RefCell<Disk>,
+    newer: Vec<Record>,
+    fetches_left: Cell<usize>,
+}
+
+impl Copies for Fake {
+    type Error = ();
+
+    fn own(&self, key: &[u8]) -> Option<Record> {
+        self.own.borrow().0.get(key).cloned()
+    }
+
+    async fn fetch(&self, (index, _): Place) -> Result<Record, ()> {
+        self.fetches_left.set(self.fetches_left.get().checked_sub(1).ok_or(())?);
+        Ok(self.newer[index as usize].clone())
+    }
+
+    async fn store(&self, records: Vec<Record>) -> Result<(), ()> {
+        self.own.borrow_mut().0.extend(records.into_iter().map(|record| (record.key.clone(), record)));
+        Ok(())
+    }
+}
+
+fn newer(own: &Disk, source: &Disk) -> Vec<Record> {
+    source.0.values().filter(|record| record.version > own.highest_version()).cloned().collect()
+}
+
+/// Returns a store after it has taken these records from a source that fails after so many fetches.
+fn taken(own: &Disk, newer: Vec<Record>, fetches: usize) -> (Disk, bool) {
+    let fake = Fake { own: RefCell::new(own.clone()), newer, fetches_left: Cell::new(fetches) };
+    let mut tail = TailOfCollections::default();
+    for (record, index) in fake.newer.iter().zip(0..) {
+        if !tail.holds_back(record, (index, record.version)) {
+            block_on(fake.store(vec![record.clone()])).unwrap();
+        }
+    }
+    let is_done = block_on(tail.take(&fake, partition_of(&FIRST))).is_ok();
+    (fake.own.into_inner(), is_done)
+}
+
+#[test]
+fn collection_is_taken_whole_or_keeps_its_former_state() {
+    for before in [0_u32, 100] {
+        let mut own = Disk::default();
+        own.add(&FIRST, 0..before);
+        let mut source = own.clone();
+        source.add(&FIRST, before..130);
+        let all = newer(&own, &source);
+        assert!(all.len() > 10);
+        for lacking in 0..all.len() {
+            let mut some = all.clone();
+            let key = some.remove(lacking).key;
+            let len = taken(&own, some, usize::MAX).0.len(&FIRST);
+            // A former anchor serves as well.
+            let is_anchor = matches!(tree_of(&key), Some((_, None)));
+            assert!(len == u64::from(before) || is_anchor && len == 130, "{key:?}");
+        }
+        for fetches in 0.. {
+            let (disk, is_done) = taken(&own, all.clone(), fetches);
+            assert_eq!(disk.len(&FIRST), if is_done { 130 } else { u64::from(before) });
+            if is_done {
+                assert_eq!(disk.0, source.0);
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn two_keys_never_share_the_pages_of_a_renamed_collection() {
+    let mut own = Disk::default();
+    own.add(&SECOND, 0..100);
+    let (mut source, entry) = (own.clone(), own.entry(&SECOND).unwrap());
+    let head = Head::decode(&entry.value).unwrap();
+    let id = head.paging.as_ref().unwrap().id;
+    source.write([attach(&FIRST, head, &entry, id), vec![(SECOND, None)]].concat());
+    source.add(&SECOND, 0..50);
+    let mut all = newer(&own, &source);
+    let (disk, _) = taken(&own, all.clone(), usize::MAX);
+    assert_eq!((disk.len(&FIRST), disk.len(&SECOND)), (100, 50));
+    all.retain(|record| record.key != SECOND);
+    let (disk, _) = taken(&own, all, usize::MAX);
+    assert_eq!((disk.len(&FIRST), disk.len(&SECOND)), (0, 100));
+}

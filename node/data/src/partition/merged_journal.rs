@@ -1,0 +1,70 @@
+//! The journal of transactions in a merge by value. Pure.
+//!
+//! A prepared share has only the pages that it changes. On another state of its collection it would leave a
+//! head whose other pages do not fit. So a merge keeps such a share only if its keys are as they were.
+
+use bytes::Bytes;
+use caskade_engine::Record;
+use caskade_engine::slots::partition_of;
+use caskade_engine::spaces::is_internal;
+
+use super::locks::{Held, Locks, Stage, journal_key};
+use crate::kv::collection::Head;
+use crate::kv::{Effect, is_head};
+
+fn locks_in(record: &Record) -> Option<Locks> {
+    let mut locks = Locks::default();
+    let is_journal = is_internal(&record.key) && record.key == journal_key(partition_of(&record.key));
+    (is_journal && locks.take_journal(record.value.as_deref(), 0).is_ok()).then_some(locks)
+}
+
+/// Returns the keys of clients that a prepared share writes, if one of them gets a head with pages.
+fn keys_if_paged(held: &Held) -> Vec<Bytes> {
+    let Stage::Prepared { share, .. } = &held.stage else { return Vec::new() };
+    let is_paged = |(_, effect): &(Bytes, Effect)| {
+        let Effect::Write { value, user_flags, .. } = effect else { return false };
+        is_head(*user_flags) && Head::decode(value).is_some_and(|head| head.paging.is_some())
+    };
+    let keys = share.writes.iter().map(|(key, _)| key).filter(|key| !is_internal(key));
+    if share.writes.iter().any(is_paged) { keys.cloned().collect() } else { Vec::new() }
+}
+
+/// Returns the keys that the shares with pages of a journal write; none for any other record.
+pub(crate) fn keys_of_paged_shares(record: &Record) -> Vec<Bytes> {
+    locks_in(record).map_or_else(Vec::new, |locks| locks.held.iter().flat_map(keys_if_paged).collect())
+}
+
+/// Returns a journal without the shares with pages that write one of these keys, and the keys of those.
+pub(crate) fn without_paged_shares(journal: &Record, changed: &[Bytes]) -> (Record, Vec<Bytes>) {
+    let Some(mut locks) = locks_in(journal) else { return (journal.clone(), Vec::new()) };
+    let is_stale = |held: &mut Held| keys_if_paged(held).iter().any(|key| changed.contains(key));
+    let dropped = locks.held.extract_if(.., is_stale).flat_map(|held| keys_if_paged(&held)).collect();
+    (locks.journal(partition_of(&journal.key)), dropped)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::collection::{Kind, Paging};
+    use crate::kv::{Share, TransactionId};
+
+    #[test]
+    fn only_a_share_with_pages_of_a_changed_key_is_dropped() {
+        let mut locks = Locks::default();
+        for (id, key, is_paged) in [(1, "changed", true), (2, "unchanged", true), (3, "inline", false)] {
+            let mut head = Head::default();
+            head.paging = is_paged.then(Paging::default);
+            let effect = Effect::Write { value: head.encode(), user_flags: Kind::List.flags(), expiry_ms: 0 };
+            let share = Share { writes: vec![(key.into(), effect)], events: Vec::new() };
+            let stage = Stage::Prepared { decider: 0, decider_keys: Vec::new(), share };
+            locks.hold(TransactionId(id), vec![key.into()], stage, 0);
+        }
+        let journal = locks.journal(7);
+        assert_eq!(keys_of_paged_shares(&journal), ["changed", "unchanged"]);
+        assert!(keys_of_paged_shares(&Record { key: "a key".into(), ..journal.clone() }).is_empty());
+        let (rest, dropped) = without_paged_shares(&journal, &["changed".into(), "inline".into()]);
+        assert_eq!(dropped, ["changed"]);
+        let kept: Vec<u128> = locks_in(&rest).unwrap().held.iter().map(|held| held.id.0).collect();
+        assert_eq!(kept, [2, 3]);
+    }
+}
