@@ -14,6 +14,8 @@ use caskade_tests::{Builder, Client, Cluster, Node, eventually, tools, with_own_
 use redis::{RedisError, RedisResult};
 use tokio::task::JoinSet;
 
+use crate::collection_faults;
+
 const LIMIT: Duration = Duration::from_secs(240);
 /// Size of a node's file system at the start, and after it was enlarged.
 const SMALL: u64 = 256 << 20;
@@ -311,6 +313,26 @@ fn one_full_node_of_three_refuses_writes_in_words_and_nothing_else() {
         ensure!(status.warnings.iter().any(|text| text.contains("at its minimum")), "{:?}", status.warnings);
         disks[0].grow(GROWN)?;
         all_returns(cluster, 20..KEYS).await
+    });
+}
+
+#[test]
+fn full_disk_refuses_a_write_of_many_pages_whole_and_lets_a_collection_be_deleted() {
+    on_small_disks(1, async |cluster, disks| {
+        let mut client = cluster.node(0)?.client().await?;
+        for name in ["kept", "deleted"] {
+            collection_faults::add(&mut client, name, 0..5000).await?;
+        }
+        disks[0].leave_free(MINIMUM_BYTES * 3 / 4)?;
+        write_until_refused(&mut client).await?;
+        let refused = collection_faults::add(&mut client, "kept", 5000..9000).await;
+        ensure!(refused.as_ref().is_err_and(is_refusal), "{refused:?}");
+        collection_faults::delete(&mut client, "deleted").await?;
+        disks[0].grow(GROWN)?;
+        writes_go_on(cluster).await?;
+        collection_faults::add(&mut client, "kept", 9000..9100).await?;
+        collection_faults::expect(&mut client, "kept", &[0..5000, 9000..9100]).await?;
+        collection_faults::expect(&mut client, "deleted", &[]).await
     });
 }
 

@@ -309,7 +309,12 @@ async fn caskctl(cluster: &Cluster, node: usize, args: &[&str]) -> Result<Finish
     run(command).await
 }
 
-async fn give_up(cluster: &Cluster, node: usize, what: &str, words: Option<&str>) -> Result<Finished> {
+pub(crate) async fn give_up(
+    cluster: &Cluster,
+    node: usize,
+    what: &str,
+    words: Option<&str>,
+) -> Result<Finished> {
     let mut args = vec!["partition", "give-up", what];
     args.extend(words.iter().flat_map(|words| ["--confirm", words]));
     caskctl(cluster, node, &args).await
@@ -329,7 +334,7 @@ async fn damage_the_last_copy(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Returns the losses that the command lists.
-async fn lost(cluster: &Cluster, node: usize, what: &str) -> Result<GiveUpAnswer> {
+pub(crate) async fn lost(cluster: &Cluster, node: usize, what: &str) -> Result<GiveUpAnswer> {
     let json = caskctl(cluster, node, &["--json", "partition", "give-up", what]).await?.success()?;
     let answer: GiveUpAnswer = serde_json::from_str(&json)?;
     ensure!(!answer.done, "it was only asked");
@@ -386,7 +391,7 @@ async fn restart_alone(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Flips a bit of a value in the data files of a node, which may run.
-fn flip(cluster: &Cluster, node: usize, value: &str) -> Result<()> {
+pub(crate) fn flip(cluster: &Cluster, node: usize, value: &str) -> Result<()> {
     for file in data_files(cluster, node)? {
         let bytes = std::fs::read(&file)?;
         if let Some(at) = bytes.windows(value.len()).position(|window| window == value.as_bytes()) {

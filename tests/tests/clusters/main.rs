@@ -17,6 +17,7 @@ mod casktop;
 mod chaos;
 mod client_ports;
 mod clocks;
+mod collection_faults;
 mod collections;
 mod conditions;
 mod conformance;

@@ -6,6 +6,7 @@
 mod keys;
 mod remake;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -234,5 +235,45 @@ fn upgrade_of_8164da6_node_by_node_and_back_under_load_fails_no_request() {
             all
         });
         all.context("no step ran")?.check(&mut cluster.node(0)?.client().await?).await
+    });
+}
+
+/// Returns the files of a store by name, without its lock, into which every process writes its id.
+fn files_of(store: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>> {
+    let paths = fs::read_dir(store)?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
+    let others = paths.into_iter().filter(|path| !path.ends_with("lock"));
+    others.map(|path| Ok((path.clone(), fs::read(path)?))).collect()
+}
+
+#[test]
+#[ignore = "needs the programs of a release: bash tests/releases/run"]
+fn upgrade_leaves_a_store_to_8164da6_until_its_first_collection() {
+    with_cluster(Builder::new(1), UPGRADE_LIMIT, async |cluster| {
+        let node = cluster.node_mut(0)?;
+        let store = node.data_dir().join("store");
+        let inspect = async || {
+            let mut command = program_of(SECOND, "caskctl")?.command();
+            command.args(["store", "inspect", "--verify"]).arg(&store);
+            run_for(command, STEP_MAX).await
+        };
+        node.client().await?.set("string", "value").await?;
+        node.stop().await?;
+        inspect().await?.success()?;
+
+        node.restart().await?;
+        node.client().await?.ask::<u64>(redis::cmd("RPUSH").arg("list").arg("element")).await?;
+        node.stop().await?;
+        let before = files_of(&store)?;
+        node.set_caskd(Some(program_of(SECOND, "caskd")?));
+        node.spawn()?;
+        for refusal in [node.wait_end(STEP_MAX).await?.refusal()?, inspect().await?.refusal()?] {
+            ensure!(refusal.contains("its format version is 2") && !refusal.contains("damaged"), "{refusal}");
+        }
+        ensure!(files_of(&store)? == before, "the release has changed the store");
+
+        node.set_caskd(None);
+        node.restart().await?;
+        ensure!(node.client().await?.ask::<u64>(redis::cmd("LLEN").arg("list")).await? == 1);
+        Ok(())
     });
 }

@@ -202,7 +202,7 @@ async fn expect_one(client: &mut Client, key: &str, value: Option<&str>) -> Resu
 }
 
 /// Returns the error of a write, once the node has reported that it has had no lease for long.
-async fn refused_without_lease(cluster: &Cluster, index: usize) -> Result<String> {
+pub(crate) async fn refused_without_lease(cluster: &Cluster, index: usize) -> Result<String> {
     eventually("a write is rejected with the remedy", SOON, async || {
         let mut client = cluster.node(index)?.client().await?;
         let written: redis::RedisResult<String> = client.ask(redis::cmd("SET").arg("k").arg("v")).await;
@@ -216,7 +216,7 @@ async fn refused_without_lease(cluster: &Cluster, index: usize) -> Result<String
 }
 
 /// Takes over with `caskctl` and waits until the node serves.
-async fn take_over(cluster: &Cluster, index: usize) -> Result<()> {
+pub(crate) async fn take_over(cluster: &Cluster, index: usize) -> Result<()> {
     let output = ctl(cluster, index, &["--json", "cluster", "takeover", "--yes"]).await?.success()?;
     let answer: TakeoverAnswer = serde_json::from_str(&output).with_context(|| output.clone())?;
     ensure!(answer.done && answer.partitions_waiting == 0, "{answer:?}");
@@ -232,7 +232,7 @@ async fn wait_serving(cluster: &Cluster, index: usize, generation: u32) -> Resul
     .await
 }
 
-async fn assert_merged(cluster: &Cluster, index: usize, parts: &[&str]) -> Result<()> {
+pub(crate) async fn assert_merged(cluster: &Cluster, index: usize, parts: &[&str]) -> Result<()> {
     eventually("an event about the merge", SOON, async || {
         let events = cluster.node(index)?.client().await?.events().await?;
         let merged = events.iter().find(|event| event.message.contains("merged it by value"));
