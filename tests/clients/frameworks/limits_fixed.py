@@ -8,12 +8,12 @@ import time
 
 from limits import parse
 from limits.storage import storage_from_string
-from limits.strategies import FixedWindowRateLimiter, SlidingWindowCounterRateLimiter
+from limits.strategies import FixedWindowRateLimiter, MovingWindowRateLimiter, SlidingWindowCounterRateLimiter
 from rounds import repeat
 
 seconds, addr = int(sys.argv[1]), sys.argv[2]
 storage = storage_from_string(f"redis://{addr}")
-limiters = [FixedWindowRateLimiter(storage), SlidingWindowCounterRateLimiter(storage)]
+limiters = [FixedWindowRateLimiter(storage), MovingWindowRateLimiter(storage), SlidingWindowCounterRateLimiter(storage)]
 limit = parse("5 per day")
 begun = str(time.time())
 

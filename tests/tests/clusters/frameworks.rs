@@ -53,21 +53,21 @@ const FRAMEWORKS: &[Framework] = &[
         language: Language::Python,
         script: "flask_sessions.py",
         works: "sessions; limits with the strategies `fixed-window` and `sliding-window-counter`",
-        lacks: "`moving-window` needs lists",
+        lacks: "",
     },
     Framework {
         name: "limits (slowapi)",
         language: Language::Python,
         script: "limits_fixed.py",
-        works: "fixed windows, sliding window counters",
-        lacks: "moving windows need lists",
+        works: "fixed and moving windows, sliding window counters",
+        lacks: "",
     },
     Framework {
         name: "Celery",
         language: Language::Python,
         script: "celery_results.py",
         works: "the result backend",
-        lacks: "the broker needs lists, hashes and sorted sets",
+        lacks: "the broker needs `BRPOP`",
     },
     Framework {
         name: "redlock-py",
@@ -101,13 +101,8 @@ const FRAMEWORKS: &[Framework] = &[
 ];
 
 /// Frameworks that do not work, with commands that they need.
-const LACKING: &[(&str, &[&str])] = &[
-    ("BullMQ, Bull", &["HSET", "XADD", "ZADD"]),
-    ("Sidekiq, Resque", &["LPUSH", "BRPOP", "ZADD"]),
-    ("RQ (Redis Queue)", &["HSET", "LPUSH"]),
-    ("Spring Session", &["HSET", "SADD"]),
-    ("Socket.IO with the adapter for streams", &["XADD", "XREAD"]),
-];
+const LACKING: &[(&str, &[&str])] =
+    &[("BullMQ", &["BZPOPMIN"]), ("Sidekiq", &["BRPOP"]), ("RQ (Redis Queue)", &["BLMOVE", "BLPOP"])];
 
 /// Commands that clients send by themselves, as recorded from them.
 const RECORDED: &[(&str, &[&str])] = &[
@@ -272,8 +267,7 @@ fn render() -> Result<String> {
     let mut page = String::from(
         "# Frameworks\n\n\
          <!-- Rendered by a test: CASKADE_BLESS=1 cargo test --workspace --test clusters frameworks:: -->\n\n\
-         Caskade has strings and no other data types. These frameworks and libraries keep their data\n\
-         in strings. A test runs them with one node, and with three while one of them is killed. Then\n\
+         A test runs these frameworks and libraries with one node, and with three while one of them is killed. Then\n\
          they notice a delay, and perhaps an error (`UNKNOWN`) of a write that was under way. Give a\n\
          client the address of any node.\n\n\
          | framework | works | does not |\n|---|---|---|\n",
@@ -289,7 +283,7 @@ fn render() -> Result<String> {
         writeln!(page, "| {client} |")?;
     }
     page.push_str(
-        "\nThese need other data types, and end with `ERR unknown command`:\n\n\
+        "\nThese need blocking commands, and end with `ERR unknown command`:\n\n\
          | framework | lacks |\n|---|---|\n",
     );
     for (framework, commands) in LACKING {

@@ -1,7 +1,8 @@
 //! Compares each row of `docs/limits.md` with the constant, setting or option that it names.
 //!
-//! A row is `` | `NAME`: meaning | value and unit | `file` | at the limit | ``. Values of the source are
-//! numbers, shifts, sums and products of them, other constants, and `Duration`s.
+//! A row is `` | `NAME`: meaning | value and unit | `file` | at the limit | ``. Internal bounds, whose meaning
+//! their doc comments state, have a line for each file: `` - `file`: `NAME` value and unit (at the limit); ... ``.
+//! Values of the source are numbers, shifts, sums and products of them, other constants, and `Duration`s.
 
 use anyhow::{Context as _, Result, bail, ensure};
 
@@ -18,11 +19,13 @@ pub(crate) fn check_rows() -> Result<()> {
     let page = read(PAGE)?;
     let (mut text, mut problems, mut rows) = (String::new(), Vec::new(), 0);
     for line in page.lines() {
-        let made = match line.starts_with("| `") {
-            true => row(line).with_context(|| format!("in {PAGE}: {line}"))?,
-            false => line.to_owned(),
+        let made = match line.get(..3) {
+            Some("| `") => row(line),
+            Some("- `") => bounds_of_file(line),
+            _ => Ok(line.to_owned()),
         };
-        rows += usize::from(line.starts_with("| `"));
+        let made = made.with_context(|| format!("in {PAGE}: {line}"))?;
+        rows += usize::from(is_row(line));
         if made != line {
             problems.push(format!("is      {line}\nmust be {made}"));
         }
@@ -43,10 +46,10 @@ pub(crate) fn check_rows() -> Result<()> {
 /// The page cannot be read.
 pub(crate) fn without_row() -> Result<Vec<Found>> {
     let page = read(PAGE)?;
-    let rows: Vec<&str> = page.lines().filter(|line| line.starts_with("| `")).collect();
+    let rows: Vec<&str> = page.lines().filter(|line| is_row(line)).collect();
     let has_row = |name: &str, path: &str| {
-        let (name, path) = (format!("| `{name}`"), format!("`{path}`"));
-        rows.iter().any(|row| row.starts_with(&name) && row.contains(&path))
+        let (names, path) = (['|', ':', ';'].map(|sign| format!("{sign} `{name}`")), format!("`{path}`"));
+        rows.iter().any(|row| names.iter().any(|name| row.contains(name)) && row.contains(&path))
     };
     let mut found = Vec::new();
     let looked_at = |source: &&Source| {
@@ -66,20 +69,39 @@ pub(crate) fn without_row() -> Result<Vec<Found>> {
     Ok(found)
 }
 
+fn is_row(line: &str) -> bool {
+    line.starts_with("| `") || line.starts_with("- `")
+}
+
 /// Returns a row with the value that the source has.
 fn row(line: &str) -> Result<String> {
     let mut cells: Vec<&str> = line.split(" | ").collect();
     let [first, value, path, _] = cells[..] else { bail!("a row has four cells") };
-    let unit = value.split_once(' ').map_or("", |(_, unit)| unit);
     let name = first.split('`').nth(1).context("no name in backticks")?;
-    let path = path.trim_matches('`');
+    let made = present_value(name, path.trim_matches('`'), value)?;
+    cells[1] = &made;
+    Ok(cells.join(" | "))
+}
+
+/// Returns the line of a file with the values that the source has.
+fn bounds_of_file(line: &str) -> Result<String> {
+    let (path, bounds) = line[3..].split_once("`: ").context("no file before a colon")?;
+    let bound = |bound: &str| {
+        let (name, rest) = bound.trim_start_matches('`').split_once("` ").context("no name in backticks")?;
+        let (value, effect) = rest.split_at(rest.find(" (").unwrap_or(rest.len()));
+        Ok(format!("`{name}` {}{effect}", present_value(name, path, value)?))
+    };
+    Ok(format!("- `{path}`: {}", bounds.split("; ").map(bound).collect::<Result<Vec<_>>>()?.join("; ")))
+}
+
+/// Returns the value that a file gives a name, in the unit of `value`.
+fn present_value(name: &str, path: &str, value: &str) -> Result<String> {
+    let unit = value.split_once(' ').map_or("", |(_, unit)| unit);
     let source = SOURCES.iter().find(|source| source.path == path).context("no such file")?;
-    let found = find(source, name).context("the file does not define it, or not as a number")?;
+    let found = find(source, name).with_context(|| format!("the file does not define {name} as a number"))?;
     let (scale, divided) = (scale(name, found.is_time, unit)?, found.number);
     ensure!(divided % scale == 0, "{divided} is no whole number of {unit}");
-    let made = format!("{} {unit}", divided / scale);
-    cells[1] = made.trim_end();
-    Ok(cells.join(" | "))
+    Ok(format!("{} {unit}", divided / scale).trim_end().to_owned())
 }
 
 /// Returns the number of units of the source in one unit of the row.
