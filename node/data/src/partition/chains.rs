@@ -1,4 +1,4 @@
-//! Keeps the writes of one collection in order on the primary's disk. Pure.
+//! Keeps the writes of one collection in order on the disk of each copy. Pure.
 //!
 //! An append can fail while a later one succeeds. That does no harm to a string, but a head would name pages
 //! that are on no disk. Invariant: a write of a key is appended only when each earlier write of that key that
@@ -27,7 +27,7 @@ impl Link {
     }
 }
 
-/// Such writes of one partition, oldest first. The limit of pending writes bounds their number.
+/// Such writes of one partition, oldest first. The primary's limit of pending writes bounds their number.
 #[derive(Debug, Default)]
 pub(super) struct Chains(Vec<Link>);
 
