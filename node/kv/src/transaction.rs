@@ -21,8 +21,8 @@ pub const STEPS_MAX: usize = 16 * 1024;
 /// bytes, such as SETRANGE, can create a value of the largest size.
 const CREATED_BYTES_MAX: usize = 192 << 20;
 /// Reason of the refusal of a transaction that has to copy a large collection.
-pub const TOO_LARGE_TO_COPY: &str = "the collection is too large to be copied within a transaction or a script; nothing was done; send the \
-     command alone";
+pub const TOO_LARGE_TO_COPY: &str = "the collection is too large to be copied within a transaction or a \
+                                     script; nothing was done; send the command alone";
 
 /// Several steps, and the watched keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -164,7 +164,8 @@ pub struct Concluded {
 }
 
 /// Evaluates a transaction. `at.version` is the version of the first written record. `read` returns the
-/// newest record of a key, published or pending, or `None` if it is a tombstone, as for [`evaluate`](crate::evaluate()).
+/// newest record of a key, published or pending, or `None` if it is a tombstone, as for
+/// [`evaluate`](crate::evaluate()).
 ///
 /// # Errors
 /// Those of `read` and of [`check_created`]. Refuses a transaction with a call: see [`conclude_with`].

@@ -58,6 +58,7 @@ mod one_moment;
 mod operators;
 mod other_node;
 mod our_way;
+mod pages;
 mod passwords;
 mod paused_subscriber;
 mod plain_text;

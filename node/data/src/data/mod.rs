@@ -9,9 +9,9 @@
 //!   primary; [`moment`]: all partitions at one point in time;
 //! - [`copy`]: makes replicas equal to their primary;
 //! - [`roles`]: follows the committed state; [`maintenance`], [`clean`], [`expire`] and [`sweeper`]:
-//!   periodic work;
-//!   [`serve`]: peers' calls; [`publish`] and [`notify`]: messages to subscribers; [`listen`] and
-//!   [`listeners`]: changes of keys, for clients that cache values; [`monitor`]: the commands of all nodes.
+//!   periodic work; [`serve`]: peers' calls; [`publish`] and [`notify`]: messages to subscribers; [`listen`]
+//!   and [`listeners`]: changes of keys, for clients that cache values; [`monitor`]: the commands of all
+//!   nodes.
 
 mod ask;
 mod authorize;

@@ -1,9 +1,9 @@
-//! Decides [`PageRequest`]s at the primary: reads of pages, and the writes that build a stage. Pure: no I/O, no
-//! clock.
+//! Decides [`PageRequest`]s at the primary: reads of pages, and the writes that build a stage. Pure: no I/O,
+//! no clock.
 //!
-//! Invariants: pages are added only to a stage of the request's key, so no request changes a collection that a
-//! key has. Each addition rewrites the stage's anchor, whose ceiling stays above all its pages. A stage that
-//! the sweeper has touched is none any more. Rejects internal keys as owners.
+//! Invariants: pages are added only to a stage of the request's key, so no request changes a collection that
+//! a key has. Each addition rewrites the stage's anchor, whose ceiling stays above all its pages. A stage
+//! that the sweeper has touched is none any more. Rejects internal keys as owners.
 
 use std::collections::BTreeMap;
 

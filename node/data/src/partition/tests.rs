@@ -3,6 +3,7 @@
 //! A command is an event or a request of the shell; its output is the list of actions, then `=` and the
 //! state where it changed. `UPDATE_GOLDENFILES=1` rewrites the outputs.
 
+mod collections;
 mod execute;
 mod primary;
 mod replica;

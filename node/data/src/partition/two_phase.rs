@@ -81,8 +81,8 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         Ok(())
     }
 
-    /// Returns whether the journal is still to be read, and cannot be. For callers that restore no record, and
-    /// whose attempts therefore must not count towards [`DAMAGED_TRIES`].
+    /// Returns whether the journal is still to be read, and cannot be. For callers that restore no record,
+    /// and whose attempts therefore must not count towards [`DAMAGED_TRIES`].
     pub(super) fn has_damaged_journal<N: Surroundings>(&self, node: &N, partition: Partition) -> bool {
         !self.locks.read && self.newest(node, &journal_key(partition)).is_err()
     }

@@ -128,8 +128,8 @@ pub fn attach(to: &Bytes, mut head: Head, like: &NewEntry, id: TreeId) -> Writes
     writes
 }
 
-/// Returns the records that give the collection of the key `from` to the key `to`, the head last. `moves`: the
-/// caller removes `from`, so that within a partition the pages stay.
+/// Returns the records that give the collection of the key `from` to the key `to`, the head last. `moves`:
+/// the caller removes `from`, so that within a partition the pages stay.
 ///
 /// Returns `None` if that needs a copy of more than [`COPY_BYTES_MAX`].
 pub(crate) fn give(

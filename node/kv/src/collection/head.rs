@@ -116,8 +116,8 @@ impl Paging {
         });
     }
 
-    /// Keeps the longest ranges of free numbers, and raises the ceiling above all numbers. Returns whether the
-    /// ceiling has changed.
+    /// Keeps the longest ranges of free numbers, and raises the ceiling above all numbers. Returns whether
+    /// the ceiling has changed.
     pub(super) fn settle(&mut self) -> bool {
         if self.free.len() > FREE_RANGES_MAX {
             self.free.sort_by_key(|range| std::cmp::Reverse(range.end - range.start));
@@ -202,7 +202,8 @@ impl Head {
     }
 }
 
-/// The record that leads from pages to their key. Pages whose owner has another tree id, or none, are garbage.
+/// The record that leads from pages to their key. Pages whose owner has another tree id, or none, are
+/// garbage.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Anchor {
     /// All pages have lower numbers.

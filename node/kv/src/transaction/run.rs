@@ -13,8 +13,9 @@ use crate::{
     Operation, Outcome, Reply, Stop, bits, evaluate, events, is_head,
 };
 
-/// Evaluates a transaction as [`conclude_with`](super::conclude_with) does, where `at.version` is no version that a primary gives.
-/// The ids of new trees derive from `origin`, which no other evaluation may have whose records are written.
+/// Evaluates a transaction as [`conclude_with`](super::conclude_with) does, where `at.version` is no version
+/// that a primary gives. The ids of new trees derive from `origin`, which no other evaluation may have whose
+/// records are written.
 ///
 /// # Errors
 /// Those of [`conclude_with`](super::conclude_with).

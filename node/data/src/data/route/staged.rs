@@ -160,7 +160,8 @@ impl Router {
         }
     }
 
-    /// Locks the keys again, and reads the stage's anchor with them. Returns `None` if the source has changed.
+    /// Locks the keys again, and reads the stage's anchor with them. Returns `None` if the source has
+    /// changed.
     async fn lock_again(self: &Arc<Self>, copy: &Copy<'_>) -> Result<Option<Locked>, Failure> {
         let mut keys = copy.attempt.keys.clone();
         keys.entry(partition_of(copy.to)).or_default().push(anchor(copy.to, copy.id));

@@ -86,8 +86,8 @@ impl Evaluated {
         Self { outcome, shares, places }
     }
 
-    /// Returns the partition whose write commits the transaction; `None` if it writes nothing. That is the one
-    /// with the most pages, because the decider's share passes through no journal.
+    /// Returns the partition whose write commits the transaction; `None` if it writes nothing. That is the
+    /// one with the most pages, because the decider's share passes through no journal.
     fn decider(&self) -> Option<Partition> {
         let pages = |share: &Share| share.writes.iter().filter(|(key, _)| is_internal(key)).count();
         let writers = self.shares.iter().filter(|(_, share)| !share.writes.is_empty());

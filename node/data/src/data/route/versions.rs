@@ -15,7 +15,7 @@ use crate::kv::{Action, Failure, Operation, Step, is_head};
 pub(super) fn needs_protocol_2(Operation { key, action }: &Operation) -> bool {
     match action {
         Action::Transaction(transaction) => {
-            transaction.keys().any(|key| is_of_a_database(key)) || transaction.steps.iter().any(step_needs_it)
+            transaction.steps.iter().any(step_needs_it) || transaction.keys().any(|key| is_of_a_database(key))
         }
         Action::Call(_) | Action::Pages(_) | Action::ReadRecord => true,
         Action::Set { user_flags, .. } if is_head(*user_flags) => true,

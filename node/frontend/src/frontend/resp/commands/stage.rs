@@ -2,8 +2,8 @@
 //!
 //! - `CASK.STAGE BEGIN key` returns the id of a new stage.
 //! - `CASK.STAGE PAGES key id number page ...` adds pages, in any order, and renews the stage.
-//! - `CASK.STAGE ATTACH key id KEEP|REPLACE expiry_ms flags head` gives the stage to the key in one write, and
-//!   returns whether it did. The stage takes no page after it.
+//! - `CASK.STAGE ATTACH key id KEEP|REPLACE expiry_ms flags head` gives the stage to the key in one write,
+//!   and returns whether it did. The stage takes no page after it.
 //!
 //! Rejects a head unless it reaches each page of its stage exactly once, with the right checksum and counts.
 //! The head gets the stage's tree id, so it cannot name the pages of another collection.
@@ -31,11 +31,11 @@ const RENEWAL_BATCHES: u64 = 8;
 
 const USAGE: &str = "ERR CASK.STAGE takes BEGIN key, PAGES key id number page ..., or ATTACH key id \
                      KEEP|REPLACE expiry_ms flags head";
-const NO_STAGE: &str = "ERR this key has no open stage with this id: it has ended, or was unused for too long; \
-                        the key was not changed; begin a new stage";
+const NO_STAGE: &str = "ERR this key has no open stage with this id: it has ended, or was unused for too \
+                        long; the key was not changed; begin a new stage";
 const NO_HEAD: &str = "ERR the value is not the head of a collection of this type; nothing was written";
-const OTHER_PAGES: &str = "ERR the stage does not have exactly the pages that this head names; the key was not \
-                           changed; begin a new stage";
+const OTHER_PAGES: &str = "ERR the stage does not have exactly the pages that this head names; the key was \
+                           not changed; begin a new stage";
 
 /// Checks a value of CASK.LOAD: a head must be whole without pages.
 pub(super) fn check_loaded(entry: &NewEntry) -> Result<(), Refusal> {
@@ -128,7 +128,7 @@ impl Stages {
         let pages = self.check_pages(id, &Head::decode(&entry.value).ok_or(NO_HEAD)?).await?;
         match self.request(PageRequest::Attach { id, entry, pages, replace }).await {
             Ok(Outcome::Transaction(Some(loaded))) => Ok((loaded == [Ok(Outcome::Integer(1))]).into()),
-            Ok(Outcome::Unmet) => Err(OTHER_PAGES.into()),
+            Ok(Outcome::Unmet) => Err(self.abandon(id).await),
             Ok(_) => Err(NO_STAGE.into()),
             Err(Failure::Unknown(why)) => {
                 let text = format!("UNKNOWN the outcome of this write is not known: {why}");
@@ -136,6 +136,13 @@ impl Stages {
             }
             Err(failure) => Err(failure.into()),
         }
+    }
+
+    /// Ends a sealed stage that does not fit its head, and returns that refusal.
+    async fn abandon(&self, id: TreeId) -> Refusal {
+        // If this fails, the stage ends by its time.
+        drop(self.request(PageRequest::Abandon(id)).await);
+        OTHER_PAGES.into()
     }
 
     /// Returns whether the key has this stage already: the reply to an earlier ATTACH may have been lost.
@@ -163,7 +170,7 @@ impl Stages {
             let mut pages = pages.into_iter().map(|(_, page)| page);
             for pointer in batch {
                 if !seen.insert(pointer.number) || walk.accept(pointer, pages.next().flatten()).is_err() {
-                    return Err(OTHER_PAGES.into());
+                    return Err(self.abandon(id).await);
                 }
             }
         }
