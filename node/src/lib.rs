@@ -34,7 +34,7 @@ pub use caskade_api as api;
 pub use caskade_base::{
     channels, clock, disk, documents, exchange, host, id, identity, machine, mutation, supervise, tracking,
 };
-use caskade_base::{durable, reserve};
+use caskade_base::{databases, durable, reserve};
 #[doc(inline)]
 pub use caskade_cluster::{cluster, net, topology};
 #[doc(inline)]

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use caskade_api::{MemberStatus, RingView, Status};
 use caskade_engine::slots::{all_partitions, partition_of, slot_of};
+use caskade_engine::spaces::home_of;
 use redis::cmd;
 use serde_json::{Value, json};
 
@@ -52,7 +53,9 @@ pub(crate) async fn key(addr: &Addr, key: &OsStr, out: &mut Output) -> anyhow::R
     let ring = client.question(&cmd("CASK.RING")).await?;
     let (status, ring): (Status, RingView) = (client.read(&status)?, client.read(&ring)?);
     let slot = slot_of(bytes);
-    let partition = ring.partitions.get(usize::from(partition_of(bytes)));
+    let (databases, number) = (client.databases().await?, addr.database().unwrap_or(0));
+    let home = databases.is_together(number).then(|| home_of(databases.stored(number)));
+    let partition = ring.partitions.get(usize::from(home.unwrap_or_else(|| partition_of(bytes))));
     let partition = partition.context("the node named no partitions: it is starting")?;
     let found = describe(&mut Router::new(addr), bytes).await?;
     let copies = members::copies_of(partition, &ring, &status);

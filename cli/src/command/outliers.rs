@@ -35,8 +35,11 @@ pub(crate) async fn hotkeys(addr: &Addr, args: &OutlierArgs, out: &mut Output) -
     keys.truncate(keys_max as usize);
     if out.json {
         let key = |(node, hot): &(MemberStatus, HotKey)| {
-            let HotKey { key, partition, ops_per_s } = hot;
-            json!({ "key": key, "ops_per_s": ops_per_s, "partition": partition, "node": node.id })
+            let HotKey { key, partition, ops_per_s, database } = hot;
+            json!({
+                "key": key, "ops_per_s": ops_per_s, "partition": partition, "node": node.id,
+                "database": database,
+            })
         };
         let keys: Vec<_> = keys.iter().map(key).collect();
         out.line(&json!({ "ops_per_s": ops_per_s, "keys": keys }).to_string())?;
@@ -51,16 +54,20 @@ fn hot_table(ops_per_s: f64, keys: &[(MemberStatus, HotKey)]) -> String {
     if keys.is_empty() {
         return "no operation on a key was counted: one in 128 is".to_owned();
     }
+    let shows_databases = keys.iter().any(|(_, key)| key.database != 0);
     let row = |(node, key): &(MemberStatus, HotKey)| {
-        vec![
+        let cells = [
             units::rate(key.ops_per_s),
             units::percent(key.ops_per_s / ops_per_s),
             key.partition.to_string(),
             node.label().to_owned(),
-            key.key.clone(),
-        ]
+        ];
+        let database = shows_databases.then(|| key.database.to_string());
+        cells.into_iter().chain(database).chain([key.key.clone()]).collect()
     };
-    table(&[">OPS/S", ">SHARE", ">PARTITION", "PRIMARY", "KEY"], keys.iter().map(row))
+    let header = [">OPS/S", ">SHARE", ">PARTITION", "PRIMARY"].into_iter();
+    let header: Vec<&str> = header.chain(shows_databases.then_some(">DB")).chain(["KEY"]).collect();
+    table(&header, keys.iter().map(row))
 }
 
 /// The largest values that were seen.

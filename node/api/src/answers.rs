@@ -145,6 +145,8 @@ pub struct HotKey {
     pub partition: u16,
     /// Estimate of the operations on it per second.
     pub ops_per_s: f64,
+    /// Number of its database.
+    pub database: u16,
 }
 
 /// `CASK.WORK`: background work of the asked node that an operator can begin.

@@ -38,6 +38,10 @@ pub enum DocumentName {
 }
 
 impl DocumentName {
+    /// The numbering of the databases.
+    #[doc(hidden)]
+    pub const DATABASES: Self = Self::Part { number: 16, node: None };
+
     /// Returns the content of the document, for messages.
     pub const fn content(self) -> &'static str {
         match self {

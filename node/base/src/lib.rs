@@ -6,6 +6,7 @@
 
 pub mod channels;
 pub mod clock;
+pub mod databases;
 pub mod disk;
 pub mod documents;
 pub mod durable;

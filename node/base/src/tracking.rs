@@ -15,6 +15,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
+use crate::databases::name_of;
+
 /// Bytes of remembered keys. Beyond them, keys are invalidated as if they had changed.
 const REMEMBERED_BYTES_MAX: usize = 64 << 20;
 /// Bytes that a remembered key takes beside its own.
@@ -117,9 +119,9 @@ struct Caching {
 }
 
 impl Caching {
-    /// Returns whether the key has one of the client's prefixes.
+    /// Returns whether the key has one of the client's prefixes, in whichever database.
     fn wants(&self, key: &Bytes) -> bool {
-        self.prefixes.iter().flatten().any(|prefix| key.starts_with(prefix))
+        self.prefixes.iter().flatten().any(|prefix| name_of(key).starts_with(prefix))
     }
 
     fn invalidate(&mut self, key: &Bytes) {

@@ -11,7 +11,9 @@ pub mod script;
 
 use caskade_api as api;
 use caskade_api::glob;
-use caskade_base::{channels, clock, documents, durable, exchange, id, machine, supervise, tracking};
+use caskade_base::{
+    channels, clock, databases, documents, durable, exchange, id, machine, supervise, tracking,
+};
 #[cfg(any(test, feature = "internals"))]
 use caskade_cluster::fuzz;
 use caskade_config::{config, logging};

@@ -19,8 +19,10 @@ use crate::cluster::state::{ClusterState, Member};
 use crate::cluster::view;
 use crate::config::{self, Redirect, Settings};
 use crate::data::{
-    ChangesQuery, KeyRange, KeysInOrder, LookBack, Moments, Monitors, NewRecords, Notifications, Plane,
+    ChangesQuery, DatabaseSizes, KeyRange, KeysInOrder, Listing, LookBack, Moments, Monitors, NewRecords,
+    Notifications, Numberings, Plane,
 };
+use crate::databases::Namespace;
 use crate::documents::{Document, DocumentName};
 use crate::exchange::Ticket;
 use crate::frontend::context::FrontEndContext;
@@ -203,6 +205,32 @@ impl Keyspace for NodeKeyspace {
 
     fn keys_in_order(&self, range: KeyRange, limit: usize) -> BoxFuture<'_, Result<KeysInOrder, Failure>> {
         Box::pin(async move { self.0.plane.walker().keys_in_order(&range, limit).await })
+    }
+
+    fn scan_of(
+        &self,
+        listing: Listing,
+        cursor: u64,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<ScanPage, Failure>> {
+        Box::pin(self.0.plane.walker().scan_of(listing, cursor, limit))
+    }
+
+    fn keys_in_order_of(
+        &self,
+        namespace: Namespace,
+        range: KeyRange,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<KeysInOrder, Failure>> {
+        Box::pin(async move { self.0.plane.walker().keys_in_order_of(namespace, &range, limit).await })
+    }
+
+    fn count_databases(&self) -> BoxFuture<'_, Result<DatabaseSizes, Failure>> {
+        Box::pin(self.0.plane.walker().count_databases())
+    }
+
+    fn numberings(&self) -> Option<&Numberings> {
+        Some(self.0.plane.numberings())
     }
 
     fn changes(&self, query: ChangesQuery, readonly: bool) -> BoxFuture<'_, Result<NewRecords, Failure>> {

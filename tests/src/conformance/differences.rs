@@ -244,10 +244,10 @@ pub const DIFFERENCES: &[Difference] = &[
         fits: |_| false,
     },
     Difference {
-        commands: &["COPY"],
-        what: "an option DB is rejected",
-        why: "there is one database, as in a cluster of Redis",
-        fits: |exchange| exchange.ours.is_error("ERR Copying to another database"),
+        commands: &["SWAPDB"],
+        what: "it is rejected in MULTI and scripts, and while a node is down",
+        why: "it waits for the commands of all nodes",
+        fits: |_| false,
     },
     Difference {
         commands: &["COMMAND|GETKEYS", "COMMAND|GETKEYSANDFLAGS"],
@@ -256,9 +256,9 @@ pub const DIFFERENCES: &[Difference] = &[
         fits: |exchange| exchange.theirs.error().is_some(),
     },
     Difference {
-        commands: &["SELECT", "CONFIG|SET", "CONFIG|REWRITE", "DEBUG"],
+        commands: &["CONFIG|SET", "CONFIG|REWRITE", "DEBUG"],
         what: "a change that is impossible is rejected with another error text",
-        why: "nodes have one database, do not write their settings file, and have other settings",
+        why: "nodes do not write their settings file, and have other settings",
         fits: |_| false,
     },
 ];

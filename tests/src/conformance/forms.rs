@@ -142,7 +142,7 @@ pub const FORMS: &[Form] = &[
     f("GETBIT", 3, Exact, &[Key, BitOffset]),
     f("SETBIT", 4, Exact, &[Key, BitOffset, Bit]),
     // Keys.
-    f("COPY", 4, Exact, &[Key, Key, Options(&[&[W("REPLACE")], &[W("DB"), Small]])]),
+    f("COPY", 4, Exact, &[Key, Key, Options(&[&[W("REPLACE")]])]),
     f("DEL", 4, Exact, &[Keys]),
     f("DUMP", 1, Presence, &[Key]),
     f("EXISTS", 3, Exact, &[Keys]),
@@ -205,6 +205,7 @@ pub const FORMS: &[Form] = &[
     f("PING", 2, Exact, &[Maybe(&[Value])]),
     f("RESET", 1, Exact, &[]),
     f("SELECT", 1, Exact, &[Int]),
+    f("SWAPDB", 1, Exact, &[Small, Small]),
     // The server.
     f("COMMAND|COUNT", 1, Type, &[]),
     f("COMMAND|DOCS", 1, Type, &[W("GET")]),

@@ -38,12 +38,13 @@ const SHRINK_TRIES: usize = 200;
 fn random_commands_are_answered_as_by_a_cluster_of_redis() {
     let commands = number("CASKADE_CONFORMANCE_COMMANDS", COMMANDS);
     with_cluster(builder().arg("--redirect", "moved"), limit_for(commands), async |cluster| {
-        compare_many(cluster, Reference::start, commands, &[]).await
+        compare_many(cluster, Reference::start, commands, OF_DATABASES).await
     });
 }
 
-/// Commands that the comparison with a cluster covers: a server without cluster rejects them or has other
-/// databases.
+/// Commands that a cluster of Redis rejects. The module `databases` compares them with a single server.
+const OF_DATABASES: &[&str] = &["MOVE", "SELECT", "SWAPDB"];
+/// Those, and the commands that a server without cluster rejects.
 const BARRED_FROM_SINGLE: &[&str] =
     &["ASKING", "CLUSTER", "COMMAND", "MOVE", "READONLY", "READWRITE", "SELECT", "SWAPDB"];
 

@@ -22,6 +22,7 @@ mod collections;
 mod conditions;
 mod conformance;
 mod counters;
+mod databases;
 mod disk_full;
 mod doctor;
 mod drain;

@@ -27,14 +27,30 @@ const CIRCLE_FILES_MAX: usize = 3;
 const PASSED_ON_MAX: usize = 8;
 /// For each folder of the node, the others that it may import, beside `FOUNDATION`. `exceptions.txt` counts
 /// the folders that one imports at present beyond its row.
-const MAY_IMPORT: [(&str, &[&str]); 21] = [
+const MAY_IMPORT: [(&str, &[&str]); 23] = [
     ("documents", &[]),
+    ("databases", &["documents"]),
+    ("tracking", &["databases"]),
     ("cluster", &["documents"]),
     ("net", &["exchange", "identity", "supervise", "reserve"]),
     ("topology", &["cluster", "durable", "identity", "reserve", "supervise"]),
     ("first_release", &["cluster", "documents"]),
     ("partition", &["cluster"]),
-    ("data", &["channels", "partition", "cluster", "exchange", "net", "disk", "supervise", "tracking"]),
+    (
+        "data",
+        &[
+            "channels",
+            "databases",
+            "documents",
+            "partition",
+            "cluster",
+            "exchange",
+            "net",
+            "disk",
+            "supervise",
+            "tracking",
+        ],
+    ),
     ("rows", &[]),
     ("access", &["channels", "durable", "rows", "supervise"]),
     (
@@ -44,6 +60,7 @@ const MAY_IMPORT: [(&str, &[&str]); 21] = [
             "channels",
             "config",
             "data",
+            "databases",
             "documents",
             "exchange",
             "logging",

@@ -23,6 +23,7 @@ pub(super) const FIRST_TERMS: u16 = 2;
 pub(super) const STARTS: u16 = 3;
 /// Number of a member's copies from a lost branch that are not merged yet.
 pub(super) const BRANCH_COPIES: u16 = 4;
+// `DocumentName::DATABASES` has number 16. The front ends write it, in JSON.
 
 impl ClusterState {
     /// Returns the value of a part; the default if the state lacks it.

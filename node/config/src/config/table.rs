@@ -368,6 +368,8 @@ settings! {
     /// and returns the reply. moved: MOVED, as in Redis Cluster, and CROSSSLOT for commands with keys of
     /// several slots.
     redirect: Redirect, Elsewhere, Redirect::Proxy;
+    /// Databases that clients can select. Keys of higher numbers stay stored.
+    databases: u32, Int(1..=1024, "databases"), 16;
     /// Memory for the requests and replies of all client connections together. The node closes a connection
     /// that would exceed it, unless that connection holds at most 64 KiB.
     client_buffer_bytes: u64, Size(1 << 20..=1 << 40, "bytes"), 1 << 30;

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_engine::replicated::Appended;
-use caskade_engine::slots::{all_partitions, is_reserved, partition_of};
+use caskade_engine::slots::{all_partitions, partition_of};
+use caskade_engine::spaces::is_internal;
 use parking_lot::Mutex;
 
 use super::message::{Answer, MESSAGE_BYTES_MAX, Request};
@@ -188,7 +189,7 @@ impl Shared {
         if self.tracking.is_idle() && self.listeners.is_idle() {
             return;
         }
-        let keys: Vec<Bytes> = appended.keys().filter(|key| !is_reserved(key)).cloned().collect();
+        let keys: Vec<Bytes> = appended.keys().filter(|key| !is_internal(key)).cloned().collect();
         self.listeners.report(partition, &keys);
         self.tracking.invalidate(&Invalidation::Keys(keys));
     }

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::message::Answer;
+use crate::databases::name_of;
 use crate::id::{NodeId, Partition};
 use crate::net::{Responder, wire};
 use crate::tracking::Invalidation;
@@ -108,7 +109,8 @@ impl Listeners {
         }
         let mut nodes = self.nodes.lock();
         for (node, listener) in nodes.iter_mut() {
-            let wanted = |key: &&Bytes| listener.prefixes.iter().any(|prefix| key.starts_with(prefix));
+            let wanted =
+                |key: &&Bytes| listener.prefixes.iter().any(|prefix| name_of(key).starts_with(prefix));
             let mut invalid: BTreeSet<Bytes> = keys.iter().filter(wanted).cloned().collect();
             invalid.extend(by_node.remove(node).into_iter().flatten());
             if !invalid.is_empty() {

@@ -16,6 +16,7 @@
 //! Integers are little-endian. From the first release on, every change of the layout adds a version to
 //! [`crate::cluster::protocol`]; nodes send the old form while the old version is in use.
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
@@ -28,6 +29,7 @@ use serde::{Deserialize, Serialize};
 use super::key_range::KeyRange;
 use super::moment::{MomentAnswer, MomentRequest};
 use crate::channels::Message;
+use crate::databases::Namespace;
 use crate::disk::DiskState;
 use crate::id::{Epoch, Partition, Term};
 use crate::kv::{Failure, Operation, Outcome};
@@ -301,15 +303,45 @@ pub(super) enum Request {
     Moment(MomentRequest),
     /// Returns the commands of the receiver's clients after a cursor, and keeps it recording. Protocol 2.
     Monitor(Option<MonitorCursor>),
+    /// As `KeysPage`, for any database and type. Protocol 2.
+    KeysPageOf { listing: Listing, partition: Partition, from: u64, limit: u32 },
+    /// As `KeysInOrder`, for any database. The range and the answer have the client's names. Protocol 2.
+    KeysInOrderOf { namespace: Namespace, partitions: Vec<Partition>, range: KeyRange, limit: u32 },
+    /// Waits until the receiver has the numbering of the databases of this epoch, and has finished its commands
+    /// under earlier ones; the answer is a count then. Protocol 2.
+    Settle { since: Epoch },
 }
+
+/// The keys that a walk lists. The default is all of stored database 0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Listing {
+    /// Their database.
+    pub namespace: Namespace,
+    /// The flags of a head of their type, or 0 for strings; `None`: they have any type.
+    pub type_flags: Option<u64>,
+}
+
+/// The numbers of the keys of one database.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DatabaseSize {
+    /// All live keys.
+    pub keys: u64,
+    /// The live keys with an expiry.
+    pub expiring: u64,
+}
+
+/// The sizes of the stored databases that have keys.
+pub type DatabaseSizes = BTreeMap<u16, DatabaseSize>;
 
 /// The keys that a request counts.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Counted {
-    /// All live keys.
+    /// All live keys of stored database 0.
     Live,
-    /// The live keys with an expiry.
+    /// Those of them with an expiry.
     Expiring,
+    /// Both, in each database.
+    Databases,
 }
 
 /// Answer to a [`Request`].
@@ -353,6 +385,8 @@ pub(crate) enum Answer {
     Moment(MomentAnswer),
     /// To `Monitor`.
     Monitor(MonitorPage),
+    /// To `CountOf` by databases: the counted partitions, ascending, and the sums of their keys.
+    SizesOf { partitions: Vec<Partition>, sizes: DatabaseSizes },
 }
 
 /// A place in the commands that a node records for monitors.

@@ -33,6 +33,7 @@ mod message;
 mod moment;
 mod monitor;
 mod notify;
+mod numbering;
 mod numbers;
 mod perform;
 mod plane;
@@ -54,9 +55,13 @@ pub use key_range::KeyRange;
 pub use look_back::LookBack;
 pub use message::{ChangesQuery, NewRecords};
 pub use message::{DamagedPartition, DamagedRecord};
+#[doc(hidden)]
+pub use message::{DatabaseSize, DatabaseSizes, Listing};
 pub use moment::{Moment, MomentPage, Moments};
 pub use monitor::{Absence, MONITORS_MAX, Monitor, Monitors, Sighting};
 pub use notify::Notifications;
+#[doc(hidden)]
+pub use numbering::Numberings;
 pub use plane::Plane;
 #[cfg(any(test, feature = "internals"))]
 #[doc(hidden)]

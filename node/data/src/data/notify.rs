@@ -60,11 +60,15 @@ impl Shared {
         if events.is_empty() {
             return;
         }
-        let classes = self.notifications.classes();
+        let (classes, numbering) = (self.notifications.classes(), self.databases.present());
         for (key, event) in events {
+            let Some((number, key)) = numbering.place_of(&key).map(|(at, name)| (at, key.slice_ref(name)))
+            else {
+                continue;
+            };
             let name = Bytes::from_static(event.name().as_bytes());
-            let by_key = classes.by_key().then(|| (channel("keyspace", &key), name.clone()));
-            let by_event = classes.by_event().then(|| (channel("keyevent", &name), key));
+            let by_key = classes.by_key().then(|| (channel("keyspace", number, &key), name.clone()));
+            let by_event = classes.by_event().then(|| (channel("keyevent", number, &name), key));
             for (channel, text) in by_key.into_iter().chain(by_event) {
                 self.spread(Message { sharded: false, channel, text }, || None);
             }
@@ -79,7 +83,7 @@ impl Shared {
     }
 }
 
-/// Returns the channel of a key or an event. Redis's name of the only database is 0.
-fn channel(kind: &str, name: &[u8]) -> Bytes {
-    [format!("__{kind}@0__:").as_bytes(), name].concat().into()
+/// Returns the channel of a key or an event in a database.
+fn channel(kind: &str, database: u16, name: &[u8]) -> Bytes {
+    [format!("__{kind}@{database}__:").as_bytes(), name].concat().into()
 }

@@ -21,6 +21,7 @@ use super::message::{ChangesQuery, NewRecords};
 use super::moment::Moments;
 use super::monitor::Monitors;
 use super::notify::Notifications;
+use super::numbering::Numberings;
 use super::roles::Roles;
 use super::route::Router;
 use super::shared::{ClusterTime, DataLimits, DiskWaits, Disks, Notice, OwnLease, Parts, Shared, Waited};
@@ -54,6 +55,7 @@ pub struct Plane {
     maintenance: Maintenance,
     listener: Arc<Listener>,
     monitors: Arc<Monitors>,
+    numberings: Numberings,
 }
 
 impl Plane {
@@ -77,6 +79,7 @@ impl Plane {
             look_back,
             listener: Listener::new(&cells.shared),
             monitors: Monitors::new(&cells.shared),
+            numberings: Numberings::new(&cells.shared),
             cells,
             tasks,
             healer,
@@ -96,7 +99,8 @@ impl Plane {
         self.router.set_incarnation(incarnation);
         self.look_back.follow(&state);
         self.listener.begin_change(&state, incarnation);
-        self.roles.follow(state, incarnation);
+        self.roles.follow(Arc::clone(&state), incarnation);
+        self.numberings.follow(&state, incarnation);
         self.listener.end_change();
     }
 
@@ -171,6 +175,12 @@ impl Plane {
     /// Returns the commands that this node records, and the monitors that it serves.
     pub fn monitors(&self) -> &Arc<Monitors> {
         &self.monitors
+    }
+
+    /// Returns the numbering of the databases.
+    #[doc(hidden)]
+    pub fn numberings(&self) -> &Numberings {
+        &self.numberings
     }
 
     /// Returns whether the store failed a write: the node must not stay in any in-sync set (rule R8).
@@ -263,7 +273,7 @@ impl Plane {
 
     /// Returns at most `count` of the hottest keys that this node is primary of, the hottest first.
     pub fn hot_keys(&self, count: usize) -> HotKeys {
-        self.shared.heat.hottest(count, &self.shared.host)
+        self.shared.heat.hottest(count, &self.shared.databases.present(), &self.shared.host)
     }
 
     /// Returns the data files of this node's store, the oldest first.

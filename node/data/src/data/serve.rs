@@ -5,10 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use caskade_engine::slots::all_partitions;
 
-use super::message::{Answer, Counted, MESSAGE_BYTES_MAX, Request};
+use super::key_range::KeyRange;
+use super::message::{Answer, Counted, Listing, MESSAGE_BYTES_MAX, Request};
 use super::plane::Plane;
 use super::shared::full;
 use super::walk::{Awaited, Walker};
+use crate::databases::Namespace;
 use crate::id::{NodeId, Partition};
 use crate::net::{Class, Refused, Responder, wire};
 
@@ -38,13 +40,20 @@ impl Plane {
             Ok(Request::Execute(operation)) => return self.router.execute_for_peer(operation, reply),
             Ok(Request::Read(operations)) => self.router.read_for_peer(&operations),
             Ok(Request::KeysPage { partition, from, limit }) => {
-                let read = move |walker: &Walker| walker.local_keys_page(partition, from, limit);
-                return self.answer_page(self.walker.awaited(&[partition]), read, reply);
+                return self.answer_keys(Listing::default(), partition, (from, limit), reply);
+            }
+            Ok(Request::KeysPageOf { listing, partition, from, limit }) => {
+                return self.answer_keys(listing, partition, (from, limit), reply);
             }
             Ok(Request::KeysInOrder { partitions, range, limit }) => {
-                let awaited = self.walker.awaited(&partitions);
-                let read = move |walker: &Walker| walker.local_keys_in_order(&partitions, &range, limit);
-                return self.answer_page(awaited, read, reply);
+                return self.answer_range(Namespace::default(), partitions, (range, limit), reply);
+            }
+            Ok(Request::KeysInOrderOf { namespace, partitions, range, limit }) => {
+                return self.answer_range(namespace, partitions, (range, limit), reply);
+            }
+            Ok(Request::Settle { since }) => {
+                return self
+                    .answer_later(reply, |plane| async move { plane.numberings().settle(since).await });
             }
             Ok(Request::Changes(query)) if all_partitions().contains(&query.partition) => {
                 return self.answer_later(reply, |plane| async move {
@@ -80,6 +89,31 @@ impl Plane {
             Ok(Request::Fetch { .. } | Request::Changes(_)) | Err(_) => self.shared.not_primary(),
         };
         reply.send(wire::encode(&answer).into());
+    }
+
+    /// Answers with `limit` keys of a partition, from a position on.
+    fn answer_keys(
+        self: &Arc<Self>,
+        listing: Listing,
+        partition: Partition,
+        (from, limit): (u64, u32),
+        reply: Responder,
+    ) {
+        let read = move |walker: &Walker| walker.local_keys_page(listing, partition, from, limit);
+        self.answer_page(self.walker.awaited(&[partition]), read, reply);
+    }
+
+    /// Answers with the first `limit` keys of a range.
+    fn answer_range(
+        self: &Arc<Self>,
+        namespace: Namespace,
+        partitions: Vec<Partition>,
+        (range, limit): (KeyRange, u32),
+        reply: Responder,
+    ) {
+        let awaited = self.walker.awaited(&partitions);
+        let read = move |walker: &Walker| walker.local_keys_in_order(namespace, &partitions, &range, limit);
+        self.answer_page(awaited, read, reply);
     }
 
     /// Answers with a page of keys: at once, or after the awaited transactions.

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -66,6 +66,7 @@ pub struct Registered {
     shown: Mutex<Shown>,
     ended: AtomicBool,
     is_monitor: AtomicBool,
+    database: AtomicU16,
     /// Invalidations for the client, and the wake-up of its connection.
     pub inbox: Arc<Inbox>,
 }
@@ -84,6 +85,11 @@ impl Registered {
     /// Sets whether the list shows the client as a monitor.
     pub(super) fn show_as_monitor(&self, is_monitor: bool) {
         self.is_monitor.store(is_monitor, Ordering::Relaxed);
+    }
+
+    /// Sets the database that the list shows.
+    pub(super) fn show_database(&self, number: u16) {
+        self.database.store(number, Ordering::Relaxed);
     }
 
     /// Marks the connection as ended and wakes it, so that it closes.
@@ -128,13 +134,15 @@ impl Registered {
         let flags = if flags.is_empty() { "N" } else { &flags };
         let memory = shown.query_bytes + shown.output_bytes;
         format!(
-            "id={} addr={} laddr={} fd=-1 name={} age={age} idle={idle} flags={flags} db=0 sub={} psub={} \
-             ssub={} multi=-1 qbuf={} qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl={} oll={} omem={} \
-             tot-mem={memory} events=r cmd={} user={} redir={} resp={} lib-name={} lib-ver={}",
+            "id={} addr={} laddr={} fd=-1 name={} age={age} idle={idle} flags={flags} db={} sub={} \
+             psub={} ssub={} multi=-1 qbuf={} qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl={} \
+             oll={} omem={} tot-mem={memory} events=r cmd={} user={} redir={} resp={} lib-name={} \
+             lib-ver={}",
             self.id,
             self.peer,
             self.local,
             shown.name,
+            self.database.load(Ordering::Relaxed),
             shown.channels,
             shown.patterns,
             shown.shards,
@@ -205,8 +213,9 @@ impl Clients {
             waiting: 0,
         };
         let (ended, is_monitor) = (AtomicBool::new(false), AtomicBool::new(false));
-        let (shown, inbox) = (Mutex::new(shown), Arc::default());
-        let client = Arc::new(Registered { id, peer, local, since: now, shown, ended, is_monitor, inbox });
+        let (shown, inbox, database) = (Mutex::new(shown), Arc::default(), AtomicU16::default());
+        let client =
+            Arc::new(Registered { id, peer, local, since: now, database, shown, ended, is_monitor, inbox });
         self.open.lock().insert(id, Arc::clone(&client));
         Guard { clients: Arc::clone(self), client }
     }

@@ -1,4 +1,4 @@
-//! Removes every key of the cluster: a walk over all keys that deletes each with its own operation.
+//! Removes every key of a database, or of all: a walk over all keys that deletes each with its own operation.
 //!
 //! The walk removes every key that exists from its beginning to its end. It is not a snapshot: a key written
 //! during the walk may be removed or stay. Other clients may see some keys removed and others not yet. The
@@ -8,6 +8,8 @@ use std::collections::HashSet;
 
 use bytes::Bytes;
 
+use crate::data::Listing;
+use crate::databases::Namespace;
 use crate::frontend::keyspace::Keyspace;
 use crate::kv::{Action, Failure, Operation, Outcome};
 
@@ -20,9 +22,24 @@ const IN_FLIGHT_MAX: usize = 256;
 /// The first failure of a scan or a delete. Keys before it are removed, keys after it are not. The caller may
 /// retry.
 pub async fn flush(keyspace: &dyn Keyspace, kept: &HashSet<Bytes>) -> Result<u64, Failure> {
+    let mut removed = flush_database(keyspace, 0, kept).await?;
+    for stored in keyspace.count_databases().await?.into_keys().filter(|stored| *stored != 0) {
+        removed += flush_database(keyspace, stored, kept).await?;
+    }
+    Ok(removed)
+}
+
+/// Removes the keys of one stored database as [`flush`] does.
+pub(super) async fn flush_database(
+    keyspace: &dyn Keyspace,
+    stored: u16,
+    kept: &HashSet<Bytes>,
+) -> Result<u64, Failure> {
+    // In all partitions: a write whose outcome was unknown may have arrived after a change of the placement.
+    let listing = Listing { namespace: Namespace { stored, is_together: false }, type_flags: None };
     let (mut removed, mut cursor) = (0, 0);
     loop {
-        let page = keyspace.scan(cursor, IN_FLIGHT_MAX).await?;
+        let page = keyspace.scan_of(listing, cursor, IN_FLIGHT_MAX).await?;
         let mut keys = page.keys.into_iter().filter(|key| !kept.contains(key)).peekable();
         // A page may be longer than requested.
         while keys.peek().is_some() {

@@ -17,8 +17,10 @@ use crate::api::{HealStats, NodeRow, Nodes, PeerStats, Status, Task, TaskOrder};
 use crate::channels::{Channels, Message};
 use crate::config::Settings;
 use crate::data::{
-    ChangesQuery, KeyRange, KeysInOrder, LookBack, Moments, Monitors, NewRecords, Notifications,
+    ChangesQuery, DatabaseSize, DatabaseSizes, KeyRange, KeysInOrder, Listing, LookBack, Moments, Monitors,
+    NewRecords, Notifications, Numberings,
 };
+use crate::databases::Namespace;
 use crate::documents::{Document, DocumentName};
 use crate::exchange::Ticket;
 use crate::id::{Epoch, Incarnation, NodeId};
@@ -300,6 +302,61 @@ pub trait Keyspace: Send + Sync + 'static {
     /// # Errors
     /// A node has no ordered index, or a part of the keyspace cannot be read now.
     fn keys_in_order(&self, range: KeyRange, limit: usize) -> BoxFuture<'_, Result<KeysInOrder, Failure>>;
+
+    /// Returns a page as [`Keyspace::scan`] does, with the stored keys of any database. The default is that of
+    /// a keyspace with only the strings of database 0.
+    #[doc(hidden)]
+    fn scan_of(
+        &self,
+        listing: Listing,
+        cursor: u64,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<ScanPage, Failure>> {
+        match (listing.namespace.stored, listing.type_flags) {
+            (0, None | Some(0)) => self.scan(cursor, limit),
+            _ => Box::pin(async { Ok(ScanPage::default()) }),
+        }
+    }
+
+    /// Returns a page as [`Keyspace::keys_in_order`] does, of any database, with the client's names.
+    #[doc(hidden)]
+    fn keys_in_order_of(
+        &self,
+        namespace: Namespace,
+        range: KeyRange,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<KeysInOrder, Failure>> {
+        match namespace.stored {
+            0 => self.keys_in_order(range, limit),
+            _ => Box::pin(async { Ok(KeysInOrder::default()) }),
+        }
+    }
+
+    /// Returns the numbers of the keys of each stored database that has any.
+    #[doc(hidden)]
+    fn count_databases(&self) -> BoxFuture<'_, Result<DatabaseSizes, Failure>> {
+        Box::pin(async {
+            let size = DatabaseSize { keys: self.count().await?, expiring: self.count_expiring().await? };
+            Ok((size.keys > 0).then_some((0, size)).into_iter().collect())
+        })
+    }
+
+    /// Returns the number of the keys of one stored database.
+    #[doc(hidden)]
+    fn count_of(&self, namespace: Namespace) -> BoxFuture<'_, Result<u64, Failure>> {
+        Box::pin(async move {
+            match namespace.stored {
+                0 => self.count().await,
+                stored => Ok(self.count_databases().await?.get(&stored).map_or(0, |size| size.keys)),
+            }
+        })
+    }
+
+    /// Returns the part of the node that follows the numbering of the databases.
+    #[doc(hidden)]
+    fn numberings(&self) -> Option<&Numberings> {
+        None
+    }
 
     /// Returns records of a partition that are newer than a version, from its primary. `readonly`:
     /// from this node's own copy, if that is in-sync.

@@ -13,6 +13,7 @@ pub mod clients;
 mod connection;
 mod connection_memory;
 pub mod context;
+mod databases;
 pub mod flush;
 pub mod http;
 pub mod keyspace;

@@ -26,10 +26,14 @@ pub(super) fn now_us() -> u64 {
 }
 
 /// Returns the line of a command, without its time.
-pub(super) fn line<'a>(client: impl Display, mut args: impl Iterator<Item = &'a [u8]>) -> Bytes {
+pub(super) fn line<'a>(
+    database: u16,
+    client: impl Display,
+    mut args: impl Iterator<Item = &'a [u8]>,
+) -> Bytes {
     let mut line = Vec::with_capacity(128);
     // Writing to a vector does not fail.
-    let _ = write!(line, "[0 {client}]");
+    let _ = write!(line, "[{database} {client}]");
     while let Some(arg) = args.next() {
         if line.len() >= LINE_BYTES_MAX {
             let _ = write!(line, " \"... ({} more arguments)\"", 1 + args.count());
@@ -72,12 +76,12 @@ pub(super) struct ScriptLines {
 }
 
 impl ScriptLines {
-    pub(super) fn add<'a>(&mut self, args: impl Iterator<Item = &'a [u8]>) {
+    pub(super) fn add<'a>(&mut self, database: u16, args: impl Iterator<Item = &'a [u8]>) {
         if self.bytes >= SCRIPT_BYTES_MAX {
             self.left_out += 1;
             return;
         }
-        let line = line(SCRIPT, args);
+        let line = line(database, SCRIPT, args);
         self.bytes += line.len();
         self.lines.push(line);
     }
@@ -86,7 +90,7 @@ impl ScriptLines {
         let Some(monitors) = monitors.filter(|_| !self.lines.is_empty()) else { return };
         if self.left_out > 0 {
             let rest = format!("... ({} more commands)", self.left_out);
-            self.lines.push(line(SCRIPT, std::iter::once(rest.as_bytes())));
+            self.lines.push(line(0, SCRIPT, std::iter::once(rest.as_bytes())));
         }
         monitors.record(now_us(), self.lines);
     }
@@ -100,16 +104,16 @@ mod tests {
     fn long_arguments_and_long_lists_are_cut() {
         let long = vec![b'v'; ARG_BYTES_MAX + 7];
         let expected = format!("[0 c] \"{}... (7 more bytes)\"", "v".repeat(ARG_BYTES_MAX));
-        assert_eq!(line("c", std::iter::once(&long[..])), expected);
+        assert_eq!(line(0, "c", std::iter::once(&long[..])), expected);
         let binary = vec![0xff; 1 << 20];
-        let many = line("c", std::iter::repeat_n(&binary[..], 1000));
+        let many = line(0, "c", std::iter::repeat_n(&binary[..], 1000));
         assert!(many.len() < 2 * LINE_BYTES_MAX && many.ends_with(b" \"... (998 more arguments)\""));
     }
 
     #[test]
     fn commands_of_a_long_script_are_only_counted() {
         let mut script = ScriptLines::default();
-        (0..100_000).for_each(|_| script.add(std::iter::once(&b"ping"[..])));
+        (0..100_000).for_each(|_| script.add(0, std::iter::once(&b"ping"[..])));
         assert_eq!(script.lines.len() as u64 + script.left_out, 100_000);
         assert!(script.bytes < SCRIPT_BYTES_MAX + LINE_BYTES_MAX);
     }

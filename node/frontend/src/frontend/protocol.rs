@@ -147,6 +147,7 @@ pub(super) trait ClientProtocol: Send + Sized + 'static {
     /// Frees the unused buffers of an idle connection.
     fn release(&mut self) {}
 
-    /// Updates the connection's entry in the list of clients. `input_bytes`: bytes read and not yet parsed.
+    /// Updates the connection's entry in the list of clients, before the connection waits. `input_bytes`:
+    /// bytes read and not yet parsed.
     fn show(&self, _input_bytes: usize, _pipeline: &Pipeline<Self::Reply>) {}
 }

@@ -21,6 +21,9 @@ rows! {
     tuning::config => spec("cask.config", -2, GROUP, OF_ADMIN)
         .docs("GET [pattern...]|SET (name value)...|RESET name...|SAVE (name value)...|UNSAVE name...",
               "Returns settings with their sources, or changes the cluster's or the saved ones."),
+    databases::databases => spec("cask.databases", -1, GROUP, 0)
+        .acl(acl::KEYSPACE | acl::READ | acl::DANGEROUS).reading_forms(&[""])
+        .docs("[TOGETHER db|SPREAD db]", "Returns the databases, or places an empty one."),
     cask::digests => spec("cask.digests", 1, GROUP, OF_ADMIN)
         .docs("", "Returns role, keys and digest of every partition of which this node has a copy, as JSON."),
     cask::drain => spec("cask.drain", 2, GROUP, OF_ADMIN)

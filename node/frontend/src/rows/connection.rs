@@ -72,6 +72,6 @@ rows! {
             | IMMEDIATE | WHILE_SUBSCRIBED)
         .acl(acl::CONNECTION)
         .docs("", "Resets the connection to its initial state."),
-    client::select => spec("select", 2, GROUP, LOADING | STALE | FAST).acl(acl::CONNECTION).kind(Kind::Other)
-        .docs("db", "Selects database 0, the only one."),
+    databases::select => spec("select", 2, GROUP, LOADING | STALE | FAST).acl(acl::CONNECTION).kind(Kind::Other)
+        .docs("db", "Selects the database of the connection."),
 }

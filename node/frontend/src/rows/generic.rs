@@ -9,9 +9,9 @@ const STORE: &str = "For the optional STORE keyword. It is marked 'unknown' beca
     appear anywhere in the argument array";
 
 rows! {
-    values::copy => spec("copy", -3, GROUP, WRITE | DENYOOM).on(&[one(1, RO | ACCESS), one(2, OW | UPDATE)])
+    databases::copy => spec("copy", -3, GROUP, WRITE | DENYOOM).on(&[one(1, RO | ACCESS), one(2, OW | UPDATE)])
         .acl(acl::KEYSPACE)
-        .docs("source destination [REPLACE]", "Copies a key."),
+        .docs("source destination [DB db] [REPLACE]", "Copies a key."),
     keys::del => spec("del", -2, GROUP, WRITE).on(&[many(1, -1, 1, RM | DELETE)]).acl(acl::KEYSPACE)
         .kind(Kind::Delete).tips(&[MULTI_SHARD, AGG_SUM])
         .docs("key...", "Removes keys."),
@@ -29,16 +29,16 @@ rows! {
         .docs("key", "Returns the expiry of a key as seconds since 1970."),
     all_keys::keys => spec("keys", 2, GROUP, READONLY | ALL_KEYS).acl(acl::KEYSPACE | acl::DANGEROUS)
         .tips(&[ALL_SHARDS, UNORDERED])
-        .docs("pattern", "Lists the keys of the cluster that match a pattern."),
+        .docs("pattern", "Lists the keys that match a pattern."),
     migrate::migrate => spec("migrate", -6, GROUP, WRITE | MOVABLEKEYS)
         .on(&[one(3, RW | ACCESS | DELETE), listed(RW | ACCESS | DELETE)]).acl(acl::KEYSPACE | acl::DANGEROUS)
         .tips(&[VARYING])
         .docs("host port key db timeout_ms [COPY] [REPLACE] [AUTH password|AUTH2 username password] [KEYS \
                key...]",
               "Moves keys to another server."),
-    values::move_key => spec("move", 3, GROUP, WRITE | FAST).on(&[one(1, RW | ACCESS | UPDATE)])
-        .acl(acl::KEYSPACE).kind(Kind::Other)
-        .docs("key db", "Rejected: there is only one database."),
+    databases::move_key => spec("move", 3, GROUP, WRITE | FAST).on(&[one(1, RW | ACCESS | UPDATE)])
+        .acl(acl::KEYSPACE)
+        .docs("key db", "Moves a key to another database."),
     command::run_subcommand => spec("object", -2, GROUP, SUBCOMMANDS).kind(Kind::Read).key_at(2)
         .docs("subcommand", "Returns the encoding that Redis would use for a value."),
     values::object => spec("object|encoding", 3, GROUP, READONLY).on(&[one(2, RO)]).acl(acl::KEYSPACE)
@@ -81,7 +81,7 @@ rows! {
     all_keys::scan => spec("scan", -2, GROUP, READONLY).acl(acl::KEYSPACE)
         .tips(&[VARYING, "request_policy:special"])
         .docs("cursor [MATCH pattern] [COUNT n] [TYPE type]",
-              "Returns the keys of the cluster, a page at a time."),
+              "Returns the keys, a page at a time."),
     values::sort => spec("sort", -2, GROUP, WRITE | DENYOOM | MOVABLEKEYS)
         .on(&[one(1, RO | ACCESS), unknown(RO | ACCESS).note(BY_GET), unknown(OW | UPDATE).note(STORE)])
         .acl(acl::SET | acl::SORTEDSET | acl::LIST | acl::DANGEROUS)

@@ -68,15 +68,15 @@ rows! {
         .docs("<directive> <value>", "Set the configuration <directive> to <value>."),
     all_keys::dbsize => spec("dbsize", 1, GROUP, READONLY | FAST | ALL_KEYS).acl(acl::KEYSPACE)
         .tips(&[ALL_SHARDS, AGG_SUM])
-        .docs("", "Counts the keys of the cluster."),
+        .docs("", "Counts the keys of the database."),
     memory::debug => spec("debug", -2, GROUP, OF_ADMIN)
         .docs("SLEEP seconds", "SLEEP, for tests, if the settings allow it."),
     all_keys::flush_all => spec("flushall", -1, GROUP, WRITE | ALL_KEYS).acl(acl::KEYSPACE | acl::DANGEROUS)
         .tips(&[ALL_SHARDS, ALL_SUCCEEDED])
-        .docs("[ASYNC|SYNC]", "Removes all keys of the cluster."),
-    all_keys::flush_all => spec("flushdb", -1, GROUP, WRITE | ALL_KEYS).acl(acl::KEYSPACE | acl::DANGEROUS)
+        .docs("[ASYNC|SYNC]", "Removes the keys of all databases."),
+    all_keys::flush_db => spec("flushdb", -1, GROUP, WRITE | ALL_KEYS).acl(acl::KEYSPACE | acl::DANGEROUS)
         .tips(&[ALL_SHARDS, ALL_SUCCEEDED])
-        .docs("[ASYNC|SYNC]", "Removes all keys of the cluster."),
+        .docs("[ASYNC|SYNC]", "Removes all keys of the database."),
     info::info => spec("info", -1, GROUP, LOADING | STALE | ADMINISTERS).acl(acl::DANGEROUS)
         .tips(&[VARYING, ALL_SHARDS, SPECIAL])
         .docs("[section...]", "Returns the statistics of this node."),
@@ -134,6 +134,8 @@ rows! {
     latency::slowlog_reset => spec("slowlog|reset", 2, GROUP, ADMIN | LOADING | STALE)
         .tips(&[ALL_NODES, ALL_SUCCEEDED])
         .docs("", "Reset the slowlog."),
+    databases::swap => spec("swapdb", 3, GROUP, WRITE | FAST | NO_MULTI).acl(acl::KEYSPACE | acl::DANGEROUS)
+        .docs("db db", "Exchanges two databases. Needs all nodes."),
     memory::time => spec("time", 1, GROUP, LOADING | STALE | FAST).kind(Kind::Other).tips(&[VARYING])
         .docs("", "Returns cluster time."),
 }

@@ -27,5 +27,4 @@ pub(super) const SPECS: &[Spec] = &[
     spec("memory|purge", -1, "", 0),
     spec("save", -1, "", ADMIN),
     spec("shutdown", -1, "", ADMIN),
-    spec("swapdb", -1, "", WRITE | FAST).acl(acl::KEYSPACE | acl::DANGEROUS),
 ];

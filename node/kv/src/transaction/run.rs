@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use caskade_engine::spaces::space_of;
 
 use super::{Concluded, Step, TOO_LARGE_TO_COPY, Transaction, check_created};
 use crate::collection::{self, Source, Writes};
@@ -228,8 +229,9 @@ impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<R> {
         self.note(to, [Event::New]);
         if remove {
             self.write(from, Effect::Remove);
-            self.note(from, [Event::RenameFrom]);
-            self.note(to, [Event::RenameTo]);
+            let is_move = space_of(from) != space_of(to);
+            self.note(from, [if is_move { Event::MoveFrom } else { Event::RenameFrom }]);
+            self.note(to, [if is_move { Event::MoveTo } else { Event::RenameTo }]);
         } else {
             self.note(to, [Event::CopyTo]);
         }

@@ -11,14 +11,14 @@ use super::{LIMIT, ask, caskctl};
 /// The forms of `CASK.*` that `+@read` allows. None of them changes anything.
 const READING: &str = "BACKUP|CHANGES 0 FROM 0|GETV k|HISTORY KEY k|HISTORY GET k 1|\
     HISTORY CHANGED 0 0 1 k 0|MOMENT TAKE|MOMENT READ 1 0 0|MOMENT END 1|PREFIX k|RANGE a z|\
-    HISTORY PAGES 0 1 1 0 0|RECORD k";
+    HISTORY PAGES 0 1 1 0 0|RECORD k|DATABASES";
 /// The forms that change keys: `+@write` allows them.
 const WRITING: &str = "CAS k 1 v|LOAD REPLACE k v 0 0|STAGE BEGIN k|STAGE PAGES k i 0 p|\
     STAGE ATTACH k i KEEP 0 0 h";
 /// The forms that change or show the node or the cluster, and forms that do not exist: only `+@admin` allows
 /// them.
 const ADMINISTERING: &str = "BACKUP 1|COMMIT REBALANCE t|CONFIG GET|CONFIG SET timeout 1|\
-    CONFIG SAVE timeout 0|CONFIG UNSAVE timeout|\
+    CONFIG SAVE timeout 0|CONFIG UNSAVE timeout|DATABASES TOGETHER 1|DATABASES SPREAD 1|\
     CONFIG RESET timeout|DIGESTS|DRAIN n|EVENTS|FIGURES|FILES|GIVEUP ALL|GIVEUP ALL CONFIRM x|\
     HISTORY OTHER k|HOT|LOGS|NODES|PARTITIONS|PLAN STATUS|PLAN ABORT|PLAN STAGE REBALANCE|REBUILD n|RING|\
     SNAPSHOT d|STATUS|TAKEOVER|TAKEOVER YES|TASK REPORT backup t 1 2|TASK PAUSE t|TASK RESUME t|\

@@ -12,6 +12,7 @@ use caskade_engine::slots::PARTITIONS;
 use parking_lot::Mutex;
 
 use crate::api::{HotKey, HotKeys};
+use crate::databases::Numbering;
 use crate::host::Host;
 use crate::id::Partition;
 
@@ -75,8 +76,8 @@ impl Heat {
     }
 
     /// Returns at most `count` keys, the hottest first.
-    pub(crate) fn hottest(&self, count: usize, host: &Host) -> HotKeys {
-        self.0.lock().hottest(count, host.monotonic_ms())
+    pub(crate) fn hottest(&self, count: usize, numbering: &Numbering, host: &Host) -> HotKeys {
+        self.0.lock().hottest(count, numbering, host.monotonic_ms())
     }
 }
 
@@ -158,14 +159,14 @@ impl Table {
         self.partitions.iter().map(|weight| weight * rate).collect()
     }
 
-    fn hottest(&mut self, count: usize, now_ms: u64) -> HotKeys {
+    fn hottest(&mut self, count: usize, numbering: &Numbering, now_ms: u64) -> HotKeys {
         let rate = self.rate(now_ms);
-        let row = |counted: &Counted| HotKey {
-            key: counted.key.escape_ascii().to_string(),
-            partition: counted.partition,
-            ops_per_s: (counted.weight - counted.error) * rate,
+        let row = |counted: &Counted| {
+            let (database, name) = numbering.place_of(&counted.key)?;
+            let (key, ops_per_s) = (name.escape_ascii().to_string(), (counted.weight - counted.error) * rate);
+            Some(HotKey { key, partition: counted.partition, ops_per_s, database })
         };
-        let mut keys: Vec<HotKey> = self.keys.iter().map(row).collect();
+        let mut keys: Vec<HotKey> = self.keys.iter().filter_map(row).collect();
         keys.sort_by(|a, b| b.ops_per_s.total_cmp(&a.ops_per_s).then_with(|| a.key.cmp(&b.key)));
         keys.truncate(count);
         HotKeys { ops_per_s: self.total * rate, keys }
@@ -194,14 +195,15 @@ mod tests {
         for from_ms in [1_000_000, 1_000_000 + HALF_LIFE_MS * 100] {
             heated(&mut table, from_ms);
             let end_ms = from_ms + 60_000;
-            let found = table.hottest(3, end_ms);
+            let found = table.hottest(3, &Numbering::default(), end_ms);
             let first = &found.keys[0];
             assert_eq!((first.key.as_str(), first.partition, found.keys.len()), ("hot", 5, 3));
             assert!((600.0..1200.0).contains(&first.ops_per_s), "{found:?}");
             assert!((700.0..1300.0).contains(&found.ops_per_s), "{found:?}");
             let by_partition = table.by_partition(end_ms);
             assert!((by_partition[5] - found.ops_per_s).abs() < 1.0 && by_partition[6] == 0.0);
-            let later = table.hottest(1, end_ms + HALF_LIFE_MS).keys.remove(0).ops_per_s;
+            let later =
+                table.hottest(1, &Numbering::default(), end_ms + HALF_LIFE_MS).keys.remove(0).ops_per_s;
             assert!((later * 2.0 - first.ops_per_s).abs() < 1.0, "{later}");
         }
     }
@@ -216,7 +218,7 @@ mod tests {
             }
         }
         assert_eq!(table.keys.len(), HOT_KEYS_MAX);
-        let found = table.hottest(1, 0);
+        let found = table.hottest(1, &Numbering::default(), 0);
         assert_eq!((found.keys[0].partition, found.keys[0].key.len()), (2, HOT_KEY_BYTES_MAX));
     }
 

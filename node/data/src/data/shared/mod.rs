@@ -55,6 +55,7 @@ use super::notify::Notifications;
 use crate::channels::Channels;
 use crate::cluster::events::Severity;
 use crate::cluster::state::{Change, ClusterState};
+use crate::databases::Directory;
 use crate::host::Host;
 use crate::id::NodeId;
 use crate::kv::Functions;
@@ -114,6 +115,8 @@ pub(crate) struct Shared {
     pub(crate) frozen: FrozenList,
     /// Pending writes and waiting requests.
     pub(crate) in_flight: Arc<InFlight>,
+    /// The numbering of the databases.
+    pub(crate) databases: Arc<Directory>,
     /// The subscribers on this node.
     pub(crate) channels: Arc<Channels>,
     /// The clients of this node that cache values.
@@ -158,6 +161,7 @@ impl Shared {
             functions: OnceLock::new(),
             frozen: FrozenList::default(),
             in_flight: InFlight::new(limits.in_flight_bytes_max, limits.waiting_max),
+            databases: Arc::default(),
             channels: Arc::default(),
             tracking: Arc::default(),
             listeners: Listeners::default(),

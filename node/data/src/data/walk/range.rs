@@ -10,13 +10,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use caskade_engine::error::ScanError;
 use caskade_engine::slots::all_partitions;
-use caskade_engine::spaces::Placement;
+use caskade_engine::spaces::home_of;
 use tokio::time::Instant;
 
 use super::walker::Walker;
 use crate::data::ask::damaged;
 use crate::data::key_range::KeyRange;
 use crate::data::message::{Answer, Request};
+use crate::databases::Namespace;
 use crate::id::{NodeId, Partition};
 use crate::kv::{ActionError, Failure};
 
@@ -52,10 +53,26 @@ impl Walker {
     /// # Errors
     /// A partition is not served, or a node has no ordered index.
     pub async fn keys_in_order(&self, range: &KeyRange, limit: usize) -> Result<KeysInOrder, Failure> {
+        self.keys_in_order_of(Namespace::default(), range, limit).await
+    }
+
+    /// Returns a page as [`Walker::keys_in_order`] does, of any database. Range and page have the client's names.
+    ///
+    /// # Errors
+    /// A partition is not served, or a node has no ordered index.
+    pub async fn keys_in_order_of(
+        &self,
+        namespace: Namespace,
+        range: &KeyRange,
+        limit: usize,
+    ) -> Result<KeysInOrder, Failure> {
+        if namespace != Namespace::default() && !self.shared.state().uses_protocol_2() {
+            return Ok(KeysInOrder::default());
+        }
         let deadline = Instant::now() + Duration::from_millis(self.shared.live.request_timeout_ms());
         let limit = limit.clamp(1, PAGE_KEYS_MAX);
         loop {
-            match self.pages(range, limit).await? {
+            match self.pages(namespace, range, limit).await? {
                 Ok(pages) => return Ok(merge(pages, limit)),
                 Err(failure) if Instant::now() >= deadline => return Err(failure),
                 Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
@@ -66,11 +83,16 @@ impl Walker {
     /// Requests one page from every primary. Returns the pages, or a failure that may pass.
     async fn pages(
         &self,
+        namespace: Namespace,
         range: &KeyRange,
         limit: usize,
     ) -> Result<Result<Vec<KeysInOrder>, Failure>, Failure> {
         let unserved = |partition| self.shared.no_primary(partition, self.shared.live.request_timeout_ms());
-        let by_node = match self.by_primary(range.partitions()) {
+        let by_node = match namespace.is_together {
+            true => self.by_primary([home_of(namespace.stored)]),
+            false => self.by_primary(range.partitions()),
+        };
+        let by_node = match by_node {
             Ok(by_node) => by_node,
             Err(partition) => return Ok(Err(unserved(partition))),
         };
@@ -78,7 +100,10 @@ impl Walker {
             let first = partitions.first().copied().unwrap_or_default();
             let (range, limit) = (range.clone(), limit as u32);
             let answer = if node == self.shared.node {
-                self.after_shares(&partitions, || self.local_keys_in_order(&partitions, &range, limit)).await
+                let read = || self.local_keys_in_order(namespace, &partitions, &range, limit);
+                self.after_shares(&partitions, read).await
+            } else if namespace != Namespace::default() {
+                self.shared.ask(node, &Request::KeysInOrderOf { namespace, partitions, range, limit }).await
             } else {
                 self.shared.ask(node, &Request::KeysInOrder { partitions, range, limit }).await
             };
@@ -101,6 +126,7 @@ impl Walker {
     /// Returns the first keys of a range in these partitions, if this node serves all of them.
     pub(crate) fn local_keys_in_order(
         &self,
+        namespace: Namespace,
         partitions: &[Partition],
         range: &KeyRange,
         limit: u32,
@@ -118,15 +144,15 @@ impl Walker {
         }
         let start = range.start.as_ref().map(|key| &key[..]);
         let end = range.end.as_ref().map(|key| &key[..]);
-        let engine = &self.shared.engine;
-        let page =
-            match engine.database_range_page(0, Placement::Spread, partitions, start, end, limit as usize) {
-                Ok(page) => page,
-                Err(ScanError::Read(error)) => return Answer::Failed(damaged(&error)),
-                Err(ScanError::NoOrderedIndex) => {
-                    return Answer::Failed(Failure::Action(ActionError::NoOrderedIndex));
-                }
-            };
+        let (engine, stored, placement) = (&self.shared.engine, namespace.stored, namespace.placement());
+        let page = match engine.database_range_page(stored, placement, partitions, start, end, limit as usize)
+        {
+            Ok(page) => page,
+            Err(ScanError::Read(error)) => return Answer::Failed(damaged(&error)),
+            Err(ScanError::NoOrderedIndex) => {
+                return Answer::Failed(Failure::Action(ActionError::NoOrderedIndex));
+            }
+        };
         let keys = self.visible(page.keys);
         // A partition may have moved, and its data been dropped, during the read.
         if serves_all() { Answer::KeysInOrder { keys, next: page.next } } else { self.shared.not_primary() }

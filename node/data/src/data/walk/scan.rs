@@ -1,14 +1,16 @@
 //! Pages of the cluster's keys in key-hash order (SCAN).
 
 use bytes::Bytes;
+use caskade_engine::Record;
 use caskade_engine::scan::POSITION_STEP;
 use caskade_engine::slots::{PARTITIONS, all_partitions};
-use caskade_engine::spaces::Space;
+use caskade_engine::spaces::{Space, home_of};
 
 use super::walker::Walker;
 use crate::data::ask::damaged;
-use crate::data::message::{Answer, Request};
+use crate::data::message::{Answer, Listing, Request};
 use crate::id::Partition;
+use crate::kv::collection::Kind;
 use crate::kv::{CURSOR_MAX, Failure, ScanPage};
 
 /// Bits of a SCAN cursor that hold the position within a partition. With the bits of the partition they are
@@ -27,19 +29,45 @@ impl Walker {
     /// # Errors
     /// No node serves the partition of the cursor.
     pub async fn scan(&self, cursor: u64, limit: usize) -> Result<ScanPage, Failure> {
-        let (mut partition, mut from) = place_of(cursor);
+        self.scan_of(Listing::default(), cursor, limit).await
+    }
+
+    /// Returns a page as [`Walker::scan`] does, with the stored keys of any database.
+    ///
+    /// # Errors
+    /// No node serves the partition of the cursor.
+    pub async fn scan_of(
+        &self,
+        mut listing: Listing,
+        cursor: u64,
+        limit: usize,
+    ) -> Result<ScanPage, Failure> {
+        if !self.shared.state().uses_protocol_2() {
+            // Such a cluster has only the strings of database 0.
+            listing.type_flags.take_if(|flags| *flags == 0);
+            if listing != Listing::default() {
+                return Ok(ScanPage::default());
+            }
+        }
+        let home = listing.namespace.is_together.then(|| home_of(listing.namespace.stored));
+        let partitions = home.map_or(all_partitions(), |home| home..home + 1);
+        let (mut partition, mut from) = place_of(cursor).max((partitions.start, 0));
         let mut keys = Vec::new();
-        let last = partition.saturating_add(SCAN_PARTITIONS_MAX).min(all_partitions().end);
+        let last = partition.saturating_add(SCAN_PARTITIONS_MAX).min(partitions.end);
         while partition < last && keys.len() < limit {
-            let (page, next) = self.keys_page(partition, from, limit - keys.len()).await?;
+            let (page, next) = self.keys_page(listing, partition, from, limit - keys.len()).await?;
             keys.extend(page);
             if next.is_some() && keys.len() < limit {
                 // A large partition may have many pages without a live key.
                 tokio::task::yield_now().await;
             }
             (partition, from) = next.map_or((partition + 1, 0), |next| (partition, next));
+            // Keys of other types count as examined, so that a call ends soon although it finds none.
+            if next.is_some() && listing.type_flags.is_some() {
+                break;
+            }
         }
-        let next = if partition >= all_partitions().end { 0 } else { cursor_at(partition, from) };
+        let next = if partition >= partitions.end { 0 } else { cursor_at(partition, from) };
         Ok(ScanPage { next, keys })
     }
 
@@ -51,14 +79,19 @@ impl Walker {
 
     async fn keys_page(
         &self,
+        listing: Listing,
         partition: Partition,
         from: u64,
         limit: usize,
     ) -> Result<(Vec<Bytes>, Option<u64>), Failure> {
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
-        let request = Request::KeysPage { partition, from, limit };
+        let request = match listing == Listing::default() {
+            true => Request::KeysPage { partition, from, limit },
+            false => Request::KeysPageOf { listing, partition, from, limit },
+        };
         let partitions = [partition];
-        let local = || self.after_shares(&partitions, move || self.local_keys_page(partition, from, limit));
+        let local =
+            || self.after_shares(&partitions, move || self.local_keys_page(listing, partition, from, limit));
         match self.ask_primary(partition, &request, local).await? {
             Answer::Keys { keys, next } => Ok((keys, next)),
             _ => Err(self.shared.no_primary(partition, 0)),
@@ -66,18 +99,26 @@ impl Walker {
     }
 
     /// Returns keys of a partition from this position on, if this node serves it.
-    pub(crate) fn local_keys_page(&self, partition: Partition, from: u64, limit: u32) -> Answer {
+    pub(crate) fn local_keys_page(
+        &self,
+        listing: Listing,
+        partition: Partition,
+        from: u64,
+        limit: u32,
+    ) -> Answer {
         if !self.cells.serves(partition) {
             return self.shared.not_primary();
         }
         if self.shared.damage.is_in(partition) {
             return Answer::Failed(self.shared.damage.lost(&self.shared.state(), partition));
         }
-        let page =
-            match self.shared.engine.space_page(partition, Space::Keys(0), from, limit as usize, |_| true) {
-                Ok(page) => page,
-                Err(error) => return Answer::Failed(damaged(&error)),
-            };
+        let type_of = |record: &Record| Kind::of(record.user_flags).map_or(0, Kind::flags);
+        let has_type = |record: &Record| listing.type_flags.is_none_or(|flags| flags == type_of(record));
+        let space = Space::Keys(listing.namespace.stored);
+        let page = match self.shared.engine.space_page(partition, space, from, limit as usize, has_type) {
+            Ok(page) => page,
+            Err(error) => return Answer::Failed(damaged(&error)),
+        };
         let keys = self.visible(page.keys);
         // The partition may have moved, and its data been dropped, during the read.
         if self.cells.serves(partition) {

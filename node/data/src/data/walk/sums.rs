@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::walker::{UNSERVED_PAUSE, Walker};
 use crate::cluster::plan::{PartitionSize, SizesByPartition};
 use crate::data::cells::Role;
-use crate::data::message::{Answer, Counted, Request};
+use crate::data::message::{Answer, Counted, DatabaseSize, DatabaseSizes, Request};
 use crate::id::{NodeId, Partition};
 use crate::kv::Failure;
 use crate::partition::Phase;
@@ -21,12 +21,12 @@ use crate::partition::Phase;
 const UNSERVED_MS_MAX: u64 = 1_000;
 
 impl Walker {
-    /// Returns the number of keys of the cluster, each counted once, at its primary.
+    /// Returns the number of keys of stored database 0, each counted once, at its primary.
     ///
     /// # Errors
     /// A partition is not served, or a transaction in it is not finished: the sum would be wrong.
     pub async fn count(&self) -> Result<u64, Failure> {
-        self.sum_of_partitions(Counted::Live).await
+        Ok(self.sum_of_partitions(Counted::Live).await?.0)
     }
 
     /// Returns the number of keys that have an expiry.
@@ -34,15 +34,29 @@ impl Walker {
     /// # Errors
     /// As [`Walker::count`].
     pub async fn count_expiring(&self) -> Result<u64, Failure> {
-        self.sum_of_partitions(Counted::Expiring).await
+        Ok(self.sum_of_partitions(Counted::Expiring).await?.0)
     }
 
-    /// Asks the primaries until each partition is counted.
-    async fn sum_of_partitions(&self, counted: Counted) -> Result<u64, Failure> {
+    /// Returns the numbers of the keys of each stored database that has any.
+    ///
+    /// # Errors
+    /// As [`Walker::count`].
+    pub async fn count_databases(&self) -> Result<DatabaseSizes, Failure> {
+        if self.shared.state().uses_protocol_2() {
+            return Ok(self.sum_of_partitions(Counted::Databases).await?.1);
+        }
+        let keys @ 1.. = self.count().await? else { return Ok(DatabaseSizes::new()) };
+        // Clients write between the two counts.
+        Ok([(0, DatabaseSize { keys, expiring: self.count_expiring().await?.min(keys) })].into())
+    }
+
+    /// Asks the primaries until each partition is counted. Returns the count, or the sizes of the databases.
+    async fn sum_of_partitions(&self, counted: Counted) -> Result<(u64, DatabaseSizes), Failure> {
         let (began, timeout_ms) = (Instant::now(), self.shared.live.request_timeout_ms());
         let has_waited = |ms| began.elapsed() >= Duration::from_millis(ms);
         let names_partitions = self.shared.state().uses_protocol_2();
         let (mut total, mut left) = (0, BTreeSet::from_iter(all_partitions()));
+        let mut all = DatabaseSizes::new();
         loop {
             let by_node = self.by_primary(left.iter().copied());
             let by_node = by_node.map_err(|partition| self.shared.no_primary(partition, 0))?;
@@ -57,6 +71,10 @@ impl Walker {
                         total += count;
                         left.retain(|partition| done.binary_search(partition).is_err());
                     }
+                    Answer::SizesOf { partitions: done, sizes } => {
+                        add(&mut all, sizes);
+                        left.retain(|partition| done.binary_search(partition).is_err());
+                    }
                     Answer::Count(count) => {
                         total += count;
                         left.retain(|partition| partitions.binary_search(partition).is_err());
@@ -66,7 +84,7 @@ impl Walker {
                     _ => {}
                 }
             }
-            let Some(&unserved) = left.first() else { return Ok(total) };
+            let Some(&unserved) = left.first() else { return Ok((total, all)) };
             if is_blocked && has_waited(timeout_ms) {
                 return Err(self.blocked());
             }
@@ -94,6 +112,7 @@ impl Walker {
             _ if names_partitions => Request::CountOf { partitions, counted },
             Counted::Live => Request::Count,
             Counted::Expiring => Request::CountExpiring,
+            Counted::Databases => Request::CountOf { partitions, counted },
         };
         self.shared.ask(node, &request).await
     }
@@ -124,22 +143,27 @@ impl Walker {
         if let Err(answer) = self.wait_for_shares(&partitions).await {
             return answer;
         }
-        let mut count = 0;
+        let mut sizes = DatabaseSizes::new();
         partitions
-            .retain(|partition| self.keys_of(*partition, counted).inspect(|keys| count += keys).is_some());
-        Answer::CountOf { partitions, count }
+            .retain(|partition| self.sizes_of(*partition).map(|found| add(&mut sizes, found)).is_some());
+        let first = sizes.get(&0).copied().unwrap_or_default();
+        match counted {
+            Counted::Live => Answer::CountOf { partitions, count: first.keys },
+            Counted::Expiring => Answer::CountOf { partitions, count: first.expiring },
+            Counted::Databases => Answer::SizesOf { partitions, sizes },
+        }
     }
 
-    /// Returns the number of keys of a partition that this node serves. Nothing is published meanwhile.
-    fn keys_of(&self, partition: Partition, counted: Counted) -> Option<u64> {
-        let engine = &self.shared.engine;
-        self.cells.with_role(partition, |role| {
+    /// Returns the numbers of keys of a partition that this node serves. Nothing is published meanwhile.
+    fn sizes_of(&self, partition: Partition) -> Option<impl Iterator<Item = (u16, DatabaseSize)>> {
+        let spaces = self.cells.with_role(partition, |role| {
             let serves = matches!(role, Role::Primary(primary) if primary.phase() == Phase::Serving);
-            serves.then(|| match counted {
-                Counted::Live => engine.space_stats(partition, Space::Keys(0)).live_keys,
-                Counted::Expiring => engine.space_stats(partition, Space::Keys(0)).expiring_keys,
-            })
-        })
+            serves.then(|| self.shared.engine.spaces(partition))
+        })?;
+        Some(spaces.into_iter().filter_map(|(space, stats)| {
+            let Space::Keys(stored) = space else { return None };
+            Some((stored, DatabaseSize { keys: stats.live_keys, expiring: stats.expiring_keys }))
+        }))
     }
 
     /// Returns live keys and bytes, the input of plan previews, of every partition whose primary answers.
@@ -175,5 +199,12 @@ impl Walker {
             )
         };
         all_partitions().filter(|partition| self.cells.is_primary_of(*partition)).map(figure).collect()
+    }
+}
+
+fn add(all: &mut DatabaseSizes, more: impl IntoIterator<Item = (u16, DatabaseSize)>) {
+    for (stored, size) in more {
+        let sum = all.entry(stored).or_default();
+        (sum.keys, sum.expiring) = (sum.keys + size.keys, sum.expiring + size.expiring);
     }
 }

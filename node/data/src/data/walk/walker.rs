@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_engine::scan::KeyInfo;
-use caskade_engine::slots::is_reserved;
+use caskade_engine::spaces::is_internal;
 use tokio::time::Instant;
 
 use crate::data::cells::Cells;
@@ -37,7 +37,7 @@ impl Walker {
     pub(super) fn visible(&self, keys: Vec<KeyInfo>) -> Vec<Bytes> {
         let now_ms = self.shared.time.now_ms();
         let is_live = |key: &KeyInfo| key.expiry_ms == 0 || key.expiry_ms > now_ms;
-        let visible = keys.into_iter().filter(|key| is_live(key) && !is_reserved(&key.key));
+        let visible = keys.into_iter().filter(|key| is_live(key) && !is_internal(&key.key));
         visible.map(|key| key.key).collect()
     }
 

@@ -6,6 +6,8 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
+use crate::data::Listing;
+use crate::databases::{Namespace, name_of};
 use crate::exchange::Ticket;
 use crate::frontend::keyspace::Keyspace;
 use crate::kv::{Action, Failure, Meta, Operation, Outcome, is_head};
@@ -17,8 +19,12 @@ const PAGE_KEYS: usize = 500;
 ///
 /// # Errors
 /// A part of the keys cannot be read now.
-pub(super) async fn page(keyspace: &dyn Keyspace, cursor: u64) -> Result<(Vec<u8>, Option<u64>), Failure> {
-    let page = keyspace.scan(cursor, PAGE_KEYS).await?;
+pub(super) async fn page(
+    keyspace: &dyn Keyspace,
+    namespace: Namespace,
+    cursor: u64,
+) -> Result<(Vec<u8>, Option<u64>), Failure> {
+    let page = keyspace.scan_of(Listing { namespace, type_flags: Some(0) }, cursor, PAGE_KEYS).await?;
     let inspect = |key: &Bytes| keyspace.submit(Operation { key: key.clone(), action: Action::Inspect });
     let tickets: Vec<Ticket> = page.keys.iter().map(inspect).collect();
     let mut lines = String::new();
@@ -27,7 +33,7 @@ pub(super) async fn page(keyspace: &dyn Keyspace, cursor: u64) -> Result<(Vec<u8
         if let Outcome::Meta(Some(meta)) = ticket.wait().await?
             && !is_head(meta.user_flags)
         {
-            add_line(&mut lines, key, &meta);
+            add_line(&mut lines, name_of(key), &meta);
         }
     }
     Ok((lines.into_bytes(), Some(page.next).filter(|next| *next != 0)))

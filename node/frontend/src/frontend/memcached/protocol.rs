@@ -2,7 +2,6 @@
 //!
 //! Each key of a retrieval counts as one request of the pipeline.
 
-use std::collections::HashSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -15,18 +14,19 @@ use super::gate::{Gate, refusal};
 use super::parser::Parser;
 use super::reply::{Echo, Shape, Writer, failure_text};
 use super::request::{Fetch, Foreign, Request};
-use super::state::ServerState;
+use super::state::{ServerState, flush};
 use super::{listing, stats};
 use crate::data::Monitors;
+use crate::databases::DirectoryUser;
 use crate::exchange::Ticket;
 use crate::frontend::context::FrontEndContext;
-use crate::frontend::flush::flush;
+use crate::frontend::databases::Selected;
 use crate::frontend::keyspace::Keyspace;
 use crate::frontend::order::{KeyHash, following, of_only_step};
 use crate::frontend::pipeline::{Pending, PendingReply, answer_of, poll_settled, settle};
 use crate::frontend::protocol::{Accepted, ClientProtocol, Halt};
 use crate::frontend::{monitor, server};
-use crate::kv::{Action, Answer, Operation};
+use crate::kv::{Action, Answer, Failure, Operation};
 
 type Pipeline = crate::frontend::pipeline::Pipeline<Waiting>;
 
@@ -46,6 +46,12 @@ pub async fn serve(
 pub(super) struct Memcached {
     server: Arc<ServerState>,
     gate: Gate,
+    /// Database 0.
+    database: Selected,
+    /// The connection as a change of the databases sees it.
+    user: DirectoryUser,
+    /// The failure of the next operation, which has waited too long for such a change.
+    unready: Option<Failure>,
     parser: Parser,
     /// A retrieval with keys that are still to be read.
     fetch: Option<Fetch>,
@@ -107,7 +113,11 @@ impl ClientProtocol for Memcached {
     }
 
     fn new(server: Arc<ServerState>, accepted: Accepted) -> Self {
+        let (database, user) = Selected::new(&server.directory);
         Self {
+            database,
+            user,
+            unready: None,
             gate: Gate::new(&server.front_end.security.access, accepted.peer),
             parser: Parser::new(server.front_end.limits.value_bytes_max),
             server,
@@ -144,6 +154,9 @@ impl ClientProtocol for Memcached {
     }
 
     fn start(&mut self, pipeline: &mut Pipeline) -> ControlFlow<Halt> {
+        if self.waits_for_numbering() {
+            return ControlFlow::Break(if pipeline.is_empty() { Halt::Alone } else { Halt::MustWait });
+        }
         if self.fetch.is_some() {
             return self.fetch_next(pipeline);
         }
@@ -185,6 +198,12 @@ impl ClientProtocol for Memcached {
     }
 
     async fn run_alone(&mut self, pipeline: &mut Pipeline) {
+        // Only a change of the databases lets an operation wait here.
+        if self.has_operation() {
+            self.unready = self.database.renew(&mut self.user).await.err();
+            return;
+        }
+        self.user.leave();
         pipeline.tally.commands += 1;
         match self.next.take() {
             Some(Request::Flush { delay_s, noreply }) => {
@@ -193,7 +212,7 @@ impl ClientProtocol for Memcached {
                     self.server.flush_later(delay_s);
                     Ok(0)
                 } else {
-                    flush(self.server.keyspace.as_ref(), &HashSet::new()).await
+                    flush(self.server.keyspace.as_ref(), &self.server.directory).await
                 };
                 let line = match done {
                     Ok(_) => "OK".to_owned(),
@@ -219,20 +238,22 @@ impl ClientProtocol for Memcached {
                 self.server.front_end.stats.add(&mut pipeline.tally);
                 pipeline.output.extend(stats::text(&self.server, &name).await);
             }
-            Some(Request::List(cursor)) => match listing::page(&*self.server.keyspace, cursor).await {
-                Ok((lines, next)) => {
-                    pipeline.output.extend(lines);
-                    // The next page follows when this one is written.
-                    self.next = next.map(Request::List);
-                    if next.is_none() {
-                        self.write_line(b"END", pipeline);
+            Some(Request::List(cursor)) => {
+                match listing::page(&*self.server.keyspace, self.server.namespace(), cursor).await {
+                    Ok((lines, next)) => {
+                        pipeline.output.extend(lines);
+                        // The next page follows when this one is written.
+                        self.next = next.map(Request::List);
+                        if next.is_none() {
+                            self.write_line(b"END", pipeline);
+                        }
+                    }
+                    Err(failure) => {
+                        pipeline.tally.errors += 1;
+                        self.write_line(failure_text(&failure, false).as_bytes(), pipeline);
                     }
                 }
-                Err(failure) => {
-                    pipeline.tally.errors += 1;
-                    self.write_line(failure_text(&failure, false).as_bytes(), pipeline);
-                }
-            },
+            }
             _ => {}
         }
     }
@@ -261,9 +282,38 @@ impl ClientProtocol for Memcached {
     fn waiting_bytes(&self, pipeline: &Pipeline) -> usize {
         if pipeline.is_empty() { 0 } else { self.waiting_bytes }
     }
+
+    fn show(&self, _input_bytes: usize, pipeline: &Pipeline) {
+        if pipeline.is_empty() {
+            self.user.leave();
+        }
+    }
 }
 
 impl Memcached {
+    /// Returns whether the next request is an operation on a key.
+    fn has_operation(&self) -> bool {
+        self.fetch.is_some() || matches!(self.next, Some(Request::One(..)))
+    }
+
+    /// Returns whether the next request needs a newer numbering of the databases.
+    fn waits_for_numbering(&self) -> bool {
+        self.has_operation() && self.unready.is_none() && !self.user.enter()
+    }
+
+    /// Starts an operation on the stored key of its key.
+    fn submit_stored(&mut self, mut operation: Operation, follows: bool) -> Ticket {
+        let namespace = self.database.namespace();
+        let checked = match self.database.is_plain() {
+            true => namespace.check(&operation.key),
+            false => namespace.stored_key(&operation.key).map(|stored| operation.key = stored),
+        };
+        match self.unready.take().or_else(|| checked.err().map(|error| Failure::Refused(error.to_string()))) {
+            Some(failure) => Ticket::Ready(Err(failure)),
+            None => self.server.keyspace.submit(if follows { following(operation) } else { operation }),
+        }
+    }
+
     /// Shows the next request, which has this text, unless it is rejected or has a password.
     fn show_to_monitors(&self, line: &[u8], value: Option<&[u8]>) {
         let (Some(monitors), Some(request)) = (&self.server.monitors, &self.next) else { return };
@@ -275,7 +325,7 @@ impl Memcached {
         }
         let words = line.split(|byte| *byte == b' ').filter(|word| !word.is_empty());
         let args = std::iter::once(Self::NAME.as_bytes()).chain(words).chain(value);
-        monitor::record(monitors, monitor::line(self.gate.peer(), args));
+        monitor::record(monitors, monitor::line(0, self.gate.peer(), args));
     }
 
     /// Starts the read of the retrieval's next key.
@@ -312,7 +362,7 @@ impl Memcached {
         *counter += 1;
         let follows = !operation.action.writes() && pipeline.bars(&operation.key, false);
         let (key, writes) = (KeyHash::of(&operation.key), follows || operation.action.writes());
-        let mut ticket = self.server.keyspace.submit(if follows { following(operation) } else { operation });
+        let mut ticket = self.submit_stored(operation, follows);
         if pipeline.is_empty() && settle(&mut ticket) {
             pipeline.answered += 1;
             return self.write_answer(answer_of(ticket), &shape, pipeline);

@@ -27,7 +27,7 @@ pub(super) async fn text(server: &ServerState, name: &[u8]) -> Vec<u8> {
         // There are no slabs, and nothing is counted by size.
         b"slabs" => {}
         b"sizes" => lines.add("sizes_status", "disabled"),
-        _ => match server.keyspace.count().await {
+        _ => match server.keyspace.count_of(server.namespace()).await {
             Ok(count) if name == b"items" => lines.add("items:1:number", count),
             Ok(count) => general(server, count, &mut lines),
             Err(failure) => return (failure_text(&failure, false) + "\r\n").into_bytes(),

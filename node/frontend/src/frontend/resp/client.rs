@@ -16,7 +16,11 @@ use crate::access::Session;
 use crate::channels::Subscriber;
 use crate::data::Monitor;
 use crate::frontend::clients::{Clients, Guard};
+use crate::frontend::databases::Selected;
 use crate::frontend::monitor::ScriptLines;
+
+/// Maximum watched keys of one connection.
+pub(super) const WATCHED_MAX: usize = 512;
 
 /// Replies that a client wants (CLIENT REPLY).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +77,7 @@ pub(super) struct Client {
     pub(super) library: String,
     pub(super) library_version: String,
     pub(super) protocol: Protocol,
+    pub(super) database: Selected,
     /// Whether the client accepts stale reads (READONLY).
     pub(super) readonly: bool,
     /// Whether the reads of the running command follow writes of their keys that are in flight.
@@ -158,6 +163,7 @@ impl Client {
             library: String::new(),
             library_version: String::new(),
             protocol: self.protocol,
+            database: self.database.clone(),
             readonly: false,
             follows_writes: false,
             fate: Fate::Run,

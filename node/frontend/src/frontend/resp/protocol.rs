@@ -23,9 +23,11 @@ use super::state::ServerState;
 use super::written::Written;
 use crate::channels::Subscriber;
 use crate::data::Monitor;
+use crate::databases::DirectoryUser;
 use crate::exchange::Ticket;
 use crate::frontend::clients::Pause;
 use crate::frontend::context::FrontEndContext;
+use crate::frontend::databases::{Selected, release_abandoned};
 use crate::frontend::keyspace::Keyspace;
 use crate::frontend::monitor::ScriptLines;
 use crate::frontend::order::{Claims, KeyHash};
@@ -61,6 +63,7 @@ pub async fn serve(
         // First: the settings hold for the first client, too.
         biased;
         never = commands::follow_settings(&state) => match never {},
+        never = release_abandoned(state.keyspace.as_ref()) => match never {},
         () = server::run::<Resp>(Arc::clone(&state), listener, stopping) => {}
     }
 }
@@ -69,6 +72,8 @@ pub async fn serve(
 pub(super) struct Resp {
     server: Arc<ServerState>,
     client: Client,
+    /// The connection as a change of the databases sees it.
+    user: DirectoryUser,
     parser: Parser,
     batch: Batch,
     pauses: watch::Receiver<Option<Pause>>,
@@ -115,6 +120,7 @@ impl ClientProtocol for Resp {
         let Accepted { peer, local, place } = accepted;
         let id = server.next_client.fetch_add(1, Ordering::Relaxed);
         let shown = local.map(|addr| addr.to_string()).unwrap_or_default();
+        let (database, user) = Selected::new(&server.directory);
         let client = Client {
             id,
             peer,
@@ -126,6 +132,7 @@ impl ClientProtocol for Resp {
             library: String::new(),
             library_version: String::new(),
             protocol: Protocol::Resp2,
+            database,
             readonly: false,
             follows_writes: false,
             fate: Fate::Rejected,
@@ -148,6 +155,7 @@ impl ClientProtocol for Resp {
             pause: None,
             server,
             client,
+            user,
             batch: Batch::default(),
             latest: None,
         }
@@ -236,6 +244,9 @@ impl ClientProtocol for Resp {
         if self.pause.is_some_and(|pause| pause.holds(command.is_some_and(|command| command.writes()))) {
             return ControlFlow::Break(Halt::Paused);
         }
+        if command.is_some_and(|command| command.uses_databases) && !self.user.enter() {
+            return ControlFlow::Break(if pipeline.is_empty() { Halt::Alone } else { Halt::MustWait });
+        }
         // A barrier runs while no other command is in flight. With a wrong arity it only gets its error.
         if let Some(command) = command.filter(|command| command.is_barrier(args)) {
             if !pipeline.is_empty() {
@@ -263,11 +274,22 @@ impl ClientProtocol for Resp {
 
     /// Runs the current command to its end before any other starts. No command is in flight.
     async fn run_alone(&mut self, pipeline: &mut Pipeline) {
+        let Some(command) = self.batch.current().map(|args| TABLE.find(args)) else { return };
+        let mut unready = None;
+        if command.is_none_or(|command| !command.uses_databases) {
+            self.user.leave();
+        } else if !self.user.enter() {
+            // With the present numbering, the command starts anew.
+            let Err(failure) = commands::renew(&mut self.client, &mut self.user).await else { return };
+            unready = Some(failure);
+        }
         let Some(args) = self.batch.current() else { return };
-        let command = TABLE.find(args);
         let (begin, errors) = (pipeline.output.len(), pipeline.tally.errors);
         let mut at_hand = context(&self.server, &mut self.client, &mut pipeline.output, &mut pipeline.tally);
-        let mut handled = commands::handle(command, &mut at_hand, args);
+        let mut handled = match unready {
+            Some(failure) => commands::reject(command, &mut at_hand, failure.into()),
+            None => commands::handle(command, &mut at_hand, args),
+        };
         let (muted, seen) = (self.client.mute(), self.client.seen.take());
         let asked = asked(&mut pipeline.tally, self.client.fate, command, args);
         self.batch.advance();
@@ -382,6 +404,9 @@ impl ClientProtocol for Resp {
     }
 
     fn show(&self, input_bytes: usize, pipeline: &Pipeline) {
+        if pipeline.is_empty() {
+            self.user.leave();
+        }
         self.client.show();
         self.client.registered.show(|shown| {
             shown.active = pipeline.read_at;

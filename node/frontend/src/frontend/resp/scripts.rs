@@ -52,8 +52,18 @@ struct Known {
 #[derive(Debug)]
 pub(super) struct Call {
     pub(super) program: Program,
+    /// The stored keys that it can use.
     pub(super) keys: Vec<Bytes>,
+    /// Its KEYS, unless they are the stored keys.
+    pub(super) names: Option<Vec<Bytes>>,
     pub(super) arguments: Vec<Bytes>,
+}
+
+impl Call {
+    /// Returns its KEYS.
+    pub(super) fn names(&self) -> &[Bytes] {
+        self.names.as_ref().unwrap_or(&self.keys)
+    }
 }
 
 /// A run that has not ended, unless the watch is gone.
@@ -219,7 +229,7 @@ impl Scripts {
             return None;
         }
         let watch = Arc::new(Watch::new(Instant::now() + SHORT_RUN));
-        let texts = (&call.keys[..], &call.arguments[..]);
+        let texts = (call.names(), &call.arguments[..]);
         let result = with_interpreter(|lua| lua.run(&call.program, texts, commands, &watch)).flatten();
         // A run can also take long between two checks, without being ended.
         if watch.is_over() {
@@ -259,7 +269,7 @@ impl Scripts {
                 running.retain(|run| run.watch.strong_count() > 0);
                 running.push(Running { watch: Arc::downgrade(&watch), call: Arc::clone(&call), since });
             }
-            let reply = interpreter.run(&call.program, (&call.keys, &call.arguments), commands, &watch);
+            let reply = interpreter.run(&call.program, (call.names(), &call.arguments), commands, &watch);
             held.lock().take();
             reply
         })

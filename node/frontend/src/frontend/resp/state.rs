@@ -13,9 +13,11 @@ use super::thresholds::Thresholds;
 use super::tuned::Tuned;
 use crate::access::Access;
 use crate::data::Monitors;
+use crate::databases::Directory;
 use crate::documents::{Document, DocumentName};
 use crate::frontend::clients::Clients;
 use crate::frontend::context::FrontEndContext;
+use crate::frontend::databases::directory_of;
 use crate::frontend::keyspace::Keyspace;
 use crate::frontend::slowlog::SlowLog;
 use crate::kv::{Call, Tuning};
@@ -29,6 +31,9 @@ pub(super) struct ServerState {
     pub(super) front_end: FrontEndContext,
     pub(super) clients: Arc<Clients>,
     pub(super) monitors: Option<Arc<Monitors>>,
+    pub(super) directory: Arc<Directory>,
+    /// Number of the databases that clients can select.
+    pub(super) databases: u16,
     pub(super) slowlog: SlowLog,
     pub(super) scripts: Scripts,
     pub(super) libraries: Loaded,
@@ -46,7 +51,10 @@ pub(super) struct ServerState {
 impl ServerState {
     pub(super) fn new(keyspace: Arc<dyn Keyspace>, front_end: FrontEndContext) -> Self {
         let page_bytes = u32::try_from(front_end.configured.borrow().node.page_bytes).unwrap_or(u32::MAX);
+        let databases = u16::try_from(front_end.configured.borrow().node.databases).unwrap_or(1);
         Self {
+            directory: directory_of(keyspace.as_ref()),
+            databases,
             monitors: keyspace.monitors().cloned(),
             keyspace,
             front_end,

@@ -73,7 +73,7 @@ async fn commands_answer_as_in_redis() {
         ("SCAN 0 COUNT 1 MATCH n*\r\n", "*2\r\n$19\r\n8286623314361712640\r\n*1\r\n$1\r\nn\r\n"),
         ("SCAN x\r\n", "-ERR invalid cursor\r\n"),
         ("SELECT 0\r\n", "+OK\r\n"),
-        ("SELECT 1\r\n", "-ERR SELECT is not allowed in cluster mode\r\n"),
+        ("SELECT 16\r\n", "-ERR DB index is out of range\r\n"),
         ("GET\r\n", "-ERR wrong number of arguments for 'get' command\r\n"),
         ("FOO a b\r\n", "-ERR unknown command 'FOO', with args beginning with: 'a' 'b' \r\n"),
         ("CLIENT FOO\r\n", "-ERR unknown subcommand 'FOO'. Try CLIENT HELP.\r\n"),

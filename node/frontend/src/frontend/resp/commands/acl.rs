@@ -22,8 +22,11 @@ use crate::frontend::resp::state::ServerState;
 const GENPASS_BITS: (i64, i64) = (4096, 256);
 /// Entries of ACL LOG without a count.
 const LOG_COUNT: usize = 10;
-/// Commands that release 8164da6 does not know. Its nodes cannot read users with a rule that names one.
-const OF_PROTOCOL_2: [&str; 4] = ["cask.moment", "cask.record", "monitor", "msetex"];
+/// Commands with handlers that release 8164da6 does not know.
+const NEW_HANDLERS: &[&str] =
+    &["cask.databases", "cask.moment", "cask.record", "cask.stage", "monitor", "pfselftest"];
+/// Commands that release 8164da6 knows, and which may be pure commands.
+const OLD_COMMANDS: [&str; 4] = ["dump", "restore", "sort", "sort_ro"];
 const NO_FILE: &str = "ERR This node is not configured to use an ACL file: the nodes of the cluster share \
                        their users, and keep them. You may want to specify users by node with the setting \
                        aclfile.";
@@ -105,7 +108,7 @@ async fn change_shared<T>(
         let done = change(&draft).map_err(error)?;
         let text = draft.text();
         let is_added = |command: &&str| has_rule_for(&text, command) && !has_rule_for(&present.text, command);
-        if let Some(command) = OF_PROTOCOL_2.into_iter().find(is_added)
+        if let Some(command) = of_protocol_2().find(is_added)
             && server.keyspace.status().protocol == 1
         {
             return Err(error(format!(
@@ -120,6 +123,12 @@ async fn change_shared<T>(
     let written = server.keyspace.document(DocumentName::Users);
     access.adopt(written.since, &written.text).map_err(error)?;
     Ok(done)
+}
+
+/// Returns the commands that release 8164da6 does not know. Its nodes cannot read a rule that names one.
+fn of_protocol_2() -> impl Iterator<Item = &'static str> {
+    let pure = caskade_commands::all().map(|command| command.spec.command());
+    pure.filter(|name| !OLD_COMMANDS.contains(name)).chain(NEW_HANDLERS.iter().copied())
 }
 
 /// Returns whether the text of users has a rule that allows or denies this command by name.

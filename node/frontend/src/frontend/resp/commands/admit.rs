@@ -7,12 +7,10 @@ use super::command::Command;
 use super::context::{Context, Handled};
 use super::errors::{cross_slot, unknown_command, unknown_subcommand, wrong_arity};
 use super::{audit, auth, monitor, pubsub, tracking, transactions};
+use crate::databases::Namespace;
 use crate::frontend::resp::client::Fate;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
-
-/// Longest key in bytes: the limit of a record.
-const KEY_BYTES_MAX: usize = 65_535;
 
 /// Runs a command, or queues it in the open transaction.
 ///
@@ -40,10 +38,20 @@ pub(in crate::frontend::resp) fn handle(
     audit::run(command, context, args)
 }
 
+/// Rejects a command as if it had failed a check.
+pub(in crate::frontend::resp) fn reject(
+    command: Option<&'static Command>,
+    context: &mut Context<'_>,
+    refusal: Refusal,
+) -> Handled {
+    context.client.fate = Fate::Rejected;
+    Err(transactions::not_admitted(context, command, refusal))
+}
+
 /// Checks a command and its keys before it runs or is queued.
 ///
 /// # Errors
-/// The error reply: unknown command, wrong arity, no permission, long key, several slots, or MOVED.
+/// The error reply: unknown command, wrong arity, no permission, unfit key, several slots, or MOVED.
 fn admit(
     command: Option<&'static Command>,
     context: &Context<'_>,
@@ -60,12 +68,7 @@ fn admit(
     auth::check(command, context, args)?;
     pubsub::check(context, command, args)?;
     let keys = || command.keys.of(args).map(|index| args.get(index));
-    if let Some(long) = keys().map(<[u8]>::len).find(|len| *len > KEY_BYTES_MAX) {
-        let reason = format!(
-            "ERR a key of {long} bytes is too long: the maximum is {KEY_BYTES_MAX}; nothing was changed"
-        );
-        return Err(reason.into());
-    }
+    keys().try_for_each(|key| Namespace::default().check(key))?;
     let mut of_channels = command.keys.channels_of(args).map(|index| slot_of(args.get(index)));
     if let Some(first) = of_channels.next()
         && of_channels.any(|slot| slot != first)

@@ -1,4 +1,4 @@
-//! Commands on all keys of the cluster.
+//! Commands on all keys of a database, or of the cluster.
 //!
 //! In EXEC they run after the transaction, so that its writes are one. They see the keys that the transaction
 //! names as these were at their place among its commands, and all others as they are after it.
@@ -10,14 +10,18 @@ use caskade_commands::flags;
 
 use super::command::Command;
 use super::context::{Collected, Context, Handled, Within, later};
+use super::databases;
 use super::errors::{integer, syntax_error};
+use crate::data::Listing;
+use crate::databases::Namespace;
 use crate::exchange::Ticket;
-use crate::frontend::flush::flush;
+use crate::frontend::flush::{flush, flush_database};
 use crate::frontend::keyspace::Keyspace;
 use crate::frontend::resp::number::parse_u64;
 use crate::frontend::resp::parser::{Args, OwnedArgs};
 use crate::frontend::resp::reply::Refusal;
 use crate::glob;
+use crate::kv::collection::Kind;
 use crate::kv::{Action, CURSOR_MAX, Failure, Operation, Outcome, STEPS_MAX, ScanPage, Step, Transaction};
 
 /// Maximum keys that one SCAN examines, to bound its memory and time.
@@ -35,13 +39,16 @@ pub(super) fn concerns(command: &Command) -> bool {
 ///
 /// # Errors
 /// Those on all keys need too many steps together: one for each key of the transaction.
-pub(super) fn prepare(commands: &[(&'static Command, OwnedArgs)]) -> Result<Collected, Refusal> {
+pub(super) fn prepare(
+    context: &Context<'_>,
+    commands: &[(&'static Command, OwnedArgs)],
+) -> Result<Collected, Refusal> {
     let on_all = commands.iter().filter(|(command, _)| concerns(command)).count();
     let mut keys = BTreeSet::new();
     if on_all > 0 {
+        let mut selected = context.client.database.clone();
         for (command, args) in commands {
-            let args = args.as_args();
-            keys.extend(command.keys.of(args).map(|index| args.bytes(index)));
+            keys.extend(databases::keys_of(context.server, &mut selected, command, args.as_args()));
         }
     }
     if keys.len().saturating_mul(on_all) > STEPS_MAX {
@@ -52,27 +59,34 @@ pub(super) fn prepare(commands: &[(&'static Command, OwnedArgs)]) -> Result<Coll
     Ok(Collected { keys: keys.into_iter().collect(), ..Collected::default() })
 }
 
-/// The keys that a transaction names, as it leaves them before a command on all keys. There are none outside
-/// of transactions.
+/// The stored keys of the selected database that a transaction names, as it leaves them before a command on
+/// all keys. There are none outside of transactions.
 #[derive(Default)]
 struct OwnKeys {
+    namespace: Namespace,
     tickets: Vec<(Bytes, Ticket)>,
     others_removed: bool,
 }
 
 /// The same keys, and whether each is present.
 struct Seen {
+    namespace: Namespace,
     own: BTreeMap<Bytes, bool>,
     others_removed: bool,
 }
 
 impl OwnKeys {
     fn here(context: &Context<'_>) -> Self {
-        let Some(Within::Transaction(collected)) = context.within else { return Self::default() };
+        let namespace = context.client.database.namespace();
+        let Some(Within::Transaction(collected)) = context.within else {
+            return Self { namespace, ..Self::default() };
+        };
         let mut collected = collected.lock();
-        let keys = collected.keys.clone();
+        let keys =
+            Vec::from_iter(collected.keys.iter().filter(|key| namespace.name_of(key).is_some()).cloned());
+        let others_removed = [None, Some(namespace.stored)].iter().any(|it| collected.flushed.contains(it));
         let inspect = |key: Bytes| (key.clone(), collected.add(on(key, Action::Inspect)));
-        Self { tickets: keys.into_iter().map(inspect).collect(), others_removed: collected.others_removed }
+        Self { namespace, tickets: keys.into_iter().map(inspect).collect(), others_removed }
     }
 
     /// Waits for the transaction.
@@ -81,23 +95,25 @@ impl OwnKeys {
         for (key, ticket) in self.tickets {
             own.insert(key, ticket.wait().await? != Outcome::Meta(None));
         }
-        Ok(Seen { own, others_removed: self.others_removed })
+        Ok(Seen { namespace: self.namespace, own, others_removed: self.others_removed })
     }
 }
 
 impl Seen {
-    fn present(&self) -> impl Iterator<Item = &Bytes> {
-        self.own.iter().filter(|(_, present)| **present).map(|(key, _)| key)
+    /// Returns the names of the keys that are present.
+    fn present(&self) -> impl Iterator<Item = Bytes> {
+        self.own.iter().filter(|(_, present)| **present).filter_map(|(key, _)| self.namespace.name_of(key))
     }
 
-    /// Returns the next page of the keys that the transaction does not name.
+    /// Returns the next page of the names of the keys that the transaction does not name.
     async fn others(&self, keyspace: &dyn Keyspace, cursor: u64, limit: usize) -> Result<ScanPage, Refusal> {
         if self.others_removed {
             return Ok(ScanPage::default());
         }
-        let mut page = keyspace.scan(cursor, limit).await?;
+        let listing = Listing { namespace: self.namespace, type_flags: None };
+        let mut page = keyspace.scan_of(listing, cursor, limit).await?;
         page.keys.retain(|key| !self.own.contains_key(key));
-        Ok(page)
+        Ok(with_names(self.namespace, page))
     }
 
     /// Counts the keys that the transaction does not name.
@@ -105,7 +121,7 @@ impl Seen {
         if self.others_removed {
             return Ok(0);
         }
-        let all = keyspace.count().await?;
+        let all = keyspace.count_of(self.namespace).await?;
         let Some(first) = self.own.keys().next() else { return Ok(all) };
         let steps = self.own.keys().map(|key| on(key.clone(), Action::Inspect)).collect();
         let action = Action::Transaction(Transaction { watched: Vec::new(), steps });
@@ -114,6 +130,11 @@ impl Seen {
         let own = outcomes.iter().filter(|outcome| !matches!(outcome, Ok(Outcome::Meta(None)))).count();
         Ok(all.saturating_sub(own as u64))
     }
+}
+
+/// Replaces the stored keys of a page by the client's names.
+fn with_names(namespace: Namespace, page: ScanPage) -> ScanPage {
+    ScanPage { keys: page.keys.iter().filter_map(|key| namespace.name_of(key)).collect(), ..page }
 }
 
 fn on(key: Bytes, action: Action) -> Step {
@@ -135,14 +156,14 @@ struct Scan {
     cursor: u64,
     count: usize,
     pattern: Option<Vec<u8>>,
-    /// Whether keys of the requested type can exist.
-    strings: bool,
+    /// As in [`Listing`].
+    type_flags: Option<u64>,
 }
 
 impl Scan {
     fn read(args: Args<'_>) -> Result<Self, Refusal> {
         let cursor = parse_u64(args.get(1)).ok_or_else(|| Refusal::from("ERR invalid cursor"))?;
-        let mut scan = Self { cursor, count: SCAN_COUNT, pattern: None, strings: true };
+        let mut scan = Self { cursor, count: SCAN_COUNT, pattern: None, type_flags: None };
         for index in (2..args.len()).step_by(2) {
             let (option, value) = (args.get(index), args.get(index + 1));
             let is = |name: &str| index + 1 < args.len() && option.eq_ignore_ascii_case(name.as_bytes());
@@ -152,7 +173,7 @@ impl Scan {
             } else if is("match") {
                 scan.pattern = (value != b"*").then(|| value.to_vec());
             } else if is("type") {
-                scan.strings = value.eq_ignore_ascii_case(b"string");
+                scan.type_flags = Some(flags_of_type(value));
             } else {
                 return Err(syntax_error());
             }
@@ -161,8 +182,14 @@ impl Scan {
     }
 
     fn wants(&self, key: &[u8]) -> bool {
-        self.strings && self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, key, false))
+        self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, key, false))
     }
+}
+
+/// Returns the flags by which a [`Listing`] selects a type; for an unknown one, flags that no key has.
+fn flags_of_type(name: &[u8]) -> u64 {
+    let kind = Kind::ALL.into_iter().find(|kind| name.eq_ignore_ascii_case(kind.name().as_bytes()));
+    kind.map_or(if name.eq_ignore_ascii_case(b"string") { 0 } else { u64::MAX }, Kind::flags)
 }
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
@@ -170,8 +197,10 @@ pub(super) fn scan(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let scan = Scan::read(args)?;
     let keyspace = context.server.keyspace.clone();
     let mut room = context.room();
+    let listing = Listing { namespace: databases::present(context)?, type_flags: scan.type_flags };
     let page = async move {
-        let mut page = keyspace.scan(scan.cursor, scan.count).await.map_err(Refusal::from)?;
+        let mut page =
+            with_names(listing.namespace, keyspace.scan_of(listing, scan.cursor, scan.count).await?);
         page.keys.retain(|key| scan.wants(key));
         room.take_all(&page.keys)?;
         Ok(page)
@@ -195,7 +224,7 @@ pub(super) fn keys(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let (mut room, own) = (context.room(), OwnKeys::here(context));
     let found = async move {
         let (seen, matches) = (own.seen().await?, |key: &Bytes| glob::matches(&pattern, key, false));
-        let (mut cursor, mut found) = (0, Vec::from_iter(seen.present().filter(|key| matches(key)).cloned()));
+        let (mut cursor, mut found) = (0, Vec::from_iter(seen.present().filter(matches)));
         loop {
             let mut page = seen.others(keyspace.as_ref(), cursor, WALK_STEP).await?;
             page.keys.retain(matches);
@@ -235,7 +264,7 @@ pub(super) fn randomkey(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
                 }
             }
         }
-        Ok(seen.present().next().cloned())
+        Ok(seen.present().next())
     };
     later(context, found, |key: Option<Bytes>, to| to.value_or_null(key.as_deref()))
 }
@@ -244,6 +273,16 @@ pub(super) fn randomkey(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
 /// same: in Redis, too, no key is visible after it, only the memory is freed later. In EXEC the keys of the
 /// transaction change at one moment, and all others are removed after it.
 pub(super) fn flush_all(context: &mut Context<'_>, args: Args<'_>) -> Handled {
+    remove_keys(context, args, None)
+}
+
+/// `FLUSHDB [ASYNC | SYNC]`: as FLUSHALL, in the selected database.
+pub(super) fn flush_db(context: &mut Context<'_>, args: Args<'_>) -> Handled {
+    remove_keys(context, args, Some(context.client.database.namespace()))
+}
+
+/// Removes the keys of a database; `None`: of all.
+fn remove_keys(context: &Context<'_>, args: Args<'_>, namespace: Option<Namespace>) -> Handled {
     let is = |name: &str| args.len() == 2 && args.get(1).eq_ignore_ascii_case(name.as_bytes());
     if !(args.len() == 1 || is("async") || is("sync")) {
         return Err(syntax_error());
@@ -252,13 +291,18 @@ pub(super) fn flush_all(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let mut kept = HashSet::new();
     if let Some(Within::Transaction(collected)) = context.within {
         let mut collected = collected.lock();
-        kept.extend(collected.keys.iter().cloned());
+        let is_in = |key: &&Bytes| namespace.is_none_or(|namespace| namespace.name_of(key).is_some());
+        kept.extend(collected.keys.iter().filter(is_in).cloned());
         kept.iter().for_each(|key| drop(collected.add(on(key.clone(), Action::Delete))));
-        collected.others_removed = true;
+        collected.flushed.insert(namespace.map(|namespace| namespace.stored));
     }
     let flushed = async move {
-        flush(keyspace.as_ref(), &kept).await.map_err(|failure| {
-            tracing::warn!(%failure, "FLUSHALL removed only a part of the keys");
+        let flushed = match namespace {
+            Some(namespace) => flush_database(keyspace.as_ref(), namespace.stored, &kept).await,
+            None => flush(keyspace.as_ref(), &kept).await,
+        };
+        flushed.map_err(|failure| {
+            tracing::warn!(%failure, "FLUSHALL or FLUSHDB removed only a part of the keys");
             Refusal::from(Failure::Refused(format!("some keys were removed, not all: {failure}")))
         })
     };

@@ -8,10 +8,11 @@ use caskade_api::escape;
 
 use super::command::{Command, Kind};
 use super::context::{Context, Handled};
+use super::databases::with_stored_keys;
 use super::parameter::Parameter;
 use crate::access::{Access, are_rules};
 use crate::config::SETTINGS;
-use crate::frontend::resp::parser::Args;
+use crate::frontend::resp::parser::{Args, OwnedArgs};
 
 /// Arguments, and bytes of each, that an event shows.
 const ARGS_SHOWN_MAX: usize = 12;
@@ -26,6 +27,7 @@ const CHANGES: &[(&str, &[&str])] = &[
     ("cask.backup", &[]),
     ("cask.commit", &[]),
     ("cask.config", &["set", "reset", "save", "unsave"]),
+    ("cask.databases", &["together", "spread"]),
     ("cask.drain", &[]),
     ("cask.giveup", &["confirm"]),
     ("cask.plan", &["pause", "resume", "abort", "throttle", "auto", "stage", "unstage"]),
@@ -41,9 +43,11 @@ const CHANGES: &[(&str, &[&str])] = &[
     ("flushdb", &[]),
     ("function", &["load", "delete", "flush", "restore", "kill"]),
     ("script", &["flush", "kill"]),
+    ("swapdb", &[]),
 ];
 
-/// Runs an admitted command. Reports it as an event, if it is an administrator's and changes something.
+/// Runs an admitted command on the stored keys of its database. Reports it as an event, if it is an
+/// administrator's and changes something.
 pub(super) fn run(command: &Command, context: &mut Context<'_>, args: Args<'_>) -> Handled {
     if command.kind == Kind::Barrier && is_change(command.name, args) {
         let user = context.client.session.user();
@@ -51,7 +55,11 @@ pub(super) fn run(command: &Command, context: &mut Context<'_>, args: Args<'_>) 
         let message = format!("user {name} at {} sent {shown}", context.client.peer);
         context.server.keyspace.note_admin(message);
     }
-    command.run(context, args)
+    if context.client.database.is_plain() {
+        return command.run(context, args);
+    }
+    let stored = with_stored_keys(&context.client.database, command, args)?;
+    command.run(context, stored.as_ref().map_or(args, OwnedArgs::as_args))
 }
 
 fn is_change(name: &str, args: Args<'_>) -> bool {
@@ -113,7 +121,6 @@ fn shown(name: &str, args: Args<'_>, access: &Access) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::frontend::resp::parser::OwnedArgs;
 
     fn args(command: &str) -> OwnedArgs {
         OwnedArgs::of(command.split(' ').map(str::as_bytes))

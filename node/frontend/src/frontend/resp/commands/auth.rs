@@ -36,6 +36,10 @@ pub(super) fn check(command: &Command, context: &Context<'_>, args: Args<'_>) ->
     if access.is_free(&client.session) {
         return Ok(());
     }
+    // Backups need this answer, also those of users whose rules are older than the command. It shows no key.
+    if args.len() == 1 && command.name == "cask.databases" && access.is_admitted(&client.session) {
+        return Ok(());
+    }
     let asked = Asked::new(command.name, args.get(1));
     let keys = keys_of(command, &asked, args);
     access.check(&client.session, &asked, keys, || describe(context))?;

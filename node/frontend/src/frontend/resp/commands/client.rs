@@ -1,7 +1,7 @@
 //! Commands on the connection itself.
 
 use super::context::{Context, Handled, Reply};
-use super::errors::{integer, wrong_arity};
+use super::errors::wrong_arity;
 use super::pubsub;
 use crate::frontend::resp::client::Replies;
 use crate::frontend::resp::encoder::Protocol;
@@ -31,16 +31,6 @@ pub(super) fn quit(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
     Ok(Reply::Close)
 }
 
-pub(super) fn select(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    match integer(args.get(1))? {
-        0 => context.ok(),
-        number if i32::try_from(number).is_err() => {
-            Err(format!("ERR value is out of range, value must between {} and {}", i32::MIN, i32::MAX).into())
-        }
-        _ => Err("ERR SELECT is not allowed in cluster mode".into()),
-    }
-}
-
 /// `READONLY`: later reads may be stale where no current ones are possible.
 pub(super) fn readonly(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
     context.client.readonly = true;
@@ -63,6 +53,8 @@ pub(super) fn asking(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
 pub(super) fn reset(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
     let client = &mut context.client;
     client.name.clear();
+    client.database.select(0);
+    client.registered.show_database(0);
     client.readonly = false;
     client.queue = None;
     client.watched = Default::default();

@@ -8,7 +8,10 @@ use bytes::Bytes;
 use caskade_engine::slots::{SLOTS, slot_of};
 
 use super::context::{Context, Handled, Reply, later};
+use super::databases;
 use super::errors::integer;
+use crate::data::Listing;
+use crate::databases::Namespace;
 use crate::frontend::keyspace::{ClientPlace, ClusterSlots, Keyspace, SlotNode, SlotRange};
 use crate::frontend::resp::encoder::Encoder;
 use crate::frontend::resp::parser::Args;
@@ -43,9 +46,10 @@ fn slot(text: &[u8]) -> Result<u16, Refusal> {
 
 pub(super) fn count_keys_in_slot(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let (slot, keyspace) = (slot(args.get(2))?, context.server.keyspace.clone());
+    let namespace = databases::present(context)?;
     let count = async move {
         let mut count = 0;
-        walk(keyspace.as_ref(), slot, |_| {
+        walk(keyspace.as_ref(), namespace, slot, |_| {
             count += 1;
             true
         })
@@ -61,9 +65,10 @@ pub(super) fn keys_in_slot(context: &mut Context<'_>, args: Args<'_>) -> Handled
     let slot = u16::try_from(slot).ok().filter(|slot| *slot < SLOTS).ok_or_else(invalid)?;
     let count = usize::try_from(count).map_err(|_| invalid())?.min(KEYS_MAX);
     let keyspace = context.server.keyspace.clone();
+    let namespace = databases::present(context)?;
     let keys = async move {
         let mut keys = Vec::new();
-        walk(keyspace.as_ref(), slot, |key| {
+        walk(keyspace.as_ref(), namespace, slot, |key| {
             if keys.len() < count {
                 keys.push(key);
             }
@@ -82,13 +87,15 @@ pub(super) fn keys_in_slot(context: &mut Context<'_>, args: Args<'_>) -> Handled
 /// passed twice.
 async fn walk(
     keyspace: &dyn Keyspace,
+    namespace: Namespace,
     slot: u16,
     mut take: impl FnMut(Bytes) -> bool + Send,
 ) -> Result<(), Refusal> {
-    let (mut cursor, end) = keyspace.walk_of_slot(slot);
+    let (mut cursor, end) = if namespace.is_together { (0, u64::MAX) } else { keyspace.walk_of_slot(slot) };
+    let listing = Listing { namespace, type_flags: None };
     loop {
-        let page = keyspace.scan(cursor, WALK_STEP).await.map_err(Refusal::from)?;
-        for key in page.keys {
+        let page = keyspace.scan_of(listing, cursor, WALK_STEP).await.map_err(Refusal::from)?;
+        for key in page.keys.iter().filter_map(|key| namespace.name_of(key)) {
             if slot_of(&key) == slot && !take(key) {
                 return Ok(());
             }

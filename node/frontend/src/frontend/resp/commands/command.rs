@@ -28,6 +28,8 @@ pub(super) enum Runs {
 pub(in crate::frontend::resp) struct Command {
     spec: Spec,
     runs: Runs,
+    /// Whether it can read or write keys, so that it and a change of the databases wait for each other.
+    pub(in crate::frontend::resp) uses_databases: bool,
 }
 
 impl Deref for Command {
@@ -46,7 +48,8 @@ impl std::fmt::Debug for Command {
 
 impl Command {
     pub(super) fn of(spec: Spec, runs: Runs) -> Self {
-        Self { spec, runs }
+        let uses_databases = spec.keys.are_any() || spec.has(flags::ALL_KEYS | flags::EXECUTES);
+        Self { spec, runs, uses_databases }
     }
 
     /// Returns whether the command has to run alone.

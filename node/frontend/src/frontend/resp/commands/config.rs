@@ -19,11 +19,10 @@ use crate::machine::OpenFiles;
 pub(super) type NewValues = Vec<(Parameter, String)>;
 
 /// Redis parameters with fixed values, which state the behaviour of Caskade.
-const FIXED: [(&str, &str); 8] = [
+const FIXED: [(&str, &str); 7] = [
     ("appendonly", "yes"),
     ("cluster-enabled", "yes"),
     ("cluster-require-full-coverage", "no"),
-    ("databases", "1"),
     ("io-threads", "1"),
     ("maxmemory", "0"),
     ("maxmemory-policy", "noeviction"),

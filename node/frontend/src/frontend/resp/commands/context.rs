@@ -1,5 +1,6 @@
 //! The argument and the result of a command's handler.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -73,7 +74,7 @@ impl Context<'_> {
         let key = step.keys().first().map(|key| Bytes::clone(key)).unwrap_or_default();
         let operation = Operation { key, action: Action::Transaction(Transaction::of(step)) };
         self.note_write(&operation);
-        self.server.keyspace.submit(operation)
+        submit_for(self.client.readonly, self.server.keyspace.as_ref(), operation)
     }
 
     /// Starts a pure command.
@@ -169,8 +170,8 @@ pub(in crate::frontend::resp) struct Collected {
     pub(super) called: Option<Arc<Mutex<ScriptLines>>>,
     /// The keys of all its commands, if one of them concerns all keys.
     pub(super) keys: Vec<Bytes>,
-    /// Whether FLUSHALL removes all other keys after the transaction.
-    pub(super) others_removed: bool,
+    /// The stored databases whose other keys are removed after the transaction; `None` stands for all.
+    pub(super) flushed: BTreeSet<Option<u16>>,
 }
 
 impl Collected {

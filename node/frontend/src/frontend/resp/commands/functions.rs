@@ -210,11 +210,11 @@ fn write_call(call: &Call, elapsed_ms: i64, to: &mut Encoder<'_>) {
     to.name("name");
     to.name(name);
     to.name("command");
-    to.array(3 + call.keys.len() + call.arguments.len());
+    to.array(3 + call.names().len() + call.arguments.len());
     to.name("fcall");
     to.name(name);
-    to.name(&call.keys.len().to_string());
-    call.keys.iter().chain(&call.arguments).for_each(|text| to.bulk(text));
+    to.name(&call.names().len().to_string());
+    call.names().iter().chain(&call.arguments).for_each(|text| to.bulk(text));
     to.name("duration_ms");
     to.integer(elapsed_ms);
 }

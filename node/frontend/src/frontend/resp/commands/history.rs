@@ -26,6 +26,7 @@ use caskade_engine::{HEAD, Record};
 
 use super::changes::{NEEDS_TYPES, check_strings_only, partition, write_record};
 use super::context::{Context, Handled, later};
+use super::databases;
 use crate::data::LookBack;
 use crate::frontend::resp::encoder::Encoder;
 use crate::frontend::resp::parser::Args;
@@ -58,11 +59,8 @@ pub(super) fn history(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 }
 
 /// Returns the stored key of a key in the connection's database.
-fn stored_key(_context: &Context<'_>, name: &[u8]) -> Result<Bytes, Refusal> {
-    if is_reserved(name) {
-        return Err("ERR this key is reserved for the nodes, and has no history".into());
-    }
-    Ok(Bytes::copy_from_slice(name))
+fn stored_key(context: &Context<'_>, name: &[u8]) -> Result<Bytes, Refusal> {
+    Ok(databases::present(context)?.stored_key(name)?)
 }
 
 /// Returns for each of these options whether it is among the arguments from this index on.

@@ -1,5 +1,6 @@
 //! `INFO`: the node's statistics, under the names that Redis's tools read.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,6 +12,7 @@ use super::context::{Context, Handled, later};
 use crate::access::Denials;
 use crate::api::PeerStats;
 use crate::documents::DocumentName;
+use crate::frontend::databases::directory_of;
 use crate::frontend::keyspace::Keyspace;
 use crate::frontend::limits::ClientLimits;
 use crate::frontend::resp::REDIS_VERSION;
@@ -282,19 +284,15 @@ fn latency_line(command: &str, calls: &Calls) -> String {
     format!("latency_percentiles_usec_{command}:p50={half},p99={most},p99.9={nearly_all}\r\n")
 }
 
-/// Writes the number of keys of the cluster in Redis's format for a database. Writes the error as
-/// `caskade_keys_unknown` if the keys cannot be counted now.
+/// Writes the number of keys of each database in Redis's format. Writes the error as `caskade_keys_unknown` if
+/// the keys cannot be counted now.
 async fn write_keys(keyspace: &dyn Keyspace, text: &mut String) {
-    match keyspace.count().await {
-        Ok(0) => {}
-        Ok(count) => match keyspace.count_expiring().await {
-            // Clients write between the two counts, so `expires` may exceed `count`.
-            Ok(expires) => {
-                let expires = expires.min(count);
-                text.push_str(&format!("db0:keys={count},expires={expires},avg_ttl=0\r\n"));
-            }
-            Err(failure) => text.push_str(&format!("caskade_keys_unknown:{failure}\r\n")),
-        },
-        Err(failure) => text.push_str(&format!("caskade_keys_unknown:{failure}\r\n")),
+    let numbering = directory_of(keyspace).present();
+    let sizes = match keyspace.count_databases().await {
+        Ok(sizes) => sizes.into_iter().map(|(stored, size)| (numbering.databases.number_of(stored), size)),
+        Err(failure) => return text.push_str(&format!("caskade_keys_unknown:{failure}\r\n")),
+    };
+    for (number, size) in BTreeMap::from_iter(sizes) {
+        text.push_str(&format!("db{number}:keys={},expires={},avg_ttl=0\r\n", size.keys, size.expiring));
     }
 }

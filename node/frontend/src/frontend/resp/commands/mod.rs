@@ -20,6 +20,7 @@ mod config;
 mod context;
 mod copied_pages;
 mod copies;
+mod databases;
 mod describe;
 mod dump;
 mod errors;
@@ -40,6 +41,7 @@ mod optimistic;
 mod parameter;
 mod pubsub;
 mod range;
+mod reach;
 mod record;
 mod scripting;
 mod sources;
@@ -52,9 +54,10 @@ mod tuning;
 mod values;
 mod wait;
 
-pub(super) use self::admit::handle;
+pub(super) use self::admit::{handle, reject};
 pub(super) use self::command::Command;
 pub(super) use self::context::{Context, Handled, Reply};
+pub(super) use self::databases::renew;
 pub(super) use self::monitor::write as write_sightings;
 #[cfg(feature = "internals")]
 pub use self::parameter::parameter_of;

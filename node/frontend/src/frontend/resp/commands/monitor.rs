@@ -11,6 +11,7 @@ use caskade_commands::flags;
 
 use super::command::{Command, CommandTable};
 use super::context::{Context, GoOn, Handled, Reply};
+use super::databases;
 use crate::data::{Absence, MONITORS_MAX, Monitor, Sighting};
 use crate::frontend::keyspace::Keyspace;
 use crate::frontend::monitor::{self, now_us};
@@ -49,22 +50,31 @@ pub(super) fn monitor(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
 /// Shows a command that starts now to the monitors, if there are any.
 #[inline]
 pub(super) fn show(context: &Context<'_>, command: &Command, args: Args<'_>) {
+    show_in(context.client.database.number(), context, command, args);
+}
+
+/// Shows a command that has started in this database.
+#[inline]
+pub(super) fn show_in(database: u16, context: &Context<'_>, command: &Command, args: Args<'_>) {
     // EXEC follows the commands that it executes.
     if context.server.is_monitored() && !command.has(flags::EXECUTES) {
-        record(context, line_of(context, command, args));
+        record(context, line_of(database, context, command, args));
     }
 }
 
 /// Returns the line of EXEC; `None` if there is no monitor.
 pub(super) fn line_of_exec(context: &Context<'_>, args: Args<'_>) -> Option<Bytes> {
-    context.server.is_monitored().then(|| monitor::line(context.client.peer, args.from(0)))
+    let client = &context.client;
+    context.server.is_monitored().then(|| monitor::line(client.database.number(), client.peer, args.from(0)))
 }
 
 /// Returns the line of a command; `None` if monitors do not see it.
 #[cold]
-fn line_of(context: &Context<'_>, command: &Command, args: Args<'_>) -> Option<Bytes> {
+fn line_of(database: u16, context: &Context<'_>, command: &Command, args: Args<'_>) -> Option<Bytes> {
     let is_shown = !is_admin(context.table, command, args);
-    is_shown.then(|| monitor::line(context.client.peer, without_secrets(context.table, command, args)))
+    let database = databases::after(context.server, database, command, args);
+    is_shown
+        .then(|| monitor::line(database, context.client.peer, without_secrets(context.table, command, args)))
 }
 
 /// Records a line, if there is one.
@@ -77,7 +87,8 @@ pub(super) fn record(context: &Context<'_>, line: Option<Bytes>) {
 /// Notes a command that a script calls.
 pub(super) fn note_call(context: &mut Context<'_>, command: &Command, args: Args<'_>) {
     if context.server.is_monitored() && !is_admin(context.table, command, args) {
-        context.client.called.add(without_secrets(context.table, command, args));
+        let database = databases::after(context.server, context.client.database.number(), command, args);
+        context.client.called.add(database, without_secrets(context.table, command, args));
     }
 }
 
@@ -146,7 +157,7 @@ pub(in crate::frontend::resp) fn write(monitor: &Monitor, keyspace: &dyn Keyspac
 }
 
 fn notice(text: &str) -> (u64, Bytes) {
-    (now_us(), monitor::line(NOTICES, ["NOTICE", text].map(str::as_bytes).into_iter()))
+    (now_us(), monitor::line(0, NOTICES, ["NOTICE", text].map(str::as_bytes).into_iter()))
 }
 
 fn why(absence: Absence) -> &'static str {

@@ -1,4 +1,4 @@
-//! `CASK.RANGE` and `CASK.PREFIX`: keys of the whole cluster in the order of their bytes, a page at a time.
+//! `CASK.RANGE` and `CASK.PREFIX`: keys of a database in the order of their bytes, a page at a time.
 //!
 //! Bounds are those of ZRANGEBYLEX: `[key` includes the key, `(key` excludes it, `-` and `+` are the ends.
 //! The reply has the key for AFTER of the next page (null at the end), and the keys, with WITHVALUES each
@@ -14,8 +14,10 @@ use bytes::Bytes;
 
 use super::command::IN_FLIGHT_MAX;
 use super::context::{Context, Handled, later};
+use super::databases;
 use super::errors::{integer, syntax_error};
 use crate::data::KeyRange;
+use crate::databases::Namespace;
 use crate::frontend::keyspace::Keyspace;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::{Refusal, Room};
@@ -64,10 +66,12 @@ fn page(context: &mut Context<'_>, args: Args<'_>, options: usize, mut range: Ke
         index += 1;
     }
     let (keyspace, mut room) = (context.server.keyspace.clone(), context.room());
+    let namespace = databases::present(context)?;
     let found = async move {
-        let page = keyspace.keys_in_order(range, limit).await.map_err(Refusal::from)?;
+        let page = keyspace.keys_in_order_of(namespace, range, limit).await.map_err(Refusal::from)?;
         room.take_all(&page.keys)?;
-        let values = if with_values { Some(values(&keyspace, &page.keys, room).await?) } else { None };
+        let values =
+            if with_values { Some(values(&keyspace, namespace, &page.keys, room).await?) } else { None };
         Ok((page, values))
     };
     later(context, found, |(page, values), to| {
@@ -86,13 +90,15 @@ fn page(context: &mut Context<'_>, args: Args<'_>, options: usize, mut range: Ke
 /// Reads the values of keys, in steps.
 async fn values(
     keyspace: &Arc<dyn Keyspace>,
+    namespace: Namespace,
     keys: &[Bytes],
     mut room: Room,
 ) -> Result<Vec<Option<Bytes>>, Refusal> {
     let mut values = Vec::with_capacity(keys.len());
     for step in keys.chunks(IN_FLIGHT_MAX) {
-        let read = |key: &Bytes| keyspace.submit(Operation { key: key.clone(), action: Action::Read });
-        let tickets: Vec<_> = step.iter().map(read).collect();
+        let read = |key| keyspace.submit(Operation { key, action: Action::Read });
+        let tickets = step.iter().map(|name| namespace.stored_key(name).map(read));
+        let tickets = tickets.collect::<Result<Vec<_>, _>>()?;
         for ticket in tickets {
             let outcome = match ticket.wait().await {
                 // A collection has no value, as for MGET.

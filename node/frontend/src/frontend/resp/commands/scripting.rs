@@ -21,6 +21,7 @@ use super::context::{Collected, Context, Handled, Later, Reply as Handle, Within
 use super::copies::Copies;
 use super::errors::{integer, syntax_error};
 use super::optimistic::{CONTENDED, QueuedScript, REPEAT_MAX, read, versions};
+use super::reach::{Reach, names_of};
 use super::transactions::{self, Part};
 use crate::exchange::Ticket;
 use crate::frontend::monitor::ScriptLines;
@@ -170,11 +171,12 @@ pub(super) fn start(
     }
     let kept = context.client.calls.take().and_then(|kept| kept.downcast::<Mutex<Calls>>().ok());
     let calls = kept.unwrap_or_else(|| Arc::new(Mutex::new(Calls::new(context))));
-    calls.lock().client.session.clone_from(&context.client.session);
+    calls.lock().follow(context);
+    let names = names_of(&context.client.database, &keys);
     let (server, protocol) = (Arc::clone(context.server), context.to.protocol);
     let job = move |(program, program_reads)| {
         calls.lock().read_only = only_reads || program_reads;
-        Job { server, call: Arc::new(Call { program, keys, arguments }), calls }
+        Job { server, call: Arc::new(Call { program, keys, names, arguments }), calls }
     };
     if let Some(Within::Transaction(collected)) = context.within {
         let job = async move { Ok(job(find.await?)) };
@@ -296,6 +298,12 @@ impl Job {
         Self { server: Arc::clone(&self.server), call: Arc::clone(&self.call), calls }
     }
 
+    /// Returns the job with its keys in the database that the last run has lacked, if there is one.
+    fn widened(&self) -> Option<Self> {
+        let call = Arc::new(self.calls.lock().reach.widen(&self.call)?);
+        Some(Self { call, ..self.clone() })
+    }
+
     /// Runs the program on this thread, if this node has its keys at hand. Returns `None` if that is not
     /// possible, or takes long: it then has had no effect.
     fn run_at_once(&self) -> Option<Result<Ran, Refusal>> {
@@ -309,7 +317,7 @@ impl Job {
         if self.calls.lock().copies.get_mut().pages.lacked.is_some() {
             return None;
         }
-        Some(reply.map(|reply| self.write(newest, reply)))
+        self.calls.lock().reach.lacked.is_none().then(|| reply.map(|reply| self.write(newest, reply)))
     }
 
     /// Runs the program until it has run on the present state of its keys.
@@ -327,6 +335,10 @@ impl Job {
                 None => read(&self.server, &self.call.keys).await?,
             };
             let reply = self.run_on(&newest, &newest).await?;
+            if let Some(wider) = self.widened() {
+                drop(turn);
+                return Box::pin(wider.run()).await;
+            }
             let Ran { reply, written, called } = self.write(newest, reply);
             if is_at_hand {
                 // The next script sees what this one has written, although it is not published yet.
@@ -423,6 +435,7 @@ struct Calls {
     table: &'static CommandTable,
     server: Arc<ServerState>,
     client: Client,
+    reach: Reach,
     read_only: bool,
     copies: Mutex<Copies>,
     /// Bytes of the arguments of all commands.
@@ -445,18 +458,28 @@ impl Calls {
         let copies = Copies::new(server.front_end.limits.value_bytes_max as u64).with_pages(&server.keyspace);
         let (server, client) = (Arc::clone(server), client.within_script());
         let (copies, tally) = (Mutex::new(copies), Tally::default());
-        Self { table, server, client, read_only: false, copies, bytes: 0, tally }
+        let reach = Reach::new(&client.database, false);
+        Self { table, server, client, reach, read_only: false, copies, bytes: 0, tally }
     }
 
     /// Returns commands of the same client for another run.
     fn another(&self) -> Self {
-        Self { read_only: self.read_only, ..Self::of(self.table, &self.server, &self.client) }
+        let (read_only, reach) = (self.read_only, self.reach.clone());
+        Self { read_only, reach, ..Self::of(self.table, &self.server, &self.client) }
+    }
+
+    /// Takes on the present user and database of the connection.
+    fn follow(&mut self, context: &Context<'_>) {
+        self.client.session.clone_from(&context.client.session);
+        self.reach = Reach::new(&context.client.database, context.within.is_some());
     }
 
     /// Begins a run on copies of these keys.
     fn begin(&mut self, newest: &Newest) {
         (self.bytes, self.tally) = (0, Tally::default());
         self.client.called = ScriptLines::default();
+        self.client.database.clone_from(&self.reach.start);
+        self.reach.lacked = None;
         self.copies.get_mut().begin(newest, self.server.keyspace.cluster_ms());
     }
 
@@ -487,9 +510,7 @@ impl Calls {
                 "ERR this run of the script is void; it is repeated with the pages that it lacks".into()
             );
         }
-        if command.keys.of(args).any(|index| !copies.has(args.get(index))) {
-            return Err("ERR Script attempted to access a key that is not among its KEYS".into());
-        }
+        self.reach.check((&self.server, &self.client.database), copies, command, args)?;
         Ok(command)
     }
 

@@ -6,7 +6,7 @@ use caskade_commands::Spec;
 
 use super::command::{self, Command, CommandTable, Handler, Runs};
 use super::{
-    acl, all_keys, auth, backup, bits, cask, changes, client, client_list, cluster, config, describe, dump,
+    acl, all_keys, auth, backup, bits, cask, changes, client, client_list, cluster, config, databases, describe, dump,
     expiry, functions, history, hyperloglog, increase, info, keys, latency, memory, migrate, moment, monitor,
     pubsub, range, record, scripting, stage, strings, tracking, transactions, tuning, values, wait,
 };
@@ -58,6 +58,14 @@ mod tests {
         assert!(
             TABLE.subcommand(b"config", b"setname").is_none() && TABLE.subcommand(b"client", b"").is_none()
         );
+    }
+
+    #[test]
+    fn keys_of_a_subcommand_are_keys_of_its_command_where_they_become_stored_keys() {
+        for sub in TABLE.subcommands.iter().filter(|sub| sub.keys.are_any()) {
+            let command = TABLE.by_name(sub.command().as_bytes()).unwrap();
+            assert_eq!((command.keys.first, command.keys.last), (sub.keys.first, sub.keys.last), "{sub:?}");
+        }
     }
 
     #[test]

@@ -9,7 +9,8 @@ use caskade_commands::flags;
 use super::command::{Command, Kind};
 use super::context::{Context, Handled, Reply};
 use super::errors::{integer, syntax_error};
-use super::pubsub;
+use super::{databases, pubsub};
+use crate::databases::name_of;
 use crate::frontend::resp::caching::{Caching, Mode, Seen};
 use crate::frontend::resp::client::Client;
 use crate::frontend::resp::encoder::{Encoder, Protocol};
@@ -231,11 +232,15 @@ pub(super) fn note_keys(context: &mut Context<'_>, command: &Command, args: Args
     let client = &mut *context.client;
     let Some(caching) = &mut client.caching else { return };
     let mut seen = Seen::default();
+    let mut selected = client.database.clone();
+    let mut add = |command: &Command, args: Args<'_>| {
+        add_keys(&mut seen, command, databases::keys_of(context.server, &mut selected, command, args));
+    };
     match &client.queue {
         Some(queue) if command.has(flags::EXECUTES) => {
-            queue.commands.iter().for_each(|(command, args)| add_keys(&mut seen, command, args.as_args()));
+            queue.commands.iter().for_each(|(command, args)| add(command, args.as_args()));
         }
-        _ => add_keys(&mut seen, command, args),
+        _ => add(command, args),
     }
     if !caching.wants_reads() {
         seen.reads.clear();
@@ -257,15 +262,13 @@ pub(super) fn note_keys(context: &mut Context<'_>, command: &Command, args: Args
     client.seen = (!seen.reads.is_empty() || !seen.writes.is_empty()).then(|| Box::new(seen));
 }
 
-fn add_keys(seen: &mut Seen, command: &Command, args: Args<'_>) {
-    // Copied, so that a remembered key does not keep the input in memory.
-    let keys = || command.keys.of(args).map(|index| Bytes::copy_from_slice(args.get(index)));
+fn add_keys(seen: &mut Seen, command: &Command, keys: Vec<Bytes>) {
     // A script may read and write its keys.
     if command.kind == Kind::Read || command.runs_script() {
-        seen.reads.extend(keys());
+        seen.reads.extend(keys.iter().cloned());
     }
     if command.writes() || command.runs_script() {
-        seen.writes.extend(keys());
+        seen.writes.extend(keys);
     }
 }
 
@@ -293,6 +296,8 @@ pub(in crate::frontend::resp) fn write_invalid(invalid: &Invalid, client: &Clien
     if invalid.all {
         return to.null();
     }
-    to.array(invalid.keys.len());
-    invalid.keys.iter().for_each(|key| to.bulk(key));
+    // As in Redis, the message does not tell the databases.
+    let names: BTreeSet<&[u8]> = invalid.keys.iter().map(|key| name_of(key)).collect();
+    to.array(names.len());
+    names.into_iter().for_each(|name| to.bulk(name));
 }

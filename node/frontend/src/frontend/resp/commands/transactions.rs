@@ -2,7 +2,7 @@
 //!
 //! EXEC runs the handler of every queued command with keys, which collects its operations. It sends them to
 //! the keyspace as one [`Transaction`], and encodes each reply from its part of the outcome. A command that
-//! logs in does so at its place, so that the following ones run as its user.
+//! logs in or selects a database does so at its place, for the following ones.
 //!
 //! Commands without keys are not part of the transaction: EXEC runs them after it, and only if no watched key
 //! had changed. Those on all keys are in `all_keys`, transactions with scripts in `optimistic`.
@@ -21,8 +21,9 @@ use super::errors::{cross_slot, unfitting};
 use super::{all_keys, audit, auth, monitor, optimistic};
 use crate::access::Session;
 use crate::exchange::Ticket;
+use crate::frontend::databases::Selected;
 use crate::frontend::monitor::ScriptLines;
-use crate::frontend::resp::client::{Executed, Queue, Watched};
+use crate::frontend::resp::client::{Executed, Queue, WATCHED_MAX, Watched};
 use crate::frontend::resp::encoder::{Encoder, Protocol};
 use crate::frontend::resp::parser::{Args, OwnedArgs};
 use crate::frontend::resp::reply::{Refusal, What, write_error};
@@ -31,8 +32,6 @@ use crate::kv::{Action, Failure, Operation, Outcome, STEPS_MAX, Transaction};
 
 /// Maximum commands of one transaction.
 const QUEUED_MAX: usize = STEPS_MAX;
-/// Maximum watched keys of one connection.
-const WATCHED_MAX: usize = 512;
 
 /// Queues a command in the open transaction.
 ///
@@ -161,20 +160,24 @@ struct Begun {
     called: Option<Arc<Mutex<ScriptLines>>>,
 }
 
-/// The user of a connection, and the protocol of its replies.
+/// The user of a connection, its database, and the protocol of its replies.
 #[derive(Clone)]
 struct Identity {
     session: Session,
     protocol: Protocol,
+    database: Selected,
 }
 
 impl Identity {
     fn of(context: &Context<'_>) -> Self {
-        Self { session: context.client.session.clone(), protocol: context.client.protocol }
+        let client = &context.client;
+        Self { session: client.session.clone(), protocol: client.protocol, database: client.database.clone() }
     }
 
     fn take_on(self, context: &mut Context<'_>) {
         context.client.session = self.session;
+        context.client.registered.show_database(self.database.number());
+        context.client.database = self.database;
         context.client.protocol = self.protocol;
         context.to.protocol = self.protocol;
     }
@@ -205,7 +208,7 @@ fn prepare(context: &mut Context<'_>) -> Result<Execution, Refusal> {
         return Err("EXECABORT Transaction discarded because of previous errors.".into());
     }
     Ok(Execution {
-        collected: Mutex::new(all_keys::prepare(&queue.commands)?),
+        collected: Mutex::new(all_keys::prepare(context, &queue.commands)?),
         waiting: queue.commands.into_iter(),
         begun: Vec::new(),
         watched,
@@ -234,6 +237,7 @@ impl Execution {
         while let Some((command, args)) = self.waiting.next() {
             let is_now = command.keys.of(args.as_args()).next().is_some()
                 || command.has(flags::LOGS_IN)
+                || command.name == "select"
                 || command.runs_script()
                 || all_keys::concerns(command);
             let part =
@@ -313,8 +317,8 @@ impl Execution {
 
 /// Shows the commands of a transaction that was executed to the monitors.
 fn show(context: &Context<'_>, begun: &[Begun]) {
-    for Begun { command, args, called, .. } in begun {
-        monitor::show(context, command, args.as_args());
+    for Begun { command, args, called, client, .. } in begun {
+        monitor::show_in(client.database.number(), context, command, args.as_args());
         if let Some(called) = called {
             std::mem::take(&mut *called.lock()).record(context.server.monitors.as_deref());
         }

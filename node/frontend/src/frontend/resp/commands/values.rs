@@ -21,40 +21,6 @@ pub(super) fn renamenx(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     Ok(Reply::One(context.submit_step(step), Shape::RenamedIfNew))
 }
 
-/// `COPY source destination [DB 0] [REPLACE]`
-pub(super) fn copy(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    let (mut replace, mut elsewhere, mut index) = (false, false, 3);
-    while index < args.len() {
-        if args.get(index).eq_ignore_ascii_case(b"replace") {
-            replace = true;
-        } else if args.get(index).eq_ignore_ascii_case(b"db") && index + 1 < args.len() {
-            index += 1;
-            elsewhere = match integer(args.get(index))? {
-                0 => false,
-                // Redis has 16 databases by default.
-                1..16 => true,
-                other if i32::try_from(other).is_err() => {
-                    return Err(
-                        "ERR value is out of range, value must between -2147483648 and 2147483647".into()
-                    );
-                }
-                _ => return Err("ERR DB index is out of range".into()),
-            };
-        } else {
-            return Err(syntax_error());
-        }
-        index += 1;
-    }
-    if elsewhere {
-        return Err("ERR Copying to another database is not allowed in cluster mode".into());
-    }
-    if args.get(1) == args.get(2) {
-        return Err("ERR source and destination objects are the same".into());
-    }
-    let step = Step::Give { from: args.bytes(1), to: args.bytes(2), remove: false, replace };
-    Ok(Reply::One(context.submit_step(step), Shape::Copied))
-}
-
 pub(super) fn object(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let name = String::from_utf8_lossy(args.get(1)).to_ascii_lowercase();
     let (action, shape) = match name.as_str() {
@@ -100,10 +66,6 @@ pub(super) fn sort(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         return Err("ERR STORE of SORT is refused: there are no lists, sets or sorted sets to sort".into());
     }
     Ok(Reply::One(context.submit(args.bytes(1), Action::Inspect), Shape::NoList))
-}
-
-pub(super) fn move_key(_context: &mut Context<'_>, _args: Args<'_>) -> Handled {
-    Err("ERR MOVE is not allowed in cluster mode".into())
 }
 
 /// `CASK.GETV key`: the value and its version.

@@ -1,0 +1,155 @@
+//! Follows the numbering of the databases, and confirms its changes to other nodes.
+//!
+//! Invariant: a node that has confirmed a numbering never uses an earlier one, although its committed state
+//! may be older after a restart. It notes the epoch in its store first.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use caskade_engine::replicated::Store;
+use futures::future::join_all;
+use parking_lot::Mutex;
+
+use super::message::{Answer, Request};
+use super::shared::Shared;
+use crate::cluster::state::ClusterState;
+use crate::databases::{Directory, Numbering};
+use crate::documents::DocumentName;
+use crate::host::blocking;
+use crate::id::{Epoch, Incarnation, NodeId};
+use crate::kv::Failure;
+use crate::tracking::Invalidation;
+
+/// Name of the store's metadata with the epoch of the last confirmed numbering, in decimal.
+const CONFIRMED: &str = "databases";
+/// Longest wait for the nodes to finish their commands under an earlier numbering. All clients wait meanwhile.
+const SETTLE_MS_MAX: u64 = 1_500;
+
+/// The numbering of the databases on this node.
+#[doc(hidden)]
+pub struct Numberings {
+    shared: Arc<Shared>,
+    /// Epoch that an earlier process has confirmed; 0 once the committed state has reached it.
+    awaited: AtomicU64,
+    /// Epoch that this process has confirmed. Locked while it is written.
+    confirmed: Mutex<Epoch>,
+}
+
+impl Numberings {
+    pub(super) fn new(shared: &Arc<Shared>) -> Self {
+        let awaited = confirmed_in(&shared.engine);
+        shared.databases.adopt(Numbering { is_held: awaited > 0, ..Numbering::default() });
+        Self { shared: Arc::clone(shared), awaited: awaited.into(), confirmed: Mutex::default() }
+    }
+
+    /// Adopts the numbering of a newly committed state.
+    pub(super) fn follow(&self, state: &ClusterState, incarnation: Incarnation) {
+        let document = state.documents.get(&DocumentName::DATABASES);
+        let mut numbering = document.map(Numbering::read).unwrap_or_default();
+        // A state that has registered this process is later than all that an earlier one has confirmed.
+        let member = state.member(self.shared.node);
+        if numbering.since >= self.awaited.load(Ordering::Relaxed)
+            || member.is_some_and(|member| member.announcement.incarnation == incarnation)
+        {
+            self.awaited.store(0, Ordering::Relaxed);
+        } else {
+            numbering.is_held = true;
+        }
+        if self.shared.databases.adopt(numbering) {
+            self.shared.tracking.invalidate(&Invalidation::All);
+        }
+    }
+
+    /// Returns the numbering of this node, and its users.
+    pub fn directory(&self) -> &Arc<Directory> {
+        &self.shared.databases
+    }
+
+    /// Checks that no node keeps the cluster from having other databases than 0. The coordinator may still have
+    /// to raise the version of the peer protocol; until then the router rejects their keys.
+    ///
+    /// # Errors
+    /// The text names those nodes.
+    pub fn check_offered(&self) -> Result<(), String> {
+        let state = self.shared.state();
+        if state.uses_protocol_2() {
+            return Ok(());
+        }
+        let old = state.members.iter().filter(|(_, member)| member.announcement.protocol < 2);
+        let old: Vec<String> = old.map(|(node, _)| state.name_of(*node)).collect();
+        if old.is_empty() {
+            return Ok(());
+        }
+        Err(format!(
+            "databases need version 2 of the peer protocol, which these nodes lack: {}; nothing was done; \
+             upgrade them, and remove their setting protocol_max",
+            old.join(", ")
+        ))
+    }
+
+    /// Waits until every member has the numbering of this epoch, and has finished its commands under earlier
+    /// ones. Members that are down count too: one that is cut off from the coordinator may still serve clients.
+    ///
+    /// # Errors
+    /// A member has not confirmed that in time.
+    pub async fn settle_all(&self, since: Epoch) -> Result<(), Failure> {
+        let limit = Duration::from_millis(SETTLE_MS_MAX);
+        // With that numbering this node also has all members that could have an earlier one.
+        let _ = tokio::time::timeout(limit, self.directory().wait_for(|found| found.since >= since)).await;
+        let state = self.shared.state();
+        if !state.uses_protocol_2() {
+            return Err(Failure::Refused("the cluster is still starting; nothing was changed; retry".into()));
+        }
+        let ask = async |node: &NodeId| {
+            let answer = match *node == self.shared.node {
+                true => Ok(self.settle(since).await),
+                false => {
+                    tokio::time::timeout(limit, self.shared.ask(*node, &Request::Settle { since })).await
+                }
+            };
+            (!matches!(answer, Ok(Answer::Count(_)))).then(|| state.name_of(*node))
+        };
+        let late: Vec<String> = join_all(state.members.keys().map(ask)).await.into_iter().flatten().collect();
+        let has_members = state.documents.get(&DocumentName::DATABASES).map_or(0, |it| it.since) >= since;
+        if late.is_empty() && has_members {
+            return Ok(());
+        }
+        Err(Failure::Refused(format!(
+            "this change needs all nodes, and these are down or busy with a long command: {}; nothing was \
+             changed; retry; `caskctl status` shows which nodes are down",
+            if late.is_empty() { state.name_of(self.shared.node) } else { late.join(", ") }
+        )))
+    }
+
+    /// Answers [`Request::Settle`].
+    pub(super) async fn settle(&self, since: Epoch) -> Answer {
+        let settled =
+            tokio::time::timeout(Duration::from_millis(SETTLE_MS_MAX), self.directory().settle(since));
+        match settled.await.is_ok() && blocking(|| self.confirm(since)) {
+            true => Answer::Count(since),
+            false => self.shared.not_primary(),
+        }
+    }
+
+    /// Notes an epoch durably. Returns whether that has succeeded. Blocks.
+    fn confirm(&self, since: Epoch) -> bool {
+        let mut confirmed = self.confirmed.lock();
+        if since > *confirmed {
+            match self.shared.engine.write_metadata(CONFIRMED, since.to_string().as_bytes()) {
+                Ok(()) => *confirmed = since,
+                Err(error) => tracing::warn!(%error, "cannot confirm a change of the databases"),
+            }
+        }
+        since <= *confirmed
+    }
+}
+
+/// Returns the epoch that an earlier process has confirmed; the highest one if that cannot be read.
+fn confirmed_in(engine: &Store) -> Epoch {
+    match engine.read_metadata(CONFIRMED) {
+        Ok(None) => 0,
+        Ok(Some(text)) => String::from_utf8_lossy(&text).parse().unwrap_or(Epoch::MAX),
+        Err(_) => Epoch::MAX,
+    }
+}

@@ -1,0 +1,272 @@
+//! The numbered databases: the commands that name one, and the stored keys of a command's arguments.
+//!
+//! Invariant: permissions, redirections, the order of a pipeline and monitors see the client's names. A
+//! handler sees stored keys.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use caskade_commands::flags;
+
+use super::command::Command;
+use super::context::{Context, Handled, Reply, later};
+use super::errors::{integer, syntax_error};
+use crate::data::Numberings;
+use crate::databases::{DirectoryUser, KeyError, Namespace, Numbering, name_of};
+use crate::frontend::databases::{Change, ChangeError, Selected, change};
+use crate::frontend::resp::client::{Client, WATCHED_MAX};
+use crate::frontend::resp::parser::{Args, OwnedArgs};
+use crate::frontend::resp::reply::{Refusal, Shape};
+use crate::frontend::resp::state::ServerState;
+use crate::kv::{Failure, Step};
+
+const REFUSED: &str = "ERR the last SELECT of this connection was refused, so its commands on keys are too; \
+                       nothing was done; repeat the SELECT, or send SELECT 0";
+const SAME: &str = "ERR source and destination objects are the same";
+const OUT_OF_RANGE: &str = "ERR DB index is out of range";
+/// A version that no record has: a key that is watched with it has changed.
+const CHANGED: u64 = u64::MAX;
+
+impl From<KeyError> for Refusal {
+    fn from(error: KeyError) -> Self {
+        format!("ERR {error}").into()
+    }
+}
+
+impl From<ChangeError> for Refusal {
+    fn from(error: ChangeError) -> Self {
+        match error {
+            ChangeError::NotEmpty(number, keys) => format!(
+                "ERR database {number} is not empty (keys: {keys}); nothing was changed; only an empty \
+                 database can change its placement"
+            )
+            .into(),
+            ChangeError::Failed(failure) => Self::of_write(&failure),
+        }
+    }
+}
+
+/// Returns the arguments with stored keys in place of the client's; `None` if they stay as they are.
+///
+/// # Errors
+/// The connection's SELECT was refused, or a key does not fit into its database.
+pub(super) fn with_stored_keys(
+    selected: &Selected,
+    command: &Command,
+    args: Args<'_>,
+) -> Result<Option<OwnedArgs>, Refusal> {
+    let has_keys = command.keys.of(args).next().is_some();
+    if selected.is_refused() && (has_keys || command.has(flags::ALL_KEYS)) {
+        return Err(REFUSED.into());
+    }
+    if !has_keys {
+        return Ok(None);
+    }
+    let mut all: Vec<Cow<'_, [u8]>> = args.from(0).map(Cow::Borrowed).collect();
+    for index in command.keys.of(args) {
+        if let Some(arg) = all.get_mut(index) {
+            *arg = Cow::Owned(selected.namespace().stored_key(arg)?.into());
+        }
+    }
+    Ok(Some(OwnedArgs::of(all.iter().map(|arg| &arg[..]))))
+}
+
+/// Returns the connection's database by the present numbering, for a command that does not keep a change of
+/// the numbering waiting.
+///
+/// # Errors
+/// The connection's SELECT was refused.
+pub(super) fn present(context: &Context<'_>) -> Result<Namespace, Refusal> {
+    match context.client.database.is_refused() {
+        true => Err(REFUSED.into()),
+        false => Ok(context.server.directory.present().namespace(context.client.database.number())),
+    }
+}
+
+/// Returns whether a command can name the database of one of its keys.
+pub(super) fn has_target(command: &Command) -> bool {
+    matches!(command.name, "move" | "copy")
+}
+
+/// Returns the stored keys that a command uses, in other databases too, and follows a SELECT. Leaves out
+/// those for which the command will be rejected.
+pub(super) fn keys_of(
+    server: &ServerState,
+    selected: &mut Selected,
+    command: &Command,
+    args: Args<'_>,
+) -> Vec<Bytes> {
+    let stored = |namespace: Namespace, index: usize| namespace.stored_key(args.get(index)).ok();
+    let target = match command.name {
+        "select" => {
+            drop(select_in(server, selected, args.get(1)));
+            None
+        }
+        "move" => number(server, args.get(2)).ok().map(|number| (number, 1)),
+        "copy" => copy_options(server, args).ok().and_then(|(number, _)| Some((number?, 2))),
+        _ => None,
+    };
+    // The second key of COPY is in the named database only.
+    let own = command.keys.of(args).filter(|index| *index == 1 || target.is_none());
+    let target = target.and_then(|(number, index)| stored(selected.numbering().namespace(number), index));
+    own.filter_map(|index| stored(selected.namespace(), index)).chain(target).collect()
+}
+
+/// Returns the database of a connection after a command, which monitors show as in Redis.
+pub(super) fn after(server: &ServerState, before: u16, command: &Command, args: Args<'_>) -> u16 {
+    if command.name == "select" { number(server, args.get(1)).unwrap_or(before) } else { before }
+}
+
+/// Gives a connection without commands in flight the present numbering.
+///
+/// # Errors
+/// A change of the numbering does not end.
+pub(in crate::frontend::resp) async fn renew(
+    client: &mut Client,
+    user: &mut DirectoryUser,
+) -> Result<(), Failure> {
+    let former = Arc::clone(client.database.numbering());
+    client.database.renew(user).await?;
+    follow_watched(client, &former);
+    Ok(())
+}
+
+/// Makes the watched keys follow a change of the numbering. As in Redis, a key counts as changed if it exists
+/// in its former database or in its new one.
+fn follow_watched(client: &Client, former: &Numbering) {
+    let mut watched = client.watched.lock();
+    let mut added = Vec::new();
+    for (key, version) in watched.iter_mut() {
+        let Some((number, name)) = former.place_of(key) else { continue };
+        match client.database.numbering().namespace(number).stored_key(name) {
+            Ok(new) if new == *key => {}
+            Ok(new) if *version == 0 => added.push((new, 0)),
+            _ => *version = CHANGED,
+        }
+    }
+    added.retain(|entry| !watched.contains(entry));
+    watched.extend(added);
+    if watched.len() > 2 * WATCHED_MAX {
+        watched.truncate(1);
+        watched.iter_mut().for_each(|(_, version)| *version = CHANGED);
+    }
+}
+
+/// Reads the number of a database.
+fn number(server: &ServerState, text: &[u8]) -> Result<u16, Refusal> {
+    let number = integer(text)?;
+    if i32::try_from(number).is_err() {
+        return Err(
+            format!("ERR value is out of range, value must between {} and {}", i32::MIN, i32::MAX).into()
+        );
+    }
+    u16::try_from(number).ok().filter(|number| *number < server.databases).ok_or_else(|| OUT_OF_RANGE.into())
+}
+
+/// Checks that the cluster has other databases than 0.
+fn check_offered(server: &ServerState) -> Result<(), Refusal> {
+    let offered = server.keyspace.numberings().map_or(Ok(()), Numberings::check_offered);
+    offered.map_err(|why| format!("ERR {why}").into())
+}
+
+/// Returns the stored key of the same name as `key` in another database.
+fn in_database(context: &Context<'_>, number: u16, key: &[u8]) -> Result<Bytes, Refusal> {
+    if number != 0 {
+        check_offered(context.server)?;
+    }
+    Ok(context.client.database.numbering().namespace(number).stored_key(name_of(key))?)
+}
+
+/// `SELECT db`
+pub(super) fn select(context: &mut Context<'_>, args: Args<'_>) -> Handled {
+    select_in(context.server, &mut context.client.database, args.get(1))?;
+    context.client.registered.show_database(context.client.database.number());
+    context.ok()
+}
+
+fn select_in(server: &ServerState, selected: &mut Selected, text: &[u8]) -> Result<(), Refusal> {
+    let number = number(server, text)?;
+    if number != 0 {
+        check_offered(server).inspect_err(|_| selected.refuse())?;
+    }
+    selected.select(number);
+    Ok(())
+}
+
+/// `MOVE key db`
+pub(super) fn move_key(context: &mut Context<'_>, args: Args<'_>) -> Handled {
+    let to = in_database(context, number(context.server, args.get(2))?, args.get(1))?;
+    give(context, args.bytes(1), to, (true, false))
+}
+
+/// `COPY source destination [DB db] [REPLACE]`
+pub(super) fn copy(context: &mut Context<'_>, args: Args<'_>) -> Handled {
+    let (number, replace) = copy_options(context.server, args)?;
+    let to = number.map_or_else(|| Ok(args.bytes(2)), |number| in_database(context, number, args.get(2)))?;
+    give(context, args.bytes(1), to, (false, replace))
+}
+
+/// Returns the database of the target, if one is named, and whether the target is replaced.
+fn copy_options(server: &ServerState, args: Args<'_>) -> Result<(Option<u16>, bool), Refusal> {
+    let (mut database, mut replace, mut index) = (None, false, 3);
+    while index < args.len() {
+        if args.get(index).eq_ignore_ascii_case(b"replace") {
+            replace = true;
+        } else if args.get(index).eq_ignore_ascii_case(b"db") && index + 1 < args.len() {
+            index += 1;
+            database = Some(number(server, args.get(index))?);
+        } else {
+            return Err(syntax_error());
+        }
+        index += 1;
+    }
+    Ok((database, replace))
+}
+
+fn give(context: &Context<'_>, from: Bytes, to: Bytes, (remove, replace): (bool, bool)) -> Handled {
+    if from == to {
+        return Err(SAME.into());
+    }
+    context.client.written.note(&to);
+    Ok(Reply::One(context.submit_step(Step::Give { from, to, remove, replace }), Shape::Copied))
+}
+
+/// `SWAPDB db db`
+pub(super) fn swap(context: &mut Context<'_>, args: Args<'_>) -> Handled {
+    let read = |index: usize, which: &str| {
+        let number = integer(args.get(index)).ok().and_then(|number| i32::try_from(number).ok());
+        number.ok_or_else(|| Refusal::from(format!("ERR invalid {which} DB index")))
+    };
+    read(1, "first").and(read(2, "second"))?;
+    let (one, other) = (number(context.server, args.get(1))?, number(context.server, args.get(2))?);
+    renumber(context, Change::Swap(one, other))
+}
+
+/// `CASK.DATABASES [TOGETHER db | SPREAD db]`
+pub(super) fn databases(context: &mut Context<'_>, args: Args<'_>) -> Handled {
+    let is = |word: &str| args.len() == 3 && args.get(1).eq_ignore_ascii_case(word.as_bytes());
+    if is("together") || is("spread") {
+        let number = number(context.server, args.get(2))?;
+        return renumber(context, Change::Place { number, is_together: is("together") });
+    }
+    if args.len() > 1 {
+        return Err(syntax_error());
+    }
+    let mut databases = context.server.directory.present().databases.clone();
+    databases.count = context.server.databases;
+    let json = serde_json::to_string(&databases).map_err(|error| format!("ERR {error}"))?;
+    context.to.bulk(json.as_bytes());
+    Ok(Reply::Written)
+}
+
+fn renumber(context: &Context<'_>, wanted: Change) -> Handled {
+    if context.within.is_some() {
+        return Err(
+            "ERR this command waits for all transactions and scripts, so it cannot be a part of one".into()
+        );
+    }
+    check_offered(context.server)?;
+    let keyspace = context.server.keyspace.clone();
+    later(context, async move { Ok(change(keyspace.as_ref(), wanted).await?) }, |(), to| to.ok())
+}
