@@ -1,4 +1,4 @@
-//! A sum of a collection's elements, by which two collections are compared whatever their pages and encodings.
+//! A sum of a collection's elements, for comparisons that ignore pages and encodings.
 //!
 //! Only the order of a list counts. The times of consumers and deliveries do not: reading changes them, and
 //! servers tell them as ages.

@@ -23,7 +23,7 @@ const PART_BYTES: u64 = 64 << 10;
 /// The receiver of the output. Each call has a record, or another part that is only valid as a whole.
 pub(super) type Out<'a> = &'a mut dyn FnMut(Vec<u8>) -> anyhow::Result<()>;
 
-/// What an output has besides strings of database 0, as far as its begin depends on that.
+/// The facts about all keys on which the begin of an output depends.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Survey {
     pub(super) has_databases: bool,
@@ -98,8 +98,8 @@ impl Encoder {
         })
     }
 
-    /// Writes a collection, unless all its fields have expired at `time_ms`. `head` has the key by which clients
-    /// know it.
+    /// Writes a collection, unless all its fields have expired at `time_ms`. `head` has the key by which
+    /// clients know it.
     pub(super) fn collection(
         &mut self,
         (database, head): (Database, &Record),
@@ -107,7 +107,10 @@ impl Encoder {
         time_ms: u64,
         out: Out<'_>,
     ) -> anyhow::Result<()> {
-        let has_expired = |element: &_| matches!(element, Ok(Element::Field { expiry_ms, .. }) if (1..=time_ms).contains(expiry_ms));
+        let has_expired = |element: &Result<Element, _>| match element {
+            Ok(Element::Field { expiry_ms, .. }) => (1..=time_ms).contains(expiry_ms),
+            _ => false,
+        };
         let mut elements = content::elements(collection).filter(|element| !has_expired(element)).peekable();
         if elements.peek().is_none() {
             return Ok(());
@@ -181,7 +184,7 @@ impl Encoder {
             format!("the output lacks the memcached flags of {keys} keys; --format jsonl keeps them");
         let rows =
             "the value of a collection is an array of JSON, and a large one has several rows".to_owned();
-        let fields = "fields of hashes expire, so only Redis 7.4 and later load the file; Valkey 9 takes --format resp";
+        let fields = "fields of hashes expire, so the file needs Redis 7.4; for Valkey 9 use --format resp";
         let has_fields = self.survey.version == Some(dump::version_for(Kind::Hash, true));
         let sentences = [
             (self.guarded_cells > 0, guarded),

@@ -1,7 +1,8 @@
-//! Runs the commands of an append-only file on its collections and HyperLogLogs, with the nodes' own functions.
+//! Runs an append-only file's commands on collections and HyperLogLogs with the nodes' own functions.
 //!
-//! No key or field expires meanwhile. Forms that only Redis 8 and Valkey 9 have are run as older ones with the
-//! same effect. A command that fails, or names a key whose content is unknown, makes all its keys unknown.
+//! No key or field expires meanwhile. Forms that only Redis 8 and Valkey 9 have are run as older ones with
+//! the same effect. A command that fails, or names a key whose content is unknown, makes all its keys
+//! unknown.
 
 use std::collections::BTreeMap;
 

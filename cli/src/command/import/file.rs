@@ -39,7 +39,8 @@ const FOREIGN: [(usize, &[u8], &str); 12] = [
     (0, b"file ", "the manifest of an append-only file: name its directory"),
 ];
 
-/// Reads a source that is a path, or `-`. Returns the stage with its keys, and a text that identifies its bytes.
+/// Reads a source that is a path, or `-`. Returns the stage with its keys, and a text that identifies its
+/// bytes.
 pub(super) fn load(
     source: &str,
     stage: Stage,

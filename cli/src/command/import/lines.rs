@@ -126,7 +126,7 @@ impl Records<'_> {
             return Ok(Some((database, Entry { key, content, expiry_ms, user_flags })));
         };
         let kind = Kind::ALL.into_iter().find(|kind| kind.name() == name);
-        let kind = kind.context("type is none of string, list, set, zset, hash and stream")?;
+        let kind = kind.context("type must be string, list, set, zset, hash or stream")?;
         ensure!(user_flags == 0, "only a string has flags");
         let Value::Array(elements) = value else {
             bail!("the value of a {name} is an array of its elements")

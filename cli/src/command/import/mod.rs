@@ -82,8 +82,8 @@ pub(crate) async fn run(args: &ImportArgs, target: &TargetArgs, out: &mut Output
     for number in &spared {
         let _ = writeln!(
             io::stderr(),
-            "caskctl: no key of database {number} was deleted, because the source has none there; --database 0 \
-             limits the import to one database"
+            "caskctl: no key of database {number} was deleted, because the source has none there; \
+             --database 0 limits the import to one database"
         );
     }
     let misses = import.account.prefix_misses();

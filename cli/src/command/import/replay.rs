@@ -1,8 +1,8 @@
 //! Applies the commands of an append-only file to its keys, as Redis does when it loads the file.
 //!
 //! No key expires meanwhile: the server has logged each expiry as a deletion. The file has only commands that
-//! succeeded, so a string command on a value that is not computed shows that this value was emptied before. An
-//! unknown command is counted, and the keys that it names are left out instead of imported stale.
+//! succeeded, so a string command on a value that is not computed shows that this value was emptied before.
+//! An unknown command is counted, and the keys that it names are left out instead of imported stale.
 
 use std::str::FromStr;
 

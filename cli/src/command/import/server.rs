@@ -160,8 +160,8 @@ fn unreadable(account: &mut Account, key: &[u8], answer: &str) {
     account.skip(Why::Key, &format!("the source answered {answer}"), key);
 }
 
-/// Returns the keys that the cluster can hold: strings in groups of a bounded size, and collections. Counts the
-/// other keys.
+/// Returns the keys that the cluster can hold: strings in groups of a bounded size, and collections. Counts
+/// the other keys.
 async fn by_type(
     import: &mut Import,
     client: &mut Client,

@@ -1,6 +1,7 @@
 //! Finds, and on request deletes, the keys that the cluster has and the source has not.
 //!
-//! A database for which the source has no key is more likely another program's than one to empty: its keys stay.
+//! A database for which the source has no key is more likely another program's than one to empty: its keys
+//! stay.
 
 use caskade_engine::Record;
 use caskade_engine::slots::slot_of;

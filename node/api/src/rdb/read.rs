@@ -1,7 +1,7 @@
 //! Reads an RDB file of any version as a stream: memory holds one value.
 //!
-//! Strings are returned. A value of another type is skipped, unless the caller decodes it from the [`RdbInput`].
-//! Rejects values that neither Redis 8.8 nor Valkey 9.1 nor an older version writes.
+//! Strings are returned. A value of another type is skipped, unless the caller decodes it from the
+//! [`RdbInput`]. Rejects values that neither Redis 8.8 nor Valkey 9.1 nor an older version writes.
 
 use std::io::{self, Read};
 

@@ -11,14 +11,12 @@ use caskade_api::rdb::RdbInput;
 use caskade_kv::collection::{Element, Kind};
 
 use super::packed::{Items, Layout};
-
-/// Latest expiry of a field in Redis, in milliseconds since 1970.
-const FIELD_EXPIRY_MS_MAX: u64 = (1 << 48) - 1;
+use crate::hash::options::DEADLINE_MS_MAX;
 
 /// The receiver of elements. It ends the decoding by a break.
 pub type Receiver<'r> = &'r mut dyn FnMut(Element) -> ControlFlow<()>;
 
-/// What a value has besides the elements that were returned.
+/// The parts of a value that were not returned as elements.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Remarks {
     /// Whether elements are missing, because a string has more than 64 MiB.
@@ -43,8 +41,8 @@ pub fn kind_of<R: Read>(encoding: u8, input: &RdbInput<R>) -> Option<Kind> {
 /// value after their decompression.
 ///
 /// # Errors
-/// The value is damaged (`InvalidData`), exceeds the bound (`FileTooLarge`), the receiver has ended the decoding
-/// (`Interrupted`), or the input fails.
+/// The value is damaged (`InvalidData`), exceeds the bound (`FileTooLarge`), the receiver has ended the
+/// decoding (`Interrupted`), or the input fails.
 pub fn decode<R: Read>(
     encoding: u8,
     input: &mut RdbInput<R>,
@@ -74,7 +72,7 @@ fn score(text: &[u8]) -> Option<f64> {
 }
 
 fn field(name: Bytes, value: Bytes, expiry_ms: u64) -> Option<Element> {
-    (expiry_ms <= FIELD_EXPIRY_MS_MAX).then_some(Element::Field { name, value, expiry_ms })
+    (expiry_ms <= DEADLINE_MS_MAX).then_some(Element::Field { name, value, expiry_ms })
 }
 
 impl<R: Read> Decoder<'_, R> {
@@ -143,7 +141,7 @@ impl<R: Read> Decoder<'_, R> {
                 // Valkey has -1 for no expiry, and allows later times than Redis.
                 if encoding == 22 {
                     let time_ms = u64::try_from(i64::from_le_bytes(decoder.input.chunk()?));
-                    expiry_ms = time_ms.map_or(0, |time_ms| time_ms.clamp(1, FIELD_EXPIRY_MS_MAX));
+                    expiry_ms = time_ms.map_or(0, |time_ms| time_ms.clamp(1, DEADLINE_MS_MAX));
                 }
                 let field = decoder.sound(field(name, value, expiry_ms), "an expiry is out of range")?;
                 decoder.emit(field)

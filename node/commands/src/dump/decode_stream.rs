@@ -1,13 +1,13 @@
 //! Reads a stream in the five encodings of Redis 5 to 8.8.
 //!
 //! ```text
-//! stream:  n | n times: id of the node | listpack of the node | length | last id | history | n | n groups | producers
+//! stream:  n | n times: id, listpack of a node | length | last id | history | n | n groups | producers
 //! node:    live | deleted | n | n names | 0 | entry ...
-//! entry:   flags | id less that of the node | n, unless it has the node's names | [name] value ... | its items
-//! group:   name | last id | entries read | pending entries | consumers, each with its pending ids | released ids
+//! entry:   flags | id less that of the node | [n] | [name] value ... | number of its items
+//! group:   name | last id | entries read | pending entries | consumers with their ids | released ids
 //! ```
-//! Version 2 has added history and entries read, 3 the time of a consumer's last success, 4 the producers, and
-//! 5 the released ids. A released entry (XNACK) has no consumer; it gets one with an empty name.
+//! Version 2 has added history and entries read, 3 the time of a consumer's last success, 4 the producers,
+//! and 5 the released ids. A released entry (XNACK) has no consumer; it gets one with an empty name.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};

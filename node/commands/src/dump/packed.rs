@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! listpack:  bytes u32 | count u16 | (item | its length, readable backwards)* | 0xff
-//! ziplist:   bytes u32 | offset of the last item u32 | count u16 | (length of the item before | item)* | 0xff
+//! ziplist:   bytes u32 | last item's offset u32 | count u16 | (length of the item before | item)* | 0xff
 //! zipmap:    count u8 | (length | name | length | spare u8 | value | spare bytes)* | 0xff
 //! intset:    width u32 | count u32 | integers
 //! ```

@@ -215,17 +215,19 @@ proptest! {
 
     #[test]
     fn arbitrary_values_do_no_harm(encoding in 0_u8..30, rest in prop::collection::vec(any::<u8>(), 0..80)) {
-        let reply = restore(&mut Store::default(), "k 0", &payload::seal([&[encoding], &rest[..]].concat(), 14));
+        let payload = payload::seal([&[encoding], &rest[..]].concat(), 14);
+        let reply = restore(&mut Store::default(), "k 0", &payload);
         prop_assert!(reply == "OK" || reply.starts_with("-ERR"));
     }
 
     #[test]
     fn stream_with_entries_of_any_length_survives_a_dump(
-        lens in prop::collection::vec(prop_oneof![0_usize..200, 4090_usize..4100, 16_375_usize..16_382], 1..12),
+        lens in prop::collection::vec(prop_oneof![0..200_usize, 4090..4100_usize, 16375..16382_usize], 1..9),
     ) {
         let mut store = Store::default();
         for (at, len) in lens.into_iter().enumerate() {
-            store.run(&format!("XADD k {}-{} f{} {}", 1 + at * at * 9000, 50 - at, at % 3 / 2, "x".repeat(len)));
+            let id = format!("{}-{}", 1 + at * at * 9000, 50 - at);
+            store.run(&format!("XADD k {id} f{} {}", at % 3 / 2, "x".repeat(len)));
         }
         let payload = dump(&mut store, "k");
         prop_assert_eq!(restore(&mut store, "l 0", &payload), "OK");

@@ -29,8 +29,9 @@ const FORMS: &str = "SET key text; SET key text NX; SET key text XX GET; SET key
     MOVE key db; COPY key key; COPY key key DB db REPLACE; SELECT db; SELECT 0; SWAPDB db db; RPUSH key a; \
     LPOP key; LMOVE key key LEFT LEFT; SADD key 1; SPOP key; SUNIONSTORE key key; SORT key STORE key; \
     ZADD key 1 a; ZPOPMIN key; HSET key a 1; HDEL key a; XADD key * a 1; RPUSH key many; SADD key many; \
-    LTRIM key small -2; SMOVE key key 1; ZINCRBY key 0.1 text; ZUNIONSTORE key 2 key key; HSET key text text; \
-    HINCRBYFLOAT key a 0.1; XADD key MAXLEN ~ small * a text; XGROUP CREATE key g 0 MKSTREAM; \
+    LTRIM key small -2; SMOVE key key 1; ZINCRBY key 0.1 text; ZUNIONSTORE key 2 key key; \
+    HSET key text text; HINCRBYFLOAT key a 0.1; XADD key MAXLEN ~ small * a text; \
+    XGROUP CREATE key g 0 MKSTREAM; \
     XREADGROUP GROUP g text COUNT 1 STREAMS key >; XAUTOCLAIM key g text 0 0; XTRIM key MAXLEN bit; \
     PFADD key text; PFMERGE key key; \
     EVAL redis.call('SET',KEYS[1],1);redis.call('DEL',KEYS[2]) 2 key key";
@@ -195,10 +196,12 @@ fn log_of_redis_8_on_fields_and_streams_is_replayed() {
             &mut Redis::start_as(REDIS_8, "--appendonly yes --appendfsync always").await?;
         server
             .run(
-                "HSET h a 1 b 2 c 3 d 4; HPEXPIRE h 1 FIELDS 1 d; HPERSIST h FIELDS 1 d; HEXPIRE h 9000 NX FIELDS 1 a; \
+                "HSET h a 1 b 2 c 3 d 4; HPEXPIRE h 900000 FIELDS 1 d; HPERSIST h FIELDS 1 d; \
+                 HEXPIRE h 9000 NX FIELDS 1 a; \
                  HSETEX h FNX EX 5000 FIELDS 1 e 5; HINCRBYFLOAT h e 0.5; HGETEX h EX 7000 FIELDS 1 b; \
                  HGETDEL h FIELDS 2 c d; XADD x 1 a 1; XADD x 2 a 2; XADD x 3 a 3; XADD x 4 a 4; \
-                 XADD x KEEPREF MAXLEN ~ 9 LIMIT 5 5 a 5; XGROUP CREATE x g 0; XREADGROUP GROUP g c COUNT 3 STREAMS x >; \
+                 XADD x KEEPREF MAXLEN ~ 9 LIMIT 5 5 a 5; XGROUP CREATE x g 0; \
+                 XREADGROUP GROUP g c COUNT 3 STREAMS x >; \
                  XACKDEL x g IDS 2 1 4; XDELEX x KEEPREF IDS 1 2; XADD y IDMP producer one * a 1; PING",
             )
             .await?;

@@ -118,8 +118,8 @@ fn every_difference_of_a_collection_or_database_is_found_and_mended() {
         node.run("SWAPDB 0 1").await?;
         node.import(0, &[url]).await?;
         node.run(
-            "LMOVE long-list long-list LEFT RIGHT; SREM large-set member7; ZINCRBY zset 1 b; PERSIST large-hash; \
-             XACK stream group 3000-197; SET set string; DEL text hash; SADD text a; \
+            "LMOVE long-list long-list LEFT RIGHT; SREM large-set member7; ZINCRBY zset 1 b; \
+             PERSIST large-hash; XACK stream group 3000-197; SET set string; DEL text hash; SADD text a; \
              SELECT 1; LSET list 0 changed; SET more 1; SELECT 2; SET foreign 1; SELECT 0",
         )
         .await?;
@@ -156,7 +156,9 @@ fn collection_too_large_for_dump_is_imported_compared_and_never_in_part() {
         node.run("LSET large 89 changed").await?;
         node.import(1, &[url, "--verify"]).await?;
 
-        let line = |part: u8, more| json!({ "key": "k", "type": "list", "value": ["a"], "part": part, "more": more });
+        let line =
+            |part: u8, more| json!({ "key": "k", "type": "set", "value": [], "part": part, "more": more });
+        let field = json!({ "field": "a", "value": "b", "ttl": 1 });
         for (lines, reason) in [
             (vec![line(0, true), line(1, true)], "cut"),
             (vec![line(0, true), line(2, false)], "missing"),
