@@ -35,7 +35,8 @@ pub(crate) fn callable() -> impl Iterator<Item = &'static Command> {
 pub fn function(name: &[u8]) -> Option<Function> {
     static BY_NAME: LazyLock<BTreeMap<&[u8], Function>> = LazyLock::new(|| {
         let commands = callable().map(|command| (command.spec.name.as_bytes(), command.function));
-        commands.chain([(ALARM_FUNCTION.as_bytes(), answer_alarm as Function)]).collect()
+        let of_sort = crate::sort::FUNCTIONS.map(|(name, function)| (name.as_bytes(), function));
+        commands.chain([(ALARM_FUNCTION.as_bytes(), answer_alarm as Function)]).chain(of_sort).collect()
     });
     BY_NAME.get(name).copied()
 }

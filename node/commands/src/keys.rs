@@ -247,6 +247,8 @@ pub struct Keys {
     movable: KeyPlace,
     /// Whether these arguments are channels, which only COMMAND lists like keys.
     channels: bool,
+    /// Whether arguments can be patterns of further keys.
+    has_patterns: bool,
 }
 
 impl Keys {
@@ -254,7 +256,7 @@ impl Keys {
     pub const NONE: Self = Self::at(0, 0, 0);
 
     pub(crate) const fn at(first: i32, last: i32, step: i32) -> Self {
-        Self { first, last, step, movable: KeyPlace::Unknown, channels: false }
+        Self { first, last, step, movable: KeyPlace::Unknown, channels: false, has_patterns: false }
     }
 
     /// Joins specifications. Panics, and so fails to compile a row, if [`Positions`] cannot hold its keys: a
@@ -280,12 +282,18 @@ impl Keys {
                     keys.movable = spec.place;
                 }
                 KeyPlace::Listed => keys.movable = spec.place,
-                KeyPlace::Unknown => {}
+                KeyPlace::Unknown => keys.has_patterns = true,
             }
             keys.channels = spec.flags & NOT_KEY != 0;
             specs = rest;
         }
         keys
+    }
+
+    /// Returns whether the command can read keys that its arguments only describe, as the patterns of SORT do.
+    #[inline]
+    pub fn may_read_others(&self, args: impl Arguments) -> bool {
+        self.has_patterns && (2..args.count()).any(|index| args.at(index).contains(&b'*'))
     }
 
     /// Returns whether the command can have keys.

@@ -22,6 +22,7 @@ mod list;
 mod pick;
 pub mod scan;
 mod set;
+pub mod sort;
 mod sorted_set;
 mod spec;
 mod stream;

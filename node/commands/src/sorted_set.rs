@@ -12,7 +12,7 @@ use caskade_kv::{Reply, Stop, View};
 
 use self::algebra::{Operation, Output, combine};
 pub(crate) use self::change::{AddOptions, add_all, store};
-pub(crate) use self::members::{Scored, SortedSet, add, elements};
+pub(crate) use self::members::{Scored, SortedSet, add, elements, members_in};
 use self::range::{By, Order, count, range, range_store, remove_range};
 use crate::arguments::{arg, is, number, syntax_error, wrong_arity};
 use crate::row::*;

@@ -43,6 +43,11 @@ impl Store {
         let names = [Some(&name[..]), of_subcommand.as_deref()];
         let command = callable().find(|command| names.contains(&Some(command.spec.name.as_bytes())))?;
         let call = command.spec.takes(args.len()).then(|| command.spec.call(args))?;
+        self.run_call(call)
+    }
+
+    /// Runs a call, as [`Store::run`] does.
+    pub fn run_call(&mut self, call: Call) -> Option<Reply> {
         (self.calls, self.written_bytes) = (self.calls + 1, 0);
         let call = Call { seed: self.calls, tuning: self.tuning, ..call };
         let at = At { now_ms: self.now_ms, version: self.calls, value_bytes_max: 1 << 20 };

@@ -93,6 +93,11 @@ pub(crate) fn elements<'c>(set: &'c Collection<'_>) -> Elements<'c> {
     Box::new(members.map(|scored| scored.map(|(member, score)| Element::Scored(member, score))))
 }
 
+/// Returns the members of a range of ranks.
+pub(crate) fn members_in(set: &Collection<'_>, ranks: Range<u64>) -> impl Iterator<Item = Result<Bytes, Stop>> {
+    set.trees[ORDER].range(ranks).map(|item| Ok(scored(item)?.0))
+}
+
 /// Adds a new member to a sorted set.
 pub(crate) fn add(set: &mut Collection<'_>, element: Element) -> Result<(), Stop> {
     match element {
