@@ -2,6 +2,7 @@
 
 pub(crate) mod digest;
 pub(crate) mod fetch;
+pub(crate) mod names;
 pub(crate) mod present;
 pub(crate) mod stage;
 

@@ -1,13 +1,14 @@
 //! Compares records, of a backup or of another server, with those of a cluster.
 
 use anyhow::Context as _;
-use caskade_api::{dump, escape};
+use caskade_api::dump;
 use caskade_engine::Record;
 use caskade_engine::slots::slot_of;
 use redis::Cmd;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::output::{count, json_bytes};
+use crate::collections::names::Key;
+use crate::output::count;
 use crate::router::{Batch, Router};
 
 /// Maximum number of keys that differ in the output.
@@ -24,14 +25,19 @@ pub(crate) struct Compared {
     /// Keys whose time to live has ended meanwhile: whatever the cluster has counts.
     pub(crate) expired: u64,
     /// Some of the absent and different keys.
-    pub(crate) examples: Vec<Vec<u8>>,
+    pub(crate) examples: Vec<Key>,
 }
 
 impl Compared {
     /// Counts a key. `is_equal`: whether the cluster has the same content; `None`: it does not have the key.
     pub(crate) fn add(&mut self, record: &Record, is_equal: Option<bool>, now_ms: u64) {
+        self.add_as(&Key { database: 0, name: record.key.clone() }, record.is_present(now_ms), is_equal);
+    }
+
+    /// Counts a key of any database like [`Compared::add`]; unless `is_present`, it has expired.
+    pub(crate) fn add_as(&mut self, key: &Key, is_present: bool, is_equal: Option<bool>) {
         let number = match is_equal {
-            _ if !record.is_present(now_ms) => {
+            _ if !is_present => {
                 self.expired += 1;
                 return;
             }
@@ -44,7 +50,7 @@ impl Compared {
         };
         *number += 1;
         if self.examples.len() < SHOWN_MAX {
-            self.examples.push(record.key.to_vec());
+            self.examples.push(Key { name: key.name.to_vec().into(), ..*key });
         }
     }
 
@@ -74,7 +80,7 @@ impl Compared {
             count(self.expired)
         );
         if !self.examples.is_empty() {
-            let keys: Vec<String> = self.examples.iter().map(|key| escape::quoted(key)).collect();
+            let keys: Vec<String> = self.examples.iter().map(Key::to_string).collect();
             text.push_str(&format!("\nnot equal: {}", keys.join(", ")));
         }
         text
@@ -86,7 +92,7 @@ impl Compared {
         object["absent"] = self.absent.into();
         object["different"] = self.different.into();
         object["expired"] = self.expired.into();
-        object["examples"] = json!(self.examples.iter().map(|key| json_bytes(key)).collect::<Vec<_>>());
+        object["examples"] = self.examples.iter().map(Key::json).collect();
     }
 }
 

@@ -12,13 +12,14 @@ use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
+use caskade_api::databases::Databases;
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::Partition;
 use caskade_engine::{Record, Version};
 use tokio::task::block_in_place;
 
 use self::moment::NoMoment;
-use crate::client::Addr;
+use crate::client::{Addr, Client};
 use crate::partitions::{Role, Source};
 use crate::task::each_partition;
 
@@ -105,12 +106,14 @@ impl Copied {
 }
 
 /// Result of [`update`].
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Updated {
     pub(crate) copied: Copied,
     /// Cluster time of the moment whose state the mirror has, in milliseconds since 1970; `None`: each
     /// partition is of another moment, because the nodes offer no common one.
     pub(crate) moment_ms: Option<u64>,
+    /// The numbers of the databases at that moment.
+    pub(crate) databases: Databases,
 }
 
 /// Makes a mirror equal to one moment of the cluster. `what` names the task; `bytes_per_s` limits the rate
@@ -131,9 +134,7 @@ pub(crate) async fn update<M: Mirror>(
     let (mut lost, mut deadline) = (0, Instant::now() + MOMENT_PATIENCE);
     for node in nodes.iter().cycle() {
         match moment::reach(node, mirror).await {
-            Ok((time_ms, rest)) => {
-                return Ok(Updated { copied: copied.plus(rest), moment_ms: Some(time_ms) });
-            }
+            Ok(reached) => return Ok(Updated { copied: copied.plus(reached.copied), ..reached }),
             Err(NoMoment::NotOffered(why)) => {
                 let _ = writeln!(
                     io::stderr(),
@@ -141,7 +142,8 @@ pub(crate) async fn update<M: Mirror>(
                      may hold a part of a transaction over several slots; the nodes are of an older \
                      release, or this user may not run CASK.MOMENT ({why})"
                 );
-                return Ok(Updated { copied, moment_ms: None });
+                let databases = Client::connect(node).await?.databases().await?;
+                return Ok(Updated { copied, moment_ms: None, databases });
             }
             Err(NoMoment::NotTaken(_)) if Instant::now() < deadline => {
                 tokio::time::sleep(Duration::from_millis(rand::random_range(..MOMENT_PAUSE_MS_MAX))).await;

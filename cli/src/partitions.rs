@@ -225,7 +225,7 @@ impl Source {
     }
 }
 
-fn read_page(answer: Value) -> Option<Page> {
+pub(crate) fn read_page(answer: Value) -> Option<Page> {
     let [up_to, digest, horizon, records] = <[Value; 4]>::try_from(array(answer)?).ok()?;
     let digest = match digest {
         Value::Nil => None,

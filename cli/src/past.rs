@@ -9,9 +9,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use bytes::Bytes;
 use caskade_api::{KeyHistory, RingView, Status};
 use caskade_engine::Record;
-use caskade_engine::slots::{Partition, partition_of};
+use caskade_engine::slots::Partition;
+use caskade_engine::spaces::TreeId;
+use caskade_kv::collection::Pointer;
 use redis::{Cmd, Value, cmd};
 
 use crate::client::{Addr, Client, ClientError};
@@ -49,7 +52,7 @@ pub(crate) struct Page {
     pub(crate) since_ms: Option<u64>,
     pub(crate) keys: Vec<Changed>,
     /// Keys that are left out: they have changed in the time, and again after it.
-    pub(crate) later: Vec<Vec<u8>>,
+    pub(crate) later: Vec<Bytes>,
 }
 
 impl Page {
@@ -105,11 +108,11 @@ impl Copies {
         self.of(partition) != before
     }
 
-    /// Returns what each copy knows of a key; leaves out nodes that do not answer.
-    pub(crate) async fn histories(&mut self, key: &[u8]) -> anyhow::Result<Vec<(Addr, KeyHistory)>> {
+    /// Returns what each copy knows of a key of the selected database; leaves out nodes that do not answer.
+    pub(crate) async fn histories(&mut self, partition: Partition, key: &[u8]) -> anyhow::Result<Vec<(Addr, KeyHistory)>> {
         let mut found = Vec::new();
         let mut failed = None;
-        for addr in self.of(partition_of(key)) {
+        for addr in self.of(partition) {
             match self.ask(&addr, cmd("CASK.HISTORY").arg("KEY").arg(key)).await {
                 Ok(answer) => {
                     let json = bytes(answer).context("the answer of CASK.HISTORY is no text")?;
@@ -126,8 +129,50 @@ impl Copies {
 
     /// Returns a version of a key, as this node has it.
     pub(crate) async fn record(&mut self, addr: &Addr, key: &[u8], version: u64) -> anyhow::Result<Record> {
-        let found = self.ask(addr, cmd("CASK.HISTORY").arg("GET").arg(key).arg(version)).await?;
+        let found = self.ask_with(addr, cmd("CASK.HISTORY").arg("GET").arg(key).arg(version), &["TYPES"]).await?;
         read_record(found).context("the node has removed this version meanwhile; nothing was changed")
+    }
+
+    /// Returns the first of the pages that a former head of this version has named; `None` for one that no copy
+    /// has.
+    ///
+    /// # Errors
+    /// No copy has answered within [`PATIENCE`].
+    pub(crate) async fn pages(
+        &mut self,
+        (partition, id): (Partition, TreeId),
+        version: u64,
+        pointers: &[Pointer],
+    ) -> anyhow::Result<Vec<Option<Bytes>>> {
+        let mut command = cmd("CASK.HISTORY");
+        command.arg("PAGES").arg(partition).arg(format!("{id:x}")).arg(version);
+        pointers.iter().for_each(|pointer| _ = command.arg(pointer.number).arg(pointer.checksum));
+        let (began, mut pages) = (Instant::now(), vec![None; pointers.len()]);
+        loop {
+            let (mut failed, mut has_answer) = (None, false);
+            for addr in self.of(partition) {
+                let answer = self.ask(&addr, &command).await;
+                let Some(found) = answer.map_err(|error| failed = Some(error)).ok() else { continue };
+                let found = array(found).context("the answer of CASK.HISTORY cannot be read")?;
+                pages.truncate(found.len());
+                for (page, found) in pages.iter_mut().zip(found).filter(|(page, _)| page.is_none()) {
+                    *page = bytes(found).map(Bytes::from);
+                }
+                if pages.iter().all(Option::is_some) {
+                    return Ok(pages);
+                }
+                has_answer = true;
+            }
+            let is_patient = began.elapsed() < PATIENCE;
+            if is_patient && self.has_moved(partition).await {
+                continue;
+            }
+            match failed.filter(|_| !has_answer) {
+                Some(error) if is_patient && error.may_pass() => tokio::time::sleep(RETRY_PAUSE).await,
+                Some(error) => return Err(error.into()),
+                None => return Ok(pages),
+            }
+        }
     }
 
     /// Returns the keys of a partition with a prefix that have changed in a time, from a position on. Waits
@@ -170,14 +215,7 @@ impl Copies {
     async fn best_page(&mut self, partition: Partition, span: Span, command: &Cmd) -> anyhow::Result<Page> {
         let (mut best, mut failed, mut is_primary_silent) = (None::<Page>, None, false);
         for addr in self.of(partition) {
-            let answer = match self.ask(&addr, command.clone().arg("LATER")).await {
-                // A node of an earlier release does not take that argument.
-                Err(ClientError::Refused { answer, .. }) if answer.contains("CASK.HISTORY takes") => {
-                    self.ask(&addr, command).await
-                }
-                answer => answer,
-            };
-            let page = match answer {
+            let page = match self.ask_with(&addr, command, &["LATER", "TYPES"]).await {
                 Ok(answer) => read_page(answer).context("the answer of CASK.HISTORY cannot be read")?,
                 Err(error) => {
                     is_primary_silent |= best.is_none();
@@ -206,6 +244,16 @@ impl Copies {
         self.nodes.get(usize::from(partition)).cloned().unwrap_or_default()
     }
 
+    /// Asks with options that a node of an earlier release does not take, and such a node without them.
+    async fn ask_with(&mut self, addr: &Addr, command: &Cmd, options: &[&str]) -> Result<Value, ClientError> {
+        match self.ask(addr, command.clone().arg(options)).await {
+            Err(ClientError::Refused { answer, .. }) if answer.contains("CASK.HISTORY takes") => {
+                self.ask(addr, command).await
+            }
+            answer => answer,
+        }
+    }
+
     async fn ask(&mut self, addr: &Addr, command: &Cmd) -> Result<Value, ClientError> {
         let name = addr.to_string();
         let mut client = match self.clients.remove(&name) {
@@ -224,8 +272,8 @@ impl Copies {
 fn read_page(answer: Value) -> Option<Page> {
     let mut parts = array(answer)?.into_iter();
     let (next, since_ms, keys) = (parts.next()?, parts.next()?, parts.next()?);
-    let later =
-        parts.next().map_or(Some(Vec::new()), array)?.into_iter().map(bytes).collect::<Option<_>>()?;
+    let later = parts.next().map_or(Some(Vec::new()), array)?;
+    let later = later.into_iter().map(|key| bytes(key).map(Bytes::from)).collect::<Option<_>>()?;
     let optional = |value: Value| match value {
         Value::Nil => Some(None),
         text => std::str::from_utf8(&bytes(text)?).ok()?.parse().ok().map(Some),

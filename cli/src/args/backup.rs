@@ -38,7 +38,7 @@ pub(crate) enum BackupCommand {
         sample: u8,
     },
     /// Write the keys of a backup into a running cluster, which may have other nodes and other keys; then
-    /// compare them with the backup.
+    /// compare them with the backup. With --db, only the keys of that database.
     ///
     /// Exit codes: 0 the cluster has all keys of the backup with the same values, 1 some differ, or are
     /// missing from a damaged backup.

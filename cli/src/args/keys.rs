@@ -115,7 +115,7 @@ pub(crate) enum KeyCommand {
         key: OsString,
     },
     /// Print the present and former versions of a key, the newest first. Nodes keep them for the time of the
-    /// setting `history_keep_s`.
+    /// setting `history_keep_s`. The bytes of a collection are those of its head, without its pages.
     #[command(after_help = examples!("key history greeting", "key history greeting --json"))]
     History {
         /// The key.
@@ -139,7 +139,7 @@ pub(crate) enum KeyCommand {
 /// Arguments of `restore`.
 #[derive(Clone, Debug, ClapArgs)]
 pub(crate) struct UndoArgs {
-    /// Restore only keys that begin with this text; '' means all keys.
+    /// Restore only keys that begin with this text; '' means all keys. In all databases, or that of --db.
     #[arg(long, value_name = "TEXT")]
     pub(crate) prefix: OsString,
     /// Time of the state to restore: 30s, 10m, 2h or 1d (ago), '2026-01-31 23:59:00' (UTC), or with a

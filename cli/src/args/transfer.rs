@@ -77,7 +77,7 @@ pub(crate) struct ImportArgs {
 
 #[derive(Debug, ClapArgs)]
 pub(crate) struct WatchArgs {
-    /// Print only keys that begin with this text.
+    /// Print only keys that begin with this text: in all databases, or that of --db.
     #[arg(long, value_name = "TEXT", default_value = "")]
     pub(crate) prefix: OsString,
     /// Begin with all keys that exist.

@@ -6,6 +6,7 @@ use caskade_engine::{ContentSum, Record};
 use caskade_kv::collection::add_content;
 use redis::{Value, cmd};
 
+use crate::client::ClientError;
 use crate::router::{Batch, Router};
 
 /// Maximum number of attempts per reading.
@@ -34,6 +35,12 @@ pub(crate) async fn read(router: &mut Router, names: &[&[u8]]) -> anyhow::Result
         }))
     };
     names.iter().zip(answers).map(read).collect()
+}
+
+/// Returns whether [`read`] has failed because a node is too old, or the user may not run its command.
+pub(crate) fn is_not_offered(error: &anyhow::Error) -> bool {
+    let Some(ClientError::Refused { answer, .. }) = error.downcast_ref() else { return false };
+    answer.starts_with("ERR unknown command") || answer.starts_with("NOPERM")
 }
 
 /// Returns the sum of one record, expired or not. Copies of a collection under one key have the same.

@@ -1,5 +1,7 @@
 //! `key where` and `verify`: where the copies of the data are, and whether they are equal.
 
+mod differences;
+
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::time::Duration;
@@ -7,43 +9,29 @@ use std::time::Duration;
 use anyhow::Context as _;
 use caskade_api::{MemberStatus, RingView, Status};
 use caskade_engine::slots::{all_partitions, partition_of, slot_of};
-use caskade_engine::spaces::home_of;
+use caskade_kv::collection::Kind;
 use redis::cmd;
 use serde_json::{Value, json};
 
-use crate::client::{Addr, Client};
+use self::differences::Differences;
+use super::undo::stored_key;
+use crate::client::{Addr, Client, ClientError};
+use crate::collections::names::{Key, Keys, NAMED_MAX};
+use crate::collections::{len, present};
 use crate::exit::Exit;
 use crate::members::{self, Answer};
-use crate::output::{Output, count, json_bytes, row, table};
+use crate::output::{Output, count, json_bytes, note, row, table};
 use crate::router::Router;
 
 /// Comparisons after which copies that differed each time are reported. Copies of a partition that is written
 /// to differ for a moment.
 const COMPARISONS: u32 = 10;
 const PAUSE: Duration = Duration::from_millis(300);
+/// Maximum number of the records of differing copies that are read, to name their keys.
+const READ_RECORDS_MAX: u64 = 1 << 20;
 
 /// A copy of a partition: role, number of keys, digest, newest version.
 pub(crate) type Copy = (String, u64, String, u64);
-
-/// Returns the facts about a key's value, as JSON and as text; `None` if the key is absent.
-async fn describe(router: &mut Router, key: &[u8]) -> anyhow::Result<Option<(Value, String)>> {
-    let found = match router.ask(cmd("CASK.GETV").arg(key), Some(slot_of(key))).await {
-        Ok(found) => found,
-        Err(error) if error.to_string().contains("WRONGTYPE") => {
-            let size = super::outliers::sizes(router, &[key.to_vec()]).await?.pop();
-            let facts =
-                |(kind, bytes)| (json!({ "type": kind, "bytes": bytes }), format!("{kind} of {bytes} bytes"));
-            return Ok(size.filter(|(kind, _)| kind != "none").map(facts));
-        }
-        Err(error) => return Err(error.into()),
-    };
-    let found: Option<(Vec<u8>, u64)> =
-        redis::from_redis_value(found).context("cannot read the answer of CASK.GETV")?;
-    Ok(found.map(|(value, version)| {
-        let bytes = value.len();
-        (json!({ "bytes": bytes, "version": version }), format!("{bytes} bytes, version {version}"))
-    }))
-}
 
 /// Runs `key where`.
 pub(crate) async fn key(addr: &Addr, key: &OsStr, out: &mut Output) -> anyhow::Result<Exit> {
@@ -52,10 +40,9 @@ pub(crate) async fn key(addr: &Addr, key: &OsStr, out: &mut Output) -> anyhow::R
     let status = client.question(&cmd("CASK.STATUS")).await?;
     let ring = client.question(&cmd("CASK.RING")).await?;
     let (status, ring): (Status, RingView) = (client.read(&status)?, client.read(&ring)?);
-    let slot = slot_of(bytes);
-    let (databases, number) = (client.databases().await?, addr.database().unwrap_or(0));
-    let home = databases.is_together(number).then(|| home_of(databases.stored(number)));
-    let partition = ring.partitions.get(usize::from(home.unwrap_or_else(|| partition_of(bytes))));
+    let stored = stored_key(addr, bytes).await?;
+    let slot = slot_of(&stored);
+    let partition = ring.partitions.get(usize::from(partition_of(&stored)));
     let partition = partition.context("the node named no partitions: it is starting")?;
     let found = describe(&mut Router::new(addr), bytes).await?;
     let copies = members::copies_of(partition, &ring, &status);
@@ -64,7 +51,7 @@ pub(crate) async fn key(addr: &Addr, key: &OsStr, out: &mut Output) -> anyhow::R
             .iter()
             .map(|copy| json!({ "node": copy.node, "client_addr": copy.addr, "role": copy.role }))
             .collect();
-        let value = found.as_ref().map(|(value, _)| value);
+        let value = found.as_ref().map(|(_, json)| json);
         let place = json!({
             "key": json_bytes(bytes), "slot": slot, "partition": partition.partition, "term": partition.term,
             "copies": copies, "value": value,
@@ -76,9 +63,30 @@ pub(crate) async fn key(addr: &Addr, key: &OsStr, out: &mut Output) -> anyhow::R
         for copy in copies {
             out.raw(row(&copy.role, format!("{}  {}", status.name_of(&copy.node), copy.addr)).as_bytes())?;
         }
-        out.raw(row("value", found.as_ref().map_or("absent", |(_, text)| text)).as_bytes())?;
+        out.raw(row("value", found.as_ref().map_or("absent", |(text, _)| text)).as_bytes())?;
     }
     Ok(Exit::yes(found.is_some()))
+}
+
+/// Returns size and version of a key's value, as text and as JSON; `None` if the key is absent.
+async fn describe(router: &mut Router, key: &[u8]) -> anyhow::Result<Option<(String, Value)>> {
+    match router.ask(cmd("CASK.GETV").arg(key), Some(slot_of(key))).await {
+        Err(ClientError::Refused { answer, .. }) if answer.starts_with("WRONGTYPE") => {
+            let Some(head) = present::read(router, &[key]).await?.pop().flatten() else { return Ok(None) };
+            let kind = Kind::of(head.user_flags).map_or("string", Kind::name);
+            let (len, version) = (len(&head).context("the key has changed; repeat the command")?, head.version);
+            let text = format!("a {kind} of {} elements, version {version}", count(len));
+            Ok(Some((text, json!({ "type": kind, "count": len, "version": version }))))
+        }
+        answer => {
+            let found: Option<(Vec<u8>, u64)> =
+                redis::from_redis_value(answer?).context("cannot read the answer of CASK.GETV")?;
+            Ok(found.map(|(value, version)| {
+                let json = json!({ "bytes": value.len(), "version": version });
+                (format!("{} bytes, version {version}", value.len()), json)
+            }))
+        }
+    }
 }
 
 /// The copies of all partitions, as far as their nodes can be asked.
@@ -90,6 +98,8 @@ struct Copies {
     incomplete: Vec<usize>,
     /// The members that are down.
     down: Vec<MemberStatus>,
+    /// The members that are up.
+    up: Vec<MemberStatus>,
 }
 
 /// Runs `verify`: compares the digests of all copies. The answer is yes only if none was left out.
@@ -115,13 +125,20 @@ pub(crate) async fn verify(addr: &Addr, out: &mut Output) -> anyhow::Result<Exit
         }
     }
     let unequal = suspects.unwrap_or_default();
-    let Copies { incomplete, down, .. } = left_out;
+    let Copies { incomplete, down, up, .. } = left_out;
+    let mut keys = Keys::default();
+    // The partitions are the answer, also for a user who may not read their records.
+    if !unequal.is_empty() && let Err(error) = name_keys(addr, &up, &unequal, &mut keys).await {
+        note(&format!("cannot name the keys that differ: {}", error.cause()));
+    }
     let is_complete = incomplete.is_empty() && down.is_empty();
     if out.json {
         let different: Vec<usize> = unequal.keys().copied().collect();
         let down: Vec<&str> = down.iter().map(|member| member.client_addr.as_str()).collect();
-        let json =
-            json!({ "partitions": compared, "different": different, "incomplete": incomplete, "down": down });
+        let json = json!({
+            "partitions": compared, "different": different, "incomplete": incomplete, "down": down,
+            "different_keys": keys.json(NAMED_MAX),
+        });
         out.line(&json.to_string())?;
     } else if unequal.is_empty() && is_complete {
         out.line(&format!("all copies of {} partitions are equal", count(compared as u64)))?;
@@ -133,7 +150,10 @@ pub(crate) async fn verify(addr: &Addr, out: &mut Output) -> anyhow::Result<Exit
                 vec![partition.to_string(), node.clone(), role.clone(), count(*keys), digest.clone()]
             })
         });
-        out.line(&table(&[">PARTITION", "NODE", "ROLE", ">KEYS", "DIGEST"], rows))?;
+        out.line(&table(&[">PARTITION", "NODE", "ROLE", ">RECORDS", "DIGEST"], rows))?;
+        if keys.count > 0 {
+            out.line(&format!("keys that differ, or whose pages do: {}", keys.text()))?;
+        }
         out.line(
             "these copies differ; the nodes compare copies and repair them by themselves: `caskctl tasks`",
         )?;
@@ -147,6 +167,31 @@ pub(crate) async fn verify(addr: &Addr, out: &mut Output) -> anyhow::Result<Exit
         ))?;
     }
     Ok(Exit::yes(unequal.is_empty() && is_complete))
+}
+
+/// Reads the copies of partitions that differ, as far as they are small, and notes the keys that do.
+async fn name_keys(
+    addr: &Addr,
+    up: &[MemberStatus],
+    unequal: &BTreeMap<usize, Vec<(String, Copy)>>,
+    keys: &mut Keys,
+) -> Result<(), ClientError> {
+    let (databases, mut left) = (Client::connect(addr).await?.databases().await?, READ_RECORDS_MAX);
+    for partition in all_partitions() {
+        let Some(copies) = unequal.get(&usize::from(partition)) else { continue };
+        let Some(rest) = left.checked_sub(copies.iter().map(|(_, (_, records, ..))| records).sum()) else {
+            continue;
+        };
+        left = rest;
+        let mut differences = Differences::default();
+        let nodes = up.iter().filter(|member| copies.iter().any(|(node, _)| node == member.label()));
+        for address in Vec::from_iter(nodes.filter_map(|member| member.client_addr.parse().ok())) {
+            differences.read(&addr.at(address), partition).await?;
+        }
+        let differing = differences.keys().into_iter().filter_map(|stored| Key::of(&databases, stored));
+        differing.for_each(|key| keys.note(&key));
+    }
+    Ok(())
 }
 
 /// Asks all nodes that are up for their copies.
@@ -169,7 +214,7 @@ async fn read_copies(addr: &Addr) -> anyhow::Result<Copies> {
         client.read::<Vec<Option<Copy>>>(&answer)
     };
     let mut all: BTreeMap<usize, Vec<(String, Copy)>> = BTreeMap::new();
-    for Answer { member, answer } in members::ask(addr, up, question).await {
+    for Answer { member, answer } in members::ask(addr, up.clone(), question).await {
         let copies = answer.map_err(anyhow::Error::msg);
         let copies = copies.with_context(|| format!("node {} does not answer", member.label()))?;
         for (partition, copy) in copies.into_iter().enumerate() {
@@ -182,7 +227,7 @@ async fn read_copies(addr: &Addr) -> anyhow::Result<Copies> {
         all.get(partition).map_or(0, Vec::len) < replicas.max(1)
     };
     let incomplete = all_partitions().map(usize::from).filter(is_incomplete).collect();
-    Ok(Copies { read: all, incomplete, down })
+    Ok(Copies { read: all, incomplete, down, up })
 }
 
 fn differ(copies: &[(String, Copy)]) -> bool {

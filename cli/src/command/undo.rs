@@ -4,23 +4,30 @@
 //! unless an operator asks for it, and clients may use the cluster meanwhile. Invariant: only an answer that
 //! is complete since the time leads to a write. In another one a key may seem absent, or seem older.
 
+mod collections;
 mod key;
 mod outcome;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
+use bytes::Bytes;
+use caskade_api::databases::{DATABASES_MAX, Databases};
 use caskade_engine::Record;
 use caskade_engine::options::Budget;
 use caskade_engine::slots::{Partition, all_partitions, slot_of};
-use redis::{Value, cmd};
+use caskade_engine::spaces::Database;
+use redis::cmd;
 
-pub(crate) use self::key::{history, restore_key};
+pub(crate) use self::key::{history, restore_key, stored_key};
 use self::outcome::{Undone, has_expired, known_since};
 use crate::args::UndoArgs;
 use crate::client::{Addr, Client};
+use crate::collections::names::Key;
+use crate::collections::stage::Loaded;
+use crate::collections::{Routers, present, tree_id};
 use crate::exit::Exit;
 use crate::output::Output;
 use crate::partitions::{Role, Source, bytes, cost};
@@ -37,7 +44,12 @@ const WRITES_MAX: u32 = 3;
 /// A restore of many keys.
 struct Undo {
     prefix: Vec<u8>,
+    /// The only database to set back.
+    database: Option<Database>,
+    databases: Databases,
     span: Span,
+    /// Whether a plan reads the former pages of collections, to see that they are known.
+    checks_pages: bool,
     /// `None`: it only counts.
     execution: Option<Execution>,
 }
@@ -55,10 +67,10 @@ impl Undo {
         let mut workers = Vec::with_capacity(CONNECTIONS);
         let copies = Copies::find(addr).await?;
         for _ in 0..CONNECTIONS {
-            workers.push((copies.clone(), Router::to_primaries(addr).await?));
+            workers.push((copies.clone(), Routers::new(addr)));
         }
         let (what, undo) = (if self.execution.is_some() { "restore" } else { "plan" }, Arc::new(self));
-        let work = move |mut worker: (Copies, Router), partition| {
+        let work = move |mut worker: (Copies, Routers), partition| {
             let undo = Arc::clone(&undo);
             async move {
                 let undone = undo.partition(&mut worker, partition).await?;
@@ -72,7 +84,7 @@ impl Undo {
 
     async fn partition(
         &self,
-        (copies, router): &mut (Copies, Router),
+        (copies, routers): &mut (Copies, Routers),
         partition: Partition,
     ) -> anyhow::Result<Undone> {
         let is_planned = self.execution.as_ref().is_some_and(|it| !it.incomplete.contains(&partition));
@@ -82,8 +94,8 @@ impl Undo {
             let page = copies.changed(partition, (self.span, &self.prefix, from), patience).await?;
             next = page.next;
             if page.covers(self.span) {
-                page.later.iter().for_each(|key| undone.overtaken.note(key));
-                self.set_back(router, page.keys, &mut undone).await?;
+                page.later.iter().filter_map(|key| self.key_of(key)).for_each(|key| undone.overtaken.note(&key));
+                self.set_back(copies, routers, page.keys, &mut undone).await?;
             } else if is_planned {
                 bail!(
                     "the history of partition {partition} has ended meanwhile: {}",
@@ -91,39 +103,89 @@ impl Undo {
                 );
             } else {
                 undone.incomplete = vec![(partition, page.since_ms)];
-                undone.note_unknown(&page.keys, &page.later);
+                let keys = page.keys.iter().map(|changed| &changed.then.key).chain(&page.later);
+                keys.filter_map(|key| self.key_of(key)).for_each(|key| undone.unknown.note(&key));
             }
         }
         Ok(undone)
     }
 
+    /// Returns the key that is stored so, if it is to be set back.
+    fn key_of(&self, stored: &Bytes) -> Option<Key> {
+        Key::of(&self.databases, stored).filter(|key| self.database.is_none_or(|only| only == key.database))
+    }
+
     /// Writes the former records of these keys, unless this is a plan, and counts them.
     async fn set_back(
         &self,
-        router: &mut Router,
+        copies: &mut Copies,
+        routers: &mut Routers,
         keys: Vec<Changed>,
         undone: &mut Undone,
     ) -> anyhow::Result<()> {
-        let (mut present, mut absent) = (Vec::new(), Vec::new());
+        // By database, and by whether the key is present.
+        let (mut plain, mut paged) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, Vec<_>>::new());
         for Changed { then, is_present } in keys {
-            match (has_expired(&then, self.span.until_ms), is_present) {
-                (true, _) => undone.expired += 1,
-                (false, true) => present.push(then),
-                (false, false) => absent.push(then),
+            let Some(key) = self.key_of(&then.key) else { continue };
+            if has_expired(&then, self.span.until_ms) {
+                undone.expired += 1;
+            } else if key.stored(&self.databases) != then.key || key.database >= DATABASES_MAX {
+                undone.lost.note(&key);
+            } else if tree_id(&then).is_some() {
+                paged.entry(key.database).or_default().push((key, then));
+            } else {
+                plain.entry((key.database, is_present)).or_default().push(Record { key: key.name, ..then });
             }
         }
         // At once: clients may change the keys meanwhile. One that they have created stays.
-        for (records, is_present) in [(&present, true), (&absent, false)] {
+        let mut collections = Vec::new();
+        for (database, heads) in paged {
+            let names = Vec::from_iter(heads.iter().map(|(key, _)| &key.name[..]));
+            let now = present::read(routers.of(database).await?, &names).await?;
+            collections.extend(heads.into_iter().zip(now));
+        }
+        for (&(database, is_present), records) in &plain {
+            let router = routers.of(database).await?;
             if self.execution.is_some()
                 && write_patiently(router, records, is_present).await? != records.len() as u64
             {
-                recount(router, records, is_present, undone).await?;
+                recount(router, (database, records), is_present, undone).await?;
             } else {
-                records.iter().for_each(|record| undone.note(record, is_present));
+                let key = |record: &Record| Key { database, name: record.key.clone() };
+                records.iter().for_each(|record| undone.note(&key(record), record, is_present));
             }
         }
+        for ((key, head), now) in &collections {
+            let router = routers.of(key.database).await?;
+            self.set_collection_back((copies, router), key, (head, now.as_ref()), undone).await?;
+        }
         if let Some(execution) = &self.execution {
-            tokio::time::sleep(execution.budget.take(cost(&present) + cost(&absent))).await;
+            tokio::time::sleep(execution.budget.take(plain.values().map(|records| cost(records)).sum())).await;
+        }
+        Ok(())
+    }
+
+    /// Does the same for a collection that had pages, given its former head and the present record.
+    async fn set_collection_back(
+        &self,
+        (copies, router): (&mut Copies, &mut Router),
+        key: &Key,
+        (head, now): (&Record, Option<&Record>),
+        undone: &mut Undone,
+    ) -> anyhow::Result<()> {
+        if collections::is_same(head, now) {
+            return Ok(());
+        }
+        let loaded = match &self.execution {
+            Some(it) => collections::set_back((copies, router), (head, now), &it.budget).await?,
+            None if self.checks_pages && !collections::is_known(copies, head).await? => Loaded::Damaged,
+            None => Loaded::Written,
+        };
+        match loaded {
+            Loaded::Written => undone.note(key, head, now.is_some()),
+            Loaded::Left if has_expired(head, time_ms(router, &key.name).await?) => undone.expired += 1,
+            Loaded::Left => undone.overtaken.note(key),
+            Loaded::Damaged => undone.lost.note(key),
         }
         Ok(())
     }
@@ -151,29 +213,43 @@ async fn write_patiently(router: &mut Router, records: &[Record], replace: bool)
 /// was repeated, or keys have expired, or clients have written them.
 async fn recount(
     router: &mut Router,
-    records: &[Record],
+    (database, records): (Database, &[Record]),
     is_present: bool,
     undone: &mut Undone,
 ) -> anyhow::Result<()> {
-    let slots = records.iter().map(|record| Some(slot_of(&record.key))).collect();
-    let command = |at: usize| cmd("GET").arg(records.get(at).map(|record| &record.key[..])).to_owned();
-    let answers = router.ask_all(&Batch { slots, command: &command }).await;
-    let time = router.ask(&cmd("TIME"), records.first().map(|record| slot_of(&record.key))).await?;
-    let (seconds, micros): (u64, u64) = redis::from_redis_value(time)?;
-    for (record, answer) in records.iter().zip(answers) {
-        let value = match answer.context("cannot check the keys that were written")? {
-            Value::Nil => None,
-            value => bytes(value),
-        };
-        if value.as_deref() == record.value.as_deref() {
-            undone.note(record, is_present);
-        } else if has_expired(record, seconds * 1000 + micros / 1000) {
+    let names = Vec::from_iter(records.iter().map(|record| &record.key[..]));
+    let values = values(router, &names).await.context("cannot check the keys that were written")?;
+    let now_ms = time_ms(router, names.first().copied().unwrap_or_default()).await?;
+    for (record, value) in records.iter().zip(values) {
+        let key = Key { database, name: record.key.clone() };
+        if value == record.value {
+            undone.note(&key, record, is_present);
+        } else if has_expired(record, now_ms) {
             undone.expired += 1;
         } else {
-            undone.overtaken.note(&record.key);
+            undone.overtaken.note(&key);
         }
     }
     Ok(())
+}
+
+/// Returns the values of keys; of a collection, its head.
+async fn values(router: &mut Router, names: &[&[u8]]) -> anyhow::Result<Vec<Option<Bytes>>> {
+    match present::read(router, names).await {
+        Err(error) if present::is_not_offered(&error) => {}
+        found => return Ok(found?.into_iter().map(|record| record?.value).collect()),
+    }
+    let slots = names.iter().map(|name| Some(slot_of(name))).collect();
+    let command = |at: usize| cmd("GET").arg(names.get(at)).to_owned();
+    let answers = router.ask_all(&Batch { slots, command: &command }).await;
+    answers.into_iter().map(|answer| Ok(bytes(answer?).map(Bytes::from))).collect()
+}
+
+/// Returns cluster time, as the node of a key has it.
+async fn time_ms(router: &mut Router, name: &[u8]) -> anyhow::Result<u64> {
+    let time = router.ask(&cmd("TIME"), Some(slot_of(name))).await?;
+    let (seconds, micros): (u64, u64) = redis::from_redis_value(time)?;
+    Ok(seconds * 1000 + micros / 1000)
 }
 
 /// Waits until every transaction that is decided now is in the history of its partitions.
@@ -208,9 +284,11 @@ pub(crate) async fn restore(addr: &Addr, args: UndoArgs, out: &mut Output) -> an
     // Under protocol 1 a share that is applied after `until_ms` would count as a later change, and stay.
     let mut unsettled = settle(addr, &args).await?;
     let until_ms = Client::connect(addr).await?.time_ms().await?.max(after_ms);
+    let databases = Client::connect(addr).await?.databases().await?;
     let undo = |execution| {
-        let prefix = args.prefix.as_encoded_bytes().to_vec();
-        Undo { prefix, span: Span { after_ms, until_ms }, execution }.run(addr)
+        let (prefix, span) = (args.prefix.as_encoded_bytes().to_vec(), Span { after_ms, until_ms });
+        let (database, databases) = (addr.database(), databases.clone());
+        Undo { prefix, database, databases, span, checks_pages: !args.yes, execution }.run(addr)
     };
     let mut undone = undo(None).await?;
     if !args.incomplete && !undone.incomplete.is_empty() {
@@ -227,11 +305,16 @@ pub(crate) async fn restore(addr: &Addr, args: UndoArgs, out: &mut Output) -> an
         let executed = undo(Some(Execution { budget: Budget::new(args.rate.bytes_per_s), incomplete })).await;
         undone =
             executed.context("the restore has stopped; some keys may be set back; repeat the command")?;
+        ensure!(
+            Client::connect(addr).await?.databases().await?.epoch == databases.epoch,
+            "a client has swapped databases during the restore; keys may be set back in the wrong one; check \
+             both"
+        );
     }
+    undone.swapped_ms = Some(databases.swapped_ms).filter(|swapped_ms| *swapped_ms > after_ms);
     undone.unsettled = unsettled;
-    out.either(&undone.text(args.yes, after_ms), &undone.json(args.yes, after_ms))?;
+    let only = addr.database().map(|number| format!("in database {number} only: ")).unwrap_or_default();
+    out.either(&(only + &undone.text(args.yes, after_ms)), &undone.json(args.yes, after_ms))?;
     // A plan leaves nothing out yet: clients may have stopped when it is executed.
-    Ok(Exit::yes(
-        undone.is_whole() || !args.yes && undone.incomplete.is_empty() && undone.unsettled.is_none(),
-    ))
+    Ok(Exit::yes(if args.yes { undone.is_whole() } else { undone.is_known() }))
 }

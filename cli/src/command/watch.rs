@@ -3,7 +3,8 @@
 //! `caskctl watch` asks every node for the newest versions of its partitions, and reads the records that are
 //! newer than those it printed last. So it prints every change at least once, also after a failover. If a key
 //! changes several times between two requests, it prints only the last change. If the nodes no longer know
-//! every change since its position, it prints a gap, and then all keys of that partition.
+//! every change since its position, it prints a gap, and then all keys of that partition. A swap of
+//! databases is a gap in all partitions. Of a collection it prints type and size, and no element.
 //!
 //! A position is valid in one cluster only: `watch` rejects the state of another cluster, and ends if another
 //! one takes its addresses.
@@ -15,9 +16,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use caskade_api::Status;
+use caskade_api::databases::Databases;
 use caskade_api::feed::Position;
 use caskade_engine::Record;
-use caskade_engine::slots::{Partition, all_partitions, is_reserved, partition_of};
+use caskade_engine::slots::{Partition, all_partitions, partition_of};
+use caskade_engine::spaces::Database;
+use caskade_kv::collection::Kind;
 use redis::cmd;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -25,6 +29,8 @@ use tempfile::NamedTempFile;
 
 use crate::args::WatchArgs;
 use crate::client::{Addr, Client};
+use crate::collections::len;
+use crate::collections::names::Key;
 use crate::command::copies::Copy;
 use crate::command::export::line;
 use crate::exit::Exit;
@@ -40,10 +46,29 @@ const NEWEST: &str = "$";
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
 enum State {
-    /// The positions by partition, and the cluster in which they are valid.
-    Tied { cluster_id: String, positions: Vec<Position> },
+    /// The positions by partition, and the cluster and the time of its last swap for which they are valid.
+    Tied {
+        cluster_id: String,
+        positions: Vec<Position>,
+        #[serde(default)]
+        swapped_ms: u64,
+    },
     /// The form of release 8164da6.
     Untied(Vec<Position>),
+}
+
+/// The keys to print.
+struct Selection<'a> {
+    prefix: &'a [u8],
+    database: Option<Database>,
+    databases: Databases,
+}
+
+/// The result of one look at the cluster.
+struct Look {
+    /// The newest versions of the partitions on their primaries.
+    newest: Vec<(Partition, u64)>,
+    databases: Databases,
 }
 
 /// Follows the changes until it is interrupted.
@@ -51,12 +76,14 @@ pub(crate) async fn run(addr: &Addr, args: &WatchArgs, out: &mut Output) -> anyh
     let mut source = Source::several(addr, 1, 0).await?.pop().context("there is no node to read from")?;
     let cluster_id = status(&mut Client::connect(addr).await?).await?.cluster_id;
     ensure!(!cluster_id.is_empty(), "{addr} belongs to no cluster yet; repeat the command when it serves");
-    let mut positions =
+    let databases = Client::connect(addr).await?.databases().await?;
+    let (mut positions, mut swapped_ms) =
         match args.state.as_deref().map(|state| read(state, &cluster_id)).transpose()?.flatten() {
-            Some(positions) => reachable(&mut source, positions, out).await?,
-            None if args.all => vec![Position::default(); all_partitions().len()],
-            None => newest(&mut source).await?,
+            Some((positions, swapped_ms)) => (reachable(&mut source, positions, out).await?, swapped_ms),
+            None if args.all => (vec![Position::default(); all_partitions().len()], databases.swapped_ms),
+            None => (newest(&mut source).await?, databases.swapped_ms),
         };
+    let mut selection = Selection { prefix: args.prefix.as_encoded_bytes(), database: addr.database(), databases };
     let (mut nodes, mut saved) = (Vec::new(), Vec::new());
     loop {
         match primaries(addr, &cluster_id, &mut nodes).await {
@@ -64,16 +91,25 @@ pub(crate) async fn run(addr: &Addr, args: &WatchArgs, out: &mut Output) -> anyh
                 "another cluster has taken the address of cluster {cluster_id}; the position is not valid \
                  there; begin again without the state"
             ),
-            Ok(Some(copies)) => {
-                for (partition, newest) in copies {
+            Ok(Some(look)) => {
+                if look.databases.epoch > selection.databases.epoch {
+                    selection.databases = look.databases;
+                }
+                if selection.databases.swapped_ms != swapped_ms {
+                    all_partitions().try_for_each(|partition| out.line(&gap(partition)))?;
+                    positions.fill(Position::default());
+                    swapped_ms = selection.databases.swapped_ms;
+                    saved.clear();
+                }
+                for (partition, newest) in look.newest {
                     let position = positions.get_mut(usize::from(partition));
                     if let Some(position) = position.filter(|position| position.after < newest) {
-                        print(&mut source, partition, position, args, out).await?;
+                        print(&mut source, partition, position, &selection, out).await?;
                     }
                 }
                 out.flush()?;
                 if let Some(state) = args.state.as_ref().filter(|_| saved != positions) {
-                    write(state, &cluster_id, &positions)?;
+                    write(state, &cluster_id, &positions, swapped_ms)?;
                     saved.clone_from(&positions);
                 }
             }
@@ -122,13 +158,12 @@ async fn status(client: &mut Client) -> anyhow::Result<Status> {
     Ok(client.read(&status)?)
 }
 
-/// Returns the newest versions of the partitions on their primaries; `None` if the nodes are of another
-/// cluster. `nodes` keeps the connections.
+/// Looks at the primaries; `None` if the nodes are of another cluster. `nodes` keeps the connections.
 async fn primaries(
     addr: &Addr,
     cluster_id: &str,
     nodes: &mut Vec<Client>,
-) -> anyhow::Result<Option<Vec<(Partition, u64)>>> {
+) -> anyhow::Result<Option<Look>> {
     if nodes.is_empty() {
         let status = status(&mut Client::connect(addr).await?).await?;
         if !status.cluster_id.is_empty() && status.cluster_id != cluster_id {
@@ -147,11 +182,13 @@ async fn primaries(
             found.extend(copy.filter(|(role, ..)| role == "primary").map(|(.., newest)| (partition, newest)));
         }
     }
+    // Read last: a key that is written after a swap must not be printed with the former number.
+    let databases = nodes.first_mut().context("no node is up")?.databases().await?;
     if found.len() < all_partitions().len() {
         // A node that has joined or returned since may be the primary of the others.
         nodes.clear();
     }
-    Ok(Some(found))
+    Ok(Some(Look { newest: found, databases }))
 }
 
 /// Prints the records of a partition that are newer than those printed.
@@ -159,7 +196,7 @@ async fn print(
     source: &mut Source,
     partition: Partition,
     position: &mut Position,
-    args: &WatchArgs,
+    selection: &Selection<'_>,
     out: &mut Output,
 ) -> anyhow::Result<()> {
     loop {
@@ -170,8 +207,11 @@ async fn print(
             continue;
         };
         for record in &page.records {
-            if record.key.starts_with(args.prefix.as_encoded_bytes()) && !is_reserved(&record.key) {
-                out.line(&change(record).to_string())?;
+            if let Some(key) = Key::of(&selection.databases, &record.key)
+                && key.name.starts_with(selection.prefix)
+                && selection.database.is_none_or(|only| only == key.database)
+            {
+                out.line(&change(key, record).to_string())?;
             }
         }
         *position = next;
@@ -181,40 +221,49 @@ async fn print(
     }
 }
 
-fn change(record: &Record) -> Value {
-    let mut change = match &record.value {
-        Some(_) => line(record),
-        None => json!({ "key": json_bytes(&record.key), "deleted": true }),
+fn change(Key { database, name }: Key, record: &Record) -> Value {
+    let kind = Kind::of(record.user_flags);
+    let mut change = match (&record.value, kind) {
+        (None, _) => json!({ "key": json_bytes(&name), "deleted": true }),
+        (Some(_), None) => line(&Record { key: name, ..record.clone() }),
+        (Some(_), Some(kind)) => json!({ "key": json_bytes(&name), "type": kind.name(), "count": len(record) }),
     };
+    if kind.is_some() && record.expiry_ms != 0 {
+        change["expires_ms"] = record.expiry_ms.into();
+    }
+    if kind.is_some() || database != 0 {
+        change["database"] = database.into();
+    }
     change["version"] = record.version.into();
     change["partition"] = partition_of(&record.key).into();
     change
 }
 
-/// Reads the positions of an earlier run; `None` if there was none.
-fn read(state: &Path, own: &str) -> anyhow::Result<Option<Vec<Position>>> {
+/// Reads the positions of an earlier run, and the time of the last swap before them; `None` if there was none.
+fn read(state: &Path, own: &str) -> anyhow::Result<Option<(Vec<Position>, u64)>> {
     let text = match fs::read(state) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         read => read.with_context(|| format!("cannot read {}", state.display()))?,
     };
     let saved: State = serde_json::from_slice(&text)
         .with_context(|| format!("{} is no state of `caskctl watch`", state.display()))?;
-    let positions = match saved {
+    let (positions, swapped_ms) = match saved {
         State::Tied { cluster_id, .. } if cluster_id != own => bail!(
             "{} has a position in another cluster ({cluster_id}, this one is {own}); nothing was printed; \
              use a state for each cluster",
             state.display()
         ),
-        State::Tied { positions, .. } | State::Untied(positions) => positions,
+        State::Tied { positions, swapped_ms, .. } => (positions, swapped_ms),
+        State::Untied(positions) => (positions, 0),
     };
     ensure!(positions.len() == all_partitions().len(), "{} is damaged", state.display());
-    Ok(Some(positions))
+    Ok(Some((positions, swapped_ms)))
 }
 
-fn write(state: &Path, cluster_id: &str, positions: &[Position]) -> anyhow::Result<()> {
+fn write(state: &Path, cluster_id: &str, positions: &[Position], swapped_ms: u64) -> anyhow::Result<()> {
     let folder = state.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut file = NamedTempFile::new_in(folder)?;
-    let tied = State::Tied { cluster_id: cluster_id.to_owned(), positions: positions.to_vec() };
+    let tied = State::Tied { cluster_id: cluster_id.to_owned(), positions: positions.to_vec(), swapped_ms };
     file.write_all(&serde_json::to_vec(&tied)?)?;
     file.as_file().sync_data()?;
     file.persist(state).with_context(|| format!("cannot write {}", state.display()))?;
@@ -233,11 +282,11 @@ mod tests {
         let positions: Vec<Position> = all_partitions()
             .filter_map(|partition| Position::default().after_page(u64::from(partition) << 50, 7))
             .collect();
-        write(&state, "a", &positions).unwrap();
+        write(&state, "a", &positions, 9).unwrap();
         assert!(read(&state, "b").is_err());
-        assert_eq!(read(&state, "a").unwrap().as_ref(), Some(&positions));
+        assert_eq!(read(&state, "a").unwrap(), Some((positions.clone(), 9)));
         fs::write(&state, serde_json::to_vec(&positions).unwrap()).unwrap();
-        assert_eq!(read(&state, "a").unwrap(), Some(positions));
+        assert_eq!(read(&state, "a").unwrap(), Some((positions, 0)));
         fs::write(&state, "[1]").unwrap();
         assert!(read(&state, "a").is_err());
     }

@@ -11,7 +11,7 @@ use caskade_engine::{Record, Version};
 use redis::{Value, cmd};
 use tokio::task::{JoinSet, block_in_place};
 
-use super::{CONNECTIONS, Copied, Mirror};
+use super::{CONNECTIONS, Copied, Mirror, Updated};
 use crate::client::{Addr, Client, ClientError};
 use crate::partitions::{array, hexadecimal, number, read_record};
 
@@ -47,25 +47,29 @@ struct Moment {
     completions: Vec<Record>,
 }
 
-/// Takes a moment through the node at `addr`, and makes the mirror equal to it. Returns its cluster time, and
-/// what was copied.
-pub(super) async fn reach<M: Mirror>(addr: &Addr, mirror: &M) -> Result<(u64, Copied), NoMoment> {
+/// Takes a moment through the node at `addr`, and makes the mirror equal to it.
+pub(super) async fn reach<M: Mirror>(addr: &Addr, mirror: &M) -> Result<Updated, NoMoment> {
     let not_taken = |error: ClientError| match error {
         _ if error.may_pass() => NoMoment::NotTaken(error.cause()),
         ClientError::Refused { answer, .. } if is_not_offered(&answer) => NoMoment::NotOffered(answer),
         error => NoMoment::Failed(error.into()),
     };
     let mut client = Client::connect(addr).await.map_err(not_taken)?;
+    let databases = client.databases().await.map_err(not_taken)?;
     let answer = client.ask(cmd("CASK.MOMENT").arg("TAKE")).await.map_err(not_taken)?;
     let moment = Arc::new(read_moment(answer).ok_or_else(|| unreadable(&client))?);
-    let copied = copy_all(&client, mirror, &moment).await;
+    let copied = match client.databases().await {
+        Ok(now) if now.epoch == databases.epoch => copy_all(&client, mirror, &moment).await,
+        Ok(_) => Err(NoMoment::NotTaken("clients swap databases".to_owned())),
+        Err(error) => Err(not_taken(error)),
+    };
     // A moment that is not ended ends by itself.
     drop(client.ask::<Value>(cmd("CASK.MOMENT").arg("END").arg(moment.id)).await);
     let copied = copied?;
     for records in moment.completions.chunk_by(|a, b| partition_of(&a.key) == partition_of(&b.key)) {
         block_in_place(|| mirror.apply(records.to_vec()))?;
     }
-    Ok((moment.time_ms, copied))
+    Ok(Updated { copied, moment_ms: Some(moment.time_ms), databases })
 }
 
 fn is_not_offered(answer: &str) -> bool {

@@ -8,6 +8,7 @@ mod addresses;
 mod backup;
 mod backup_model;
 mod backup_safety;
+mod backup_types;
 mod big_join;
 mod bootstrap;
 mod buckets;

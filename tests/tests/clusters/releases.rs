@@ -5,6 +5,7 @@
 
 mod keys;
 mod remake;
+mod types;
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -2,8 +2,9 @@
 //! rescue of a damaged backup. Nothing here writes to the snapshot.
 //!
 //! A backup is whole if every record has a valid checksum, and the keys and versions of each partition have
-//! the digest in the description. Of a damaged one, only partitions are restored whose digest can still be
-//! computed, from records and hints. In any other, a lost record may have replaced or deleted any key.
+//! the digest in the description, and each collection has all its pages. Of a damaged one, only partitions are
+//! restored whose digest can still be computed, from records and hints. In any other, a lost record may have
+//! replaced or deleted any key.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,19 +15,20 @@ use caskade_engine::error::SnapshotError;
 use caskade_engine::inspect::{InspectError, Inspection, Sample};
 use caskade_engine::listed::{Hints, files_by_name, snapshot_files};
 use caskade_engine::replicated::{InventoryEntry, Store};
-use caskade_engine::slots::{Partition, all_partitions, is_reserved, reserved_key};
+use caskade_engine::slots::{Partition, all_partitions};
+use caskade_engine::spaces::is_internal;
 use caskade_engine::testing::FileSystem;
 use serde_json::json;
 
 use super::description::Description;
 use super::restore::{BATCH_BYTES, Opened, Pages, Records};
+use super::trees::Broken;
+use crate::collections::names::NAMED_MAX;
 use crate::command::store::inspect;
 use crate::exit::Exit;
 use crate::output::{Output, count};
 use crate::read_only;
 
-/// Name of the one reserved key that nodes write in a partition.
-const JOURNAL: &str = "transactions";
 /// Begins of the remarks of an inspection that hold for the directory of a node only.
 const FOR_NODES: [&str; 2] = ["; put the file back", "; a node refuses"];
 
@@ -39,6 +41,8 @@ pub(super) struct Checked {
     problems: Vec<String>,
     /// Its records, if its files are whole.
     store: Option<Store>,
+    /// Its collections that lack a page, if it has no other damage.
+    pub(super) broken: Broken,
 }
 
 impl Checked {
@@ -67,6 +71,7 @@ impl Checked {
         let mut json = self.inspection.as_ref().map_or_else(|| json!({ "damage": [] }), inspect::json_of);
         json["damaged"] = (!self.is_whole()).into();
         json["problems"] = json!(self.problems);
+        json["damaged_collections"] = self.broken.keys.json(NAMED_MAX);
         let mut lines = Vec::from_iter(self.inspection.as_ref().map(|found| inspect::text(found, true)));
         lines.extend(self.problems.iter().map(|problem| format!("the backup is damaged: {problem}")));
         let text = lines.join("\n");
@@ -99,6 +104,10 @@ pub(super) fn check(
 ) -> anyhow::Result<Checked> {
     let mut checked = check_files(files, path, sample)?;
     checked.problems.extend(checked.store.as_ref().and_then(|store| difference(store, description)));
+    if let Some(store) = checked.store.as_ref().filter(|_| checked.is_whole() && sample.percent >= 100) {
+        checked.broken = Broken::find(store, description)?;
+        checked.problems.extend(checked.broken.problem());
+    }
     Ok(checked)
 }
 
@@ -137,18 +146,12 @@ pub(super) fn check_files(
     Ok(Checked { inspection: Some(inspection), ..checked })
 }
 
-/// Returns the number of live keys of a store, without the journals of transactions.
-pub(super) fn client_keys(store: &Store) -> u64 {
-    let journals = all_partitions().flat_map(|partition| store.entries_of(&reserved_key(partition, JOURNAL)));
-    store.stats().live_keys.saturating_sub(journals.filter(|entry| !entry.tombstone).count() as u64)
-}
-
 /// Returns how the keys and versions of a store differ from a description; `None` if they do not.
 pub(super) fn difference(store: &Store, description: &Description) -> Option<String> {
     let digests = all_partitions().map(|partition| store.partition_stats(partition).digest);
     let other =
         digests.zip(&description.partitions).filter(|(digest, state)| *digest != state.digest).count();
-    let keys = if description.counts_reserved_keys() { store.stats().live_keys } else { client_keys(store) };
+    let keys = if description.counts_reserved_keys() { store.stats().live_keys } else { store.client_keys() };
     if other > 0 {
         Some(format!("the keys of {} partitions are not those in its description", count(other as u64)))
     } else {
@@ -201,7 +204,7 @@ fn rescue<'a>(
             continue;
         };
         for page in pages_of(&remains.store, partition, entries, true) {
-            let counts = |key: &[u8]| description.counts_reserved_keys() || !is_reserved(key);
+            let counts = |key: &[u8]| description.counts_reserved_keys() || !is_internal(key);
             keys += page?.iter().filter(|record| counts(&record.key)).count() as u64;
         }
     }
@@ -289,6 +292,7 @@ fn pages_of(
 
 #[cfg(test)]
 mod tests {
+    use caskade_engine::slots::reserved_key;
     use caskade_engine::{Options, Record};
 
     use super::super::description::PartitionState;
@@ -298,7 +302,7 @@ mod tests {
     fn journal_of_transactions_counts_as_a_key_only_in_a_description_of_8164da6() {
         let folder = tempfile::tempdir().unwrap();
         let (store, _) = Store::open(Options::new(folder.path())).unwrap();
-        for key in [b"a".to_vec(), reserved_key(7, JOURNAL)] {
+        for key in [b"a".to_vec(), reserved_key(7, "transactions")] {
             let value = Some(b"x".as_slice().into());
             store
                 .apply(vec![Record { key: key.into(), version: 1, expiry_ms: 0, user_flags: 0, value }])

@@ -3,18 +3,20 @@
 
 use anyhow::ensure;
 use caskade_api::Status;
+use caskade_api::databases::Databases;
 use caskade_client::units;
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::all_partitions;
 use redis::cmd;
 use serde_json::{Map, Value, json};
 
-use super::contents::client_keys;
-use super::description::{Description, FORMAT, PartitionState};
+use super::description::{Description, FORMAT, FORMAT_WITH_TYPES, PartitionState};
 use super::setup;
+use super::trees::Broken;
 use super::warning::warn;
 use crate::client::{Addr, Client, ClientError};
 use crate::clock::now_ms;
+use crate::collections::names::are_alike;
 use crate::compressed::COMPRESSION;
 use crate::exit::Exit;
 use crate::mirror::{Copied, Updated};
@@ -36,6 +38,8 @@ pub(super) struct Contents {
     /// Number of live keys of clients, and bytes of their records.
     pub(super) keys: u64,
     pub(super) bytes: u64,
+    /// Whether the files have a record of a collection, or a key of another database than 0.
+    pub(super) has_types: bool,
 }
 
 impl Contents {
@@ -44,8 +48,8 @@ impl Contents {
         let partitions = all_partitions().map(|partition| records.partition_stats(partition));
         let partitions =
             partitions.map(|it| PartitionState { version: it.highest_version, digest: it.digest });
-        let stats = records.stats();
-        Self { partitions: partitions.collect(), keys: client_keys(records), bytes: stats.live_bytes }
+        let (keys, bytes) = (records.client_keys(), records.stats().live_bytes);
+        Self { partitions: partitions.collect(), keys, bytes, has_types: records.has_had_types() }
     }
 }
 
@@ -84,8 +88,9 @@ impl Begun {
                  command"
             );
         }
+        let has_types = contents.has_types || !are_alike(&updated.databases, &Databases::default());
         let mut description = Description {
-            format: FORMAT,
+            format: if has_types { FORMAT_WITH_TYPES } else { FORMAT },
             id: format!("{:032x}", rand::random::<u128>()),
             compression: COMPRESSION.to_owned(),
             began_ms: self.began_ms,
@@ -99,6 +104,8 @@ impl Begun {
             replication_factor: status.replication_factor,
             members: status.members.clone(),
             setup: self.setup.clone(),
+            databases: updated.databases.clone(),
+            damaged_collections: 0,
             keys: contents.keys,
             bytes: contents.bytes,
             partitions: contents.partitions,
@@ -123,6 +130,24 @@ pub(super) async fn finish(
         warn(&format!("cannot record the time of this backup in the cluster: {error}{advice}"));
     }
     print(number, description, copied, removed, out)
+}
+
+/// Prints the result of a backup that has all keys of the cluster, of which some collections are damaged. It is
+/// no reason to remove an older one, and no reason for alerts about old backups to end.
+pub(super) fn finish_damaged(
+    number: u32,
+    description: &Description,
+    copied: Copied,
+    broken: &Broken,
+    out: &mut Output,
+) -> anyhow::Result<Exit> {
+    print(number, description, copied, &[], out)?;
+    warn(&format!(
+        "in the cluster, and so in backup {number}, {}; no older backup was removed; restore these keys from \
+         one, or delete them; `caskctl backup restore --damaged` restores the other keys of this backup",
+        broken.problem().unwrap_or_default()
+    ));
+    Ok(Exit::No)
 }
 
 fn print(

@@ -10,12 +10,15 @@
 
 use anyhow::{Context as _, bail, ensure};
 use caskade_api::MemberStatus;
+use caskade_api::databases::Databases;
 use caskade_engine::slots::all_partitions;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 /// Version of the layout of a backup and of [`Description`].
 pub(super) const FORMAT: u32 = 1;
+/// The version of a backup that may have collections or several databases. Release 8164da6 rejects it.
+pub(super) const FORMAT_WITH_TYPES: u32 = 2;
 /// Bytes of a sealed document before its checksum.
 const SEAL_BEGIN: &[u8] = b"{\n  \"sha256\": \"";
 const SEAL_DIGITS: usize = 64;
@@ -48,6 +51,12 @@ pub(super) struct Description {
     /// Settings, users, functions and ring, each as a node answered it.
     #[serde(default)]
     pub(super) setup: serde_json::Map<String, serde_json::Value>,
+    /// The numbers by which clients selected the stored databases.
+    #[serde(default)]
+    pub(super) databases: Databases,
+    /// Number of the collections that lacked a page in the cluster already.
+    #[serde(default)]
+    pub(super) damaged_collections: u64,
     /// Number of live keys of clients: see [`Description::counts_reserved_keys`].
     pub(super) keys: u64,
     /// Bytes of the keys' records.
@@ -83,7 +92,11 @@ impl Description {
 
     /// Checks a description that was part of a document, of which [`check_seal`] returned `is_sealed`.
     pub(super) fn check(&self, is_sealed: bool) -> anyhow::Result<()> {
-        ensure!(self.format == FORMAT, "it has format {}; this caskctl reads format {FORMAT}", self.format);
+        ensure!(
+            matches!(self.format, FORMAT | FORMAT_WITH_TYPES),
+            "it has format {}; this caskctl reads formats {FORMAT} and {FORMAT_WITH_TYPES}",
+            self.format
+        );
         ensure!(is_sealed || self.id.is_empty(), "it is damaged: it has lost its checksum");
         ensure!(self.partitions.len() == all_partitions().len(), "it is damaged: it lacks partitions");
         Ok(())
@@ -96,6 +109,11 @@ impl Description {
         } else {
             self.id.clone()
         }
+    }
+
+    /// Returns whether the backup may have collections or several databases.
+    pub(super) fn may_have_types(&self) -> bool {
+        self.format != FORMAT
     }
 
     /// Returns whether `keys` includes the records that only nodes use, as in backups of release 8164da6.

@@ -17,6 +17,7 @@ use super::listing;
 use super::newest::Newest;
 use super::purge::{self, purge};
 use super::restore::{self, Opened};
+use super::trees::Broken;
 use super::warning::warn;
 use crate::args::{BackupCommand, CreateArgs, RestoreArgs};
 use crate::client::Addr;
@@ -59,13 +60,13 @@ async fn create(addr: &Addr, path: &Path, args: &CreateArgs, out: &mut Output) -
     let mut newest = block_in_place(|| Newest::open(&folder, &begun.status, &survey.complete))?;
     let damaged_ms = survey.damaged.iter().filter_map(|it| folder.owner(it.0)).map(|it| it.order_ms).max();
     let mut is_first_attempt = true;
-    let (number, description, copied) = loop {
+    let (number, description, copied, broken) = loop {
         let updated = newest.update(addr, &begun.status, args.rate.bytes_per_s).await?;
         let mut description =
             begun.describe(addr, Contents::of(&newest.store), &updated, &survey.complete).await?;
         description.follows_ms = description.follows_ms.max(damaged_ms);
-        match block_in_place(|| add(&folder, &survey, &newest, &description))? {
-            Ok(number) => break (number, description, updated.copied),
+        match block_in_place(|| add(&folder, &survey, &newest, &mut description, !is_first_attempt))? {
+            Ok((number, broken)) => break (number, description, updated.copied, broken),
             Err(damage) if is_first_attempt => {
                 warn(&format!(
                     "the records of earlier backups are damaged ({damage}); copying all keys again"
@@ -76,33 +77,40 @@ async fn create(addr: &Addr, path: &Path, args: &CreateArgs, out: &mut Output) -
         }
     };
     drop(newest);
+    if description.damaged_collections > 0 {
+        return create::finish_damaged(number, &description, copied, &broken, out);
+    }
     let removed = block_in_place(|| args.keep.map_or(Ok(Vec::new()), |keep| purge(&folder, keep as usize)));
     let removed = removed.with_context(|| format!("backup {number} is complete, but older ones stay"))?;
     create::finish(addr, number, &description, copied, &removed, out).await
 }
 
 /// Makes a backup of the newest records, and checks it. Returns its number or, inside `Ok`, the damage for
-/// which it was removed again.
+/// which it was removed again. `is_fresh`: all records were just copied, so a collection that lacks a page does
+/// so in the cluster.
 fn add(
     folder: &Folder,
     survey: &Survey,
     newest: &Newest,
-    description: &Description,
-) -> anyhow::Result<Result<u32, String>> {
+    description: &mut Description,
+    is_fresh: bool,
+) -> anyhow::Result<Result<(u32, Broken), String>> {
     // If a data file is lost, its hint names the keys that it had.
     newest.store.write_all_hints()?;
     let new = folder.begin(survey, description)?;
-    let checked = match newest.store.snapshot(&new.path) {
+    let mut checked = match newest.store.snapshot(&new.path) {
         Err(damage @ SnapshotError::Unreadable { .. }) => Checked::damaged(&damage),
         Err(error) => return Err(error.into()),
         Ok(_) => contents::check(&file_system(), &new.path, description, Sample::default())?,
     };
-    if let Err(damage) = checked.whole() {
+    let broken = std::mem::take(&mut checked.broken);
+    description.damaged_collections = broken.keys.count;
+    if let Some(damage) = checked.whole().err().filter(|_| !is_fresh || broken.keys.count == 0) {
         purge::remove(folder, new.number, None)?;
         return Ok(Err(damage.to_string()));
     }
     folder.complete_checked(&new, description)?;
-    Ok(Ok(new.number))
+    Ok(Ok((new.number, broken)))
 }
 
 fn verify(folder: &Folder, number: Option<u32>, sample: Sample) -> anyhow::Result<Checked> {
@@ -160,9 +168,13 @@ async fn restore_undescribed(
             "description and files of backup {number} are damaged; nothing was written; use another backup"
         )
     })?;
-    let note = "the files of the backup are whole, but its description is damaged and does not confirm them";
+    let mut note =
+        "the files of the backup are whole, but its description is damaged and does not confirm them".to_owned();
+    if store.has_had_types() {
+        note.push_str("; after a SWAPDB, the databases have the numbers that they had before it");
+    }
     let description = &Description::default();
     let opened =
-        Opened { number, description, records: Arc::new(store), missing: 0, notes: vec![note.to_owned()] };
+        Opened { number, description, records: Arc::new(store), missing: 0, notes: vec![note] };
     restore::run(addr, opened, args, out).await
 }

@@ -14,6 +14,7 @@ mod remote;
 mod restore;
 mod setup;
 mod sums;
+mod trees;
 mod warning;
 
 use caskade_client::target::TargetArgs;

@@ -14,6 +14,7 @@ use caskade_engine::listed::{MARKER, files_by_name};
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::Partition;
 use caskade_engine::{ContentSum, OpenError, Options, SyncPolicy};
+use caskade_kv::collection::add_content;
 use tokio::task::block_in_place;
 
 use super::contents::difference;
@@ -183,7 +184,7 @@ async fn partitions_of_other_content(
             let is_readable = block_in_place(|| {
                 let mut pages = store.pages(partition);
                 pages.all(|page| {
-                    page.map(|page| page.iter().for_each(|record| sum.add(record, now_ms))).is_ok()
+                    page.map(|page| page.iter().for_each(|record| add_content(&mut sum, record, now_ms))).is_ok()
                 })
             });
             let is_equal = is_readable && source.sum(partition).await? == sum;

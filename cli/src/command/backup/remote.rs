@@ -49,6 +49,7 @@ use super::warning::warn;
 use super::{listing, restore};
 use crate::args::{BackupCommand, BucketUrl, CreateArgs, RestoreArgs, TransferArgs};
 use crate::client::Addr;
+use crate::collections::names::NAMED_MAX;
 use crate::exit::Exit;
 use crate::mirror;
 use crate::output::Output;
@@ -128,15 +129,20 @@ async fn create(
     let made = async {
         let updated = mirror::update(addr, "backup", &sink, args.rate.bytes_per_s).await?;
         let (contents, chain) = block_in_place(|| sink.finish())?;
-        let description = begun.describe(addr, contents, &updated, &earlier).await?;
+        let mut description = begun.describe(addr, contents, &updated, &earlier).await?;
+        let broken = block_in_place(|| sink.broken(&chain, &description))?;
+        description.damaged_collections = broken.keys.count;
         let manifest = Manifest { description, files: None, chain: Some(chain) };
         let number = block_in_place(|| sink.publish(&manifest))?;
-        anyhow::Ok((number, manifest.description, updated.copied))
+        anyhow::Ok((number, manifest.description, updated.copied, broken))
     };
     let made = made.await;
     block_in_place(|| sink.close(made.is_ok()));
-    let (number, description, copied) =
+    let (number, description, copied, broken) =
         made.context("no backup was made; former ones are unchanged; repeat the command to continue")?;
+    if description.damaged_collections > 0 {
+        return create::finish_damaged(number, &description, copied, &broken, out);
+    }
     let purged = args.keep.map(|keep| block_in_place(|| purge(bucket, keep as usize, Some(number))));
     let purged = match purged.transpose() {
         Ok(purged) => purged.unwrap_or_default(),
@@ -168,9 +174,9 @@ fn verify(
     sample: Sample,
     out: &mut Output,
 ) -> anyhow::Result<Exit> {
-    let (number, Verified { files, bytes, damaged }) = match choose(bucket, number)? {
+    let (number, Verified { files, bytes, damaged, broken }) = match choose(bucket, number)? {
         Chosen::Damaged(number, _) => {
-            (number, Verified { damaged: vec![name_of(number)], files: 0, bytes: 0 })
+            (number, Verified { damaged: vec![name_of(number)], ..Verified::default() })
         }
         Chosen::Whole(number, manifest) => {
             let objects = Objects::open(bucket, manifest.objects(), Budget::default())?;
@@ -182,7 +188,9 @@ fn verify(
         text.push_str("; all are whole");
     }
     damaged.iter().for_each(|name| text.push_str(&format!("\ndamaged or missing: {name}")));
-    if damaged.contains(&name_of(number)) {
+    if let Some(problem) = broken.problem() {
+        text.push_str(&format!(": {problem}"));
+    } else if damaged.contains(&name_of(number)) {
         text.push_str(" cannot be read, or the records are not those that it describes");
     }
     if !damaged.is_empty() {
@@ -191,7 +199,9 @@ fn verify(
              `upload` mends one that was uploaded",
         );
     }
-    out.either(&text, &json!({ "number": number, "files": files, "bytes": bytes, "damaged": damaged }))?;
+    let mut json = json!({ "number": number, "files": files, "bytes": bytes, "damaged": damaged });
+    json["damaged_collections"] = broken.keys.json(NAMED_MAX);
+    out.either(&text, &json)?;
     out.flush()?;
     Ok(Exit::yes(damaged.is_empty()))
 }

@@ -4,7 +4,10 @@ use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
 
+use caskade_engine::Record;
 use caskade_engine::inspect::{Damage, DamagedKey, Dumped, DumpedRecord, dump_on};
+use caskade_engine::spaces::{Space, client_key, is_alarm, space_of, tree_of};
+use caskade_kv::collection::Kind;
 use serde_json::{Value, json};
 
 use crate::exit::Exit;
@@ -39,6 +42,7 @@ fn line(dumped: &Dumped) -> Value {
 fn record(dumped: &DumpedRecord) -> Value {
     let record = &dumped.record;
     json!({
+        "meaning": meaning(record),
         "type": if record.value.is_some() { "value" } else { "tombstone" },
         "key": json_bytes(&record.key),
         "value": record.value.as_deref().map(json_bytes),
@@ -52,6 +56,24 @@ fn record(dumped: &DumpedRecord) -> Value {
         "offset": dumped.offset,
         "bytes": dumped.bytes,
     })
+}
+
+/// Returns what a record is, unless it is a string of stored database 0 or a journal.
+fn meaning(record: &Record) -> Option<Value> {
+    let head = Kind::of(record.user_flags).map(Kind::name);
+    if let Some((database, _, name)) = client_key(&record.key) {
+        let meaning = || json!({ "stored_database": database, "key": json_bytes(name), "head_of": head });
+        return (database != 0 || head.is_some()).then(meaning);
+    }
+    let Some((id, number)) = tree_of(&record.key) else {
+        return is_alarm(&record.key).then(|| json!({ "part": "alarm" }));
+    };
+    let part = match (space_of(&record.key), number) {
+        (Space::Pages, _) => "page",
+        (_, None) => "anchor",
+        (_, Some(_)) => "scrap",
+    };
+    Some(json!({ "part": part, "tree_id": format!("{id:x}"), "number": number }))
 }
 
 /// Formats a damaged range.
@@ -70,7 +92,6 @@ pub(super) fn damage(damage: &Damage) -> Value {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use caskade_engine::Record;
 
     use super::*;
 

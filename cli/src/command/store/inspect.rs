@@ -56,7 +56,7 @@ pub(crate) fn text(found: &Inspection, verify: bool) -> String {
     field(if found.snapshot { "snapshot" } else { "store" }, found.path.display().to_string());
     field("data files", format!("{}, {}", count(found.files.len() as u64), bytes(sums.bytes)));
     field("records", format!("{} values, {} tombstones", count(sums.values), count(sums.tombstones)));
-    field("live", format!("{} keys, {}", count(sums.live_records), bytes(sums.live_bytes)));
+    field("live", format!("{} records, {}", count(sums.live_records), bytes(sums.live_bytes)));
     field("dead", format!("{:.1} %, {}", sums.dead_percent(), bytes(sums.dead_bytes)));
     field("dropped", format!("{} partitions, each at least once", count(found.partitions_dropped)));
     if !found.leftovers.is_empty() {

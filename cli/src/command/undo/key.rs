@@ -6,15 +6,22 @@ use std::io::{self, Write as _};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use bytes::Bytes;
 use caskade_api::KeyVersion;
 use caskade_client::units::date_and_time;
 use caskade_engine::Record;
+use caskade_engine::options::Budget;
 use caskade_engine::slots::{partition_of, slot_of};
+use caskade_kv::collection::{Kind, name_of};
 use serde_json::json;
 
+use super::collections;
 use super::outcome::{HOW_TO_KEEP, has_expired, known_since};
 use crate::args::{Moment, time_with_zone};
 use crate::client::{Addr, Client, ClientError};
+use crate::collections::names::Key;
+use crate::collections::stage::Loaded;
+use crate::collections::{len, present, tree_id};
 use crate::exit::Exit;
 use crate::output::{Output, count, json_bytes, table};
 use crate::past::{Copies, Span};
@@ -30,8 +37,8 @@ struct Versions {
 }
 
 impl Versions {
-    async fn read(copies: &mut Copies, key: &[u8]) -> anyhow::Result<Self> {
-        let mut histories = copies.histories(key).await?;
+    async fn read(copies: &mut Copies, stored: &Bytes) -> anyhow::Result<Self> {
+        let mut histories = copies.histories(partition_of(stored), &name_of(stored)).await?;
         // A copy that is not in-sync may have writes that were never acknowledged.
         if histories.iter().any(|(_, history)| history.complete_since_ms.is_some()) {
             histories.retain(|(_, history)| history.complete_since_ms.is_some());
@@ -68,13 +75,20 @@ async fn wait_for_key(addr: &Addr, key: &[u8]) -> Result<(), ClientError> {
     }
 }
 
+/// Returns the stored key of a key in the selected database.
+pub(crate) async fn stored_key(addr: &Addr, name: &[u8]) -> Result<Bytes, ClientError> {
+    let key = Key { database: addr.database().unwrap_or(0), name: Bytes::copy_from_slice(name) };
+    Ok(key.stored(&Client::connect(addr).await?.databases().await?))
+}
+
 /// Runs `key history`.
 pub(crate) async fn history(addr: &Addr, key: &OsStr, out: &mut Output) -> anyhow::Result<Exit> {
     // The history of a key that cannot be read is still of use.
     if let Err(error) = wait_for_key(addr, key.as_encoded_bytes()).await {
         let _ = writeln!(io::stderr(), "caskctl: the newest version of the key may be missing: {error}");
     }
-    let versions = Versions::read(&mut Copies::find(addr).await?, key.as_encoded_bytes()).await?;
+    let stored = stored_key(addr, key.as_encoded_bytes()).await?;
+    let versions = Versions::read(&mut Copies::find(addr).await?, &stored).await?;
     let newest_first = versions.known.values().rev().map(|(_, version)| version);
     if out.json {
         let json = json!({
@@ -111,11 +125,11 @@ enum Then {
     Unknown(Option<u64>),
 }
 
-/// Looks up the state of a key at a time. The list of its versions may end before that time.
-async fn state_at(copies: &mut Copies, key: &[u8], time_ms: u64) -> anyhow::Result<Then> {
+/// Looks up the state of a stored key at a time. The list of its versions may end before that time.
+async fn state_at(copies: &mut Copies, key: &Bytes, time_ms: u64) -> anyhow::Result<Then> {
     let (span, mut next) = (Span { after_ms: time_ms, until_ms: u64::MAX }, Some(0));
     while let Some(from) = next {
-        let page = copies.changed(partition_of(key), (span, key, from), Duration::ZERO).await?;
+        let page = copies.changed(partition_of(key), (span, &name_of(key), from), Duration::ZERO).await?;
         if !page.covers(span) {
             return Ok(Then::Unknown(page.since_ms));
         }
@@ -138,24 +152,24 @@ pub(crate) async fn restore_key(
 ) -> anyhow::Result<Exit> {
     let key = key.as_encoded_bytes();
     let now_ms = Client::connect(addr).await?.time_ms().await?;
-    let mut copies = Copies::find(addr).await?;
+    let (mut copies, stored) = (Copies::find(addr).await?, stored_key(addr, key).await?);
     let time_ms = match at {
         Moment::Version(version) => {
-            let versions = Versions::read(&mut copies, key).await?;
+            let versions = Versions::read(&mut copies, &stored).await?;
             let (node, _) = versions.known.get(&version).with_context(|| {
                 format!("no node has version {version} of this key; nothing was changed; see `key history`")
             })?;
             let record = copies.record(node, key, version).await?;
-            return write_again(addr, &record, (now_ms, ""), out).await;
+            return write_again(addr, &mut copies, &record, (now_ms, ""), out).await;
         }
         time => time.resolve(now_ms)?,
     };
     let missing = "an acknowledged transaction may be missing in the history; nothing was changed; retry";
     wait_for_key(addr, key).await.context(missing)?;
-    let versions = Versions::read(&mut copies, key).await?;
+    let versions = Versions::read(&mut copies, &stored).await?;
     let echo = format!("; the state of {}", time_with_zone(time_ms));
-    match state_at(&mut copies, key, time_ms).await? {
-        Then::Other(record) => return write_again(addr, &record, (now_ms, &echo), out).await,
+    match state_at(&mut copies, &stored, time_ms).await? {
+        Then::Other(record) => return write_again(addr, &mut copies, &record, (now_ms, &echo), out).await,
         Then::Unknown(since_ms) if !versions.is_unchanged_since(time_ms) => {
             let text = format!(
                 "the key stays as it is: its state of {} is unknown; {}; `caskctl key history` lists \
@@ -180,6 +194,7 @@ pub(crate) async fn restore_key(
 /// Writes a former record, and reports that; `echo` ends the text.
 async fn write_again(
     addr: &Addr,
+    copies: &mut Copies,
     record: &Record,
     (now_ms, echo): (u64, &str),
     out: &mut Output,
@@ -191,11 +206,27 @@ async fn write_again(
     if has_expired(record, now_ms) {
         bail!(expired());
     }
-    let written = write(&mut Router::to_primaries(addr).await?, std::slice::from_ref(record), true).await?;
-    let text = match &record.value {
-        Some(_) if written == 0 => bail!(expired()),
-        Some(value) => format!("restored version {}: {} bytes", record.version, count(value.len() as u64)),
-        None => "deleted: the key was absent".to_owned(),
+    let (router, name) = (&mut Router::to_primaries(addr).await?, name_of(&record.key));
+    if tree_id(record).is_some() {
+        let now = present::read(router, &[&name]).await?.pop().flatten();
+        match collections::set_back((copies, router), (record, now.as_ref()), &Budget::new(0)).await? {
+            Loaded::Written => {}
+            Loaded::Left => bail!("a client has written the key, or the version has expired; nothing was changed"),
+            Loaded::Damaged => {
+                let text = "the key stays as it is: no node has all pages of that version; use a backup";
+                let json = json!({ "restored_version": null, "unknown": 1, "unknown_keys": [json_bytes(&name)] });
+                out.either(text, &json)?;
+                return Ok(Exit::No);
+            }
+        }
+    } else if write(router, &[Record { key: name, ..record.clone() }], true).await? == 0 && record.value.is_some() {
+        bail!(expired());
+    }
+    let version = record.version;
+    let text = match (&record.value, Kind::of(record.user_flags).zip(len(record))) {
+        (_, Some((kind, len))) => format!("restored version {version}: a {} of {} elements", kind.name(), count(len)),
+        (Some(value), None) => format!("restored version {version}: {} bytes", count(value.len() as u64)),
+        (None, None) => "deleted: the key was absent".to_owned(),
     };
     let restored = record.value.is_some().then_some(record.version);
     out.either(&(text + echo), &json!({ "restored_version": restored }))?;

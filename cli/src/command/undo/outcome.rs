@@ -4,13 +4,9 @@ use caskade_engine::Record;
 use serde_json::{Value, json};
 
 use crate::args::time_with_zone;
-use crate::output::{count, json_bytes};
-use crate::past::Changed;
+use crate::collections::names::{EXAMPLES_MAX, Key, Keys, NAMED_MAX};
+use crate::output::count;
 
-/// Maximum number of keys that a plan names.
-const EXAMPLES_MAX: usize = 10;
-/// Maximum number of keys that are named for each reason to leave them as they are, in JSON.
-const LEFT_NAMED_MAX: usize = 1000;
 /// The remedy where nodes keep no history.
 pub(super) const HOW_TO_KEEP: &str =
     "to keep the history from now on: caskctl config set history_keep_s 86400 --all";
@@ -27,39 +23,6 @@ pub(super) fn known_since(since_ms: Option<u64>) -> String {
     }
 }
 
-/// A number of keys, and the first of them.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Keys {
-    count: u64,
-    named: Vec<Vec<u8>>,
-}
-
-impl Keys {
-    pub(super) fn note(&mut self, key: &[u8]) {
-        self.count += 1;
-        if self.named.len() < LEFT_NAMED_MAX {
-            self.named.push(key.to_vec());
-        }
-    }
-
-    fn add(&mut self, other: Self) {
-        self.count += other.count;
-        self.named.extend(other.named);
-        self.named.truncate(LEFT_NAMED_MAX);
-    }
-
-    fn json(&self, count_max: usize) -> Value {
-        self.named.iter().take(count_max).map(|key| json_bytes(key)).collect()
-    }
-
-    /// Returns a line that names some of the keys; nothing if there are none.
-    fn examples(&self) -> String {
-        let keys = self.named.iter().take(EXAMPLES_MAX).map(|key| format!("\"{}\"", key.escape_ascii()));
-        let keys = keys.collect::<Vec<_>>().join(", ");
-        if keys.is_empty() { keys } else { format!("\namong them: {keys}") }
-    }
-}
-
 /// Numbers of keys by what a restore does with them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Undone {
@@ -72,6 +35,10 @@ pub(super) struct Undone {
     pub(super) expired: u64,
     /// Keys that were written after the time, and whose state at the time is not known.
     pub(super) unknown: Keys,
+    /// Keys whose former state cannot be written: the nodes lack a page, or their database is placed otherwise.
+    pub(super) lost: Keys,
+    /// Time of a SWAPDB after the time. It is not undone.
+    pub(super) swapped_ms: Option<u64>,
     /// Keys that were to be set back, and that clients have written since the command began.
     pub(super) overtaken: Keys,
     /// Partitions whose history begins after the time, each with its begin; `None`: there is no history.
@@ -89,27 +56,22 @@ impl Undone {
         self.bytes += other.bytes;
         self.examples.add(other.examples);
         self.unknown.add(other.unknown);
+        self.lost.add(other.lost);
         self.overtaken.add(other.overtaken);
         self.incomplete.extend(other.incomplete);
     }
 
     /// Counts a key that is set back.
-    pub(super) fn note(&mut self, then: &Record, is_present: bool) {
+    pub(super) fn note(&mut self, key: &Key, then: &Record, is_present: bool) {
         match (then.value.is_some(), is_present) {
             (true, true) => self.set_back += 1,
             (true, false) => self.created += 1,
             (false, _) => self.deleted += 1,
         }
         self.bytes += then.stored_bytes();
-        if self.examples.named.len() < EXAMPLES_MAX {
-            self.examples.note(&then.key);
+        if self.examples.count < EXAMPLES_MAX as u64 {
+            self.examples.note(key);
         }
-    }
-
-    /// Counts the keys of a page whose history is not complete.
-    pub(super) fn note_unknown(&mut self, keys: &[Changed], later: &[Vec<u8>]) {
-        let keys = keys.iter().map(|changed| &changed.then.key[..]);
-        keys.chain(later.iter().map(Vec::as_slice)).for_each(|key| self.unknown.note(key));
     }
 
     /// Returns the time from which on the incomplete partitions are known; `None`: one is not known at all.
@@ -119,19 +81,26 @@ impl Undone {
 
     /// Returns whether no key is left out, apart from those that have expired.
     pub(super) fn is_whole(&self) -> bool {
-        self.incomplete.is_empty() && self.overtaken.count == 0 && self.unsettled.is_none()
+        self.is_known() && self.overtaken.count == 0
+    }
+
+    /// Returns whether the whole state of the time can be restored, if no client writes.
+    pub(super) fn is_known(&self) -> bool {
+        self.incomplete.is_empty() && self.lost.count == 0 && self.unsettled.is_none() && self.swapped_ms.is_none()
     }
 
     pub(super) fn json(&self, is_done: bool, after_ms: u64) -> Value {
+        let mut unknown = self.lost.clone();
+        unknown.add(self.unknown.clone());
         json!({
             "executed": is_done, "to_ms": after_ms, "set_back": self.set_back, "created": self.created,
             "deleted": self.deleted, "expired": self.expired, "bytes": self.bytes,
             "examples": self.examples.json(EXAMPLES_MAX), "complete": self.is_whole(),
-            "unknown": self.unknown.count, "unknown_keys": self.unknown.json(LEFT_NAMED_MAX),
+            "unknown": unknown.count, "unknown_keys": unknown.json(NAMED_MAX),
             "incomplete_partitions": self.incomplete.len(),
             "changed_meanwhile": self.overtaken.count,
-            "changed_meanwhile_keys": self.overtaken.json(LEFT_NAMED_MAX),
-            "transactions_unsettled": self.unsettled,
+            "changed_meanwhile_keys": self.overtaken.json(NAMED_MAX),
+            "transactions_unsettled": self.unsettled, "databases_swapped_ms": self.swapped_ms,
         })
     }
 
@@ -171,6 +140,17 @@ impl Undone {
                 self.unknown.examples()
             ));
         }
+        if self.lost.count > 0 {
+            let (keys, examples) = (count(self.lost.count), self.lost.examples());
+            lines.push(format!(
+                "{keys} keys stay as they are: no node has all their former pages, or their database has another \
+                 placement by now; restore them from a backup{examples}"
+            ));
+        }
+        lines.extend(self.swapped_ms.map(|swapped_ms| {
+            let time = time_with_zone(swapped_ms);
+            format!("databases were swapped at {time}, and keep their present numbers; SWAPDB swaps them back")
+        }));
         if let Some(reason) = &self.unsettled {
             lines.push(format!("acknowledged transactions may be missing in the history: {reason}"));
         }

@@ -7,8 +7,9 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use caskade_engine::replicated::digest_of;
-use caskade_engine::slots::is_reserved;
+use caskade_engine::spaces::is_internal;
 use caskade_engine::{Record, Version};
+use caskade_kv::collection::needs_types;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 static SEED: LazyLock<u64> = LazyLock::new(rand::random);
@@ -34,6 +35,8 @@ pub(super) struct Index {
     /// Number of the live keys of clients, and bytes of all live records.
     pub(super) keys: u64,
     pub(super) bytes: u64,
+    /// Whether it has had a record of a collection, or a key of another database than 0.
+    pub(super) has_types: bool,
 }
 
 impl Index {
@@ -41,7 +44,8 @@ impl Index {
     pub(super) fn add(&mut self, record: &Record) -> bool {
         let bytes = if record.value.is_some() { record.stored_bytes() as u32 } else { 0 };
         let (hash, entry) = (hash_of(&record.key), Entry { version: record.version.to_le_bytes(), bytes });
-        let key = u64::from(!is_reserved(&record.key));
+        let key = u64::from(!is_internal(&record.key));
+        self.has_types |= needs_types(record);
         if let Some(former) = self.entries.insert(hash, entry) {
             let version = Version::from_le_bytes(former.version);
             if version >= record.version {

@@ -142,6 +142,7 @@ fn outdated(
         if !is_whole && checked == Some(*number) {
             return Err(NewIsDamaged(*number).into());
         }
+        is_whole &= manifest.description.damaged_collections == 0;
         if is_whole && *count == 0 && checked != Some(*number) {
             let objects = Objects::open(bucket, objects, Budget::default())?;
             is_whole = verify(&objects, *number, manifest, Sample::default())?.damaged.is_empty();

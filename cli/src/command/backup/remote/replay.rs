@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use caskade_engine::Record;
-use caskade_engine::slots::{Partition, all_partitions, is_reserved};
+use caskade_engine::slots::{Partition, all_partitions};
+use caskade_engine::spaces::is_internal;
 use indicatif::ProgressBar;
 
 use super::super::description::Description;
@@ -104,7 +105,7 @@ impl Replay {
             }
             part.blocks.drain(..part.lost_after.unwrap_or(part.blocks.len()));
             for page in self.pages(partition) {
-                keys += page?.iter().filter(|record| !is_reserved(&record.key)).count() as u64;
+                keys += page?.iter().filter(|record| !is_internal(&record.key)).count() as u64;
             }
         }
         Ok(keys)

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use super::super::bucket::{Bucket, Put};
 use super::super::create::Contents;
 use super::super::description::{Description, PartitionState};
+use super::super::trees::Broken;
 use super::catalog::{Catalog, publish};
 use super::index::Index;
 use super::manifest::{Chain, Manifest, Origin, Partitions, SEGMENTS, Segment};
@@ -129,13 +130,25 @@ impl Sink {
     pub(super) fn finish(&self) -> anyhow::Result<(Contents, Chain)> {
         let mut sent = self.0.sent.lock();
         self.send_all(&mut sent)?;
-        let mut contents = Contents { partitions: Vec::new(), keys: 0, bytes: 0 };
+        let mut contents = Contents { partitions: Vec::new(), keys: 0, bytes: 0, has_types: false };
         for index in &self.0.indexes {
             let index = index.lock();
             contents.partitions.push(PartitionState { version: index.highest_version, digest: index.digest });
             (contents.keys, contents.bytes) = (contents.keys + index.keys, contents.bytes + index.bytes);
+            contents.has_types |= index.has_types;
         }
         Ok((contents, sent.progress.chain.clone()))
+    }
+
+    /// Reads a finished chain back, and returns its collections that lack a page.
+    pub(super) fn broken(&self, chain: &Chain, description: &Description) -> anyhow::Result<Broken> {
+        if !description.may_have_types() {
+            return Ok(Broken::default());
+        }
+        let objects = Objects::open(&self.0.bucket, chain.objects(), Budget::default())?;
+        let replay = Replay::read(&objects, chain, || self.0.sent.lock().claim.renew())?;
+        ensure!(replay.damaged.is_empty(), "a segment is damaged or missing in the object store");
+        Broken::find(&replay, description)
     }
 
     /// Completes the backup, and returns its number.

@@ -1,5 +1,5 @@
-//! Checks a backup in an object store, and opens it for a restore. Both apply the same two tests: each object
-//! has its checksum, and the records are those of the description.
+//! Checks a backup in an object store, and opens it for a restore. Both apply the same tests: each object has
+//! its checksum, the records are those of the description, and each collection has its pages.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use caskade_engine::inspect::Sample;
 
 use super::super::contents::{check as check_records, open as open_records};
 use super::super::restore::Opened;
+use super::super::trees::Broken;
 use super::manifest::{Chain, Manifest, name_of};
 use super::objects::Objects;
 use super::replay::Replay;
@@ -23,6 +24,8 @@ pub(super) struct Verified {
     pub(super) bytes: u64,
     /// Names of the objects that are damaged or missing; that of the manifest if it describes other records.
     pub(super) damaged: Vec<String>,
+    /// The collections that lack a page, if there is no other damage. They count as damage of the manifest.
+    pub(super) broken: Broken,
 }
 
 /// Reads a sample of a backup's objects, and checks the lengths of all.
@@ -34,16 +37,21 @@ pub(super) fn verify(
 ) -> anyhow::Result<Verified> {
     let is_all = (0..objects.all().len()).all(|index| sample.has(index, objects.all().len()));
     if let Some(chain) = manifest.chain.as_ref().filter(|_| is_all) {
-        let (_, damaged) = replay(objects, number, manifest, chain)?;
+        let (replay, mut damaged) = replay(objects, number, manifest, chain)?;
+        let broken = damaged.is_empty().then(|| Broken::find(&replay, &manifest.description));
+        let broken = broken.transpose()?.unwrap_or_default();
+        damaged.extend(broken.problem().map(|_| name_of(number)));
         let (files, bytes) = (objects.all().len() as u64, objects.all().map(|object| object.bytes).sum());
-        return Ok(Verified { files, bytes, damaged });
+        return Ok(Verified { files, bytes, damaged, broken });
     }
     let mut verified = check_sums(objects, sample)?;
     if let Some(files) = manifest.files.as_ref().filter(|_| is_all && verified.damaged.is_empty()) {
         let (files, all) = (file_system(objects, files), Sample::default());
         let checked = check_records(&files, Path::new(DIRECTORY), &manifest.description, all);
         objects.check_reads()?;
-        verified.damaged.extend((!checked?.is_whole()).then(|| name_of(number)));
+        let checked = checked?;
+        verified.damaged.extend((!checked.is_whole()).then(|| name_of(number)));
+        verified.broken = checked.broken;
     }
     Ok(verified)
 }
@@ -100,6 +108,9 @@ pub(super) fn open<'a>(
     if let Some(chain) = &manifest.chain {
         let (mut replay, damaged) = replay(objects, number, manifest, chain)?;
         let notes = check(&damaged)?;
+        if !may_be_damaged {
+            check(&Vec::from_iter(Broken::find(&replay, description)?.problem()))?;
+        }
         let missing = description.keys.saturating_sub(replay.keep_certain(description)?);
         let notes = if missing == 0 { Vec::new() } else { notes };
         return Ok(Opened { number, description, records: Arc::new(replay), missing, notes });
