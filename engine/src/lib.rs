@@ -115,6 +115,8 @@ pub use crate::error::{AppendError, OpenError, ReadError, StoreError};
 #[doc(hidden)]
 pub use crate::first_release::*;
 pub use crate::iter::Iter;
+#[doc(hidden)]
+pub use crate::mutation::Flaw;
 pub use crate::options::{Options, SyncPolicy};
 pub use crate::record::{ContentSum, HEAD, Record, USER_FLAGS_MAX, Version};
 pub use crate::recovery::Recovery;

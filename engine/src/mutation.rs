@@ -1,4 +1,4 @@
-//! Switches for tests: a planted bug that the simulator must find, the number of partitions, and the end of a
+//! Switches for tests: planted bugs that the simulator must find, the number of partitions, and the end of a
 //! thread by a panic. They exist only in builds with the feature `mutations` and debug assertions, and are
 //! off until a test requests them.
 
@@ -21,6 +21,44 @@ pub(crate) fn drops_tombstones_by_age() -> bool {
 #[cfg(not(all(feature = "mutations", debug_assertions)))]
 pub(crate) const fn drops_tombstones_by_age() -> bool {
     false
+}
+
+/// A planted bug in the pure code of collections, which shares no other crate with the node's switches. The
+/// node's planted bug of the same name describes it.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Flaw {
+    TreeIdOfKey = 1,
+    ExpiringPages,
+    LostPageIsEmpty,
+    CallAtOwnTime,
+    EntryIdOfClock,
+    HideExpiredField,
+}
+
+#[cfg(all(feature = "mutations", debug_assertions))]
+static FLAW: std::sync::atomic::AtomicU8 = std::sync::atomic::AtomicU8::new(0);
+
+impl Flaw {
+    /// Activates it in this process.
+    #[cfg(all(feature = "mutations", debug_assertions))]
+    pub fn plant(self) {
+        FLAW.store(self as u8, std::sync::atomic::Ordering::Relaxed);
+    }
+
+    /// Returns whether it is active.
+    #[cfg(all(feature = "mutations", debug_assertions))]
+    #[inline]
+    pub fn is_planted(self) -> bool {
+        FLAW.load(std::sync::atomic::Ordering::Relaxed) == self as u8
+    }
+
+    /// Returns whether it is active: never in this build.
+    #[cfg(not(all(feature = "mutations", debug_assertions)))]
+    #[inline]
+    pub const fn is_planted(self) -> bool {
+        false
+    }
 }
 
 /// Number of partitions in this process.

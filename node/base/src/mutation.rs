@@ -97,11 +97,35 @@ pub enum Mutation {
     MomentWithoutShares,
     /// R18: a share enters the history at the time of its application, not at that of its transaction.
     ShareAtOwnTime,
+    /// R14: the head of a collection and its pages are two writes.
+    HeadApart,
+    /// The keys of pages derive from the collection's key, so that a successor shares them.
+    TreeIdOfKey,
+    /// The sweeper keeps the pages of a collection that a string has replaced.
+    OnlyDeleteFrees,
+    /// The sweeper removes the pages of a stage that has not ended.
+    SweepStage,
+    /// Pages carry the expiry that their key had when they were written.
+    ExpiringPages,
+    /// R10: a merge by value takes heads and pages record by record.
+    MergePages,
+    /// R6: a command sees the pending head of a collection with its published pages.
+    PublishedPages,
+    /// R4: a read of a collection ends without an error at a page that is absent.
+    LostPageIsEmpty,
+    /// A primary evaluates a script's call at its own time, not at the one that the script has seen.
+    CallAtOwnTime,
+    /// The ids of a stream's entries follow the clock alone.
+    EntryIdOfClock,
+    /// R13: a read hides expired fields and writes nothing.
+    HideExpiredField,
+    /// An entry node accepts commands of collections while peer protocol 1 is in use.
+    HeadUnderProtocol1,
 }
 
 impl Mutation {
     /// Every planted bug.
-    pub const ALL: [Self; 44] = [
+    pub const ALL: [Self; 56] = [
         Self::OldTermAfterRestart,
         Self::Gaps,
         Self::AcknowledgePastFailure,
@@ -146,6 +170,18 @@ impl Mutation {
         Self::MomentWithoutPause,
         Self::MomentWithoutShares,
         Self::ShareAtOwnTime,
+        Self::HeadApart,
+        Self::TreeIdOfKey,
+        Self::OnlyDeleteFrees,
+        Self::SweepStage,
+        Self::ExpiringPages,
+        Self::MergePages,
+        Self::PublishedPages,
+        Self::LostPageIsEmpty,
+        Self::CallAtOwnTime,
+        Self::EntryIdOfClock,
+        Self::HideExpiredField,
+        Self::HeadUnderProtocol1,
     ];
 }
 
@@ -155,9 +191,17 @@ static PLANTED: std::sync::atomic::AtomicU8 = std::sync::atomic::AtomicU8::new(0
 /// Activates a bug in this process; only one can be active.
 #[cfg(all(feature = "mutations", debug_assertions))]
 pub fn plant(mutation: Mutation) {
+    use caskade_engine::Flaw;
     PLANTED.store(mutation as u8, std::sync::atomic::Ordering::Relaxed);
-    if mutation == Mutation::AgedTombstones {
-        caskade_engine::mutation::drop_tombstones_by_age();
+    match mutation {
+        Mutation::AgedTombstones => caskade_engine::mutation::drop_tombstones_by_age(),
+        Mutation::TreeIdOfKey => Flaw::TreeIdOfKey.plant(),
+        Mutation::ExpiringPages => Flaw::ExpiringPages.plant(),
+        Mutation::LostPageIsEmpty => Flaw::LostPageIsEmpty.plant(),
+        Mutation::CallAtOwnTime => Flaw::CallAtOwnTime.plant(),
+        Mutation::EntryIdOfClock => Flaw::EntryIdOfClock.plant(),
+        Mutation::HideExpiredField => Flaw::HideExpiredField.plant(),
+        _ => {}
     }
 }
 

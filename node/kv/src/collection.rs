@@ -13,6 +13,7 @@ mod near;
 mod records;
 
 use bytes::Bytes;
+use caskade_engine::Flaw;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{TreeId, alarm_key, anchor_key, client_key, page_key, scrap_key};
 
@@ -168,7 +169,9 @@ impl<'a> Collection<'a> {
         let trees = self.trees[..used].iter_mut().map(|tree| tree.store(&mut allocate, &mut pages)).collect();
         if let Some(paging) = &mut paging {
             let id = paging.id;
-            let record = |(number, page)| (page_key(partition, id, number).into(), Some(plain(page)));
+            let expiry_ms = if Flaw::ExpiringPages.is_planted() { self.expiry_ms } else { 0 };
+            let entry = |page| NewEntry { expiry_ms, ..plain(page) };
+            let record = |(number, page)| (page_key(partition, id, number).into(), Some(entry(page)));
             writes.extend(pages.into_iter().map(record));
             if paging.settle() || is_inline {
                 let anchor = Anchor { ceiling: paging.ceiling, owner: self.key.clone() };

@@ -35,6 +35,8 @@ mod view;
 pub use action::{Action, Comparison, Condition, ExpireCondition, Operation, digest};
 pub use bits::{BitRange, BitRangeUnit, Bitwise, Field, FieldAction, Overflow};
 pub use call::{Call, Function, Functions, Stop, Tuning};
+#[doc(hidden)]
+pub use caskade_engine::Flaw;
 pub use effects::At;
 pub use evaluate::evaluate;
 #[doc(hidden)]

@@ -9,6 +9,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use caskade_engine::Flaw;
 use caskade_engine::spaces::TreeId;
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
 
@@ -102,7 +103,8 @@ impl<'a> View<'a> {
         pages: &'a Overlay<'a>,
         ids: &'a mut TreeIds,
     ) -> Self {
-        let (now_ms, value_bytes_max) = (call.now_ms.unwrap_or(at.now_ms), at.value_bytes_max);
+        let given_ms = call.now_ms.filter(|_| !Flaw::CallAtOwnTime.is_planted());
+        let (now_ms, value_bytes_max) = (given_ms.unwrap_or(at.now_ms), at.value_bytes_max);
         let (written, events) = Default::default();
         Self { call, now_ms, value_bytes_max, pages, ids, entries, written, events, draws: 0 }
     }
@@ -198,7 +200,8 @@ impl<'a> View<'a> {
         if is_new && has_ended {
             return Ok(());
         }
-        let mut writes = collection.finish(|| self.ids.draw());
+        let of_key = Flaw::TreeIdOfKey.is_planted().then(|| xxh3_128_with_seed(&key, 0));
+        let mut writes = collection.finish(|| of_key.unwrap_or_else(|| self.ids.draw()));
         let head = writes.pop().and_then(|(_, head)| head);
         let bytes = |entry: &Option<NewEntry>| entry.as_ref().map_or(0, |entry| entry.value.len());
         if writes.iter().map(|(_, entry)| bytes(entry)).sum::<usize>() > PAGES_WRITTEN_BYTES_MAX {

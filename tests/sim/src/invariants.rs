@@ -12,7 +12,9 @@ mod one_primary;
 mod placement;
 mod progress;
 mod receiving;
+mod trees;
 
+pub(crate) use self::trees::check_at_rest as check_trees_at_rest;
 use crate::world::World;
 
 /// Invariant that is checked repeatedly.
@@ -45,6 +47,7 @@ pub fn watched() -> Vec<Box<dyn Watch>> {
         Box::<cluster_time::ClusterTime>::default(),
         Box::<disks::Disks>::default(),
         Box::<progress::Progress>::default(),
+        Box::<trees::Trees>::default(),
     ]
 }
 

@@ -7,6 +7,7 @@
 
 pub mod agreement;
 pub mod clients;
+mod collections;
 mod disk_speed;
 pub mod faults;
 mod feed;

@@ -67,6 +67,11 @@ impl Args {
             ) => Profile::Takeover,
             Some("RefuseAfterOrdering" | "StaysFull") => Profile::Disk,
             Some("KeepHungDisk" | "TrustSilence") => Profile::Half,
+            Some(
+                "HeadApart" | "TreeIdOfKey" | "OnlyDeleteFrees" | "SweepStage" | "ExpiringPages"
+                | "MergePages" | "PublishedPages" | "LostPageIsEmpty" | "CallAtOwnTime" | "EntryIdOfClock"
+                | "HideExpiredField" | "HeadUnderProtocol1",
+            ) => Profile::Collections,
             _ => Profile::Mixed,
         };
         let scene = match planted {

@@ -18,6 +18,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 use crate::clients::{Clients, halves, is_pair, partitions};
+use crate::collections::Collections;
 use crate::faults::{Attack, Fault, Profile};
 use crate::feed::{Followed, Readers};
 use crate::history::{Ask, Reply};
@@ -53,6 +54,13 @@ const FINAL_TRIES: usize = 20;
 /// Pause between two tries to write a key at the end, and their number: ten seconds.
 const WRITE_PAUSE: Duration = Duration::from_millis(250);
 const WRITE_TRIES: usize = 40;
+/// The kinds of faults that the seeds of [`Profile::Collections`] take in turn.
+const OF_COLLECTIONS: [Profile; 8] = {
+    use Profile::{Damage, Disk, Membership, Mixed, Takeover, Weak};
+    [Mixed, Takeover, Mixed, Damage, Membership, Weak, Mixed, Disk]
+};
+/// Time for which clients try to use collections before an upgrade, in milliseconds.
+const BEFORE_UPGRADE_MS: u64 = 600;
 
 /// Result of a clean simulation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -182,7 +190,9 @@ fn run_here(seed: u64, attack: Attack) -> Result<Report, Failed> {
 }
 
 async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
-    let profile = attack.profile;
+    let has_collections = attack.profile == Profile::Collections;
+    let turn = seed as usize % OF_COLLECTIONS.len();
+    let profile = if has_collections { OF_COLLECTIONS[turn] } else { attack.profile };
     let mut rng = StdRng::seed_from_u64(seed);
     if profile == Profile::Restored {
         return restored::simulate(rng).await;
@@ -200,37 +210,31 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
         Profile::Weak => (Shape::WEAK_SYNC_PAUSE, WEAK_SYNC),
         _ => (Shape::SYNC_PAUSE, SyncPolicy::Always),
     };
-    let shape = Shape { nodes, replicas, formed, rebuild_delay_ms, sync_pause, sync, takeovers };
+    let is_old = has_collections && profile == Profile::Membership && rng.random();
+    let shape = Shape { nodes, replicas, formed, rebuild_delay_ms, sync_pause, sync, takeovers, is_old };
     let world = Arc::new(Mutex::new(World::new(rng.random(), &shape)));
     world.lock().only_disks = profile == Profile::Disk;
     world.lock().promises_progress = matches!(profile, Profile::Mixed | Profile::Membership | Profile::Half);
     let trace = world.lock().trace();
-    let result = phases(&mut rng, attack, &shape, &world).await;
+    let result = phases(&mut rng, Attack { profile, ..attack }, has_collections, &shape, &world).await;
     result.map_err(|why| Failed { why, trace: trace.lines() })
 }
 
 async fn phases(
     rng: &mut StdRng,
     attack: Attack,
+    has_collections: bool,
     shape: &Shape,
     world: &Arc<Mutex<World>>,
 ) -> Result<Report, String> {
     let mut watched = invariants::watched();
-    wait_healed(world, &mut watched, FORM_MAX)
-        .await
-        .map_err(|why| format!("the cluster did not form: {why}"))?;
-    world.lock().note("the cluster is formed");
+    let mut collections = begin(rng, has_collections, shape, world, &mut watched).await?;
     let clients = Clients::new(world.clone(), !shape.takeovers);
-    clients.start(rng.random(), rng.random_range(3..=8));
+    clients.start(rng.random(), if has_collections { 1 } else { rng.random_range(3..=8) });
     let readers = Readers::start(world, rng.random(), partitions());
-    let walks = has_walks(rng, attack).then(|| Walks::start(world, rng.random()));
-    let moments = has_moments(rng, attack).then(|| Moments::start(world, rng.random()));
-    let length_ms = match attack.profile {
-        Profile::Takeover => rng.random_range(14_000..30_000),
-        // Longer than the time within which every key must take a write.
-        Profile::Half => rng.random_range(20_000..26_000),
-        _ => rng.random_range(4_000..20_000),
-    };
+    let walks = (!has_collections && has_walks(rng, attack)).then(|| Walks::start(world, rng.random()));
+    let moments = (!has_collections && has_moments(rng, attack)).then(|| Moments::start(world, rng.random()));
+    let length_ms = draw_length_ms(rng, attack.profile);
     let schedule = draw(rng, attack, shape.nodes, length_ms);
     apply_faults(world, &mut watched, &schedule, length_ms).await?;
     world.lock().heal();
@@ -238,6 +242,9 @@ async fn phases(
     walks.iter().for_each(Walks::stop_writing);
     moments.iter().for_each(Moments::stop_writing);
     clients.stop().await;
+    if let Some(collections) = &mut collections {
+        collections.stop().await?;
+    }
     write_everywhere(rng, &clients, world).await?;
     if attack.profile != Profile::Weak && rng.random_ratio(1, 3) {
         world.lock().restart_everything();
@@ -261,9 +268,60 @@ async fn phases(
     if gaps > 0 && attack.profile == Profile::Membership && world.lock().keeps_tombstones() {
         return Err(format!("readers of the feed had {gaps} gaps, although the nodes keep all tombstones"));
     }
+    let transactions = match collections {
+        Some(collections) => collections.finish(rng).await?,
+        None => 0,
+    };
+    let report =
+        check_history(rng, attack.profile == Profile::Membership && !shape.is_old, &clients, &world.lock())?;
+    Ok(Report {
+        operations: report.operations + transactions,
+        faults: schedule.len() as u64,
+        changes,
+        gaps,
+        ..report
+    })
+}
+
+/// Waits until the cluster is formed, and starts the clients of collections. Old nodes must refuse them, and are
+/// then upgraded.
+async fn begin(
+    rng: &mut StdRng,
+    has_collections: bool,
+    shape: &Shape,
+    world: &Arc<Mutex<World>>,
+    watched: &mut [Box<dyn Watch>],
+) -> Result<Option<Collections>, String> {
+    wait_healed(world, watched, FORM_MAX).await.map_err(|why| format!("the cluster did not form: {why}"))?;
+    world.lock().note("the cluster is formed");
+    let collections = has_collections.then(|| Collections::start(world, rng.random()));
+    if shape.is_old {
+        apply_faults(world, watched, &[], BEFORE_UPGRADE_MS).await?;
+        world.lock().upgrade();
+        wait_healed(world, watched, HEAL_MAX).await.map_err(|why| format!("the upgrade failed: {why}"))?;
+    }
+    Ok(collections)
+}
+
+/// Draws the length of an attack, in milliseconds.
+fn draw_length_ms(rng: &mut StdRng, profile: Profile) -> u64 {
+    match profile {
+        Profile::Takeover => rng.random_range(14_000..30_000),
+        // Longer than the time within which every key must take a write.
+        Profile::Half => rng.random_range(20_000..26_000),
+        _ => rng.random_range(4_000..20_000),
+    }
+}
+
+/// Checks the replies of the clients, and the histories of the nodes. See [`past::check_all`] for `must_reach`.
+fn check_history(
+    rng: &mut StdRng,
+    must_reach: bool,
+    clients: &Clients,
+    world: &World,
+) -> Result<Report, String> {
     let history = clients.history();
-    let world = world.lock();
-    let former = past::check_all(rng, &world, &history, attack.profile == Profile::Membership)?;
+    let former = past::check_all(rng, world, &history, must_reach)?;
     match &world.taken_over {
         None => history.check().map_err(|error| error.to_string())?,
         Some(taken) => sides::check_sides(&history, taken)?,
@@ -273,14 +331,12 @@ async fn phases(
         operations: operations as u64,
         unknown: unknown as u64,
         acknowledged: clients.acknowledged(),
-        faults: schedule.len() as u64,
         simulated_ms: world.began.elapsed().as_millis() as u64,
         epoch: world.log.state().epoch,
         elections: world.log.elections(),
         takeovers: u64::from(world.taken_over.is_some()),
         former,
-        changes,
-        gaps,
+        ..Report::default()
     })
 }
 

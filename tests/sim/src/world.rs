@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use caskade_engine::history::HistoryLimits;
 use caskade_engine::replicated::{Store, TakenGroup};
 use caskade_engine::testing::FaultyFileSystem;
@@ -71,6 +72,8 @@ pub struct Shape {
     pub sync: SyncPolicy,
     /// Whether there are takeovers: then the only voter of two compares generations when it starts.
     pub takeovers: bool,
+    /// Whether the nodes have only version 1 of the peer protocol, until [`World::upgrade`].
+    pub is_old: bool,
 }
 
 impl Shape {
@@ -171,6 +174,8 @@ pub struct World {
     pub served: Vec<Vec<Partition>>,
     /// Virtual time in microseconds and cluster time in milliseconds, at each look where a node had a lease.
     pub moments: Vec<(u64, u64)>,
+    /// The keys that clients use for collections.
+    pub collections: Vec<Bytes>,
     settings: Settings,
     sync_pause: Duration,
     pub(crate) takeovers: bool,
@@ -204,7 +209,7 @@ impl World {
         let log = ModelLog::new(rng.random(), network.clone());
         let mut settings = Settings::default();
         (settings.replicas, settings.sync) = (shape.replicas, shape.sync);
-        settings.rebuild_delay_ms = shape.rebuild_delay_ms;
+        (settings.rebuild_delay_ms, settings.protocol_max) = (shape.rebuild_delay_ms, shape.is_old.into());
         (settings.disk_low, settings.disk_minimum) = (Mark::Bytes(DISK_LOW), Mark::Bytes(DISK_MINIMUM));
         settings.history_keep_s = HISTORY_KEEP_S[(seed % HISTORY_KEEP_S.len() as u64) as usize];
         settings.tombstone_keep_s = TOMBSTONE_KEEP_S[(seed % TOMBSTONE_KEEP_S.len() as u64) as usize];
@@ -226,6 +231,7 @@ impl World {
             process_changed_us: 0,
             served: Vec::new(),
             moments: Vec::new(),
+            collections: Vec::new(),
             settings,
             sync_pause: shape.sync_pause,
             takeovers: shape.takeovers,
@@ -270,6 +276,13 @@ impl World {
         }
         let nodes = self.nodes.iter().take(members).map(|node| node.id);
         self.log.found(nodes.collect(), state);
+    }
+
+    /// Restarts all nodes with the newest peer protocol.
+    pub fn upgrade(&mut self) {
+        self.note("the nodes are upgraded");
+        self.settings.protocol_max = 0;
+        self.restart_everything();
     }
 
     /// Returns the trace so far.
@@ -482,7 +495,11 @@ impl World {
             weight: self.settings.weight,
             weight_given: self.settings.is_explicit("weight"),
             build: BUILD.to_owned(),
-            protocol: *versions.end(),
+            protocol: if self.settings.protocol_max == 0 {
+                *versions.end()
+            } else {
+                self.settings.protocol_max
+            },
             protocol_min: *versions.start(),
             store: match self.settings.sync {
                 SyncPolicy::Always => StoreCondition::Whole,

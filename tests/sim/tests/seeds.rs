@@ -14,6 +14,7 @@ const TAKEOVER: u64 = 30;
 const RESTORED: u64 = 30;
 const DISK: u64 = 40;
 const HALF: u64 = 40;
+const COLLECTIONS: u64 = 8;
 /// Seeds within which every planted bug must be found.
 const BUG_SEEDS_MAX: u64 = 2_000;
 /// Bugs that few seeds show, each with the first such seed, which is tried before the search. A change of the
@@ -93,6 +94,11 @@ fn full_disks_refuse_writes_and_nothing_else_and_recover_without_a_restart() {
 #[test]
 fn every_key_takes_writes_despite_hung_and_slow_disks_and_silent_connections() {
     must_be_clean("half", HALF);
+}
+
+#[test]
+fn collections_follow_their_model_and_their_trees_are_whole_and_leave_no_garbage() {
+    must_be_clean("collections", COLLECTIONS);
 }
 
 /// 10282: a copy returns with an unacknowledged write that is older than `history_keep_s`.

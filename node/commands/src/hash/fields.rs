@@ -13,7 +13,7 @@
 
 use bytes::Bytes;
 use caskade_kv::collection::{Collection, Element, Item, Kind};
-use caskade_kv::{Event, Reply, Stop, View};
+use caskade_kv::{Event, Flaw, Reply, Stop, View};
 
 use crate::arguments::{arg, ok};
 use crate::content::{Elements, unfitting};
@@ -179,6 +179,9 @@ pub(crate) fn open<'a>(view: &mut View<'a>, key: &Bytes) -> Result<Option<Collec
     match view.open(key, Kind::Hash)? {
         Some(mut hash) if has_due_fields(&hash, view.now_ms()) => {
             reap(&mut hash, view.now_ms(), REMOVED_BY_COMMAND_MAX)?;
+            if Flaw::HideExpiredField.is_planted() {
+                return Ok(Some(hash).filter(|hash| !hash.has_ended()));
+            }
             view.save_expired(hash, &[Event::HExpired])?;
             view.open(key, Kind::Hash)
         }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use caskade_kv::collection::{Collection, Kind};
-use caskade_kv::{Event, Reply, Stop, View};
+use caskade_kv::{Event, Flaw, Reply, Stop, View};
 
 use super::id::Id;
 use super::state::{ADDED, ENTRIES, Stream, TRIMMED, open};
@@ -124,6 +124,9 @@ impl NewId {
         let exhausted = "ERR The stream has exhausted the last possible ID, unable to add more items";
         let next = last.next().ok_or(exhausted)?;
         let id = match self {
+            Self::Any if Flaw::EntryIdOfClock.is_planted() && now_ms < last.parts().0 => {
+                return Ok(Id::new(now_ms, 0));
+            }
             Self::Any => next.max(Id::new(now_ms, 0)),
             Self::InMillisecond(ms) if ms == next.parts().0 => next,
             Self::InMillisecond(ms) => Id::new(ms, 0),

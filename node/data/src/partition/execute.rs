@@ -379,6 +379,9 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         key: &Bytes,
         saw_pending: &mut bool,
     ) -> Result<Option<Entry>, Stopped<N::Damage>> {
+        if planted(Mutation::PublishedPages) && is_internal(key) {
+            return Ok(node.published(key).map_err(|unknown| Stopped::by(key, unknown))?.and_then(entry));
+        }
         let (found, is_pending) = self.newest(node, key).map_err(|unknown| Stopped::by(key, unknown))?;
         *saw_pending |= is_pending;
         Ok(found.and_then(entry))

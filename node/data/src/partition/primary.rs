@@ -252,7 +252,8 @@ impl<A, W, D> Primary<A, W, D> {
         time_ms: Option<u64>,
         waiter: Option<W>,
     ) {
-        if planted(Mutation::SplitBatch)
+        let has_pages = || records.iter().any(|record| space_of(&record.key) == Space::Pages);
+        if (planted(Mutation::SplitBatch) || planted(Mutation::HeadApart) && has_pages())
             && records.len() > 1
             && let Some(last) = records.pop()
         {

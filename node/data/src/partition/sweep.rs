@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use caskade_engine::Record;
 use caskade_engine::spaces::{TreeId, page_key, tree_of};
 
 use super::execute::{Conditions, Surroundings, Waiter};
@@ -21,6 +22,7 @@ use super::version::SEQUENCE_MAX;
 use crate::id::Partition;
 use crate::kv::collection::{Anchor, Head, Pointer, Stage};
 use crate::kv::{Outcome, is_head};
+use crate::mutation::{Mutation, planted};
 
 /// Number of records after which a write of the sweeper removes no further page.
 const SWEPT_RECORDS_MAX: usize = 512;
@@ -126,10 +128,16 @@ impl<N: Surroundings, A, R, D> Sweep<'_, N, A, R, D> {
 
     fn anchor(&mut self, key: &Bytes, id: TreeId, value: &Bytes) -> Option<Root> {
         let mut anchor = Anchor::decode(value)?;
-        if Stage::decode(value).is_some_and(|stage| stage.until_ms > self.cluster_ms) {
+        if Stage::decode(value).is_some_and(|stage| stage.until_ms > self.cluster_ms)
+            && !planted(Mutation::SweepStage)
+        {
             return None;
         }
         let (owner, is_pending) = self.primary.newest(self.node, &anchor.owner).ok()?;
+        let is_string = |owner: &Record| owner.value.is_some() && !is_head(owner.user_flags);
+        if planted(Mutation::OnlyDeleteFrees) && owner.as_ref().is_some_and(is_string) {
+            return Some(Root::Settled);
+        }
         if let Some(head) = owner.filter(|owner| is_head(owner.user_flags)).and_then(|owner| owner.value)
             && Head::decode(&head)?.paging.is_some_and(|paging| paging.id == id)
         {

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use super::leaf::Leaf;
 use super::{Item, Tree};
-use crate::Stop;
+use crate::{Flaw, Stop};
 
 /// An iterator over items. It keeps one leaf in memory, and ends after an error.
 #[derive(Debug)]
@@ -35,7 +35,8 @@ impl Iterator for Items<'_> {
     type Item = Result<Item, Stop>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.ranks.next().map(|rank| self.item(rank))
+        let item = self.ranks.next().map(|rank| self.item(rank));
+        item.filter(|item| !Flaw::LostPageIsEmpty.is_planted() || item.is_ok())
     }
 
     fn nth(&mut self, skipped: usize) -> Option<Self::Item> {

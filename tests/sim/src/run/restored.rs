@@ -54,8 +54,9 @@ struct Restore {
 pub(super) async fn simulate(mut rng: StdRng) -> Result<Report, Failed> {
     let (sync_pause, sync) = (Shape::SYNC_PAUSE, SyncPolicy::Always);
     let rebuild_delay_ms = if rng.random() { 1_500 } else { 300_000 };
+    let (takeovers, is_old) = (false, false);
     let shape =
-        Shape { nodes: 3, replicas: 2, formed: true, rebuild_delay_ms, sync_pause, sync, takeovers: false };
+        Shape { nodes: 3, replicas: 2, formed: true, rebuild_delay_ms, sync_pause, sync, takeovers, is_old };
     let world = Arc::new(Mutex::new(World::new(rng.random(), &shape)));
     let trace = world.lock().trace();
     let clients = Clients::new(world.clone(), false);

@@ -186,7 +186,10 @@ impl Rejoiner {
                         }
                         other => return Err(unexpected(&other)),
                     };
-                for record in records.into_iter().filter(|record| !is_part_of_collection(&record.key)) {
+                for record in records {
+                    if is_part_of_collection(&record.key) && !planted(Mutation::MergePages) {
+                        continue;
+                    }
                     if keys_of_paged_shares(&record).is_empty() {
                         self.merge_record(transfer, (unmerged, common), record).await?;
                     } else {
@@ -218,7 +221,7 @@ impl Rejoiner {
             Ok(across_branches(verdict(current.as_ref(), &theirs, unmerged), current.as_ref(), common))
         };
         let mut staged = None;
-        if let Some(head) = head_of(&theirs)
+        if let Some(head) = head_of(&theirs).filter(|_| !planted(Mutation::MergePages))
             && let Some(paging) = &head.paging
         {
             let verdict = self.transfers.when_room(transfer, 1, decide).await?;

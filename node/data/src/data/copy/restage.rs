@@ -17,6 +17,7 @@ use crate::data::cells::PrimaryState;
 use crate::data::message::{BulkAction, BulkAnswer};
 use crate::kv::collection::{Anchor, Head, PageWalk, Paging, Stage, Writes, attach, plain};
 use crate::kv::{Effect, NewEntry, is_head};
+use crate::mutation::{Mutation, planted};
 use crate::partition::{Phase, SEQUENCE_MAX, record, version};
 
 /// Bytes of pages after which they are written; a single page may be larger.
@@ -43,7 +44,8 @@ pub(super) fn has_same_content(a: &Record, b: &Record) -> bool {
 /// Returns the records by which a key gets the state of another copy's record. `id`: the tree id of the
 /// pages here, if it is a head with pages.
 pub(super) fn records_for(theirs: &Record, id: TreeId) -> Vec<Record> {
-    let Some(head) = head_of(theirs) else { return vec![theirs.clone()] };
+    let head = head_of(theirs).filter(|_| !planted(Mutation::MergePages));
+    let Some(head) = head else { return vec![theirs.clone()] };
     let like = NewEntry { value: Bytes::new(), user_flags: theirs.user_flags, expiry_ms: theirs.expiry_ms };
     records_of(attach(&theirs.key, head, &like, id))
 }

@@ -9,6 +9,7 @@ use caskade_engine::spaces::is_internal;
 use super::router::Router;
 use crate::cluster::state::ClusterState;
 use crate::kv::{Action, Failure, Operation, Step, is_head};
+use crate::mutation::{Mutation, planted};
 
 /// Returns whether a node of protocol 1 would misread the operation, or a record that it writes.
 #[inline]
@@ -58,7 +59,7 @@ impl Router {
     /// It has none.
     pub(super) fn fit_to_protocol(&self, operation: &mut Operation) -> Result<(), Failure> {
         let view = self.shared.view.load();
-        if view.state.uses_protocol_2() {
+        if view.state.uses_protocol_2() || planted(Mutation::HeadUnderProtocol1) {
             return Ok(());
         }
         read_strings(&mut operation.action);

@@ -1,0 +1,129 @@
+//! **Tree**: on every in-sync copy, each page that a head reaches has its checksum and count. At rest no
+//! other page lives, except those of a stage that has not ended. No store has a head under peer protocol 1.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use caskade_engine::Record;
+use caskade_engine::replicated::Store;
+use caskade_engine::slots::{Partition, partition_of};
+use caskade_engine::spaces::{anchor_key, page_key, tree_of};
+use caskade_node::cluster::state::ClusterState;
+use caskade_node::kv::collection::{Anchor, Collection, Head, PAGE_BYTES, PageWalk, Source, Stage};
+use caskade_node::kv::{NewEntry, Stop, is_head};
+
+use super::Watch;
+use crate::world::{Process, World};
+
+/// Number of the keys that one look checks.
+const KEYS_PER_LOOK: usize = 2;
+
+/// Number of the keys that were checked so far: they take turns.
+#[derive(Default)]
+pub(super) struct Trees(usize);
+
+impl Watch for Trees {
+    fn check(&mut self, world: &World) -> Result<(), String> {
+        let keys = &world.collections;
+        for key in keys.iter().cycle().skip(self.0 % keys.len().max(1)).take(KEYS_PER_LOOK) {
+            self.0 += 1;
+            // A flipped bit removes a record from a copy, until it is healed.
+            for (number, process) in
+                in_sync(world, partition_of(key)).filter(|it| Some(it.0) != world.flipping)
+            {
+                let Some(head) = head_on(&process.engine, key)? else { continue };
+                if !world.log.state().uses_protocol_2() {
+                    return Err(format!("node {number} has the head {key:?} under protocol 1"));
+                }
+                reached(&process.engine, &head).map_err(|why| format!("{key:?} on node {number} {why}"))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Checks all trees, and that the copies of their partitions have no other page, anchor or scrap.
+///
+/// # Errors
+/// The violation.
+pub(crate) fn check_at_rest(world: &World) -> Result<(), String> {
+    for partition in world.collections.iter().map(|key| partition_of(key)).collect::<BTreeSet<_>>() {
+        for (number, process) in in_sync(world, partition) {
+            let checked = check_copy(process, partition);
+            checked.map_err(|why| format!("partition {partition} on node {number} at rest: {why}"))?;
+        }
+    }
+    Ok(())
+}
+
+fn check_copy(Process { engine, node, .. }: &Process, partition: Partition) -> Result<(), String> {
+    let live = engine.inventory(partition).into_iter().filter(|entry| !entry.tombstone);
+    let positions: Vec<u64> = live.map(|entry| entry.position).collect();
+    let mut records = engine.read_positions(partition, &positions).map_err(|error| error.to_string())?;
+    records.retain(|record| record.value.is_some());
+    let (mut needed, mut staged) = (BTreeSet::new(), BTreeSet::new());
+    for record in &records {
+        if is_head(record.user_flags) {
+            needed.extend(reached(engine, record).map_err(|why| format!("{:?} {why}", record.key))?);
+        } else if let Some((id, None)) = tree_of(&record.key) {
+            let stage = record.value.as_ref().and_then(Stage::decode);
+            staged.extend(stage.filter(|stage| stage.until_ms > node.plane.cluster_ms()).map(|_| id));
+        }
+    }
+    let is_garbage =
+        |key: &Bytes| tree_of(key).is_some_and(|(id, _)| !staged.contains(&id) && !needed.contains(key));
+    match records.iter().find(|record| is_garbage(&record.key)) {
+        Some(record) => Err(format!("no key needs {:?}", record.key)),
+        None => Ok(()),
+    }
+}
+
+/// Returns the running nodes whose copies are in-sync, by their own states and by the newest of their logs.
+fn in_sync(world: &World, partition: Partition) -> impl Iterator<Item = (usize, &Process)> {
+    world.nodes.iter().enumerate().filter_map(move |(number, node)| {
+        let process = node.process.as_ref()?;
+        let has_it =
+            |state: &ClusterState| state.partition(partition).is_some_and(|it| it.is_in_sync(node.id));
+        (has_it(&node.log.state()) && has_it(&process.node.plane.state())).then_some((number, process))
+    })
+}
+
+fn head_on(engine: &Store, key: &[u8]) -> Result<Option<Record>, String> {
+    let record = engine.read(key).map_err(|error| error.to_string())?;
+    Ok(record.filter(|record| record.value.is_some() && is_head(record.user_flags)))
+}
+
+/// The pages of a store.
+struct Pages<'a>(&'a Store);
+
+impl Source for Pages<'_> {
+    fn page(&self, key: &Bytes) -> Result<Option<Bytes>, Stop> {
+        let record = self.0.read(key).map_err(|error| error.to_string())?;
+        Ok(record.and_then(|record| record.value))
+    }
+}
+
+/// Checks the collection of a head, and returns the keys of its anchor and its pages.
+fn reached(engine: &Store, record: &Record) -> Result<Vec<Bytes>, String> {
+    let (pages, partition) = (Pages(engine), partition_of(&record.key));
+    let value = record.value.clone().unwrap_or_default();
+    let head = Head::decode(&value).ok_or("is no head")?;
+    let Some(id) = head.paging.as_ref().map(|paging| paging.id) else { return Ok(Vec::new()) };
+    let mut keys = vec![Bytes::from(anchor_key(partition, id))];
+    let anchor = pages.page(&keys[0]).ok().flatten().as_ref().and_then(Anchor::decode);
+    let anchor = anchor.filter(|anchor| anchor.owner == record.key).ok_or("has no anchor that names it")?;
+    let mut walk = PageWalk::new(&head).map_err(|_| "has a damaged root")?;
+    while let Some(number) = { walk.waiting().next().map(|pointer| pointer.number) } {
+        let key = Bytes::from(page_key(partition, id, number));
+        let page = pages.page(&key).map_err(|error| error.to_string())?;
+        let flaw = if page.is_some() { "a wrong" } else { "no" };
+        walk.advance(page).map_err(|_| format!("has {flaw} page {number}"))?;
+        if number >= anchor.ceiling {
+            return Err(format!("has the page {number} above the ceiling of its anchor"));
+        }
+        keys.push(key);
+    }
+    let entry = NewEntry { value, user_flags: record.user_flags, expiry_ms: record.expiry_ms };
+    let checked = Collection::open(&record.key, &entry, &pages, PAGE_BYTES).and_then(|it| it.check());
+    checked.map(|()| keys).map_err(|_| "has elements out of order".to_owned())
+}
