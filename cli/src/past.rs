@@ -109,7 +109,11 @@ impl Copies {
     }
 
     /// Returns what each copy knows of a key of the selected database; leaves out nodes that do not answer.
-    pub(crate) async fn histories(&mut self, partition: Partition, key: &[u8]) -> anyhow::Result<Vec<(Addr, KeyHistory)>> {
+    pub(crate) async fn histories(
+        &mut self,
+        partition: Partition,
+        key: &[u8],
+    ) -> anyhow::Result<Vec<(Addr, KeyHistory)>> {
         let mut found = Vec::new();
         let mut failed = None;
         for addr in self.of(partition) {
@@ -129,7 +133,8 @@ impl Copies {
 
     /// Returns a version of a key, as this node has it.
     pub(crate) async fn record(&mut self, addr: &Addr, key: &[u8], version: u64) -> anyhow::Result<Record> {
-        let found = self.ask_with(addr, cmd("CASK.HISTORY").arg("GET").arg(key).arg(version), &["TYPES"]).await?;
+        let found =
+            self.ask_with(addr, cmd("CASK.HISTORY").arg("GET").arg(key).arg(version), &["TYPES"]).await?;
         read_record(found).context("the node has removed this version meanwhile; nothing was changed")
     }
 

@@ -74,7 +74,8 @@ async fn describe(router: &mut Router, key: &[u8]) -> anyhow::Result<Option<(Str
         Err(ClientError::Refused { answer, .. }) if answer.starts_with("WRONGTYPE") => {
             let Some(head) = present::read(router, &[key]).await?.pop().flatten() else { return Ok(None) };
             let kind = Kind::of(head.user_flags).map_or("string", Kind::name);
-            let (len, version) = (len(&head).context("the key has changed; repeat the command")?, head.version);
+            let (len, version) =
+                (len(&head).context("the key has changed; repeat the command")?, head.version);
             let text = format!("a {kind} of {} elements, version {version}", count(len));
             Ok(Some((text, json!({ "type": kind, "count": len, "version": version }))))
         }
@@ -128,7 +129,9 @@ pub(crate) async fn verify(addr: &Addr, out: &mut Output) -> anyhow::Result<Exit
     let Copies { incomplete, down, up, .. } = left_out;
     let mut keys = Keys::default();
     // The partitions are the answer, also for a user who may not read their records.
-    if !unequal.is_empty() && let Err(error) = name_keys(addr, &up, &unequal, &mut keys).await {
+    if !unequal.is_empty()
+        && let Err(error) = name_keys(addr, &up, &unequal, &mut keys).await
+    {
         note(&format!("cannot name the keys that differ: {}", error.cause()));
     }
     let is_complete = incomplete.is_empty() && down.is_empty();

@@ -94,7 +94,10 @@ impl Undo {
             let page = copies.changed(partition, (self.span, &self.prefix, from), patience).await?;
             next = page.next;
             if page.covers(self.span) {
-                page.later.iter().filter_map(|key| self.key_of(key)).for_each(|key| undone.overtaken.note(&key));
+                page.later
+                    .iter()
+                    .filter_map(|key| self.key_of(key))
+                    .for_each(|key| undone.overtaken.note(&key));
                 self.set_back(copies, routers, page.keys, &mut undone).await?;
             } else if is_planned {
                 bail!(
@@ -160,7 +163,8 @@ impl Undo {
             self.set_collection_back((copies, router), key, (head, now.as_ref()), undone).await?;
         }
         if let Some(execution) = &self.execution {
-            tokio::time::sleep(execution.budget.take(plain.values().map(|records| cost(records)).sum())).await;
+            tokio::time::sleep(execution.budget.take(plain.values().map(|records| cost(records)).sum()))
+                .await;
         }
         Ok(())
     }

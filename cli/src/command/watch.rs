@@ -83,7 +83,8 @@ pub(crate) async fn run(addr: &Addr, args: &WatchArgs, out: &mut Output) -> anyh
             None if args.all => (vec![Position::default(); all_partitions().len()], databases.swapped_ms),
             None => (newest(&mut source).await?, databases.swapped_ms),
         };
-    let mut selection = Selection { prefix: args.prefix.as_encoded_bytes(), database: addr.database(), databases };
+    let mut selection =
+        Selection { prefix: args.prefix.as_encoded_bytes(), database: addr.database(), databases };
     let (mut nodes, mut saved) = (Vec::new(), Vec::new());
     loop {
         match primaries(addr, &cluster_id, &mut nodes).await {
@@ -159,11 +160,7 @@ async fn status(client: &mut Client) -> anyhow::Result<Status> {
 }
 
 /// Looks at the primaries; `None` if the nodes are of another cluster. `nodes` keeps the connections.
-async fn primaries(
-    addr: &Addr,
-    cluster_id: &str,
-    nodes: &mut Vec<Client>,
-) -> anyhow::Result<Option<Look>> {
+async fn primaries(addr: &Addr, cluster_id: &str, nodes: &mut Vec<Client>) -> anyhow::Result<Option<Look>> {
     if nodes.is_empty() {
         let status = status(&mut Client::connect(addr).await?).await?;
         if !status.cluster_id.is_empty() && status.cluster_id != cluster_id {
@@ -226,7 +223,9 @@ fn change(Key { database, name }: Key, record: &Record) -> Value {
     let mut change = match (&record.value, kind) {
         (None, _) => json!({ "key": json_bytes(&name), "deleted": true }),
         (Some(_), None) => line(&Record { key: name, ..record.clone() }),
-        (Some(_), Some(kind)) => json!({ "key": json_bytes(&name), "type": kind.name(), "count": len(record) }),
+        (Some(_), Some(kind)) => {
+            json!({ "key": json_bytes(&name), "type": kind.name(), "count": len(record) })
+        }
     };
     if kind.is_some() && record.expiry_ms != 0 {
         change["expires_ms"] = record.expiry_ms.into();

@@ -95,7 +95,8 @@ fn begin<'a>(args: &'a [Bytes], view: &View<'_>) -> Result<(Request, Vec<Bytes>,
         Some(_) => return Err(Stop::wrong_type()),
     };
     // As in Redis, the arbitrary order of a set is neither stored nor shown to a script.
-    let needs_order = collection.kind() == Kind::Set && (arg(args, 1) == "1" || request.destination().is_some());
+    let needs_order =
+        collection.kind() == Kind::Set && (arg(args, 1) == "1" || request.destination().is_some());
     let candidates = match request.keeps_order && !needs_order {
         true => in_own_order(&request, &collection)?,
         false => {

@@ -184,7 +184,8 @@ async fn partitions_of_other_content(
             let is_readable = block_in_place(|| {
                 let mut pages = store.pages(partition);
                 pages.all(|page| {
-                    page.map(|page| page.iter().for_each(|record| add_content(&mut sum, record, now_ms))).is_ok()
+                    page.map(|page| page.iter().for_each(|record| add_content(&mut sum, record, now_ms)))
+                        .is_ok()
                 })
             });
             let is_equal = is_readable && source.sum(partition).await? == sum;

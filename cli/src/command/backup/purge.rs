@@ -72,7 +72,9 @@ fn older_than_whole_ones<'a>(
         let path = folder.snapshot(*number);
         let mut is_unchanged = |owner: Owner| {
             let found = files_of(&path).ok().and_then(|names| sums.of(&path, &names).ok());
-            owner.identity == description.id && found == Some(owner.files) && description.damaged_collections == 0
+            owner.identity == description.id
+                && found == Some(owner.files)
+                && description.damaged_collections == 0
         };
         let checked = match folder.owner(*number).is_some_and(&mut is_unchanged) {
             true => Ok(()),

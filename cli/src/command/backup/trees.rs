@@ -15,8 +15,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::description::Description;
 use super::restore::Records;
-use crate::collections::names::{Key, Keys};
 use crate::collections::head_of;
+use crate::collections::names::{Key, Keys};
 use crate::output::count;
 
 /// The number of a page, and a hash of all else that its parent knows about it.

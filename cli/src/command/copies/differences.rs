@@ -43,9 +43,9 @@ impl Differences {
 
     fn note(&mut self, copy: &mut HashMap<Bytes, Version>, record: Record) {
         let Some(value) = &record.value else {
- copy.remove(&record.key);
- return;
- };
+            copy.remove(&record.key);
+            return;
+        };
         self.owners.extend(tree_id(&record).map(|id| (id, record.key.clone())));
         if let Some(((id, None), anchor)) = tree_of(&record.key).zip(Anchor::decode(value)) {
             self.owners.entry(id).or_insert(anchor.owner);
@@ -57,7 +57,8 @@ impl Differences {
     /// Returns the stored keys of the clients that differ themselves, or in a page.
     pub(super) fn keys(&self) -> BTreeSet<&Bytes> {
         let all = self.copies.iter().flatten();
-        let differing = all.filter(|(key, version)| self.copies.iter().any(|it| it.get(*key) != Some(version)));
+        let differing =
+            all.filter(|(key, version)| self.copies.iter().any(|it| it.get(*key) != Some(version)));
         differing
             .filter_map(|(key, _)| match tree_of(key) {
                 Some((id, _)) => self.owners.get(&id),
@@ -78,7 +79,8 @@ mod tests {
     fn page_that_differs_or_is_missing_is_named_by_its_collection() {
         let mut differences = Differences::default();
         for version in [1, 2] {
-            let mut records = vec![(b"same".to_vec(), 1, Bytes::new()), (b"text".to_vec(), version, Bytes::new())];
+            let mut records =
+                vec![(b"same".to_vec(), 1, Bytes::new()), (b"text".to_vec(), version, Bytes::new())];
             for (id, owner, version) in [(1, "changed", version), (2, "short", 1), (3, "whole", 1)] {
                 records.push((anchor_key(5, id), 1, Anchor { ceiling: 16, owner: owner.into() }.encode()));
                 records.push((page_key(5, id, 0), version, Bytes::new()));
@@ -86,7 +88,8 @@ mod tests {
             records.extend((version == 1).then(|| (page_key(5, 2, 1), 1, Bytes::new())));
             let mut copy = HashMap::new();
             for (key, version, value) in records {
-                let record = Record { key: key.into(), version, expiry_ms: 0, user_flags: 0, value: Some(value) };
+                let record =
+                    Record { key: key.into(), version, expiry_ms: 0, user_flags: 0, value: Some(value) };
                 differences.note(&mut copy, record);
             }
             differences.copies.push(copy);

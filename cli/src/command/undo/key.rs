@@ -211,20 +211,27 @@ async fn write_again(
         let now = present::read(router, &[&name]).await?.pop().flatten();
         match collections::set_back((copies, router), (record, now.as_ref()), &Budget::new(0)).await? {
             Loaded::Written => {}
-            Loaded::Left => bail!("a client has written the key, or the version has expired; nothing was changed"),
+            Loaded::Left => {
+                bail!("a client has written the key, or the version has expired; nothing was changed")
+            }
             Loaded::Damaged => {
                 let text = "the key stays as it is: no node has all pages of that version; use a backup";
-                let json = json!({ "restored_version": null, "unknown": 1, "unknown_keys": [json_bytes(&name)] });
+                let json =
+                    json!({ "restored_version": null, "unknown": 1, "unknown_keys": [json_bytes(&name)] });
                 out.either(text, &json)?;
                 return Ok(Exit::No);
             }
         }
-    } else if write(router, &[Record { key: name, ..record.clone() }], true).await? == 0 && record.value.is_some() {
+    } else if write(router, &[Record { key: name, ..record.clone() }], true).await? == 0
+        && record.value.is_some()
+    {
         bail!(expired());
     }
     let version = record.version;
     let text = match (&record.value, Kind::of(record.user_flags).zip(len(record))) {
-        (_, Some((kind, len))) => format!("restored version {version}: a {} of {} elements", kind.name(), count(len)),
+        (_, Some((kind, len))) => {
+            format!("restored version {version}: a {} of {} elements", kind.name(), count(len))
+        }
         (Some(value), None) => format!("restored version {version}: {} bytes", count(value.len() as u64)),
         (None, None) => "deleted: the key was absent".to_owned(),
     };

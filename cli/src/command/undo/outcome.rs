@@ -86,7 +86,10 @@ impl Undone {
 
     /// Returns whether the whole state of the time can be restored, if no client writes.
     pub(super) fn is_known(&self) -> bool {
-        self.incomplete.is_empty() && self.lost.count == 0 && self.unsettled.is_none() && self.swapped_ms.is_none()
+        self.incomplete.is_empty()
+            && self.lost.count == 0
+            && self.unsettled.is_none()
+            && self.swapped_ms.is_none()
     }
 
     pub(super) fn json(&self, is_done: bool, after_ms: u64) -> Value {
@@ -149,7 +152,9 @@ impl Undone {
         }
         lines.extend(self.swapped_ms.map(|swapped_ms| {
             let time = time_with_zone(swapped_ms);
-            format!("databases were swapped at {time}, and keep their present numbers; SWAPDB swaps them back")
+            format!(
+                "databases were swapped at {time}, and keep their present numbers; SWAPDB swaps them back"
+            )
         }));
         if let Some(reason) = &self.unsettled {
             lines.push(format!("acknowledged transactions may be missing in the history: {reason}"));

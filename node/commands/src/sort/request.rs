@@ -103,7 +103,9 @@ impl Request {
                 [offset, count, ..] if is(word, "limit") => {
                     (limit, next) = ((integer(offset)?, integer(count)?), next + 2);
                 }
-                [_, ..] if is(word, "store") && rights.stores => (destination_at, next) = (Some(next), next + 1),
+                [_, ..] if is(word, "store") && rights.stores => {
+                    (destination_at, next) = (Some(next), next + 1)
+                }
                 [text, ..] if is(word, "by") && text.contains(&b'*') => {
                     check("BY")?;
                     (by, next) = (Some(Pattern::of(text)), next + 1);

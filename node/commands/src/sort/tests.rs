@@ -28,7 +28,9 @@ fn elements_are_sorted_by_themselves_by_strings_and_by_fields() {
         let mut store = Store { tuning: Tuning { page_bytes, ..Tuning::default() }, ..Store::default() };
         let numbers: Vec<_> = (0..100).map(|number| (number * 37 % 100).to_string()).collect();
         store.run(&format!("rpush long {}", numbers.join(" ")));
-        for line in ["rpush l 10 9 -1.5", "sadd s b c a", "zadd z 1 c 2 a 3 b", "msetex 2 wa 2 wb 1", "hset hc f x"] {
+        for line in
+            ["rpush l 10 9 -1.5", "sadd s b c a", "zadd z 1 c 2 a 3 b", "msetex 2 wa 2 wb 1", "hset hc f x"]
+        {
             store.run(line);
         }
         for (line, expected) in [

@@ -94,7 +94,10 @@ pub(crate) fn elements<'c>(set: &'c Collection<'_>) -> Elements<'c> {
 }
 
 /// Returns the members of a range of ranks.
-pub(crate) fn members_in(set: &Collection<'_>, ranks: Range<u64>) -> impl Iterator<Item = Result<Bytes, Stop>> {
+pub(crate) fn members_in(
+    set: &Collection<'_>,
+    ranks: Range<u64>,
+) -> impl Iterator<Item = Result<Bytes, Stop>> {
     set.trees[ORDER].range(ranks).map(|item| Ok(scored(item)?.0))
 }
 

@@ -114,7 +114,8 @@ impl Comparison<'_> {
         // A key that has expired during the reading may be gone already.
         let now_ms = source.time_ms(partition).await?;
         wanted.each(partition, |record| {
-            let there = there.get(&record.key).filter(|(_, expiry_ms)| *expiry_ms == 0 || *expiry_ms > now_ms);
+            let there =
+                there.get(&record.key).filter(|(_, expiry_ms)| *expiry_ms == 0 || *expiry_ms > now_ms);
             self.note(record, there.map(|(there, _)| *there == content(record)), now_ms)
         })
     }

@@ -6,9 +6,10 @@ use caskade_commands::Spec;
 
 use super::command::{self, Command, CommandTable, Handler, Runs};
 use super::{
-    acl, all_keys, auth, backup, bits, cask, changes, client, client_list, cluster, config, databases, describe, dump,
-    expiry, functions, history, hyperloglog, increase, info, keys, latency, memory, migrate, moment, monitor,
-    pubsub, range, record, scripting, stage, strings, tracking, transactions, tuning, values, wait,
+    acl, all_keys, auth, backup, bits, cask, changes, client, client_list, cluster, config, databases,
+    describe, dump, expiry, functions, history, hyperloglog, increase, info, keys, latency, memory, migrate,
+    moment, monitor, pubsub, range, record, scripting, stage, strings, tracking, transactions, tuning,
+    values, wait,
 };
 use crate::rows;
 
