@@ -2,7 +2,7 @@
 
 mod expiry;
 pub(crate) mod fields;
-mod options;
+pub(crate) mod options;
 #[cfg(test)]
 mod tests;
 

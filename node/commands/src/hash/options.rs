@@ -8,7 +8,7 @@ use crate::arguments::{Unit, arg, integer, invalid_expiry, is, wrong_arity};
 use crate::counts::at_least;
 
 /// Latest deadline of a field, in milliseconds since 1970.
-const DEADLINE_MS_MAX: u64 = (1 << 46) - 1;
+pub(crate) const DEADLINE_MS_MAX: u64 = (1 << 46) - 1;
 
 /// Returns the fields of a command that has no options: `key FIELDS numfields field...`.
 pub(super) fn plain_fields(args: &[Bytes]) -> Result<&[Bytes], Stop> {
