@@ -26,8 +26,9 @@ use crate::slots::{Partition, partition_of};
 
 /// Limit of the versions that are listed of one key: the newest.
 pub const VERSIONS_MAX: usize = 1000;
-/// Limit of the keys that one page of changed keys examines, and of their bytes.
+/// Limit of the keys that one page of changed keys examines.
 const PAGE_KEYS_MAX: usize = 16 << 10;
+/// Limit of the bytes of the keys that one such page examines.
 const PAGE_KEY_BYTES_MAX: usize = 4 << 20;
 /// Bytes of former records after which a page of changed keys ends.
 const PAGE_BYTES: u64 = 1 << 20;

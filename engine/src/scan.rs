@@ -26,6 +26,7 @@ use crate::spaces::{Database, Placement, database_prefix, space_of, stored_key};
 
 /// Number of keys taken from a partition at once: few at first, since a scan may be short; then it doubles.
 const STEP_MIN: usize = 4;
+/// Upper bound of the keys that a scan takes from a partition at once.
 const STEP_MAX: usize = 64;
 
 /// Limit of the keys in a page, whatever the caller requests.

@@ -3,7 +3,7 @@
 //!
 //! The [`Numbering`] is a document of the committed state. It changes only while it is *held*: no command on
 //! keys starts then. Invariant: when [`Directory::settle`] returns, each command of this node that started
-//! under an earlier numbering has its answer (docs/decisions/0040-numbered-databases.md).
+//! under an earlier numbering has its answer (docs/decisions/0032-numbered-databases.md).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

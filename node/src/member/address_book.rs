@@ -18,9 +18,9 @@ use crate::topology::Agreement;
 
 /// Maximum of nodes whose uncommitted addresses are kept.
 const HEARD_ADDRS_MAX: usize = 1024;
-/// Maximum of addresses kept per node, and of bytes per address: an announcement is bounded only by its
-/// message.
+/// Maximum of addresses kept per node: an announcement is bounded only by its message.
 const ADDRS_PER_NODE_MAX: usize = 16;
+/// Longest address that is kept.
 const ADDR_BYTES_MAX: usize = 512;
 
 /// Addresses of a node that are not committed.

@@ -20,6 +20,7 @@ use crate::supervise::Supervisor;
 /// Pause before an address is dialed again: the first pause, which doubles up to the longest without an
 /// answer.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
+/// Longest pause between two rounds of dials to the bootstrap peers.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Time after which an address of a connected node is dialed again: without a lease, and with one.
 const RECHECK: Duration = Duration::from_secs(5);

@@ -27,8 +27,9 @@ const SUPERSEDED: &str = "superseded";
 const RETURNING: &str = "returning";
 /// Maximum of logs that are kept.
 const KEPT_MAX: u32 = 1000;
-/// Maximum of addresses in the file, and of bytes read from it.
+/// Maximum of addresses that are noted for the return to the cluster.
 const ADDRS_MAX: usize = 64;
+/// Largest file of these notes that is read.
 const FILE_BYTES_MAX: usize = 64 << 10;
 
 /// Records that this node's log is given up. Blocks.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
 
+/// Longest wait for the resolution of a name.
 const RESOLVE_MS_MAX: u64 = 3_000;
 /// Maximum number of addresses used of one name; the others are ignored.
 const ADDRESSES_MAX: usize = 8;

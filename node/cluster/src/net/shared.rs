@@ -18,6 +18,7 @@ use super::{Class, DialError, NetLimits, Refusals, Refused, Responder, address};
 use crate::id::NodeId;
 
 const BACK_OFF_FIRST_MS: u64 = 50;
+/// Longest pause between two dials of a peer.
 const BACK_OFF_MAX_MS: u64 = 2_000;
 
 /// Maximum number of addresses tried for one peer.

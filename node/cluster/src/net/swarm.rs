@@ -51,6 +51,7 @@ const CONNECTIONS_PER_PEER_MAX: u32 = 8;
 /// Maximum number of substreams of one connection: four links and gossip in each direction, pings, and a
 /// reserve for reopened ones.
 const SUBSTREAMS_MAX: usize = 64;
+/// Maximum number of a connection's substreams that are not open yet.
 const SUBSTREAMS_OPENING_MAX: usize = 32;
 /// Bytes that one system call reads from a connection. Noise by itself reads only 8 KiB at a time.
 const SOCKET_READ_BYTES: usize = 64 * 1024;

@@ -118,8 +118,9 @@ pub(super) fn header(kind: Kind, id: u64, len: u32) -> [u8; HEADER_BYTES] {
 
 /// A buffer with more capacity than this after a large frame is released.
 const BUFFER_KEPT_BYTES: usize = 256 * 1024;
-/// Bytes of frames collected for one write; bodies above `BODY_COPIED_BYTES_MAX` are written without a copy.
+/// Bytes of frames collected for one write.
 const WRITE_BYTES: usize = 64 * 1024;
+/// Largest body that is copied into the write buffer. A larger one is written without a copy.
 const BODY_COPIED_BYTES_MAX: usize = 16 * 1024;
 
 /// Writes frames: small frames are collected, large bodies are written without a copy. Frames may stay in the

@@ -7,6 +7,7 @@ use std::ops::Range;
 
 /// The level of the cells that are scores.
 pub(super) const LEVEL_MAX: u32 = 26;
+/// The longitude at which the map ends, in degrees.
 const LONGITUDE_MAX: f64 = 180.0;
 /// The latitude at which a square Mercator map ends.
 const LATITUDE_MAX: f64 = 85.051_128_78;

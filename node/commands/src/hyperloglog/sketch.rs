@@ -23,9 +23,11 @@ const OUTDATED: u8 = 0x80;
 const DENSE_LEN: usize = HEADER_LEN + REGISTERS * 6 / 8;
 /// Length beyond which a sketch becomes dense: the default of Redis's `hll-sparse-max-bytes`.
 const SPARSE_BYTES_MAX: usize = 3000;
-/// Highest rank of a run, and the most registers in a run of a rank, and in one byte of zeros.
+/// Highest rank of a run.
 const RUN_RANK_MAX: u8 = 32;
+/// Most registers in a run of a rank.
 const RANK_RUN_MAX: usize = 4;
+/// Most registers in a run of zeros that takes one byte.
 const SHORT_RUN_MAX: usize = 64;
 /// Steps of the search for runs to join after a change. With another number, the bytes differ from Redis's.
 const JOIN_STEPS: usize = 5;

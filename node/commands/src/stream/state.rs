@@ -29,7 +29,7 @@ const OWNED: usize = 4;
 
 /// Places of the numbers in the head. An id takes two.
 const LAST_ID: usize = 0;
-const MAX_DELETED_ID: usize = 2;
+const TOP_DELETED_ID: usize = 2;
 pub(super) const ADDED: usize = 4;
 /// The entries that trims have removed since the stream was last empty.
 pub(super) const TRIMMED: usize = 5;
@@ -144,7 +144,7 @@ pub(super) trait Stream<'a> {
     }
 
     fn max_deleted_id(&self) -> Id {
-        self.id_at(MAX_DELETED_ID)
+        self.id_at(TOP_DELETED_ID)
     }
 
     fn set_last_id(&mut self, id: Id) {
@@ -154,7 +154,7 @@ pub(super) trait Stream<'a> {
 
     fn set_max_deleted_id(&mut self, id: Id) {
         let numbers = &mut self.parts_mut().numbers;
-        (numbers[MAX_DELETED_ID], numbers[MAX_DELETED_ID + 1]) = id.parts();
+        (numbers[TOP_DELETED_ID], numbers[TOP_DELETED_ID + 1]) = id.parts();
     }
 
     /// Returns the id of the entry of a rank; zero if there is none.

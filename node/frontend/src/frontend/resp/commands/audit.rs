@@ -14,8 +14,9 @@ use crate::access::{Access, are_rules};
 use crate::config::SETTINGS;
 use crate::frontend::resp::parser::{Args, OwnedArgs};
 
-/// Arguments, and bytes of each, that an event shows.
+/// Arguments of an administrator's command that its event shows.
 const ARGS_SHOWN_MAX: usize = 12;
+/// Longest argument that an event shows.
 const ARG_BYTES_SHOWN_MAX: usize = 64;
 /// Stands for an argument that may be a secret.
 const HIDDEN: &str = "***";
