@@ -207,12 +207,10 @@ pub const DIFFERENCES: &[Difference] = &[
     },
     Difference {
         commands: &["SORT", "SORT_RO"],
-        what: "STORE, BY and GET are rejected",
-        why: "lists, sets and sorted sets do not exist, so that nothing can be sorted",
-        fits: |exchange| {
-            let rejected = ["ERR STORE of SORT", "ERR BY option of SORT", "ERR GET option of SORT"];
-            rejected.iter().any(|text| exchange.ours.is_error(text))
-        },
+        what: "patterns may name keys of any slot; more than 1,000 such keys are read one by one, and in \
+               transactions and scripts they are rejected",
+        why: "one transaction has a limited number of keys",
+        fits: |_| false,
     },
     Difference {
         commands: &["*"],

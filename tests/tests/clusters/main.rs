@@ -80,6 +80,7 @@ mod shell;
 mod silent_connections;
 mod silent_primary;
 mod slow_replica;
+mod sort;
 mod stand_in;
 mod store_damage;
 mod stray_files;

@@ -4,6 +4,8 @@
 //! commands or none). A command is allowed if the user's own permissions, or one of its selectors, allow the
 //! command and all of its keys.
 
+mod any_key;
+
 use caskade_api::password::Secret;
 
 use super::catalogue::{Asked, KeyAccess};

@@ -82,16 +82,16 @@ rows! {
         .tips(&[VARYING, "request_policy:special"])
         .docs("cursor [MATCH pattern] [COUNT n] [TYPE type]",
               "Returns the keys, a page at a time."),
-    values::sort => spec("sort", -2, GROUP, WRITE | DENYOOM | MOVABLEKEYS)
-        .on(&[one(1, RO | ACCESS), unknown(RO | ACCESS).note(BY_GET), unknown(OW | UPDATE).note(STORE)])
+    sort::sort => spec("sort", -2, GROUP, WRITE | DENYOOM | MOVABLEKEYS)
+        .on(&[one(1, RO | ACCESS), unknown(RO | ACCESS).note(BY_GET), sorted_into(OW | UPDATE).note(STORE)])
         .acl(acl::SET | acl::SORTEDSET | acl::LIST | acl::DANGEROUS)
-        .docs("key [LIMIT offset count] [ASC|DESC] [ALPHA]",
-              "Rejected: there are no lists, sets or sorted sets."),
-    values::sort => spec("sort_ro", -2, GROUP, READONLY | MOVABLEKEYS)
+        .docs("key [BY pattern] [LIMIT offset count] [GET pattern]... [ASC|DESC] [ALPHA] [STORE destination]",
+              "Sorts the elements of a list, a set or a sorted set, and returns or stores them."),
+    sort::sort => spec("sort_ro", -2, GROUP, READONLY | MOVABLEKEYS)
         .on(&[one(1, RO | ACCESS), unknown(RO | ACCESS).note(BY_GET)])
         .acl(acl::SET | acl::SORTEDSET | acl::LIST | acl::DANGEROUS)
-        .docs("key [LIMIT offset count] [ASC|DESC] [ALPHA]",
-              "Rejected: there are no lists, sets or sorted sets."),
+        .docs("key [BY pattern] [LIMIT offset count] [GET pattern]... [ASC|DESC] [ALPHA]",
+              "Returns the elements of a list, a set or a sorted set, sorted."),
     keys::exists => spec("touch", -2, GROUP, READONLY | FAST).on(&[many(1, -1, 1, RO)]).acl(acl::KEYSPACE)
         .tips(&[MULTI_SHARD, AGG_SUM])
         .docs("key...", "Counts the keys that exist."),

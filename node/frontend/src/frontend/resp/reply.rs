@@ -180,7 +180,7 @@ pub(super) enum Shape {
     Record,
     /// The written version, or null (CASK.CAS).
     NewVersion,
-    /// An empty list, or an error if the key exists: no key holds a list (SORT).
+    /// An empty list, or an error if the key exists: SORT while no key can hold a collection.
     NoList,
     /// The new number and the one that was added (INCREX).
     Sum,

@@ -54,7 +54,9 @@ impl Command {
 
     /// Returns whether the command has to run alone.
     pub(in crate::frontend::resp) fn is_barrier(&self, args: Args<'_>) -> bool {
-        self.kind == Kind::Barrier && !self.runs_script() || args.len() > IN_FLIGHT_MAX
+        self.kind == Kind::Barrier && !self.runs_script()
+            || args.len() > IN_FLIGHT_MAX
+            || self.keys.may_read_others(args)
     }
 
     /// Returns whether the command runs a script, which may read and write the keys that it names.

@@ -44,6 +44,7 @@ mod range;
 mod reach;
 mod record;
 mod scripting;
+mod sort;
 mod sources;
 mod stage;
 mod strings;

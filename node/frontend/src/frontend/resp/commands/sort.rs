@@ -14,7 +14,7 @@ use caskade_commands::sort::{self, Lookup, Named, OTHER_ELEMENTS, Request, Right
 use super::command::IN_FLIGHT_MAX;
 use super::context::{Context, GoOn, Handled, Reply, Within};
 use super::copies::Copies;
-use super::errors::{integer, syntax_error, unfitting};
+use super::errors::unfitting;
 use super::{auth, optimistic};
 use crate::access::Asked;
 use crate::databases::{Namespace, name_of};
@@ -29,11 +29,13 @@ const ATOMIC_KEYS_MAX: usize = 1000;
 
 /// `SORT key [BY pattern] [LIMIT offset count] [GET pattern]... [ASC | DESC] [ALPHA] [STORE destination]`
 pub(super) fn sort(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    if context.server.keyspace.numberings().is_some_and(|numberings| numberings.check_offered().is_err()) {
-        return without_collections(context, args);
-    }
     let words = (1..args.len()).map(|index| args.bytes(index)).collect();
     let request = Request::read(words, rights(context, args))?;
+    let lacks_calls = context.server.keyspace.numberings().is_some_and(|all| all.check_offered().is_err());
+    if lacks_calls && request.destination().is_none() {
+        // Older nodes answer this form, since none of their keys holds a collection. The router refuses STORE.
+        return Ok(Reply::One(context.submit(args.bytes(1), Action::Inspect), Shape::NoList));
+    }
     if !request.names_keys() {
         let is_of_script = matches!(context.within, Some(Within::Script(_)));
         return Ok(context.call(sort::whole(&request, is_of_script, Named::default())));
@@ -45,16 +47,21 @@ pub(super) fn sort(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         Some(Within::Transaction(collected)) => sorting.in_transaction(collected.lock().steps.clone()),
         None => {
             sorting.request.destination().into_iter().for_each(|key| context.client.written.note(key));
-            sorting.alone(context.room())
+            sorting.alone()
         }
     })
 }
 
 fn rights(context: &Context<'_>, args: Args<'_>) -> Rights {
-    let Some(command) = context.table.find(args) else { return Rights { stores: false, reads_any_key: false } };
+    let Some(command) = context.table.find(args) else {
+        return Rights { stores: false, reads_any_key: false };
+    };
     let asked = Asked::new(command.name, args.get(1));
     let keys = auth::keys_of(command, &asked, args).map(|(key, access)| (name_of(key), access));
-    Rights { stores: command.writes(), reads_any_key: context.client.session.user().may_read_any_key(&asked, keys) }
+    Rights {
+        stores: command.writes(),
+        reads_any_key: context.client.session.user().may_read_any_key(&asked, keys),
+    }
 }
 
 /// A SORT whose patterns name keys.
@@ -70,7 +77,7 @@ struct Sorting {
 /// The call has failed, or its reply is an error.
 fn reply_of(answer: Answer) -> Result<kv::Reply, Refusal> {
     match answer? {
-        Outcome::Reply(kv::Reply::Error(text)) => Err(String::from_utf8_lossy(&text).into_owned().into()),
+        Outcome::Reply(kv::Reply::Error(text)) => Err(text.into_owned().into()),
         Outcome::Reply(reply) => Ok(reply),
         outcome => Err(unfitting(&outcome)),
     }
@@ -90,8 +97,8 @@ fn elements_of(answer: Answer) -> Result<Vec<Bytes>, Refusal> {
 /// Returns the outcome of the only step of a transaction.
 fn of_step(answer: Answer) -> Answer {
     match answer? {
-        Outcome::Transaction(Some(mut outcomes)) if let Some(outcome) = outcomes.pop() => {
-            outcome.map_err(kv::Failure::Action)
+        Outcome::Transaction(Some(mut outcomes)) => {
+            outcomes.pop().unwrap_or(Ok(Outcome::Absent)).map_err(kv::Failure::Action)
         }
         outcome => Ok(outcome),
     }
@@ -106,6 +113,10 @@ fn too_many_keys() -> Refusal {
 }
 
 impl Sorting {
+    fn room(&self) -> Room {
+        Room::new(self.server.front_end.limits.message_bytes_max())
+    }
+
     fn submit(&self, call: Call) -> impl Future<Output = Answer> + use<> {
         let key = call.keys().next().cloned().unwrap_or_default();
         let action = Action::Transaction(Transaction::of(self.server.tune(call).into()));
@@ -158,10 +169,12 @@ impl Sorting {
     async fn foresee(&self, mut steps: Vec<Step>) -> Result<Vec<Bytes>, Refusal> {
         steps.push(sort::candidates(&self.request, false).into());
         let keys: BTreeSet<Bytes> = steps.iter().flat_map(Step::keys).cloned().collect();
-        let (server, keys, end) = (&self.server, Vec::from_iter(keys), Instant::now() + optimistic::REPEAT_MAX);
+        let (server, keys, end) =
+            (&self.server, Vec::from_iter(keys), Instant::now() + optimistic::REPEAT_MAX);
         loop {
             let newest = optimistic::read(server, &keys).await?;
-            let mut copies = Copies::new(server.front_end.limits.value_bytes_max as u64).with_pages(&server.keyspace);
+            let mut copies =
+                Copies::new(server.front_end.limits.value_bytes_max as u64).with_pages(&server.keyspace);
             copies.begin(&newest, server.keyspace.cluster_ms());
             let mut last = Ok(Outcome::Absent);
             for step in &steps {
@@ -178,11 +191,13 @@ impl Sorting {
         }
     }
 
-    fn alone(self, room: Room) -> Reply {
-        let shape = if self.request.destination().is_some() { Shape::WritingCall } else { Shape::ReadingCall };
+    fn alone(self) -> Reply {
+        let shape =
+            if self.request.destination().is_some() { Shape::WritingCall } else { Shape::ReadingCall };
         Reply::Then(Box::pin(async move {
-            let answer = self.run(room).await;
-            let go_on: Box<GoOn> = Box::new(move |_| Ok(Reply::One(Ticket::Ready(answer?), shape)));
+            let answer = self.run().await;
+            let go_on: Box<GoOn> =
+                Box::new(move |_: &mut Context<'_>| Ok(Reply::One(Ticket::Ready(answer?), shape)));
             go_on
         }))
     }
@@ -191,11 +206,11 @@ impl Sorting {
     ///
     /// # Errors
     /// An earlier one has failed, so that nothing has changed.
-    async fn run(&self, room: Room) -> Result<Answer, Refusal> {
+    async fn run(&self) -> Result<Answer, Refusal> {
         let end = Instant::now() + optimistic::REPEAT_MAX;
         loop {
             let candidates = elements_of(self.submit(sort::candidates(&self.request, false)).await)?;
-            let Some(named) = self.named(&candidates) else { return self.in_steps(candidates, room).await };
+            let Some(named) = self.named(&candidates) else { return self.in_steps(candidates).await };
             let answer = self.submit(sort::whole(&self.request, false, named)).await;
             let is_outdated =
                 matches!(&answer, Ok(Outcome::Reply(kv::Reply::Error(text))) if text == OTHER_ELEMENTS);
@@ -205,12 +220,12 @@ impl Sorting {
         }
     }
 
-    async fn in_steps(&self, candidates: Vec<Bytes>, mut room: Room) -> Result<Answer, Refusal> {
-        let weights = self.read(self.request.weights(&candidates), room).await?;
+    async fn in_steps(&self, candidates: Vec<Bytes>) -> Result<Answer, Refusal> {
+        let weights = self.read(self.request.weights(&candidates)).await?;
         let sorted = self.request.sort_by(candidates, &weights)?;
-        let values = self.read(self.request.gets(&sorted), room).await?;
+        let values = self.read(self.request.gets(&sorted)).await?;
         let result = self.request.result(sorted, &values);
-        room.take(result.iter().flatten().map(Bytes::len).sum())?;
+        self.room().take(result.iter().flatten().map(Bytes::len).sum())?;
         Ok(match self.request.destination() {
             Some(destination) => self.submit(sort::store(destination, result)).await,
             None => Ok(Outcome::Reply(sort::reply(result))),
@@ -218,8 +233,8 @@ impl Sorting {
     }
 
     /// Reads each value by itself.
-    async fn read(&self, lookups: BTreeSet<Lookup>, mut room: Room) -> Result<Values, Refusal> {
-        let (mut lookups, mut values) = (lookups.into_iter(), Values::new());
+    async fn read(&self, lookups: BTreeSet<Lookup>) -> Result<Values, Refusal> {
+        let (mut lookups, mut values, mut room) = (lookups.into_iter(), Values::new(), self.room());
         while lookups.len() > 0 {
             let start = |lookup: Lookup| {
                 let key = self.namespace.stored_key(&lookup.name).ok()?;
@@ -238,4 +253,3 @@ impl Sorting {
         Ok(values)
     }
 }
-

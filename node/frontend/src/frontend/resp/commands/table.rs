@@ -8,7 +8,7 @@ use super::command::{self, Command, CommandTable, Handler, Runs};
 use super::{
     acl, all_keys, auth, backup, bits, cask, changes, client, client_list, cluster, config, databases,
     describe, dump, expiry, functions, history, hyperloglog, increase, info, keys, latency, memory, migrate,
-    moment, monitor, pubsub, range, record, scripting, stage, strings, tracking, transactions, tuning,
+    moment, monitor, pubsub, range, record, scripting, sort, stage, strings, tracking, transactions, tuning,
     values, wait,
 };
 use crate::rows;

@@ -36,38 +36,6 @@ pub(super) fn object(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     Ok(Reply::One(context.submit(args.bytes(2), action), shape))
 }
 
-/// `SORT key ...`: fails if the key exists, because no key holds a list, set or sorted set.
-pub(super) fn sort(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    let (mut stores, mut index) = (false, 2);
-    while index < args.len() {
-        let option = args.get(index);
-        let is = |name: &str, more: usize| {
-            option.eq_ignore_ascii_case(name.as_bytes()) && index + more < args.len()
-        };
-        if is("asc", 0) || is("desc", 0) || is("alpha", 0) {
-            index += 1;
-        } else if is("limit", 2) {
-            integer(args.get(index + 1)).and(integer(args.get(index + 2)))?;
-            index += 3;
-        } else if is("by", 1) && !args.get(index + 1).contains(&b'*') {
-            index += 2;
-        } else if is("by", 1) {
-            return Err("ERR BY option of SORT denied in Cluster mode.".into());
-        } else if is("get", 1) {
-            return Err("ERR GET option of SORT denied in Cluster mode.".into());
-        } else if is("store", 1) && args.get(0).eq_ignore_ascii_case(b"sort") {
-            stores = true;
-            index += 2;
-        } else {
-            return Err(syntax_error());
-        }
-    }
-    if stores {
-        return Err("ERR STORE of SORT is refused: there are no lists, sets or sorted sets to sort".into());
-    }
-    Ok(Reply::One(context.submit(args.bytes(1), Action::Inspect), Shape::NoList))
-}
-
 /// `CASK.GETV key`: the value and its version.
 pub(super) fn getv(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     Ok(Reply::One(context.submit(args.bytes(1), Action::Read), Shape::Versioned))
