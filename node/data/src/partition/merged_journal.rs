@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::slots::partition_of;
-use caskade_engine::spaces::is_internal;
+use caskade_engine::spaces::{is_internal, tree_of};
 
 use super::locks::{Held, Locks, Stage, journal_key};
 use crate::kv::collection::Head;
@@ -18,12 +18,15 @@ fn locks_in(record: &Record) -> Option<Locks> {
     (is_journal && locks.take_journal(record.value.as_deref(), 0).is_ok()).then_some(locks)
 }
 
-/// Returns the keys of clients that a prepared share writes, if one of them gets a head with pages.
+/// Returns the keys of clients that a prepared share writes, if it changes a tree or writes a head with pages.
 fn keys_if_paged(held: &Held) -> Vec<Bytes> {
     let Stage::Prepared { share, .. } = &held.stage else { return Vec::new() };
-    let is_paged = |(_, effect): &(Bytes, Effect)| {
-        let Effect::Write { value, user_flags, .. } = effect else { return false };
-        is_head(*user_flags) && Head::decode(value).is_some_and(|head| head.paging.is_some())
+    let is_paged = |(key, effect): &(Bytes, Effect)| match effect {
+        Effect::Write { value, user_flags, .. } if is_head(*user_flags) => {
+            Head::decode(value).is_some_and(|head| head.paging.is_some())
+        }
+        // Also a removal: another key may have the tree by now.
+        _ => tree_of(key).is_some(),
     };
     let keys = share.writes.iter().map(|(key, _)| key).filter(|key| !is_internal(key));
     if share.writes.iter().any(is_paged) { keys.cloned().collect() } else { Vec::new() }
@@ -44,6 +47,8 @@ pub(crate) fn without_paged_shares(journal: &Record, changed: &[Bytes]) -> (Reco
 
 #[cfg(test)]
 mod tests {
+    use caskade_engine::spaces::anchor_key;
+
     use super::*;
     use crate::kv::collection::{Kind, Paging};
     use crate::kv::{Share, TransactionId};
@@ -66,5 +71,16 @@ mod tests {
         assert_eq!(dropped, ["changed"]);
         let kept: Vec<u128> = locks_in(&rest).unwrap().held.iter().map(|held| held.id.0).collect();
         assert_eq!(kept, [2, 3]);
+    }
+
+    #[test]
+    fn share_that_removes_the_tree_of_a_changed_key_is_dropped() {
+        let writes = vec![(anchor_key(7, 1).into(), Effect::Remove), ("renamed".into(), Effect::Remove)];
+        let share = Share { writes, events: Vec::new() };
+        let stage = Stage::Prepared { decider: 0, decider_keys: Vec::new(), share };
+        let mut locks = Locks::default();
+        locks.hold(TransactionId(1), vec!["renamed".into()], stage, 0);
+        let (rest, dropped) = without_paged_shares(&locks.journal(7), &["renamed".into()]);
+        assert_eq!((rest.value, dropped), (None, vec!["renamed".into()]));
     }
 }
