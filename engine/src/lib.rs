@@ -116,7 +116,7 @@ pub use crate::error::{AppendError, OpenError, ReadError, StoreError};
 pub use crate::first_release::*;
 pub use crate::iter::Iter;
 #[doc(hidden)]
-pub use crate::mutation::Flaw;
+pub use crate::mutation::{Flaw, test_stages_copy};
 pub use crate::options::{Options, SyncPolicy};
 pub use crate::record::{ContentSum, HEAD, Record, USER_FLAGS_MAX, Version};
 pub use crate::recovery::Recovery;

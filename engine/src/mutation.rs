@@ -1,6 +1,6 @@
-//! Switches for tests: planted bugs that the simulator must find, the number of partitions, and the end of a
-//! thread by a panic. They exist only in builds with the feature `mutations` and debug assertions, and are
-//! off until a test requests them.
+//! Switches for tests: planted bugs that the simulator must find, the number of partitions, the size of
+//! staged copies, and the end of a thread by a panic. They exist only in builds with the feature `mutations`
+//! and debug assertions, and are off until a test requests them.
 
 #[cfg(all(feature = "mutations", debug_assertions))]
 static BY_AGE: std::sync::atomic::AtomicBool = std::sync::atomic::AtomicBool::new(false);
@@ -83,6 +83,28 @@ pub(crate) fn partitions() -> u16 {
 #[cfg(not(all(feature = "mutations", debug_assertions)))]
 pub(crate) const fn partitions() -> u16 {
     crate::slots::PARTITIONS
+}
+
+/// Bytes above which a collection is copied through a stage.
+#[cfg(all(feature = "mutations", debug_assertions))]
+static STAGED_ABOVE: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(u64::MAX);
+
+/// Lets all nodes of the process copy a collection of more than so many bytes through a stage.
+#[cfg(all(feature = "mutations", debug_assertions))]
+pub fn stage_copies_above(bytes: u64) {
+    STAGED_ABOVE.store(bytes, std::sync::atomic::Ordering::Relaxed);
+}
+
+/// Returns whether a test requests a stage for a copy of this size.
+#[cfg(all(feature = "mutations", debug_assertions))]
+pub fn test_stages_copy(bytes: u64) -> bool {
+    bytes > STAGED_ABOVE.load(std::sync::atomic::Ordering::Relaxed)
+}
+
+/// Returns whether a test requests a stage for a copy of this size: never in this build.
+#[cfg(not(all(feature = "mutations", debug_assertions)))]
+pub const fn test_stages_copy(_: u64) -> bool {
+    false
 }
 
 /// Name of the thread that must end.

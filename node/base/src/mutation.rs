@@ -103,7 +103,7 @@ pub enum Mutation {
     TreeIdOfKey,
     /// The sweeper keeps the pages of a collection that a string has replaced.
     OnlyDeleteFrees,
-    /// The sweeper removes the pages of a stage that has not ended.
+    /// The sweeper ignores stages that have not ended, locks, and pending heads.
     SweepStage,
     /// Pages carry the expiry that their key had when they were written.
     ExpiringPages,
@@ -121,11 +121,15 @@ pub enum Mutation {
     HideExpiredField,
     /// An entry node accepts commands of collections while peer protocol 1 is in use.
     HeadUnderProtocol1,
+    /// A pointer names the version of its page, so that a page which a reconcile orders again does not fit.
+    PointerToVersion,
+    /// A copy appends a head while the append of the pages that it builds on may still fail.
+    HeadBeforePages,
 }
 
 impl Mutation {
     /// Every planted bug.
-    pub const ALL: [Self; 56] = [
+    pub const ALL: [Self; 58] = [
         Self::OldTermAfterRestart,
         Self::Gaps,
         Self::AcknowledgePastFailure,
@@ -182,6 +186,8 @@ impl Mutation {
         Self::EntryIdOfClock,
         Self::HideExpiredField,
         Self::HeadUnderProtocol1,
+        Self::PointerToVersion,
+        Self::HeadBeforePages,
     ];
 }
 

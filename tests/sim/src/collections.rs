@@ -1,6 +1,7 @@
 //! Collections under faults: a [`client`] of each type, whose replies must fit a [`model`] in some [`order`].
 //!
-//! A takeover may lose writes, so there the replies are not ordered. The trees must be whole all the same.
+//! A takeover or a restored directory may lose writes, so there the replies are not ordered. The trees must be
+//! whole all the same.
 
 mod client;
 mod command;
@@ -25,7 +26,9 @@ use tokio::task::JoinHandle;
 
 use self::client::{Client, Group, Route};
 use self::command::{Chooser, Command, KEYS, Seen};
+use crate::faults::{Attack, Profile};
 use crate::invariants::check_trees_at_rest;
+use crate::schedule::Scene;
 use crate::world::World;
 
 /// Time limit and number of tries to read a key at the end, and the pause between two.
@@ -36,6 +39,17 @@ const FINAL_PAUSE: Duration = Duration::from_millis(250);
 const SWEEP_PAUSES: usize = 60;
 /// Time in which a disk of a healed cluster stores a record.
 const STORED_WITHIN: Duration = Duration::from_secs(1);
+/// Bytes above which every other seed copies a collection through a stage.
+#[cfg(debug_assertions)]
+const STAGED_ABOVE_BYTES: u64 = 500;
+
+/// Returns the faults of a seed: seeds take all kinds in turn. `scene` replaces the scene of the turn.
+pub(crate) fn attack(seed: u64, scene: Option<Scene>) -> Attack {
+    use Profile::{Damage, Disk, Half, Membership, Mixed, Restored, Takeover, Weak};
+    let turns = [Mixed, Takeover, Mixed, Damage, Membership, Weak, Mixed, Disk, Half, Restored, Takeover];
+    let turn = seed as usize % turns.len();
+    Attack { profile: turns[turn], scene: scene.or((turn == 0).then_some(Scene::FailedWrites)) }
+}
 
 /// The clients of the collections of one simulation.
 pub(crate) struct Collections {
@@ -54,9 +68,13 @@ fn tags() -> [String; KEYS] {
 }
 
 impl Collections {
-    /// Starts the clients.
-    pub(crate) fn start(world: &Arc<Mutex<World>>, seed: u64) -> Self {
-        let clients = Kind::ALL.map(|kind| Client::new(world, kind, tags())).to_vec();
+    /// Starts the clients. `may_lose`: the faults may lose acknowledged writes.
+    pub(crate) fn start(world: &Arc<Mutex<World>>, seed: u64, may_lose: bool) -> Self {
+        #[cfg(debug_assertions)]
+        if seed.is_multiple_of(2) {
+            caskade_engine::mutation::stage_copies_above(STAGED_ABOVE_BYTES);
+        }
+        let clients = Kind::ALL.map(|kind| Client::new(world, kind, tags(), may_lose)).to_vec();
         let work = |client: &Arc<Client>| {
             let (kind, rng) = (client.kind, StdRng::seed_from_u64(seed ^ client.kind as u64));
             tokio::spawn(client.clone().work(Chooser { rng, kind, named: 0 }))

@@ -70,12 +70,12 @@ impl Args {
             Some(
                 "HeadApart" | "TreeIdOfKey" | "OnlyDeleteFrees" | "SweepStage" | "ExpiringPages"
                 | "MergePages" | "PublishedPages" | "LostPageIsEmpty" | "CallAtOwnTime" | "EntryIdOfClock"
-                | "HideExpiredField" | "HeadUnderProtocol1",
+                | "HideExpiredField" | "HeadUnderProtocol1" | "PointerToVersion" | "HeadBeforePages",
             ) => Profile::Collections,
             _ => Profile::Mixed,
         };
         let scene = match planted {
-            Some("AcknowledgePastFailure") => Some(Scene::FailedWrites),
+            Some("AcknowledgePastFailure" | "HeadBeforePages") => Some(Scene::FailedWrites),
             Some("ForgetfulVoter") => Some(Scene::ForgetfulVoter),
             Some("Gaps") => Some(Scene::BrokenConnections),
             Some("LeaseFromAnswer") => Some(Scene::SlowThenSilent),

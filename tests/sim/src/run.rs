@@ -18,7 +18,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 use crate::clients::{Clients, halves, is_pair, partitions};
-use crate::collections::Collections;
+use crate::collections::{self, Collections};
 use crate::faults::{Attack, Fault, Profile};
 use crate::feed::{Followed, Readers};
 use crate::history::{Ask, Reply};
@@ -54,11 +54,6 @@ const FINAL_TRIES: usize = 20;
 /// Pause between two tries to write a key at the end, and their number: ten seconds.
 const WRITE_PAUSE: Duration = Duration::from_millis(250);
 const WRITE_TRIES: usize = 40;
-/// The kinds of faults that the seeds of [`Profile::Collections`] take in turn.
-const OF_COLLECTIONS: [Profile; 8] = {
-    use Profile::{Damage, Disk, Membership, Mixed, Takeover, Weak};
-    [Mixed, Takeover, Mixed, Damage, Membership, Weak, Mixed, Disk]
-};
 /// Time for which clients try to use collections before an upgrade, in milliseconds.
 const BEFORE_UPGRADE_MS: u64 = 600;
 
@@ -191,11 +186,10 @@ fn run_here(seed: u64, attack: Attack) -> Result<Report, Failed> {
 
 async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
     let has_collections = attack.profile == Profile::Collections;
-    let turn = seed as usize % OF_COLLECTIONS.len();
-    let profile = if has_collections { OF_COLLECTIONS[turn] } else { attack.profile };
-    let mut rng = StdRng::seed_from_u64(seed);
+    let attack = if has_collections { collections::attack(seed, attack.scene) } else { attack };
+    let (profile, mut rng) = (attack.profile, StdRng::seed_from_u64(seed));
     if profile == Profile::Restored {
-        return restored::simulate(rng).await;
+        return restored::simulate(rng, has_collections).await;
     }
     let nodes = *[3, 3, 3, 4, 4, 5].get(rng.random_range(0..6)).unwrap_or(&3);
     let (replicas, formed) = (if rng.random_ratio(1, 6) { 3 } else { 2 }, rng.random_ratio(7, 8));
@@ -216,7 +210,7 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
     world.lock().only_disks = profile == Profile::Disk;
     world.lock().promises_progress = matches!(profile, Profile::Mixed | Profile::Membership | Profile::Half);
     let trace = world.lock().trace();
-    let result = phases(&mut rng, Attack { profile, ..attack }, has_collections, &shape, &world).await;
+    let result = phases(&mut rng, attack, has_collections, &shape, &world).await;
     result.map_err(|why| Failed { why, trace: trace.lines() })
 }
 
@@ -294,7 +288,7 @@ async fn begin(
 ) -> Result<Option<Collections>, String> {
     wait_healed(world, watched, FORM_MAX).await.map_err(|why| format!("the cluster did not form: {why}"))?;
     world.lock().note("the cluster is formed");
-    let collections = has_collections.then(|| Collections::start(world, rng.random()));
+    let collections = has_collections.then(|| Collections::start(world, rng.random(), shape.takeovers));
     if shape.is_old {
         apply_faults(world, watched, &[], BEFORE_UPGRADE_MS).await?;
         world.lock().upgrade();

@@ -14,7 +14,7 @@ const TAKEOVER: u64 = 30;
 const RESTORED: u64 = 30;
 const DISK: u64 = 40;
 const HALF: u64 = 40;
-const COLLECTIONS: u64 = 8;
+const COLLECTIONS: u64 = 11;
 /// Seeds within which every planted bug must be found.
 const BUG_SEEDS_MAX: u64 = 2_000;
 /// Bugs that few seeds show, each with the first such seed, which is tried before the search. A change of the

@@ -144,7 +144,8 @@ impl<N: Surroundings, A, R, D> Sweep<'_, N, A, R, D> {
             // A later write of the owner brings the sweeper back.
             return Some(Root::Settled);
         }
-        if is_pending || self.primary.locks.blocks(None, [&anchor.owner].into_iter(), true) {
+        let may_change = is_pending || self.primary.locks.blocks(None, [&anchor.owner].into_iter(), true);
+        if may_change && !planted(Mutation::SweepStage) {
             return None;
         }
         while anchor.ceiling > 0 && !self.is_full() {

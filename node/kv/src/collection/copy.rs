@@ -146,7 +146,8 @@ pub(crate) fn give(
         return Ok(Some(attach(to, head, entry, id)));
     }
     let (mut walk, mut writes) = (PageWalk::new(&head)?, Writes::new());
-    if walk.waiting().map(|pointer| pointer.bytes).sum::<u64>() > COPY_BYTES_MAX {
+    let bytes: u64 = walk.waiting().map(|pointer| pointer.bytes).sum();
+    if bytes > COPY_BYTES_MAX || caskade_engine::test_stages_copy(bytes) {
         return Ok(None);
     }
     while let Some(number) = { walk.waiting().next().map(|pointer| pointer.number) } {

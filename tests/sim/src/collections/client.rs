@@ -74,9 +74,14 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(world: &Arc<Mutex<World>>, kind: Kind, tags: [String; KEYS]) -> Arc<Self> {
+    pub(super) fn new(
+        world: &Arc<Mutex<World>>,
+        kind: Kind,
+        tags: [String; KEYS],
+        may_lose: bool,
+    ) -> Arc<Self> {
         let (at_us, cluster_ms) = world.lock().moments.last().copied().unwrap_or_default();
-        let (origin_ms, may_lose) = (cluster_ms - at_us / 1000, world.lock().takeovers);
+        let origin_ms = cluster_ms - at_us / 1000;
         let (world, (groups, ids, places, is_stopped)) = (world.clone(), Default::default());
         Arc::new(Self { world, kind, tags, origin_ms, may_lose, groups, ids, places, is_stopped })
     }

@@ -1,13 +1,13 @@
 //! **Tree**: on every in-sync copy, each page that a head reaches has its checksum and count. At rest no
 //! other page lives, except those of a stage that has not ended. No store has a head under peer protocol 1.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use caskade_engine::Record;
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::{Partition, partition_of};
 use caskade_engine::spaces::{anchor_key, page_key, tree_of};
+use caskade_engine::{Record, Version};
 use caskade_node::cluster::state::ClusterState;
 use caskade_node::kv::collection::{Anchor, Collection, Head, PAGE_BYTES, PageWalk, Source, Stage};
 use caskade_node::kv::{NewEntry, Stop, is_head};
@@ -15,23 +15,28 @@ use caskade_node::kv::{NewEntry, Stop, is_head};
 use super::Watch;
 use crate::world::{Process, World};
 
-/// Number of the keys that one look checks.
-const KEYS_PER_LOOK: usize = 2;
-
-/// Number of the keys that were checked so far: they take turns.
+/// Each look checks the trees whose heads have changed, and those of one more key.
 #[derive(Default)]
-pub(super) struct Trees(usize);
+pub(super) struct Trees {
+    /// Number of the looks so far.
+    looks: usize,
+    /// Version of the head that was checked last, by the numbers of its key and its node.
+    checked: BTreeMap<(usize, usize), Version>,
+}
 
 impl Watch for Trees {
     fn check(&mut self, world: &World) -> Result<(), String> {
-        let keys = &world.collections;
-        for key in keys.iter().cycle().skip(self.0 % keys.len().max(1)).take(KEYS_PER_LOOK) {
-            self.0 += 1;
+        self.looks += 1;
+        let mut copies = BTreeMap::<Partition, Vec<(usize, &Process)>>::new();
+        for (index, key) in world.collections.iter().enumerate() {
+            let (partition, has_turn) = (partition_of(key), index == self.looks % world.collections.len());
             // A flipped bit removes a record from a copy, until it is healed.
-            for (number, process) in
-                in_sync(world, partition_of(key)).filter(|it| Some(it.0) != world.flipping)
-            {
+            let sound = || in_sync(world, partition).filter(|it| Some(it.0) != world.flipping).collect();
+            for &(number, process) in &*copies.entry(partition).or_insert_with(sound) {
                 let Some(head) = head_on(&process.engine, key)? else { continue };
+                if self.checked.insert((index, number), head.version) == Some(head.version) && !has_turn {
+                    continue;
+                }
                 if !world.log.state().uses_protocol_2() {
                     return Err(format!("node {number} has the head {key:?} under protocol 1"));
                 }

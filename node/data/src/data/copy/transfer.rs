@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_engine::Record;
+use caskade_engine::spaces::{Space, space_of};
 use tokio::sync::oneshot;
 
 use crate::cluster::state::OlderGeneration;
@@ -16,8 +17,9 @@ use crate::data::receive::keys_at;
 use crate::data::shared::Shared;
 use crate::id::{Epoch, NodeId, Partition, Term};
 use crate::kv::Effect;
+use crate::mutation::{Mutation, planted};
 use crate::net::{Class, wire};
-use crate::partition::{AssignedFollower, PrimaryEvent, Rejection, record};
+use crate::partition::{AssignedFollower, PrimaryEvent, Rejection, record, version};
 
 /// Positions whose keys one message requests.
 pub(crate) const POSITIONS_PER_ASK: usize = 64;
@@ -211,7 +213,14 @@ impl Transfers {
 
     /// Orders records that make copies equal, as one write. It has the same time in every history, because
     /// an heir claims nothing before a version whose time differs from its source's.
-    pub(super) fn order(&self, primary: &mut PrimaryState, records: Vec<Record>) {
+    pub(super) fn order(&self, primary: &mut PrimaryState, mut records: Vec<Record>) {
+        if planted(Mutation::PointerToVersion) {
+            // The checksum in a pointer covers the content, so a version there has the same effect.
+            let version = version(primary.term(), primary.last() + 1).to_be_bytes();
+            for page in records.iter_mut().filter(|record| space_of(&record.key) == Space::Pages) {
+                page.value = page.value.take().map(|value| [&value[..], &version].concat().into());
+            }
+        }
         primary.order(records, self.shared.host.monotonic_ms(), self.shared.history_time_ms(), None);
     }
 
