@@ -1,12 +1,14 @@
 //! Keeps the writes of one collection in order on the disk of each copy. Pure.
 //!
 //! An append can fail while a later one succeeds. That does no harm to a string, but a head would name pages
-//! that are on no disk. Invariant: a write of a key is appended only when each earlier write of that key that
-//! has pages is durable here.
+//! that are on no disk. Invariant: a write is appended only when each earlier write that has pages, and
+//! shares a key or a tree id with it, is durable here. The writes of a stage have no key.
 
 use bytes::Bytes;
 use caskade_engine::Record;
-use caskade_engine::spaces::{Space, is_internal, space_of};
+use caskade_engine::spaces::{TreeId, is_internal, tree_of};
+
+use crate::mutation::{Mutation, planted};
 
 /// A write that has pages and is not durable, or that waits for such a write.
 #[derive(Debug)]
@@ -15,7 +17,8 @@ struct Link {
     last: u64,
     /// Its keys of clients, sorted.
     keys: Vec<Bytes>,
-    has_pages: bool,
+    /// The ids of its pages, anchors and scraps, sorted.
+    trees: Vec<TreeId>,
     /// Whether its append waits.
     is_held: bool,
 }
@@ -23,7 +26,12 @@ struct Link {
 impl Link {
     fn must_follow(&self, earlier: &[Link]) -> bool {
         let shares_key = |other: &Link| self.keys.iter().any(|key| other.keys.binary_search(key).is_ok());
-        earlier.iter().any(shares_key)
+        let shares_tree = |other: &Link| self.trees.iter().any(|id| other.trees.binary_search(id).is_ok());
+        earlier.iter().any(|other| shares_key(other) || shares_tree(other))
+    }
+
+    fn has_pages(&self) -> bool {
+        !self.trees.is_empty()
     }
 }
 
@@ -44,15 +52,17 @@ impl Chains {
 
     fn link(&mut self, last: u64, records: &[Record]) -> bool {
         let keys = records.iter().map(|record| &record.key);
-        let has_pages = keys.clone().any(|key| matches!(space_of(key), Space::Pages | Space::Roots));
-        if self.is_empty() && !has_pages {
+        let mut trees: Vec<TreeId> = keys.clone().filter_map(|key| Some(tree_of(key)?.0)).collect();
+        if self.is_empty() && trees.is_empty() || planted(Mutation::HeadBeforePages) {
             return true;
         }
+        trees.sort_unstable();
+        trees.dedup();
         let mut keys: Vec<Bytes> = keys.filter(|key| !is_internal(key)).cloned().collect();
         keys.sort_unstable();
-        let link = Link { last, keys, has_pages, is_held: false };
+        let link = Link { last, keys, trees, is_held: false };
         let is_held = link.must_follow(&self.0);
-        if has_pages || is_held {
+        if link.has_pages() || is_held {
             self.0.push(Link { is_held, ..link });
         }
         !is_held
@@ -73,7 +83,7 @@ impl Chains {
                 link.is_held = false;
                 released.push(link.last);
             }
-            if link.is_held || link.has_pages {
+            if link.is_held || link.has_pages() {
                 place += 1;
             } else {
                 self.0.remove(place);

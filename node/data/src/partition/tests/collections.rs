@@ -404,6 +404,20 @@ fn stage_is_attached_once_and_only_if_it_is_sealed_and_whole() {
 }
 
 #[test]
+fn head_of_a_stage_is_appended_only_after_its_pages() {
+    let mut node = Node::with_list(100);
+    let Ok(Outcome::Value(Some(id))) = node.run(&PageRequest::Begin.about(B)) else { panic!("no stage") };
+    let (id, (entry, pages)) = (TreeId::from_be_bytes(id[..].try_into().unwrap()), node.content(&A));
+    let attach = PageRequest::Attach { id, entry, pages: pages.len() as u64, replace: false };
+    for request in [PageRequest::Put { id, pages, seals: true }, attach] {
+        node.begin(&request.about(B));
+    }
+    assert_eq!((node.primary.pending_len(), node.appends.len()), (2, 1));
+    while node.sync() {}
+    assert_eq!(node.run(&call(B, 0)), len(100));
+}
+
+#[test]
 fn stage_is_swept_only_after_its_end_and_is_then_gone() {
     let mut node = Node::with_list(5000);
     let id = node.stage(true);
