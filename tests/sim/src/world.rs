@@ -45,7 +45,9 @@ pub const DISK_MINIMUM: u64 = 96 << 10;
 /// Times for which the nodes keep a history, by seed, in seconds; 0: none. The short one ends parts of it
 /// during a run.
 const HISTORY_KEEP_S: [u64; 4] = [0, 8, 0, 3600];
+/// Limits of the history that no run reaches: without collections, and with their pages.
 const HISTORY_BYTES_MAX: u64 = 1 << 20;
+const HISTORY_WITH_PAGES_BYTES_MAX: u64 = 256 << 20;
 /// Times for which the nodes keep tombstones, by seed, in seconds. The longest one outlasts every run.
 const TOMBSTONE_KEEP_S: [u64; 5] = [0, 0, 0, 3, 3600];
 /// Pause between two merges and checks for hint files.
@@ -399,7 +401,9 @@ impl World {
     /// Has each node that serves keep a history: a node applies this setting when it is ready for clients.
     pub fn keep_histories(&self) {
         let keep_ms = self.settings.history_keep_s * 1000;
-        let limits = HistoryLimits { keep_ms, bytes_max: HISTORY_BYTES_MAX };
+        let has_pages = !self.collections.is_empty();
+        let bytes_max = if has_pages { HISTORY_WITH_PAGES_BYTES_MAX } else { HISTORY_BYTES_MAX };
+        let limits = HistoryLimits { keep_ms, bytes_max };
         for Process { node, machine, .. } in self.nodes.iter().filter_map(|node| node.process.as_ref()) {
             if node.member.is_serving() && node.plane.look_back().limits() != limits {
                 machine.step(|| node.plane.look_back().set_limits(limits));
