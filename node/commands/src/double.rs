@@ -5,7 +5,7 @@ mod digits;
 use caskade_kv::{Reply, Stop};
 
 /// Whole numbers up to this magnitude are printed with all their digits.
-const WHOLE_MAX: f64 = (1u64 << 62) as f64;
+const ALL_DIGITS: f64 = (1u64 << 62) as f64;
 
 /// Parses a number such as a score. `None` also after a blank, and beyond the range of doubles.
 pub fn parse(text: &[u8]) -> Option<f64> {
@@ -73,7 +73,7 @@ pub fn print(value: f64) -> String {
     if !value.is_finite() {
         return format!("{sign}inf");
     }
-    if magnitude <= WHOLE_MAX && magnitude.fract() == 0.0 {
+    if magnitude <= ALL_DIGITS && magnitude.fract() == 0.0 {
         return format!("{sign}{}", magnitude as u64);
     }
     let (digits, scale) = digits::of(magnitude);

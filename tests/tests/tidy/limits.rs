@@ -1,8 +1,9 @@
 //! Compares each row of `docs/limits.md` with the constant, setting or option that it names.
 //!
-//! A row is `` | `NAME`: meaning | value and unit | `file` | at the limit | ``. Internal bounds, whose meaning
-//! their doc comments state, have a line for each file: `` - `file`: `NAME` value and unit (at the limit); ... ``.
-//! Values of the source are numbers, shifts, sums and products of them, other constants, and `Duration`s.
+//! A row is `` | `NAME`: meaning | value and unit | `file` | at the limit | ``. Internal bounds, whose
+//! meaning their doc comments state, have a line for each file:
+//! `` - `file`: `NAME` value and unit (at the limit); ... ``. Values of the source are numbers, their shifts,
+//! sums, products and quotients, other constants, and `Duration`s.
 
 use anyhow::{Context as _, Result, bail, ensure};
 
@@ -184,8 +185,9 @@ fn sum(tokens: &mut Vec<String>, source: &Source) -> Option<Value> {
 
 fn product(tokens: &mut Vec<String>, source: &Source) -> Option<Value> {
     let mut left = atom(tokens, source)?;
-    while tokens.pop_if(|token| token == "*").is_some() {
-        left.number *= atom(tokens, source)?.number;
+    while let Some(sign) = tokens.pop_if(|token| token == "*" || token == "/") {
+        let right = atom(tokens, source)?.number;
+        left.number = if sign == "*" { left.number * right } else { left.number.checked_div(right)? };
     }
     Some(left)
 }

@@ -8,9 +8,9 @@ use std::ops::Range;
 /// The level of the cells that are scores.
 pub(super) const LEVEL_MAX: u32 = 26;
 /// The longitude at which the map ends, in degrees.
-const LONGITUDE_MAX: f64 = 180.0;
+const EAST_EDGE: f64 = 180.0;
 /// The latitude at which a square Mercator map ends.
-const LATITUDE_MAX: f64 = 85.051_128_78;
+const NORTH_EDGE: f64 = 85.051_128_78;
 
 /// A place on the earth, in degrees.
 #[derive(Clone, Copy, Debug, Default)]
@@ -26,13 +26,13 @@ impl Position {
         let cell = Cell { level: LEVEL_MAX, column: even_bits(number >> 1), row: even_bits(number) };
         let centre = |span: Range<f64>, max: f64| ((span.start + span.end) / 2.0).clamp(-max, max);
         Self {
-            longitude: centre(cell.longitudes(), LONGITUDE_MAX),
-            latitude: centre(cell.latitudes(), LATITUDE_MAX),
+            longitude: centre(cell.longitudes(), EAST_EDGE),
+            latitude: centre(cell.latitudes(), NORTH_EDGE),
         }
     }
 
     pub(super) fn is_on_map(self) -> bool {
-        self.longitude.abs() <= LONGITUDE_MAX && self.latitude.abs() <= LATITUDE_MAX
+        self.longitude.abs() <= EAST_EDGE && self.latitude.abs() <= NORTH_EDGE
     }
 
     /// Returns the standard geohash, whose grid reaches the poles. Its last digit is always 0, as in Redis.
@@ -62,8 +62,8 @@ pub(super) struct Cell {
 
 impl Cell {
     pub(super) fn of(position: Position, level: u32) -> Self {
-        let column = index(position.longitude, LONGITUDE_MAX, level);
-        Self { level, column, row: index(position.latitude, LATITUDE_MAX, level) }
+        let column = index(position.longitude, EAST_EDGE, level);
+        Self { level, column, row: index(position.latitude, NORTH_EDGE, level) }
     }
 
     pub(super) fn finest(position: Position) -> Self {
@@ -89,11 +89,11 @@ impl Cell {
     }
 
     pub(super) fn longitudes(self) -> Range<f64> {
-        self.span(self.column, LONGITUDE_MAX)
+        self.span(self.column, EAST_EDGE)
     }
 
     pub(super) fn latitudes(self) -> Range<f64> {
-        self.span(self.row, LATITUDE_MAX)
+        self.span(self.row, NORTH_EDGE)
     }
 
     fn span(self, index: u64, max: f64) -> Range<f64> {

@@ -7,7 +7,7 @@
 const INDEX_BITS: u32 = 14;
 pub(super) const REGISTERS: usize = 1 << INDEX_BITS;
 /// Highest value that an element gives a register.
-const RANK_MAX: usize = (u64::BITS - INDEX_BITS) as usize + 1;
+const TOP_RANK: usize = (u64::BITS - INDEX_BITS) as usize + 1;
 
 /// Appleby's MurmurHash64A, with Redis's seed.
 fn hash(bytes: &[u8]) -> u64 {
@@ -29,7 +29,7 @@ fn hash(bytes: &[u8]) -> u64 {
 /// Returns the register of an element, and its rank: the place of the first 1 in the rest of its hash.
 pub(super) fn observe(element: &[u8]) -> (usize, u8) {
     let hash = hash(element);
-    (hash as usize % REGISTERS, ((hash >> INDEX_BITS).trailing_zeros() + 1).min(RANK_MAX as u32) as u8)
+    (hash as usize % REGISTERS, ((hash >> INDEX_BITS).trailing_zeros() + 1).min(TOP_RANK as u32) as u8)
 }
 
 /// Adds terms to a sum until they no longer change it.
@@ -70,8 +70,8 @@ pub(super) fn cardinality(registers: &[u8]) -> u64 {
         return 0;
     }
     let all = REGISTERS as f64;
-    let saturated = all * tau(1.0 - f64::from(histogram[RANK_MAX]) / all);
-    let ranked = histogram[1..RANK_MAX].iter().rev().fold(saturated, |sum, n| (sum + f64::from(*n)) / 2.0);
+    let saturated = all * tau(1.0 - f64::from(histogram[TOP_RANK]) / all);
+    let ranked = histogram[1..TOP_RANK].iter().rev().fold(saturated, |sum, n| (sum + f64::from(*n)) / 2.0);
     let sum = ranked + all * sigma(f64::from(histogram[0]) / all);
     (std::f64::consts::LOG2_E / 2.0 * all * all / sum).round() as u64
 }
