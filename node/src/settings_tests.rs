@@ -50,7 +50,9 @@ fn page() -> String {
             Changes::AtReload => "SIGHUP".to_owned(),
             _ => String::new(),
         };
-        let (allowed, help) = (cell(setting.allowed()), cell(setting.help()));
+        // The head of the page explains the units once.
+        let allowed = cell(setting.allowed().replace("; K, M, G are powers of 1024", ""));
+        let help = cell(setting.help());
         format!("| `{}` | {default} | {allowed} | {changes} | {help} |\n", setting.key)
     });
     PAGE_HEAD.to_owned() + &rows.collect::<String>()

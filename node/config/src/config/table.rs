@@ -381,8 +381,9 @@ settings! {
     /// Commands of one connection in flight at one time. Further ones wait in the connection.
     max_pipeline: u32, Int(1..=65_536, "commands"), 1024;
     /// Events of keys that subscribers are notified of, as letters: K or E or both (channels by key, by
-    /// event), and A (all), g (any type), $ (strings), x (expired) or n (new keys). Empty: none. It holds for
-    /// the keys that this node is primary of, so set the same value on all nodes.
+    /// event), and A (all), g (any type), $ (strings), l, s, h, z, t (lists, sets, hashes, sorted sets,
+    /// streams), x (expired) or n (new keys). Empty: none. Set the same value on all nodes: the key's primary
+    /// decides.
     notify_keyspace_events: EventClasses, Events, EventClasses::default(), Live;
     /// Allow DEBUG SLEEP, which tests of client libraries use.
     debug_commands: bool, Switch, false;
