@@ -120,7 +120,11 @@ fn reached(engine: &Store, record: &Record) -> Result<Vec<Bytes>, String> {
     let mut walk = PageWalk::new(&head).map_err(|_| "has a damaged root")?;
     while let Some(number) = { walk.waiting().next().map(|pointer| pointer.number) } {
         let key = Bytes::from(page_key(partition, id, number));
-        let page = pages.page(&key).map_err(|error| error.to_string())?;
+        let page = engine.read(&key).map_err(|error| error.to_string())?;
+        if page.as_ref().is_some_and(|page| page.expiry_ms != 0) {
+            return Err(format!("has the page {number} with an expiry, which PERSIST would not remove"));
+        }
+        let page = page.and_then(|record| record.value);
         let flaw = if page.is_some() { "a wrong" } else { "no" };
         walk.advance(page).map_err(|_| format!("has {flaw} page {number}"))?;
         if number >= anchor.ceiling {
