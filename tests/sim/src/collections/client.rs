@@ -97,7 +97,9 @@ impl Client {
     pub(super) async fn work(self: Arc<Self>, mut chooser: Chooser) -> Result<(), String> {
         let mut group = self.new_group();
         while !self.is_stopped.load(Ordering::SeqCst) {
-            if group.events.lock().iter().filter(|event| event.replies.is_none()).count() >= UNKNOWN_MAX {
+            let unknown = group.events.lock().iter().filter(|event| event.replies.is_none()).count();
+            // Without an order to find, the keys stay: both sides of a takeover must change the same ones.
+            if unknown >= UNKNOWN_MAX && !self.may_lose {
                 group = self.new_group();
             }
             let (key, is_new) = (chooser.rng.random_range(0..KEYS), group.events.lock().len() < KEYS);
@@ -115,7 +117,26 @@ impl Client {
             for answer in join_all(round).await {
                 answer?;
             }
+            if self.kind == Kind::Hash && chooser.rng.random_ratio(1, 8) {
+                self.read_at_deadline(&group, key, &mut chooser).await?;
+            }
             tokio::time::sleep(Duration::from_millis(chooser.rng.random_range(1..PAUSE_MS_MAX))).await;
+        }
+        Ok(())
+    }
+
+    /// Reads a field as a script whose time is ahead and has reached its deadline, and then at the true time.
+    async fn read_at_deadline(&self, group: &Group, key: usize, chooser: &mut Chooser) -> Result<(), String> {
+        let Some(&node) = self.world.lock().running().choose(&mut chooser.rng) else { return Ok(()) };
+        let (field, at_ms) = (chooser.elements(1), self.now_ms() + SKEW_MS);
+        let expire = Command::ExpireField(key, field[0].0, at_ms);
+        let (read, patience) = (vec![Command::Read(key)], Duration::from_millis(PATIENCE_MS[0]));
+        let steps =
+            [(vec![Command::Add(key, field), expire], None), (read.clone(), Some(at_ms)), (read, None)];
+        for (commands, now_ms) in steps {
+            if self.ask(group, commands, Route { node, patience, now_ms }).await?.is_none() {
+                break;
+            }
         }
         Ok(())
     }
