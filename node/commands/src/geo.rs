@@ -81,11 +81,7 @@ fn distance_reply(distance: f64) -> Reply {
 }
 
 fn position_reply(position: Position) -> Reply {
-    let degrees = |degrees: f64| format!("{degrees:.17}").trim_end_matches('0').trim_end_matches('.').into();
-    Reply::Array(vec![
-        Reply::Decimal(degrees(position.longitude)),
-        Reply::Decimal(degrees(position.latitude)),
-    ])
+    Reply::Array([position.longitude, position.latitude].map(double::reply).into())
 }
 
 fn geoadd(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
@@ -144,7 +140,7 @@ mod tests {
             ("zscore s Palermo", "3479099956230698"),
             ("geodist s Palermo Catania km", "166.2742"),
             ("geohash s Palermo Rome", "[sqc8b49rny0 nil]"),
-            ("geopos s Palermo", "[[13.36138933897018433 38.11555639549629859]]"),
+            ("geopos s Palermo", "[[13.361389338970184 38.1155563954963]]"),
             ("georadius s 15 37 200 km withdist desc", "[[Palermo 190.4424] [Catania 56.4413]]"),
             ("geosearch s fromlonlat 15 37 bybox 400 120 km withhash", "[[Catania 3479447370796909]]"),
             ("georadiusbymember s Rome 1 m", "-ERR could not decode requested zset member"),

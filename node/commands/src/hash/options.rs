@@ -50,6 +50,12 @@ fn unknown(word: &[u8]) -> Stop {
 const REPEATED: &str = "ERR FIELDS keyword specified multiple times";
 const MISSING: &str = "ERR missing FIELDS argument";
 
+/// Parses the `numfields` of a command with options, which has 31 bits.
+fn field_count(text: &[u8], error: &'static str) -> Result<u64, Stop> {
+    let count = at_least(1, text, error)?;
+    if i32::try_from(count).is_ok() { Ok(count) } else { Err(error.into()) }
+}
+
 /// Divides the words after `numfields` into the fields, of `width` words each, and the rest.
 fn split(words: &[Bytes], count: u64, width: u64) -> Result<(&[Bytes], &[Bytes]), Stop> {
     let len = usize::try_from(count.saturating_mul(width)).unwrap_or(usize::MAX);
@@ -85,7 +91,7 @@ pub(super) fn condition_and_fields(mut words: &[Bytes]) -> Result<(Option<Condit
         let named = match (&word.to_ascii_lowercase()[..], rest) {
             (b"fields", _) if names.is_some() => return Err(REPEATED.into()),
             (b"fields", [count, rest @ ..]) if !rest.is_empty() => {
-                let count = at_least(1, count, "ERR Parameter `numFields` should be greater than 0")?;
+                let count = field_count(count, "ERR Parameter `numFields` should be greater than 0")?;
                 let (listed, rest) = split(rest, count, 1)?;
                 (names, words) = (Some(listed), rest);
                 continue;
@@ -143,9 +149,8 @@ impl<'a> Options<'a> {
                 }
                 let (count, rest) =
                     rest.split_first().ok_or_else(|| wrong_arity(if sets { "hsetex" } else { "hgetex" }))?;
-                let count = at_least(1, count, "ERR invalid number of fields")?;
-                let count = i32::try_from(count).map_err(|_| "ERR invalid number of fields")?;
-                let (listed, rest) = split(rest, count.unsigned_abs().into(), 1 + u64::from(sets))?;
+                let count = field_count(count, "ERR invalid number of fields")?;
+                let (listed, rest) = split(rest, count, 1 + u64::from(sets))?;
                 (fields, words) = (Some(listed), rest);
             } else if unit.is_some() || is(word, other_word) {
                 if change.is_some() {

@@ -63,19 +63,34 @@ impl<'a> Edge<'a> {
         }
     }
 
-    /// Returns the number of the members before it. Redis defines ranges of names only for sets with one
-    /// score; in others, a name is searched among the members with the lowest.
+    /// Returns the number of the members before it.
     fn rank(&self, set: &SortedSet<'_>) -> Result<u64, Stop> {
-        let of_name = |name: &[u8]| set.at(0)?.map_or(Ok(0), |(_, score)| set.rank(score, name));
         match self {
             Self::First => Ok(0),
             Self::Last => Ok(set.len()),
             Self::BeforeScore(score) => set.rank(*score, &[]),
             Self::AfterScore(score) => set.rank_after(*score),
-            Self::BeforeName(name) => of_name(name),
-            Self::AfterName(name) => of_name(&[name, &[0][..]].concat()),
+            Self::BeforeName(name) => rank_of_name(set, name),
+            Self::AfterName(name) => rank_of_name(set, &[name, &[0][..]].concat()),
         }
     }
+}
+
+/// Returns the number of the members before a name. Redis defines that only for sets with one score, but also
+/// finds it where the scores rise with the names.
+fn rank_of_name(set: &SortedSet<'_>, name: &[u8]) -> Result<u64, Stop> {
+    let Some((_, lowest)) = set.at(0)? else { return Ok(0) };
+    let (mut low, mut high) = (set.rank(lowest, name)?, set.len());
+    // The first probe ends the search unless all members with the lowest score precede the name.
+    let mut probe = low;
+    while low < high {
+        match set.at(probe)?.is_some_and(|(member, _)| member[..] < *name) {
+            true => low = probe + 1,
+            false => high = probe,
+        }
+        probe = low.midpoint(high);
+    }
+    Ok(low)
 }
 
 /// The bounds of a range.

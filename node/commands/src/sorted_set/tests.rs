@@ -140,6 +140,8 @@ fn ranges_of_names_and_combinations_work_with_and_without_pages() {
             zrevrangebylex z + [w limit 1 2 => [y x]
             zlexcount z + - => 0
             zrangebylex z a b => -ERR min or max not valid string range item
+            zadd rising 1 a 2 b 2 c 4 d 5 e => 5
+            zrange rising [b (e bylex => [b c d]
             zrangebyscore z -inf inf limit -1 5 => []
             zrangestore y z [x + bylex => 3
             zadd y inf 0 => 1

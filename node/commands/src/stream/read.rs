@@ -96,8 +96,8 @@ impl<'r> Request<'r> {
                 [word, rest @ ..] if is(word, "streams") && !rest.is_empty() => {
                     if !rest.len().is_multiple_of(2) {
                         let (name, ids) =
-                            if of_group { ("xreadgroup", "or '>'") } else { ("xread", "or '$'") };
-                        let rule = format!("for each stream key an ID {ids} must be specified.");
+                            if of_group { ("xreadgroup", " or '>'") } else { ("xread", ", '+', or '$'") };
+                        let rule = format!("for each stream key an ID{ids} must be specified.");
                         return Err(format!("ERR Unbalanced '{name}' list of streams: {rule}").into());
                     }
                     (request.keys, request.ids) = rest.split_at(rest.len() / 2);
