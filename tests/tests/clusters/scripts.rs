@@ -22,6 +22,7 @@ const SCRIPTS: &[&str] = &[
     "return {err = 'MY error'}",
     "return {err = '-MY error'}",
     "return {double = 3.5}",
+    "return {double = 3}",
     "return {map = {a = 1}}",
     "return {set = {a = true}}",
     "return {big_number = '123'}",

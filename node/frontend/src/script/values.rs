@@ -158,8 +158,11 @@ impl Conversion<'_> {
         if let Value::String(status) = field(table, "ok") {
             return Some(Reply::Status(self.copy(&status)));
         }
-        if let Value::Number(number) = field(table, "double") {
-            return Some(Reply::Double(number));
+        match field(table, "double") {
+            Value::Number(number) => return Some(Reply::Double(number)),
+            // The library presents a whole number so.
+            Value::Integer(number) => return Some(Reply::Double(number as f64)),
+            _ => {}
         }
         if let Value::String(digits) = field(table, "big_number") {
             return Some(Reply::BigNumber(self.copy(&digits)));
