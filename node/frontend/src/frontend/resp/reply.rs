@@ -134,6 +134,8 @@ pub(super) enum Shape {
     Number,
     /// 1 or 0: whether the key existed and was changed (EXPIRE, DEL).
     Changed,
+    /// As `Changed`, with an error of its own for a key that is no string (DELEX).
+    Removed,
     /// Time to live in seconds (TTL); -1 without expiry, -2 without key.
     SecondsLeft,
     /// Time to live in milliseconds (PTTL); -1 without expiry, -2 without key.
@@ -254,7 +256,7 @@ pub(super) fn large_value(answer: &Answer, shape: Shape) -> Option<Bytes> {
 pub(super) fn encode_one(answer: Answer, shape: Shape, to: &mut Encoder<'_>, tally: &mut Tally) {
     let outcome = match of_only_step(answer) {
         Ok(outcome) => outcome,
-        Err(failure) => return encode_failure(&failure, shape.of_write(), to, tally),
+        Err(failure) => return encode_failure_of(shape, &failure, to, tally),
     };
     match (shape, outcome) {
         (Shape::Value | Shape::Taken, Outcome::Entry(entry)) => {
@@ -280,7 +282,7 @@ pub(super) fn encode_one(answer: Answer, shape: Shape, to: &mut Encoder<'_>, tal
             count_read(meta.is_some(), tally);
             to.integer(meta.map_or(0, |meta| i64::from(meta.value_len)));
         }
-        (Shape::Changed, Outcome::Changed(changed)) => to.integer(i64::from(changed)),
+        (Shape::Changed | Shape::Removed, Outcome::Changed(changed)) => to.integer(i64::from(changed)),
         (Shape::WrittenLength, Outcome::Wrote { len, .. }) => to.integer(len as i64),
         (Shape::Part, Outcome::Value(value)) => {
             count_read(value.is_some(), tally);
@@ -322,6 +324,16 @@ pub(super) fn encode_one(answer: Answer, shape: Shape, to: &mut Encoder<'_>, tal
             to.integer(meta.map_or(-2, |meta| expiry_of(shape, meta.expiry_ms, meta.now_ms)));
         }
         (_, outcome) => encode_mismatch(&outcome, to, tally),
+    }
+}
+
+#[cold]
+fn encode_failure_of(shape: Shape, failure: &Failure, to: &mut Encoder<'_>, tally: &mut Tally) {
+    match (shape, failure) {
+        (Shape::Removed, Failure::Action(ActionError::WrongType)) => {
+            write_error(b"ERR Key should be of string type if conditions are specified", to, tally);
+        }
+        _ => encode_failure(failure, shape.of_write(), to, tally),
     }
 }
 

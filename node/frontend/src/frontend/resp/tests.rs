@@ -113,7 +113,7 @@ async fn writes_on_a_comparison_answer_as_in_redis() {
         ("DELEX h IFDEQ B6ACB9D84A38FF74\r\n", ":1\r\n"),
         ("DELIFEQ k w\r\n", ":0\r\n"),
         ("DELEX k IFNE x\r\n", ":0\r\n"),
-        ("DELEX k x\r\n", "-ERR syntax error\r\n"),
+        ("DELEX k x\r\n", "-ERR wrong number of arguments for 'delex' command\r\n"),
         ("DELEX k IFEQ x\r\n", ":1\r\n"),
         ("DELEX k\r\n", ":0\r\n"),
     ];
@@ -465,6 +465,11 @@ async fn calls_are_counted_by_command() {
     .await;
     let rest = " or out of range\r\n+OK\r\n-ERR wrong number of arguments for 'get' command\r\n+OK\r\n";
     ask(&mut stream, "", rest).await;
+    // A parameter with a fixed value can be set to that value only.
+    ask(&mut stream, "CONFIG SET save \"\" maxmemory 0\r\n", "+OK\r\n").await;
+    let fixed =
+        "-ERR CONFIG SET failed (possibly related to argument 'save') - can't set immutable config\r\n";
+    ask(&mut stream, "CONFIG SET save 60\r\n", fixed).await;
     // CONFIG SET takes both names of a setting, and CONFIG GET returns the present value.
     ask(&mut stream, "CONFIG SET client_idle_s 9 maxclients 11\r\n", "+OK\r\n").await;
     ask(&mut stream, "CONFIG GET timeout\r\n", "*2\r\n$7\r\ntimeout\r\n$1\r\n9\r\n").await;

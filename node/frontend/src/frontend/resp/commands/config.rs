@@ -3,6 +3,8 @@
 
 use std::collections::HashSet;
 
+use caskade_commands::arguments::is;
+
 use super::context::{Context, Handled, Reply};
 use super::errors::syntax_error;
 use super::parameter::{Parameter, Target};
@@ -75,6 +77,7 @@ pub(super) fn set(context: &mut Context<'_>, args: Args<'_>) -> Handled {
                 return Err(refuse("duplicate parameter"));
             }
             Some(it) => thresholds.push((it, it.read(args.get(index + 1)).map_err(|why| refuse(&why))?)),
+            None if is_fixed_at(args.get(index), args.get(index + 1)) => {}
             None => others.extend([args.get(index), args.get(index + 1)]),
         }
     }
@@ -83,6 +86,11 @@ pub(super) fn set(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let changes = changes.into_iter().map(|(parameter, value)| (parameter.name, value));
     refresh(context.server, |tuned| tuned.by_client.extend(changes));
     context.ok()
+}
+
+/// Returns whether a parameter always has this value, so that setting it changes nothing.
+fn is_fixed_at(name: &[u8], value: &[u8]) -> bool {
+    FIXED.iter().any(|fixed| is(name, fixed.0) && is(value, fixed.1))
 }
 
 /// Reads the pairs of name and value after a subcommand.

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use super::context::{Context, Handled, Reply, later};
-use super::errors::{integer, syntax_error, unknown_subcommand};
+use super::context::{Context, Handled, Reply, Within, later};
+use super::errors::{integer, syntax_error, unfitting, unknown_subcommand};
+use crate::exchange::Ticket;
+use crate::frontend::resp::encoder::Encoder;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
-use crate::kv::{Action, Outcome};
+use crate::kv::{Action, Answer, Outcome};
 
 /// Memory of the hash index for one key, in bytes (the figure in README.md).
 const INDEX_BYTES: i64 = 29;
@@ -25,19 +27,24 @@ pub(super) fn usage(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         }
     }
     let key_bytes = args.get(2).len() as i64;
-    let ticket = context.submit(args.bytes(2), Action::Inspect);
-    let size = async move {
-        match ticket.wait().await.map_err(Refusal::from)? {
-            Outcome::Meta(meta) => {
-                Ok(meta.map(|meta| key_bytes + i64::from(meta.value_len) + INDEX_BYTES + RECORD_BYTES))
-            }
-            outcome => Err(format!("ERR internal error: {outcome:?} does not fit; please report it").into()),
+    let size = move |answer: Answer| match answer? {
+        Outcome::Meta(meta) => {
+            Ok(meta.map(|meta| key_bytes + i64::from(meta.value_len) + INDEX_BYTES + RECORD_BYTES))
         }
+        outcome => Err(unfitting(&outcome)),
     };
-    later(context, size, |size, to| match size {
+    let write = |size: Option<i64>, to: &mut Encoder<'_>| match size {
         Some(size) => to.integer(size),
         None => to.null(),
-    })
+    };
+    match context.submit(args.bytes(2), Action::Inspect) {
+        // A script cannot wait.
+        Ticket::Ready(answer) if matches!(context.within, Some(Within::Script(_))) => {
+            write(size(answer)?, &mut context.to);
+            Ok(Reply::Written)
+        }
+        ticket => later(context, async move { size(ticket.wait().await) }, write),
+    }
 }
 
 /// `MEMORY STATS`: the figures of Redis's that a node has, under Redis's names.

@@ -106,12 +106,14 @@ fn comparison(args: Args<'_>, index: usize) -> Result<Option<Comparison>, Refusa
 
 /// `DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]`
 pub(super) fn delex(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    let action = match (args.len(), comparison(args, 2)?) {
-        (2, None) => Action::Delete,
-        (4, Some(comparison)) => Action::DeleteIf(comparison),
-        _ => return Err(syntax_error()),
+    let action = match args.len() {
+        2 => Action::Delete,
+        4 => Action::DeleteIf(
+            comparison(args, 2)?.ok_or("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE")?,
+        ),
+        _ => return Err(wrong_arity("delex")),
     };
-    Ok(Reply::One(context.submit(args.bytes(1), action), Shape::Changed))
+    Ok(Reply::One(context.submit(args.bytes(1), action), Shape::Removed))
 }
 
 /// `DELIFEQ key value`
