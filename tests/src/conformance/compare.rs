@@ -11,7 +11,7 @@ use super::wire::Words;
 /// Maximum difference of times left, in seconds; the same in milliseconds for commands that answer in those.
 const NEAR_S: i64 = 20;
 /// Names in HELLO whose values are specific to a server.
-const OWN_FIELDS: [&[u8]; 3] = [b"version", b"id", b"mode"];
+const OWN_FIELDS: [&[u8]; 4] = [b"version", b"id", b"mode", b"modules"];
 
 /// Result of a comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -191,6 +191,27 @@ pub const DIFFERENCES: &[Difference] = &[
         fits: |exchange| exchange.ours.error().is_some() && exchange.theirs.error().is_none(),
     },
     Difference {
+        commands: &["DELEX"],
+        what: "an unknown condition is rejected also if the key is absent or no string",
+        why: "the node of the client checks arguments before the primary reads the key",
+        fits: |exchange| {
+            exchange.ours.is_error("ERR Invalid condition")
+                && (*exchange.theirs == Reply::Integer(0) || exchange.theirs.is_error("ERR Key should be"))
+        },
+    },
+    Difference {
+        commands: &["LSET"],
+        what: "an index beyond 32 bits is out of range",
+        why: "Redis computes with the truncated index",
+        fits: |_| false,
+    },
+    Difference {
+        commands: &["PFADD", "PFMERGE"],
+        what: "a corrupted HyperLogLog is left as it is",
+        why: "a command that fails has no effect; Redis keeps what it did before the error",
+        fits: |_| false,
+    },
+    Difference {
         commands: &["BITFIELD", "BITFIELD_RO"],
         what: "an offset that does not fit into 64 bits is rejected",
         why: "Redis computes with the truncated offset",

@@ -312,6 +312,7 @@ impl<'a> Drawer<'a> {
         }
         lengthen_times(&mut words);
         avoid_clock(&mut words);
+        avoid_truncation(&mut words);
         words
     }
 
@@ -537,5 +538,16 @@ fn lengthen_times(words: &mut Words) {
 fn avoid_clock(words: &mut Words) {
     if is_one_of(words, &["XADD"]) {
         words.iter_mut().filter(|word| *word == b"*").for_each(|word| *word = b"1-*".to_vec());
+    }
+}
+
+/// Replaces an index of LSET that Redis would truncate to 32 bits, and so change an element.
+fn avoid_truncation(words: &mut Words) {
+    let number = |word: &[u8]| std::str::from_utf8(word).ok()?.parse::<i64>().ok();
+    if is_one_of(words, &["LSET"])
+        && let Some(index) = words.get_mut(2)
+        && number(index).is_some_and(|index| i32::try_from(index).is_err())
+    {
+        *index = i32::MAX.to_string().into_bytes();
     }
 }

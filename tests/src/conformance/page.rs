@@ -143,7 +143,7 @@ fn rule(rule: Rule) -> Option<&'static str> {
         Rule::Described => "except times, `radix-tree-*` and the fields of Redis 8",
         Rule::Presence => "whether it is null",
         Rule::Type => "the type of the reply, and errors",
-        Rule::Names => "names, and all values except version, id and mode",
+        Rule::Names => "names, and all values except version, id, mode and modules",
     })
 }
 

@@ -68,7 +68,6 @@ impl Themes {
         let theme = self.themes.get(seed as usize % self.themes.len().max(1)).map_or(&[][..], Vec::as_slice);
         let random = StdRng::seed_from_u64(seed);
         let mut sequence = Sequence { all: self, theme, random, connection: 0, steps: Vec::new() };
-        sequence.add(words_of("FLUSHALL"));
         for connection in 0..CONNECTIONS {
             sequence.connection = connection;
             let hello = if sequence.random.random() { "HELLO 3" } else { "HELLO 2" };
@@ -84,6 +83,10 @@ impl Themes {
         }
         for key in Drawer::few_keys() {
             AUDITS.iter().for_each(|line| sequence.add(words_of(&line.replace(" K", &format!(" {key}")))));
+        }
+        if sequence.random.random() {
+            // The events of a sequence are compared only if it has no FLUSHDB.
+            sequence.steps.retain(|step| !is_one_of(&step.words, &["FLUSHDB"]));
         }
         sequence.steps
     }

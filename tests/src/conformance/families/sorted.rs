@@ -123,25 +123,30 @@ pub(super) const GEO: &[Form] = &[
     f("ZRANGE", 3, Exact, &[Key, W("0"), W("-1"), W("WITHSCORES")]),
 ];
 
+/// Large sketches have keys of their own. APPEND would corrupt them, and Redis notices that in the middle of a
+/// command, when a sketch becomes dense.
+const SKETCH: Piece = Of(&["{a}sketch", "{b}sketch", "{b}other"]);
+const ANY_SKETCH: Piece = One(&[&[SKETCH], &[SKETCH], &[Key]]);
 const NEW_ELEMENT: Piece = Draw(|random| random.random::<u64>().to_string());
 
 #[rustfmt::skip]
 pub(super) const HYPERLOGLOGS: &[Form] = &[
-    f("GET", 4, Exact, &[Key]),
-    f("PFADD", 4, Exact, &[Key, Maybe(&[Many(&[Member])])]),
-    f("PFADD", 8, Exact, &[Key, Many(&[Many(&[NEW_ELEMENT, NEW_ELEMENT])])]),
-    f("PFCOUNT", 6, Exact, &[Keys]),
-    f("PFDEBUG", 1, Exact, &[Of(&["ENCODING", "ENCODING", "decode", "decode", "TODENSE", "GETREG", "x"]), Key]),
-    f("PFMERGE", 3, Exact, &[Keys]),
+    f("DEL", 1, Exact, &[SKETCH]),
+    f("GET", 6, Exact, &[ANY_SKETCH]),
+    f("PFADD", 6, Exact, &[ANY_SKETCH, Maybe(&[Many(&[Member])])]),
+    f("PFADD", 16, Exact, &[SKETCH, Many(&[Many(&[NEW_ELEMENT, NEW_ELEMENT])])]),
+    f("PFCOUNT", 10, Exact, &[Repeat(&[ANY_SKETCH])]),
+    f("PFDEBUG", 2, Exact, &[Of(&["ENCODING", "ENCODING", "decode", "decode", "TODENSE", "GETREG", "x"]), ANY_SKETCH]),
+    f("PFMERGE", 5, Exact, &[SKETCH, Maybe(&[Repeat(&[ANY_SKETCH])])]),
 ];
 
 /// A list of numbers and a sorted set, which have an order of their own.
 const ORDERED: [&str; 2] = ["{a}list", "{b}ranking"];
 const NUMBER: Piece = Draw(|random| random.random_range(-2..12).to_string());
-const WEIGHT_KEY: Piece = Draw(|random| format!("w{}", random.random_range(-2..12)));
-const HASH_KEY: Piece = Draw(|random| format!("{}:h", random.random_range(-2..12)));
-const PATTERN: Piece = Of(&["w*", "w*", "*:h->f", "*:h->g", "*:h", "w*->f", "w*->"]);
-const GETS: Piece = Maybe(&[Repeat(&[W("GET"), One(&[&[PATTERN], &[PATTERN], &[Of(&["#", "w1"])]])])]);
+const WEIGHT_KEY: Piece = Draw(|random| format!("{{w}}{}", random.random_range(-2..12)));
+const HASH_KEY: Piece = Draw(|random| format!("{{{}}}:h", random.random_range(-2..12)));
+const PATTERN: Piece = Of(&["{w}*", "{w}*", "{*}:h->f", "{*}:h->g", "{*}:h", "{w}*->f", "{w}*->"]);
+const GETS: Piece = Maybe(&[Repeat(&[W("GET"), One(&[&[PATTERN], &[PATTERN], &[Of(&["#", "{w}1"])]])])]);
 /// Has no ALPHA with BY: Redis's order of equal texts is arbitrary.
 const ORDER: Piece = One(&[
     &[Key, Maybe(&[W("ALPHA")])],
