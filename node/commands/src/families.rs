@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use caskade_kv::Function;
-use caskade_kv::collection::ALARM_FUNCTION;
+use caskade_kv::ALARM_FUNCTION;
 
 use crate::hash::fields::answer_alarm;
 use crate::spec::Command;

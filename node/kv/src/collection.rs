@@ -5,7 +5,6 @@
 //! so a write that replaces its head need not read it: the sweeper of its primary finds the pages. A *scrap*
 //! names a subtree that a collection has given up; its value is the height of that subtree.
 
-mod alarm;
 mod copy;
 mod element;
 mod head;
@@ -17,7 +16,6 @@ use caskade_engine::Flaw;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{TreeId, alarm_key, anchor_key, client_key, page_key, scrap_key};
 
-pub use self::alarm::{ALARM_FUNCTION, answer_alarm};
 pub use self::copy::{COPY_BYTES_MAX, PageWalk, attach, check_foreign, shrinks};
 pub(crate) use self::copy::{give, load};
 pub use self::element::{Element, EntryId};

@@ -1,18 +1,20 @@
 //! The effect of commands on keys. Pure: the primary evaluates commands under the partition's lock.
 //!
 //! An [`Action`] is a command on one key, and [`evaluate()`] returns its effect and its answer. A
-//! [`Transaction`] has several actions on keys, and [`conclude`] evaluates it as one. If the keys lie in
+//! [`Transaction`] has several actions on keys, and [`conclude()`] evaluates it as one. If the keys lie in
 //! several partitions, [`TwoPhase`] has the messages to them. A [`Call`] is a step that runs a [`Function`].
 //! Keys that are no strings are in [`collection`].
 //!
 //! The crate `caskade-kv` is internal: `caskade_node::kv` is the interface.
 
 mod action;
+mod alarm;
 mod bits;
 mod call;
 #[cfg(test)]
 mod call_tests;
 pub mod collection;
+mod conclude;
 mod effects;
 mod evaluate;
 mod event;
@@ -26,6 +28,7 @@ mod number;
 mod outcome;
 mod page_request;
 mod results;
+mod stop;
 mod transaction;
 mod tree;
 mod two_phase;
@@ -33,10 +36,12 @@ mod varint;
 mod view;
 
 pub use action::{Action, Comparison, Condition, ExpireCondition, Operation, digest};
+pub use alarm::{ALARM_FUNCTION, answer_alarm};
 pub use bits::{BitRange, BitRangeUnit, Bitwise, Field, FieldAction, Overflow};
-pub use call::{Call, Function, Functions, Stop, Tuning};
+pub use call::{Call, Tuning};
 #[doc(hidden)]
 pub use caskade_engine::Flaw;
+pub use conclude::{Concluded, check_created, conclude, conclude_as, conclude_with};
 pub use effects::At;
 pub use evaluate::evaluate;
 #[doc(hidden)]
@@ -47,15 +52,13 @@ pub use float::compare as compare_decimals;
 #[doc(hidden)]
 pub use float::{NoSum, add as add_decimals};
 pub use increase::{Amount, Increase};
-pub use limit::beyond_limit;
+pub use limit::{TOO_LARGE_TO_COPY, beyond_limit};
 pub use marks::{CLIENT_FLAGS, Fetch, Recache, STALE, WIN_SENT, WON};
 pub use number::parse_integer;
 pub use outcome::{ActionError, Effect, Entry, Failure, Meta, NewEntry, Outcome, Reply, is_head};
 pub use page_request::PageRequest;
 pub use results::{Answer, CURSOR_MAX, Newest, ScanPage};
-pub use transaction::{
-    Concluded, STEPS_MAX, Step, TOO_LARGE_TO_COPY, Transaction, check_created, conclude, conclude_as,
-    conclude_with,
-};
+pub use stop::Stop;
+pub use transaction::{STEPS_MAX, Step, Transaction};
 pub use two_phase::{Share, TransactionId, TwoPhase};
-pub use view::{ELEMENTS_MAX, PAGES_READ_BYTES_MAX, View};
+pub use view::{ELEMENTS_MAX, Function, Functions, PAGES_READ_BYTES_MAX, View};

@@ -2,8 +2,11 @@
 //!
 //! They are a [`Failure::Refused`] with a fixed last sentence, so that nodes of every version decode them.
 
-use crate::{Failure, TOO_LARGE_TO_COPY};
+use crate::Failure;
 
+/// Reason of the refusal of a transaction that has to copy a large collection.
+pub const TOO_LARGE_TO_COPY: &str = "the collection is too large to be copied within a transaction or a \
+                                     script; nothing was done; send the command alone";
 const ADVICE: &str = "; nothing was done; divide the work into smaller commands";
 
 /// Returns the refusal of a request that exceeds a fixed limit.

@@ -27,20 +27,12 @@ use bytes::Bytes;
 pub(crate) use self::edit::Unused;
 use self::edit::{Edit, Place};
 pub use self::items::Items;
+pub use self::leaf::Item;
 use self::leaf::Leaf;
 use self::node::{Node, checksum, child_at, child_for};
 pub(crate) use self::pages::Pages;
 pub use self::pages::{Pointer, Source};
 use crate::Stop;
-
-/// An entry of a tree.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Item {
-    /// Its key; empty in a sequence.
-    pub key: Bytes,
-    /// Its value.
-    pub value: Bytes,
-}
 
 /// A tree with its unsaved changes.
 #[derive(Debug)]

@@ -1,7 +1,7 @@
 //! Two-phase commit: the messages by which one transaction changes keys of several partitions.
 //!
 //! The entry node locks and reads the keys at the primary of each partition, evaluates the transaction
-//! ([`conclude`](super::conclude)), and lets each partition *prepare* its share, which makes the share
+//! ([`conclude`](super::conclude())), and lets each partition *prepare* its share, which makes the share
 //! durable and hides the keys. One of the partitions, the *decider*, prepares nothing: its own write commits
 //! the transaction. Then the others apply their shares. See Gray and Lamport, "Consensus on Transaction
 //! Commit" (2006), section 3; here each participant is itself replicated, and so is the decision.

@@ -13,10 +13,11 @@ use caskade_engine::Flaw;
 use caskade_engine::spaces::TreeId;
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
 
-use super::call::{Call, Stop, Tuning};
+use super::call::{Call, Tuning};
 use super::collection::{Collection, Kind, Source, Writes};
 use super::event::{Event, KeyEvent};
-use super::outcome::{ActionError, NewEntry};
+use super::outcome::{ActionError, NewEntry, Reply};
+use super::stop::Stop;
 
 /// Upper bound of the elements that one command returns, or stores as its result.
 pub const ELEMENTS_MAX: u64 = 1 << 20;
@@ -24,6 +25,12 @@ pub const ELEMENTS_MAX: u64 = 1 << 20;
 pub const PAGES_READ_BYTES_MAX: u64 = 64 << 20;
 /// Upper bound of the bytes of the pages that one command writes.
 const PAGES_WRITTEN_BYTES_MAX: usize = 32 << 20;
+
+/// A command. Its arguments begin with its name, and fit its arity.
+pub type Function = fn(&[Bytes], &mut View<'_>) -> Result<Reply, Stop>;
+
+/// The lookup of a [`Function`] by the lower-case name of its command.
+pub type Functions = fn(&[u8]) -> Option<Function>;
 
 /// Draws the ids of new trees.
 #[derive(Debug)]
@@ -134,7 +141,8 @@ impl<'a> View<'a> {
         ((u128::from(random) * u128::from(bound)) >> u64::BITS) as u64
     }
 
-    /// Returns the record of a key of any type; `None` if it is absent, or had expired when the command began.
+    /// Returns the record of a key of any type; `None` if it is absent, or had expired when the command
+    /// began.
     ///
     /// # Errors
     /// The view lacks the key.

@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use caskade_kv::collection::answer_alarm;
+use caskade_kv::answer_alarm;
 use caskade_kv::{At, Effect, Entry, Failure, Reply, Tuning, conclude_with};
 use proptest::prelude::*;
 

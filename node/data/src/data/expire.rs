@@ -10,7 +10,7 @@ use caskade_engine::spaces::is_alarm;
 use super::cells::Reply;
 use super::maintenance::Maintenance;
 use crate::id::Partition;
-use crate::kv::collection::answer_alarm;
+use crate::kv::answer_alarm;
 use crate::kv::{Action, Operation, Tuning};
 
 /// Longest time of one round. The next one continues where it ended.
@@ -45,7 +45,8 @@ impl Maintenance {
         for expired in page.keys.into_iter().filter(|key| key.expiry_ms != 0 && key.expiry_ms <= now_ms) {
             let action = match is_alarm(&expired.key) {
                 false => Some(Action::Inspect),
-                // An alarm may cost hundreds of pages. The next pass finds those that this round has no time for.
+                // An alarm may cost hundreds of pages. The next pass finds those that this round has no time
+                // for.
                 true if has_answered && self.shared.host.monotonic_ms() >= end_ms => None,
                 true => {
                     has_answered = true;

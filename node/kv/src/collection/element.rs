@@ -26,7 +26,7 @@ pub enum Element {
     Scored(Bytes, f64),
     /// An entry of a stream, with the names and values of its fields.
     Entry(EntryId, Vec<(Bytes, Bytes)>),
-    /// What a stream knows about its past.
+    /// The facts about a stream's past.
     Stream {
         /// Highest id that it has had.
         last_id: EntryId,

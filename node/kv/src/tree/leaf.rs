@@ -9,8 +9,16 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::Item;
 use crate::varint;
+
+/// An entry of a tree.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Item {
+    /// Its key; empty in a sequence.
+    pub key: Bytes,
+    /// Its value.
+    pub value: Bytes,
+}
 
 /// Bytes before the first item.
 const HEADER: [u8; 1] = [0];

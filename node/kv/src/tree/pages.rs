@@ -16,7 +16,7 @@ pub trait Source {
     fn page(&self, key: &Bytes) -> Result<Option<Bytes>, Stop>;
 }
 
-/// What a parent knows about a page.
+/// A parent's record of a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pointer {
     /// Number of the page among those of its collection.

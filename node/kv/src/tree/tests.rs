@@ -129,7 +129,8 @@ proptest! {
         let (mut disk, mut model) = (Disk::new(page_bytes), Vec::<Vec<u8>>::new());
         for changes in writes {
             disk.change(|tree| for (what, place, value) in repeated(changes) {
-                let rank = [0, model.len()].get(usize::from(what)).copied().unwrap_or(place % (model.len() + 1));
+                let anywhere = place % (model.len() + 1);
+                let rank = [0, model.len()].get(usize::from(what)).copied().unwrap_or(anywhere);
                 let is_present = rank < model.len();
                 match what {
                     0..=4 => {
@@ -166,7 +167,10 @@ proptest! {
                 assert_eq!(tree.rank(&key).unwrap(), rank as u64);
                 assert_eq!(tree.get(&key).unwrap().as_deref(), model.get(&key).map(Vec::as_slice));
                 match what {
-                    0..=4 => assert_eq!(tree.insert(&key, &value).unwrap().map(Vec::from), model.insert(key, value)),
+                    0..=4 => {
+                        let former = tree.insert(&key, &value).unwrap();
+                        assert_eq!(former.map(Vec::from), model.insert(key, value));
+                    }
                     5 | 6 => assert_eq!(tree.remove(&key).unwrap().map(Vec::from), model.remove(&key)),
                     _ => {
                         tree.remove_range(rank as u64..(rank + value.len()) as u64).unwrap();
@@ -189,7 +193,8 @@ proptest! {
                 let key = name(place);
                 assert_eq!(tree.map_get(&key).unwrap().as_deref(), model.get(&key).map(Vec::as_slice));
                 if what < 5 {
-                    assert_eq!(tree.map_insert(&key, &value).unwrap().map(Vec::from), model.insert(key, value));
+                    let former = tree.map_insert(&key, &value).unwrap();
+                    assert_eq!(former.map(Vec::from), model.insert(key, value));
                 } else {
                     assert_eq!(tree.map_remove(&key).unwrap().map(Vec::from), model.remove(&key));
                     unseen.remove(&key);
@@ -209,7 +214,7 @@ proptest! {
     }
 
     #[test]
-    fn changed_head_or_page_is_an_error_or_another_tree_and_never_a_panic(place: usize, byte: u8, len in 0..60_usize) {
+    fn changed_head_or_page_never_causes_a_panic(place: usize, byte: u8, len in 0..60_usize) {
         let mut disk = Disk::new(64);
         disk.change(|tree| (0..len).for_each(|n| drop(tree.insert(&name(n), b"value"))));
         let count = disk.records.len().max(1);

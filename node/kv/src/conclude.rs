@@ -6,20 +6,72 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use caskade_engine::spaces::space_of;
 
-use super::{Concluded, Step, TOO_LARGE_TO_COPY, Transaction, check_created};
 use crate::collection::{self, Source, Writes};
 use crate::view::{Overlay, TreeIds, View};
 use crate::{
     Action, ActionError, At, Bitwise, Call, Effect, Entry, Event, Failure, Functions, KeyEvent, NewEntry,
-    Operation, Outcome, Reply, Stop, bits, evaluate, events, is_head,
+    Operation, Outcome, Reply, Step, Stop, TOO_LARGE_TO_COPY, Transaction, bits, evaluate, events, is_head,
 };
 
-/// Evaluates a transaction as [`conclude_with`](super::conclude_with) does, where `at.version` is no version
+/// Upper bound of the bytes of new values and of answers while a transaction is evaluated. A command of a few
+/// bytes, such as SETRANGE, can create a value of the largest size.
+const CREATED_BYTES_MAX: usize = 192 << 20;
+
+/// Effects and answer of a transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Concluded {
+    /// The records to write, each key once. Their versions are consecutive, from `at.version` of [`conclude`]
+    /// on.
+    pub effects: Vec<(Bytes, Effect)>,
+    /// The answer: [`Outcome::Transaction`].
+    pub outcome: Outcome,
+    /// The events of all steps, in their order.
+    pub events: Vec<KeyEvent>,
+}
+
+/// Evaluates a transaction. `at.version` is the version of the first written record. `read` returns the
+/// newest record of a key, published or pending, or `None` if it is a tombstone, as for
+/// [`evaluate`](crate::evaluate()).
+///
+/// # Errors
+/// Those of `read` and of [`check_created`]. Refuses a transaction with a call: see [`conclude_with`].
+pub fn conclude<E: From<Failure>>(
+    transaction: &Transaction,
+    at: &At,
+    read: impl FnMut(&Bytes) -> Result<Option<Entry>, E>,
+) -> Result<Concluded, E> {
+    conclude_with(|_| None, transaction, at, read)
+}
+
+/// Evaluates a transaction as [`conclude`] does, and its calls by these functions. `read` is also asked for
+/// the pages of collections, for each any number of times.
+///
+/// # Errors
+/// Those of `read` and of [`check_created`]. Refuses a transaction with a call that has no function.
+pub fn conclude_with<E: From<Failure>>(
+    functions: Functions,
+    transaction: &Transaction,
+    at: &At,
+    read: impl FnMut(&Bytes) -> Result<Option<Entry>, E>,
+) -> Result<Concluded, E> {
+    conclude_as(at.version.into(), functions, transaction, at, read)
+}
+
+/// Checks the bytes that the evaluation of a transaction has created so far.
+///
+/// # Errors
+/// They exceed [`CREATED_BYTES_MAX`].
+pub fn check_created(bytes: usize) -> Result<(), Failure> {
+    let text = "the values that one transaction writes and returns are too large together";
+    if bytes > CREATED_BYTES_MAX { Err(crate::beyond_limit(text)) } else { Ok(()) }
+}
+
+/// Evaluates a transaction as [`conclude_with`] does, where `at.version` is no version
 /// that a primary gives. The ids of new trees derive from `origin`, which no other evaluation may have whose
 /// records are written.
 ///
 /// # Errors
-/// Those of [`conclude_with`](super::conclude_with).
+/// Those of [`conclude_with`].
 pub fn conclude_as<E: From<Failure>>(
     origin: u128,
     functions: Functions,
@@ -309,3 +361,6 @@ impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<R> {
         Concluded { effects, outcome: Outcome::Transaction(outcomes), events: self.events }
     }
 }
+
+#[cfg(test)]
+mod tests;
