@@ -57,11 +57,14 @@ pub(crate) mod standing;
 
 use std::fmt;
 
-use crate::record::HEAD;
 use crate::slots::PARTITIONS;
 
 /// Number of times that a partition was dropped.
 pub(crate) type Era = u32;
+
+/// Flag of a record that is the head of a collection, and no string. It lies above
+/// [`USER_FLAGS_MAX`](crate::USER_FLAGS_MAX), so no client can set it.
+pub const HEAD: u64 = 1 << 38;
 
 /// Version of the layout; files of another version are rejected.
 pub(crate) const FORMAT_VERSION: u32 = 1;

@@ -114,10 +114,11 @@ pub use crate::engine::Engine;
 pub use crate::error::{AppendError, OpenError, ReadError, StoreError};
 #[doc(hidden)]
 pub use crate::first_release::*;
+pub use crate::format::HEAD;
 pub use crate::iter::Iter;
 #[doc(hidden)]
 pub use crate::mutation::{Flaw, test_stages_copy};
 pub use crate::options::{Options, SyncPolicy};
-pub use crate::record::{ContentSum, HEAD, Record, USER_FLAGS_MAX, Version};
+pub use crate::record::{ContentSum, Record, USER_FLAGS_MAX, Version};
 pub use crate::recovery::Recovery;
 pub use crate::snapshot::{Snapshot, restore};

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+pub(crate) use self::near::read_near;
 use self::sources::{Place, Sources, retry};
 use crate::core::Core;
 use crate::data_file::open_to_read;

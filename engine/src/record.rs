@@ -11,10 +11,6 @@ pub type Version = u64;
 /// Highest flags of an owner: 38 bits.
 pub const USER_FLAGS_MAX: u64 = (1 << 38) - 1;
 
-/// Flag of a record that is the head of a collection, and no string. It lies above [`USER_FLAGS_MAX`], so no
-/// client can set it.
-pub const HEAD: u64 = 1 << 38;
-
 /// One record of a data file: a version of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
@@ -25,7 +21,8 @@ pub struct Record {
     /// Time at which the key expires, in milliseconds since 1970; 0: never. An [`Engine`](crate::Engine)
     /// treats an expired key as absent; a [`replicated::Store`](crate::replicated::Store) judges no time.
     pub expiry_ms: u64,
-    /// Flags of the owner, at most [`USER_FLAGS_MAX`], plus [`HEAD`] for a head; stored unchanged.
+    /// Flags of the owner, at most [`USER_FLAGS_MAX`], plus [`HEAD`](crate::HEAD) for a head; stored
+    /// unchanged.
     pub user_flags: u64,
     /// The value. `None` is a tombstone: the key was deleted.
     pub value: Option<Bytes>,

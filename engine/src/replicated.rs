@@ -527,6 +527,22 @@ impl Store {
         past::read_past(&self.0, key, version)
     }
 
+    /// Returns for each key of a partition a present or former value that `accepts` takes, given the key's
+    /// index. Tries the present value, and a few whose versions are nearest to `version`. A damaged one is
+    /// passed over. The result ends early once it has `bytes_min` bytes.
+    ///
+    /// # Errors
+    /// A file could not be read.
+    pub fn read_near(
+        &self,
+        keys: (Partition, &[Bytes]),
+        version: Version,
+        bytes_min: usize,
+        accepts: impl Fn(usize, &[u8]) -> bool,
+    ) -> Result<Vec<Option<Bytes>>, ReadError> {
+        past::read_near((&self.0, |key: &[u8]| self.read(key)), keys, version, bytes_min, accepts)
+    }
+
     /// Returns keys of a partition whose value, expiry or flags have changed since an earlier time, with the
     /// record of that time. The answer is complete if the history is ([`HistoryStatus::complete_since_ms`]).
     ///

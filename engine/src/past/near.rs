@@ -7,8 +7,7 @@ use bytes::Bytes;
 use super::sources::{Place, Sources, retry};
 use crate::core::Core;
 use crate::error::ReadError;
-use crate::record::Version;
-use crate::replicated::Store;
+use crate::record::{Record, Version};
 use crate::slots::{Partition, is_reserved};
 use crate::spaces::{Space, client_key, space_of};
 
@@ -60,47 +59,39 @@ fn list<'k>(
     })
 }
 
-impl Store {
-    /// Returns for each key of a partition a present or former value that `accepts` takes, given the key's
-    /// index. Tries the present value, and a few whose versions are nearest to `version`. A damaged one is
-    /// passed over. The result ends early once it has `bytes_min` bytes.
-    ///
-    /// # Errors
-    /// A file could not be read.
-    pub fn read_near(
-        &self,
-        (partition, keys): (Partition, &[Bytes]),
-        version: Version,
-        bytes_min: usize,
-        accepts: impl Fn(usize, &[u8]) -> bool,
-    ) -> Result<Vec<Option<Bytes>>, ReadError> {
-        retry(|| {
-            let (mut values, mut bytes, mut listed) = (Vec::new(), 0, None);
-            for (index, key) in keys.iter().enumerate() {
-                let accepted = |read: Result<Option<Bytes>, ReadError>| match read {
-                    Err(ReadError::Damaged { .. }) => Ok(None),
-                    read => read.map(|value| value.filter(|value| accepts(index, value))),
-                };
-                let mut value = accepted(self.read(key).map(|found| found.and_then(|record| record.value)))?;
-                if value.is_none() && listed.is_none() {
-                    listed = Some(list(&self.0, partition, keys, version)?);
-                }
-                let near = listed.as_ref().and_then(|listed| listed.get(&key[..]));
-                for place in near.iter().flat_map(|near| near.up_to.values().rev().chain(near.after.values()))
-                {
-                    if value.is_none() {
-                        value = accepted(place.read(&self.0).map(|record| record.value))?;
-                    }
-                }
-                bytes += value.as_ref().map_or(0, Bytes::len);
-                values.push(value);
-                if bytes >= bytes_min {
-                    break;
+/// Implements [`Store::read_near`](crate::replicated::Store::read_near). `read` returns the present record.
+pub(crate) fn read_near(
+    (core, read): (&Core, impl Fn(&[u8]) -> Result<Option<Record>, ReadError>),
+    (partition, keys): (Partition, &[Bytes]),
+    version: Version,
+    bytes_min: usize,
+    accepts: impl Fn(usize, &[u8]) -> bool,
+) -> Result<Vec<Option<Bytes>>, ReadError> {
+    retry(|| {
+        let (mut values, mut bytes, mut listed) = (Vec::new(), 0, None);
+        for (index, key) in keys.iter().enumerate() {
+            let accepted = |value: Result<Option<Bytes>, ReadError>| match value {
+                Err(ReadError::Damaged { .. }) => Ok(None),
+                value => value.map(|value| value.filter(|value| accepts(index, value))),
+            };
+            let mut value = accepted(read(key).map(|found| found.and_then(|record| record.value)))?;
+            if value.is_none() && listed.is_none() {
+                listed = Some(list(core, partition, keys, version)?);
+            }
+            let near = listed.as_ref().and_then(|listed| listed.get(&key[..]));
+            for place in near.iter().flat_map(|near| near.up_to.values().rev().chain(near.after.values())) {
+                if value.is_none() {
+                    value = accepted(place.read(core).map(|record| record.value))?;
                 }
             }
-            Ok(values)
-        })
-    }
+            bytes += value.as_ref().map_or(0, Bytes::len);
+            values.push(value);
+            if bytes >= bytes_min {
+                break;
+            }
+        }
+        Ok(values)
+    })
 }
 
 #[cfg(test)]
