@@ -30,6 +30,7 @@ pub(crate) struct Compared {
 
 impl Compared {
     /// Counts a key. `is_equal`: whether the cluster has the same content; `None`: it does not have the key.
+    /// `expiry_off_ms`: the largest difference between two equal expiries.
     pub(crate) fn add(&mut self, record: &Record, is_equal: Option<bool>, now_ms: u64) {
         self.add_as(&Key { database: 0, name: record.key.clone() }, record.is_present(now_ms), is_equal);
     }
@@ -94,20 +95,6 @@ impl Compared {
         object["expired"] = self.expired.into();
         object["examples"] = self.examples.iter().map(Key::json).collect();
     }
-}
-
-/// Compares records key by key. `expiry_off_ms`: the largest difference between two equal expiries.
-pub(crate) async fn compare(
-    router: &mut Router,
-    records: &[Record],
-    expiry_off_ms: u64,
-    now_ms: u64,
-) -> anyhow::Result<Compared> {
-    let mut compared = Compared::default();
-    for (record, is_equal) in records.iter().zip(equalities(router, records, expiry_off_ms).await?) {
-        compared.add(record, is_equal, now_ms);
-    }
-    Ok(compared)
 }
 
 /// Returns for each record whether the cluster has the same content; `None`: it does not have the key.

@@ -9,7 +9,6 @@
 mod args;
 mod client;
 mod clock;
-#[expect(dead_code, reason = "backups and imports do not use all of it yet")]
 mod collections;
 mod command;
 mod compare;

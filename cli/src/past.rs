@@ -138,8 +138,8 @@ impl Copies {
         read_record(found).context("the node has removed this version meanwhile; nothing was changed")
     }
 
-    /// Returns the first of the pages that a former head of this version has named; `None` for one that no copy
-    /// has.
+    /// Returns the first of the pages that a former head of this version has named; `None` for one that no
+    /// copy has.
     ///
     /// # Errors
     /// No copy has answered within [`PATIENCE`].

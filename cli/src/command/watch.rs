@@ -238,7 +238,8 @@ fn change(Key { database, name }: Key, record: &Record) -> Value {
     change
 }
 
-/// Reads the positions of an earlier run, and the time of the last swap before them; `None` if there was none.
+/// Reads the positions of an earlier run, and the time of the last swap before them; `None` if there was
+/// none.
 fn read(state: &Path, own: &str) -> anyhow::Result<Option<(Vec<Position>, u64)>> {
     let text = match fs::read(state) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),

@@ -75,7 +75,8 @@ fn script_never_takes_a_changed_page_for_a_damaged_one() {
         let numbers: Vec<u32> = (0..200).collect();
         let (mut readers, mut writers) = (clients(cluster).await?, clients(cluster).await?);
         writers[0].ask::<u64>(cmd("RPUSH").arg("ring").arg(&numbers)).await?;
-        let sum = "local sum = 0 for _, n in ipairs(redis.call('lrange', KEYS[1], 0, -1)) do sum = sum + n end \
+        let sum = "local sum = 0 for _, n in ipairs(redis.call('lrange', KEYS[1], 0, -1)) do \
+                   sum = sum + n end \
                    return sum";
         let read = cmd("EVAL").arg(sum).arg(1).arg("ring").to_owned();
         for round in 0..100 {

@@ -267,7 +267,8 @@ fn render() -> Result<String> {
     let mut page = String::from(
         "# Frameworks\n\n\
          <!-- Rendered by a test: CASKADE_BLESS=1 cargo test --workspace --test clusters frameworks:: -->\n\n\
-         A test runs these frameworks and libraries with one node, and with three while one of them is killed. Then\n\
+         A test runs these frameworks and libraries with one node, and with three while one of them is \
+         killed. Then\n\
          they notice a delay, and perhaps an error (`UNKNOWN`) of a write that was under way. Give a\n\
          client the address of any node.\n\n\
          | framework | works | does not |\n|---|---|---|\n",

@@ -2,9 +2,9 @@
 //! rescue of a damaged backup. Nothing here writes to the snapshot.
 //!
 //! A backup is whole if every record has a valid checksum, and the keys and versions of each partition have
-//! the digest in the description, and each collection has all its pages. Of a damaged one, only partitions are
-//! restored whose digest can still be computed, from records and hints. In any other, a lost record may have
-//! replaced or deleted any key.
+//! the digest in the description, and each collection has all its pages. Of a damaged one, only partitions
+//! are restored whose digest can still be computed, from records and hints. In any other, a lost record may
+//! have replaced or deleted any key.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,7 +21,8 @@ use caskade_engine::testing::FileSystem;
 use serde_json::json;
 
 use super::description::Description;
-use super::restore::{BATCH_BYTES, Opened, Pages, Records};
+use super::records::{BATCH_BYTES, Pages, Records};
+use super::restore::Opened;
 use super::trees::Broken;
 use crate::collections::names::NAMED_MAX;
 use crate::command::store::inspect;

@@ -132,8 +132,8 @@ pub(super) async fn finish(
     print(number, description, copied, removed, out)
 }
 
-/// Prints the result of a backup that has all keys of the cluster, of which some collections are damaged. It is
-/// no reason to remove an older one, and no reason for alerts about old backups to end.
+/// Prints the result of a backup that has all keys of the cluster, of which some collections are damaged. It
+/// is no reason to remove an older one, and no reason for alerts about old backups to end.
 pub(super) fn finish_damaged(
     number: u32,
     description: &Description,

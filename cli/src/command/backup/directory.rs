@@ -86,8 +86,8 @@ async fn create(addr: &Addr, path: &Path, args: &CreateArgs, out: &mut Output) -
 }
 
 /// Makes a backup of the newest records, and checks it. Returns its number or, inside `Ok`, the damage for
-/// which it was removed again. `is_fresh`: all records were just copied, so a collection that lacks a page does
-/// so in the cluster.
+/// which it was removed again. `is_fresh`: all records were just copied, so a collection that lacks a page
+/// does so in the cluster.
 fn add(
     folder: &Folder,
     survey: &Survey,

@@ -10,6 +10,7 @@ mod listing;
 mod newest;
 mod owner;
 mod purge;
+mod records;
 mod remote;
 mod restore;
 mod setup;

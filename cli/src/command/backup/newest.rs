@@ -21,7 +21,7 @@ use super::contents::difference;
 use super::description::Description;
 use super::folder::{Folder, files_of};
 use super::owner::{Owner, is_real_folder, is_taken, remove_files};
-use super::restore::Records as _;
+use super::records::Records as _;
 use crate::client::{Addr, Client};
 use crate::compressed::file_system;
 use crate::mirror::{self, Updated};

@@ -13,9 +13,7 @@ use std::sync::Arc;
 
 use caskade_api::databases::Databases;
 use caskade_client::units;
-use caskade_engine::Record;
 use caskade_engine::options::Budget;
-use caskade_engine::slots::Partition;
 use serde_json::json;
 use tokio::task::block_in_place;
 
@@ -23,6 +21,7 @@ use self::comparing::compare_all;
 use self::wanted::Wanted;
 use self::writing::{Written, write_all};
 use super::description::Description;
+use super::records::Records;
 use super::setup;
 use super::trees::Broken;
 use crate::args::RestoreArgs;
@@ -31,21 +30,6 @@ use crate::collections::names::{NAMED_MAX, are_alike};
 use crate::compare::Compared;
 use crate::exit::Exit;
 use crate::output::{Output, count};
-
-/// Connections that write or compare partitions concurrently.
-const CONNECTIONS: usize = 8;
-/// Bytes of records that are sent together.
-pub(super) const BATCH_BYTES: u64 = 256 << 10;
-
-/// The pages of a partition. Each call of `next` may block.
-pub(super) type Pages<'a> = Box<dyn Iterator<Item = anyhow::Result<Vec<Record>>> + Send + 'a>;
-
-/// The records of a backup. Several threads read different partitions at one time.
-pub(super) trait Records: Send + Sync {
-    /// Returns the live records of a partition, each key once, in pages of about [`BATCH_BYTES`]. May block.
-    /// A restore calls it up to five times for each partition.
-    fn pages(&self, partition: Partition) -> Pages<'_>;
-}
 
 /// A backup that was checked, and is ready to be restored.
 pub(super) struct Opened<'a> {

@@ -14,7 +14,7 @@ use caskade_kv::collection::{Pointer, check_foreign};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::description::Description;
-use super::restore::Records;
+use super::records::Records;
 use crate::collections::head_of;
 use crate::collections::names::{Key, Keys};
 use crate::output::count;
@@ -127,7 +127,7 @@ mod tests {
     use caskade_engine::slots::{Partition, partition_of};
     use caskade_kv::collection::{Collection, Element, Kind, PAGE_BYTES_MIN};
 
-    use super::super::restore::Pages;
+    use super::super::records::Pages;
     use super::*;
     use crate::collections::{NoPages, stage};
 

@@ -35,7 +35,8 @@ pub(super) struct Undone {
     pub(super) expired: u64,
     /// Keys that were written after the time, and whose state at the time is not known.
     pub(super) unknown: Keys,
-    /// Keys whose former state cannot be written: the nodes lack a page, or their database is placed otherwise.
+    /// Keys whose former state cannot be written: the nodes lack a page, or their database is placed
+    /// otherwise.
     pub(super) lost: Keys,
     /// Time of a SWAPDB after the time. It is not undone.
     pub(super) swapped_ms: Option<u64>,
@@ -146,8 +147,8 @@ impl Undone {
         if self.lost.count > 0 {
             let (keys, examples) = (count(self.lost.count), self.lost.examples());
             lines.push(format!(
-                "{keys} keys stay as they are: no node has all their former pages, or their database has another \
-                 placement by now; restore them from a backup{examples}"
+                "{keys} keys stay as they are: no node has all their former pages, or their database has \
+                 another placement by now; restore them from a backup{examples}"
             ));
         }
         lines.extend(self.swapped_ms.map(|swapped_ms| {

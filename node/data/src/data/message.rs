@@ -307,8 +307,8 @@ pub(super) enum Request {
     KeysPageOf { listing: Listing, partition: Partition, from: u64, limit: u32 },
     /// As `KeysInOrder`, for any database. The range and the answer have the client's names. Protocol 2.
     KeysInOrderOf { namespace: Namespace, partitions: Vec<Partition>, range: KeyRange, limit: u32 },
-    /// Waits until the receiver has the numbering of the databases of this epoch, and has finished its commands
-    /// under earlier ones; the answer is a count then. Protocol 2.
+    /// Waits until the receiver has the numbering of the databases of this epoch, and has finished its
+    /// commands under earlier ones; the answer is a count then. Protocol 2.
     Settle { since: Epoch },
 }
 

@@ -23,7 +23,8 @@ use crate::tracking::Invalidation;
 
 /// Name of the store's metadata with the epoch of the last confirmed numbering, in decimal.
 const CONFIRMED: &str = "databases";
-/// Longest wait for the nodes to finish their commands under an earlier numbering. All clients wait meanwhile.
+/// Longest wait for the nodes to finish their commands under an earlier numbering. All clients wait
+/// meanwhile.
 const SETTLE_MS_MAX: u64 = 1_500;
 
 /// The numbering of the databases on this node.
@@ -66,8 +67,8 @@ impl Numberings {
         &self.shared.databases
     }
 
-    /// Checks that no node keeps the cluster from having other databases than 0. The coordinator may still have
-    /// to raise the version of the peer protocol; until then the router rejects their keys.
+    /// Checks that no node keeps the cluster from having other databases than 0. The coordinator may still
+    /// have to raise the version of the peer protocol; until then the router rejects their keys.
     ///
     /// # Errors
     /// The text names those nodes.
@@ -89,7 +90,8 @@ impl Numberings {
     }
 
     /// Waits until every member has the numbering of this epoch, and has finished its commands under earlier
-    /// ones. Members that are down count too: one that is cut off from the coordinator may still serve clients.
+    /// ones. Members that are down count too: one that is cut off from the coordinator may still serve
+    /// clients.
     ///
     /// # Errors
     /// A member has not confirmed that in time.

@@ -303,8 +303,8 @@ pub trait Keyspace: Send + Sync + 'static {
     /// A node has no ordered index, or a part of the keyspace cannot be read now.
     fn keys_in_order(&self, range: KeyRange, limit: usize) -> BoxFuture<'_, Result<KeysInOrder, Failure>>;
 
-    /// Returns a page as [`Keyspace::scan`] does, with the stored keys of any database. The default is that of
-    /// a keyspace with only the strings of database 0.
+    /// Returns a page as [`Keyspace::scan`] does, with the stored keys of any database. The default is that
+    /// of a keyspace with only the strings of database 0.
     #[doc(hidden)]
     fn scan_of(
         &self,

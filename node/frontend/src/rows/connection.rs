@@ -72,6 +72,7 @@ rows! {
             | IMMEDIATE | WHILE_SUBSCRIBED)
         .acl(acl::CONNECTION)
         .docs("", "Resets the connection to its initial state."),
-    databases::select => spec("select", 2, GROUP, LOADING | STALE | FAST).acl(acl::CONNECTION).kind(Kind::Other)
+    databases::select => spec("select", 2, GROUP, LOADING | STALE | FAST)
+        .acl(acl::CONNECTION).kind(Kind::Other)
         .docs("db", "Selects the database of the connection."),
 }

@@ -9,7 +9,8 @@ const STORE: &str = "For the optional STORE keyword. It is marked 'unknown' beca
     appear anywhere in the argument array";
 
 rows! {
-    databases::copy => spec("copy", -3, GROUP, WRITE | DENYOOM).on(&[one(1, RO | ACCESS), one(2, OW | UPDATE)])
+    databases::copy => spec("copy", -3, GROUP, WRITE | DENYOOM)
+        .on(&[one(1, RO | ACCESS), one(2, OW | UPDATE)])
         .acl(acl::KEYSPACE)
         .docs("source destination [DB db] [REPLACE]", "Copies a key."),
     keys::del => spec("del", -2, GROUP, WRITE).on(&[many(1, -1, 1, RM | DELETE)]).acl(acl::KEYSPACE)

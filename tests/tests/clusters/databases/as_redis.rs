@@ -105,7 +105,7 @@ fn step(random: &mut StdRng, clients: &mut [(Wire, Wire)], seed: u64) -> Result<
         let words: Vec<&str> = line.split(' ').collect();
         let expected = normal(&theirs.ask(&words)?);
         let found = if line.starts_with("SWAPDB") { ask(ours, line)? } else { normal(&ours.ask(&words)?) };
-        ensure!(found == expected, "seed {seed}: {line} of {lines:?}\nredis:   {expected}\ncaskade: {found}");
+        ensure!(found == expected, "seed {seed}: {line} of {lines:?}\nredis: {expected}\ncaskade: {found}");
     }
     Ok(())
 }

@@ -165,12 +165,7 @@ fn collection_too_large_for_dump_is_imported_compared_and_never_in_part() {
             (vec![line(1, false)], "missing"),
             (vec![line(0, true), json!({ "key": "k", "value": "a" })], "missing"),
             (vec![json!({ "key": "k", "type": "set", "value": ["a", "a"] })], "repeat"),
-            (
-                vec![
-                    json!({ "key": "k", "type": "hash", "value": [{ "field": "a", "value": "b", "ttl": 1 }] }),
-                ],
-                "ttl",
-            ),
+            (vec![json!({ "key": "k", "type": "hash", "value": [field] })], "ttl"),
         ] {
             fs::write(folder.path("lines"), words(lines.len(), |at| format!("{}\n", lines[at])))?;
             node.refuses(&["import", &folder.path("lines")], reason).await?;

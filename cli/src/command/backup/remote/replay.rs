@@ -13,7 +13,7 @@ use caskade_engine::spaces::is_internal;
 use indicatif::ProgressBar;
 
 use super::super::description::Description;
-use super::super::restore::{BATCH_BYTES, Pages, Records};
+use super::super::records::{BATCH_BYTES, Pages, Records};
 use super::index::Index;
 use super::manifest::{Chain, Segment};
 use super::objects::Objects;

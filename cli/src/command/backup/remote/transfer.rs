@@ -16,7 +16,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::super::bucket::{Bucket, Listed, Put, Sum};
 use super::super::folder::{Backup, Folder};
-use super::super::restore::Records;
+use super::super::records::Records;
 use super::catalog::{Catalog, publish};
 use super::manifest::{BackupFile, FILES, Manifest, is_name_of_object, random_id};
 use super::notes::{self, Activity, Claim, Note};

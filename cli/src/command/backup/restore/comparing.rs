@@ -1,7 +1,7 @@
 //! Compares the wanted keys of a backup with those of a cluster.
 //!
-//! Two collections with equal heads are equal: a head has the checksums of its pages. Two with other heads are
-//! compared by their elements, because their pages may be divided otherwise, or fields may have expired.
+//! Two collections with equal heads are equal: a head has the checksums of its pages. Two with other heads
+//! are compared by their elements, because their pages may be divided otherwise, or fields may have expired.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use caskade_kv::collection::{Kind, add_content};
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 
-use super::CONNECTIONS;
+use super::super::records::CONNECTIONS;
 use super::spool::Spool;
 use super::wanted::Wanted;
 use crate::client::{Addr, Client};

@@ -17,7 +17,7 @@ use caskade_kv::Stop;
 use caskade_kv::collection::Source;
 use tokio::task::block_in_place;
 
-use super::Records;
+use super::super::records::Records;
 use crate::collections::tree_id;
 
 /// Bytes that stay in memory. Most partitions need no file.

@@ -12,7 +12,7 @@ use caskade_engine::slots::Partition;
 use caskade_engine::spaces::{Database, client_key};
 use tokio::task::block_in_place;
 
-use super::{Pages, Records};
+use super::super::records::{Pages, Records};
 use crate::collections::names::Key;
 use crate::partitions::cost;
 

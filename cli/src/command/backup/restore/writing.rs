@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::ensure;
 use caskade_engine::slots::Partition;
 
-use super::CONNECTIONS;
+use super::super::records::CONNECTIONS;
 use super::spool::Spool;
 use super::wanted::Wanted;
 use crate::client::Addr;

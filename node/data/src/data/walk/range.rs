@@ -56,7 +56,8 @@ impl Walker {
         self.keys_in_order_of(Namespace::default(), range, limit).await
     }
 
-    /// Returns a page as [`Walker::keys_in_order`] does, of any database. Range and page have the client's names.
+    /// Returns a page as [`Walker::keys_in_order`] does, of any database. Range and page have the client's
+    /// names.
     ///
     /// # Errors
     /// A partition is not served, or a node has no ordered index.

@@ -35,11 +35,11 @@ use crate::kv::collection::{add_content, needs_types};
 const BLOCK_MS_MAX: u64 = 60_000;
 
 /// The reply to a reader that would misread a record, or leave it out.
-pub(super) const NEEDS_TYPES: &str = "ERR the cluster has collections or several databases, which this reader \
-                                      does not know; nothing was returned; use a newer caskctl, or the option \
-                                      TYPES";
+pub(super) const NEEDS_TYPES: &str = "ERR the cluster has collections or several databases, which this \
+                                      reader does not know; nothing was returned; use a newer caskctl, or \
+                                      the option TYPES";
 
-/// What a reader wants to receive.
+/// The changes that a reader wants to receive.
 #[derive(Clone, Copy, Default)]
 struct Reader {
     wants_sums: bool,

@@ -1,8 +1,8 @@
 //! The pages of a script's collections.
 //!
 //! Pages are read without a lock, after their head. A page that has changed since then does not fit the
-//! checksum in its parent, and the command fails as for a damaged one. The check of the heads' versions, which
-//! ends every such run, tells the two cases apart: after a change the script runs again.
+//! checksum in its parent, and the command fails as for a damaged one. The check of the heads' versions,
+//! which ends every such run, tells the two cases apart: after a change the script runs again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -64,7 +64,8 @@ impl CopiedPages {
         self.fetched_bytes = 0;
     }
 
-    /// Starts the fetch of the page that the run lacked, if there is one. `heads`: the keys as they were read.
+    /// Starts the fetch of the page that the run lacked, if there is one. `heads`: the keys as they were
+    /// read.
     pub(super) fn fetch(
         &mut self,
         heads: &Newest,

@@ -45,7 +45,8 @@ impl Copies {
         Self { pages: CopiedPages::of(Arc::clone(keyspace)), ..self }
     }
 
-    /// Begins a run of a script with these keys, and with the pages among them that earlier steps have written.
+    /// Begins a run of a script with these keys, and with the pages among them that earlier steps have
+    /// written.
     pub(super) fn begin(&mut self, newest: &Newest, now_ms: u64) {
         self.entries.clone_from(&newest.entries);
         self.pages.written = self.entries.extract_if(.., |(key, _)| is_internal(key)).collect();

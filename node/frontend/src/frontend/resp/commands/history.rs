@@ -9,12 +9,13 @@
 //!   (version 0: the key was absent), and whether the key is present now. Keys that have changed after
 //!   `until` are left out. With a last argument `LATER`, a fourth element names those of them that have
 //!   changed before `until`, too.
-//! - `CASK.HISTORY PAGES partition id version number checksum [number checksum ...]` returns the first of these
-//!   pages of a collection, whose head has this tree id (hexadecimal) and version; null for an unknown one.
+//! - `CASK.HISTORY PAGES partition id version number checksum [number checksum ...]` returns the first of
+//!   these pages of a collection, whose head has this tree id (hexadecimal) and version; null for an unknown
+//!   one.
 //!
 //! KEY and GET take a key of the connection's database. CHANGED returns the stored keys of all databases, and
-//! never a page. GET and CHANGED return a head, or a key of another database than 0, only to a reader that ends
-//! its command with `TYPES`.
+//! never a page. GET and CHANGED return a head, or a key of another database than 0, only to a reader that
+//! ends its command with `TYPES`.
 
 use std::sync::Arc;
 

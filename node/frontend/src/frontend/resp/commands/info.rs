@@ -284,8 +284,8 @@ fn latency_line(command: &str, calls: &Calls) -> String {
     format!("latency_percentiles_usec_{command}:p50={half},p99={most},p99.9={nearly_all}\r\n")
 }
 
-/// Writes the number of keys of each database in Redis's format. Writes the error as `caskade_keys_unknown` if
-/// the keys cannot be counted now.
+/// Writes the number of keys of each database in Redis's format. Writes the error as `caskade_keys_unknown`
+/// if the keys cannot be counted now.
 async fn write_keys(keyspace: &dyn Keyspace, text: &mut String) {
     let numbering = directory_of(keyspace).present();
     let sizes = match keyspace.count_databases().await {

@@ -27,8 +27,8 @@ pub(super) const CONTENDED: &str =
 /// The outcomes of a transaction's steps; `None` if a watched key had changed.
 pub(super) type Outcomes = Option<Vec<Result<Outcome, ActionError>>>;
 
-/// Runs a script on these states of its keys, given the keys of its transaction as they were read. Returns its
-/// encoded reply, and the steps that wrote.
+/// Runs a script on these states of its keys, given the keys of its transaction as they were read. Returns
+/// its encoded reply, and the steps that wrote.
 pub(super) type RunScript = dyn Fn(Newest, Newest) -> BoxFuture<'static, (Later, Vec<Step>)> + Send + Sync;
 
 /// A script within MULTI.

@@ -59,7 +59,8 @@ impl Reach {
         }
         if self.left == 0 {
             return Err(format!(
-                "ERR a script uses keys of at most {REACHED_MAX} databases, and in MULTI of the selected one only"
+                "ERR a script uses keys of at most {REACHED_MAX} databases, and in MULTI of the selected one \
+                 only"
             )
             .into());
         }
