@@ -291,6 +291,7 @@ pub(super) fn encode_one(answer: Answer, shape: Shape, to: &mut Encoder<'_>, tal
         (Shape::Text, Outcome::Value(value)) => to.bulk(&value.unwrap_or_default()),
         (Shape::Numbers, Outcome::Integers(numbers)) => encode_numbers(&numbers, to),
         (Shape::Renamed, Outcome::Changed(_)) => to.ok(),
+        (Shape::RenamedIfNew | Shape::Copied, Outcome::Changed(changed)) => to.integer(changed.into()),
         (Shape::Copied, Outcome::Absent) => to.integer(0),
         (Shape::Renamed | Shape::RenamedIfNew, Outcome::Absent) => write_error(b"ERR no such key", to, tally),
         (Shape::Restored, Outcome::Set { version: None, .. }) => {
