@@ -26,7 +26,9 @@ use crate::frontend::order::of_only_step;
 use crate::frontend::pipeline::{LARGE_BYTES, PendingReply, answer_of, poll_settled, settle};
 use crate::frontend::stats::Tally;
 use crate::kv::collection::{Head, Kind};
-use crate::kv::{ActionError, Answer, Entry, Failure, Outcome, Reply, Stop, digest, is_head, parse_integer};
+use crate::kv::{
+    ActionError, Answer, Entry, Failure, Meta, Outcome, Reply, Stop, digest, is_head, parse_integer,
+};
 
 /// Longest value that Redis keeps within its object.
 const EMBEDDED_BYTES_MAX: usize = 44;
@@ -275,13 +277,7 @@ pub(super) fn encode_one(answer: Answer, shape: Shape, to: &mut Encoder<'_>, tal
             count_read(meta.is_some(), tally);
             to.status(meta.map_or("none", |meta| Kind::of(meta.user_flags).map_or("string", Kind::name)));
         }
-        (Shape::Length, Outcome::Meta(Some(meta))) if is_head(meta.user_flags) => {
-            write_error(WRONG_TYPE, to, tally);
-        }
-        (Shape::Length, Outcome::Meta(meta)) => {
-            count_read(meta.is_some(), tally);
-            to.integer(meta.map_or(0, |meta| i64::from(meta.value_len)));
-        }
+        (Shape::Length, Outcome::Meta(meta)) => encode_length(meta, to, tally),
         (Shape::Changed | Shape::Removed, Outcome::Changed(changed)) => to.integer(i64::from(changed)),
         (Shape::WrittenLength, Outcome::Wrote { len, .. }) => to.integer(len as i64),
         (Shape::Part, Outcome::Value(value)) => {
@@ -335,6 +331,14 @@ fn encode_failure_of(shape: Shape, failure: &Failure, to: &mut Encoder<'_>, tall
         }
         _ => encode_failure(failure, shape.of_write(), to, tally),
     }
+}
+
+fn encode_length(meta: Option<Meta>, to: &mut Encoder<'_>, tally: &mut Tally) {
+    if meta.is_some_and(|meta| is_head(meta.user_flags)) {
+        return write_error(WRONG_TYPE, to, tally);
+    }
+    count_read(meta.is_some(), tally);
+    to.integer(meta.map_or(0, |meta| i64::from(meta.value_len)));
 }
 
 /// Writes an error reply, and counts it.
