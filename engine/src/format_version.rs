@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 
 use crate::directory::StoreErasError;
 use crate::error::IoError;
-use crate::format::Eras;
-use crate::record::{HEAD, Record};
+use crate::format::{Eras, HEAD};
+use crate::record::Record;
 use crate::spaces::is_of_second_format;
 
 /// The version of a directory.
