@@ -1,7 +1,7 @@
 //! Collections under faults: a [`client`] of each type, whose replies must fit a [`model`] in some [`order`].
 //!
-//! A takeover or a restored directory may lose writes, so there the replies are not ordered. The trees must be
-//! whole all the same.
+//! A takeover or a restored directory may lose writes, so there the replies are not ordered. The trees must
+//! be whole all the same.
 
 mod client;
 mod command;

@@ -37,8 +37,8 @@ pub enum Profile {
     Disk,
     /// One half failure that lasts: a hung disk, one or all disks slow, or silent connections.
     Half,
-    /// Clients of collections, under one of the other kinds of faults, by seed. Some seeds begin with an upgrade
-    /// from peer protocol 1.
+    /// Clients of collections, under one of the other kinds of faults, by seed. Some seeds begin with an
+    /// upgrade from peer protocol 1.
     Collections,
 }
 

@@ -277,8 +277,8 @@ async fn phases(
     })
 }
 
-/// Waits until the cluster is formed, and starts the clients of collections. Old nodes must refuse them, and are
-/// then upgraded.
+/// Waits until the cluster is formed, and starts the clients of collections. Old nodes must refuse them, and
+/// are then upgraded.
 async fn begin(
     rng: &mut StdRng,
     has_collections: bool,
@@ -307,7 +307,7 @@ fn draw_length_ms(rng: &mut StdRng, profile: Profile) -> u64 {
     }
 }
 
-/// Checks the replies of the clients, and the histories of the nodes. See [`past::check_all`] for `must_reach`.
+/// Checks the replies of the clients, and the nodes' histories. `must_reach`: see [`past::check_all`].
 fn check_history(
     rng: &mut StdRng,
     must_reach: bool,

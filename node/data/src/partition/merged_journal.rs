@@ -18,7 +18,7 @@ fn locks_in(record: &Record) -> Option<Locks> {
     (is_journal && locks.take_journal(record.value.as_deref(), 0).is_ok()).then_some(locks)
 }
 
-/// Returns the keys of clients that a prepared share writes, if it changes a tree or writes a head with pages.
+/// Returns the keys of clients that a prepared share writes, if it has pages or a head with pages.
 fn keys_if_paged(held: &Held) -> Vec<Bytes> {
     let Stage::Prepared { share, .. } = &held.stage else { return Vec::new() };
     let is_paged = |(key, effect): &(Bytes, Effect)| match effect {

@@ -15,9 +15,8 @@ use tokio::time::Instant;
 use super::forwards::{Forwards, Receive, unanswered};
 use super::reads::{self, Reads, Retry};
 use super::runs::{Receiver, Runs};
-use super::staged::may_copy;
 use super::two_phase::spans_partitions;
-use super::versions::needs_protocol_2;
+use super::versions::{fit_to_protocol, needs_protocol_2};
 use crate::data::ask::damaged;
 use crate::data::cells::{Cells, Reply};
 use crate::data::execute::Executed;
@@ -26,7 +25,7 @@ use crate::data::message::{Answer, MESSAGE_BYTES_MAX, Request};
 use crate::data::shared::{Shared, Waiting, full};
 use crate::exchange::{AnswerSender, Ticket};
 use crate::id::{Epoch, Partition};
-use crate::kv::{Action, Failure, Operation, Outcome, TwoPhase};
+use crate::kv::{Action, Failure, Operation, Outcome, Step, Transaction, TwoPhase};
 use crate::mutation::{Mutation, planted};
 use crate::net::{CallError, Class, Responder, wire};
 
@@ -91,7 +90,7 @@ impl Router {
         let mut operation = self.as_entered(operation);
         // Also if this node is the primary: the operation may still be sent to another one.
         if needs_protocol_2(&operation)
-            && let Err(failure) = self.fit_to_protocol(&mut operation)
+            && let Err(failure) = fit_to_protocol(&self.shared.view.load().state, &mut operation)
         {
             return Ticket::Ready(Err(failure));
         }
@@ -343,6 +342,12 @@ impl Retry for Router {
     fn retry(self: Arc<Self>, operation: Operation, sender: AnswerSender, deadline: Instant) {
         self.route_later(operation, Receiver::Client(sender), deadline);
     }
+}
+
+/// Returns whether a transaction of one partition is nothing but a copy. A rename there moves no page.
+#[inline]
+fn may_copy(transaction: &Transaction) -> bool {
+    matches!(&transaction.steps[..], [Step::Give { remove: false, .. }])
 }
 
 /// Returns whether an operation must not be sent again after a lost answer, because the original may still

@@ -35,12 +35,6 @@ struct Copy<'a> {
     id: TreeId,
 }
 
-/// Returns whether a transaction of one partition is nothing but a copy. A rename there moves no page.
-#[inline]
-pub(super) fn may_copy(transaction: &Transaction) -> bool {
-    matches!(&transaction.steps[..], [Step::Give { remove: false, .. }])
-}
-
 impl Router {
     /// Starts a copy within a partition. Its primary makes it, unless that needs a stage.
     pub(super) fn begin_copy(self: &Arc<Self>, key: Bytes, copy: Transaction) -> Ticket {

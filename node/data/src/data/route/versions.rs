@@ -6,7 +6,6 @@
 use caskade_engine::slots::is_reserved;
 use caskade_engine::spaces::is_internal;
 
-use super::router::Router;
 use crate::cluster::state::ClusterState;
 use crate::kv::{Action, Failure, Operation, Step, is_head};
 use crate::mutation::{Mutation, planted};
@@ -52,19 +51,16 @@ fn read_strings(action: &mut Action) {
     }
 }
 
-impl Router {
-    /// Gives an operation a form that all members decode.
-    ///
-    /// # Errors
-    /// It has none.
-    pub(super) fn fit_to_protocol(&self, operation: &mut Operation) -> Result<(), Failure> {
-        let view = self.shared.view.load();
-        if view.state.uses_protocol_2() || planted(Mutation::HeadUnderProtocol1) {
-            return Ok(());
-        }
-        read_strings(&mut operation.action);
-        if needs_protocol_2(operation) { Err(refusal(&view.state)) } else { Ok(()) }
+/// Gives an operation a form that all members decode.
+///
+/// # Errors
+/// It has none.
+pub(super) fn fit_to_protocol(state: &ClusterState, operation: &mut Operation) -> Result<(), Failure> {
+    if state.uses_protocol_2() || planted(Mutation::HeadUnderProtocol1) {
+        return Ok(());
     }
+    read_strings(&mut operation.action);
+    if needs_protocol_2(operation) { Err(refusal(state)) } else { Ok(()) }
 }
 
 fn refusal(state: &ClusterState) -> Failure {
