@@ -10,9 +10,9 @@ use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::options::MergeWindow;
 use caskade_engine::replicated::Store;
-use caskade_engine::slots::PARTITIONS;
+use caskade_engine::slots::{PARTITIONS, partition_of};
 use caskade_node::config::Settings;
-use caskade_node::kv::{Action, Condition, ExpiryPolicy, Operation, Outcome};
+use caskade_node::kv::{Action, Condition, ExpiryPolicy, Operation, Outcome, Step, Transaction};
 use caskade_node::runtime::Node;
 use caskade_node::supervise::Supervisor;
 use futures::future::join_all;
@@ -160,6 +160,27 @@ async fn damaged_record_is_answered_right_and_healed_when_it_is_read() {
         .await;
     eventually("an event reports it", || has_event(&a, "was restored from node")).await;
     assert_all_read(&a).await;
+    a.node.stop().await;
+    b.node.stop().await;
+}
+
+/// A command on a collection reads its pages in the same way.
+#[tokio::test(flavor = "multi_thread")]
+async fn request_that_reads_many_damaged_records_is_answered_right() {
+    let dir = tempfile::tempdir().unwrap();
+    let (a, b) = pair(dir.path(), |_| ()).await;
+    let tagged = |number: usize| Bytes::from(format!("{{tag}}{number}"));
+    run_all(&a, |number| Operation { key: tagged(number), ..set(number) }).await;
+    let primary = if a.node.plane.serving().contains(&partition_of(b"tag")) { &a } else { &b };
+    assert!(flip_bits(primary, 50_000) > 20);
+    let read = |number| Step::One(Operation { key: tagged(number), action: Action::Read });
+    let all = Transaction { watched: Vec::new(), steps: (0..1000).map(read).collect() };
+    let all = Operation { key: tagged(0), action: Action::Transaction(all) };
+    let answer = primary.node.plane.submit(all).wait().await;
+    let Ok(Outcome::Transaction(Some(outcomes))) = answer else { panic!("{answer:?}") };
+    for (number, outcome) in outcomes.into_iter().enumerate() {
+        assert!(matches!(outcome, Ok(Outcome::Entry(Some(entry))) if entry.value == value(number)));
+    }
     a.node.stop().await;
     b.node.stop().await;
 }

@@ -158,7 +158,7 @@ impl Router {
     }
 
     /// Restores the damaged record of `key` that a request found before it had done anything, then executes
-    /// the request.
+    /// the request. It may find further ones, such as other pages of a collection, until its time-out.
     fn execute_healed(
         self: &Arc<Self>,
         partition: Partition,
@@ -169,13 +169,19 @@ impl Router {
         let Some(waiting) = self.begin_waiting(&operation) else {
             return reply.send(Err(full()));
         };
-        let router = Arc::clone(self);
+        let (router, deadline) = (Arc::clone(self), self.forwards.deadline());
         self.shared.host.spawn(async move {
-            let (mut key, mut reply) = (key, reply);
-            for attempt in 1.. {
+            let (mut key, mut reply, mut attempt) = (key, reply, 1);
+            loop {
                 router.healer.heal_key(&key).await;
                 match router.cells.execute_once(partition, &operation, reply) {
-                    Executed::Damaged(other, _, back) if attempt < TRIES_MAX => (key, reply) = (other, back),
+                    Executed::Damaged(other, _, back) if other != key && Instant::now() < deadline => {
+                        (key, reply) = (other, back);
+                        continue;
+                    }
+                    Executed::Damaged(other, _, back) if attempt < TRIES_MAX => {
+                        (key, reply, attempt) = (other, back, attempt + 1);
+                    }
                     Executed::Damaged(_, error, back) => {
                         back.send(Err(damaged(&error)));
                         break;
