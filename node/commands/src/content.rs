@@ -3,11 +3,10 @@
 use caskade_kv::Stop;
 use caskade_kv::collection::{Collection, Element, Kind};
 
+pub use crate::elements::Elements;
+use crate::elements::unfitting;
 use crate::hash::fields;
 use crate::list::layout;
-
-/// The elements of a collection. Holds a few pages in memory, whatever its size.
-pub type Elements<'c> = Box<dyn Iterator<Item = Result<Element, Stop>> + 'c>;
 
 /// Returns the elements of a collection, in an order in which [`add`] builds an equal one.
 pub fn elements<'c>(collection: &'c Collection<'_>) -> Elements<'c> {
@@ -48,15 +47,9 @@ pub fn add(collection: &mut Collection<'_>, element: Element) -> Result<(), Stop
 
 /// Returns the number of a collection's elements, as its command for the length replies it.
 pub fn len(collection: &Collection<'_>) -> u64 {
-    let [first, second, third, ..] = &collection.trees;
     match collection.kind() {
-        Kind::List => first.len() + second.len() + third.len(),
+        Kind::List => layout::len(collection),
         Kind::Hash => fields::len(collection),
-        _ => first.len(),
+        _ => collection.trees[0].len(),
     }
-}
-
-/// Returns Redis's error for elements that make no collection.
-pub(crate) fn unfitting() -> Stop {
-    "ERR Bad data format".into()
 }

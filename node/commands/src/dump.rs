@@ -21,7 +21,8 @@ use caskade_kv::{Deadline, Event, Reply, Stop, View};
 pub use self::decode::{Receiver, Remarks, decode, kind_of};
 pub use self::encode::{Encoder, version_for, weight};
 use crate::arguments::{Unit, arg, integer, is, ok, syntax_error};
-use crate::content::{self, unfitting};
+use crate::content;
+use crate::elements::unfitting;
 use crate::row::*;
 
 /// Upper bound of the bytes of the elements that DUMP returns and RESTORE writes.

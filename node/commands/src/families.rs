@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use caskade_kv::Function;
 use caskade_kv::ALARM_FUNCTION;
+use caskade_kv::Function;
 
 use crate::hash::fields::answer_alarm;
 use crate::spec::Command;

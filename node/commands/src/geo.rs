@@ -161,7 +161,8 @@ mod tests {
             places in prop::collection::vec((170.0..190.0f64, -65.0..-50.0f64), 1..100),
             radius_km in 1.0..900.0f64,
         ) {
-            let mut store = Store { tuning: Tuning { page_bytes: 64, ..Tuning::default() }, ..Store::default() };
+            let tuning = Tuning { page_bytes: 64, ..Tuning::default() };
+            let mut store = Store { tuning, ..Store::default() };
             for (number, (longitude, latitude)) in places.iter().enumerate() {
                 let longitude = if *longitude > 180.0 { longitude - 360.0 } else { *longitude };
                 store.run(&format!("geoadd g {longitude} {latitude} {number}"));

@@ -192,7 +192,8 @@ mod tests {
             let mut sketch = Sketch::of(&[&b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80"[..], &runs].concat()).unwrap();
             let was_sound = sketch.registers().is_ok();
             let is_raised = sketch.raise(register, rank).is_ok();
-            prop_assert_eq!(sketch.registers().is_ok_and(|ranks| ranks[register] >= rank), was_sound && is_raised);
+            let has_rank = sketch.registers().is_ok_and(|ranks| ranks[register] >= rank);
+            prop_assert_eq!(has_rank, was_sound && is_raised);
         }
     }
 }

@@ -290,7 +290,8 @@ impl Keys {
         keys
     }
 
-    /// Returns whether the command can read keys that its arguments only describe, as the patterns of SORT do.
+    /// Returns whether the command can read keys that its arguments only describe, as the patterns of SORT
+    /// do.
     #[inline]
     pub fn may_read_others(&self, args: impl Arguments) -> bool {
         self.has_patterns && (2..args.count()).any(|index| args.at(index).contains(&b'*'))

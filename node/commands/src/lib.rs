@@ -12,6 +12,7 @@ pub mod content;
 mod counts;
 pub mod double;
 pub mod dump;
+mod elements;
 mod families;
 pub mod flags;
 mod geo;

@@ -10,8 +10,8 @@ use caskade_kv::{Event, Reply, Stop, View, parse_integer};
 
 use self::algebra::{Operation, combine, sintercard, store};
 use crate::arguments::{arg, number, syntax_error};
-use crate::content::{Elements, unfitting};
 use crate::counts::{NOT_POSITIVE, at_least, check_whole, signed};
+use crate::elements::{Elements, unfitting};
 use crate::pick::random_items;
 use crate::row::*;
 use crate::scan;

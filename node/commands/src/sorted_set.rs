@@ -12,8 +12,9 @@ use caskade_kv::{Reply, Stop, View};
 
 use self::algebra::{Operation, Output, combine};
 pub(crate) use self::change::{AddOptions, add_all, store};
-pub(crate) use self::members::{Scored, SortedSet, add, elements, members_in};
-use self::range::{By, Order, count, range, range_store, remove_range};
+use self::members::{Order, listed};
+pub(crate) use self::members::{SortedSet, add, elements, members_in};
+use self::range::{By, count, range, range_store, remove_range};
 use crate::arguments::{arg, is, number, syntax_error, wrong_arity};
 use crate::row::*;
 use crate::{double, pick, scan};
@@ -123,15 +124,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         .docs("destination numkeys key... [options of ZUNION]", "Stores the union.")
         .runs(|args, view| combine(args, view, Operation::Union, Output::Store)),
 ];
-
-/// Returns members as a reply, alone or with their scores.
-fn listed(members: Vec<Scored>, with_scores: bool) -> Reply {
-    let members = members.into_iter().map(|(member, score)| (Reply::Bulk(member), score));
-    match with_scores {
-        true => Reply::Pairs(members.map(|(member, score)| (member, double::reply(score))).collect()),
-        false => Reply::Array(members.map(|(member, _)| member).collect()),
-    }
-}
 
 fn zcard(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
     Ok(number(SortedSet::open(view, arg(args, 1))?.len()))

@@ -26,7 +26,9 @@ const fn row(name: &'static str, arity: i32, flags: u32, keys: &'static [KeySpec
 }
 
 pub(crate) const COMMANDS: &[Command] = &[
-    row("xack", -4, WRITE | FAST, UPDATED).docs("key group id...", "Acknowledges entries.").runs(pending::xack),
+    row("xack", -4, WRITE | FAST, UPDATED)
+        .docs("key group id...", "Acknowledges entries.")
+        .runs(pending::xack),
     row(
         "xadd",
         -5,
@@ -43,7 +45,8 @@ pub(crate) const COMMANDS: &[Command] = &[
     row("xclaim", -6, WRITE | FAST, UPDATED)
         .tips(&[VARYING])
         .docs(
-            "key group consumer idle-ms id... [IDLE ms] [TIME ms] [RETRYCOUNT n] [FORCE] [JUSTID] [LASTID id]",
+            "key group consumer idle-ms id... [IDLE ms] [TIME ms] [RETRYCOUNT n] [FORCE] [JUSTID] \
+             [LASTID id]",
             "Takes over pending entries.",
         )
         .runs(claim::xclaim),
@@ -83,7 +86,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .runs(read::xread),
     row("xreadgroup", -7, WRITE | BLOCKING | MOVABLEKEYS, &[after_streams(4, RO | ACCESS)])
         .acl(acl::BLOCKING)
-        .docs("GROUP group consumer [COUNT n] [NOACK] STREAMS key... id...", "Delivers entries to a consumer.")
+        .docs("GROUP group consumer [COUNT n] [NOACK] STREAMS key... id...", "Delivers entries to a reader.")
         .runs(read::xreadgroup),
     row("xrevrange", -4, READONLY, READ)
         .docs("key end start [COUNT n]", "Returns entries, newest first.")

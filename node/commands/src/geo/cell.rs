@@ -1,7 +1,7 @@
 //! The grid on which Redis stores positions.
 //!
-//! A grid of level n has 2^n columns and rows. The number of a cell alternates the bits of both, so the finest
-//! cells within any cell are one range of scores.
+//! A grid of level n has 2^n columns and rows. The number of a cell alternates the bits of both, so the
+//! finest cells within any cell are one range of scores.
 
 use std::ops::Range;
 

@@ -7,16 +7,16 @@
 //! ```
 //!
 //! A field never expires by the clock alone (R13). A write raises a time in the head, which makes all fields
-//! up to that deadline *dead* at once. Dead fields are absent to every command, and are removed from the trees
-//! in bounded steps. Invariants: the dead fields are the first ones of tree 2. A saved hash has a live field.
-//! Its alarm is due while it has dead fields, and else is its first deadline.
+//! up to that deadline *dead* at once. Dead fields are absent to every command, and are removed from the
+//! trees in bounded steps. Invariants: the dead fields are the first ones of tree 2. A saved hash has a live
+//! field. Its alarm is due while it has dead fields, and else is its first deadline.
 
 use bytes::Bytes;
 use caskade_kv::collection::{Collection, Element, Item, Kind};
 use caskade_kv::{Event, Flaw, Reply, Stop, View};
 
 use crate::arguments::{arg, ok};
-use crate::content::{Elements, unfitting};
+use crate::elements::{Elements, unfitting};
 
 pub(super) const VALUES: usize = 0;
 const DEADLINES: usize = 1;

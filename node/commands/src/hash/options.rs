@@ -111,7 +111,7 @@ pub(super) fn condition_and_fields(mut words: &[Bytes]) -> Result<(Option<Condit
     if is_ambiguous { Err("ERR Multiple condition flags specified".into()) } else { Ok((condition, names)) }
 }
 
-/// What HGETEX or HSETEX does to the deadlines of its fields.
+/// The effect of HGETEX or HSETEX on the deadlines of its fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Change {
     Keep,

@@ -1,3 +1,5 @@
+//! Tests the commands on hashes.
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -98,7 +100,8 @@ proptest! {
         for (choice, waited_ms, alarms) in steps {
             store.now_ms += waited_ms;
             let now_ms = store.now_ms;
-            let is_live = |_: &String, field: &mut (i64, Option<u64>)| field.1.is_none_or(|at_ms| at_ms > now_ms);
+            let is_live = |_: &String, field: &mut (i64, Option<u64>)|
+                field.1.is_none_or(|at_ms| at_ms > now_ms);
             model.retain(is_live);
             if alarms == 0 {
                 answer(&mut store);
@@ -106,7 +109,8 @@ proptest! {
             let (line, reply) = step(&mut model, now_ms, choice);
             prop_assert_eq!(store.show(&line), reply, "{}", line);
             model.retain(is_live);
-            let all: BTreeSet<_> = model.iter().map(|(name, field)| (name.clone(), field.0.to_string())).collect();
+            let all: BTreeSet<_> =
+                model.iter().map(|(name, field)| (name.clone(), field.0.to_string())).collect();
             prop_assert_eq!(&pairs(store.run("HGETALL k")), &all);
             let some = pairs(store.run("HRANDFIELD k 5 WITHVALUES"));
             prop_assert!(some.len() == all.len().min(5) && some.is_subset(&all));

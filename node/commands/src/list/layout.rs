@@ -89,13 +89,19 @@ pub(super) struct List<'a> {
     buffer_bytes: u64,
 }
 
+/// Returns the number of a list's elements, in its body and its two buffers.
+pub(crate) fn len(list: &Collection<'_>) -> u64 {
+    let [front, body, back, ..] = &list.trees;
+    front.len() + body.len() + back.len()
+}
+
 impl<'a> List<'a> {
     pub(super) fn new(collection: Collection<'a>, view: &View<'_>) -> Self {
         Self { collection, buffer_bytes: u64::from(view.tuning().page_bytes / 4) }
     }
 
     pub(super) fn len(&self) -> u64 {
-        crate::content::len(&self.collection)
+        len(&self.collection)
     }
 
     pub(super) fn push(&mut self, end: End, value: &[u8]) -> Result<(), Stop> {

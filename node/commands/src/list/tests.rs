@@ -1,3 +1,5 @@
+//! Tests the commands on lists.
+
 use std::collections::VecDeque;
 
 use caskade_kv::Tuning;

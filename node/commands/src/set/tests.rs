@@ -1,3 +1,5 @@
+//! Tests the commands on sets.
+
 use std::collections::BTreeSet;
 
 use caskade_kv::{Stop, Tuning};

@@ -57,7 +57,7 @@ impl Pattern {
     }
 }
 
-/// What the sender of a SORT may do.
+/// The permissions of the sender of a SORT.
 #[derive(Clone, Copy, Debug)]
 pub struct Rights {
     /// Whether STORE is an option.

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use caskade_kv::collection::{Collection, Kind};
 use caskade_kv::{Event, PAGES_READ_BYTES_MAX, Reply, Stop, View};
 
-use super::{Scored, SortedSet, listed, store};
+use super::change::store;
+use super::members::{Scored, SortedSet, listed};
 use crate::arguments::{arg, check_count, integer, is, number, syntax_error};
 use crate::counts::at_least;
 use crate::double;
@@ -18,7 +19,7 @@ pub(super) enum Operation {
     Difference,
 }
 
-/// What a command does with its result.
+/// The use of a command's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Output {
     Reply,

@@ -4,8 +4,7 @@ use bytes::Bytes;
 use caskade_kv::collection::name_of;
 use caskade_kv::{Event, PAGES_READ_BYTES_MAX, Reply, Stop, View};
 
-use super::range::Order;
-use super::{Scored, SortedSet, listed};
+use super::members::{Order, Scored, SortedSet, listed};
 use crate::arguments::{arg, is, number, syntax_error};
 use crate::counts::{NO_KEYS, NOT_POSITIVE, at_least};
 use crate::double;

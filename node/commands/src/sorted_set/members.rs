@@ -12,12 +12,11 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use caskade_kv::collection::{Collection, Element, Item, Kind, Tree};
-use caskade_kv::{Event, PAGES_READ_BYTES_MAX, Stop, View};
+use caskade_kv::{Event, PAGES_READ_BYTES_MAX, Reply, Stop, View};
 
-use super::range::Order;
 use crate::arguments::check_count;
-use crate::content::{Elements, unfitting};
-use crate::scan;
+use crate::elements::{Elements, unfitting};
+use crate::{double, scan};
 
 const ORDER: usize = 0;
 const INDEX: usize = 1;
@@ -26,6 +25,34 @@ const SIGN: u64 = 1 << 63;
 
 /// A member and its score.
 pub(crate) type Scored = (Bytes, f64);
+
+/// The direction in which members are counted and returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Order {
+    Ascending,
+    Descending,
+}
+
+impl Order {
+    /// Returns the ranks of the members at these places of a range, as far as it has them.
+    pub(super) fn ascending(self, places: Range<u64>, within: Range<u64>) -> Range<u64> {
+        let len = within.end - within.start;
+        let (start, end) = (places.start.min(len), places.end.min(len));
+        match self {
+            Self::Ascending => within.start + start..within.start + end,
+            Self::Descending => within.end - end..within.end - start,
+        }
+    }
+}
+
+/// Returns members as a reply, alone or with their scores.
+pub(super) fn listed(members: Vec<Scored>, with_scores: bool) -> Reply {
+    let members = members.into_iter().map(|(member, score)| (Reply::Bulk(member), score));
+    match with_scores {
+        true => Reply::Pairs(members.map(|(member, score)| (member, double::reply(score))).collect()),
+        false => Reply::Array(members.map(|(member, _)| member).collect()),
+    }
+}
 
 /// Returns a number that sorts as the score does.
 fn ordinal(score: f64) -> u64 {

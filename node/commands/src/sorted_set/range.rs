@@ -5,35 +5,17 @@ use std::ops::Range;
 use bytes::Bytes;
 use caskade_kv::{Event, Reply, Stop, View};
 
-use super::{Scored, SortedSet, listed, store};
+use super::change::store;
+use super::members::{Order, Scored, SortedSet, listed};
 use crate::arguments::{arg, integer, is, number, ranks, syntax_error};
 use crate::double;
 
-/// What the bounds of a range are.
+/// The kind of a range's bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum By {
     Rank,
     Score,
     Name,
-}
-
-/// The direction in which members are counted and returned.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Order {
-    Ascending,
-    Descending,
-}
-
-impl Order {
-    /// Returns the ranks of the members at these places of a range, as far as it has them.
-    pub(super) fn ascending(self, places: Range<u64>, within: Range<u64>) -> Range<u64> {
-        let len = within.end - within.start;
-        let (start, end) = (places.start.min(len), places.end.min(len));
-        match self {
-            Self::Ascending => within.start + start..within.start + end,
-            Self::Descending => within.end - end..within.end - start,
-        }
-    }
 }
 
 /// A place between two neighbours of a sorted set.

@@ -11,8 +11,8 @@ fn store_with_pages(page_bytes: u32) -> Store {
     Store { tuning: Tuning { page_bytes, ..Tuning::default() }, ..Store::default() }
 }
 
-fn check(store: &mut Store, script: &str) {
-    for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
+fn check(store: &mut Store, script: &[&str]) {
+    for line in script {
         let (command, expected) = line.split_once(" => ").unwrap();
         assert_eq!(store.show(command), expected, "{command}");
     }
@@ -96,7 +96,8 @@ proptest! {
             let (command, expected) = step(&mut model, drawn);
             prop_assert_eq!(store.show(&command), expected, "{}", command);
             prop_assert_eq!(store.show("zrange z 0 -1 withscores"), pairs(&in_order(&model)));
-            let mut indexed: Vec<_> = model.iter().map(|(member, score)| format!("{member}: {score}")).collect();
+            let mut indexed: Vec<_> =
+                model.iter().map(|(member, score)| format!("{member}: {score}")).collect();
             indexed.sort();
             prop_assert_eq!(scanned(&mut store), indexed);
             prop_assert_eq!(store.get("z").is_none(), model.is_empty());
@@ -107,24 +108,25 @@ proptest! {
 #[test]
 fn options_of_zadd_select_members_and_errors_change_nothing() {
     let mut store = Store::default();
-    let script = "
-        zadd z xx 1 a => 0
-        zadd z 1 a inf b -0 c => 3
-        zadd z gt ch 0 a 5 c 1 d => 2
-        zadd z nx incr 1 a => nil
-        zadd z lt incr -0.5 a => 0.5
-        zincrby z -inf b => -ERR resulting score is not a number (NaN)
-        zadd z 7 a x b => -ERR value is not a valid float
-        zadd z nx gt 1 a => -ERR GT, LT, and/or NX options at the same time are not compatible
-        zadd z 1 a 2 => -ERR syntax error
-        zrange z 0 -1 withscores => {a: 0.5, d: 1, c: 5, b: inf}
-        zrank z c withscore => [2 5]
-        zmscore z a x => [0.5 nil]
-        zrandmember z 9 => [b c d a]
-        zmpop 2 y z min count 2 => [z [[a 0.5] [d 1]]]
-        zpopmax z => [b inf]
-        zpopmin z 5 => {c: 5}";
-    check(&mut store, script);
+    let script = [
+        "zadd z xx 1 a => 0",
+        "zadd z 1 a inf b -0 c => 3",
+        "zadd z gt ch 0 a 5 c 1 d => 2",
+        "zadd z nx incr 1 a => nil",
+        "zadd z lt incr -0.5 a => 0.5",
+        "zincrby z -inf b => -ERR resulting score is not a number (NaN)",
+        "zadd z 7 a x b => -ERR value is not a valid float",
+        "zadd z nx gt 1 a => -ERR GT, LT, and/or NX options at the same time are not compatible",
+        "zadd z 1 a 2 => -ERR syntax error",
+        "zrange z 0 -1 withscores => {a: 0.5, d: 1, c: 5, b: inf}",
+        "zrank z c withscore => [2 5]",
+        "zmscore z a x => [0.5 nil]",
+        "zrandmember z 9 => [b c d a]",
+        "zmpop 2 y z min count 2 => [z [[a 0.5] [d 1]]]",
+        "zpopmax z => [b inf]",
+        "zpopmin z 5 => {c: 5}",
+    ];
+    check(&mut store, &script);
     assert_eq!(store.events, ["zpopmin z", "del z"]);
 }
 
@@ -135,27 +137,28 @@ fn ranges_of_names_and_combinations_work_with_and_without_pages() {
         for letter in 'a'..='z' {
             store.run(&format!("zadd z 2 {letter}"));
         }
-        let script = "
-            zrangebylex z (a [c => [b c]
-            zrevrangebylex z + [w limit 1 2 => [y x]
-            zlexcount z + - => 0
-            zrangebylex z a b => -ERR min or max not valid string range item
-            zadd rising 1 a 2 b 2 c 4 d 5 e => 5
-            zrange rising [b (e bylex => [b c d]
-            zrangebyscore z -inf inf limit -1 5 => []
-            zrangestore y z [x + bylex => 3
-            zadd y inf 0 => 1
-            zinter 2 z y weights 2 0.5 withscores => {x: 5, y: 5, z: 5}
-            zintercard 2 z y limit 2 => 2
-            zdiff 3 y z none withscores => {0: inf}
-            zunion 2 y y weights 1 -1 withscores => {0: 0, x: 0, y: 0, z: 0}
-            zunionstore z 2 z y aggregate max => 27
-            zremrangebyrank z -1 -1 => 1
-            zremrangebylex z [b (z => 24
-            zrandmember none -3 => []
-            zrange z 0 -1 withscores => {a: 2, z: 2}
-            zinterstore z 2 z none => 0";
-        check(&mut store, script);
+        let script = [
+            "zrangebylex z (a [c => [b c]",
+            "zrevrangebylex z + [w limit 1 2 => [y x]",
+            "zlexcount z + - => 0",
+            "zrangebylex z a b => -ERR min or max not valid string range item",
+            "zadd rising 1 a 2 b 2 c 4 d 5 e => 5",
+            "zrange rising [b (e bylex => [b c d]",
+            "zrangebyscore z -inf inf limit -1 5 => []",
+            "zrangestore y z [x + bylex => 3",
+            "zadd y inf 0 => 1",
+            "zinter 2 z y weights 2 0.5 withscores => {x: 5, y: 5, z: 5}",
+            "zintercard 2 z y limit 2 => 2",
+            "zdiff 3 y z none withscores => {0: inf}",
+            "zunion 2 y y weights 1 -1 withscores => {0: 0, x: 0, y: 0, z: 0}",
+            "zunionstore z 2 z y aggregate max => 27",
+            "zremrangebyrank z -1 -1 => 1",
+            "zremrangebylex z [b (z => 24",
+            "zrandmember none -3 => []",
+            "zrange z 0 -1 withscores => {a: 2, z: 2}",
+            "zinterstore z 2 z none => 0",
+        ];
+        check(&mut store, &script);
         assert_eq!(store.events, ["del z"]);
     }
 }

@@ -8,7 +8,7 @@ use super::id::Id;
 use super::state::{ADDED, ENTRIES, Stream, TRIMMED, open};
 use crate::arguments::{arg, integer, is, number, ok, syntax_error, wrong_arity};
 
-/// What a trim keeps.
+/// The entries that a trim keeps.
 #[derive(Clone, Copy)]
 enum Bound {
     Length(u64),

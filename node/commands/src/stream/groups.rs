@@ -39,8 +39,8 @@ pub(super) fn unfitting(command: &str, args: &[Bytes]) -> Stop {
 }
 
 fn existing<'a>(args: &[Bytes], view: &View<'a>) -> Result<Collection<'a>, Stop> {
-    let error = "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use \
-                 the MKSTREAM option to create an empty stream automatically.";
+    let error = "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to \
+                 use the MKSTREAM option to create an empty stream automatically.";
     open(view, arg(args, 2))?.ok_or_else(|| error.into())
 }
 

@@ -166,9 +166,9 @@ fn history_after(text: &[u8]) -> Result<Option<Id>, Stop> {
         [sign @ (b'$' | b'+')] => {
             let sign = char::from(*sign);
             Err(format!(
-                "ERR The {sign} ID is meaningless in the context of XREADGROUP: you want to read the history of \
-                 this consumer by specifying a proper ID, or use the > ID to get new messages. The {sign} ID \
-                 would just return an empty result set."
+                "ERR The {sign} ID is meaningless in the context of XREADGROUP: you want to read the \
+                 history of this consumer by specifying a proper ID, or use the > ID to get new messages. \
+                 The {sign} ID would just return an empty result set."
             )
             .into())
         }

@@ -20,6 +20,7 @@ const CONDITION: Piece = Maybe(&[One(&[&[W("NX")], &[W("XX")], &[W("GT")], &[W("
 const NAMES: Piece = One(&[&[W("FIELDS"), Counted(&[Member])]]);
 const EXPIRY: &[Piece] =
     &[One(&[&[W("EX"), DURATION], &[W("PX"), DURATION], &[W("EXAT"), SECOND], &[W("PXAT"), MILLISECOND]])];
+const SET_OPTIONS: Piece = Options(&[&[W("FNX")], &[W("FXX")], EXPIRY, &[W("KEEPTTL")]]);
 const CONTENT: Piece = One(&[&[Index], &[Member], &[Value]]);
 
 #[rustfmt::skip]
@@ -47,13 +48,14 @@ pub(super) const HASHES: &[Form] = &[
     f("HRANDFIELD", 3, Sample, &[Key, Maybe(&[Draws, Maybe(&[W("WITHVALUES")])])]),
     f("HSCAN", 2, Walk, SCAN),
     f("HSET", 14, Exact, &[Key, Many(&[Member, CONTENT])]),
-    f("HSETEX", 4, Exact, &[Key, Options(&[&[W("FNX")], &[W("FXX")], EXPIRY, &[W("KEEPTTL")]]), W("FIELDS"), Counted(&[Member, CONTENT])]),
+    f("HSETEX", 4, Exact, &[Key, SET_OPTIONS, W("FIELDS"), Counted(&[Member, CONTENT])]),
     f("HSETNX", 2, Exact, &[Key, Member, Value]),
     f("HSTRLEN", 2, Exact, &[Key, Member]),
     f("HTTL", 2, Near, &[Key, NAMES]),
     f("HVALS", 1, Unordered, &[Key]),
 ];
 
+const SEARCH: Piece = Options(&[&[W("RANK"), Index], &[W("COUNT"), Count], &[W("MAXLEN"), Count]]);
 const END: Piece = One(&[&[W("LEFT")], &[W("RIGHT")]]);
 
 #[rustfmt::skip]
@@ -64,7 +66,7 @@ pub(super) const LISTS: &[Form] = &[
     f("LMOVE", 5, Exact, &[Key, Key, END, END]),
     f("LMPOP", 3, Exact, &[Counted(&[Key]), END, Options(&[&[W("COUNT"), Count]])]),
     f("LPOP", 5, Exact, &[Key, Maybe(&[Count])]),
-    f("LPOS", 5, Exact, &[Key, Member, Options(&[&[W("RANK"), Index], &[W("COUNT"), Count], &[W("MAXLEN"), Count]])]),
+    f("LPOS", 5, Exact, &[Key, Member, SEARCH]),
     f("LPUSH", 9, Exact, &[Key, Many(&[Member])]),
     f("LPUSHX", 2, Exact, &[Key, Many(&[CONTENT])]),
     f("LRANGE", 5, Exact, &[Key, Index, Index]),

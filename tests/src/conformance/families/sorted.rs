@@ -94,6 +94,7 @@ const POSITION: Piece = One(&[
         Draw(|random| random.random_range(-85.2..85.2f64).to_string()),
     ],
 ]);
+const EDGE: Piece = One(&[&[Of(&["180", "-180", "0", "181", "x"]), Of(&["85.05112878", "0", "-90"])]]);
 const LENGTH: Piece = Of(&["0", "1", "50", "150.5", "300", "1000", "4000", "9000", "300000", "-1", "x"]);
 const UNIT: Piece = Of(&["km", "km", "KM", "mi", "mi", "m", "ft", "yd"]);
 const SELECTION: Piece =
@@ -110,7 +111,7 @@ const ANY_MAP: Piece = One(&[&[DRAWN_MAP], &[DRAWN_MAP], &[Key]]);
 #[rustfmt::skip]
 pub(super) const GEO: &[Form] = &[
     f("GEOADD", 10, Exact, &[ANY_MAP, Many(&[POSITION, Member])]),
-    f("GEOADD", 2, Exact, &[Key, ADD_OPTIONS, Of(&["180", "-180", "0", "181", "x"]), Of(&["85.05112878", "0", "-90"]), Member]),
+    f("GEOADD", 2, Exact, &[Key, ADD_OPTIONS, EDGE, Member]),
     f("GEODIST", 3, Exact, &[MAP, Member, Member, Maybe(&[UNIT])]),
     f("GEOHASH", 3, Exact, &[ANY_MAP, Many(&[Member])]),
     f("GEOPOS", 3, Exact, &[ANY_MAP, Many(&[Member])]),
@@ -123,10 +124,11 @@ pub(super) const GEO: &[Form] = &[
     f("ZRANGE", 3, Exact, &[Key, W("0"), W("-1"), W("WITHSCORES")]),
 ];
 
-/// Large sketches have keys of their own. APPEND would corrupt them, and Redis notices that in the middle of a
-/// command, when a sketch becomes dense.
+/// Large sketches have keys of their own. APPEND would corrupt them, and Redis notices that in the middle of
+/// a command, when a sketch becomes dense.
 const SKETCH: Piece = Of(&["{a}sketch", "{b}sketch", "{b}other"]);
 const ANY_SKETCH: Piece = One(&[&[SKETCH], &[SKETCH], &[Key]]);
+const INSPECTION: Piece = Of(&["ENCODING", "ENCODING", "decode", "decode", "TODENSE", "GETREG", "x"]);
 const NEW_ELEMENT: Piece = Draw(|random| random.random::<u64>().to_string());
 
 #[rustfmt::skip]
@@ -136,7 +138,7 @@ pub(super) const HYPERLOGLOGS: &[Form] = &[
     f("PFADD", 6, Exact, &[ANY_SKETCH, Maybe(&[Many(&[Member])])]),
     f("PFADD", 16, Exact, &[SKETCH, Many(&[Many(&[NEW_ELEMENT, NEW_ELEMENT])])]),
     f("PFCOUNT", 10, Exact, &[Repeat(&[ANY_SKETCH])]),
-    f("PFDEBUG", 2, Exact, &[Of(&["ENCODING", "ENCODING", "decode", "decode", "TODENSE", "GETREG", "x"]), ANY_SKETCH]),
+    f("PFDEBUG", 2, Exact, &[INSPECTION, ANY_SKETCH]),
     f("PFMERGE", 5, Exact, &[SKETCH, Maybe(&[Repeat(&[ANY_SKETCH])])]),
 ];
 

@@ -19,6 +19,10 @@ const TRIM: &[Piece] = &[
 ];
 const UNREAD: Piece = One(&[&[W(">")], &[W(">")], &[W(">")], &[POSITION]]);
 const AFTER: Piece = One(&[&[POSITION], &[POSITION], &[W("+")]]);
+const PENDING: Piece = Maybe(&[Maybe(&[W("IDLE"), MIN_IDLE]), START, END, Count, Maybe(&[CONSUMER])]);
+const READS: Piece = One(&[&[Key, AFTER], &[Key, Key, AFTER, AFTER]]);
+const GROUP_READS: Piece = One(&[&[Key, UNREAD], &[Key, UNREAD], &[Key, Key, UNREAD, UNREAD]]);
+const READ_OPTIONS: Piece = Options(&[COUNT, &[W("NOACK")]]);
 const CLAIM: Piece = Options(&[
     &[W("IDLE"), Of(&["0", "1000000000", "-1"])],
     &[W("TIME"), Of(&["1000000000000", "9000000000000", "-1"])],
@@ -47,10 +51,10 @@ pub(super) const STREAMS: &[Form] = &[
     f("XINFO|HELP", 1, Type, &[]),
     f("XINFO|STREAM", 3, Described, &[Key, Maybe(&[W("FULL"), Maybe(COUNT)])]),
     f("XLEN", 1, Exact, &[Key]),
-    f("XPENDING", 4, Described, &[Key, GROUP, Maybe(&[Maybe(&[W("IDLE"), MIN_IDLE]), START, END, Count, Maybe(&[CONSUMER])])]),
+    f("XPENDING", 4, Described, &[Key, GROUP, PENDING]),
     f("XRANGE", 3, Exact, &[Key, START, END, Options(&[COUNT])]),
-    f("XREAD", 3, Exact, &[Options(&[COUNT]), W("STREAMS"), One(&[&[Key, AFTER], &[Key, Key, AFTER, AFTER]])]),
-    f("XREADGROUP", 10, Exact, &[W("GROUP"), GROUP, CONSUMER, Options(&[COUNT, &[W("NOACK")]]), W("STREAMS"), One(&[&[Key, UNREAD], &[Key, UNREAD], &[Key, Key, UNREAD, UNREAD]])]),
+    f("XREAD", 3, Exact, &[Options(&[COUNT]), W("STREAMS"), READS]),
+    f("XREADGROUP", 10, Exact, &[W("GROUP"), GROUP, CONSUMER, READ_OPTIONS, W("STREAMS"), GROUP_READS]),
     f("XREVRANGE", 2, Exact, &[Key, END, START, Options(&[COUNT])]),
     f("XSETID", 1, Exact, &[Key, Id, Options(&[&[W("ENTRIESADDED"), Count], &[W("MAXDELETEDID"), Id]])]),
     f("XTRIM", 2, Exact, &[Key, One(&[TRIM])]),

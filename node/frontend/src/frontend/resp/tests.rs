@@ -465,11 +465,6 @@ async fn calls_are_counted_by_command() {
     .await;
     let rest = " or out of range\r\n+OK\r\n-ERR wrong number of arguments for 'get' command\r\n+OK\r\n";
     ask(&mut stream, "", rest).await;
-    // A parameter with a fixed value can be set to that value only.
-    ask(&mut stream, "CONFIG SET save \"\" maxmemory 0\r\n", "+OK\r\n").await;
-    let fixed =
-        "-ERR CONFIG SET failed (possibly related to argument 'save') - can't set immutable config\r\n";
-    ask(&mut stream, "CONFIG SET save 60\r\n", fixed).await;
     // CONFIG SET takes both names of a setting, and CONFIG GET returns the present value.
     ask(&mut stream, "CONFIG SET client_idle_s 9 maxclients 11\r\n", "+OK\r\n").await;
     ask(&mut stream, "CONFIG GET timeout\r\n", "*2\r\n$7\r\ntimeout\r\n$1\r\n9\r\n").await;
@@ -488,6 +483,11 @@ async fn calls_are_counted_by_command() {
         assert!(line.is_some_and(|line| line.ends_with(ends)), "{output}");
     }
     ask(&mut stream, "CONFIG RESETSTAT\r\n", "+OK\r\n").await;
+    // A parameter with a fixed value can be set to that value only.
+    ask(&mut stream, "CONFIG SET save \"\" maxmemory 0\r\n", "+OK\r\n").await;
+    let fixed =
+        "-ERR CONFIG SET failed (possibly related to argument 'save') - can't set immutable config\r\n";
+    ask(&mut stream, "CONFIG SET save 60\r\n", fixed).await;
 }
 
 #[tokio::test]

@@ -7,7 +7,6 @@ use super::errors::{integer, syntax_error, unfitting, unknown_subcommand};
 use crate::exchange::Ticket;
 use crate::frontend::resp::encoder::Encoder;
 use crate::frontend::resp::parser::Args;
-use crate::frontend::resp::reply::Refusal;
 use crate::kv::{Action, Answer, Outcome};
 
 /// Memory of the hash index for one key, in bytes (the figure in README.md).

@@ -33,7 +33,7 @@ pub(super) fn sort(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let request = Request::read(words, rights(context, args))?;
     let lacks_calls = context.server.keyspace.numberings().is_some_and(|all| all.check_offered().is_err());
     if lacks_calls && request.destination().is_none() {
-        // Older nodes answer this form, since none of their keys holds a collection. The router refuses STORE.
+        // Older nodes answer this form, since none of their keys holds a collection.
         return Ok(Reply::One(context.submit(args.bytes(1), Action::Inspect), Shape::NoList));
     }
     if !request.names_keys() {
