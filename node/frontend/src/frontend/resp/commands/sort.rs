@@ -77,7 +77,7 @@ struct Sorting {
 /// The call has failed, or its reply is an error.
 fn reply_of(answer: Answer) -> Result<kv::Reply, Refusal> {
     match answer? {
-        Outcome::Reply(kv::Reply::Error(text)) => Err(text.into_owned().into()),
+        Outcome::Reply(kv::Reply::Error(text)) => Err(Refusal(text.to_vec().into())),
         Outcome::Reply(reply) => Ok(reply),
         outcome => Err(unfitting(&outcome)),
     }
