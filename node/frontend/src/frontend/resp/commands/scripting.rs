@@ -317,7 +317,8 @@ impl Job {
         if self.calls.lock().copies.get_mut().pages.lacked.is_some() {
             return None;
         }
-        self.calls.lock().reach.lacked.is_none().then(|| reply.map(|reply| self.write(newest, reply)))
+        let is_whole = self.calls.lock().reach.lacked.is_none();
+        is_whole.then(|| reply.map(|reply| self.write(newest, reply)))
     }
 
     /// Runs the program until it has run on the present state of its keys.
