@@ -340,6 +340,7 @@ pub const APART: &[Apart] = &[
     },
     Apart { commands: &["PFSELFTEST"], why: "runs for seconds in Redis", tests: "`hyperloglog::tests`" },
     Apart { commands: &["DEBUG"], why: "blocks the server for a while", tests: "`frontend::resp::tests`" },
+    Apart { commands: &["PFSELFTEST"], why: "blocks Redis for a while", tests: "`hyperloglog::tests`" },
     Apart {
         commands: &["CLUSTER|MYSHARDID"],
         why: "the servers belong to different clusters",
