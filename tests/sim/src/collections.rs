@@ -48,7 +48,7 @@ pub(crate) fn attack(seed: u64, scene: Option<Scene>) -> Attack {
     use Profile::{Damage, Disk, Half, Membership, Mixed, Restored, Takeover, Weak};
     let turns = [Mixed, Takeover, Mixed, Damage, Membership, Weak, Mixed, Disk, Half, Restored, Takeover];
     let turn = seed as usize % turns.len();
-    Attack { profile: turns[turn], scene: scene.or((turn == 0).then_some(Scene::FailedWrites)) }
+    Attack { profile: turns[turn], scene: scene.or((turn == 0).then_some(Scene::UnheardFailures)) }
 }
 
 /// The clients of the collections of one simulation.

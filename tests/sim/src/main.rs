@@ -75,7 +75,8 @@ impl Args {
             _ => Profile::Mixed,
         };
         let scene = match planted {
-            Some("AcknowledgePastFailure" | "HeadBeforePages") => Some(Scene::FailedWrites),
+            Some("AcknowledgePastFailure") => Some(Scene::FailedWrites),
+            Some("HeadBeforePages") => Some(Scene::UnheardFailures),
             Some("ForgetfulVoter") => Some(Scene::ForgetfulVoter),
             Some("Gaps") => Some(Scene::BrokenConnections),
             Some("LeaseFromAnswer") => Some(Scene::SlowThenSilent),

@@ -28,7 +28,9 @@ use crate::world::World;
 /// Upper bound of the pause between two rounds of transactions, in milliseconds.
 const PAUSE_MS_MAX: u64 = 300;
 /// Upper bound of the transactions of one round.
-const ROUND_MAX: usize = 3;
+const ROUND_MAX: u64 = 3;
+/// Pauses between the transactions of one round, in milliseconds: they meet each other at any step.
+const STAGGER_MS: [u64; 4] = [0, 3, 20, 50];
 /// Time-outs of a transaction, in milliseconds. The longest one exceeds the time that a request may take.
 const PATIENCE_MS: [u64; 4] = [1_000, 2_500, 15_000, 15_000];
 /// Writes of unknown outcome after which the client takes new keys: each multiplies the possible orders.
@@ -103,16 +105,20 @@ impl Client {
                 group = self.new_group();
             }
             let (key, is_new) = (chooser.rng.random_range(0..KEYS), group.events.lock().len() < KEYS);
-            let mut round = Vec::new();
-            for _ in 0..chooser.rng.random_range(1..=ROUND_MAX) {
+            let (mut round, stagger_ms) = (Vec::new(), *STAGGER_MS.choose(&mut chooser.rng).unwrap_or(&0));
+            for delay_ms in (0..chooser.rng.random_range(1..=ROUND_MAX)).map(|place| place * stagger_ms) {
                 let commands =
                     if is_new { chooser.add(key, 40) } else { chooser.transaction(key, self.now_ms()) };
                 let rng = &mut chooser.rng;
                 let Some(&node) = self.world.lock().running().choose(rng) else { break };
                 let patience = Duration::from_millis(PATIENCE_MS.choose(rng).copied().unwrap_or_default());
-                let now_ms = self.now_ms() + rng.random_range(0..2 * SKEW_MS) - SKEW_MS;
+                let now_ms = self.now_ms() + delay_ms + rng.random_range(0..2 * SKEW_MS) - SKEW_MS;
                 let route = Route { node, patience, now_ms: rng.random_ratio(1, 3).then_some(now_ms) };
-                round.push(self.ask(&group, commands, route));
+                let (client, group) = (&self, &group);
+                round.push(async move {
+                    tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+                    client.ask(group, commands, route).await
+                });
             }
             for answer in join_all(round).await {
                 answer?;

@@ -47,9 +47,13 @@ pub enum Scene {
     SlowThenDead,
     /// A node is deposed with pending writes. Soon after its return all nodes restart, and it is the last.
     DeposedThenLast,
+    /// Writes find no room while later ones wait for the disk, and no other node learns of it for a while.
+    /// Only seeds with collections have it: later writes of strings do not build on the failed ones.
+    UnheardFailures,
 }
 
 impl Scene {
+    /// The scenes that are drawn.
     const ALL: [Self; 18] = [
         Self::CutOff,
         Self::PausedReplica,
@@ -88,6 +92,7 @@ impl Scene {
             Self::AllDown => all_down(schedule, rng, nodes, now),
             Self::Removal => removal(schedule, rng, nodes, now),
             Self::FailedWrites => failed_writes(schedule, rng, two, now),
+            Self::UnheardFailures => unheard_failures(schedule, rng, nodes, two, now),
             Self::ForgetfulVoter => forgetful_voter(schedule, rng, nodes, two, now),
             Self::ToAndFro => to_and_fro(schedule, rng, two, now),
             Self::OneWayCut => one_way_cut(schedule, rng, two, now),
@@ -237,6 +242,28 @@ fn failed_writes(schedule: &mut Schedule, rng: &mut StdRng, (node, other): (usiz
         kill(schedule, rng, other, end);
     }
     schedule.push((end + rng.random_range(2_500..5_000), Fault::Restart(node)));
+    end - now
+}
+
+/// The replicas of a node stay in-sync after a failed append, and one of them may become the primary.
+fn unheard_failures(
+    schedule: &mut Schedule,
+    rng: &mut StdRng,
+    nodes: &Nodes,
+    (node, other): (usize, usize),
+    now: u64,
+) -> u64 {
+    let fails = now + rng.random_range(100..500);
+    let end = fails + rng.random_range(300..600);
+    schedule.push((now, Fault::SlowDisk(node, rng.random_range(60..200))));
+    schedule.push((fails, Fault::WriteFindsNoRoom(node)));
+    for to in (0..nodes.count()).filter(|to| *to != node) {
+        schedule.extend([(fails, Fault::Block(node, to)), (end, Fault::Open(node, to))]);
+    }
+    schedule.push((end, Fault::SlowDisk(node, 2)));
+    if rng.random_ratio(1, 4) {
+        kill(schedule, rng, other, end - 1);
+    }
     end - now
 }
 
