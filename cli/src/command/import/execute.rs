@@ -4,12 +4,13 @@
 //! the same effect. A command that fails, or names a key whose content is unknown, makes all its keys
 //! unknown.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::anyhow;
 use bytes::Bytes;
 use caskade_commands::Command;
 use caskade_commands::arguments::{Unit, arg, is};
+use caskade_commands::sort::{self, Named, Request, Rights};
 use caskade_kv::collection::{Kind, Source as _};
 use caskade_kv::{At, Call, Effect, Failure, Outcome, Reply, Transaction, conclude_as, parse_integer};
 
@@ -39,6 +40,7 @@ impl Machine<'_> {
             "hexpire" | "hpexpire" | "hsetex" | "hgetex" => self.with_absolute_time(name, words),
             "xadd" | "xtrim" => Some(self.without_new_options(words)),
             "xdelex" | "xackdel" => return self.delete_entries(name == "xackdel", &words),
+            "sort" => return self.sort(words),
             "xidmprecord" | "xcfgset" => {
                 self.stage.note_producers(self.database, arg(&words, 1));
                 return Ok(true);
@@ -68,6 +70,24 @@ impl Machine<'_> {
         *time = unit.deadline(parse_integer(time)?, self.now_ms)?.at_ms(self.now_ms).to_string().into();
         *words.get_mut(at)? = absolute.into();
         Some(words)
+    }
+
+    /// Applies a SORT with STORE. The keys that its patterns name depend on its elements.
+    fn sort(&mut self, mut words: Vec<Bytes>) -> anyhow::Result<bool> {
+        words.remove(0);
+        let rights = Rights { stores: true, reads_any_key: true };
+        let Ok(request) = Request::read(words, rights) else { return Ok(false) };
+        let mut names = BTreeSet::new();
+        if request.names_keys()
+            && let Some(Reply::Array(replies)) = self.call(sort::candidates(&request, false), 0)?
+        {
+            let text = |reply| if let Reply::Bulk(text) = reply { Some(text) } else { None };
+            let elements: Vec<Bytes> = replies.into_iter().filter_map(text).collect();
+            let lookups = request.weights(&elements).into_iter().chain(request.gets(&elements));
+            names.extend(lookups.map(|lookup| lookup.name));
+        }
+        let named = Named { keys: Vec::from_iter(names), impossible: Vec::new() };
+        Ok(self.call(sort::whole(&request, false, named), 0)?.is_some())
     }
 
     /// Applies XDELEX or XACKDEL, unless an option makes the effect depend on all groups.
@@ -122,7 +142,12 @@ impl Machine<'_> {
         };
         // Streams need the time for ids and deliveries; fields would expire by it.
         let now_ms = if spec.group == "stream" { self.now_ms } else { 0 };
-        let call = Call { writes: true, now_ms: Some(now_ms), ..spec.call(words) };
+        self.call(spec.call(words), now_ms)
+    }
+
+    /// Runs a call at this time, and returns its reply as [`Machine::run`] does.
+    fn call(&mut self, call: Call, now_ms: u64) -> anyhow::Result<Option<Reply>> {
+        let call = Call { writes: true, now_ms: Some(now_ms), ..call };
         let mut keys = BTreeMap::new();
         for key in call.keys() {
             if !keys.contains_key(key) {

@@ -33,7 +33,7 @@ const FORMS: &str = "SET key text; SET key text NX; SET key text XX GET; SET key
     HSET key text text; HINCRBYFLOAT key a 0.1; XADD key MAXLEN ~ small * a text; \
     XGROUP CREATE key g 0 MKSTREAM; \
     XREADGROUP GROUP g text COUNT 1 STREAMS key >; XAUTOCLAIM key g text 0 0; XTRIM key MAXLEN bit; \
-    PFADD key text; PFMERGE key key; \
+    PFADD key text; PFMERGE key key; SORT key ALPHA GET k* GET # STORE key; \
     EVAL redis.call('SET',KEYS[1],1);redis.call('DEL',KEYS[2]) 2 key key";
 
 fn draw(rng: &mut StdRng) -> String {
