@@ -145,8 +145,10 @@ async fn large_copies_are_staged(client: &mut Client) -> Result<()> {
     ensure!(ask::<Vec<String>>(client, "LRANGE i 0 -1").await? == all);
     ensure!(ask::<u64>(client, "EXPIRETIME i").await? == 9_999_999_999);
     ensure!(ask::<u64>(client, "COPY {h}a i").await? == 0);
-    let both = redis::pipe().atomic().cmd("COPY").arg(&["i", "j"]).cmd("DEL").arg("i").clone();
-    let answer = client.pipeline::<Value>(&both).await;
+    for text in ["MULTI", "COPY i j", "DEL i"] {
+        ask::<()>(client, text).await?;
+    }
+    let answer = ask::<Value>(client, "EXEC").await;
     ensure!(answer.as_ref().is_err_and(|error| format!("{error:#}").contains("alone")), "{answer:?}");
     ensure!(ask::<u64>(client, "DEL {h}a i j").await? == 2);
     space_returns(client, "{h}", 0).await?;

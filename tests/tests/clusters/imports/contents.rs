@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use redis::{FromRedisValue, Value, cmd, from_redis_value};
 
 use super::Server;
@@ -26,7 +26,8 @@ impl Server {
     /// Sends a command on a key.
     async fn about<T: FromRedisValue>(&mut self, names: &str, key: &[u8], rest: &[&[u8]]) -> Result<T> {
         let names: Vec<&str> = names.split(' ').collect();
-        Ok(self.client.ask(redis::Cmd::new().arg(names).arg(key).arg(rest)).await?)
+        let answer = self.client.ask(redis::Cmd::new().arg(&names).arg(key).arg(rest)).await;
+        answer.with_context(|| format!("{names:?} {} at {}", text(key), self.addr))
     }
 
     async fn of_stream(&mut self, key: &[u8]) -> Result<Vec<String>> {
@@ -54,7 +55,10 @@ impl Server {
         let mut question = cmd("HPEXPIRETIME");
         question.arg(key).arg("FIELDS").arg(fields.len()).arg(fields.keys().collect::<Vec<_>>());
         // Redis 7.0 lacks the command.
-        let times_ms: Vec<i64> = self.client.ask(&question).await.unwrap_or(vec![-1; fields.len()]);
+        let times_ms: Vec<i64> = match self.ask::<Vec<Value>>("COMMAND INFO HPEXPIRETIME").await?[..] {
+            [Value::Nil] => vec![-1; fields.len()],
+            _ => self.client.ask(&question).await.context("HPEXPIRETIME")?,
+        };
         let fact = |((name, value), time_ms): ((&Vec<u8>, &Vec<u8>), i64)| {
             format!("{} {} {}", text(name), text(value), rounded(time_ms))
         };
