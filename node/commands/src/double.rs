@@ -21,14 +21,15 @@ pub(crate) fn argument(text: &[u8]) -> Result<f64, Stop> {
     parse(text).ok_or_else(|| "ERR value is not a valid float".into())
 }
 
-/// Parses a number as Redis does for bounds and in SORT: it ends at a zero byte, blanks may precede it, and
-/// the empty text is 0. Also returns whether it is within the range of doubles.
-pub(crate) fn lenient(text: &[u8]) -> Option<(f64, bool)> {
+/// Parses a number as Redis does for bounds: it ends at a zero byte, blanks may precede it, it may be beyond
+/// the range of doubles, and the empty text is 0.
+pub(crate) fn lenient(text: &[u8]) -> Option<f64> {
     let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
     if text.is_empty() {
-        return Some((0.0, true));
+        return Some(0.0);
     }
-    nearest(text.get(text.iter().position(|byte| !b" \t\n\x0b\x0c\r".contains(byte))?..)?)
+    let start = text.iter().position(|byte| !b" \t\n\x0b\x0c\r".contains(byte))?;
+    Some(nearest(text.get(start..)?)?.0)
 }
 
 /// Returns the nearest double, and whether the number has not become 0 or infinite by that.
@@ -125,8 +126,8 @@ mod tests {
         for wrong in ["", " 1", "1 ", "nan", "1e999", "1e-999", "0x", "0x1p", "0x1p9999", "1\0", "--1", "e"] {
             assert_eq!(parse(wrong.as_bytes()), None, "{wrong}");
         }
-        assert_eq!([&b""[..], b" \t1\0x"].map(lenient), [Some((0.0, true)), Some((1.0, true))]);
-        assert_eq!([&b"1e999"[..], b" ", b"nan"].map(lenient), [Some((f64::INFINITY, false)), None, None]);
+        assert_eq!([&b""[..], b" \t1\0x"].map(lenient), [Some(0.0), Some(1.0)]);
+        assert_eq!([&b"1e999"[..], b" ", b"nan"].map(lenient), [Some(f64::INFINITY), None, None]);
     }
 
     proptest! {

@@ -188,7 +188,7 @@ impl Request {
             // Equal numbers are in the order of their elements, and equal texts keep their order.
             weighted.push(match self.is_alphabetic || self.keeps_order {
                 true => (0.0, weight, element),
-                false => (number(&weight.unwrap_or_default())?, Some(element.clone()), element),
+                false => (weight.as_deref().map_or(Ok(0.0), number)?, Some(element.clone()), element),
             });
         }
         weighted.sort_by(|(x, a, _), (y, b, _)| {
@@ -209,11 +209,9 @@ impl Request {
 }
 
 fn number(text: &[u8]) -> Result<f64, Stop> {
-    match double::lenient(text) {
-        // The sum turns -0 into 0.
-        Some((number, true)) => Ok(number + 0.0),
-        _ => Err("ERR One or more scores can't be converted into double".into()),
-    }
+    let number = double::parse(text.split(|byte| *byte == 0).next().unwrap_or_default());
+    // The sum turns -0 into 0.
+    Ok(number.ok_or("ERR One or more scores can't be converted into double")? + 0.0)
 }
 
 /// Returns a result as a reply.

@@ -44,6 +44,7 @@ fn elements_are_sorted_by_themselves_by_strings_and_by_fields() {
             ("z by h*->f alpha desc limit 0 1 get # get w* get h*->f get h* get x", "[c nil x nil nil]"),
             ("s by none get w* store l", "3"),
             ("l by none", "[2 1 ]"),
+            ("l", "-ERR One or more scores can't be converted into double"),
             ("wa", "-WRONGTYPE Operation against a key holding the wrong kind of value"),
             ("l limit 3 1 store l", "0"),
         ] {

@@ -31,7 +31,7 @@ enum Edge<'a> {
 impl<'a> Edge<'a> {
     fn of_score(text: &[u8], is_upper: bool) -> Result<Self, Stop> {
         let open = text.strip_prefix(b"(");
-        let (score, _) = double::lenient(open.unwrap_or(text)).ok_or("ERR min or max is not a float")?;
+        let score = double::lenient(open.unwrap_or(text)).ok_or("ERR min or max is not a float")?;
         Ok(if open.is_some() == is_upper { Self::BeforeScore(score) } else { Self::AfterScore(score) })
     }
 
