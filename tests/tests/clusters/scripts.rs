@@ -23,6 +23,8 @@ const SCRIPTS: &[&str] = &[
     "return {err = '-MY error'}",
     "return {double = 3.5}",
     "return {double = 3}",
+    "return {double = 1e300 * 1e300}",
+    "return {double = 1e100}",
     "return {map = {a = 1}}",
     "return {set = {a = true}}",
     "return {big_number = '123'}",

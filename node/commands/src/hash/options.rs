@@ -44,7 +44,8 @@ pub(super) fn scale(unit: Unit, now_ms: u64) -> (u64, u64) {
 fn unknown(word: &[u8]) -> Stop {
     // As in Redis, the word ends at a zero byte, and cannot end the line of the reply.
     let word = word.split(|byte| *byte == 0).next().unwrap_or_default();
-    format!("ERR unknown argument: {}", String::from_utf8_lossy(word).replace(['\r', '\n'], " ")).into()
+    let word = String::from_utf8_lossy(word).trim_end_matches(['\r', '\n']).replace(['\r', '\n'], " ");
+    format!("ERR unknown argument: {word}").into()
 }
 
 const REPEATED: &str = "ERR FIELDS keyword specified multiple times";

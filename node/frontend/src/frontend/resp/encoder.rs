@@ -102,7 +102,10 @@ impl<'a> Encoder<'a> {
     }
 
     pub(super) fn double(&mut self, number: f64) {
-        self.decimal(&number.to_string());
+        match number.is_nan() {
+            true => self.decimal("nan"),
+            false => self.decimal(&caskade_commands::double::print(number)),
+        }
     }
 
     /// Appends a decimal number, a double in RESP3.
