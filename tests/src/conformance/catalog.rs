@@ -338,7 +338,6 @@ pub const APART: &[Apart] = &[
         why: "writes the settings file of a `redis-server`; a node shares the values with the cluster",
         tests: "`frontend::resp::tests`",
     },
-    Apart { commands: &["PFSELFTEST"], why: "runs for seconds in Redis", tests: "`hyperloglog::tests`" },
     Apart { commands: &["DEBUG"], why: "blocks the server for a while", tests: "`frontend::resp::tests`" },
     Apart { commands: &["PFSELFTEST"], why: "blocks Redis for a while", tests: "`hyperloglog::tests`" },
     Apart {

@@ -74,6 +74,10 @@ fn fails_at_the_same_place(exchange: &Exchange<'_>) -> bool {
     theirs.is_some() && theirs == place(exchange.ours)
 }
 
+/// Commands whose changes break a WATCH only on a node.
+pub(super) const UNWATCHED: &[&str] =
+    &["PFDEBUG", "XACK", "XAUTOCLAIM", "XCLAIM", "XGROUP", "XREADGROUP", "XSETID"];
+
 /// All known differences.
 pub const DIFFERENCES: &[Difference] = &[
     Difference {
@@ -198,6 +202,12 @@ pub const DIFFERENCES: &[Difference] = &[
             exchange.ours.is_error("ERR Invalid condition")
                 && (*exchange.theirs == Reply::Integer(0) || exchange.theirs.is_error("ERR Key should be"))
         },
+    },
+    Difference {
+        commands: UNWATCHED,
+        what: "their changes break a WATCH of the key",
+        why: "every write gives the key a new version",
+        fits: |_| false,
     },
     Difference {
         commands: &["LSET"],

@@ -4,6 +4,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt, SeedableRng};
 
+use super::differences::UNWATCHED;
 use super::families::{ANY_TYPE, THEMES};
 use super::forms::{Form, Rule};
 use super::grammar::Drawer;
@@ -148,6 +149,7 @@ impl Sequence<'_> {
             );
             self.connection = (watcher + 1) % CONNECTIONS;
             self.single();
+            self.steps.pop_if(|step| is_one_of(&step.words, UNWATCHED));
             self.connection = watcher;
         }
         self.add(words_of("MULTI"));
