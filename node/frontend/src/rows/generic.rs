@@ -100,7 +100,7 @@ rows! {
         .tips(&[VARYING])
         .docs("key", "Returns the time to live of a key in seconds."),
     keys::kind => spec("type", 2, GROUP, READONLY | FAST).on(&[one(1, RO)]).acl(acl::KEYSPACE)
-        .docs("key", "Returns the type of a value: string."),
+        .docs("key", "Returns the type of a value."),
     keys::del => spec("unlink", -2, GROUP, WRITE | FAST).on(&[many(1, -1, 1, RM | DELETE)]).acl(acl::KEYSPACE)
         .kind(Kind::Delete).tips(&[MULTI_SHARD, AGG_SUM])
         .docs("key...", "Removes keys."),
