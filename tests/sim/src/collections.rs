@@ -43,12 +43,13 @@ const STORED_WITHIN: Duration = Duration::from_secs(1);
 #[cfg(debug_assertions)]
 const STAGED_ABOVE_BYTES: u64 = 500;
 
-/// Returns the faults of a seed: seeds take all kinds in turn. `scene` replaces the scene of the turn.
+/// Returns the faults of a seed: seeds take all kinds in turn. `scene` is for those with mixed faults.
 pub(crate) fn attack(seed: u64, scene: Option<Scene>) -> Attack {
     use Profile::{Damage, Disk, Half, Membership, Mixed, Restored, Takeover, Weak};
     let turns = [Mixed, Takeover, Mixed, Damage, Membership, Weak, Mixed, Disk, Half, Restored, Takeover];
     let turn = seed as usize % turns.len();
-    Attack { profile: turns[turn], scene: scene.or((turn == 0).then_some(Scene::UnheardFailures)) }
+    let scene = scene.or((turn == 0).then_some(Scene::UnheardFailures));
+    Attack { profile: turns[turn], scene: scene.filter(|_| turns[turn] == Mixed) }
 }
 
 /// The clients of the collections of one simulation.

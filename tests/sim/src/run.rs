@@ -209,6 +209,7 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
     let world = Arc::new(Mutex::new(World::new(rng.random(), &shape)));
     world.lock().only_disks = profile == Profile::Disk;
     world.lock().promises_progress = matches!(profile, Profile::Mixed | Profile::Membership | Profile::Half);
+    world.lock().overlaps_writes = attack.scene == Some(Scene::UnheardFailures);
     let trace = world.lock().trace();
     let result = phases(&mut rng, attack, has_collections, &shape, &world).await;
     result.map_err(|why| Failed { why, trace: trace.lines() })

@@ -178,6 +178,8 @@ pub struct World {
     pub moments: Vec<(u64, u64)>,
     /// The keys that clients use for collections.
     pub collections: Vec<Bytes>,
+    /// Whether most writes of collections are followed by another one while they are on their way to disk.
+    pub overlaps_writes: bool,
     settings: Settings,
     sync_pause: Duration,
     pub(crate) takeovers: bool,
@@ -234,6 +236,7 @@ impl World {
             served: Vec::new(),
             moments: Vec::new(),
             collections: Vec::new(),
+            overlaps_writes: false,
             settings,
             sync_pause: shape.sync_pause,
             takeovers: shape.takeovers,

@@ -26,6 +26,23 @@ const RARE_BUGS: [(&str, u64); 5] = [
     ("HideAbandoned", 54),
     ("SplitBatch", 40),
 ];
+/// The same for all bugs of collections, whose seeds take the kinds of faults in turn.
+const BUGS_OF_COLLECTIONS: [(&str, u64); 14] = [
+    ("HeadApart", 2),
+    ("TreeIdOfKey", 2),
+    ("OnlyDeleteFrees", 2),
+    ("SweepStage", 2),
+    ("ExpiringPages", 2),
+    ("MergePages", 10),
+    ("PublishedPages", 2),
+    ("LostPageIsEmpty", 2),
+    ("CallAtOwnTime", 2),
+    ("EntryIdOfClock", 2),
+    ("HideExpiredField", 2),
+    ("HeadUnderProtocol1", 15),
+    ("PointerToVersion", 10),
+    ("HeadBeforePages", 2),
+];
 
 fn simulate(args: &[&str]) -> (bool, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_caskade-sim")).args(args).output();
@@ -123,7 +140,8 @@ fn find(bug: &str, from: u64, seeds: u64) -> Result<u64, String> {
 fn planted_bugs_are_found() {
     let (_, names) = simulate(&["--list"]);
     for bug in names.lines() {
-        let known = RARE_BUGS.iter().find(|(name, seed)| *name == bug && *seed <= BUG_SEEDS_MAX);
+        let mut written_down = RARE_BUGS.iter().chain(&BUGS_OF_COLLECTIONS);
+        let known = written_down.find(|(name, seed)| *name == bug && *seed <= BUG_SEEDS_MAX);
         let found = known.and_then(|(_, seed)| find(bug, *seed, 1).ok());
         match found.map_or_else(|| find(bug, 1, BUG_SEEDS_MAX), Ok) {
             Ok(seed) => print_figure(&format!("{bug}: found by seed {seed}")),

@@ -31,6 +31,8 @@ const PAUSE_MS_MAX: u64 = 300;
 const ROUND_MAX: u64 = 3;
 /// Pauses between the transactions of one round, in milliseconds: they meet each other at any step.
 const STAGGER_MS: [u64; 4] = [0, 3, 20, 50];
+/// Pause between two writes that a slow disk stores one after the other, in milliseconds.
+const OVERLAP_MS: u64 = 40;
 /// Time-outs of a transaction, in milliseconds. The longest one exceeds the time that a request may take.
 const PATIENCE_MS: [u64; 4] = [1_000, 2_500, 15_000, 15_000];
 /// Writes of unknown outcome after which the client takes new keys: each multiplies the possible orders.
@@ -105,10 +107,8 @@ impl Client {
                 group = self.new_group();
             }
             let (key, is_new) = (chooser.rng.random_range(0..KEYS), group.events.lock().len() < KEYS);
-            let (mut round, stagger_ms) = (Vec::new(), *STAGGER_MS.choose(&mut chooser.rng).unwrap_or(&0));
-            for delay_ms in (0..chooser.rng.random_range(1..=ROUND_MAX)).map(|place| place * stagger_ms) {
-                let commands =
-                    if is_new { chooser.add(key, 40) } else { chooser.transaction(key, self.now_ms()) };
+            let mut round = Vec::new();
+            for (delay_ms, commands) in self.draw_round(&mut chooser, key, is_new) {
                 let rng = &mut chooser.rng;
                 let Some(&node) = self.world.lock().running().choose(rng) else { break };
                 let patience = Duration::from_millis(PATIENCE_MS.choose(rng).copied().unwrap_or_default());
@@ -129,6 +129,18 @@ impl Client {
             tokio::time::sleep(Duration::from_millis(chooser.rng.random_range(1..PAUSE_MS_MAX))).await;
         }
         Ok(())
+    }
+
+    /// Returns the transactions of a round, each with its delay in milliseconds.
+    fn draw_round(&self, chooser: &mut Chooser, key: usize, is_new: bool) -> Vec<(u64, Vec<Command>)> {
+        if self.world.lock().overlaps_writes && chooser.rng.random_ratio(1, 2) {
+            // The second write leaves most pages of the first one as they are.
+            return vec![(0, chooser.add(key, 10)), (OVERLAP_MS, chooser.add(key, 1))];
+        }
+        let stagger_ms = STAGGER_MS.choose(&mut chooser.rng).copied().unwrap_or_default();
+        let count = chooser.rng.random_range(1..=ROUND_MAX);
+        let mut draw = || if is_new { chooser.add(key, 40) } else { chooser.transaction(key, self.now_ms()) };
+        (0..count).map(|place| (place * stagger_ms, draw())).collect()
     }
 
     /// Reads a field as a script whose time is ahead and has reached its deadline, and then at the true time.

@@ -255,8 +255,8 @@ fn unheard_failures(
 ) -> u64 {
     let fails = now + rng.random_range(100..500);
     let end = fails + rng.random_range(300..600);
-    schedule.push((now, Fault::SlowDisk(node, rng.random_range(60..200))));
-    schedule.push((fails, Fault::WriteFindsNoRoom(node)));
+    schedule.push((now, Fault::SlowDisk(node, rng.random_range(100..200))));
+    schedule.extend([fails, (fails + end) / 2].map(|due| (due, Fault::WriteFindsNoRoom(node))));
     for to in (0..nodes.count()).filter(|to| *to != node) {
         schedule.extend([(fails, Fault::Block(node, to)), (end, Fault::Open(node, to))]);
     }
