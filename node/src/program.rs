@@ -356,6 +356,7 @@ async fn serve(settings: Settings, supervisor: &Supervisor, reload: Arc<Reload>)
         },
         () = stop_signals.wait() => return Ok(End::Stopped),
     };
+    node.wait_for_protocol().await;
     has_started.send_replace(true);
     reload.set_node(node.clone());
     let (stop, stopping) = watch::channel(false);

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_engine::slots::{PARTITIONS, SLOTS, partition_of};
@@ -41,8 +42,19 @@ use crate::tracking::Tracking;
 
 /// Slots of one partition.
 const SLOTS_PER_PARTITION: u16 = SLOTS / PARTITIONS;
+/// Longest wait of a start for the coordinator to raise the version of the peer protocol.
+const RAISE_WAIT_MAX: Duration = Duration::from_secs(5);
 
 impl Node {
+    /// Waits until the highest version of the peer protocol that all members have is in use. A new cluster
+    /// begins with version 1, under which it would refuse the collections of its first clients.
+    pub(crate) async fn wait_for_protocol(&self) {
+        let mut states = self.topology.watch();
+        let raised = states.wait_for(|state| !state.members.is_empty() && state.version_to_raise().is_none());
+        // Without a coordinator the node still serves what it can.
+        let _ = tokio::time::timeout(RAISE_WAIT_MAX, raised).await;
+    }
+
     /// Serves Redis clients on `listener` with the rules of `security` until `stopping` is true; then answers
     /// their pending requests.
     pub async fn serve_clients(

@@ -30,6 +30,15 @@ async fn clients(cluster: &Cluster) -> Result<Vec<Client>> {
     Ok(clients)
 }
 
+#[test]
+fn first_command_of_a_new_cluster_may_be_on_a_collection() {
+    with_cluster(Builder::new(1), LIMIT, async |cluster| {
+        let client = &mut Client::connect(&cluster.node(0)?.addr()).await?;
+        ensure!(ask::<u64>(client, "HSET first a 1").await? == 1);
+        Ok(())
+    });
+}
+
 /// Moves a random member from a set to a list, and returns it with the element in the list's middle.
 const DRAW: &str = "local member = redis.call('spop', KEYS[1]) \
     local length = redis.call('rpush', KEYS[2], member) \
