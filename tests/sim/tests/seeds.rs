@@ -41,7 +41,7 @@ const BUGS_OF_COLLECTIONS: [(&str, u64); 14] = [
     ("HideExpiredField", 2),
     ("HeadUnderProtocol1", 15),
     ("PointerToVersion", 10),
-    ("HeadBeforePages", 2),
+    ("HeadBeforePages", 22),
 ];
 
 fn simulate(args: &[&str]) -> (bool, String) {
