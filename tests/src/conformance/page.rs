@@ -138,7 +138,7 @@ fn rule(rule: Rule) -> Option<&'static str> {
         Rule::Exact => return None,
         Rule::Near => "times may differ by up to 20 s",
         Rule::Unordered | Rule::Entries => "in any order",
-        Rule::Walk => "whole walks, in any order",
+        Rule::Walk => "whole walks, in any order; scores as numbers",
         Rule::Sample => "the number of elements, and that the key has them",
         Rule::Described => "except times, `radix-tree-*` and the fields of Redis 8",
         Rule::Presence => "whether it is null",

@@ -38,7 +38,26 @@ pub(super) fn same_walk(words: &Words, theirs: &Reply, ours: &Reply) -> bool {
         (words.get(if is_one_of(words, &["SCAN"]) { 1 } else { 2 }), Reply::Bulk(b"0".to_vec()));
     let is_whole = start.is_some_and(|start| start == b"0") && [their_cursor, our_cursor] == [&end; 2];
     their_cursor.same_type(our_cursor)
-        && if is_whole { same_groups(theirs, ours, width) } else { theirs.same_type(ours) }
+        && match (is_whole, is_one_of(words, &["ZSCAN"])) {
+            (true, true) => same_groups(&with_plain_scores(theirs), &with_plain_scores(ours), width),
+            (true, false) => same_groups(theirs, ours, width),
+            (false, _) => theirs.same_type(ours),
+        }
+}
+
+/// Returns a page of ZSCAN with one text for each number. Redis's digits depend on the set's encoding.
+fn with_plain_scores(page: &Reply) -> Reply {
+    let mut page = page.clone();
+    if let Reply::Many(_, elements) = &mut page {
+        for score in elements.iter_mut().skip(1).step_by(2) {
+            if let Reply::Bulk(text) = score
+                && let Ok(number) = String::from_utf8_lossy(text).parse::<f64>()
+            {
+                *text = format!("{number:e}").into_bytes();
+            }
+        }
+    }
+    page
 }
 
 /// Returns whether two replies have the same types and lengths.
