@@ -141,6 +141,8 @@ mod tests {
             ("geodist s Palermo Catania km", "166.2742"),
             ("geohash s Palermo Rome", "[sqc8b49rny0 nil]"),
             ("geopos s Palermo", "[[13.361389338970184 38.1155563954963]]"),
+            ("zadd odd 1e22 far", "1"),
+            ("geopos odd far", "[[-179.99999731779099 -85.05112751263943]]"),
             ("georadius s 15 37 200 km withdist desc", "[[Palermo 190.4424] [Catania 56.4413]]"),
             ("geosearch s fromlonlat 15 37 bybox 400 120 km withhash", "[[Catania 3479447370796909]]"),
             ("georadiusbymember s Rome 1 m", "-ERR could not decode requested zset member"),

@@ -22,7 +22,9 @@ pub(super) struct Position {
 impl Position {
     /// Returns the centre of a score's cell. Any score has one, since ZADD can write to the same key.
     pub(super) fn of_score(score: f64) -> Self {
-        let number = if score < 0.0 { score as i64 as u64 } else { score as u64 };
+        // Beyond 64 bits, the number is that of Redis on x86-64.
+        let number =
+            if score < 0.0 { score as i64 as u64 } else { u64::try_from(score as u128).unwrap_or(0) };
         let cell = Cell { level: LEVEL_MAX, column: even_bits(number >> 1), row: even_bits(number) };
         let centre = |span: Range<f64>, max: f64| ((span.start + span.end) / 2.0).clamp(-max, max);
         Self {
