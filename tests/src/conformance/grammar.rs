@@ -313,6 +313,7 @@ impl<'a> Drawer<'a> {
         lengthen_times(&mut words);
         avoid_clock(&mut words);
         avoid_truncation(&mut words);
+        avoid_past(&mut words);
         words
     }
 
@@ -543,11 +544,28 @@ fn avoid_clock(words: &mut Words) {
 
 /// Replaces an index of LSET that Redis would truncate to 32 bits, and so change an element.
 fn avoid_truncation(words: &mut Words) {
-    let number = |word: &[u8]| std::str::from_utf8(word).ok()?.parse::<i64>().ok();
     if is_one_of(words, &["LSET"])
         && let Some(index) = words.get_mut(2)
-        && number(index).is_some_and(|index| i32::try_from(index).is_err())
+        && integer(index).is_some_and(|index| i32::try_from(index).is_err())
     {
         *index = i32::MAX.to_string().into_bytes();
     }
+}
+
+/// Replaces a past deadline of MSETEX. The time at which a server reports such a key as expired is its own.
+fn avoid_past(words: &mut Words) {
+    const FUTURE_MS: i64 = 4_000_000_000_000;
+    if !is_one_of(words, &["MSETEX"]) {
+        return;
+    }
+    for index in 1..words.len() {
+        let is_past = matches!(integer(&words[index]), Some(1..FUTURE_MS));
+        if is_past && words[index - 1].eq_ignore_ascii_case(b"PXAT") {
+            words[index] = FUTURE_MS.to_string().into_bytes();
+        }
+    }
+}
+
+fn integer(word: &[u8]) -> Option<i64> {
+    std::str::from_utf8(word).ok()?.parse().ok()
 }

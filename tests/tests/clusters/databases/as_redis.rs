@@ -79,8 +79,7 @@ fn random_commands_on_databases_are_answered_as_by_redis() {
         let connect = |addr: &String| Ok((Wire::connect(addr)?, Wire::connect(redis.addr())?));
         let mut clients = cluster.addrs().iter().map(connect).collect::<Result<Vec<_>>>()?;
         ensure!(ask(&mut clients[0].0, "CASK.DATABASES TOGETHER 0")? == "OK");
-        let seed =
-            std::env::var("CASKADE_CONFORMANCE_SEED").map_or(Ok(1), |seed| seed.parse())?;
+        let seed = std::env::var("CASKADE_CONFORMANCE_SEED").map_or(Ok(1), |seed| seed.parse())?;
         let random = &mut StdRng::seed_from_u64(seed);
         tokio::task::block_in_place(|| (0..STEPS).try_for_each(|_| step(random, &mut clients, seed)))
     });
