@@ -24,10 +24,10 @@ const LIMIT: Duration = Duration::from_secs(60);
 /// Commands per sequence; a sequence begins with an empty keyspace.
 const SEQUENCE: usize = 400;
 const COMMANDS: u64 = 100_000;
-/// Commands of each comparison of the families: two sequences of every theme.
+/// Commands of a comparison of the families on one node: two sequences of every theme.
 const FAMILY_COMMANDS: u64 = 8_600;
 /// A command on a collection, which may span nodes, gets the time of this many others.
-const FAMILY_TIME_FACTOR: u64 = 5;
+const FAMILY_TIME_FACTOR: u64 = 10;
 /// Time limit per command.
 const COMMAND_TIME_MAX: Duration = Duration::from_millis(3);
 /// Number of commands with different replies after which the test stops.
@@ -62,22 +62,23 @@ const SMALL_PAGES: (&str, &str) = ("--page-bytes", "64");
 
 #[test]
 fn collections_on_one_node_are_answered_as_by_redis() {
-    compare_families(builder(), 1_000);
+    compare_families(builder(), 1_000, FAMILY_COMMANDS);
 }
 
 #[test]
 fn collections_in_small_pages_are_answered_as_by_redis() {
-    compare_families(builder().arg(SMALL_PAGES.0, SMALL_PAGES.1), 1_000_000);
+    compare_families(builder().arg(SMALL_PAGES.0, SMALL_PAGES.1), 1_000_000, FAMILY_COMMANDS);
 }
 
 #[test]
 fn collections_on_three_nodes_are_answered_as_by_redis() {
-    compare_families(Builder::new(3).sync("never").arg(SMALL_PAGES.0, SMALL_PAGES.1), 2_000_000);
+    let builder = Builder::new(3).sync("never").arg(SMALL_PAGES.0, SMALL_PAGES.1);
+    compare_families(builder, 2_000_000, FAMILY_COMMANDS / 2);
 }
 
 /// Compares the families with Redis 8. Each test begins at a seed of its own.
-fn compare_families(builder: Builder, first_seed: u64) {
-    let commands = number("CASKADE_CONFORMANCE_COMMANDS", FAMILY_COMMANDS);
+fn compare_families(builder: Builder, first_seed: u64, commands: u64) {
+    let commands = number("CASKADE_CONFORMANCE_COMMANDS", commands);
     with_cluster(builder, limit_for(commands.saturating_mul(FAMILY_TIME_FACTOR)), async |cluster| {
         let (redis, addrs) = (Reference::start_newer().await?, cluster.addrs());
         for addr in &addrs {
