@@ -43,7 +43,7 @@ pub(crate) async fn elements(
     now_ms: u64,
     take: &mut dyn FnMut(Element),
 ) -> Fetched {
-    let mut reader = Reader { router, key, asked: ASKED, now_ms, take };
+    let mut reader = Reader { router, key, asked: ASKED, now_ms, fields_expire: None, take };
     match kind {
         Kind::List => reader.list().await,
         Kind::Stream => reader.stream().await,
@@ -56,6 +56,7 @@ struct Reader<'a> {
     key: &'a [u8],
     asked: u64,
     now_ms: u64,
+    fields_expire: Option<bool>,
     take: &'a mut dyn FnMut(Element),
 }
 
@@ -106,12 +107,9 @@ impl Reader<'_> {
         }
         let names: Vec<&[u8]> = fields.iter().map(|(name, _)| &name[..]).collect();
         let question = cmd("HPEXPIRETIME").arg(self.key).arg("FIELDS").arg(names.len()).arg(names).to_owned();
-        let times_ms: Vec<i64> = match self.ask(&question).await {
-            // No field expires before Redis 7.4 and Valkey 9.
-            Err(ClientError::Refused { answer, .. }) if answer.contains("unknown command") => {
-                vec![-1; fields.len()]
-            }
-            times_ms => times_ms?,
+        let times_ms: Vec<i64> = match self.fields_expire().await? {
+            true => self.ask(&question).await?,
+            false => vec![-1; fields.len()],
         };
         // -2: the field is gone.
         for ((name, value), time_ms) in fields.into_iter().zip(times_ms).filter(|(_, time_ms)| *time_ms != -2)
@@ -119,6 +117,18 @@ impl Reader<'_> {
             (self.take)(Element::Field { name, value, expiry_ms: time_ms.try_into().unwrap_or(0) });
         }
         Ok(())
+    }
+
+    /// Returns whether the server has expiring fields, as Redis 7.4 and Valkey 9 do. Asks without arguments:
+    /// an older one repeats them in its error, and the client cannot parse an error that is not UTF-8.
+    async fn fields_expire(&mut self) -> Fetched<bool> {
+        if self.fields_expire.is_none() {
+            self.fields_expire = match self.ask::<Value>(&cmd("HPEXPIRETIME")).await {
+                Err(ClientError::Refused { answer, .. }) => Some(!answer.contains("unknown command")),
+                answer => answer.map(|_| Some(true))?,
+            };
+        }
+        Ok(self.fields_expire == Some(true))
     }
 
     async fn stream(&mut self) -> Fetched {
