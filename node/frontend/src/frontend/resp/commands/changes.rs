@@ -117,7 +117,7 @@ pub(super) fn changes(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 pub(super) fn check_strings_only(context: &Context<'_>, partition: Partition) -> Result<(), Refusal> {
     let keyspace = &context.server.keyspace;
     // After a swap, the plain keys are those of another database.
-    let is_swapped = context.client.database.numbering().namespace(0).stored != 0;
+    let is_swapped = context.server.directory.present().namespace(0).stored != 0;
     if is_swapped || keyspace.look_back().is_some_and(|look_back| look_back.has_types(partition)) {
         return Err(NEEDS_TYPES.into());
     }
