@@ -188,7 +188,8 @@ impl Listpack {
         self.items.extend_from_slice(first);
         self.items.extend_from_slice(rest);
         let len = first.len() + rest.len();
-        // Redis computes the number of these bytes from the length, with exactly these bounds.
+        // Redis computes the number of these bytes from the length, with exactly these bounds. Redis 8.8 and
+        // Valkey 9.1 begin one later, and so misread such an item in the dumps of older servers, too.
         let further =
             [128, (1 << 14) - 1, (1 << 21) - 1, (1 << 28) - 1].iter().filter(|from| len >= **from).count();
         self.items.push((len >> (7 * further)) as u8);

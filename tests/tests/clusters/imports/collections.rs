@@ -103,6 +103,10 @@ fn expiring_fields_and_the_encodings_of_redis_8_move_in_every_form() {
             .run(&format!("HPEXPIREAT hash {LATE_MS} FIELDS 1 0; HPEXPIREAT hash {later_ms} FIELDS 1 128"))
             .await?;
         redis.server.run(&format!("HPEXPIREAT large-hash {later_ms} FIELDS 2 member0 member2")).await?;
+        node.import(0, &[&redis.url]).await?;
+        node.equals(&redis.server.contents().await?, "the first import").await?;
+        // This server reads a value of this length only from its own dumps, and none of Redis 7.0.
+        redis.server.run("XDEL lengths 16378-1").await?;
         round_trips(node, folder, &mut redis, REDIS_8).await?;
         node.run("HPERSIST hash FIELDS 1 128").await?;
         ensure!(node.import(1, &[&redis.url, "--verify"]).await?["examples"] == json!(["hash"]));
