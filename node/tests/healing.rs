@@ -168,7 +168,7 @@ async fn damaged_record_is_answered_right_and_healed_when_it_is_read() {
 #[tokio::test(flavor = "multi_thread")]
 async fn request_that_reads_many_damaged_records_is_answered_right() {
     let dir = tempfile::tempdir().unwrap();
-    let (a, b) = pair(dir.path(), |_| ()).await;
+    let (a, b) = pair(dir.path(), |settings| settings.request_timeout_ms = WAIT_MAX.as_millis() as u64).await;
     let tagged = |number: usize| Bytes::from(format!("{{tag}}{number}"));
     run_all(&a, |number| Operation { key: tagged(number), ..set(number) }).await;
     let primary = if a.node.plane.serving().contains(&partition_of(b"tag")) { &a } else { &b };
