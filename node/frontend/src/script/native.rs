@@ -114,9 +114,10 @@ pub(super) fn sha1hex(text: &[u8]) -> String {
     hex::encode(sha1::Sha1::digest(text))
 }
 
-/// Returns the lowest 32 bits of a number.
+/// Returns the lowest 32 bits of a number. Beyond 51 bits the result has no meaning, but is that of Redis.
 fn word(number: f64) -> u32 {
-    number.round_ties_even().rem_euclid(4_294_967_296.0) as u32
+    // The sum has the rounded number in the lowest bits of its mantissa.
+    (number + (3u64 << 51) as f64).to_bits() as u32
 }
 
 fn signed(bits: u32) -> f64 {
