@@ -64,6 +64,14 @@ fn differs_behind_text(exchange: &Exchange<'_>) -> bool {
     end.is_some_and(|end| theirs.get(..end) == ours.get(..end))
 }
 
+/// Two HyperLogLogs differ only in their remembered counts, and that of Caskade is marked as outdated.
+fn lacks_count(exchange: &Exchange<'_>) -> bool {
+    let (Reply::Bulk(theirs), Reply::Bulk(ours)) = (exchange.theirs, exchange.ours) else { return false };
+    ours.starts_with(b"HYLL")
+        && matches!(ours.get(15), Some(0x80..))
+        && (theirs.get(..8), theirs.get(16..)) == (ours.get(..8), ours.get(16..))
+}
+
 /// Both scripts fail, in the same line of the same script.
 fn fails_at_the_same_place(exchange: &Exchange<'_>) -> bool {
     let place = |reply: &Reply| {
@@ -216,6 +224,12 @@ pub const DIFFERENCES: &[Difference] = &[
         fits: |_| false,
     },
     Difference {
+        commands: &["GET"],
+        what: "a HyperLogLog may lack the count that PFCOUNT has computed",
+        why: "PFCOUNT is a read, which does not always store it",
+        fits: lacks_count,
+    },
+    Difference {
         commands: &["PFADD", "PFMERGE"],
         what: "a corrupted HyperLogLog is left as it is",
         why: "a command that fails has no effect; Redis keeps what it did before the error",
@@ -241,7 +255,10 @@ pub const DIFFERENCES: &[Difference] = &[
         what: "patterns may name keys of any slot; more than 1,000 such keys are read one by one, and in \
                transactions and scripts they are rejected",
         why: "one transaction has a limited number of keys",
-        fits: |_| false,
+        fits: |exchange| {
+            let denied = ["BY", "GET"].map(|name| format!("ERR {name} option of SORT denied in Cluster"));
+            denied.iter().any(|text| exchange.theirs.is_error(text))
+        },
     },
     Difference {
         commands: &["*"],
