@@ -61,10 +61,12 @@ impl Router {
         Ok(router)
     }
 
-    /// Creates a router that sends each command to the primary of its slot from the beginning.
+    /// Creates a router that sends each command to the primary of its slot from the beginning. Later
+    /// connections to `addr` can go to these nodes, so that a long job outlives the node that it was given.
     pub(crate) async fn to_primaries(addr: &Addr) -> Result<Self, ClientError> {
         let mut router = Self::connect(addr).await?;
         router.read_slots().await;
+        addr.learn(router.primaries().iter().map(|primary| primary.address().clone()));
         Ok(router)
     }
 

@@ -296,9 +296,9 @@ async fn collect(
         is_rescue: false,
     };
     for _ in 0..COPIES_MAX {
-        keys.time_ms = mirror::update(&addr, "export", &keys, 0).await?.moment_ms.unwrap_or(0);
-        let after = Client::connect(&addr).await?.databases().await?;
-        if std::mem::replace(&mut keys.databases, after) == keys.databases {
+        let updated = mirror::update(&addr, "export", &keys, 0).await?;
+        keys.time_ms = updated.moment_ms.unwrap_or(0);
+        if std::mem::replace(&mut keys.databases, updated.databases) == keys.databases {
             return Ok(keys);
         }
     }
