@@ -212,6 +212,13 @@ impl History {
         }
     }
 
+    /// Returns the time up to which files were removed.
+    pub(crate) fn removed_ms(&self) -> u64 {
+        let state = self.state.lock();
+        // A clock that was wrong may have given a file a time to come.
+        state.gone_ms.min(state.since_ms)
+    }
+
     /// Returns the history files, oldest first.
     pub(crate) fn files(&self) -> Vec<HistoryFile> {
         self.state.lock().files.clone()

@@ -502,6 +502,12 @@ impl Store {
         self.0.history.is_kept()
     }
 
+    /// Returns the time up to which history was removed. An inherited one, which may reach back beyond
+    /// [`HistoryStatus::complete_since_ms`], is complete only from then on.
+    pub fn history_removed_ms(&self) -> u64 {
+        self.0.history.removed_ms()
+    }
+
     /// Returns the limits and the extent of the history.
     pub fn history(&self) -> HistoryStatus {
         let status = self.0.history.status();

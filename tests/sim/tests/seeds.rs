@@ -120,10 +120,12 @@ fn collections_follow_their_model_and_their_trees_are_whole_and_leave_no_garbage
 
 /// 10282: a copy returns with an unacknowledged write that is older than `history_keep_s`.
 /// 11192 and 11823: a copy returns with an unacknowledged commit, to a primary that does not know the time.
+/// 2051: a copy removes files of an inherited history that are older than its own history.
 #[test]
 fn seeds_that_have_found_a_bug_are_clean() {
-    for seed in ["10282", "11192", "11823"] {
-        let (clean, output) = simulate(&["--faults", "mixed", "--from", seed, "--seeds", "1"]);
+    let seeds = [("mixed", "10282"), ("mixed", "11192"), ("mixed", "11823"), ("collections", "2051")];
+    for (faults, seed) in seeds {
+        let (clean, output) = simulate(&["--faults", faults, "--from", seed, "--seeds", "1"]);
         assert!(clean, "{output}");
     }
 }

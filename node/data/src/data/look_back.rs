@@ -61,7 +61,7 @@ struct Period {
     /// Cluster time from which on the copy has every change.
     since_ms: u64,
     /// Time since which the store's history was complete when the copy inherited one; 0: it has not. While
-    /// the store keeps this time, it has lost nothing of the inheritance.
+    /// the store keeps this time, it has lost nothing of the inheritance but the files that it removed.
     store_ms: u64,
 }
 
@@ -301,7 +301,13 @@ impl LookBack {
         let replica = view.state.partition(partition)?.replica(self.shared.node)?;
         let period = self.period(partition)?;
         let is_known = replica.role == ReplicaRole::InSync && period.begun == replica.syncing_since;
-        period.complete_since_ms(self.shared.engine.history().complete_since_ms?).filter(|_| is_known)
+        self.claim_of(&period).filter(|_| is_known)
+    }
+
+    /// Returns the time from which on the store still has every change of a period.
+    fn claim_of(&self, period: &Period) -> Option<u64> {
+        let since_ms = period.complete_since_ms(self.shared.engine.history().complete_since_ms?)?;
+        Some(since_ms.max(self.shared.engine.history_removed_ms()))
     }
 
     /// Returns whether a history is kept, and cluster time is not known yet. Until then this node can pass no

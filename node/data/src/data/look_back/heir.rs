@@ -49,8 +49,7 @@ impl LookBack {
 
     /// Returns the time from which on a copy has every change, even if it is not in-sync.
     fn own_since_ms(&self, partition: Partition) -> Option<u64> {
-        let store_ms = self.shared.engine.history().complete_since_ms?;
-        self.period(partition)?.complete_since_ms(store_ms)
+        self.claim_of(&self.period(partition)?)
     }
 
     /// Performs a step of the partition's primary, and replies.
