@@ -167,9 +167,9 @@ impl Network {
 
     fn command(&self, command: Command) -> bool {
         let taken = self.shared.commands.try_send(command);
-        if let Err(error) = &taken {
-            tracing::warn!(%error, "the peer network's command queue is full or closed; the command is \
-                                    dropped");
+        // A closed queue is no trouble: the node stops, or its supervisor reports the end of the network.
+        if taken.is_err() && !self.shared.commands.is_closed() {
+            tracing::warn!("the peer network's command queue is full; the command is dropped");
         }
         taken.is_ok()
     }
