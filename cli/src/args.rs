@@ -393,7 +393,7 @@ mod tests {
                 let first_words = text.lines().filter_map(|line| line.split_whitespace().next());
                 first_words.filter(|word| word.starts_with("--")).map(str::to_owned).collect()
             };
-            let all = "--addr --profile --user --pass --askpass --tls --cacert --cert --key --from";
+            let all = "--addr --profile --user --pass --askpass --tls --cacert --cert --key --db --from";
             assert_eq!(flags(rest).join(" "), all, "{help}");
             assert_eq!(flags(own).last().map(String::as_str), Some("--json"), "{help}");
             check_order_of_flags(command);

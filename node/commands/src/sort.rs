@@ -110,7 +110,7 @@ fn begin<'a>(args: &'a [Bytes], view: &View<'_>) -> Result<(Request, Vec<Bytes>,
     Ok((request, candidates, rest))
 }
 
-fn members<'c>(collection: &'c Collection<'_>) -> impl Iterator<Item = Result<Bytes, Stop>> {
+fn members(collection: &Collection<'_>) -> impl Iterator<Item = Result<Bytes, Stop>> {
     content::elements(collection).map(|element| match element? {
         Element::Member(member) | Element::Scored(member, _) => Ok(member),
         _ => Err(Stop::wrong_type()),

@@ -46,7 +46,7 @@ fn elements_are_sorted_by_themselves_by_strings_and_by_fields() {
             ("l by none", "[2 1 ]"),
             ("l", "-ERR One or more scores can't be converted into double"),
             ("wa", "-WRONGTYPE Operation against a key holding the wrong kind of value"),
-            ("l limit 3 1 store l", "0"),
+            ("l alpha limit 3 1 store l", "0"),
         ] {
             assert_eq!(sort(&mut store, line), expected, "{line}");
         }
