@@ -74,6 +74,16 @@ def fill(connection: Connection, kind: str, key: str, count: int) -> None:
         connection.ask(command, key, *(word for n in range(first, min(count, first + BATCH)) for word in element(n)))
 
 
+def fill_stream(connection: Connection, key: str, count: int) -> None:
+    """Adds entries in transactions, since Kvrocks syncs each command of a pipeline by itself."""
+    for first in range(0, count, BATCH):
+        commands = [("MULTI",), *[("XADD", key, "*", "a", "b")] * min(BATCH, count - first), ("EXEC",)]
+        for words in commands:
+            connection.send(*words)
+        for _ in commands:
+            connection.read()
+
+
 def loads(key: str, member: str, score: str) -> Iterator[tuple[str, list[str]]]:
     """Yields each command with its arguments. RPOP takes what LPUSH has added."""
     yield "LPUSH", [f"list{key}", "element"]
@@ -106,7 +116,7 @@ def peers(stack: contextlib.ExitStack) -> None:
             fill(connection, kind, kind, ARGS.elements)
             for key in range(SMALL_KEYS):
                 fill(connection, kind, f"{kind}:{name(key)}", SMALL_ELEMENTS)
-        speed.run("redis-benchmark", "-p", server.ports[0], "-n", ARGS.elements, "-P", 200, "XADD", "stream", "*", "a", "b")
+        fill_stream(connection, "stream", ARGS.elements)
         speed.wait_until_idle(server)
     print("| size | command | caskd | to Valkey | to Kvrocks |\n|---|---|--:|--:|--:|")
     sizes = [("small", SMALL_KEYS, f":{RAND}", name(7)), ("large", ARGS.elements, "", RAND)]
