@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures collections, and prints the tables of docs/performance.md.
+"""Measures collections, for docs/performance.md.
 
 `peers` loads one node, Valkey and Kvrocks in turn with redis-benchmark (50 connections); all sync each write.
 It needs valkey-server and kvrocks in PATH. `large` takes a list and a sorted set through kill -9, a join, a backup
