@@ -78,6 +78,12 @@ impl ClusterState {
         self.protocol_version >= 2
     }
 
+    /// Returns the names of the members that do not support version 2.
+    pub fn names_without_protocol_2(&self) -> Vec<String> {
+        let old = self.members.iter().filter(|(_, member)| member.announcement.protocol < 2);
+        old.map(|(node, _)| self.name_of(*node)).collect()
+    }
+
     /// Returns the highest version that all members support: the highest that can be in use. 0 without
     /// members.
     pub fn common_version(&self) -> ProtocolVersion {

@@ -77,8 +77,7 @@ impl Numberings {
         if state.uses_protocol_2() {
             return Ok(());
         }
-        let old = state.members.iter().filter(|(_, member)| member.announcement.protocol < 2);
-        let old: Vec<String> = old.map(|(node, _)| state.name_of(*node)).collect();
+        let old = state.names_without_protocol_2();
         if old.is_empty() {
             return Ok(());
         }

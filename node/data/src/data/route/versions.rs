@@ -64,8 +64,7 @@ pub(super) fn fit_to_protocol(state: &ClusterState, operation: &mut Operation) -
 }
 
 fn refusal(state: &ClusterState) -> Failure {
-    let old = state.members.iter().filter(|(_, member)| member.announcement.protocol < 2);
-    let names: Vec<String> = old.map(|(node, _)| state.name_of(*node)).collect();
+    let names = state.names_without_protocol_2();
     let remedy = match names.is_empty() {
         true => "retry".to_owned(),
         false => format!("upgrade these nodes, or remove their setting protocol_max: {}", names.join(", ")),
