@@ -35,7 +35,7 @@ fn next_id((ms, sequence): EntryId) -> Option<EntryId> {
     sequence.checked_add(1).map(|sequence| (ms, sequence)).or_else(|| Some((ms.checked_add(1)?, 0)))
 }
 
-/// Passes the elements of a key to a function. A server tells the ages of deliveries, which count back from
+/// Passes the elements of a key to a function. A server reports the ages of deliveries, which count back from
 /// `now_ms`.
 pub(crate) async fn elements(
     router: &mut Router,

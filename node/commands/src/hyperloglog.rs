@@ -128,7 +128,7 @@ fn pfdebug(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
 /// Counts elements in both encodings, and checks their registers and the estimate, for PFSELFTEST.
 ///
 /// # Errors
-/// What is wrong.
+/// A description of the failed check.
 pub fn self_test() -> Result<(), Stop> {
     let (mut sparse, mut dense, mut plain) = (Sketch::default(), Sketch::default(), vec![0; REGISTERS]);
     dense.make_dense()?;

@@ -1,4 +1,4 @@
-//! What an element does to the registers of a HyperLogLog, and the estimate from them.
+//! The register and rank of an element in a HyperLogLog, and the estimate from all registers.
 //!
 //! The hash is fixed by the sketches that Redis has stored. The estimator is that of Ertl, "New cardinality
 //! estimation algorithms for HyperLogLog sketches", 2017.

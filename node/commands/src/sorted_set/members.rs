@@ -247,7 +247,7 @@ impl<'a> SortedSet<'a> {
     /// Removes the members of a range of existing ranks, and saves the set if there are any.
     ///
     /// Neighbours in the order are scattered over the index. So the work grows with the removed members, or
-    /// with the remaining ones if these are fewer: then the index is built anew.
+    /// with the remaining ones if these are fewer: then the index is rebuilt.
     pub(super) fn cut(mut self, view: &mut View<'_>, ranks: Range<u64>, event: Event) -> Result<(), Stop> {
         let (key, removed) = (self.0.key().clone(), ranks.end - ranks.start);
         let kept = self.len() - removed;

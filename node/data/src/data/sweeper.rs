@@ -118,7 +118,7 @@ impl Sweeper {
         self.is_running.store(false, Ordering::Release);
     }
 
-    /// Sweeps the next roots of a pass, and waits until that is published. Returns whether the pass goes on.
+    /// Sweeps the next roots of a pass, and waits until that is published. Returns whether more follow.
     async fn step(&self, pass: &mut Pass) -> (Swept, bool) {
         let (sender, answer) = AnswerSender::new();
         let (engine, partition) = (&self.cells.shared.engine, pass.partition);

@@ -3,7 +3,7 @@
 //!
 //! Invariants: pages are added only to a stage of the request's key, so no request changes a collection that
 //! a key has. Each addition rewrites the stage's anchor, whose ceiling stays above all its pages. A stage
-//! that the sweeper has touched is none any more. Rejects internal keys as owners.
+//! that the sweeper has touched cannot be attached. Rejects internal keys as owners.
 
 use std::collections::BTreeMap;
 

@@ -158,7 +158,7 @@ impl<N: Surroundings, A, R, D> Sweep<'_, N, A, R, D> {
         Some(if anchor.ceiling > 0 { Root::Unfinished } else { Root::Settled })
     }
 
-    /// Removes a page after all below it. So below an absent page there is none.
+    /// Removes a page after its descendants, so an absent page has no descendants left.
     fn subtree(&mut self, id: TreeId, number: u64, height: u8) -> Option<Root> {
         let Some(key) = self.live_page(id, number) else { return Some(Root::Settled) };
         if height > 0 {

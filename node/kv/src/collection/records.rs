@@ -1,4 +1,4 @@
-//! What a reader of stored records must know about collections and databases.
+//! Support for readers of stored records that meet collections and databases.
 
 use caskade_engine::spaces::{Space, is_alarm, is_internal, space_of};
 use caskade_engine::{ContentSum, HEAD, Record};

@@ -133,7 +133,7 @@ impl Router {
             if batch.is_empty() {
                 return Ok(Some(count));
             }
-            // A lock ends with its primary's term. The copy goes on if nobody has written the source since.
+            // A lock ends with its primary's term. The copy continues if the source is unchanged.
             if !self.renew(copy.attempt, BATCH_HOLD_MS).await && self.lock_again(copy).await?.is_none() {
                 return Ok(None);
             }

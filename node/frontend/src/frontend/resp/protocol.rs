@@ -279,7 +279,7 @@ impl ClientProtocol for Resp {
         if command.is_none_or(|command| !command.uses_databases) {
             self.user.leave();
         } else if !self.user.enter() {
-            // With the present numbering, the command starts anew.
+            // The command starts again under the current numbering.
             let Err(failure) = commands::renew(&mut self.client, &mut self.user).await else { return };
             unready = Some(failure);
         }

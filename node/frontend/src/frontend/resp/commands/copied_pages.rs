@@ -2,7 +2,7 @@
 //!
 //! Pages are read without a lock, after their head. A page that has changed since then does not fit the
 //! checksum in its parent, and the command fails as for a damaged one. The check of the heads' versions,
-//! which ends every such run, tells the two cases apart: after a change the script runs again.
+//! which ends every such run, distinguishes the two cases: after a change the script runs again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
