@@ -123,8 +123,8 @@ fn collections_follow_their_model_and_their_trees_are_whole_and_leave_no_garbage
 /// 2051: a copy removes files of an inherited history that are older than its own history.
 #[test]
 fn seeds_that_have_found_a_bug_are_clean() {
-    let seeds = [("mixed", "10282"), ("mixed", "11192"), ("mixed", "11823"), ("collections", "2051")];
-    for (faults, seed) in seeds {
+    let mixed = ["10282", "11192", "11823"].map(|seed| ("mixed", seed));
+    for (faults, seed) in mixed.into_iter().chain(["2051", "5046"].map(|seed| ("collections", seed))) {
         let (clean, output) = simulate(&["--faults", faults, "--from", seed, "--seeds", "1"]);
         assert!(clean, "{output}");
     }

@@ -3,6 +3,9 @@
 //! An append can fail while a later one succeeds. That does no harm to a string, but a head would name pages
 //! that are on no disk. Invariant: a write is appended only when each earlier write that has pages, and
 //! shares a key or a tree id with it, is durable here. The writes of a stage have no key.
+//!
+//! No write passes one that waits: it may have read the other's records, as a copy does, and a primary whose
+//! role ends keeps only what it has appended.
 
 use bytes::Bytes;
 use caskade_engine::Record;
@@ -10,7 +13,7 @@ use caskade_engine::spaces::{TreeId, is_internal, tree_of};
 
 use crate::mutation::{Mutation, planted};
 
-/// A write that has pages and is not durable, or that waits for such a write.
+/// A write that has pages and is not durable, or that waits. Those that wait are the newest.
 #[derive(Debug)]
 struct Link {
     /// Its last sequence.
@@ -61,7 +64,7 @@ impl Chains {
         let mut keys: Vec<Bytes> = keys.filter(|key| !is_internal(key)).cloned().collect();
         keys.sort_unstable();
         let link = Link { last, keys, trees, is_held: false };
-        let is_held = link.must_follow(&self.0);
+        let is_held = self.0.last().is_some_and(|newest| newest.is_held) || link.must_follow(&self.0);
         if link.has_pages() || is_held {
             self.0.push(Link { is_held, ..link });
         }
@@ -79,11 +82,14 @@ impl Chains {
         let Ok(mut place) = self.0.binary_search_by_key(&last, |link| link.last) else { return released };
         self.0.remove(place);
         while let Some((earlier, [link, ..])) = self.0.split_at_mut_checked(place) {
-            if link.is_held && !link.must_follow(earlier) {
+            if link.is_held {
+                if earlier.last().is_some_and(|former| former.is_held) || link.must_follow(earlier) {
+                    break;
+                }
                 link.is_held = false;
                 released.push(link.last);
             }
-            if link.is_held || link.has_pages() {
+            if link.has_pages() {
                 place += 1;
             } else {
                 self.0.remove(place);

@@ -302,7 +302,7 @@ fn write_of_a_collection_is_appended_only_after_the_pages_that_it_builds_on() {
             .map(|head| head.key.clone())
             .collect()
     };
-    assert_eq!(heads(&node), [A, B]);
+    assert_eq!(heads(&node), [A], "no write passes one that waits");
     let (sequence, _) = node.appends.pop_first().unwrap();
     node.primary.on_event(PrimaryEvent::AppendFailed {
         sequence,
