@@ -95,8 +95,7 @@ fn add(
     description: &mut Description,
     is_fresh: bool,
 ) -> anyhow::Result<Result<(u32, Broken), String>> {
-    // If a data file is lost, its hint names the keys that it had.
-    newest.store.write_all_hints()?;
+    newest.complete_files()?;
     let new = folder.begin(survey, description)?;
     let mut checked = match newest.store.snapshot(&new.path) {
         Err(damage @ SnapshotError::Unreadable { .. }) => Checked::damaged(&damage),

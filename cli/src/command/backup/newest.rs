@@ -33,6 +33,9 @@ use crate::{members, read_only};
 const NAMES_MAX: u32 = 100;
 /// Connections that compare partitions concurrently.
 const CONNECTIONS: usize = 8;
+/// Number of small data files above which they are merged. Each backup adds one, and shares none that is
+/// merged.
+const SMALL_FILES_MAX: usize = 16;
 
 /// The open store.
 pub(super) struct Newest {
@@ -121,6 +124,14 @@ impl Newest {
         Ok(updated)
     }
 
+    /// Completes the store's files for a snapshot.
+    pub(super) fn complete_files(&self) -> anyhow::Result<()> {
+        // If a data file is lost, its hint names the keys that it had.
+        self.store.write_all_hints()?;
+        merge(&self.store, &self.path);
+        Ok(())
+    }
+
     /// Notes that the store has no record which these runs of the nodes contradict.
     fn trust(&mut self, runs: &[String]) -> anyhow::Result<()> {
         if runs.is_empty() || self.owner.runs == runs {
@@ -132,7 +143,19 @@ impl Newest {
 }
 
 fn options(path: &Path) -> Options {
-    Options { sync: SyncPolicy::Never, ..Options::new(path) }
+    Options { sync: SyncPolicy::Never, merge_small_file: 0, ..Options::new(path) }
+}
+
+/// Runs the merges that are due. The engine's thread would begin them only in a slow backup, and the end of
+/// the program would interrupt them.
+fn merge(store: &Store, path: &Path) {
+    let options = Options::new(path);
+    let small = store.data_files().iter().filter(|file| file.bytes < options.merge_small_file).count();
+    // A merge only saves space. The check of the backup reports a damaged file.
+    if small > SMALL_FILES_MAX {
+        let _ = store.set_merge_options(&options);
+    }
+    let _ = store.run_once();
 }
 
 /// Returns a marker for a store of release 8164da6, which writes none: if the store shares a file with a
@@ -194,4 +217,37 @@ async fn partitions_of_other_content(
     };
     let sources = Source::several(addr, CONNECTIONS, bytes_per_s).await?;
     Ok(each_partition(addr, "backup", sources, compare).await?.into_iter().flatten().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use caskade_engine::Record;
+
+    use super::*;
+
+    /// Stores one record as a backup does, and returns the names of the data files that have any.
+    fn back_up(path: &Path, key: u64, version: u64) -> Vec<String> {
+        let store = Store::open_on(file_system(), options(path)).unwrap().0;
+        let (key, value) = (key.to_string().into(), Some(vec![7; 1000].into()));
+        store.apply(vec![Record { key, version, expiry_ms: 0, user_flags: 0, value }]).unwrap();
+        let newest = Newest { store, path: path.to_owned(), owner: Owner::default() };
+        newest.complete_files().unwrap();
+        let files = newest.store.data_files().into_iter();
+        files.filter(|file| !file.is_active).map(|file| file.name).collect()
+    }
+
+    #[test]
+    fn backups_share_small_files_until_there_are_many() {
+        let folder = tempfile::tempdir().unwrap();
+        let files: Vec<_> = (1..=40).map(|key| back_up(folder.path(), key, key)).collect();
+        assert!(files[..10].iter().all(|later| later.contains(&files[0][0])), "{files:?}");
+        assert!(files.iter().all(|files| files.len() <= SMALL_FILES_MAX), "{files:?}");
+    }
+
+    #[test]
+    fn quick_backup_drops_overwritten_records() {
+        let folder = tempfile::tempdir().unwrap();
+        let first = back_up(folder.path(), 1, 1);
+        assert!(!back_up(folder.path(), 1, 2).contains(&first[0]));
+    }
 }
