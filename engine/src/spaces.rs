@@ -8,6 +8,7 @@
 //! anchor              \0caskade:r{TAG} | tree id 16
 //! scrap               \0caskade:r{TAG} | tree id 16 | page number 1 to 8
 //! alarm               \0caskade:a{TAG} | hash of the collection's key 16
+//! receipt             \0caskade:o{TAG} | name of its lane
 //! ```
 //!
 //! Numbers are big-endian, and page numbers have no leading zero bytes. `TAG` is a hash tag of the record's
@@ -182,6 +183,19 @@ pub fn alarm_key(collection: &[u8]) -> Vec<u8> {
 /// Returns whether this is the key of an alarm.
 pub fn is_alarm(key: &[u8]) -> bool {
     matches!(split(key), Some((b'a', _)))
+}
+
+/// Returns the key of the record by which a repeated request takes effect once.
+pub fn receipt_key(partition: Partition, lane: &[u8]) -> Vec<u8> {
+    let mut key = prefix(b'o', partition, lane.len());
+    key.extend_from_slice(lane);
+    key
+}
+
+/// Returns whether this is the key of a receipt.
+#[inline]
+pub fn is_receipt(key: &[u8]) -> bool {
+    matches!(split(key), Some((b'o', _)))
 }
 
 #[cfg(test)]
