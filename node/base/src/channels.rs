@@ -200,6 +200,31 @@ impl Channels {
         self.0.lock().by_topic.get(topic).map_or(0, BTreeMap::len)
     }
 
+    /// Returns the patterns that have subscribers on this node.
+    #[doc(hidden)]
+    pub fn pattern_names(&self) -> Vec<Bytes> {
+        let subscriptions = self.0.lock();
+        let topics = subscriptions.by_topic.range(Topic::Pattern(Bytes::new())..).map(|(topic, _)| topic);
+        topics
+            .filter_map(|topic| if let Topic::Pattern(name) = topic { Some(name.clone()) } else { None })
+            .collect()
+    }
+
+    /// Returns the number of the subscriptions on this node that a message to a channel would reach.
+    #[doc(hidden)]
+    pub fn receivers(&self, sharded: bool, channel: &Bytes) -> usize {
+        if sharded {
+            return self.subscribers(&Topic::Shard(channel.clone()));
+        }
+        let patterns =
+            self.pattern_names().into_iter().filter(|pattern| glob::matches(pattern, channel, false));
+        patterns
+            .map(Topic::Pattern)
+            .chain([Topic::Channel(channel.clone())])
+            .map(|it| self.subscribers(&it))
+            .sum()
+    }
+
     /// Returns the number of patterns that have subscribers on this node.
     pub fn patterns(&self) -> usize {
         self.0.lock().by_topic.range(Topic::Pattern(Bytes::new())..).count()

@@ -125,11 +125,17 @@ pub enum Mutation {
     PointerToVersion,
     /// A copy appends a head while the append of the pages that it builds on may still fail.
     HeadBeforePages,
+    /// R7: a primary executes a request again although it has its receipt.
+    IgnoreReceipt,
+    /// R21: a primary removes the expired receipt of a pop, and does not put its elements back.
+    KeepUndelivered,
+    /// R21: an entry node does not report a line again after a failure.
+    ReportLineOnce,
 }
 
 impl Mutation {
     /// Every planted bug.
-    pub const ALL: [Self; 58] = [
+    pub const ALL: [Self; 61] = [
         Self::OldTermAfterRestart,
         Self::Gaps,
         Self::AcknowledgePastFailure,
@@ -188,6 +194,9 @@ impl Mutation {
         Self::HeadUnderProtocol1,
         Self::PointerToVersion,
         Self::HeadBeforePages,
+        Self::IgnoreReceipt,
+        Self::KeepUndelivered,
+        Self::ReportLineOnce,
     ];
 }
 

@@ -19,6 +19,7 @@ const FAMILIES: &[&[Command]] = &[
     crate::geo::COMMANDS,
     crate::hyperloglog::COMMANDS,
     crate::stream::COMMANDS,
+    crate::blocking::COMMANDS,
 ];
 
 /// Returns all pure commands.
@@ -35,8 +36,9 @@ pub(crate) fn callable() -> impl Iterator<Item = &'static Command> {
 pub fn function(name: &[u8]) -> Option<Function> {
     static BY_NAME: LazyLock<BTreeMap<&[u8], Function>> = LazyLock::new(|| {
         let commands = callable().map(|command| (command.spec.name.as_bytes(), command.function));
-        let of_sort = crate::sort::FUNCTIONS.map(|(name, function)| (name.as_bytes(), function));
-        commands.chain([(ALARM_FUNCTION.as_bytes(), answer_alarm as Function)]).chain(of_sort).collect()
+        let unnamed = crate::sort::FUNCTIONS.into_iter().chain(crate::blocking::FUNCTIONS);
+        let unnamed = unnamed.map(|(name, function)| (name.as_bytes(), function));
+        commands.chain([(ALARM_FUNCTION.as_bytes(), answer_alarm as Function)]).chain(unnamed).collect()
     });
     BY_NAME.get(name).copied()
 }

@@ -13,6 +13,7 @@ mod state;
 mod tests;
 
 pub(crate) use self::content::{add, elements};
+pub(crate) use self::read::{last_ids, read_group_again, waits};
 use crate::row::*;
 
 const GROUP: &str = "stream";
@@ -82,11 +83,11 @@ pub(crate) const COMMANDS: &[Command] = &[
     row("xrange", -4, READONLY, READ).docs("key start end [COUNT n]", "Returns entries.").runs(read::xrange),
     row("xread", -4, READONLY | BLOCKING | MOVABLEKEYS, &[after_streams(1, RO | ACCESS)])
         .acl(acl::BLOCKING)
-        .docs("[COUNT n] STREAMS key... id...", "Returns later entries.")
+        .docs("[COUNT n] [BLOCK ms] STREAMS key... id...", "Returns later entries.")
         .runs(read::xread),
     row("xreadgroup", -7, WRITE | BLOCKING | MOVABLEKEYS, &[after_streams(4, RO | ACCESS)])
         .acl(acl::BLOCKING)
-        .docs("GROUP group consumer [COUNT n] [NOACK] STREAMS key... id...", "Delivers entries to a reader.")
+        .docs("GROUP group consumer [COUNT n] [BLOCK ms] [NOACK] STREAMS key... id...", "Delivers entries.")
         .runs(read::xreadgroup),
     row("xrevrange", -4, READONLY, READ)
         .docs("key end start [COUNT n]", "Returns entries, newest first.")

@@ -180,6 +180,14 @@ pub enum Action {
     ReadRecord,
     /// A request about the pages of the key's collection. Protocol 2.
     Pages(Box<super::PageRequest>),
+    /// Reads a key of any type, and the version of its last change. Answers
+    /// [`Outcome::Stamped`](super::Outcome::Stamped). Protocol 2.
+    Stamp {
+        /// Whether to answer the value of a string.
+        with_value: bool,
+    },
+    /// A transaction with a receipt, or the end of a receipt. Protocol 2.
+    Once(#[serde(deserialize_with = "crate::nesting::bounded")] Box<Once>),
 }
 
 /// Condition for setting an expiry.
@@ -206,6 +214,7 @@ impl Action {
             Self::Read
             | Self::ReadRecord
             | Self::Inspect
+            | Self::Stamp { .. }
             | Self::ReadRange(..)
             | Self::ReadBit(_)
             | Self::CountBits(_)
@@ -227,7 +236,8 @@ impl Action {
             Self::Set { condition, return_old, .. } => {
                 !return_old && !matches!(condition, Condition::Value(_))
             }
-            Self::ReadRecord | Self::Inspect | Self::Delete | Self::Expire(..) | Self::Persist => true,
+            Self::ReadRecord | Self::Inspect | Self::Stamp { .. } => true,
+            Self::Delete | Self::Expire(..) | Self::Persist => true,
             // The inner action is checked when it is evaluated.
             Self::IfVersion(..) => true,
             _ => false,
@@ -238,7 +248,10 @@ impl Action {
     #[doc(hidden)]
     #[inline]
     pub fn is_of_one_key(&self) -> bool {
-        !matches!(self, Self::Transaction(_) | Self::TwoPhase(..) | Self::Call(_) | Self::Pages(_))
+        !matches!(
+            self,
+            Self::Transaction(_) | Self::TwoPhase(..) | Self::Call(_) | Self::Pages(_) | Self::Once(_)
+        )
     }
 
     /// Returns whether the action concerns one key and never writes.
@@ -313,6 +326,7 @@ impl Action {
             Self::TwoPhase(_, message) => message.bytes(),
             Self::Call(call) => call.bytes(),
             Self::Pages(request) => request.bytes(),
+            Self::Once(once) => once.transaction().map_or(0, Transaction::bytes),
             _ => 0,
         }
     }
@@ -325,4 +339,47 @@ pub struct Operation {
     pub key: Bytes,
     /// The command.
     pub action: Action,
+}
+
+/// A request that takes effect once, however often it is sent: its write also stores a *receipt* with its
+/// outcome. A *lane* of an entry node carries one request at a time, so one record serves all its requests.
+/// Protocol 2.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Once {
+    /// Key of the receipt.
+    pub key: Bytes,
+    /// Number of the request, higher than that of each earlier one of its lane.
+    pub number: u64,
+    /// Cluster time after which it is not executed, in milliseconds since 1970. Its receipt lasts longer.
+    pub until_ms: u64,
+    /// The work of the request.
+    pub purpose: Purpose,
+}
+
+/// The use that a request makes of a receipt.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Purpose {
+    /// Executes a transaction, or answers its stored outcome. Answers
+    /// [`Outcome::Unmet`](crate::Outcome::Unmet) if it can do neither.
+    Execute {
+        /// The transaction.
+        transaction: Transaction,
+        /// Whether the request has been sent before, so that another try may be under way.
+        is_repeat: bool,
+        /// Of a pop whose elements return unless their delivery is confirmed: the command that adds them.
+        undo: Option<Bytes>,
+    },
+    /// Notes that a client has the elements.
+    Confirm,
+    /// Puts the elements back, because no client has them.
+    Return,
+    /// Removes an expired receipt, and puts back the elements that nobody has confirmed.
+    Expire,
+}
+
+impl Once {
+    /// Returns the transaction that it executes.
+    pub fn transaction(&self) -> Option<&Transaction> {
+        if let Purpose::Execute { transaction, .. } = &self.purpose { Some(transaction) } else { None }
+    }
 }

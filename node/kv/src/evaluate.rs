@@ -16,7 +16,7 @@ use super::marks;
 use super::number::{parse_count, parse_integer};
 use super::{
     Action, ActionError, At, CLIENT_FLAGS, Condition, Effect, Entry, ExpireCondition, ExpiryPolicy, Fetch,
-    Field, Fresh, Outcome, is_head,
+    Field, Fresh, Outcome, Stamped, is_head,
 };
 
 /// Returns the effect and the answer of `action`. `current` is the newest record of the key, published or
@@ -33,6 +33,7 @@ pub fn evaluate(action: &Action, current: Option<&Entry>, at: &At) -> Evaluated 
     let bytes = live.map_or(&[][..], |entry| &entry.value);
     Ok(match action {
         Action::Read | Action::ReadRecord => (Effect::Nothing, Outcome::Entry(live.cloned())),
+        Action::Stamp { with_value } => (Effect::Nothing, Stamped::outcome(live, *with_value)),
         Action::Inspect => (Effect::Nothing, Outcome::Meta(live.map(|entry| meta(entry, now_ms)))),
         Action::Set { value, user_flags, expiry, condition, return_old } => {
             let old = live.filter(|_| *return_old).cloned();
@@ -87,7 +88,11 @@ pub fn evaluate(action: &Action, current: Option<&Entry>, at: &At) -> Evaluated 
         Action::Fetch(fetch) => fetch.evaluate(live, at),
         Action::Invalidate(expiry) => marks::invalidate(*expiry, live, now_ms),
         Action::Recache(recache) => recache.evaluate(current, live, at),
-        Action::Transaction(_) | Action::TwoPhase(..) | Action::Call(_) | Action::Pages(_) => {
+        Action::Transaction(_)
+        | Action::TwoPhase(..)
+        | Action::Call(_)
+        | Action::Pages(_)
+        | Action::Once(_) => {
             return Err(ActionError::Impossible);
         }
     })

@@ -98,6 +98,36 @@ pub enum Outcome {
     Reply(Reply),
     /// Keys and values of pages; `None`: the page is absent. Protocol 2.
     Pages(Vec<(Bytes, Option<Bytes>)>),
+    /// To [`Action::Stamp`](super::Action::Stamp). Protocol 2.
+    Stamped(Box<Stamped>),
+}
+
+/// A read by which a later one proves that the key has not changed, even if it is absent both times.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stamped {
+    /// The live record. It has its value only if that was requested, and is a string.
+    pub entry: Option<Entry>,
+    /// No change of the key so far has a higher version.
+    pub changed: u64,
+    /// Each later change has a higher version.
+    pub now: u64,
+}
+
+impl Stamped {
+    /// Returns what the live record alone shows. A primary also knows when the key was removed.
+    pub(super) fn outcome(live: Option<&Entry>, with_value: bool) -> Outcome {
+        let shown = |entry: &Entry| match with_value && !is_head(entry.user_flags) {
+            true => entry.clone(),
+            false => Entry { value: Bytes::new(), ..*entry },
+        };
+        let version = live.map_or(0, |entry| entry.version);
+        Outcome::Stamped(Box::new(Self { entry: live.map(shown), changed: version, now: version }))
+    }
+
+    /// Returns whether the key is as it was at an earlier read, and has been so ever since.
+    pub fn is_unchanged_since(&self, earlier: &Self) -> bool {
+        self.changed <= earlier.now && self.entry.is_some() == earlier.entry.is_some()
+    }
 }
 
 /// The reply of a command, in the types of RESP3. The front end encodes them for RESP2 as Redis does.
@@ -154,6 +184,7 @@ impl Outcome {
             Self::Value(Some(value)) => value.len(),
             Self::Sum { value, added } => value.len() + added.len(),
             Self::Reply(reply) => reply.bytes(),
+            Self::Stamped(stamped) => stamped.entry.as_ref().map_or(0, |entry| entry.value.len()),
             Self::Pages(pages) => pages.iter().flat_map(|(_, page)| page).map(Bytes::len).sum(),
             Self::Integers(numbers) => size_of_val(numbers.as_slice()),
             Self::Transaction(Some(outcomes)) => outcomes.iter().flatten().map(Self::bytes).sum(),

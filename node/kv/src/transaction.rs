@@ -12,7 +12,9 @@ use super::call::Call;
 use super::{Action, Bitwise, NewEntry, Operation};
 
 /// Maximum number of steps of one transaction.
-pub const STEPS_MAX: usize = 16 * 1024;
+pub const STEPS_MAX: usize = 128 * 1024;
+/// Upper bound of the keys of one transaction. Pages do not count.
+pub const KEYS_MAX: usize = 64 * 1024;
 
 /// Several steps, and the watched keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -20,8 +20,8 @@ use crate::cluster::state::{ClusterState, Member};
 use crate::cluster::view;
 use crate::config::{self, Redirect, Settings};
 use crate::data::{
-    ChangesQuery, DatabaseSizes, KeyRange, KeysInOrder, Listing, LookBack, Moments, Monitors, NewRecords,
-    Notifications, Numberings, Plane,
+    Blocking, ChangesQuery, DatabaseSizes, FrontEnds, Hold, KeyRange, KeysInOrder, Listing, LookBack,
+    Moments, Monitors, NewRecords, Notifications, Numberings, Plane,
 };
 use crate::databases::Namespace;
 use crate::documents::{Document, DocumentName};
@@ -282,6 +282,18 @@ impl Keyspace for NodeKeyspace {
 
     fn moments(&self) -> Option<&Arc<Moments>> {
         Some(self.0.plane.moments())
+    }
+
+    fn blocking(&self) -> Option<&Blocking> {
+        Some(self.0.plane.blocking())
+    }
+
+    fn front_ends(&self) -> Option<&FrontEnds> {
+        Some(self.0.plane.front_ends())
+    }
+
+    fn hold(&self) -> Option<Hold> {
+        self.0.plane.hold()
     }
 
     fn uses_protocol_2(&self) -> bool {

@@ -34,8 +34,6 @@ pub const GROUPS: &[(&str, &[&str])] = &[
             "SUBSTR",
         ],
     ),
-    ("list", &["BLMOVE", "BLMPOP", "BLPOP", "BRPOP", "BRPOPLPUSH"]),
-    ("sorted-set", &["BZMPOP", "BZPOPMAX", "BZPOPMIN"]),
     ("bitmap", &["BITCOUNT", "BITFIELD", "BITFIELD_RO", "BITOP", "BITPOS", "GETBIT", "SETBIT"]),
     (
         "generic",
@@ -326,6 +324,12 @@ pub const APART: &[Apart] = &[
         tests: "`bootstrap`, `caskctl`, `topology_operations`",
     },
     Apart { commands: &["ACL*"], why: "changes the permissions on the whole server", tests: "`access`" },
+    Apart {
+        commands: &["BLMOVE", "BLMPOP", "BLPOP", "BRPOP", "BRPOPLPUSH", "BZMPOP", "BZPOPMAX", "BZPOPMIN"],
+        why: "they wait for other clients",
+        tests: "`blocking`",
+    },
+    Apart { commands: &["SENTINEL*"], why: "only a sentinel has it", tests: "`one_server`" },
     Apart { commands: &["MONITOR"], why: "its lines are compared", tests: "`monitor`" },
     Apart { commands: &["QUIT"], why: "ends the connection", tests: "`conformance` (conversations)" },
     Apart {

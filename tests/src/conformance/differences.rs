@@ -90,8 +90,8 @@ pub(super) const UNWATCHED: &[&str] =
 pub const DIFFERENCES: &[Difference] = &[
     Difference {
         commands: &["DEL", "UNLINK", "EXISTS", "TOUCH", "MGET", "MSET"],
-        what: "with keys of several slots, other clients can see a part of the effect",
-        why: "each partition executes its part; within MULTI the command is atomic",
+        what: "beyond the limits of a transaction, with a damaged key or on a full disk they run key by key",
+        why: "large commands, repairs and deletions must stay possible",
         fits: |_| false,
     },
     Difference {
@@ -129,8 +129,8 @@ pub const DIFFERENCES: &[Difference] = &[
     },
     Difference {
         commands: &["EVAL", "EVALSHA", "FCALL"],
-        what: "a key that is not among KEYS is rejected",
-        why: "the node reads all keys before the script runs",
+        what: "KEYS, SCAN and DBSIZE in a script are not atomic with it; FLUSHALL and FLUSHDB are rejected",
+        why: "a script locks only the keys that it names",
         fits: |_| false,
     },
     Difference {
@@ -142,8 +142,8 @@ pub const DIFFERENCES: &[Difference] = &[
     },
     Difference {
         commands: &["EVAL"],
-        what: "`cjson.decode` rejects `nan`, `inf`, hexadecimal numbers, and text that is not UTF-8",
-        why: "JSON has none of them",
+        what: "a setting of `cjson` ends with its script",
+        why: "several interpreters on each node run scripts",
         fits: |_| false,
     },
     Difference {
@@ -160,10 +160,9 @@ pub const DIFFERENCES: &[Difference] = &[
         fits: |_| false,
     },
     Difference {
-        commands: &["EVALSHA", "SCRIPT"],
-        what: "a script is known only to the node that it was sent to, and its writes are undone if \
-               SCRIPT KILL ends it",
-        why: "clients send a script again after `NOSCRIPT`, as they must after a restart of Redis",
+        commands: &["SCRIPT|KILL"],
+        what: "it also ends a script that has written",
+        why: "a script has no effect before its end",
         fits: |_| false,
     },
     Difference {

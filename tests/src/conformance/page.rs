@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 
 use anyhow::{Context, Result, bail};
 
-use super::catalog::{APART, GROUPS, NEWER, apart};
+use super::catalog::{GROUPS, NEWER, apart};
 use super::differences::DIFFERENCES;
 use super::forms::{self, Rule};
 use super::reply::Reply;
@@ -107,10 +107,9 @@ pub fn render(wire: &mut Wire) -> Result<String> {
     for (rule, names) in by_rule {
         writeln!(page, "| {} | {rule} |", listed(&names))?;
     }
-    page.push_str("\n| not in these sequences | why | tests |\n|---|---|---|\n");
-    for row in APART {
-        writeln!(page, "| {} | {} | {} |", listed(row.commands), row.why, row.tests)?;
-    }
+    page.push_str(
+        "\n`tests/src/conformance/catalog.rs` has the commands that are tested otherwise, and why.\n",
+    );
     Ok(page)
 }
 

@@ -126,6 +126,10 @@ const CONVERSATIONS: &[(&str, &[u8])] = &[
         b"CLIENT REPLY OFF\r\nPING\r\nGET {a}1\r\nNOSUCH\r\nCLIENT REPLY ON\r\nPING\r\nQUIT\r\n",
     ),
     (
+        "subscriptions are confirmed in spite of silence",
+        b"CLIENT REPLY OFF\r\nSUBSCRIBE a\r\nUNSUBSCRIBE a\r\nPING\r\nCLIENT REPLY ON\r\nQUIT\r\n",
+    ),
+    (
         "one reply is skipped",
         b"CLIENT REPLY SKIP\r\nECHO a\r\nECHO b\r\nCLIENT REPLY SKIP\r\nNOSUCH\r\nECHO c\r\nQUIT\r\n",
     ),

@@ -159,7 +159,11 @@ fn stopped_reader_costs_no_memory_and_catches_up() {
 #[test]
 fn reader_waits_for_a_change_through_any_node_and_receives_at_most_its_count() {
     with_cluster(Builder::new(2), LIMIT, async |cluster| {
-        let (mut writer, mut after) = (cluster.node(0)?.client().await?, 0);
+        // At the primary: a transaction that is forwarded also writes a receipt.
+        let (ring, ids) = (cluster.ring(0).await?, cluster.ids().await?);
+        let primary = &ring.shares[ring.partitions[usize::from(PARTITION)].replicas[0].0].id;
+        let primary = ids.iter().position(|id| id == primary).context("no primary")?;
+        let (mut writer, mut after) = (cluster.node(primary)?.client().await?, 0);
         for node in cluster.nodes() {
             let (mut reader, began) = (node.client().await?, Instant::now());
             let (.., records) = page(&mut reader, after, &["BLOCK", "100"]).await?;

@@ -65,7 +65,7 @@ fn few_keys(wire: &mut Wire) -> Result<()> {
             ("SORT l BY w* LIMIT 0 2 GET # GET h*->f STORE out; LRANGE out 0 -1", "[b x c ]"),
             ("MULTI; RPUSH l d; SET wd 1.5; SORT l BY w*; RPOP l; EXEC", "[4 OK [b d c a] d]"),
             (&format!("{script} 4 l wa wb wc"), "[b c a]"),
-            (&format!("{script} 2 l wa"), "-ERR a pattern of SORT names a key that is not among"),
+            (&format!("{script} 2 l wa"), "[b c a]"),
             ("SELECT 1; RPUSH l a b; SET wb one; SORT_RO l BY none GET w*", "[nil one]"),
             ("SORT l BY none GET w* STORE out; SELECT 0; LLEN out", "4"),
         ],

@@ -10,13 +10,18 @@ use crate::host::Host;
 
 /// Files that start tasks and threads, and how many starts each has. Every start is a part, contained, or of
 /// a task whose end nothing depends on.
-const STARTS: [(&str, usize); 15] = [
+const STARTS: [(&str, usize); 19] = [
     ("engine/src/log.rs", 1),
     ("engine/src/background.rs", 1),
     ("node/frontend/src/frontend/http/mod.rs", 1),
     ("node/frontend/src/frontend/memcached/state.rs", 1),
-    // The script of one request: if it ends without a reply, that client gets an error.
+    // The work of one request: if it ends without a reply, that client gets an error.
     ("node/frontend/src/frontend/resp/protocol.rs", 1),
+    ("node/frontend/src/frontend/resp/commands/calls.rs", 1),
+    ("node/frontend/src/frontend/resp/commands/several.rs", 1),
+    // Not contained: they end when their work is done, or by a panic, which ends the node.
+    ("node/frontend/src/frontend/resp/commands/groups.rs", 1),
+    ("node/frontend/src/frontend/resp/commands/other_nodes.rs", 1),
     ("node/frontend/src/frontend/server.rs", 2),
     ("node/frontend/src/frontend/threads.rs", 2),
     ("node/base/src/host.rs", 2),

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use caskade_kv::collection::{Collection, name_of};
-use caskade_kv::{Event, Reply, Stop, View, parse_integer};
+use caskade_kv::{Event, Reply, Stop, View, Wanted, parse_integer};
 
 use super::groups::{Progress, no_key_or_group};
 use super::id::Id;
@@ -58,7 +58,8 @@ fn after(stream: &Collection<'_>, id: Id, count: u64) -> Result<Range<u64>, Stop
 /// The arguments of XREAD and XREADGROUP.
 struct Request<'r> {
     count: u64,
-    blocks: bool,
+    /// The time-out of BLOCK, in milliseconds.
+    block_ms: Option<u64>,
     /// Names of the group and of the consumer.
     reader: Option<(&'r Bytes, &'r Bytes)>,
     is_acknowledged: bool,
@@ -73,7 +74,7 @@ impl<'r> Request<'r> {
         };
         let mut request = Self {
             count: u64::MAX,
-            blocks: false,
+            block_ms: None,
             reader: None,
             is_acknowledged: false,
             keys: &[],
@@ -84,7 +85,7 @@ impl<'r> Request<'r> {
                 [word, timeout, rest @ ..] if is(word, "block") => {
                     match parse_integer(timeout).ok_or("ERR timeout is not an integer or out of range")? {
                         ..0 => return Err("ERR timeout is negative".into()),
-                        _ => request.blocks = true,
+                        ms => request.block_ms = Some(ms.unsigned_abs()),
                     }
                     rest
                 }
@@ -118,19 +119,26 @@ impl<'r> Request<'r> {
         }
         Ok(request)
     }
+}
 
-    /// Returns the reply with the entries of each stream that has something to reply.
-    fn reply(&self, found: Vec<(Reply, Reply)>) -> Result<Reply, Stop> {
-        match found.is_empty() {
-            false => Ok(Reply::Keyed(found)),
-            true if self.blocks => {
-                Err("ERR there is no entry to return, and this version cannot wait for one; \
-                                        nothing was changed; repeat the command without BLOCK"
-                    .into())
-            }
-            true => Ok(Reply::NullArray),
-        }
-    }
+/// Returns the reply with the entries of each stream that has something to reply.
+fn reply_of(found: Vec<(Reply, Reply)>) -> Reply {
+    if found.is_empty() { Reply::NullArray } else { Reply::Keyed(found) }
+}
+
+/// Returns the time-out of a command that has BLOCK, and what it waits for.
+pub(crate) fn waits(args: &[Bytes], of_group: bool) -> Option<(u64, Wanted)> {
+    let request = Request::read(args.get(1..)?, of_group).ok()?;
+    Some((
+        request.block_ms?,
+        request.reader.map_or(Wanted::Entries, |(group, _)| Wanted::Group(group.clone())),
+    ))
+}
+
+/// Replies the last id of each stream.
+pub(crate) fn last_ids(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
+    let last = |key| Ok(open(view, key)?.map_or(Id::new(0, 0), |stream| stream.last_id()).reply());
+    args.iter().skip(1).map(last).collect::<Result<_, _>>().map(Reply::Array)
 }
 
 pub(super) fn xread(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
@@ -156,7 +164,7 @@ pub(super) fn xread(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> 
             found.push((Reply::Bulk(name_of(key)), Reply::Array(stream.entries(ranks)?)));
         }
     }
-    request.reply(found)
+    Ok(reply_of(found))
 }
 
 /// Parses the id after which a consumer reads its pending entries; `None`: it reads new ones.
@@ -177,6 +185,16 @@ fn history_after(text: &[u8]) -> Result<Option<Id>, Stop> {
 }
 
 pub(super) fn xreadgroup(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
+    read_group(args, view, true)
+}
+
+/// XREADGROUP that leaves a stream without new entries as it is.
+pub(crate) fn read_group_again(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
+    read_group(args, view, false)
+}
+
+/// `notes_visit`: a consumer that gets nothing counts as seen, too.
+fn read_group(args: &[Bytes], view: &mut View<'_>, notes_visit: bool) -> Result<Reply, Stop> {
     let (request, now_ms) = (Request::read(&args[1..], true)?, view.now_ms());
     let (name, consumer) = request.reader.ok_or("ERR Missing GROUP option for XREADGROUP")?;
     let mut found = Vec::new();
@@ -190,13 +208,16 @@ pub(super) fn xreadgroup(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, S
             Some(id) => deliver_again(&mut stream, &group, &consumer, id, request.count)?,
             None => deliver(&mut stream, &mut group, &mut consumer, &request)?,
         };
+        if entries.is_empty() && !notes_visit {
+            continue;
+        }
         stream.put_consumer(&group, &consumer)?;
         view.save(stream, if is_new { &[Event::XGroupCreateConsumer] } else { &[] })?;
         if history.is_some() || !entries.is_empty() {
             found.push((Reply::Bulk(name_of(key)), Reply::Array(entries)));
         }
     }
-    request.reply(found)
+    Ok(reply_of(found))
 }
 
 /// Delivers the entries that the group has not read.

@@ -75,7 +75,7 @@ fn read_that_would_have_to_wait_is_refused() {
     let mut store = store(2048);
     store.run("XADD s * a 1");
     assert_eq!(store.show("XREAD BLOCK 0 STREAMS s 0"), "{s: [[1000-0 [a 1]]]}");
-    assert!(store.show("XREAD BLOCK 0 STREAMS s $").contains("cannot wait"));
+    assert_eq!(store.show("XREAD BLOCK 0 STREAMS s $"), "nil", "one try never waits");
     assert_eq!(store.show("XREAD STREAMS s $"), "nil");
 }
 

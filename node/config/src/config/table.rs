@@ -370,6 +370,14 @@ settings! {
     redirect: Redirect, Elsewhere, Redirect::Proxy;
     /// Databases that clients can select. Keys of higher numbers stay stored.
     databases: u32, Int(1..=1024, "databases"), 16;
+    /// MSET, MGET, DEL, UNLINK, EXISTS and TOUCH are atomic over all their keys. false: they run key by key,
+    /// which is faster.
+    atomic_keys: bool, Switch, true;
+    /// The elements of a blocking pop return to their key unless they reach the client. false: they are lost
+    /// then, and never delivered twice.
+    return_elements: bool, Switch, true;
+    /// Name of the master that SENTINEL MASTERS lists.
+    sentinel_master: String, Name, "mymaster".into();
     /// Memory for the requests and replies of all client connections together. The node closes a connection
     /// that would exceed it, unless that connection holds at most 64 KiB.
     client_buffer_bytes: u64, Size(1 << 20..=1 << 40, "bytes"), 1 << 30;

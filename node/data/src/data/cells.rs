@@ -24,7 +24,7 @@ use crate::kv::{Failure, Outcome};
 use crate::net::{Responder, wire};
 use crate::partition::{
     self, AppendFailure, Appends, Phase, Primary, PrimaryAction, PrimaryEvent, RecoveryStep, Rejection,
-    ReplicaAction, ReplicaLog, Waiter,
+    ReplicaAction, ReplicaLog, Waiter, Waiters,
 };
 
 /// Sessions and transfers that one primary can number.
@@ -111,6 +111,21 @@ pub(super) struct Cell {
     pub(super) storing: AtomicUsize,
     /// Wakes the readers of changes when the primary has published a write.
     pub(super) published: Notify,
+    /// Wakes the requests that wait for locked keys when a transaction has ended.
+    pub(super) unlocked: Notify,
+    /// The lines of blocked clients, and whether there are any. Changed under the lock of `role`.
+    pub(super) waiters: Mutex<Waiters<Reply>>,
+    pub(super) has_waiters: AtomicBool,
+}
+
+/// Figures of the lines of blocked clients in all partitions.
+#[derive(Default)]
+pub(super) struct Turns {
+    pub(super) lines: AtomicUsize,
+    /// Number of the lines that have the turn.
+    pub(super) open: AtomicUsize,
+    /// Notified when a line that may have had the turn has reported again.
+    pub(super) ended: Notify,
 }
 
 /// Guard of a partition's lock. If a panic drops it, the node ends, because the partition's state may be
@@ -148,6 +163,7 @@ pub(crate) struct Cells {
     /// Session numbers given to primaries of this node, a range each.
     sessions: AtomicU64,
     store_failed: AtomicBool,
+    pub(super) turns: Turns,
     /// A call upwards: the steps need the parts above this one. Set before the first role is taken on.
     start_recovery_step: OnceLock<StartRecoveryStep>,
 }
@@ -162,6 +178,9 @@ impl Cells {
             appending: AtomicUsize::new(0),
             storing: AtomicUsize::new(0),
             published: Notify::new(),
+            unlocked: Notify::new(),
+            waiters: Mutex::default(),
+            has_waiters: AtomicBool::new(false),
         };
         Arc::new(Self {
             log: Arc::new(StoreLog(shared.engine.clone())),
@@ -169,6 +188,7 @@ impl Cells {
             cells: all_partitions().map(|_| cell()).collect(),
             sessions: AtomicU64::new(0),
             store_failed: AtomicBool::new(false),
+            turns: Turns::default(),
             start_recovery_step: OnceLock::new(),
         })
     }
@@ -489,6 +509,6 @@ impl Cells {
 }
 
 /// Returns whether this node serves the partition, provided that it has a lease.
-fn is_serving(role: &Role) -> bool {
+pub(super) fn is_serving(role: &Role) -> bool {
     matches!(role, Role::Primary(primary) if primary.phase() == Phase::Serving)
 }

@@ -13,7 +13,9 @@ use super::ask::damaged;
 use super::cells::{Cells, PrimaryState, Reply, Role};
 use super::shared::{Lease, Shared, full, is_near_whole_second};
 use crate::id::Partition;
-use crate::kv::{Action, Failure, Functions, Newest, Operation, Outcome, Step, TransactionId};
+use crate::kv::{
+    Action, Failure, Functions, Newest, Operation, Outcome, Step, Transaction, TransactionId, TwoPhase,
+};
 use crate::mutation::{Mutation, planted};
 use crate::partition::{self, Conditions, Cut, Primary, Surroundings, Swept, Unfinished, Unknown, entry};
 
@@ -44,6 +46,10 @@ impl Surroundings for Here<'_> {
 
     fn is_live(&self, key: &[u8]) -> bool {
         self.shared.engine.is_live(key)
+    }
+
+    fn horizon(&self) -> u64 {
+        self.shared.horizon(self.partition)
     }
 
     fn stage_ms(&self) -> u64 {
@@ -125,22 +131,36 @@ impl Cells {
         }
         self.note_heat(partition, operation);
         let (here, now) = self.surroundings(partition);
-        primary.execute(&here, &now, operation, reply)
+        let executed = primary.execute(&here, &now, operation, reply);
+        let unlocks = matches!(
+            operation.action,
+            Action::TwoPhase(
+                _,
+                TwoPhase::Finish { .. } | TwoPhase::Commit { .. } | TwoPhase::CommitAt { .. }
+            )
+        );
+        // A parked request that has to wait again must not wake itself.
+        if unlocks && !matches!(executed, Executed::Locked(_)) {
+            self.cell(partition).unlocked.notify_waiters();
+        }
+        executed
     }
 
     /// Counts an operation on its key; of a transaction, each step.
     fn note_heat(&self, partition: Partition, operation: &Operation) {
         let note = |key: &Bytes| self.shared.heat.note(partition, key, &self.shared.host);
-        match &operation.action {
-            Action::TwoPhase(..) | Action::Pages(_) => {}
-            Action::Transaction(transaction) if !transaction.steps.is_empty() => {
-                for step in &transaction.steps {
-                    let key = if let Step::One(step) = step { &step.key } else { &operation.key };
-                    if !is_internal(key) {
-                        note(key);
-                    }
+        let note_steps = |transaction: &Transaction| {
+            for step in &transaction.steps {
+                let key = if let Step::One(step) = step { &step.key } else { &operation.key };
+                if !is_internal(key) {
+                    note(key);
                 }
             }
+        };
+        match &operation.action {
+            Action::TwoPhase(..) | Action::Pages(_) => {}
+            Action::Once(once) => once.transaction().into_iter().for_each(note_steps),
+            Action::Transaction(transaction) if !transaction.steps.is_empty() => note_steps(transaction),
             _ => note(&operation.key),
         }
     }

@@ -1,17 +1,18 @@
 //! Removal of expired keys that no client reads: their space is freed, and subscribers are notified soon.
 //!
 //! Only the primary expires a key (rule R13), so this reads the key like a client: the primary then orders
-//! the tombstone. An expired *alarm* stands for the due fields of a hash.
+//! the tombstone. An expired *alarm* stands for the due fields of a hash, and an expired *receipt* may have
+//! elements to put back.
 
 use bytes::Bytes;
 use caskade_engine::slots::{PARTITIONS, all_partitions};
-use caskade_engine::spaces::is_alarm;
+use caskade_engine::spaces::{is_alarm, is_receipt};
 
 use super::cells::Reply;
 use super::maintenance::Maintenance;
 use crate::id::Partition;
 use crate::kv::answer_alarm;
-use crate::kv::{Action, Operation, Tuning};
+use crate::kv::{Action, Once, Operation, Purpose, Tuning};
 
 /// Longest time of one round. The next one continues where it ended.
 const ROUND_MS_MAX: u64 = 10;
@@ -44,6 +45,10 @@ impl Maintenance {
         let (now_ms, mut has_answered) = (self.shared.time.now_ms(), false);
         for expired in page.keys.into_iter().filter(|key| key.expiry_ms != 0 && key.expiry_ms <= now_ms) {
             let action = match is_alarm(&expired.key) {
+                false if is_receipt(&expired.key) => {
+                    let (key, purpose) = (expired.key.clone(), Purpose::Expire);
+                    Some(Action::Once(Box::new(Once { key, number: 0, until_ms: 0, purpose })))
+                }
                 false => Some(Action::Inspect),
                 // An alarm may cost hundreds of pages. The next pass finds those that this round has no time
                 // for.

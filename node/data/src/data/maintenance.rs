@@ -51,6 +51,7 @@ impl Maintenance {
         }
         self.check_pending_writes();
         self.remove_expired();
+        self.cells.expire_lines();
         self.sweeper.start_if_due();
         self.shared.attend_to_gaps();
     }

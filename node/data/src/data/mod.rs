@@ -4,14 +4,15 @@
 //! - [`shared`]: lease, committed state, disks, damage, limits; [`ask`], [`authorize`] and [`probe`] for
 //!   messages of peers; [`look_back`]: former versions of keys;
 //! - [`cells`]: the partitions behind a lock each. [`execute`] executes operations, [`receive`] takes writes
-//!   of primaries, [`perform`] and [`store`] do what [`crate::partition`] decides;
+//!   of primaries, [`perform`] and [`store`] do what [`crate::partition`] decides, [`turns`] wakes blocked
+//!   clients;
 //! - [`walk`]: requests about many keys; [`heal`]: damaged records; [`route`]: the way of a request to its
 //!   primary; [`moment`]: all partitions at one point in time;
 //! - [`copy`]: makes replicas equal to their primary;
 //! - [`roles`]: follows the committed state; [`maintenance`], [`clean`], [`expire`] and [`sweeper`]:
 //!   periodic work; [`serve`]: peers' calls; [`publish`] and [`notify`]: messages to subscribers; [`listen`]
 //!   and [`listeners`]: changes of keys, for clients that cache values; [`monitor`]: the commands of all
-//!   nodes.
+//!   nodes; [`front_ends`]: their scripts, subscribers and clients.
 
 mod ask;
 mod authorize;
@@ -20,6 +21,7 @@ mod clean;
 mod copy;
 mod execute;
 mod expire;
+mod front_ends;
 #[cfg(any(test, feature = "internals"))]
 #[doc(hidden)]
 pub mod fuzz;
@@ -49,8 +51,11 @@ mod store;
 mod sweeper;
 mod tasks;
 mod tool_tasks;
+mod turns;
 mod walk;
 
+#[doc(hidden)]
+pub use front_ends::FrontEnds;
 pub use key_range::KeyRange;
 pub use look_back::LookBack;
 pub use message::{ChangesQuery, NewRecords};
@@ -66,6 +71,8 @@ pub use plane::Plane;
 #[cfg(any(test, feature = "internals"))]
 #[doc(hidden)]
 pub use plane::samples::serving_alone;
+#[doc(hidden)]
+pub use route::{Blocking, Delivery, Hold, Turn, Waiter};
 #[doc(hidden)]
 pub use shared::Waited;
 pub use shared::{DamageFound, DataLimits, DiskStats, Notice, Parts, Proposals};

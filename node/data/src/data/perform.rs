@@ -51,7 +51,9 @@ impl Cells {
                 }
                 PrimaryAction::Publish(appended) => {
                     self.shared.report_change(partition, &appended);
+                    let awaited = self.awaited_keys(partition, &appended);
                     self.publish(partition, appended);
+                    awaited.iter().for_each(|key| self.give_turns(partition, key, |_, _| {}));
                     self.cell(partition).published.notify_waiters();
                 }
                 PrimaryAction::Index(appended) => self.publish(partition, appended),

@@ -13,6 +13,7 @@ use caskade_engine::stats::{DataFileStats, Durations};
 
 use super::cells::Cells;
 use super::copy::{Copier, Reconciler};
+use super::front_ends::FrontEnds;
 use super::heal::Healer;
 use super::listen::Listener;
 use super::look_back::LookBack;
@@ -23,7 +24,7 @@ use super::monitor::Monitors;
 use super::notify::Notifications;
 use super::numbering::Numberings;
 use super::roles::Roles;
-use super::route::Router;
+use super::route::{Blocking, Hold, Router};
 use super::shared::{ClusterTime, DataLimits, DiskWaits, Disks, Notice, OwnLease, Parts, Shared, Waited};
 use super::tasks::TaskBoard;
 use super::walk::Walker;
@@ -56,6 +57,8 @@ pub struct Plane {
     listener: Arc<Listener>,
     monitors: Arc<Monitors>,
     numberings: Numberings,
+    blocking: Blocking,
+    front_ends: FrontEnds,
 }
 
 impl Plane {
@@ -69,11 +72,14 @@ impl Plane {
         let look_back = Arc::new(LookBack::new(&shared, is_damaged));
         let reconciler = Reconciler::new(&cells, &tasks, &look_back);
         let copier = Copier::new(&cells, &reconciler, &tasks);
+        let router = Router::new(&cells, &healer);
         Arc::new(Self {
             shared,
             walker: Walker::new(&cells),
             moments: Moments::new(&cells),
-            router: Router::new(&cells, &healer),
+            blocking: Blocking::new(&router),
+            front_ends: FrontEnds::new(&cells.shared),
+            router,
             roles: Roles::new(&cells, &copier, &reconciler),
             maintenance: Maintenance::new(&cells),
             look_back,
@@ -181,6 +187,26 @@ impl Plane {
     #[doc(hidden)]
     pub fn numberings(&self) -> &Numberings {
         &self.numberings
+    }
+
+    /// Returns the part that serves blocked clients.
+    #[doc(hidden)]
+    #[inline]
+    pub fn blocking(&self) -> &Blocking {
+        &self.blocking
+    }
+
+    /// Returns the front ends of all nodes.
+    #[doc(hidden)]
+    pub fn front_ends(&self) -> &FrontEnds {
+        &self.front_ends
+    }
+
+    /// Begins a transaction that locks its keys while it learns them; `None` under version 1 of the peer
+    /// protocol, which cannot renew a lock.
+    #[doc(hidden)]
+    pub fn hold(&self) -> Option<Hold> {
+        self.shared.view.load().state.uses_protocol_2().then(|| Hold::new(&self.router)).flatten()
     }
 
     /// Returns whether the store failed a write: the node must not stay in any in-sync set (rule R8).

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use caskade_engine::slots::all_partitions;
 
+use super::cells::Reply;
 use super::key_range::KeyRange;
 use super::message::{Answer, Counted, Listing, MESSAGE_BYTES_MAX, Request};
 use super::plane::Plane;
@@ -83,6 +84,8 @@ impl Plane {
                     .answer_later(reply, |plane| async move { plane.moments().answer(from, request).await });
             }
             Ok(Request::Monitor(from)) => Answer::Monitor(self.monitors().read(from)),
+            Ok(Request::Wait(wait)) => return self.cells.report_line(from, wait, Reply::Remote(reply)),
+            Ok(Request::FrontEnd(words)) => Answer::Words(self.front_ends().answer(&words)),
             Ok(Request::Probe) => return self.shared.answer_probe(reply),
             Ok(Request::Damage { partitions }) => return self.healer.answer_damage(partitions, reply),
             Ok(Request::RemoveDamaged { records }) => return self.healer.answer_removal(records, reply),

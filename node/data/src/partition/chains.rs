@@ -1,19 +1,20 @@
 //! Keeps the writes of one collection in order on the disk of each copy. Pure.
 //!
 //! An append can fail while a later one succeeds. That does no harm to a string, but a head would name pages
-//! that are on no disk. Invariant: a write is appended only when each earlier write that has pages, and
-//! shares a key or a tree id with it, is durable here. The writes of a stage have no key.
+//! that are on no disk, and a change would lack its receipt. Invariant: a write is appended only when each
+//! earlier write that has pages or a receipt, and shares a key or a tree id with it, is durable here. The
+//! writes of a stage have no key.
 //!
 //! No write passes one that waits: it may have read the other's records, as a copy does, and a primary whose
 //! role ends keeps only what it has appended.
 
 use bytes::Bytes;
 use caskade_engine::Record;
-use caskade_engine::spaces::{TreeId, is_internal, tree_of};
+use caskade_engine::spaces::{TreeId, is_internal, is_receipt, tree_of};
 
 use crate::mutation::{Mutation, planted};
 
-/// A write that has pages and is not durable, or that waits. Those that wait are the newest.
+/// A write that has pages or a receipt and is not durable, or that waits. Those that wait are the newest.
 #[derive(Debug)]
 struct Link {
     /// Its last sequence.
@@ -22,6 +23,8 @@ struct Link {
     keys: Vec<Bytes>,
     /// The ids of its pages, anchors and scraps, sorted.
     trees: Vec<TreeId>,
+    /// Whether it has pages or a receipt.
+    must_precede: bool,
     /// Whether its append waits.
     is_held: bool,
 }
@@ -31,10 +34,6 @@ impl Link {
         let shares_key = |other: &Link| self.keys.iter().any(|key| other.keys.binary_search(key).is_ok());
         let shares_tree = |other: &Link| self.trees.iter().any(|id| other.trees.binary_search(id).is_ok());
         earlier.iter().any(|other| shares_key(other) || shares_tree(other))
-    }
-
-    fn has_pages(&self) -> bool {
-        !self.trees.is_empty()
     }
 }
 
@@ -56,16 +55,17 @@ impl Chains {
     fn link(&mut self, last: u64, records: &[Record]) -> bool {
         let keys = records.iter().map(|record| &record.key);
         let mut trees: Vec<TreeId> = keys.clone().filter_map(|key| Some(tree_of(key)?.0)).collect();
-        if self.is_empty() && trees.is_empty() || planted(Mutation::HeadBeforePages) {
+        let must_precede = !trees.is_empty() || records.last().is_some_and(|record| is_receipt(&record.key));
+        if self.is_empty() && !must_precede || planted(Mutation::HeadBeforePages) {
             return true;
         }
         trees.sort_unstable();
         trees.dedup();
         let mut keys: Vec<Bytes> = keys.filter(|key| !is_internal(key)).cloned().collect();
         keys.sort_unstable();
-        let link = Link { last, keys, trees, is_held: false };
+        let link = Link { last, keys, trees, must_precede, is_held: false };
         let is_held = self.0.last().is_some_and(|newest| newest.is_held) || link.must_follow(&self.0);
-        if link.has_pages() || is_held {
+        if link.must_precede || is_held {
             self.0.push(Link { is_held, ..link });
         }
         !is_held
@@ -89,7 +89,7 @@ impl Chains {
                 link.is_held = false;
                 released.push(link.last);
             }
-            if link.has_pages() {
+            if link.must_precede {
                 place += 1;
             } else {
                 self.0.remove(place);

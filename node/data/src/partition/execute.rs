@@ -18,7 +18,7 @@ use super::transaction::RECORDS_MAX;
 use super::version::{SEQUENCE_MAX, version};
 use crate::kv::{
     Action, At, Condition, Effect, Entry, Event, EventClasses, ExpiryPolicy, Failure, Functions, KeyEvent,
-    Operation, Outcome, evaluate, events,
+    Operation, Outcome, Stamped, evaluate, events,
 };
 use crate::mutation::{Mutation, planted};
 
@@ -34,6 +34,11 @@ pub(crate) trait Surroundings {
     /// Returns whether the newest published record of a key is a value, whole or damaged.
     fn is_live(&self, key: &[u8]) -> bool {
         self.published(key).map_or(true, |found| found.is_some_and(|record| record.value.is_some()))
+    }
+
+    /// Returns a version that no tombstone exceeds which the store has dropped.
+    fn horizon(&self) -> u64 {
+        0
     }
 
     /// Returns the time for which a stage lasts without a renewal, in milliseconds.
@@ -207,7 +212,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
                     let newest = transaction.keys().max_by_key(version);
                     self.wait_for_newest(newest.unwrap_or(key), waiter)
                 }
-                Action::Transaction(_) | Action::TwoPhase(..) | Action::Pages(_) => self.wait_for_all(waiter),
+                _ if !action.is_of_one_key() => self.wait_for_all(waiter),
                 _ => self.wait_for_newest(key, waiter),
             };
             return match waits {
@@ -220,8 +225,10 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             self.order_decided(records, now.now_ms, time_ms, Some(waiter));
             return Executed::Ordered;
         }
-        let (expires, adds) =
-            (matches!(action, Action::Expire(..)), records.iter().any(|record| record.value.is_some()));
+        // A full disk must take the confirmation of a pop, or its elements would return.
+        let settles = matches!(action, Action::Once(once) if once.transaction().is_none());
+        let expires = settles || matches!(action, Action::Expire(..));
+        let adds = records.iter().any(|record| record.value.is_some());
         if let Err(failure) = node.check_room(self, expires, adds)
             && !(self.only_shrinks(node, &records) && node.check_room(self, true, adds).is_ok())
         {
@@ -260,6 +267,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             Action::Transaction(transaction) => {
                 self.decide_transaction(node, now, partition_of(key), transaction)?
             }
+            Action::Once(once) => self.decide_once(node, now, partition_of(key), once)?,
             _ if is_internal(key) => return Err(Stopped::Failed(reserved())),
             action => self.decide(node, now, key, action)?,
         };
@@ -310,7 +318,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             (current, saw_pending) = (entry(pending.clone()), true);
         }
         let expired = is_expired(&current);
-        let (mut effect, result) = match evaluate(action, current.as_ref(), &at) {
+        let (mut effect, mut result) = match evaluate(action, current.as_ref(), &at) {
             Ok((effect, outcome)) => (effect, Ok(outcome)),
             Err(error) => (Effect::Nothing, Err(Failure::Action(error))),
         };
@@ -333,7 +341,32 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             Effect::Nothing => Records::new(),
             effect => smallvec![record(key.clone(), effect)],
         };
+        if let Ok(Outcome::Stamped(stamped)) = &mut result {
+            self.stamp(node, key, expired, stamped)?;
+        }
         Ok(Decided { result, records, saw_pending, events: noted, time_ms: None })
+    }
+
+    /// Completes a stamp with the version of the key's removal. `expires`: the next write removes the key.
+    fn stamp<N: Surroundings>(
+        &self,
+        node: &N,
+        key: &Bytes,
+        expires: bool,
+        stamped: &mut Stamped,
+    ) -> Result<(), Stopped<N::Damage>> {
+        if expires {
+            stamped.changed = version(self.term(), self.last() + 1);
+        } else if stamped.entry.is_none() {
+            // A published value has expired, and the read has found its pending removal.
+            stamped.changed = match node.published(key).map_err(|unknown| Stopped::by(key, unknown))? {
+                Some(record) if record.value.is_none() => record.version,
+                Some(record) => self.newest_pending(key).unwrap_or(&record).version,
+                None => node.horizon(),
+            };
+        }
+        stamped.now = stamped.changed.max(version(self.term(), self.published()));
+        Ok(())
     }
 
     /// Returns the state of the key that the action must see, and whether that state is still unpublished.

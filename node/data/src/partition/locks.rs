@@ -48,7 +48,7 @@ pub(super) enum Stage {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Held {
     pub(super) id: TransactionId,
-    /// The keys that it locks here.
+    /// The keys that it locks here, ascending.
     pub(super) keys: Vec<Bytes>,
     pub(super) stage: Stage,
     /// Time at which it reached this stage, or at which this primary read it; milliseconds of the monotonic
@@ -104,7 +104,10 @@ impl Locks {
             Some([JOURNAL_LAYOUT, bytes @ ..]) => decode(bytes).ok_or_else(unreadable)?,
             Some(_) => return Err(unreadable()),
         };
-        self.held.extend(held.into_iter().map(|held| Held { since_ms: now_ms, looked_ms: now_ms, ..held }));
+        for mut held in held {
+            held.keys.sort_unstable();
+            self.held.push(Held { since_ms: now_ms, looked_ms: now_ms, ..held });
+        }
         self.read = true;
         Ok(())
     }
@@ -140,9 +143,16 @@ impl Locks {
         writes: bool,
     ) -> bool {
         let concerned = |held: &Held| Some(held.id) != but && (writes || held.hides());
-        let is_held = |key| self.held.iter().any(|held| concerned(held) && held.keys.contains(key));
+        let is_held =
+            |key| self.held.iter().any(|held| concerned(held) && held.keys.binary_search(key).is_ok());
         // A write may have thousands of pages, which nobody locks.
         !self.held.is_empty() && keys.filter(|key| !is_internal(key)).any(is_held)
+    }
+
+    /// Returns whether another transaction has one of these keys, and may still ask for further locks.
+    pub(super) fn may_lock_more(&self, id: TransactionId, keys: &[Bytes]) -> bool {
+        let mut locking = self.held.iter().filter(|held| held.id != id && !held.hides());
+        locking.any(|held| keys.iter().any(|key| held.keys.binary_search(key).is_ok()))
     }
 
     /// Extends the lock of a transaction to this time. Returns whether its keys are still locked.
@@ -182,7 +192,8 @@ impl Locks {
         }
     }
 
-    pub(super) fn hold(&mut self, id: TransactionId, keys: Vec<Bytes>, stage: Stage, now_ms: u64) {
+    pub(super) fn hold(&mut self, id: TransactionId, mut keys: Vec<Bytes>, stage: Stage, now_ms: u64) {
+        keys.sort_unstable();
         self.held.push(Held { id, keys, stage, since_ms: now_ms, looked_ms: now_ms, time_ms: None });
     }
 

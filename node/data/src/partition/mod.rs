@@ -14,6 +14,7 @@
 //! has the inputs and [`action`] the outputs, [`mod@version`] is the layout of a record's version. The traces
 //! in `node/data/tests/scripts/partition` show each machine.
 //!
+//! [`receipts`] lets a repeated request take effect once, and [`waiters`] gives blocked clients their turns.
 //! For collections, [`pages`] reads and stages their pages, [`chains`] keeps dependent writes in order on the
 //! disk, and [`sweep`] removes the pages that no key needs.
 
@@ -29,6 +30,7 @@ mod merged_journal;
 mod pages;
 mod pending;
 mod primary;
+mod receipts;
 mod recovery;
 mod replica;
 mod role;
@@ -38,6 +40,7 @@ mod tests;
 mod transaction;
 mod two_phase;
 mod version;
+mod waiters;
 
 pub(crate) use action::{PrimaryAction, ReplicaAction, Writes};
 pub(crate) use assignment::Assignment;
@@ -49,6 +52,7 @@ pub(crate) use locks::journal_key;
 pub(crate) use merged_journal::{keys_of_paged_shares, without_paged_shares};
 pub(crate) use pending::records_bytes;
 pub(crate) use primary::{Phase, Primary};
+pub(crate) use receipts::popped;
 pub(crate) use recovery::{RecoveryStep, StepFailure};
 pub(crate) use replica::ReplicaLog;
 pub(crate) use role::{LocalCopy, Role};
@@ -56,3 +60,4 @@ pub(crate) use sweep::Swept;
 pub(crate) use transaction::{BATCH_BYTES_MAX, OUTCOME_BYTES_MAX, READ_BYTES_MAX, batch_bytes, check_size};
 pub(crate) use two_phase::{Unfinished, check_share};
 pub(crate) use version::{SEQUENCE_MAX, version};
+pub(crate) use waiters::{RENEWAL_MS, Waiters};

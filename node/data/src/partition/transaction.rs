@@ -18,12 +18,10 @@ use super::primary::{Phase, Primary};
 use crate::id::Partition;
 use crate::kv::collection::shrinks;
 use crate::kv::{
-    Action, Concluded, Entry, Failure, NewEntry, Newest, Operation, STEPS_MAX, Step, Transaction,
+    Action, Concluded, Entry, Failure, KEYS_MAX, NewEntry, Newest, Operation, STEPS_MAX, Step, Transaction,
     beyond_limit, conclude_with, is_head,
 };
 
-/// Upper bound of the keys of one transaction. Pages do not count.
-const KEYS_MAX: usize = 1024;
 /// Upper bound of the bytes of values that one transaction reads: they are in memory at the same time.
 pub(crate) const READ_BYTES_MAX: usize = 256 << 20;
 /// Upper bound of the bytes of values that one transaction answers: below the limit of a message between

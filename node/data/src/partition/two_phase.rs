@@ -21,7 +21,8 @@ use super::transaction::{BATCH_BYTES_MAX, BATCH_RECORD_OVERHEAD, TOO_LARGE, TOO_
 use super::version::version;
 use crate::id::Partition;
 use crate::kv::{
-    Action, Effect, Failure, Operation, Outcome, Share, TransactionId, TwoPhase, beyond_limit, is_head,
+    Action, Effect, Failure, Operation, Outcome, Share, Transaction, TransactionId, TwoPhase, beyond_limit,
+    is_head,
 };
 use crate::mutation::{Mutation, planted};
 
@@ -92,6 +93,9 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         let writes = operation.action.writes();
         let blocked = match &operation.action {
             Action::Transaction(transaction) => self.locks.blocks(None, transaction.keys(), writes),
+            Action::Once(once) => {
+                self.locks.blocks(None, once.transaction().into_iter().flat_map(Transaction::keys), true)
+            }
             _ => self.locks.blocks(None, [&operation.key].into_iter(), writes),
         };
         if blocked && (writes || !planted(Mutation::RevealPrepared)) { Err(Stopped::Locked) } else { Ok(()) }
@@ -218,6 +222,8 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         // The entry node repeats the message if this node's lease ended during the first execution.
         let is_full = is_full && self.locks.stage(id).is_none();
         if is_full || self.locks.blocks(Some(id), keys.iter(), true) {
+            // A prepared transaction needs no further lock, so a wait for it closes no circle.
+            let waits = waits || !is_full && !self.locks.may_lock_more(id, keys);
             return if waits { Err(Stopped::Locked) } else { Ok(Decided::of(Outcome::Unmet, Vec::new())) };
         }
         let (mut saw_pending, mut room, mut entries) = (false, bytes_max, Vec::with_capacity(keys.len()));

@@ -4,13 +4,14 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::blocked::Blocked;
 use crate::tracking::Inbox;
 
 /// The part of a client's entry that its connection updates.
@@ -67,6 +68,7 @@ pub struct Registered {
     ended: AtomicBool,
     is_monitor: AtomicBool,
     database: AtomicU16,
+    blocked: Mutex<Weak<Blocked>>,
     /// Invalidations for the client, and the wake-up of its connection.
     pub inbox: Arc<Inbox>,
 }
@@ -90,6 +92,16 @@ impl Registered {
     /// Sets the database that the list shows.
     pub(super) fn show_database(&self, number: u16) {
         self.database.store(number, Ordering::Relaxed);
+    }
+
+    /// Notes the blocking command that the client has begun.
+    pub(super) fn show_blocked(&self, blocked: &Arc<Blocked>) {
+        *self.blocked.lock() = Arc::downgrade(blocked);
+    }
+
+    /// Returns the command in which the client waits.
+    pub(super) fn blocked(&self) -> Option<Arc<Blocked>> {
+        self.blocked.lock().upgrade().filter(|blocked| blocked.is_waiting())
     }
 
     /// Marks the connection as ended and wakes it, so that it closes.
@@ -125,6 +137,7 @@ impl Registered {
         let flags = [
             (self.is_monitor.load(Ordering::Relaxed), 'O'),
             (shown.channels + shown.patterns + shown.shards > 0, 'P'),
+            (self.blocked().is_some(), 'b'),
             (shown.readonly, 'r'),
             (shown.caches.is_some(), 't'),
             (shown.no_evict, 'e'),
@@ -214,8 +227,19 @@ impl Clients {
         };
         let (ended, is_monitor) = (AtomicBool::new(false), AtomicBool::new(false));
         let (shown, inbox, database) = (Mutex::new(shown), Arc::default(), AtomicU16::default());
-        let client =
-            Arc::new(Registered { id, peer, local, since: now, database, shown, ended, is_monitor, inbox });
+        let blocked = Mutex::default();
+        let client = Arc::new(Registered {
+            id,
+            peer,
+            local,
+            since: now,
+            database,
+            blocked,
+            shown,
+            ended,
+            is_monitor,
+            inbox,
+        });
         self.open.lock().insert(id, Arc::clone(&client));
         Guard { clients: Arc::clone(self), client }
     }

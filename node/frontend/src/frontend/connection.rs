@@ -86,6 +86,9 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         loop {
             let halt = self.advance().await?;
             let all_started = halt == Halt::OutOfInput;
+            if self.pipeline.closing || self.stopping {
+                self.pipeline.closing |= self.protocol.hang_up(self.pipeline.closing && !self.stopping);
+            }
             // A stop of the node closes the connection only once every request that was read is started.
             self.pipeline.closing |= self.stopping && all_started && self.stream.bytes() == 0;
             if self.pipeline.closing && self.pipeline.is_empty() {
@@ -98,7 +101,7 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
             if !self.memory.hold(self.bytes()) {
                 return self.end_without_memory().await;
             }
-            let may_read = all_started && !self.pipeline.closing;
+            let may_read = (all_started || halt == Halt::Blocked) && !self.pipeline.closing;
             if may_read {
                 let wanted = self.protocol.wanted(&self.input);
                 self.input.reserve(self.memory.room(self.input.len(), wanted));
@@ -193,13 +196,14 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         }
         let waiting = self.pipeline.len();
         self.encode_settled();
-        if halt == Halt::MustWait && self.pipeline.len() < waiting {
+        if matches!(halt, Halt::MustWait | Halt::Blocked) && self.pipeline.len() < waiting {
             // The answer that the next request waits for may have arrived already: nothing else would wake
             // it.
             halt = Halt::GoOn;
         }
         self.protocol.show(self.input.len() + self.stream.bytes(), &self.pipeline);
         self.write_output().await?;
+        self.protocol.sent();
         Ok(halt)
     }
 

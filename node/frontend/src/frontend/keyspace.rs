@@ -17,8 +17,8 @@ use crate::api::{HealStats, NodeRow, Nodes, PeerStats, Status, Task, TaskOrder};
 use crate::channels::{Channels, Message};
 use crate::config::Settings;
 use crate::data::{
-    ChangesQuery, DatabaseSize, DatabaseSizes, KeyRange, KeysInOrder, Listing, LookBack, Moments, Monitors,
-    NewRecords, Notifications, Numberings,
+    Blocking, ChangesQuery, DatabaseSize, DatabaseSizes, FrontEnds, Hold, KeyRange, KeysInOrder, Listing,
+    LookBack, Moments, Monitors, NewRecords, Notifications, Numberings,
 };
 use crate::databases::Namespace;
 use crate::documents::{Document, DocumentName};
@@ -395,6 +395,24 @@ pub trait Keyspace: Send + Sync + 'static {
 
     /// Returns the part of the node that records commands for monitors, and serves them.
     fn monitors(&self) -> Option<&Arc<Monitors>> {
+        None
+    }
+
+    /// Returns the part of the node that serves blocked clients.
+    #[doc(hidden)]
+    fn blocking(&self) -> Option<&Blocking> {
+        None
+    }
+
+    /// Returns the front ends of all nodes.
+    #[doc(hidden)]
+    fn front_ends(&self) -> Option<&FrontEnds> {
+        None
+    }
+
+    /// Begins a transaction that locks its keys while it learns them. `None`: it has to watch their versions.
+    #[doc(hidden)]
+    fn hold(&self) -> Option<Hold> {
         None
     }
 

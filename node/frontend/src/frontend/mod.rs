@@ -8,6 +8,7 @@
 //! Invariants: replies are in the order of their commands; a command sees the effects of the commands before
 //! it on its connection (`order`); every buffer is bounded (`connection_memory`).
 
+mod blocked;
 mod certificate;
 pub mod clients;
 mod connection;

@@ -76,6 +76,20 @@ pub(in crate::frontend) fn of_only_step(answer: Answer) -> Answer {
     }
 }
 
+/// Returns these answers, with those of its steps in place of a transaction's.
+pub(in crate::frontend) fn of_steps(answers: impl Iterator<Item = Answer>) -> Vec<Answer> {
+    let mut all = Vec::with_capacity(answers.size_hint().0);
+    for answer in answers {
+        match answer {
+            Ok(Outcome::Transaction(Some(outcomes))) => {
+                all.extend(outcomes.into_iter().map(|outcome| outcome.map_err(Failure::Action)));
+            }
+            answer => all.push(answer),
+        }
+    }
+    all
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

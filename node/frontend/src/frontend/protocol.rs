@@ -45,6 +45,8 @@ pub(super) enum Halt {
     Alone,
     /// The next request must wait until the pause of the clients ends.
     Paused,
+    /// A request waits for other clients. Input is still read, so that the client's end is noticed.
+    Blocked,
 }
 
 /// Event outside the connection's input and replies.
@@ -123,6 +125,15 @@ pub(super) trait ClientProtocol: Send + Sized + 'static {
 
     /// Encodes a pending reply to the output. Its answers have arrived.
     fn encode(&mut self, pending: Pending<Self::Reply>, pipeline: &mut Pipeline<Self::Reply>);
+
+    /// Notes that the output so far is written.
+    fn sent(&mut self) {}
+
+    /// Ends a request that waits for other clients. Returns whether there is one: no further request may be
+    /// answered. `is_gone`: the client has closed its side; otherwise the node stops.
+    fn hang_up(&mut self, _is_gone: bool) -> bool {
+        false
+    }
 
     /// Appends messages to the output that are no replies, as many as fit.
     fn push_messages(&mut self, _pipeline: &mut Pipeline<Self::Reply>) {}

@@ -35,4 +35,20 @@ rows! {
         .docs("", "Allows stale reads while the node has no lease."),
     client::readwrite => spec("readwrite", 1, GROUP, LOADING | STALE | FAST).acl(acl::CONNECTION)
         .docs("", "Ends READONLY."),
+    command::run_subcommand => spec("sentinel", -2, GROUP, SUBCOMMANDS)
+        .docs("subcommand", "Names this node as the master."),
+    describe::help => spec("sentinel|help", 2, GROUP, LOADING | STALE)
+        .docs("", "Print this help."),
+    sentinel::sentinel => spec("sentinel|get-master-addr-by-name", 3, GROUP, NOSCRIPT | LOADING | STALE)
+        .docs("<name>", "Return the address of this node."),
+    sentinel::sentinel => spec("sentinel|master", 3, GROUP, NOSCRIPT | LOADING | STALE)
+        .docs("<name>", "Describe this node."),
+    sentinel::sentinel => spec("sentinel|masters", 2, GROUP, NOSCRIPT | LOADING | STALE)
+        .docs("", "List this node."),
+    sentinel::sentinel => spec("sentinel|replicas", 3, GROUP, NOSCRIPT | LOADING | STALE)
+        .docs("<name>", "Return no node."),
+    sentinel::sentinel => spec("sentinel|sentinels", 3, GROUP, NOSCRIPT | LOADING | STALE)
+        .docs("<name>", "List the other nodes that are up."),
+    sentinel::sentinel => spec("sentinel|slaves", 3, GROUP, NOSCRIPT | LOADING | STALE)
+        .docs("<name>", "Return no node."),
 }

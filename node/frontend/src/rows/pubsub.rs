@@ -10,7 +10,7 @@ rows! {
     pubsub::publish => spec("publish", 3, GROUP, PUBSUB | LOADING | STALE | FAST)
         .docs("channel message", "Sends a message to the subscribers of a channel, on all nodes."),
     command::run_subcommand => spec("pubsub", -2, GROUP, SUBCOMMANDS)
-        .docs("subcommand", "Returns the channels with subscribers on this node."),
+        .docs("subcommand", "Returns the channels with subscribers."),
     pubsub::channels => spec("pubsub|channels", -2, GROUP, PUBSUB | LOADING | STALE)
         .docs("[<pattern>]", "Return the currently active channels matching a <pattern> (default: '*')."),
     describe::help => spec("pubsub|help", 2, GROUP, LOADING | STALE)

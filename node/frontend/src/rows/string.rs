@@ -57,10 +57,10 @@ rows! {
               "Finds the longest common subsequence of two values."),
     strings::mget => spec("mget", -2, GROUP, READONLY | FAST).on(&[many(1, -1, 1, RO | ACCESS)])
         .acl(acl::STRING).tips(&[MULTI_SHARD])
-        .docs("key...", "Returns the values of keys, each read separately."),
+        .docs("key...", "Returns the values of keys."),
     strings::mset => spec("mset", -3, GROUP, WRITE | DENYOOM).on(&[many(1, -1, 2, OW | UPDATE)])
         .acl(acl::STRING).tips(&[MULTI_SHARD, ALL_SUCCEEDED])
-        .docs("(key value)...", "Writes the values of keys, each separately."),
+        .docs("(key value)...", "Writes the values of keys."),
     strings::msetnx => spec("msetnx", -3, GROUP, WRITE | DENYOOM).on(&[many(1, -1, 2, OW | INSERT)])
         .acl(acl::STRING).tips(&[MULTI_SHARD, AGG_MIN])
         .docs("(key value)...", "Writes the values of keys if none of the keys exists."),

@@ -17,10 +17,10 @@ rows! {
         spec("multi", 1, GROUP, NOSCRIPT | LOADING | STALE | FAST | ALLOW_BUSY | IMMEDIATE | KEEPS_CACHING)
         .acl(acl::TRANSACTION)
         .docs("", "Begins to queue commands."),
-    transactions::unwatch => spec("unwatch", 1, GROUP, NOSCRIPT | LOADING | STALE | FAST | ALLOW_BUSY)
+    watch::unwatch => spec("unwatch", 1, GROUP, NOSCRIPT | LOADING | STALE | FAST | ALLOW_BUSY)
         .acl(acl::TRANSACTION)
         .docs("", "Stops watching all keys."),
-    transactions::watch =>
+    watch::watch =>
         spec("watch", -2, GROUP, NOSCRIPT | LOADING | STALE | FAST | ALLOW_BUSY | IMMEDIATE)
         .on(&[many(1, -1, 1, RO)]).acl(acl::TRANSACTION)
         .docs("key...", "Makes EXEC do nothing if one of the keys changes."),

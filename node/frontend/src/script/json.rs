@@ -1,84 +1,120 @@
 //! The library `cjson` of scripts: JSON as lua-cjson reads and writes it.
 
+use std::sync::Arc;
+
 use mlua::{Lua, LuaString, Table, Value, Variadic};
-use serde_json::Value as Json;
+use parking_lot::Mutex;
 
+use super::json_reader;
+use super::json_settings::{Allowed, DEPTH_MAX, FUNCTIONS, JsonSettings, Place};
 use super::number::general;
-use super::run::{raise, step};
-use super::values::sequence;
+use super::run::{Run, raise, step};
 
-/// Depth of nested tables, as in lua-cjson.
-const DEPTH_MAX: usize = 1000;
-/// An array may lack elements if its last index is at most this, or at most [`SPARSE_RATIO`] times the number
-/// of its elements.
-const SPARSE_SAFE: i64 = 10;
-const SPARSE_RATIO: i64 = 2;
-/// Significant digits of numbers.
-const DIGITS: usize = 14;
+/// The settings of an instance that `cjson.new` has made; `None`: those of the run.
+#[derive(Clone)]
+struct Instance(Option<Arc<Mutex<JsonSettings>>>);
+
+impl Instance {
+    fn with<T>(&self, lua: &Lua, f: impl FnOnce(&mut JsonSettings) -> T) -> T {
+        match (&self.0, lua.app_data_mut::<Run>()) {
+            (Some(own), _) => f(&mut own.lock()),
+            (None, Some(mut run)) => f(&mut run.json),
+            (None, None) => f(&mut JsonSettings::default()),
+        }
+    }
+}
 
 /// Creates the library.
 pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
-    let library = lua.create_table()?;
+    library_of(lua, &Instance(None))
+}
+
+fn library_of(lua: &Lua, instance: &Instance) -> mlua::Result<Table> {
+    let (library, [encoding, decoding]) = (lua.create_table()?, [instance.clone(), instance.clone()]);
     library.set("null", Value::NULL)?;
-    let encode = |lua: &Lua, values: Variadic<Value>| {
+    let encode = move |lua: &Lua, values: Variadic<Value>| {
         let [value] = &values[..] else {
             return Err(raise(lua, "bad argument #1 to 'encode' (expected 1 argument)"));
         };
-        let mut out = Vec::new();
-        write(lua, value, 1, &mut out).map_err(|why| raise(lua, why))?;
+        let (mut out, settings) = (Vec::new(), encoding.with(lua, |settings| *settings));
+        write((lua, &settings), value, 1, &mut out).map_err(|why| raise(lua, why))?;
         lua.create_string(&out)
     };
     library.set("encode", lua.create_function(encode)?)?;
-    let decode = |lua: &Lua, text: LuaString| {
-        // The parsed document is outside of Lua's memory, and larger than its text.
-        let values = text.as_bytes().iter().filter(|byte| b",[{".contains(byte)).count();
-        step(lua, values * size_of::<Json>()).map_err(|why| raise(lua, why))?;
-        let parsed: Json = serde_json::from_slice(&text.as_bytes())
-            .map_err(|error| raise(lua, format!("cannot decode JSON: {error}")))?;
-        read(lua, &parsed)
+    let decode = move |lua: &Lua, text: LuaString| {
+        json_reader::read(lua, &text.as_bytes(), decoding.with(lua, |settings| *settings))
     };
     library.set("decode", lua.create_function(decode)?)?;
+    library.set("new", lua.create_function(|lua, ()| library_of(lua, &Instance(Some(Arc::default()))))?)?;
+    for (name, arguments) in FUNCTIONS {
+        let instance = instance.clone();
+        let set =
+            move |lua: &Lua, given: Variadic<Value>| configure(lua, &instance, (name, arguments), &given);
+        library.set(name, lua.create_function(set)?)?;
+    }
     Ok(library)
 }
 
-fn read(lua: &Lua, json: &Json) -> mlua::Result<Value> {
-    step(lua, 0).map_err(|why| raise(lua, why))?;
-    Ok(match json {
-        Json::Null => Value::NULL,
-        Json::Bool(is) => Value::Boolean(*is),
-        Json::Number(number) => Value::Number(number.as_f64().unwrap_or(f64::NAN)),
-        Json::String(text) => Value::String(lua.create_string(text)?),
-        Json::Array(elements) => {
-            Value::Table(sequence(lua, elements.iter().map(|element| read(lua, element)))?)
+/// Sets the values that are given to the function of a setting, and returns all its values.
+fn configure(
+    lua: &Lua,
+    instance: &Instance,
+    (name, arguments): (&str, &[(Allowed, Place)]),
+    given: &[Value],
+) -> mlua::Result<Variadic<Value>> {
+    let one = |(index, (allowed, place)): (usize, &(Allowed, Place))| {
+        if let Some(value) = given.get(index).filter(|value| !value.is_nil()) {
+            let number = match (*allowed, value) {
+                (Allowed::Words(_), Value::Boolean(is)) => Some(i64::from(*is)),
+                (Allowed::Words(words), Value::String(word)) => {
+                    (0..).zip(words).find(|(_, it)| word == **it).map(|(at, _)| at)
+                }
+                (Allowed::Words(_), _) => None,
+                (Allowed::Numbers(least, most), _) => lua
+                    .coerce_number(value.clone())?
+                    .map(|it| it as i64)
+                    .filter(|it| (least..=most).contains(it)),
+            };
+            let number =
+                number.ok_or_else(|| raise(lua, format!("bad argument #{} to '{name}'", index + 1)))?;
+            instance.with(lua, |settings| *place(settings) = number);
         }
-        Json::Object(fields) => {
-            let table = lua.create_table()?;
-            for (name, value) in fields {
-                table.raw_set(name.as_str(), read(lua, value)?)?;
-            }
-            Value::Table(table)
-        }
-    })
+        Ok(match (allowed, instance.with(lua, |settings| *place(settings))) {
+            (Allowed::Words(_), number @ 0..2) => Value::Boolean(number == 1),
+            (Allowed::Words(_), _) => Value::String(lua.create_string("null")?),
+            (Allowed::Numbers(..), number) => Value::Integer(number),
+        })
+    };
+    arguments.iter().enumerate().map(one).collect()
 }
 
-fn write(lua: &Lua, value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<(), String> {
-    step(lua, out.len())?;
+/// The state of Lua, and the settings of an encoding.
+type Encoding<'a> = (&'a Lua, &'a JsonSettings);
+
+fn write(how: Encoding<'_>, value: &Value, depth: i64, out: &mut Vec<u8>) -> Result<(), String> {
+    step(how.0, out.len())?;
     match value {
         Value::Nil => out.extend_from_slice(b"null"),
         value if value.is_null() => out.extend_from_slice(b"null"),
         Value::Boolean(is) => out.extend_from_slice(if *is { b"true" } else { b"false" }),
-        Value::Integer(number) => out.extend_from_slice(general(*number as f64, DIGITS).as_bytes()),
+        Value::Integer(number) => {
+            out.extend_from_slice(general(*number as f64, how.1.digits as usize).as_bytes())
+        }
         Value::Number(number) if number.is_finite() => {
-            out.extend_from_slice(general(*number, DIGITS).as_bytes());
+            out.extend_from_slice(general(*number, how.1.digits as usize).as_bytes());
+        }
+        Value::Number(_) if how.1.encodes_invalid == 2 => out.extend_from_slice(b"null"),
+        Value::Number(number) if how.1.encodes_invalid == 1 => {
+            out.extend_from_slice(number.to_string().to_ascii_lowercase().as_bytes());
         }
         Value::Number(_) => return Err("Cannot serialise number: must not be NaN or Inf".to_owned()),
         Value::String(text) => write_text(&text.as_bytes(), out),
-        Value::Table(_) if depth > DEPTH_MAX => {
+        Value::Table(_) if depth > how.1.encode_depth.min(DEPTH_MAX) => {
             return Err(format!("Cannot serialise, excessive nesting ({depth})"));
         }
-        Value::Table(table) => match array_length(table)? {
-            Some(length) => write_array(lua, table, length, depth, out)?,
-            None => write_object(lua, table, depth, out)?,
+        Value::Table(table) => match array_length(table, how.1)? {
+            Some(length) => write_array(how, table, length, depth, out)?,
+            None => write_object(how, table, depth, out)?,
         },
         other => return Err(format!("Cannot serialise {}: type not supported", other.type_name())),
     }
@@ -87,7 +123,7 @@ fn write(lua: &Lua, value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<()
 
 /// Returns the last index of a table that is an array: all its names are positive whole numbers. `None` for
 /// an empty table, which lua-cjson writes as an object.
-fn array_length(table: &Table) -> Result<Option<i64>, String> {
+fn array_length(table: &Table, settings: &JsonSettings) -> Result<Option<i64>, String> {
     let (mut last, mut count) = (0, 0);
     for (name, _) in table.pairs::<Value, Value>().flatten() {
         let index = match name {
@@ -98,26 +134,35 @@ fn array_length(table: &Table) -> Result<Option<i64>, String> {
         last = last.max(index);
         count += 1;
     }
-    if last > SPARSE_SAFE && last > count * SPARSE_RATIO {
+    if settings.sparse_ratio > 0 && last > settings.sparse_safe && last > count * settings.sparse_ratio {
+        if settings.converts_sparse != 0 {
+            return Ok(None);
+        }
         return Err("Cannot serialise table: excessively sparse array".to_owned());
     }
     Ok((last > 0).then_some(last))
 }
 
-fn write_array(lua: &Lua, table: &Table, length: i64, depth: usize, out: &mut Vec<u8>) -> Result<(), String> {
+fn write_array(
+    how: Encoding<'_>,
+    table: &Table,
+    length: i64,
+    depth: i64,
+    out: &mut Vec<u8>,
+) -> Result<(), String> {
     out.push(b'[');
     for index in 1..=length {
         if index > 1 {
             out.push(b',');
         }
         let value = table.raw_get(index).map_err(|error| error.to_string())?;
-        write(lua, &value, depth + 1, out)?;
+        write(how, &value, depth + 1, out)?;
     }
     out.push(b']');
     Ok(())
 }
 
-fn write_object(lua: &Lua, table: &Table, depth: usize, out: &mut Vec<u8>) -> Result<(), String> {
+fn write_object(how: Encoding<'_>, table: &Table, depth: i64, out: &mut Vec<u8>) -> Result<(), String> {
     out.push(b'{');
     let begin = out.len();
     for (name, value) in table.pairs::<Value, Value>().flatten() {
@@ -126,12 +171,14 @@ fn write_object(lua: &Lua, table: &Table, depth: usize, out: &mut Vec<u8>) -> Re
         }
         match &name {
             Value::String(text) => write_text(&text.as_bytes(), out),
-            Value::Integer(number) => write_text(general(*number as f64, DIGITS).as_bytes(), out),
-            Value::Number(number) => write_text(general(*number, DIGITS).as_bytes(), out),
+            Value::Integer(number) => {
+                write_text(general(*number as f64, how.1.digits as usize).as_bytes(), out)
+            }
+            Value::Number(number) => write_text(general(*number, how.1.digits as usize).as_bytes(), out),
             _ => return Err("Cannot serialise table: table key must be a number or string".to_owned()),
         }
         out.push(b':');
-        write(lua, &value, depth + 1, out)?;
+        write(how, &value, depth + 1, out)?;
     }
     out.push(b'}');
     Ok(())

@@ -10,11 +10,14 @@ mod arguments;
 pub mod fuzz;
 mod interpreter;
 mod json;
+mod json_reader;
+mod json_settings;
 mod lists;
 mod message_pack;
 mod native;
 mod number;
 mod patterns;
+mod random;
 mod run;
 mod string_table;
 mod strings;
@@ -53,6 +56,13 @@ pub(crate) enum Reply {
 #[error("{0}")]
 pub(crate) struct Void(pub(crate) String);
 
+impl Void {
+    /// Returns whether an operator has ended the script.
+    pub(crate) fn is_killed(&self) -> bool {
+        self.0 == run::KILLED
+    }
+}
+
 impl Reply {
     /// Creates an error reply; `text` begins with the code.
     pub(crate) fn error(text: impl Into<String>) -> Self {
@@ -64,4 +74,14 @@ impl Reply {
 pub(crate) trait Commands: Send + 'static {
     /// Runs a command with its arguments, the name first. `resp3`: the script wants replies of RESP3.
     fn run(&mut self, args: &[Argument], resp3: bool) -> Reply;
+
+    /// Returns as a boolean whether the user may run a command; an error if there is no such command.
+    fn permits(&mut self, _args: &[Argument]) -> Reply {
+        Reply::Boolean(true)
+    }
+
+    /// Returns the first state of `math.random`, the same for all runs of one call.
+    fn seed(&self) -> u64 {
+        0
+    }
 }

@@ -4,7 +4,7 @@ use mlua::{Function, Lua, MultiValue, Table, Value, Variadic};
 
 use super::run::{Run, describe, place, raise_reply};
 use super::values::{Argument, to_lua};
-use super::{Reply, json, lists, message_pack, strings, structs};
+use super::{Reply, json, lists, message_pack, random, strings, structs};
 
 /// Bytes of a line that a script logs, as in Redis; the rest is cut off.
 const LOGGED_BYTES_MAX: usize = 1024;
@@ -17,6 +17,7 @@ pub(super) fn table(lua: &Lua, version: &str) -> mlua::Result<Table> {
     native.set("version_number", number)?;
     native.set("call", lua.create_function(call)?)?;
     native.set("pcall", lua.create_function(pcall)?)?;
+    native.set("acl_check_cmd", lua.create_function(acl_check_cmd)?)?;
     native.set("log", lua.create_function(log)?)?;
     native.set("setresp", lua.create_function(setresp)?)?;
     // As in Redis, a value that is no text counts as an empty one.
@@ -37,6 +38,7 @@ pub(super) fn table(lua: &Lua, version: &str) -> mlua::Result<Table> {
     native
         .set("is_builtin", lua.create_function(|_, function: Function| Ok(function.info().what == "C"))?)?;
     strings::replace(lua, &lua.globals().get("string")?, &native)?;
+    random::replace(lua, &lua.globals().get("math")?)?;
     Ok(native)
 }
 
@@ -68,6 +70,23 @@ fn call(lua: &Lua, args: MultiValue) -> mlua::Result<Value> {
 fn pcall(lua: &Lua, args: MultiValue) -> mlua::Result<Value> {
     let (reply, resp3) = run(lua, args);
     to_lua(lua, &reply, resp3)
+}
+
+/// `redis.acl_check_cmd`: whether the user may run a command.
+fn acl_check_cmd(lua: &Lua, args: MultiValue) -> mlua::Result<bool> {
+    let (count, converted) = (args.len(), Vec::from_iter(args.into_iter().map_while(Argument::of)));
+    let reply = match lua.app_data_mut::<Run>().as_deref_mut() {
+        _ if count == 0 => Reply::error("ERR Please specify at least one argument for this redis lib call"),
+        _ if converted.len() < count => {
+            Reply::error("ERR Lua redis lib command arguments must be strings or integers")
+        }
+        Some(Run { commands: Some(commands), .. }) => commands.permits(&converted),
+        _ => Reply::error("ERR redis.acl_check_cmd can only be used while a script runs"),
+    };
+    match reply {
+        Reply::Error(text) => Err(raise_reply(String::from_utf8_lossy(&text))),
+        reply => Ok(reply == Reply::Boolean(true)),
+    }
 }
 
 fn setresp(lua: &Lua, version: Variadic<f64>) -> mlua::Result<()> {

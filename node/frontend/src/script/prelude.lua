@@ -40,6 +40,7 @@ string.gfind = string.gmatch
 
 local redis = {
   call = native.call, pcall = native.pcall, log = native.log, setresp = native.setresp, sha1hex = native.sha1hex,
+  acl_check_cmd = native.acl_check_cmd,
   LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
   REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
   REDIS_VERSION = native.version, REDIS_VERSION_NUM = native.version_number,
@@ -250,7 +251,8 @@ local homes = setmetatable({}, {__mode = 'k'})
 -- Runs the code of a library. Returns the functions that it registers: their properties by number, and each
 -- function by its name.
 local function load_library(chunk)
-  local functions, own = {}, readonly(globals)
+  local functions, of_library = {}, setmetatable({}, {__index = globals})
+  local own = readonly(of_library)
   local api = setmetatable({}, {__index = redis})
   function api.register_function(...)
     local properties = declared(...)
@@ -266,8 +268,7 @@ local function load_library(chunk)
       name = name, description = properties.description, flags = properties.flags or {},
     }
   end
-  rawset(own, 'redis', readonly(api))
-  rawset(own, '_G', own)
+  of_library.redis, of_library._G = readonly(api), own
   present = own
   local done, problem = xpcall(setfenv(chunk, own), located)
   api.register_function = nil

@@ -7,6 +7,7 @@ use mlua::{Lua, Value};
 use parking_lot::Mutex;
 
 use super::Commands;
+use super::json_settings::JsonSettings;
 
 /// Name of a script in the texts of errors.
 pub(super) const SCRIPT: &str = "user_script";
@@ -21,7 +22,7 @@ pub(super) const MEMORY_MAX: usize = 128 << 20;
 const CHECK_STEPS: u32 = 64;
 
 const CROWDED: &str = "ERR Error running script: too many long scripts run; nothing was changed; retry later";
-const KILLED: &str = "ERR Error running script: it was killed by SCRIPT KILL; nothing was changed";
+pub(super) const KILLED: &str = "ERR Error running script: it was killed by SCRIPT KILL; nothing was changed";
 const LATE: &str = "ERR Error running script: it ran for longer than a script may; nothing was changed";
 
 /// Called once by a run that takes long, on its thread. May block; `false` ends the run.
@@ -81,13 +82,24 @@ pub(super) struct Run {
     watch: Arc<Watch>,
     /// Whether the script wants replies of RESP3.
     pub(super) resp3: bool,
+    /// The settings of the library `cjson`, which no other run sees.
+    pub(super) json: JsonSettings,
+    /// State of `math.random`, once it is used.
+    pub(super) random: Option<u64>,
     /// Calls of [`step`].
     steps: u32,
 }
 
 impl Run {
     pub(super) fn new(commands: Option<Box<dyn Commands>>, watch: &Arc<Watch>) -> Self {
-        Self { commands, watch: Arc::clone(watch), resp3: false, steps: 0 }
+        Self {
+            commands,
+            watch: Arc::clone(watch),
+            resp3: false,
+            json: JsonSettings::default(),
+            random: None,
+            steps: 0,
+        }
     }
 }
 

@@ -2,9 +2,16 @@
 //! answers, [`reads`] sends reads together, [`runs`] keeps the order of writes of one key, [`stale`] reads
 //! without a lease, [`two_phase`] executes transactions over several partitions. These [`fetch`] the pages
 //! that they need, or make a [`staged`] copy. [`versions`] keeps from old nodes what they cannot decode.
+//! [`hold`] locks keys for a script, [`parked`] keeps the requests that wait for a lock, [`once`] repeats
+//! writes with receipts, and [`blocking`] has the lines of blocked clients.
 
+mod blocking;
 mod fetch;
 mod forwards;
+mod hold;
+mod lanes;
+mod once;
+mod parked;
 mod reads;
 mod router;
 mod runs;
@@ -13,6 +20,8 @@ mod stale;
 mod two_phase;
 mod versions;
 
+pub use blocking::{Blocking, Delivery, Turn, Waiter};
+pub use hold::Hold;
 #[cfg(test)]
 pub(crate) use reads::{READS_MAX, VALUE_BYTES_MAX};
 pub(crate) use router::Router;

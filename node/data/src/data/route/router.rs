@@ -2,9 +2,9 @@
 //!
 //! A request that finds no serving primary, or whose primary does not answer, waits up to the request
 //! time-out. Invariant: a write is sent again only if it never left this node, or if its primary refused it
-//! explicitly before it got a version (rule R7).
+//! explicitly before it got a version, or if it has a receipt (rule R7).
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -13,6 +13,9 @@ use caskade_engine::slots::partition_of;
 use tokio::time::Instant;
 
 use super::forwards::{Forwards, Receive, unanswered};
+use super::lanes::{Lane, Lanes};
+use super::once;
+use super::parked::Parked;
 use super::reads::{self, Reads, Retry};
 use super::runs::{Receiver, Runs};
 use super::two_phase::spans_partitions;
@@ -52,6 +55,16 @@ enum Attempt {
     Locked,
 }
 
+impl Attempt {
+    /// Returns the attempt as a receipt of the operation lets it end.
+    fn of(self, operation: &mut Operation) -> Self {
+        match self {
+            Self::Final(result) => once::conclude(operation, result).map_or(Self::Again, Self::Final),
+            other => other,
+        }
+    }
+}
+
 /// Finds the primary of each operation, and waits for its answer.
 pub(crate) struct Router {
     pub(super) shared: Arc<Shared>,
@@ -63,6 +76,9 @@ pub(crate) struct Router {
     reads: Arc<Reads>,
     /// Writes that are in flight to other nodes, by key.
     pub(super) runs: Runs,
+    lanes: Lanes,
+    /// Requests that wait here for locked keys.
+    parked: Arc<Parked>,
     /// Number of attempts to execute transactions over several partitions.
     pub(super) transactions: AtomicU64,
     /// Incarnation of this process, which no other process of the node has; 0 until it follows a state.
@@ -80,6 +96,8 @@ impl Router {
             cells: Arc::clone(cells),
             healer: Arc::clone(healer),
             runs: Runs::default(),
+            lanes: Lanes::default(),
+            parked: Parked::new(cells),
             transactions: AtomicU64::default(),
             incarnation: AtomicU64::default(),
         })
@@ -206,12 +224,32 @@ impl Router {
         });
     }
 
+    /// Gives a transaction a receipt, if it can have one.
+    pub(super) fn add_receipt(&self, operation: &mut Operation, undo: Option<Bytes>) -> Option<Lane> {
+        let incarnation = self.incarnation.load(Ordering::Relaxed);
+        once::add_receipt((&self.shared, &self.lanes, incarnation), operation, undo)
+    }
+
+    /// Starts an operation that is in no order with others.
+    pub(super) fn send_to_primary(self: &Arc<Self>, operation: Operation) -> Ticket {
+        let (sender, answer) = AnswerSender::new();
+        self.send_on(operation, Receiver::Client(sender));
+        Ticket::Waiting { answer, ordered: false }
+    }
+
     /// Sends an operation to its primary. If that is this node by now, or none is known, retries later.
-    pub(super) fn send_on(self: &Arc<Self>, operation: Operation, receiver: Receiver) {
+    pub(super) fn send_on(self: &Arc<Self>, mut operation: Operation, mut receiver: Receiver) {
         let primary = self.shared.view.load().primaries[usize::from(partition_of(&operation.key))];
         let Some(node) = primary.filter(|node| *node != self.shared.node) else {
             return self.route_later(operation, receiver, self.forwards.deadline());
         };
+        // A receipt costs a second record, which writes of strings alone do not get.
+        if let Action::Transaction(transaction) = &operation.action
+            && (!receiver.is_run() || transaction.has_calls())
+            && let Some(lane) = self.add_receipt(&mut operation, None)
+        {
+            receiver = Receiver::InLane(Box::new((receiver, lane)));
+        }
         let (router, writes) = (Arc::clone(self), operation.action.writes());
         let (body, once) =
             (wire::encode(&Request::Execute(operation.clone())).into(), is_sent_once(&operation));
@@ -219,7 +257,7 @@ impl Router {
         self.shared.peers.call_with(node, Class::Requests, body, move |answer| {
             // After the time-out the request is gone from the table, and its client has got an error.
             let Some((receiver, deadline)) = router.forwards.take(waiting) else { return };
-            match read_answer(answer, once, router.shared.view.epoch()) {
+            match read_answer(answer, once, router.shared.view.epoch()).of(&mut operation) {
                 Attempt::Final(result) => receiver.send(result),
                 Attempt::Again | Attempt::AgainSoon | Attempt::Locked => {
                     router.route_later(operation, receiver, deadline);
@@ -230,14 +268,10 @@ impl Router {
 
     /// Starts a task that retries the operation until a primary serves it or the deadline passes.
     fn route_later(self: &Arc<Self>, operation: Operation, receiver: Receiver, deadline: Instant) {
-        let waiting = match &receiver {
-            // Its writes are counted already.
-            Receiver::Run(_) => None,
-            Receiver::Client(_) => match self.begin_waiting(&operation) {
-                None => return receiver.send(Err(full())),
-                waiting => waiting,
-            },
-        };
+        let waiting = if receiver.is_run() { None } else { self.begin_waiting(&operation) };
+        if waiting.is_none() && !receiver.is_run() {
+            return receiver.send(Err(once::after_refusal(&operation, full())));
+        }
         let router = Arc::clone(self);
         self.shared.host.spawn(async move {
             let result = router.route_until_answered(operation, deadline).await;
@@ -250,6 +284,17 @@ impl Router {
     pub(crate) fn execute_for_peer(self: &Arc<Self>, operation: Operation, reply: Responder) {
         let partition = partition_of(&operation.key);
         match self.cells.execute_once(partition, &operation, Reply::Remote(reply)) {
+            Executed::Locked(reply) => {
+                let (router, parked) =
+                    (Arc::clone(self), self.parked.execute(partition, operation.clone(), reply));
+                self.shared.host.spawn(async move { router.answer_peer(partition, operation, parked.await) });
+            }
+            executed => self.answer_peer(partition, operation, executed),
+        }
+    }
+
+    fn answer_peer(self: &Arc<Self>, partition: Partition, operation: Operation, executed: Executed) {
+        match executed {
             Executed::Done(result, reply) => reply.send(result),
             Executed::NotPrimary(reply) => self.route_elsewhere(operation, reply, &self.shared.not_primary()),
             Executed::Locked(reply) => self.route_elsewhere(operation, reply, &Answer::Locked),
@@ -281,7 +326,7 @@ impl Router {
 
     async fn route_until_answered(
         self: &Arc<Self>,
-        operation: Operation,
+        mut operation: Operation,
         deadline: Instant,
     ) -> Result<Outcome, Failure> {
         let mut progress = self.shared.progress.watch();
@@ -289,10 +334,10 @@ impl Router {
         loop {
             progress.mark_unchanged();
             if let Some(failure) = self.shared.no_member() {
-                return Err(failure);
+                return Err(once::after_refusal(&operation, failure));
             }
             // This node's own state advances with `progress`; another node's state advances without it.
-            let attempt = self.attempt(&operation, deadline).await;
+            let attempt = self.attempt(&operation, deadline).await.of(&mut operation);
             let (rest_ms, patience_ms) = match attempt {
                 Attempt::Final(result) => return result,
                 Attempt::Again => (pause_ms.min(REST_MS_MAX), 10 * pause_ms),
@@ -300,10 +345,11 @@ impl Router {
             };
             if Instant::now() >= deadline {
                 let waited_ms = self.shared.live.request_timeout_ms();
-                return Err(match attempt {
+                let refusal = match attempt {
                     Attempt::Locked => locked(waited_ms),
                     _ => self.shared.no_primary(partition_of(&operation.key), waited_ms),
-                });
+                };
+                return Err(once::after_refusal(&operation, refusal));
             }
             // Progress may concern another partition: the pause bounds the rate of useless attempts.
             tokio::time::sleep(Duration::from_millis(rest_ms)).await;
@@ -319,7 +365,11 @@ impl Router {
             None => Attempt::Again,
             Some(node) if node == self.shared.node => {
                 let (sender, answer) = AnswerSender::new();
-                match self.cells.execute_once(partition, operation, Reply::Local(sender)) {
+                let executed = match self.cells.execute_once(partition, operation, Reply::Local(sender)) {
+                    Executed::Locked(reply) => self.parked.execute(partition, operation.clone(), reply).await,
+                    executed => executed,
+                };
+                match executed {
                     Executed::Done(result, _) => Attempt::Final(result),
                     Executed::Damaged(key, _, reply) => {
                         self.execute_healed(partition, operation.clone(), key, reply);

@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::forwards::Receive;
+use super::lanes::Lane;
 use super::router::Router;
 use crate::data::shared::{Waiting, full};
 use crate::exchange::{AnswerSender, Ticket};
@@ -39,6 +40,8 @@ pub(super) enum Receiver {
     Client(AnswerSender),
     /// The clients of all writes of a run.
     Run(Run),
+    /// Either, for an operation with a receipt. Its lane is free after the answer.
+    InLane(Box<(Receiver, Lane)>),
 }
 
 impl Receive for Receiver {
@@ -46,6 +49,22 @@ impl Receive for Receiver {
         match self {
             Self::Client(sender) => sender.send(result),
             Self::Run(run) => run.end(result),
+            Self::InLane(in_lane) => {
+                let (receiver, lane) = *in_lane;
+                drop(lane);
+                receiver.send(result);
+            }
+        }
+    }
+}
+
+impl Receiver {
+    /// Returns whether it stands for the clients of a run, whose writes are counted as waiting.
+    pub(super) fn is_run(&self) -> bool {
+        match self {
+            Self::Client(_) => false,
+            Self::Run(_) => true,
+            Self::InLane(in_lane) => in_lane.0.is_run(),
         }
     }
 }

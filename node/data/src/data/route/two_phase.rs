@@ -9,11 +9,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_engine::slots::{all_partitions, partition_of};
 use caskade_engine::spaces::is_internal;
 use futures::future::join_all;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::router::Router;
@@ -34,8 +36,24 @@ pub(super) const UNNUMBERED: u64 = u64::MAX << 32;
 /// which the decider keeps a decision.
 const DECISION_KNOWN_MS: u64 = 50_000;
 
+/// Pause between two renewals of the locks that are kept for long.
+const RENEWAL_PAUSE: Duration = Duration::from_millis(500);
+/// Number of keys above which a transaction may take longer than a lock lasts.
+const MANY_KEYS: usize = 1024;
+
 /// The keys of a transaction by partition.
 pub(super) type KeysByPartition = BTreeMap<Partition, Vec<Bytes>>;
+
+/// Returns keys by their partitions, each once.
+pub(super) fn by_partition<'a>(keys: impl Iterator<Item = &'a Bytes>) -> KeysByPartition {
+    let mut all = KeysByPartition::new();
+    keys.for_each(|key| all.entry(partition_of(key)).or_default().push(key.clone()));
+    for keys in all.values_mut() {
+        keys.sort_unstable();
+        keys.dedup();
+    }
+    all
+}
 
 /// Returns whether the keys of a transaction lie in several partitions.
 pub(super) fn spans_partitions(transaction: &Transaction) -> bool {
@@ -57,7 +75,7 @@ pub(super) struct Locked {
     /// The records of those that are present.
     pub(super) entries: BTreeMap<Bytes, Entry>,
     /// Time of the transaction in the history: not before that of any write that it has seen or replaces.
-    time_ms: Option<u64>,
+    pub(super) time_ms: Option<u64>,
 }
 
 /// An evaluated transaction.
@@ -130,14 +148,7 @@ impl Router {
         transaction: &Transaction,
     ) -> Result<Outcome, Failure> {
         check_size(transaction)?;
-        let mut keys = KeysByPartition::new();
-        for key in transaction.keys() {
-            let those = keys.entry(partition_of(key)).or_default();
-            if !those.contains(key) {
-                those.push(key.clone());
-            }
-        }
-        let deadline = self.forwards.deadline();
+        let (keys, deadline) = (by_partition(transaction.keys()), self.forwards.deadline());
         let mut waits = false;
         loop {
             if let Some(outcome) = self.attempt_over_partitions(transaction, &keys, waits).await? {
@@ -161,14 +172,43 @@ impl Router {
     ) -> Result<Option<Outcome>, Failure> {
         let starting = || Failure::Refused("this node is starting; nothing was done; retry".to_owned());
         let id = self.next_transaction().ok_or_else(starting)?;
-        let mut locked = match self.lock(id, keys, waits).await {
-            Ok(Some(locked)) => locked,
+        let is_long =
+            keys.values().map(Vec::len).sum::<usize>() > MANY_KEYS && self.shared.state().uses_protocol_2();
+        let renewed = is_long.then(|| self.keep_locked(id));
+        renewed.iter().for_each(|renewed| drop(renewed.send_replace(keys.keys().copied().collect())));
+        match self.lock(id, keys, waits).await {
+            Ok(Some(locked)) => self.complete(Attempt { id, transaction, keys }, locked).await,
             other => {
                 self.release(id, keys);
-                return other.map(|_| None);
+                other.map(|_| None)
             }
-        };
-        let evaluated = match self.evaluate(Attempt { id, transaction, keys }, &mut locked).await {
+        }
+    }
+
+    /// Renews the locks of a transaction in the partitions that the returned sender names, until it is
+    /// dropped.
+    pub(super) fn keep_locked(self: &Arc<Self>, id: TransactionId) -> watch::Sender<Vec<Partition>> {
+        let (router, (sender, mut partitions)) = (Arc::clone(self), watch::channel(Vec::new()));
+        self.shared.host.spawn(async move {
+            while tokio::time::timeout(RENEWAL_PAUSE, partitions.wait_for(|_| false)).await.is_err() {
+                let renewal = || TwoPhase::Fetch { wanted: None, bytes_max: 0, hold_ms: 0 };
+                // Nobody waits for the answers: one slow partition must not cost the locks of the others.
+                let partitions = partitions.borrow().clone();
+                partitions.into_iter().for_each(|partition| drop(router.start(id, partition, renewal())));
+            }
+        });
+        sender
+    }
+
+    /// Evaluates and commits a transaction whose keys are locked, and ends the locks. Returns `None` if a
+    /// lock was lost.
+    pub(super) async fn complete(
+        self: &Arc<Self>,
+        attempt: Attempt<'_>,
+        mut locked: Locked,
+    ) -> Result<Option<Outcome>, Failure> {
+        let Attempt { id, keys, .. } = attempt;
+        let evaluated = match self.evaluate(attempt, &mut locked).await {
             Ok(Some(evaluated)) => evaluated,
             other => {
                 self.release(id, keys);
@@ -202,7 +242,7 @@ impl Router {
     }
 
     /// Returns an id that no other attempt has; `None` while the incarnation is unknown.
-    fn next_transaction(&self) -> Option<TransactionId> {
+    pub(super) fn next_transaction(&self) -> Option<TransactionId> {
         let incarnation = Some(self.incarnation.load(Ordering::Relaxed)).filter(|known| *known > 0)?;
         let number = self.transactions.fetch_add(1, Ordering::Relaxed);
         let (node, _) = self.shared.node.as_bytes().split_at(8);
@@ -217,8 +257,11 @@ impl Router {
         partition: Partition,
         message: TwoPhase,
     ) -> Result<Outcome, Failure> {
-        let operation = Operation { key: journal_key(partition), action: Action::TwoPhase(id, message) };
-        self.submit(operation).wait().await
+        self.start(id, partition, message).wait().await
+    }
+
+    fn start(self: &Arc<Self>, id: TransactionId, partition: Partition, message: TwoPhase) -> Ticket {
+        self.submit(Operation { key: journal_key(partition), action: Action::TwoPhase(id, message) })
     }
 
     /// Locks and reads all keys. Returns `None` if another transaction has one of them, or an answer is lost.
@@ -368,7 +411,7 @@ impl Router {
     }
 
     /// Unlocks the keys of an attempt that is not committed. Nobody waits for that.
-    fn release(self: &Arc<Self>, id: TransactionId, keys: &KeysByPartition) {
+    pub(super) fn release(self: &Arc<Self>, id: TransactionId, keys: &KeysByPartition) {
         let (router, partitions) = (Arc::clone(self), keys.keys().copied().collect::<Vec<_>>());
         self.shared.host.spawn(async move {
             router.finish_all(id, partitions.into_iter(), false).await;

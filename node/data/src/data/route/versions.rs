@@ -17,7 +17,9 @@ pub(super) fn needs_protocol_2(Operation { key, action }: &Operation) -> bool {
         Action::Transaction(transaction) => {
             transaction.steps.iter().any(step_needs_it) || transaction.keys().any(|key| is_of_a_database(key))
         }
-        Action::Call(_) | Action::Pages(_) | Action::ReadRecord => true,
+        Action::Call(_) | Action::Pages(_) | Action::ReadRecord | Action::Stamp { .. } | Action::Once(_) => {
+            true
+        }
         Action::Set { user_flags, .. } if is_head(*user_flags) => true,
         _ => is_of_a_database(key),
     }

@@ -57,9 +57,11 @@ use crate::cluster::events::Severity;
 use crate::cluster::state::{Change, ClusterState};
 use crate::databases::Directory;
 use crate::host::Host;
-use crate::id::NodeId;
+use crate::id::{NodeId, Partition};
 use crate::kv::Functions;
+use crate::mutation::{Mutation, planted};
 use crate::net::{Peers, Refusals};
+use crate::partition::version;
 use crate::tracking::Tracking;
 
 /// Queues of the data plane's proposals to the coordinator. A proposal that finds its queue full is dropped,
@@ -189,6 +191,15 @@ impl Shared {
     /// Returns the committed state that this node has applied.
     pub(crate) fn state(&self) -> Arc<ClusterState> {
         self.view.state()
+    }
+
+    /// Returns the version after which this node's copy has every change.
+    pub(crate) fn horizon(&self, partition: Partition) -> u64 {
+        let view = self.view.load();
+        let committed =
+            view.state.partition(partition).map(|entry| entry.collected.max(version(entry.lossy_term, 0)));
+        let own = if planted(Mutation::HideGap) { 0 } else { self.engine.collected(partition) };
+        own.max(committed.unwrap_or(0))
     }
 
     /// Returns the name of a node, for messages.

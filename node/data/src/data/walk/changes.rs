@@ -18,8 +18,6 @@ use crate::data::ask::damaged;
 use crate::data::message::{Answer, ChangesQuery, NewRecords, Request};
 use crate::id::Partition;
 use crate::kv::Failure;
-use crate::mutation::{Mutation, planted};
-use crate::partition::version;
 
 /// Bytes of records after which a page ends.
 const PAGE_BYTES: u64 = 256 << 10;
@@ -97,16 +95,7 @@ impl Walker {
 
     /// Returns the version that a reader of this node's copy reaches when it has read all changes.
     pub fn newest_version(&self, partition: Partition) -> u64 {
-        self.shared.engine.partition_stats(partition).highest_version.max(self.horizon(partition))
-    }
-
-    /// Returns the version after which this node's copy has every change.
-    fn horizon(&self, partition: Partition) -> u64 {
-        let state = self.shared.state();
-        let committed =
-            state.partition(partition).map(|entry| entry.collected.max(version(entry.lossy_term, 0)));
-        let own = if planted(Mutation::HideGap) { 0 } else { self.shared.engine.collected(partition) };
-        own.max(committed.unwrap_or(0))
+        self.shared.engine.partition_stats(partition).highest_version.max(self.shared.horizon(partition))
     }
 
     /// Returns a page of this node's copy; `None` as soon as `may_read` returns false.
@@ -118,7 +107,7 @@ impl Walker {
         let (engine, partition) = (&self.shared.engine, query.partition);
         while may_read() {
             match self.read(query)? {
-                Some(page) if page.horizon == self.horizon(partition) => return Ok(Some(page)),
+                Some(page) if page.horizon == self.shared.horizon(partition) => return Ok(Some(page)),
                 // A merge has collected tombstones during the read.
                 Some(_) => {}
                 None => {
@@ -138,7 +127,7 @@ impl Walker {
         &self,
         ChangesQuery { partition, after, count, .. }: ChangesQuery,
     ) -> Result<Option<NewRecords>, ReadError> {
-        let (engine, horizon) = (&self.shared.engine, self.horizon(partition));
+        let (engine, horizon) = (&self.shared.engine, self.shared.horizon(partition));
         let before = engine.partition_stats(partition);
         let changes =
             || engine.found_changes(partition, after.unwrap_or(u64::MAX), PAGE_BYTES, count.get() as usize);

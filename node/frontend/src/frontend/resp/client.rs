@@ -11,16 +11,15 @@ use super::caching::{Caching, Seen};
 use super::commands::Command;
 use super::encoder::Protocol;
 use super::parser::OwnedArgs;
+use super::watched::Watched;
 use super::written::Written;
 use crate::access::Session;
 use crate::channels::Subscriber;
 use crate::data::Monitor;
+use crate::frontend::blocked::OwnBlocked;
 use crate::frontend::clients::{Clients, Guard};
 use crate::frontend::databases::Selected;
 use crate::frontend::monitor::ScriptLines;
-
-/// Maximum watched keys of one connection.
-pub(super) const WATCHED_MAX: usize = 512;
 
 /// Replies that a client wants (CLIENT REPLY).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,8 +57,18 @@ pub(super) struct Queue {
     pub(super) spoiled: bool,
 }
 
-/// The watched keys of a connection, and their versions at WATCH.
-pub(super) type Watched = Arc<Mutex<Vec<(Bytes, u64)>>>;
+/// The commands in flight, as far as a script that may use any key must know them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum InFlight {
+    /// There are none.
+    Nothing,
+    /// Commands that use only the keys that they name.
+    Commands,
+    /// Only scripts, all in the queue of this name. Further scripts may join them; other commands wait.
+    Scripts(Bytes),
+    /// A script that waits for the commands before it. All others wait for it.
+    LateScript,
+}
 
 /// State of a connection's client.
 #[derive(Debug)]
@@ -82,6 +91,10 @@ pub(super) struct Client {
     pub(super) readonly: bool,
     /// Whether the reads of the running command follow writes of their keys that are in flight.
     pub(super) follows_writes: bool,
+    /// Current when a script begins, and while scripts are queued.
+    pub(super) in_flight: InFlight,
+    /// The blocking command that has no reply yet. No other command is in flight.
+    pub(super) blocked: Option<OwnBlocked>,
     /// Fate of the last command.
     pub(super) fate: Fate,
     /// Commands that the last EXEC ran, until they are counted.
@@ -166,6 +179,8 @@ impl Client {
             database: self.database.clone(),
             readonly: false,
             follows_writes: false,
+            in_flight: InFlight::Nothing,
+            blocked: None,
             fate: Fate::Run,
             executed: Executed::default(),
             queue: None,
@@ -183,8 +198,8 @@ impl Client {
 
     /// Returns whether the command that was just run gets no reply, and advances the state to the next
     /// command.
-    pub(super) fn mute(&mut self) -> bool {
-        let muted = self.replies != Replies::On;
+    pub(super) fn mute(&mut self, command: Option<&Command>) -> bool {
+        let muted = self.replies != Replies::On && !command.is_some_and(Command::pushes);
         self.replies = match self.replies {
             Replies::SkipNext => Replies::Skip,
             Replies::Skip => Replies::On,

@@ -104,12 +104,14 @@ impl Library {
     }
 }
 
-/// Returns the function of this name, and its library.
+/// Returns the function of this name in any letter case, and its library.
 pub(super) fn find<'l>(libraries: &'l Libraries, name: &str) -> Option<(&'l Library, &'l Registered)> {
-    libraries.values().find_map(|library| {
-        let function = library.functions.iter().find(|function| &*function.name == name)?;
-        Some((library, function))
-    })
+    let all = libraries
+        .values()
+        .flat_map(|library| library.functions.iter().map(move |function| (library, function)));
+    // Libraries of release 8164da6 may have names that differ only in their case.
+    all.filter(|(_, function)| function.name.eq_ignore_ascii_case(name))
+        .min_by_key(|(_, function)| &*function.name != name)
 }
 
 /// Returns the name in the first line of a library: `#!lua name=NAME`.

@@ -12,6 +12,7 @@ mod encoder;
 pub mod fuzz;
 
 mod inline;
+mod interrupts;
 mod lcs;
 mod libraries;
 mod number;
@@ -20,12 +21,15 @@ mod parser;
 mod protocol;
 mod reply;
 mod reply_tree;
+mod script_queues;
 mod scripts;
+mod sequence;
 mod state;
 #[cfg(test)]
 mod tests;
 mod thresholds;
 mod tuned;
+mod watched;
 mod written;
 
 #[cfg(feature = "internals")]

@@ -13,24 +13,27 @@ use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 
 use super::caching::Seen;
-use super::client::{Client, Executed, Fate, Replies, Watched};
+use super::client::{Client, Executed, Fate, InFlight, Replies};
 use super::commands::{self, Command, Context, Handled, Reply, TABLE};
 use super::encoder::{Encoder, Protocol};
+use super::interrupts::{arrived, overrun, pause_over, sighted};
 use super::operator::{Operator, unproven};
 use super::parser::{Args, Batch, Bounds, Parser};
 use super::reply::{Waiting, What, count_read, encode_many, encode_one, large_value, write_error};
+use super::sequence::{self, are_ordered, claim, is_ready};
 use super::state::ServerState;
+use super::watched::Watched;
 use super::written::Written;
 use crate::channels::Subscriber;
-use crate::data::Monitor;
+use crate::data::Delivery;
 use crate::databases::DirectoryUser;
 use crate::exchange::Ticket;
+use crate::frontend::blocked::Unblock;
 use crate::frontend::clients::Pause;
 use crate::frontend::context::FrontEndContext;
 use crate::frontend::databases::{Selected, release_abandoned};
 use crate::frontend::keyspace::Keyspace;
 use crate::frontend::monitor::ScriptLines;
-use crate::frontend::order::{Claims, KeyHash};
 use crate::frontend::pipeline::{Pending, answer_of};
 use crate::frontend::protocol::{Accepted, ClientProtocol, Halt, Interrupt, Place};
 use crate::frontend::stats::{Ended, Tally};
@@ -59,6 +62,7 @@ pub async fn serve(
     stopping: watch::Receiver<bool>,
 ) {
     let state = Arc::new(Resp::state(keyspace, context));
+    commands::answer_other_nodes(&state);
     tokio::select! {
         // First: the settings hold for the first client, too.
         biased;
@@ -83,6 +87,10 @@ pub(super) struct Resp {
     operator: Option<Operator>,
     /// Command that was started last.
     latest: Option<&'static Command>,
+    /// Popped elements whose replies are in the output.
+    deliveries: Vec<Delivery>,
+    /// Whether the next command has let the blocked clients of its keys go first.
+    has_yielded: bool,
 }
 
 /// A started command whose reply is not encoded yet.
@@ -135,6 +143,8 @@ impl ClientProtocol for Resp {
             database,
             readonly: false,
             follows_writes: false,
+            in_flight: InFlight::Nothing,
+            blocked: None,
             fate: Fate::Rejected,
             executed: Executed::default(),
             queue: None,
@@ -158,6 +168,8 @@ impl ClientProtocol for Resp {
             user,
             batch: Batch::default(),
             latest: None,
+            deliveries: Vec::new(),
+            has_yielded: false,
         }
     }
 
@@ -222,6 +234,9 @@ impl ClientProtocol for Resp {
 
     fn start(&mut self, pipeline: &mut Pipeline) -> ControlFlow<Halt> {
         let Some(args) = self.batch.current() else { return ControlFlow::Continue(()) };
+        if self.client.blocked.is_some() {
+            return ControlFlow::Break(Halt::Blocked);
+        }
         // Mostly a client repeats a command.
         let repeated = self.latest.filter(|latest| args.get(0).eq_ignore_ascii_case(latest.name.as_bytes()));
         let command = repeated.or_else(|| TABLE.find(args));
@@ -247,25 +262,14 @@ impl ClientProtocol for Resp {
         if command.is_some_and(|command| command.uses_databases) && !self.user.enter() {
             return ControlFlow::Break(if pipeline.is_empty() { Halt::Alone } else { Halt::MustWait });
         }
-        // A barrier runs while no other command is in flight. With a wrong arity it only gets its error.
-        if let Some(command) = command.filter(|command| command.is_barrier(args)) {
-            if !pipeline.is_empty() {
-                return ControlFlow::Break(Halt::MustWait);
-            }
-            if command.arity_fits(args) {
-                return ControlFlow::Break(Halt::Alone);
-            }
-        } else if let Some(command) = command
-            && is_barred(pipeline, command, args, command.orders_as_write())
-        {
-            // Stale reads are in no order, and a client that caches must read what is published.
-            let is_plain = !self.client.readonly && self.client.caching.is_none();
-            if !is_plain || !command.may_follow_writes() || is_barred(pipeline, command, args, true) {
-                return ControlFlow::Break(Halt::MustWait);
-            }
-            self.client.follows_writes = true;
-        }
+        sequence::check(command, args, &mut self.client, pipeline)?;
         if let Some(command) = command {
+            if !std::mem::take(&mut self.has_yielded)
+                && sequence::yields(command, args, &self.server, &self.client)
+            {
+                self.client.follows_writes = false;
+                return ControlFlow::Break(if pipeline.is_empty() { Halt::Alone } else { Halt::MustWait });
+            }
             self.prefetch(command);
         }
         self.start_next(command, pipeline);
@@ -284,13 +288,19 @@ impl ClientProtocol for Resp {
             unready = Some(failure);
         }
         let Some(args) = self.batch.current() else { return };
+        if unready.is_none()
+            && command.is_some_and(|command| !command.is_barrier(args) || command.blocks(args))
+        {
+            self.has_yielded = true;
+            return sequence::after_turns(&self.server).await;
+        }
         let (begin, errors) = (pipeline.output.len(), pipeline.tally.errors);
         let mut at_hand = context(&self.server, &mut self.client, &mut pipeline.output, &mut pipeline.tally);
         let mut handled = match unready {
             Some(failure) => commands::reject(command, &mut at_hand, failure.into()),
             None => commands::handle(command, &mut at_hand, args),
         };
-        let (muted, seen) = (self.client.mute(), self.client.seen.take());
+        let (muted, seen) = (self.client.mute(command), self.client.seen.take());
         let asked = asked(&mut pipeline.tally, self.client.fate, command, args);
         self.batch.advance();
         while let Ok(Reply::Then(found_out)) = handled {
@@ -330,7 +340,13 @@ impl ClientProtocol for Resp {
 
     fn encode(&mut self, pending: Pending<Waiting>, pipeline: &mut Pipeline) {
         let (begin, errors) = (pipeline.output.len(), pipeline.tally.errors);
-        let (since, Waiting { muted, asked, seen, what, .. }) = (pending.since, pending.reply);
+        let (mut since, Waiting { muted, asked, seen, what, .. }) = (pending.since, pending.reply);
+        if let Some(blocked) = self.client.blocked.take() {
+            self.deliveries.extend(blocked.0.delivery.lock().take());
+            // The wait is no latency of the node, for this command or those behind it.
+            since = pipeline.read_clock();
+            pipeline.read_at = since;
+        }
         if let What::One(Ticket::Ready(answer), shape) = &what
             && let Some(value) = large_value(answer, *shape).filter(|_| !muted)
         {
@@ -344,6 +360,17 @@ impl ClientProtocol for Resp {
         if muted {
             pipeline.output.truncate(begin);
         }
+    }
+
+    fn sent(&mut self) {
+        if !self.deliveries.is_empty() {
+            self.deliveries.drain(..).for_each(Delivery::confirm);
+        }
+    }
+
+    fn hang_up(&mut self, is_gone: bool) -> bool {
+        let reason = if is_gone { Unblock::Gone } else { Unblock::Stop };
+        self.client.blocked.as_ref().inspect(|blocked| blocked.0.unblock(reason)).is_some()
     }
 
     fn push_messages(&mut self, pipeline: &mut Pipeline) {
@@ -404,7 +431,8 @@ impl ClientProtocol for Resp {
     }
 
     fn show(&self, input_bytes: usize, pipeline: &Pipeline) {
-        if pipeline.is_empty() {
+        // A blocking command follows the numbering of the databases by itself.
+        if pipeline.is_empty() || self.client.blocked.is_some() {
             self.user.leave();
         }
         self.client.show();
@@ -438,7 +466,7 @@ impl Resp {
         let (began, errors) = (pipeline.clock, pipeline.tally.errors);
         let mut context = context(&self.server, &mut self.client, output, &mut pipeline.tally);
         let handled = commands::handle(command, &mut context, args);
-        let (muted, seen) = (self.client.mute(), self.client.seen.take());
+        let (muted, seen) = (self.client.mute(command), self.client.seen.take());
         let asked = asked(&mut pipeline.tally, self.client.fate, command, args);
         let follows = std::mem::take(&mut self.client.follows_writes);
         let ordered = match &handled {
@@ -508,7 +536,7 @@ impl Resp {
         match what {
             Some(what) => {
                 let reply = Waiting { muted, asked: command, args_bytes: bytes, seen, what };
-                return pipeline.push(claims, 1, reply);
+                return pipeline.push(claims, self.client.blocked.is_none().into(), reply);
             }
             None if muted => {
                 // A reply that was encoded aside is dropped together with `scratch`.
@@ -553,30 +581,6 @@ impl Resp {
     }
 }
 
-/// Waits until there is a message for the client, or too many have waited.
-async fn arrived(subscriber: &Option<Subscriber>) {
-    match subscriber {
-        Some(subscriber) => subscriber.arrived().await,
-        None => std::future::pending().await,
-    }
-}
-
-/// Waits until there is a line for the client as a monitor.
-async fn sighted(monitor: &Option<Monitor>) {
-    let Some(monitor) = monitor else { return std::future::pending().await };
-    monitor.arrived().await;
-    // Under load there always is a line. The connection must still read its input, which may be RESET.
-    tokio::task::yield_now().await;
-}
-
-/// Waits until too many messages have waited for the client.
-async fn overrun(subscriber: &Option<Subscriber>) {
-    match subscriber {
-        Some(subscriber) => subscriber.overrun().await,
-        None => std::future::pending().await,
-    }
-}
-
 /// Appends a complete reply: to the output, or behind the pending replies.
 fn add_written(pipeline: &mut Pipeline, bytes: &[u8], commands: u64) {
     match pipeline.newest_mut() {
@@ -595,10 +599,6 @@ fn add_written(pipeline: &mut Pipeline, bytes: &[u8], commands: u64) {
 /// Returns the result of a command before which `errors` errors were counted.
 fn ended(pipeline: &Pipeline, errors: u64) -> Ended {
     if pipeline.tally.errors > errors { Ended::Failed } else { Ended::Done }
-}
-
-fn is_barred(pipeline: &Pipeline, command: &Command, args: Args<'_>, writes: bool) -> bool {
-    !pipeline.claims.is_empty() && command.keys.of(args).any(|index| pipeline.bars(args.get(index), writes))
 }
 
 /// Returns whether this is a line of an HTTP request: its first line, or, as in Redis, `POST` or `Host:` in
@@ -634,34 +634,4 @@ fn context<'a>(
 ) -> Context<'a> {
     let to = Encoder::new(output, client.protocol);
     Context { table: &TABLE, server, client, to, tally, within: None }
-}
-
-/// Returns whether every operation of a command has its place in the order of its key; `None` if none is in
-/// flight.
-fn are_ordered(tickets: &[Ticket]) -> Option<bool> {
-    let is_ordered = |ticket| matches!(ticket, &Ticket::Ready(_) | &Ticket::Waiting { ordered: true, .. });
-    (!tickets.iter().all(is_ready)).then(|| tickets.iter().all(is_ordered))
-}
-
-/// Adds claims for a command whose operations are in flight. Returns how many.
-fn claim(claims: &mut Claims, command: &Command, args: Args<'_>, writes: bool, ordered: bool) -> usize {
-    let mut count = 0;
-    for index in command.keys.of(args) {
-        claims.push(KeyHash::of(args.get(index)), writes, ordered);
-        count += 1;
-    }
-    count
-}
-
-fn is_ready(ticket: &Ticket) -> bool {
-    matches!(ticket, Ticket::Ready(_))
-}
-
-/// Waits until the pause ends or changes.
-async fn pause_over(pauses: &mut watch::Receiver<Option<Pause>>, pause: Option<Pause>) {
-    let Some(pause) = pause else { return };
-    tokio::select! {
-        () = tokio::time::sleep_until(pause.until.into()) => {}
-        changed = pauses.changed() => drop(changed),
-    }
 }

@@ -22,7 +22,7 @@ use super::encoder::{Encoder, Protocol};
 use super::lcs::Lcs;
 use crate::api::dump;
 use crate::exchange::{Ticket, abandoned};
-use crate::frontend::order::of_only_step;
+use crate::frontend::order::{of_only_step, of_steps};
 use crate::frontend::pipeline::{LARGE_BYTES, PendingReply, answer_of, poll_settled, settle};
 use crate::frontend::stats::Tally;
 use crate::kv::collection::{Head, Kind};
@@ -490,17 +490,17 @@ pub(super) fn count_read(found: bool, tally: &mut Tally) {
 /// Writes the reply to several operations. The first failure is the whole reply; the other operations may
 /// have been applied.
 pub(super) fn encode_many(
-    answers: impl ExactSizeIterator<Item = Answer>,
+    answers: impl Iterator<Item = Answer>,
     gather: Gather,
     to: &mut Encoder<'_>,
     tally: &mut Tally,
 ) {
-    let begin = to.out.len();
+    let (begin, answers) = (to.out.len(), of_steps(answers));
     if let Gather::Values(_) = gather {
         to.array(answers.len());
     }
     let (mut count, mut values) = (0, Vec::new());
-    for answer in answers.map(of_only_step) {
+    for answer in answers {
         match (gather, answer) {
             (Gather::Lcs(_), Ok(Outcome::Entry(entry))) => {
                 count_read(entry.is_some(), tally);

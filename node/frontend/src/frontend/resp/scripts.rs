@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use caskade_engine::slots::slot_of;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError};
 
 use super::REDIS_VERSION;
@@ -35,8 +35,8 @@ const LONG_MAX: usize = 64;
 const TURN_PAUSE: Duration = Duration::from_millis(1);
 /// Total size of the known scripts, in bytes. Beyond it the oldest are forgotten.
 const KNOWN_BYTES_MAX: usize = 16 << 20;
-/// Number of queues for scripts on the same keys.
-const QUEUES: usize = 256;
+/// Number of the turns of short scripts on the same keys.
+const TURNS: usize = 256;
 
 /// Scripts by digest and by source, and the digests in the order of their arrival.
 #[derive(Default)]
@@ -52,7 +52,7 @@ struct Known {
 #[derive(Debug)]
 pub(super) struct Call {
     pub(super) program: Program,
-    /// The stored keys that it can use.
+    /// The stored keys that it declares.
     pub(super) keys: Vec<Bytes>,
     /// Its KEYS, unless they are the stored keys.
     pub(super) names: Option<Vec<Bytes>>,
@@ -108,8 +108,8 @@ pub(super) struct Scripts {
     /// Permits to run: as many as the machine has processors.
     places: Arc<Semaphore>,
     long: Arc<LongRuns>,
-    /// Scripts on one slot run one after the other on this node, so that they do not make each other repeat.
-    queues: [tokio::sync::Mutex<()>; QUEUES],
+    /// Short scripts on one slot run one after the other, so that they do not make each other repeat.
+    turns: [Mutex<()>; TURNS],
 }
 
 impl Default for Scripts {
@@ -121,7 +121,7 @@ impl Default for Scripts {
             running: Arc::default(),
             places: Arc::new(Semaphore::new(processors)),
             long: Arc::new(LongRuns { turn: Arc::new(Semaphore::new(1)), waiting: AtomicUsize::new(0) }),
-            queues: std::array::from_fn(|_| tokio::sync::Mutex::default()),
+            turns: std::array::from_fn(|_| Mutex::default()),
         }
     }
 }
@@ -197,9 +197,9 @@ impl Scripts {
         Some((Arc::clone(&oldest.call), oldest.since.elapsed()))
     }
 
-    /// Returns the queue of the scripts on the slot of this key. Its holder may run one.
-    pub(super) fn queue(&self, key: &[u8]) -> &tokio::sync::Mutex<()> {
-        &self.queues[usize::from(slot_of(key)) % QUEUES]
+    /// Waits until no other thread runs a short script on the slot of this key.
+    pub(super) fn turn(&self, key: &[u8]) -> MutexGuard<'_, ()> {
+        self.turns[usize::from(slot_of(key)) % TURNS].lock()
     }
 
     /// Checks that a script is valid Lua.

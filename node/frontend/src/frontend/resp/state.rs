@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 
 use super::libraries::Loaded;
 use super::reply::Refusal;
+use super::script_queues::ScriptQueues;
 use super::scripts::Scripts;
 use super::thresholds::Thresholds;
 use super::tuned::Tuned;
@@ -36,10 +37,14 @@ pub(super) struct ServerState {
     pub(super) databases: u16,
     pub(super) slowlog: SlowLog,
     pub(super) scripts: Scripts,
+    pub(super) script_queues: ScriptQueues,
     pub(super) libraries: Loaded,
     pub(super) tuned: Mutex<Tuned>,
     pub(super) thresholds: Thresholds,
     page_bytes: u32,
+    /// The settings of these names.
+    pub(super) atomic_keys: bool,
+    pub(super) return_elements: bool,
     /// Seed of the next call.
     seeds: AtomicU64,
     /// Number of the next connection.
@@ -52,7 +57,11 @@ impl ServerState {
     pub(super) fn new(keyspace: Arc<dyn Keyspace>, front_end: FrontEndContext) -> Self {
         let page_bytes = u32::try_from(front_end.configured.borrow().node.page_bytes).unwrap_or(u32::MAX);
         let databases = u16::try_from(front_end.configured.borrow().node.databases).unwrap_or(1);
+        let settings = Arc::clone(&front_end.configured.borrow().node);
         Self {
+            atomic_keys: settings.atomic_keys,
+            return_elements: settings.return_elements,
+            script_queues: ScriptQueues::default(),
             directory: directory_of(keyspace.as_ref()),
             databases,
             monitors: keyspace.monitors().cloned(),

@@ -186,7 +186,7 @@ async fn commands_on_all_keys_see_the_transaction_up_to_their_place() {
     execute(&mut stream, &commands, replies).await;
     ask(&mut stream, "KEYS *\r\n", "*1\r\n$1\r\nb\r\n").await;
     // Each of them needs a step for each key.
-    let commands: Vec<String> = (0..200).flat_map(|n| [format!("SET {n} 1"), "DBSIZE".to_owned()]).collect();
+    let commands: Vec<String> = (0..400).flat_map(|n| [format!("SET {n} 1"), "DBSIZE".to_owned()]).collect();
     let commands: Vec<&str> = commands.iter().map(String::as_str).collect();
     execute(&mut stream, &commands, "-ERR too many keys for the commands on all keys of one transaction")
         .await;
@@ -231,10 +231,7 @@ const SCRIPTS: &[(&str, &str)] = &[
     ("redis.call('append', KEYS[1], 'b') return redis.call('get', KEYS[1])", "$2\r\nab\r\n"),
     ("redis.call('del', KEYS[1]) return redis.call('get', KEYS[1]) == false", ":1\r\n"),
     ("for _ = 1, 5 do redis.call('incr', KEYS[1]) end return redis.call('get', KEYS[1])", "$1\r\n5\r\n"),
-    (
-        "return redis.call('get', 'other')",
-        "-ERR Script attempted to access a key that is not among its KEYS script: ",
-    ),
+    ("return redis.call('get', 'other')", "$-1\r\n"),
     (
         "return redis.call('set', KEYS[1])",
         "-ERR Wrong number of args calling Redis command from script script: ",

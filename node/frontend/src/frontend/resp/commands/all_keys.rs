@@ -1,14 +1,15 @@
 //! Commands on all keys of a database, or of the cluster.
 //!
 //! In EXEC they run after the transaction, so that its writes are one. They see the keys that the transaction
-//! names as these were at their place among its commands, and all others as they are after it.
+//! names as these were at their place among its commands, and all others as they are after it. In a
+//! script they see its keys as it has left them, and all others as they are.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use bytes::Bytes;
 use caskade_commands::flags;
 
-use super::command::Command;
+use super::command::{Command, IN_FLIGHT_MAX};
 use super::context::{Collected, Context, Handled, Within, later};
 use super::databases;
 use super::errors::{integer, syntax_error};
@@ -22,7 +23,7 @@ use crate::frontend::resp::parser::{Args, OwnedArgs};
 use crate::frontend::resp::reply::Refusal;
 use crate::glob;
 use crate::kv::collection::Kind;
-use crate::kv::{Action, CURSOR_MAX, Failure, Operation, Outcome, STEPS_MAX, ScanPage, Step, Transaction};
+use crate::kv::{Action, CURSOR_MAX, Failure, Operation, Outcome, STEPS_MAX, ScanPage, Step, is_head};
 
 /// Maximum keys that one SCAN examines, to bound its memory and time.
 const SCAN_COUNT_MAX: usize = 10_000;
@@ -68,18 +69,32 @@ struct OwnKeys {
     others_removed: bool,
 }
 
-/// The same keys, and whether each is present.
+/// The same keys, with their states.
 struct Seen {
     namespace: Namespace,
-    own: BTreeMap<Bytes, bool>,
+    /// The flags of each that is present.
+    own: BTreeMap<Bytes, Option<u64>>,
     others_removed: bool,
 }
 
 impl OwnKeys {
     fn here(context: &Context<'_>) -> Self {
         let namespace = context.client.database.namespace();
-        let Some(Within::Transaction(collected)) = context.within else {
-            return Self { namespace, ..Self::default() };
+        let collected = match context.within {
+            None => return Self { namespace, ..Self::default() },
+            Some(Within::Transaction(collected)) => collected,
+            Some(Within::Script(copies)) => {
+                let mut copies = copies.lock();
+                let keys =
+                    Vec::from_iter(copies.keys().filter(|key| namespace.name_of(key).is_some()).cloned());
+                let inspect =
+                    |key: Bytes| (key.clone(), Ticket::Ready(copies.execute(on(key, Action::Inspect))));
+                return Self {
+                    namespace,
+                    tickets: keys.into_iter().map(inspect).collect(),
+                    others_removed: false,
+                };
+            }
         };
         let mut collected = collected.lock();
         let keys =
@@ -93,7 +108,8 @@ impl OwnKeys {
     async fn seen(self) -> Result<Seen, Refusal> {
         let mut own = BTreeMap::new();
         for (key, ticket) in self.tickets {
-            own.insert(key, ticket.wait().await? != Outcome::Meta(None));
+            let meta = if let Outcome::Meta(meta) = ticket.wait().await? { meta } else { None };
+            own.insert(key, meta.map(|meta| if is_head(meta.user_flags) { meta.user_flags } else { 0 }));
         }
         Ok(Seen { namespace: self.namespace, own, others_removed: self.others_removed })
     }
@@ -102,7 +118,14 @@ impl OwnKeys {
 impl Seen {
     /// Returns the names of the keys that are present.
     fn present(&self) -> impl Iterator<Item = Bytes> {
-        self.own.iter().filter(|(_, present)| **present).filter_map(|(key, _)| self.namespace.name_of(key))
+        self.present_of(None)
+    }
+
+    /// Returns the names of those of a type, as in [`Listing`].
+    fn present_of(&self, type_flags: Option<u64>) -> impl Iterator<Item = Bytes> {
+        let present =
+            self.own.iter().filter(move |(_, flags)| flags.is_some() && type_flags.or(**flags) == **flags);
+        present.filter_map(|(key, _)| self.namespace.name_of(key))
     }
 
     /// Returns the next page of the names of the keys that the transaction does not name.
@@ -122,13 +145,15 @@ impl Seen {
             return Ok(0);
         }
         let all = keyspace.count_of(self.namespace).await?;
-        let Some(first) = self.own.keys().next() else { return Ok(all) };
-        let steps = self.own.keys().map(|key| on(key.clone(), Action::Inspect)).collect();
-        let action = Action::Transaction(Transaction { watched: Vec::new(), steps });
-        let outcome = keyspace.submit(Operation { key: first.clone(), action }).wait().await?;
-        let Outcome::Transaction(Some(outcomes)) = outcome else { return Ok(all) };
-        let own = outcomes.iter().filter(|outcome| !matches!(outcome, Ok(Outcome::Meta(None)))).count();
-        Ok(all.saturating_sub(own as u64))
+        // One by one: a transaction would wait for the locks of the script that asks.
+        let inspect = |key: &Bytes| keyspace.submit(Operation { key: key.clone(), action: Action::Inspect });
+        let mut own = 0;
+        for keys in Vec::from_iter(self.own.keys()).chunks(IN_FLIGHT_MAX) {
+            for ticket in Vec::from_iter(keys.iter().copied().map(inspect)) {
+                own += u64::from(ticket.wait().await? != Outcome::Meta(None));
+            }
+        }
+        Ok(all.saturating_sub(own))
     }
 }
 
@@ -198,9 +223,16 @@ pub(super) fn scan(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let keyspace = context.server.keyspace.clone();
     let mut room = context.room();
     let listing = Listing { namespace: databases::present(context)?, type_flags: scan.type_flags };
+    let own = if matches!(context.within, Some(Within::Script(_))) {
+        OwnKeys::here(context)
+    } else {
+        OwnKeys::default()
+    };
     let page = async move {
-        let mut page =
-            with_names(listing.namespace, keyspace.scan_of(listing, scan.cursor, scan.count).await?);
+        let (seen, mut page) = (own.seen().await?, keyspace.scan_of(listing, scan.cursor, scan.count).await?);
+        page.keys.retain(|key| !seen.own.contains_key(key));
+        let mut page = with_names(listing.namespace, page);
+        page.keys.extend(seen.present_of(scan.type_flags).filter(|_| scan.cursor == 0));
         page.keys.retain(|key| scan.wants(key));
         room.take_all(&page.keys)?;
         Ok(page)

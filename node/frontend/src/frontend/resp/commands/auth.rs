@@ -47,6 +47,13 @@ pub(super) fn check(command: &Command, context: &Context<'_>, args: Args<'_>) ->
     access.check_channels(&client.session, &asked, &topics, || describe(context)).map_err(Refusal::from)
 }
 
+/// Returns whether a session may run a command, whose arity fits. Logs no denial.
+pub(super) fn permits(command: &Command, session: &Session, args: Args<'_>) -> bool {
+    let (user, asked) = (session.user(), Asked::new(command.name, args.get(1)));
+    user.may(&asked, keys_of(command, &asked, args)).is_ok()
+        && user.may_use(&asked, &topics_of(command.name, args)).is_ok()
+}
+
 /// Returns the keys of a command, each with the command's access to it.
 pub(super) fn keys_of<'a>(
     command: &Command,

@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
-use super::context::{Context, Handled, Reply};
+use super::context::{Context, Handled, Reply, later};
 use super::errors::{integer, syntax_error, timeout, wrong_subcommand};
+use super::other_nodes;
 use crate::access::Access;
+use crate::frontend::blocked::Unblock;
 use crate::frontend::clients::Registered;
 use crate::frontend::resp::client::Replies;
 use crate::frontend::resp::parser::Args;
@@ -92,7 +94,8 @@ impl ClientType {
 
 pub(super) fn list(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let option = args.get(2);
-    let mut clients = context.server.clients.all();
+    let (mut clients, of_others) =
+        (context.server.clients.all(), args.len() == 2 && !context.server.keyspace.redirects());
     if args.len() == 4 && option.eq_ignore_ascii_case(b"type") {
         let wanted = ClientType::read(args.get(3))?;
         clients.retain(|client| ClientType::of(client) == wanted);
@@ -105,9 +108,13 @@ pub(super) fn list(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         return Err(syntax_error());
     }
     context.client.show();
-    let text: String = clients.iter().map(|client| client.line() + "\n").collect();
-    context.to.text(&text);
-    Ok(Reply::Written)
+    let (server, own) =
+        (Arc::clone(context.server), Vec::from_iter(clients.iter().map(|client| client.line())));
+    let text = async move {
+        let others = if of_others { other_nodes::named_clients(&server).await } else { Vec::new() };
+        Ok(own.into_iter().chain(others).map(|line| line + "\n").collect::<String>())
+    };
+    later(context, text, |text, to| to.text(&text))
 }
 
 /// Filter of the clients that CLIENT KILL ends.
@@ -209,7 +216,7 @@ pub(super) fn unpause(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
     context.ok()
 }
 
-/// `CLIENT UNBLOCK`: always 0, because no command blocks its client.
+/// `CLIENT UNBLOCK id [TIMEOUT | ERROR]`
 pub(super) fn unblock(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let reason = args.get(3);
     let known = |name: &str| reason.eq_ignore_ascii_case(name.as_bytes());
@@ -219,8 +226,11 @@ pub(super) fn unblock(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     if args.len() > 4 {
         return Err(wrong_subcommand(args));
     }
-    integer(args.get(2))?;
-    context.to.integer(0);
+    let id = u64::try_from(integer(args.get(2))?).unwrap_or(0);
+    let client = context.server.clients.all().into_iter().find(|client| client.id == id);
+    let blocked = client.and_then(|client| client.blocked()).filter(|blocked| blocked.reason().is_none());
+    blocked.iter().for_each(|it| it.unblock(if known("error") { Unblock::Error } else { Unblock::TimeOut }));
+    context.to.integer(blocked.is_some().into());
     Ok(Reply::Written)
 }
 

@@ -4,6 +4,8 @@
 //! use it save a hop. Every node is the primary of some slots and a replica of others. Redis has no such
 //! nodes, so NODES shows each as a master of the slots of which it is primary.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use caskade_engine::slots::{SLOTS, slot_of};
 
@@ -129,15 +131,20 @@ fn links(topology: &ClusterSlots, to: &mut Encoder<'_>) {
 }
 
 /// Returns a node's id in Redis's form: 40 hexadecimal digits, the first 20 bytes of its key.
-fn redis_id(node: NodeId) -> String {
+pub(super) fn redis_id(node: NodeId) -> String {
     hex::encode(&node.as_bytes()[..20])
 }
 
 fn slots(topology: &ClusterSlots, to: &mut Encoder<'_>) {
     let served = || topology.ranges.iter().filter_map(|range| Some((range, range.primary?)));
     to.array(served().count());
+    // Clients keep the role in which they first meet a node, so it is no replica before its first own range.
+    let mut unmet: BTreeSet<usize> = served().map(|(_, primary)| primary).collect();
     for (range, primary) in served() {
-        let nodes = || std::iter::once(primary).chain(range.replicas.iter().copied());
+        unmet.remove(&primary);
+        let nodes = || {
+            std::iter::once(primary).chain(range.replicas.iter().copied().filter(|it| !unmet.contains(it)))
+        };
         let nodes: Vec<_> = nodes().filter_map(|index| topology.nodes.get(index)).collect();
         to.array(2 + nodes.len());
         to.integer(range.start.into());

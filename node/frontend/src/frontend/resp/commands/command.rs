@@ -4,10 +4,12 @@ use std::ops::Deref;
 
 pub(super) use caskade_commands::Kind;
 use caskade_commands::{Spec, flags};
+use caskade_engine::slots::partition_of;
 
 use super::context::{Context, Handled};
 use super::errors::unknown_subcommand;
 use crate::frontend::resp::parser::Args;
+use crate::kv::Call;
 
 /// Maximum in-flight operations of one command. A command with more keys runs in steps.
 pub(super) const IN_FLIGHT_MAX: usize = 512;
@@ -69,9 +71,23 @@ impl Command {
         self.writes() || self.runs_script()
     }
 
-    /// Returns whether the command only reads, and its reply shows no version.
-    pub(in crate::frontend::resp) fn may_follow_writes(&self) -> bool {
-        self.kind == Kind::Read && !self.has(flags::SHOWS_VERSION)
+    /// Returns whether the command only reads keys of one partition, and its reply shows no version.
+    pub(in crate::frontend::resp) fn may_follow_writes(&self, args: Args<'_>) -> bool {
+        let mut partitions = self.keys.of(args).map(|index| partition_of(args.get(index)));
+        let first = partitions.next();
+        self.kind == Kind::Read && !self.has(flags::SHOWS_VERSION) && partitions.all(|it| Some(it) == first)
+    }
+
+    /// Returns whether its replies are pushes, which a client also gets after CLIENT REPLY OFF.
+    pub(in crate::frontend::resp) fn pushes(&self) -> bool {
+        self.name.ends_with("subscribe")
+    }
+
+    /// Returns whether the command may wait for other clients.
+    #[inline]
+    pub(in crate::frontend::resp) fn blocks(&self, args: Args<'_>) -> bool {
+        let has_option = || args.from(1).any(|word| word.eq_ignore_ascii_case(b"block"));
+        self.has(flags::BLOCKING) && (self.group != "stream" || has_option())
     }
 
     /// Returns whether the command has subcommands.
@@ -95,12 +111,15 @@ impl Command {
         self.start(context, args)
     }
 
+    /// Returns the call of a pure command.
+    pub(super) fn call_of(&self, args: Args<'_>) -> Call {
+        self.call((0..args.len()).map(|index| args.bytes(index)).collect())
+    }
+
     fn start(&self, context: &mut Context<'_>, args: Args<'_>) -> Handled {
         match self.runs {
             Runs::Handler(handler) => handler(context, args),
-            Runs::Call => {
-                Ok(context.call(self.call((0..args.len()).map(|index| args.bytes(index)).collect())))
-            }
+            Runs::Call => Ok(context.call(self.call_of(args))),
         }
     }
 }

@@ -2,11 +2,14 @@
 //! tools read.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use caskade_commands::arguments::is;
+use futures::FutureExt as _;
 
-use super::context::{Context, Handled, Reply};
+use super::context::{Context, Handled, Reply, later};
 use super::errors::syntax_error;
+use super::other_nodes::{self, EVENTS};
 use super::parameter::{Parameter, Target};
 use super::sources::refresh;
 use crate::config::{Setting, check_change};
@@ -84,8 +87,12 @@ pub(super) fn set(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let changes = read_changes(context.server, OwnedArgs::of(others.into_iter()).as_args())?;
     thresholds.into_iter().for_each(|(threshold, value)| context.server.thresholds.set(threshold, value));
     let changes = changes.into_iter().map(|(parameter, value)| (parameter.name, value));
+    let changes: Vec<_> = changes.collect();
+    let events = changes.iter().find(|(name, _)| *name == EVENTS).map(|(_, events)| events.clone());
     refresh(context.server, |tuned| tuned.by_client.extend(changes));
-    context.ok()
+    let (Some(events), server) = (events, Arc::clone(context.server)) else { return context.ok() };
+    // Each node notifies of the keys that it is primary of.
+    later(context, async move { other_nodes::set_events(&server, events).map(Ok).await }, |(), to| to.ok())
 }
 
 /// Returns whether a parameter always has this value, so that setting it changes nothing.

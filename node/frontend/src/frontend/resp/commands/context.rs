@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use super::command::CommandTable;
 use super::copies::Copies;
-use super::optimistic::QueuedScript;
+use super::locked::Script;
 use crate::exchange::Ticket;
 use crate::frontend::keyspace::Keyspace;
 use crate::frontend::monitor::ScriptLines;
@@ -159,6 +159,17 @@ pub(super) fn later<T: Send + 'static>(
     })))
 }
 
+/// A script within MULTI.
+pub(super) struct QueuedScript {
+    /// Number of the transaction's steps before it.
+    pub(super) place: usize,
+    pub(super) script: Script,
+    /// Receives the reply of its last run, once the transaction is durable.
+    pub(super) reply: oneshot::Sender<Later>,
+    /// For monitors: receives the commands of that run.
+    pub(super) called: Option<Arc<Mutex<ScriptLines>>>,
+}
+
 /// The steps of a transaction, while EXEC collects them.
 #[derive(Default)]
 pub(in crate::frontend::resp) struct Collected {
@@ -166,8 +177,6 @@ pub(in crate::frontend::resp) struct Collected {
     pub(super) answers: Vec<oneshot::Sender<Answer>>,
     /// The scripts between the steps.
     pub(super) scripts: Vec<QueuedScript>,
-    /// For monitors: the commands of the last run of the script that was added last.
-    pub(super) called: Option<Arc<Mutex<ScriptLines>>>,
     /// The keys of all its commands, if one of them concerns all keys.
     pub(super) keys: Vec<Bytes>,
     /// The stored databases whose other keys are removed after the transaction; `None` stands for all.

@@ -1,8 +1,8 @@
 //! The pages of a script's collections.
 //!
-//! Pages are read without a lock, after their head. A page that has changed since then does not fit the
-//! checksum in its parent, and the command fails as for a damaged one. The check of the heads' versions,
-//! which ends every such run, distinguishes the two cases: after a change the script runs again.
+//! Pages are read after their head. If its lock has ended and a page has changed, that does not fit the
+//! checksum in its parent, and the command fails as for a damaged one. The commit, which ends every such run,
+//! distinguishes the two cases: after a change the script runs again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,12 +56,6 @@ impl CopiedPages {
             return Err(Failure::Refused("a page of the collection is on another node".to_owned()));
         };
         Ok(page.map(|value| Entry { value, user_flags: 0, expiry_ms: 0, version: 0 }))
-    }
-
-    /// Forgets the fetched pages, because the next run is on other heads.
-    pub(super) fn forget_fetched(&mut self) {
-        self.fetched.clear();
-        self.fetched_bytes = 0;
     }
 
     /// Starts the fetch of the page that the run lacked, if there is one. `heads`: the keys as they were

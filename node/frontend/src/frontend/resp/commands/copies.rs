@@ -1,21 +1,34 @@
 //! The keys of a script, as its commands change them: copies, until all of its effects are written together.
+//!
+//! A run that needs a key without a copy *guesses* that it is absent, and continues in order to find further
+//! keys. Such a run is void.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use caskade_engine::spaces::is_internal;
 
 use super::copied_pages::CopiedPages;
+use crate::channels::Message;
 use crate::frontend::keyspace::Keyspace;
 use crate::kv::{
-    Answer, At, Concluded, Effect, Entry, Failure, Newest, Outcome, Step, Transaction, check_created,
-    conclude_as, evaluate,
+    Answer, At, Concluded, Effect, Entry, Failure, Newest, Outcome, Reply, Step, Stop, Transaction,
+    beyond_limit, check_created, conclude_as, evaluate,
 };
 
 /// Copies of the keys of a script.
 pub(in crate::frontend::resp) struct Copies {
     /// Sorted by key. A list, so that the next run reuses its memory.
     entries: Vec<(Bytes, Option<Entry>)>,
+    /// The keys that this run has guessed, as it has left them.
+    pub(super) guessed: BTreeMap<Bytes, Option<Entry>>,
+    /// The messages that are sent if the run counts.
+    pub(super) messages: Vec<Message>,
+    /// The error of a step that no Redis would have refused. The script then has no effect.
+    pub(super) refused: Option<Failure>,
+    /// The begin of the present script.
+    mark: Mark,
     /// The steps that changed something.
     pub(super) steps: Vec<Step>,
     /// Bytes by which the values have grown in this run; negative if they have shrunk.
@@ -26,12 +39,27 @@ pub(in crate::frontend::resp) struct Copies {
     pub(super) is_in_doubt: bool,
 }
 
+/// The state before a script, as far as the script has changed it.
+#[derive(Default)]
+struct Mark {
+    steps: usize,
+    messages: usize,
+    growth: isize,
+    /// The former state of each record that it has written, oldest first; `None` inside: a page that was not
+    /// written.
+    former: Vec<(Bytes, Option<Option<Entry>>)>,
+}
+
 impl Copies {
     /// Creates copies of no key. `value_bytes_max`: upper bound of a value.
     pub(super) fn new(value_bytes_max: u64) -> Self {
         let at = At { now_ms: 0, version: 0, value_bytes_max };
         Self {
             entries: Vec::new(),
+            guessed: BTreeMap::new(),
+            messages: Vec::new(),
+            refused: None,
+            mark: Mark::default(),
             steps: Vec::new(),
             growth: 0,
             at,
@@ -45,21 +73,65 @@ impl Copies {
         Self { pages: CopiedPages::of(Arc::clone(keyspace)), ..self }
     }
 
-    /// Begins a run of a script with these keys, and with the pages among them that earlier steps have
-    /// written.
+    /// Begins a run on these keys.
     pub(super) fn begin(&mut self, newest: &Newest, now_ms: u64) {
         self.entries.clone_from(&newest.entries);
-        self.pages.written = self.entries.extract_if(.., |(key, _)| is_internal(key)).collect();
-        (self.pages.lacked, self.is_in_doubt) = (None, false);
         self.entries.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
         self.entries.dedup_by(|(a, _), (b, _)| a == b);
+        self.guessed.clear();
+        self.pages.written.clear();
         self.steps.clear();
-        (self.growth, self.at.now_ms) = (0, now_ms);
+        self.messages.clear();
+        (self.growth, self.at.now_ms, self.is_in_doubt) = (0, now_ms, false);
+        self.begin_script();
     }
 
-    /// Returns whether the script has declared the key.
-    pub(super) fn has(&self, key: &[u8]) -> bool {
-        self.place(key).is_some()
+    /// Notes the state to which [`Copies::roll_back`] returns.
+    pub(super) fn begin_script(&mut self) {
+        self.mark.former.clear();
+        (self.mark.steps, self.mark.messages, self.mark.growth) =
+            (self.steps.len(), self.messages.len(), self.growth);
+        (self.pages.lacked, self.refused) = (None, None);
+    }
+
+    /// Drops the effects of the present script. Its guesses stay.
+    pub(super) fn roll_back(&mut self) {
+        while let Some((key, former)) = self.mark.former.pop() {
+            match former {
+                Some(former) => *self.slot(&key) = former,
+                None => drop(self.pages.written.remove(&key)),
+            }
+        }
+        self.steps.truncate(self.mark.steps);
+        self.messages.truncate(self.mark.messages);
+        (self.growth, self.refused, self.pages.lacked) = (self.mark.growth, None, None);
+    }
+
+    /// Returns whether the run has had all keys and pages that it needed so far.
+    pub(super) fn is_whole(&self) -> bool {
+        self.guessed.is_empty() && self.pages.lacked.is_none()
+    }
+
+    /// Returns the number of the steps and messages of the present script.
+    pub(super) fn effects_of_script(&self) -> usize {
+        self.steps.len() - self.mark.steps + self.messages.len() - self.mark.messages
+    }
+
+    /// Returns the number of the keys, guessed ones included.
+    pub(super) fn key_count(&self) -> usize {
+        self.entries.len() + self.guessed.len()
+    }
+
+    /// Returns the keys, guessed ones included.
+    pub(super) fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.entries.iter().map(|(key, _)| key).chain(self.guessed.keys())
+    }
+
+    /// Notes that the run uses a stored key.
+    pub(super) fn need(&mut self, key: &[u8]) {
+        if self.place(key).is_none() && !self.guessed.contains_key(key) {
+            self.guessed.insert(Bytes::copy_from_slice(key), None);
+        }
     }
 
     fn place(&self, key: &[u8]) -> Option<usize> {
@@ -68,19 +140,45 @@ impl Copies {
 
     /// Returns the present state of a key.
     pub(super) fn get(&self, key: &[u8]) -> Option<&Entry> {
-        self.entries.get(self.place(key)?)?.1.as_ref()
+        self.place(key).map_or_else(|| self.guessed.get(key), |place| Some(&self.entries[place].1))?.as_ref()
+    }
+
+    fn slot(&mut self, key: &Bytes) -> &mut Option<Entry> {
+        match self.place(key) {
+            Some(place) => &mut self.entries[place].1,
+            None if is_internal(key) => self.pages.written.entry(key.clone()).or_default(),
+            None => self.guessed.entry(key.clone()).or_default(),
+        }
     }
 
     /// Ends a run: frees the copies, and returns the steps that changed something.
     pub(super) fn end(&mut self) -> Vec<Step> {
         self.entries.clear();
+        self.guessed.clear();
+        self.mark.former.clear();
         self.pages.written.clear();
-        self.pages.forget_fetched();
         std::mem::take(&mut self.steps)
     }
 
     /// Executes a step, and keeps it if it changed something.
     pub(super) fn execute(&mut self, step: Step) -> Answer {
+        match &step {
+            Step::One(operation) if !step.is_call() => self.need(&operation.key),
+            _ => step.keys().into_iter().for_each(|key| self.need(key)),
+        }
+        let answer = self.evaluate(step);
+        let refused = match &answer {
+            Ok(Outcome::Reply(Reply::Error(text))) if *text == Stop::too_large().to_string() => {
+                Some(beyond_limit("a command of the script would read, return or store too many elements"))
+            }
+            Ok(_) | Err(Failure::Action(_)) => None,
+            Err(failure) => Some(failure.clone()),
+        };
+        self.refused = self.refused.take().or(refused);
+        answer
+    }
+
+    fn evaluate(&mut self, step: Step) -> Answer {
         check_created(self.growth.try_into().unwrap_or(0))?;
         let has_expired = |entry: &Entry| entry.expiry_ms != 0 && entry.expiry_ms <= self.at.now_ms;
         let operation = match &step {
@@ -122,20 +220,18 @@ impl Copies {
     }
 
     fn apply(&mut self, key: &Bytes, effect: Effect) {
-        let entry = match self.place(key).and_then(|place| self.entries.get_mut(place)) {
-            Some((_, entry)) => entry,
-            None if is_internal(key) => self.pages.written.entry(key.clone()).or_default(),
-            None => return,
+        let entry = match effect {
+            Effect::Nothing => return,
+            Effect::Write { value, user_flags, expiry_ms } => {
+                Some(Entry { value, user_flags, expiry_ms, version: self.at.version })
+            }
+            Effect::Remove => None,
         };
         let len = |entry: &Option<Entry>| entry.as_ref().map_or(0, |entry| entry.value.len() as isize);
-        let before = len(entry);
-        match effect {
-            Effect::Nothing => {}
-            Effect::Write { value, user_flags, expiry_ms } => {
-                *entry = Some(Entry { value, user_flags, expiry_ms, version: self.at.version });
-            }
-            Effect::Remove => *entry = None,
-        }
-        self.growth += len(entry) - before;
+        let is_new_page = is_internal(key) && !self.pages.written.contains_key(key);
+        self.growth += len(&entry);
+        let former = std::mem::replace(self.slot(key), entry);
+        self.growth -= len(&former);
+        self.mark.former.push((key.clone(), (!is_new_page).then_some(former)));
     }
 }

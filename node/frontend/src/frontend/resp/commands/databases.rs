@@ -15,10 +15,11 @@ use super::errors::{integer, syntax_error};
 use crate::data::Numberings;
 use crate::databases::{DirectoryUser, KeyError, Namespace, Numbering, name_of};
 use crate::frontend::databases::{Change, ChangeError, Selected, change};
-use crate::frontend::resp::client::{Client, WATCHED_MAX};
+use crate::frontend::resp::client::Client;
 use crate::frontend::resp::parser::{Args, OwnedArgs};
 use crate::frontend::resp::reply::{Refusal, Shape};
 use crate::frontend::resp::state::ServerState;
+use crate::frontend::resp::watched::WATCHED_MAX;
 use crate::kv::{Failure, Step};
 
 const REFUSED: &str = "ERR the last SELECT of this connection was refused, so its commands on keys are too; \
@@ -84,11 +85,6 @@ pub(super) fn present(context: &Context<'_>) -> Result<Namespace, Refusal> {
     }
 }
 
-/// Returns whether a command can name the database of one of its keys.
-pub(super) fn has_target(command: &Command) -> bool {
-    matches!(command.name, "move" | "copy")
-}
-
 /// Returns the stored keys that a command uses, in other databases too, and follows a SELECT. Leaves out
 /// those for which the command will be rejected.
 pub(super) fn keys_of(
@@ -135,7 +131,7 @@ pub(in crate::frontend::resp) async fn renew(
 /// Makes the watched keys follow a change of the numbering. As in Redis, a key counts as changed if it exists
 /// in its former database or in its new one.
 fn follow_watched(client: &Client, former: &Numbering) {
-    let mut watched = client.watched.lock();
+    let watched = &mut client.watched.lock().versions;
     let mut added = Vec::new();
     for (key, version) in watched.iter_mut() {
         let Some((number, name)) = former.place_of(key) else { continue };

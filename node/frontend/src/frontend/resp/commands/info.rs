@@ -57,6 +57,7 @@ pub(super) fn info(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         denials: front_end.security.access.denials(),
         limits: Arc::clone(&front_end.limits),
         run_id: context.server.run_id.clone(),
+        blocked: context.server.clients.all().iter().filter(|client| client.blocked().is_some()).count(),
         certificate_end_s: front_end.security.tls.as_ref().map_or(0, |tls| tls.end_s()),
     };
     let text = async move {
@@ -82,6 +83,8 @@ struct Readings {
     denials: Denials,
     limits: Arc<ClientLimits>,
     run_id: String,
+    /// Number of the clients that wait for elements.
+    blocked: usize,
     certificate_end_s: u64,
 }
 
@@ -97,7 +100,7 @@ fn write_section(section: &str, keyspace: &dyn Keyspace, readings: &Readings, te
             field("# Clients\r\nconnected_clients", &now.connections);
             field("maxclients", &limits.connections_max.load(Ordering::Relaxed));
             field("tracking_clients", &keyspace.tracking().count());
-            field("blocked_clients", &0);
+            field("blocked_clients", &readings.blocked);
             field("caskade_client_buffer_bytes", &limits.buffer_bytes());
             field("caskade_client_buffer_bytes_max", &limits.buffer_bytes_max);
         }

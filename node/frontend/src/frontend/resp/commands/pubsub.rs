@@ -3,11 +3,14 @@
 //! Subscribers on all nodes get a message. While a client of RESP2 has subscriptions it may send only the
 //! commands about them, PING, QUIT and RESET; one of RESP3 may send any.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use caskade_commands::flags;
 
 use super::command::Command;
-use super::context::{Context, Handled, Reply, later};
+use super::context::{Context, Handled, Reply, Within, later};
+use super::other_nodes;
 use crate::channels::{Delivery, Message, Subscriber, TOPICS_MAX, Topic};
 use crate::frontend::resp::client::Client;
 use crate::frontend::resp::encoder::{Encoder, Protocol};
@@ -174,6 +177,14 @@ pub(super) fn spublish(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 
 fn send(context: &mut Context<'_>, args: Args<'_>, sharded: bool) -> Handled {
     let message = Message { sharded, channel: args.bytes(1), text: args.bytes(2) };
+    if let Some(Within::Script(copies)) = context.within {
+        // The message leaves when the script has committed.
+        let words = vec![if sharded { "spublish" } else { "publish" }.into(), message.channel.clone()];
+        copies.lock().messages.push(message);
+        let server = Arc::clone(context.server);
+        let receivers = async move { Ok(other_nodes::sums(&server, words, true).await) };
+        return later(context, receivers, |sums, to| to.integer(sums.iter().sum()));
+    }
     let keyspace = context.server.keyspace.clone();
     let published = async move { Ok(keyspace.publish(message).await) };
     later(context, published, |count, to| to.integer(i64::try_from(count).unwrap_or(i64::MAX)))
@@ -181,45 +192,54 @@ fn send(context: &mut Context<'_>, args: Args<'_>, sharded: bool) -> Handled {
 
 /// `PUBSUB CHANNELS [pattern]`
 pub(super) fn channels(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    list(context, args, false)
+    list(context, args, "channels")
 }
 
 /// `PUBSUB SHARDCHANNELS [pattern]`
 pub(super) fn shardchannels(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    list(context, args, true)
+    list(context, args, "shardchannels")
 }
 
-fn list(context: &mut Context<'_>, args: Args<'_>, sharded: bool) -> Handled {
-    let pattern = if args.len() > 2 { args.get(2) } else { b"*" };
-    let names = context.server.keyspace.channels().names(sharded, pattern);
-    context.room().take_all(&names)?;
-    context.to.array(names.len());
-    names.iter().for_each(|name| context.to.bulk(name));
-    Ok(Reply::Written)
+fn list(context: &Context<'_>, args: Args<'_>, kind: &'static str) -> Handled {
+    let words = vec![kind.into(), if args.len() > 2 { args.bytes(2) } else { "*".into() }];
+    let (server, mut room) = (Arc::clone(context.server), context.room());
+    let names = async move {
+        let names = Vec::from_iter(other_nodes::names(&server, words).await);
+        room.take_all(&names).map(|()| names)
+    };
+    later(context, names, |names, to| {
+        to.array(names.len());
+        names.iter().for_each(|name| to.bulk(name));
+    })
 }
 
 /// `PUBSUB NUMSUB [channel ...]`
 pub(super) fn numsub(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    numbers(context, args, Topic::Channel)
+    numbers(context, args, "numsub")
 }
 
 /// `PUBSUB SHARDNUMSUB [channel ...]`
 pub(super) fn shardnumsub(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    numbers(context, args, Topic::Shard)
+    numbers(context, args, "shardnumsub")
 }
 
-fn numbers(context: &mut Context<'_>, args: Args<'_>, topic: fn(Bytes) -> Topic) -> Handled {
-    let channels = context.server.keyspace.channels();
-    context.to.array(2 * (args.len() - 2));
-    for index in 2..args.len() {
-        context.to.bulk(args.get(index));
-        context.to.integer(channels.subscribers(&topic(args.bytes(index))) as i64);
-    }
-    Ok(Reply::Written)
+fn numbers(context: &Context<'_>, args: Args<'_>, kind: &'static str) -> Handled {
+    let (server, names) =
+        (Arc::clone(context.server), Vec::from_iter((2..args.len()).map(|it| args.bytes(it))));
+    let words = [kind.into()].into_iter().chain(names.iter().cloned()).collect();
+    let sums = async move { Ok(other_nodes::sums(&server, words, !server.keyspace.redirects()).await) };
+    later(context, sums, move |sums, to| {
+        to.array(2 * names.len());
+        for (name, sum) in names.iter().zip(sums) {
+            to.bulk(name);
+            to.integer(sum);
+        }
+    })
 }
 
 /// `PUBSUB NUMPAT`
 pub(super) fn numpat(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
-    context.to.integer(context.server.keyspace.channels().patterns() as i64);
-    Ok(Reply::Written)
+    let server = Arc::clone(context.server);
+    let patterns = async move { Ok(other_nodes::names(&server, vec!["patterns".into()]).await) };
+    later(context, patterns, |patterns, to| to.integer(patterns.len() as i64))
 }

@@ -15,7 +15,7 @@ use super::command::IN_FLIGHT_MAX;
 use super::context::{Context, GoOn, Handled, Reply, Within};
 use super::copies::Copies;
 use super::errors::unfitting;
-use super::{auth, optimistic};
+use super::{auth, locked};
 use crate::access::Asked;
 use crate::databases::{Namespace, name_of};
 use crate::exchange::Ticket;
@@ -147,9 +147,6 @@ impl Sorting {
     fn in_script(&self, context: &Context<'_>, copies: &parking_lot::Mutex<Copies>) -> Handled {
         let candidates = copies.lock().execute(sort::candidates(&self.request, true).into());
         let named = self.named(&elements_of(candidates)?).ok_or_else(too_many_keys)?;
-        if !named.keys.iter().all(|key| copies.lock().has(key)) {
-            return Err("ERR a pattern of SORT names a key that is not among the script's KEYS".into());
-        }
         Ok(context.call(sort::whole(&self.request, true, named)))
     }
 
@@ -169,10 +166,9 @@ impl Sorting {
     async fn foresee(&self, mut steps: Vec<Step>) -> Result<Vec<Bytes>, Refusal> {
         steps.push(sort::candidates(&self.request, false).into());
         let keys: BTreeSet<Bytes> = steps.iter().flat_map(Step::keys).cloned().collect();
-        let (server, keys, end) =
-            (&self.server, Vec::from_iter(keys), Instant::now() + optimistic::REPEAT_MAX);
+        let (server, keys, end) = (&self.server, Vec::from_iter(keys), Instant::now() + locked::REPEAT_MAX);
         loop {
-            let newest = optimistic::read(server, &keys).await?;
+            let newest = locked::read(server, &keys).await?;
             let mut copies =
                 Copies::new(server.front_end.limits.value_bytes_max as u64).with_pages(&server.keyspace);
             copies.begin(&newest, server.keyspace.cluster_ms());
@@ -207,7 +203,7 @@ impl Sorting {
     /// # Errors
     /// An earlier one has failed, so that nothing has changed.
     async fn run(&self) -> Result<Answer, Refusal> {
-        let end = Instant::now() + optimistic::REPEAT_MAX;
+        let end = Instant::now() + locked::REPEAT_MAX;
         loop {
             let candidates = elements_of(self.submit(sort::candidates(&self.request, false)).await)?;
             let Some(named) = self.named(&candidates) else { return self.in_steps(candidates).await };

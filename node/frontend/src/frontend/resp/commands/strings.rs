@@ -5,11 +5,10 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use caskade_commands::arguments::Unit;
 
-use super::command::IN_FLIGHT_MAX;
 use super::context::{Context, Handled, Reply};
 use super::errors::{integer, syntax_error, wrong_arity};
 use super::expiry::positive;
-use super::keys;
+use super::{keys, several};
 use crate::frontend::resp::lcs::{Lcs, What};
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::{Gather, Refusal, Shape};
@@ -306,10 +305,5 @@ pub(super) fn mset(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         .step_by(2)
         .filter(|index| last.get(args.get(*index)) == Some(index))
         .map(|index| Operation { key: args.bytes(index), action: plain(args.bytes(index + 1)) });
-    if args.len() > IN_FLIGHT_MAX && context.within.is_none() {
-        let operations: Vec<_> = operations.collect();
-        return keys::in_steps(context, operations, Gather::Ok);
-    }
-    let tickets = operations.map(|operation| context.submit(operation.key, operation.action)).collect();
-    Ok(Reply::Many(tickets, Gather::Ok))
+    several::start(context, operations.collect(), Gather::Ok)
 }

@@ -2,14 +2,14 @@
 
 use std::sync::LazyLock;
 
-use caskade_commands::Spec;
+use caskade_commands::{Spec, flags};
 
 use super::command::{self, Command, CommandTable, Handler, Runs};
 use super::{
-    acl, all_keys, auth, backup, bits, cask, changes, client, client_list, cluster, config, databases,
-    describe, dump, expiry, functions, history, hyperloglog, increase, info, keys, latency, memory, migrate,
-    moment, monitor, pubsub, range, record, scripting, sort, stage, strings, tracking, transactions, tuning,
-    values, wait,
+    acl, all_keys, auth, backup, bits, blocking, cask, changes, client, client_list, cluster, config,
+    databases, describe, dump, expiry, functions, history, hyperloglog, increase, info, keys, latency,
+    memory, migrate, moment, monitor, pubsub, range, record, scripting, sentinel, sort, stage, strings,
+    tracking, transactions, tuning, values, wait, watch,
 };
 use crate::rows;
 
@@ -32,7 +32,9 @@ const GROUPS: &[(&[Spec], &[Handler])] = &[
 pub(in crate::frontend::resp) static TABLE: LazyLock<CommandTable> = LazyLock::new(|| {
     let rows = GROUPS.iter().flat_map(|(specs, handlers)| specs.iter().zip(*handlers));
     let mut all: Vec<_> = rows.map(|(spec, handler)| Command::of(*spec, Runs::Handler(*handler))).collect();
-    all.extend(caskade_commands::all().map(|command| Command::of(command.spec, Runs::Call)));
+    let runs =
+        |spec: &Spec| if spec.has(flags::BLOCKING) { Runs::Handler(blocking::run) } else { Runs::Call };
+    all.extend(caskade_commands::all().map(|command| Command::of(command.spec, runs(&command.spec))));
     all.sort_by_key(|command| command.name);
     let (subcommands, commands) = all.into_iter().partition(|command| command.name.contains('|'));
     CommandTable { commands, subcommands }

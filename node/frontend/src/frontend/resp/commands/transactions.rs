@@ -1,11 +1,11 @@
-//! MULTI, EXEC and WATCH: commands that are queued and then applied as one transaction.
+//! MULTI and EXEC: commands that are queued and then applied as one transaction.
 //!
 //! EXEC runs the handler of every queued command with keys, which collects its operations. It sends them to
 //! the keyspace as one [`Transaction`], and encodes each reply from its part of the outcome. A command that
 //! logs in or selects a database does so at its place, for the following ones.
 //!
 //! Commands without keys are not part of the transaction: EXEC runs them after it, and only if no watched key
-//! had changed. Those on all keys are in `all_keys`, transactions with scripts in `optimistic`.
+//! had changed. Those on all keys are in `all_keys`, transactions with scripts in `locked`.
 
 use std::sync::Arc;
 
@@ -16,19 +16,21 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
 use super::command::Command;
-use super::context::{Collected, Context, GoOn, Handled, Later, Reply, Within, later};
-use super::errors::{cross_slot, unfitting};
-use super::{all_keys, audit, auth, monitor, optimistic};
+use super::context::{Collected, Context, GoOn, Handled, Later, QueuedScript, Reply, Within};
+use super::errors::cross_slot;
+use super::locked::{self, Outcomes};
+use super::{all_keys, audit, auth, monitor};
 use crate::access::Session;
-use crate::exchange::Ticket;
 use crate::frontend::databases::Selected;
 use crate::frontend::monitor::ScriptLines;
-use crate::frontend::resp::client::{Executed, Queue, WATCHED_MAX, Watched};
+use crate::frontend::resp::client::{Executed, Queue};
 use crate::frontend::resp::encoder::{Encoder, Protocol};
 use crate::frontend::resp::parser::{Args, OwnedArgs};
 use crate::frontend::resp::reply::{Refusal, What, write_error};
+use crate::frontend::resp::state::ServerState;
+use crate::frontend::resp::watched::{Watched, Watches};
 use crate::frontend::stats::Tally;
-use crate::kv::{Action, Failure, Operation, Outcome, STEPS_MAX, Transaction};
+use crate::kv::{Failure, STEPS_MAX, Step, Transaction};
 
 /// Maximum commands of one transaction.
 const QUEUED_MAX: usize = STEPS_MAX;
@@ -66,6 +68,8 @@ pub(super) fn not_admitted(
     if command.is_none_or(|command| !command.has(flags::EXECUTES)) {
         if let Some(queue) = &mut context.client.queue {
             queue.spoiled = true;
+        } else if command.is_some_and(|command| command.name == "watch") && !is_of_redis(&refusal) {
+            context.client.watched.lock().is_incomplete = true;
         }
         return refusal;
     }
@@ -73,6 +77,13 @@ pub(super) fn not_admitted(
     context.client.watched = Watched::default();
     let text = refusal.0.strip_prefix(b"ERR ").unwrap_or(&refusal.0);
     format!("EXECABORT Transaction discarded because of: {}", String::from_utf8_lossy(text)).into()
+}
+
+/// Returns whether a Redis would reject a command in the same way.
+fn is_of_redis(refusal: &Refusal) -> bool {
+    ["NO", "MOVED", "CROSSSLOT", "ERR wrong number", "ERR Can't"]
+        .iter()
+        .any(|it| refusal.0.starts_with(it.as_bytes()))
 }
 
 /// Returns whether a command runs at once even if a transaction is open.
@@ -94,40 +105,6 @@ pub(super) fn discard(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
     }
     context.client.watched = Watched::default();
     context.ok()
-}
-
-pub(super) fn unwatch(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
-    context.client.watched = Watched::default();
-    context.ok()
-}
-
-pub(super) fn watch(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    if context.client.queue.is_some() {
-        return Err("ERR WATCH inside MULTI is not allowed".into());
-    }
-    let watched = context.client.watched.clone();
-    if watched.lock().len() + args.len() > WATCHED_MAX {
-        return Err("ERR a connection may watch at most 512 keys; these keys are not watched".into());
-    }
-    let keys: Vec<Bytes> = (1..args.len()).map(|index| args.bytes(index)).collect();
-    let keyspace = context.server.keyspace.clone();
-    let versions = async move {
-        let inspect = |key: &Bytes| keyspace.submit(Operation { key: key.clone(), action: Action::Inspect });
-        let tickets: Vec<Ticket> = keys.iter().map(inspect).collect();
-        let mut versions = Vec::with_capacity(keys.len());
-        for (key, ticket) in keys.into_iter().zip(tickets) {
-            match ticket.wait().await? {
-                Outcome::Meta(meta) => versions.push((key, meta.map_or(0, |meta| meta.version))),
-                outcome => return Err(unfitting(&outcome)),
-            }
-        }
-        let mut watched = watched.lock();
-        // A key that is already watched keeps its first version.
-        versions.retain(|(key, _)| !watched.iter().any(|(known, _)| known == key));
-        watched.extend(versions);
-        Ok(())
-    };
-    later(context, versions, |(), to| to.ok())
 }
 
 fn without_multi(name: &str) -> Refusal {
@@ -207,11 +184,15 @@ fn prepare(context: &mut Context<'_>) -> Result<Execution, Refusal> {
     if queue.spoiled {
         return Err("EXECABORT Transaction discarded because of previous errors.".into());
     }
+    if watched.is_incomplete {
+        return Err("EXECABORT Transaction discarded because a WATCH has failed.".into());
+    }
     Ok(Execution {
         collected: Mutex::new(all_keys::prepare(context, &queue.commands)?),
         waiting: queue.commands.into_iter(),
         begun: Vec::new(),
         watched,
+        scripts: 0,
         before: Identity::of(context),
         name: context.client.name.clone(),
         line: None,
@@ -223,7 +204,9 @@ struct Execution {
     waiting: std::vec::IntoIter<(&'static Command, OwnedArgs)>,
     begun: Vec<Begun>,
     collected: Mutex<Collected>,
-    watched: Vec<(Bytes, u64)>,
+    watched: Watches,
+    /// Number of the scripts among the commands that have begun.
+    scripts: usize,
     /// The client before the transaction: it stays as it is unless the transaction is executed.
     before: Identity,
     name: String,
@@ -262,7 +245,9 @@ impl Execution {
         // The commands before it that show the name run later.
         let named = std::mem::replace(&mut context.client.name, self.name.clone());
         let name = Some(named).filter(|name| *name != self.name);
-        let called = self.collected.get_mut().called.take();
+        let (scripts, known) = (&self.collected.get_mut().scripts, self.scripts);
+        let called = scripts.get(known).and_then(|script| script.called.clone());
+        self.scripts = scripts.len();
         self.begun.push(Begun { command, args, client, name, part, called });
     }
 
@@ -286,13 +271,9 @@ impl Execution {
     fn submit(self, context: &Context<'_>) -> Reply {
         let Self { begun, collected, watched, before, line, .. } = self;
         let Collected { steps, answers, scripts, .. } = collected.into_inner();
-        let transaction = Transaction { watched, steps };
         let server = context.server.clone();
         Reply::Then(Box::pin(async move {
-            let outcomes = match scripts.is_empty() {
-                true => optimistic::commit(&server, transaction).await,
-                false => optimistic::execute(&server, transaction, scripts).await,
-            };
+            let outcomes = execute(&server, watched, steps, scripts).await;
             let go_on: Box<GoOn> = Box::new(move |context: &mut Context<'_>| {
                 if line.is_some() && matches!(outcomes, Ok(Some(_))) {
                     show(context, &begun);
@@ -313,6 +294,29 @@ impl Execution {
             go_on
         }))
     }
+}
+
+/// Executes steps, and the scripts between them. Returns `None` if a watched key has changed.
+async fn execute(
+    server: &ServerState,
+    watched: Watches,
+    steps: Vec<Step>,
+    scripts: Vec<QueuedScript>,
+) -> Result<Option<Outcomes>, Refusal> {
+    if scripts.is_empty() && watched.absences.is_empty() {
+        return locked::commit(server, Transaction { watched: watched.versions, steps }).await;
+    }
+    let mut parts: Vec<_> = steps.iter().map(locked::Part::Step).collect();
+    scripts.iter().rev().for_each(|queued| parts.insert(queued.place, locked::Part::Script(&queued.script)));
+    let Some(done) = locked::execute(server, &watched, &parts).await? else { return Ok(None) };
+    for (script, (reply, called)) in scripts.into_iter().zip(done.scripts) {
+        if let Some(shown) = script.called {
+            *shown.lock() = called;
+        }
+        // The receiver is gone if the client has disconnected.
+        drop(script.reply.send(reply));
+    }
+    Ok(Some(done.outcomes))
 }
 
 /// Shows the commands of a transaction that was executed to the monitors.

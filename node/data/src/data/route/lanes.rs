@@ -1,0 +1,62 @@
+//! The lanes of this node: each carries one request with a receipt at a time, to one partition.
+//!
+//! A request takes the lowest free lane, so a partition has as many receipts as it had requests at one time.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use crate::id::Partition;
+
+/// The lanes that carry a request.
+#[derive(Default)]
+pub(super) struct Lanes(Arc<Mutex<Taken>>);
+
+#[derive(Default)]
+struct Taken {
+    lanes: BTreeSet<(Partition, u32)>,
+    /// Number of the requests so far.
+    requests: u64,
+}
+
+/// A lane, which is free again when this is dropped.
+pub(super) struct Lane {
+    taken: Arc<Mutex<Taken>>,
+    partition: Partition,
+    pub(super) index: u32,
+    /// Number of its request.
+    pub(super) number: u64,
+}
+
+impl Lanes {
+    pub(super) fn take(&self, partition: Partition) -> Lane {
+        let mut taken = self.0.lock();
+        let lowest = taken.lanes.range((partition, 0)..=(partition, u32::MAX)).zip(0..);
+        let index = lowest.take_while(|((_, lane), index)| lane == index).count() as u32;
+        taken.lanes.insert((partition, index));
+        taken.requests += 1;
+        Lane { taken: Arc::clone(&self.0), partition, index, number: taken.requests }
+    }
+}
+
+impl Drop for Lane {
+    fn drop(&mut self) {
+        self.taken.lock().lanes.remove(&(self.partition, self.index));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_takes_the_lowest_free_lane_of_its_partition_and_a_higher_number() {
+        let lanes = Lanes::default();
+        let [first, second, other] = [7, 7, 8].map(|partition| lanes.take(partition));
+        assert_eq!([first.index, second.index, other.index], [0, 1, 0]);
+        drop(first);
+        let again = lanes.take(7);
+        assert!(again.index == 0 && again.number > other.number && lanes.take(7).index == 2);
+    }
+}

@@ -1,0 +1,80 @@
+//! Gives transactions a receipt, so that this node may repeat them after a lost answer (rule R7).
+//!
+//! Invariant: once a try may have taken effect, the request ends with an outcome or as unknown, never as
+//! refused.
+
+use bytes::Bytes;
+use caskade_engine::slots::partition_of;
+use caskade_engine::spaces::receipt_key;
+
+use super::lanes::{Lane, Lanes};
+use crate::data::shared::Shared;
+use crate::id::Incarnation;
+use crate::kv::{Action, Answer, Failure, Once, Operation, Outcome, Purpose, Transaction};
+
+/// Upper bound of the bytes of a transaction that gets a receipt, so that both fit into one write.
+const REQUEST_BYTES_MAX: u64 = 16 << 20;
+/// Time by which a request outlasts its time-out: more than the cluster times of two nodes differ.
+const OUTLASTS_MS: u64 = 5_000;
+
+/// Gives a transaction that writes a receipt, if it can have one. `undo`: see [`Purpose::Execute`].
+pub(super) fn add_receipt(
+    (shared, lanes, incarnation): (&Shared, &Lanes, Incarnation),
+    operation: &mut Operation,
+    undo: Option<Bytes>,
+) -> Option<Lane> {
+    let Action::Transaction(transaction) = &mut operation.action else { return None };
+    let is_possible = incarnation > 0 && shared.view.load().state.uses_protocol_2();
+    if !is_possible || !transaction.writes() || transaction.bytes() > REQUEST_BYTES_MAX {
+        return None;
+    }
+    let partition = partition_of(&operation.key);
+    let lane = lanes.take(partition);
+    let name = [&shared.node.as_bytes()[..8], &incarnation.to_be_bytes(), &lane.index.to_be_bytes()].concat();
+    operation.action = Action::Once(Box::new(Once {
+        key: receipt_key(partition, &name).into(),
+        number: lane.number,
+        until_ms: shared.time.now_ms() + shared.live.request_timeout_ms() + OUTLASTS_MS,
+        purpose: Purpose::Execute { transaction: take(transaction), is_repeat: false, undo },
+    }));
+    Some(lane)
+}
+
+fn take(transaction: &mut Transaction) -> Transaction {
+    std::mem::replace(transaction, Transaction { watched: Vec::new(), steps: Vec::new() })
+}
+
+/// Returns the result of a try if it is final. Otherwise prepares the operation for the next try.
+pub(super) fn conclude(operation: &mut Operation, result: Answer) -> Option<Answer> {
+    let Action::Once(once) = &mut operation.action else { return Some(result) };
+    let Purpose::Execute { transaction, is_repeat, undo } = &mut once.purpose else {
+        return Some(result).filter(|result| !matches!(result, Err(Failure::Unknown(_))));
+    };
+    match result {
+        Err(Failure::Unknown(_)) => *is_repeat = true,
+        Ok(Outcome::Unmet) | Err(_) if *is_repeat => return Some(Err(in_doubt())),
+        // Nothing was done, and perhaps only the receipt was not possible. Without one, a pop could not
+        // return.
+        Ok(Outcome::Unmet) | Err(Failure::NoRoom(_)) if undo.is_none() => {
+            operation.action = Action::Transaction(take(transaction))
+        }
+        result => return Some(result),
+    }
+    None
+}
+
+/// Returns the failure of an operation whose last try was refused.
+pub(super) fn after_refusal(operation: &Operation, refusal: Failure) -> Failure {
+    match &operation.action {
+        Action::Once(once) if matches!(once.purpose, Purpose::Execute { is_repeat: true, .. }) => in_doubt(),
+        _ => refusal,
+    }
+}
+
+fn in_doubt() -> Failure {
+    Failure::Unknown(
+        "the answer of this key's primary was lost, and no primary could repeat it in time; the write may or \
+         may not have been applied; read the key to find out"
+            .to_owned(),
+    )
+}

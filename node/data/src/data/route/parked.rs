@@ -1,0 +1,109 @@
+//! Requests that wait at their primary for locked keys, and are tried again in the order of their arrival.
+//!
+//! So a client of another node has the same chance as one of this node, however often keys are locked anew. A
+//! request that has waited too long returns to its entry node, which keeps its time-out.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use crate::data::cells::{Cells, Reply};
+use crate::data::execute::Executed;
+use crate::id::Partition;
+use crate::kv::{Action, Operation, TwoPhase};
+
+/// Upper bound of the parked requests of one partition.
+const PARKED_MAX: usize = 256;
+/// Longest stay of a request. A write whose time-out ends meanwhile has an unknown outcome, so this is less
+/// than the time that its entry node waits for any answer.
+const STAY_MAX: Duration = Duration::from_millis(50);
+/// Longest stay of a lock, whose unknown outcome does no harm.
+const LOCK_STAY_MAX: Duration = Duration::from_secs(1);
+/// Longest pause between two rounds: a lock that expires, or a pause of the writes that ends, wakes nobody.
+const PAUSE_MS_MAX: u64 = 16;
+
+struct Request {
+    operation: Operation,
+    reply: Reply,
+    until: Instant,
+    executed: oneshot::Sender<Executed>,
+}
+
+/// The parked requests by partition. A partition has an entry while a task serves it.
+pub(super) struct Parked {
+    cells: Arc<Cells>,
+    requests: Mutex<BTreeMap<Partition, Vec<Request>>>,
+}
+
+impl Parked {
+    pub(super) fn new(cells: &Arc<Cells>) -> Arc<Self> {
+        Arc::new(Self { cells: Arc::clone(cells), requests: Mutex::default() })
+    }
+
+    /// Executes an operation that has found its keys locked, once they are free or its stay has ended.
+    pub(super) fn execute(
+        self: &Arc<Self>,
+        partition: Partition,
+        operation: Operation,
+        reply: Reply,
+    ) -> impl Future<Output = Executed> + use<> {
+        let is_lock = matches!(operation.action, Action::TwoPhase(_, TwoPhase::Lock { .. }));
+        let until = Instant::now() + if is_lock { LOCK_STAY_MAX } else { STAY_MAX };
+        let ((executed, result), mut all) = (oneshot::channel(), self.requests.lock());
+        let requests = all.entry(partition).or_insert_with(|| {
+            self.cells.shared.host.spawn(Arc::clone(self).serve(partition));
+            Vec::new()
+        });
+        if requests.len() < PARKED_MAX {
+            requests.push(Request { operation, reply, until, executed });
+        } else {
+            drop(executed.send(Executed::Locked(reply)));
+        }
+        // Without a result the node stops, and has dropped the reply.
+        async move { result.await.unwrap_or(Executed::Ordered) }
+    }
+
+    async fn serve(self: Arc<Self>, partition: Partition) {
+        let (cell, mut pause_ms) = (self.cells.cell(partition), 2);
+        loop {
+            let (published, unlocked) = (cell.published.notified(), cell.unlocked.notified());
+            let taken = self.requests.lock().get_mut(&partition).map(std::mem::take).unwrap_or_default();
+            let left: Vec<Request> =
+                taken.into_iter().filter_map(|it| self.try_again(partition, it)).collect();
+            {
+                let mut all = self.requests.lock();
+                let requests = all.entry(partition).or_default();
+                requests.splice(..0, left);
+                if requests.is_empty() {
+                    all.remove(&partition);
+                    return;
+                }
+            }
+            tokio::select! {
+                biased;
+                () = unlocked => {}
+                () = published => {}
+                () = tokio::time::sleep(Duration::from_millis(pause_ms)) => {}
+            }
+            pause_ms = (2 * pause_ms).min(PAUSE_MS_MAX);
+        }
+    }
+
+    /// Returns the request if it has to stay.
+    fn try_again(&self, partition: Partition, request: Request) -> Option<Request> {
+        let Request { operation, reply, until, executed } = request;
+        match self.cells.execute_once(partition, &operation, reply) {
+            Executed::Locked(reply) if Instant::now() < until => {
+                Some(Request { operation, reply, until, executed })
+            }
+            result => {
+                drop(executed.send(result));
+                None
+            }
+        }
+    }
+}

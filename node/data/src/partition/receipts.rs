@@ -1,0 +1,151 @@
+//! Decides requests that have a receipt, at their primary. Pure: no I/O, no clock.
+//!
+//! Invariants (rule R7): a receipt is written with the effects of its request, as one write. A request is
+//! executed only if its number is above that of its lane's receipt, and only before that receipt can have
+//! expired. The elements of a pop are in their collection, in a receipt, or confirmed by the entry node.
+
+use bytes::Bytes;
+use caskade_engine::Record;
+use caskade_engine::slots::partition_of;
+use caskade_engine::spaces::is_receipt;
+use serde::{Deserialize, Serialize};
+
+use super::execute::{Conditions, Decided, Stopped, Surroundings, Waiter, record, reserved};
+use super::primary::Primary;
+use crate::id::Partition;
+use crate::kv::collection::name_of;
+use crate::kv::{Call, Effect, Once, Outcome, Purpose, RETURN_FUNCTION, Reply, Transaction};
+use crate::mutation::{Mutation, planted};
+
+/// Version of a receipt's layout: this byte, then a [`Receipt`] in bincode.
+const LAYOUT: u8 = 1;
+/// Upper bound of the bytes of a receipt. One whose outcome is larger has none.
+const RECEIPT_BYTES_MAX: usize = 8 << 20;
+/// Time by which a receipt outlasts its request: more than the cluster times of two primaries differ.
+const OUTLASTS_MS: u64 = 5_000;
+
+/// The newest request of a lane.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Receipt {
+    number: u64,
+    /// `None`: the entry node has settled the request, or the outcome is too large.
+    outcome: Option<Outcome>,
+    /// Of a pop that is not confirmed: its key, and the command that adds its elements again.
+    undo: Option<(Bytes, Bytes)>,
+}
+
+impl Receipt {
+    fn decode(value: &[u8]) -> Option<Self> {
+        let bytes = value.strip_prefix(&[LAYOUT])?;
+        bincode::serde::decode_from_slice(bytes, bincode::config::standard()).ok().map(|(it, _)| it)
+    }
+
+    fn encode(&self) -> Option<Bytes> {
+        let mut value = vec![LAYOUT];
+        bincode::serde::encode_into_std_write(self, &mut value, bincode::config::standard()).ok()?;
+        Some(value.into())
+    }
+
+    /// Returns its record; without the outcome if that does not fit.
+    fn record(&self, once: &Once, now: &Conditions) -> Record {
+        let fits =
+            |value: &Bytes| value.len() <= RECEIPT_BYTES_MAX && value.len() as u64 <= now.value_bytes_max;
+        let bare = || Self { number: self.number, ..Self::default() }.encode().unwrap_or_default();
+        let (value, expiry_ms) = (self.encode().filter(fits), once.until_ms.saturating_add(OUTLASTS_MS));
+        record(
+            once.key.clone(),
+            Effect::Write { value: value.unwrap_or_else(bare), user_flags: 0, expiry_ms },
+        )
+    }
+
+    /// Returns the transaction that puts the elements of its pop back.
+    fn returning(&self) -> Option<Transaction> {
+        let ((key, command), [_, elements @ ..]) = (self.undo.clone()?, popped(self.outcome.as_ref()?)?)
+        else {
+            return None;
+        };
+        let mut args = vec![RETURN_FUNCTION.into(), key, command];
+        elements.iter().for_each(|element| add_texts(element, &mut args));
+        Some(Transaction::of(Call { args, key_places: vec![1], writes: true, ..Call::default() }.into()))
+    }
+}
+
+/// Returns the reply of a blocking pop that has found something: the name of the key, then the elements.
+pub(crate) fn popped(outcome: &Outcome) -> Option<&[Reply]> {
+    let Outcome::Transaction(Some(outcomes)) = outcome else { return None };
+    if let [Ok(Outcome::Reply(Reply::Array(parts)))] = &outcomes[..] { Some(parts) } else { None }
+}
+
+fn add_texts(reply: &Reply, texts: &mut Vec<Bytes>) {
+    match reply {
+        Reply::Bulk(text) => texts.push(text.clone()),
+        Reply::Decimal(digits) => texts.push(digits.clone().into()),
+        Reply::Array(replies) => replies.iter().for_each(|reply| add_texts(reply, texts)),
+        _ => {}
+    }
+}
+
+/// Returns the key from which a transaction has popped.
+fn popped_key(transaction: &Transaction, outcome: &Outcome) -> Option<Bytes> {
+    let [Reply::Bulk(name), ..] = popped(outcome)? else { return None };
+    transaction.keys().find(|key| name_of(key) == name).cloned()
+}
+
+impl<A, R, D> Primary<A, Waiter<R>, D> {
+    /// Decides a request about a receipt.
+    pub(super) fn decide_once<N: Surroundings>(
+        &self,
+        node: &N,
+        now: &Conditions,
+        partition: Partition,
+        once: &Once,
+    ) -> Result<Decided, Stopped<N::Damage>> {
+        if !is_receipt(&once.key) || partition_of(&once.key) != partition {
+            return Err(reserved().into());
+        }
+        let mut saw_pending = false;
+        let found = match self.newest_entry(node, &once.key, &mut saw_pending) {
+            // A damaged receipt of an earlier request must not keep clients from their keys.
+            Err(_) if matches!(once.purpose, Purpose::Execute { is_repeat: false, .. }) => None,
+            found => found?,
+        };
+        let stored = found.as_ref().and_then(|entry| Receipt::decode(&entry.value)).unwrap_or_default();
+        let nothing = |outcome| Ok(Decided { saw_pending, ..Decided::of(outcome, Vec::new()) });
+        // The elements of an earlier pop keep the lane until they return.
+        let is_taken = stored.number > once.number || stored.number < once.number && stored.undo.is_some();
+        let (returning, receipt) = match &once.purpose {
+            Purpose::Expire if found.is_some_and(|entry| entry.expiry_ms <= now.cluster_ms) => {
+                let returning = stored.returning().filter(|_| !planted(Mutation::KeepUndelivered));
+                (returning, record(once.key.clone(), Effect::Remove))
+            }
+            Purpose::Expire => return nothing(Outcome::Unmet),
+            _ if is_taken => return nothing(Outcome::Unmet),
+            Purpose::Execute { .. } if stored.number == once.number && !planted(Mutation::IgnoreReceipt) => {
+                return nothing(stored.outcome.unwrap_or(Outcome::Unmet));
+            }
+            Purpose::Execute { .. } if now.cluster_ms > once.until_ms => return nothing(Outcome::Unmet),
+            Purpose::Execute { transaction, is_repeat, undo } => {
+                let mut decided = self.decide_transaction(node, now, partition, transaction)?;
+                // After a repeat without effects, a delayed first try must have none either.
+                if *is_repeat || !decided.records.is_empty() {
+                    let outcome = decided.result.as_ref().ok().cloned();
+                    let key = undo.as_ref().and(outcome.as_ref()).and_then(|it| popped_key(transaction, it));
+                    let receipt = Receipt { number: once.number, outcome, undo: key.zip(undo.clone()) };
+                    decided.records.push(receipt.record(once, now));
+                }
+                return Ok(decided);
+            }
+            // The bare receipt also stops a request that is still under way.
+            Purpose::Confirm | Purpose::Return => (
+                stored.returning().filter(|_| once.purpose == Purpose::Return),
+                Receipt { number: once.number, ..Receipt::default() }.record(once, now),
+            ),
+        };
+        let mut decided = match returning {
+            Some(transaction) => self.decide_transaction(node, now, partition, &transaction)?,
+            None => Decided::of(Outcome::Changed(true), Vec::new()),
+        };
+        decided.records.push(receipt);
+        Ok(decided)
+    }
+}

@@ -1,0 +1,259 @@
+//! The commands that a script calls. They work on copies of its keys.
+//!
+//! Invariant: a refusal that no Redis would make ends the script without any effect, even if it catches the
+//! error.
+
+use std::sync::Arc;
+
+use caskade_commands::flags;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::auth;
+use super::command::{Command, CommandTable, Kind};
+use super::context::{Context, Later, Within};
+use super::copies::Copies;
+use super::transactions::{self, Part};
+use crate::exchange::Ticket;
+use crate::frontend::databases::Selected;
+use crate::frontend::monitor::ScriptLines;
+use crate::frontend::resp::client::Client;
+use crate::frontend::resp::encoder::{Encoder, Protocol};
+use crate::frontend::resp::parser::{Args, OwnedArgs};
+use crate::frontend::resp::reply::{Refusal, Shape, What, abandoned_task, count_read};
+use crate::frontend::resp::reply_tree;
+use crate::frontend::resp::state::ServerState;
+use crate::frontend::stats::Tally;
+use crate::kv::{KEYS_MAX, Outcome, STEPS_MAX};
+use crate::script::{Argument, Commands, Reply};
+
+const BARRED: &str = "ERR This Redis command is not allowed from script";
+const VOID: &str = "ERR this run of the script is void, and is repeated";
+/// Commands whose replies come from other nodes, and which change nothing before the script's commit.
+const QUESTIONS: [&str; 9] =
+    ["cluster", "dbsize", "info", "keys", "publish", "pubsub", "randomkey", "scan", "spublish"];
+
+/// The state of the commands of one script.
+pub(super) struct Calls {
+    table: &'static CommandTable,
+    server: Arc<ServerState>,
+    pub(super) client: Client,
+    /// The database in which each run begins.
+    start: Selected,
+    pub(super) read_only: bool,
+    /// See [`Commands::seed`].
+    seed: u64,
+    pub(super) copies: Mutex<Copies>,
+    /// Bytes of the arguments of all commands.
+    bytes: usize,
+    pub(super) tally: Tally,
+    /// Whether the run has a thread of its own, on which it may wait.
+    may_wait: bool,
+    /// Whether the run is void, because it would have had to wait.
+    pub(super) needs_thread: bool,
+    /// A refusal that no Redis would make.
+    pub(super) refused: Option<Refusal>,
+}
+
+impl std::fmt::Debug for Calls {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Calls").field("client", &self.client).finish_non_exhaustive()
+    }
+}
+
+impl Calls {
+    pub(super) fn new(context: &Context<'_>) -> Self {
+        Self::of(context.table, context.server, context.client)
+    }
+
+    fn of(table: &'static CommandTable, server: &Arc<ServerState>, client: &Client) -> Self {
+        let copies = Copies::new(server.front_end.limits.value_bytes_max as u64).with_pages(&server.keyspace);
+        Self {
+            table,
+            server: Arc::clone(server),
+            client: client.within_script(),
+            start: client.database.clone(),
+            read_only: false,
+            seed: 0,
+            copies: Mutex::new(copies),
+            bytes: 0,
+            tally: Tally::default(),
+            may_wait: false,
+            needs_thread: false,
+            refused: None,
+        }
+    }
+
+    /// Returns commands of the same client for another run.
+    pub(super) fn another(&self) -> Self {
+        let (read_only, start) = (self.read_only, self.start.clone());
+        Self { read_only, start, seed: self.seed, ..Self::of(self.table, &self.server, &self.client) }
+    }
+
+    /// Begins a call, with the present user and database of the connection.
+    pub(super) fn follow(&mut self, context: &Context<'_>) {
+        self.seed = rand::random();
+        self.client.session.clone_from(&context.client.session);
+        self.start.clone_from(&context.client.database);
+    }
+
+    /// Begins a run, and drops the effects of the one before it.
+    pub(super) fn begin(&mut self, may_wait: bool) {
+        (self.bytes, self.tally, self.refused) = (0, Tally::default(), None);
+        (self.may_wait, self.needs_thread) = (may_wait, false);
+        self.client.called = ScriptLines::default();
+        self.client.database.clone_from(&self.start);
+        self.copies.get_mut().roll_back();
+    }
+
+    /// Returns the refusal for which the run has no effect, if there is one.
+    pub(super) fn take_refusal(&mut self) -> Option<Refusal> {
+        self.refused.take().or_else(|| self.copies.get_mut().refused.take().map(Refusal::from))
+    }
+
+    fn refuse(&mut self, refusal: impl Into<Refusal>) -> Refusal {
+        self.refused.get_or_insert(refusal.into()).clone()
+    }
+
+    /// Finds the command of the script.
+    ///
+    /// # Errors
+    /// Redis's errors for an unknown command and a wrong arity.
+    fn find(&self, args: Args<'_>) -> Result<(&'static Command, Option<&'static Command>), Refusal> {
+        let command = self.table.find(args).filter(|command| self.table.is_whole(command, args));
+        let command = command.ok_or("ERR Unknown Redis command called from script")?;
+        let sub =
+            command.may_have_subcommands().then(|| self.table.subcommand(args.get(0), args.get(1))).flatten();
+        if !command.arity_fits(args) || sub.is_some_and(|sub| !sub.arity_fits(args)) {
+            return Err("ERR Wrong number of args calling Redis command from script".into());
+        }
+        Ok((command, sub))
+    }
+
+    /// Checks a command of the script.
+    ///
+    /// # Errors
+    /// Redis's errors for commands that scripts cannot call, or a limit is exceeded.
+    fn check(&mut self, args: Args<'_>) -> Result<&'static Command, Refusal> {
+        let (command, sub) = self.find(args)?;
+        let is_on_keys = command.writes() || command.kind == Kind::Read;
+        if !is_on_keys && sub.unwrap_or(command).has(flags::NOSCRIPT) {
+            return Err(BARRED.into());
+        }
+        if self.read_only && (command.writes() || command.name.ends_with("publish")) {
+            return Err("ERR Write commands are not allowed from read-only scripts.".into());
+        }
+        let copies = self.copies.get_mut();
+        if copies.pages.lacked.is_some() || self.needs_thread {
+            return Err(VOID.into());
+        }
+        if copies.key_count() > KEYS_MAX {
+            return Err(
+                self.refuse(format!("ERR the script uses more than {KEYS_MAX} keys; nothing was changed"))
+            );
+        }
+        let namespace = self.client.database.namespace();
+        let unfit = command.keys.of(args).find_map(|index| namespace.check(args.get(index)).err());
+        unfit.map_or(Ok(command), |error| Err(self.refuse(error)))
+    }
+
+    fn context<'a>(
+        &'a mut self,
+        out: &'a mut Vec<u8>,
+        protocol: Protocol,
+    ) -> (Context<'a>, &'a Mutex<Copies>) {
+        let (table, server, to) = (self.table, &self.server, Encoder::new(out, protocol));
+        (
+            Context { table, server, client: &mut self.client, to, tally: &mut self.tally, within: None },
+            &self.copies,
+        )
+    }
+
+    /// Runs a command, and returns its reply.
+    fn call(
+        &mut self,
+        command: &'static Command,
+        args: Args<'_>,
+        protocol: Protocol,
+    ) -> Result<Reply, Refusal> {
+        let mut out = Vec::new();
+        let (mut context, copies) = self.context(&mut out, protocol);
+        match transactions::part(&mut context, command, args, Within::Script(copies)) {
+            Part::Written(bytes) => Ok(reply_tree::parse(&bytes)),
+            // A value may be large: it is not encoded and parsed again.
+            Part::Waits(What::One(Ticket::Ready(Ok(Outcome::Entry(entry))), Shape::Value)) => {
+                count_read(entry.is_some(), &mut self.tally);
+                Ok(entry.map_or(Reply::Null, |entry| Reply::Bulk(entry.value)))
+            }
+            Part::Waits(what) => {
+                what.encode(&mut Encoder::new(&mut out, protocol), &mut self.tally);
+                Ok(reply_tree::parse(&out))
+            }
+            Part::Works(answer) if QUESTIONS.contains(&command.name) => self.wait_for(answer),
+            Part::Works(_) | Part::LogsIn(_) => Err(self.refuse(BARRED)),
+        }
+    }
+
+    fn wait_for(&mut self, mut answer: BoxFuture<'static, Later>) -> Result<Reply, Refusal> {
+        let (bytes, tally) = match (&mut answer).now_or_never() {
+            Some(answer) => answer,
+            None if self.may_wait => {
+                let (sender, answered) = oneshot::channel();
+                tokio::spawn(async move { drop(sender.send(answer.await)) });
+                answered.blocking_recv().unwrap_or_else(|_| abandoned_task())
+            }
+            None => {
+                self.needs_thread = true;
+                return Err(VOID.into());
+            }
+        };
+        self.tally.merge(tally);
+        match reply_tree::parse(&bytes) {
+            Reply::Error(text) => Err(self.refuse(Refusal(text.to_vec().into()))),
+            reply => Ok(reply),
+        }
+    }
+}
+
+fn error(refusal: &Refusal) -> Reply {
+    Reply::Error(refusal.0.to_vec().into())
+}
+
+impl Commands for Arc<Mutex<Calls>> {
+    fn seed(&self) -> u64 {
+        self.lock().seed
+    }
+
+    fn run(&mut self, args: &[Argument], resp3: bool) -> Reply {
+        let (args, mut calls) = (args.iter().map(Argument::bytes), self.lock());
+        // Before the arguments are copied: a script can pass one long string thousands of times.
+        calls.bytes += args.clone().map(<[u8]>::len).sum::<usize>();
+        let bytes_max = calls.server.front_end.limits.message_bytes_max();
+        if calls.bytes > bytes_max || calls.copies.get_mut().effects_of_script() >= STEPS_MAX {
+            let text = "ERR the commands of the script are too many or too long for one transaction; \
+                        nothing was changed";
+            return error(&calls.refuse(text));
+        }
+        let owned = OwnedArgs::of(args);
+        let args = owned.as_args();
+        let protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
+        let reply = calls.check(args).and_then(|command| calls.call(command, args, protocol));
+        reply.unwrap_or_else(|refusal| error(&refusal))
+    }
+
+    fn permits(&mut self, args: &[Argument]) -> Reply {
+        let (args, calls) = (args.iter().map(Argument::bytes), self.lock());
+        if args.clone().map(<[u8]>::len).sum::<usize>() > calls.server.front_end.limits.message_bytes_max() {
+            return Reply::error("ERR the arguments are too long for a command");
+        }
+        let owned = OwnedArgs::of(args);
+        let (args, table) = (owned.as_args(), calls.table);
+        match table.find(args).filter(|command| table.is_whole(command, args)).map(|_| calls.find(args)) {
+            None => Reply::error("ERR Invalid command passed to redis.acl_check_cmd()"),
+            Some(Err(_)) => Reply::error("ERR Wrong number of args for redis.acl_check_cmd()"),
+            Some(Ok((command, _))) => Reply::Boolean(auth::permits(command, &calls.client.session, args)),
+        }
+    }
+}

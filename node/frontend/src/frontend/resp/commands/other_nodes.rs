@@ -1,0 +1,139 @@
+//! What each node keeps by itself, and clients must see as that of one server: scripts, subscribers, the
+//! names of clients, and the events that are notified.
+//!
+//! A question is its kind and its arguments, as words. A node that is down or does not answer is left out.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::parameter::Parameter;
+use super::sources::refresh;
+use crate::channels::Topic;
+use crate::frontend::resp::state::ServerState;
+use crate::kv::parse_integer;
+use crate::script::Script;
+
+/// The parameter that CONFIG SET changes on all nodes.
+pub(super) const EVENTS: &str = "notify-keyspace-events";
+
+/// Lets this node answer the others, and takes on the events that clients have asked them for.
+pub(in crate::frontend::resp) fn answer(server: &Arc<ServerState>) {
+    let (Some(front_ends), weak) = (server.keyspace.front_ends(), Arc::downgrade(server)) else { return };
+    front_ends
+        .answer_by(move |words| weak.upgrade().map(|server| answer_here(&server, words)).unwrap_or_default());
+    let server = Arc::clone(server);
+    tokio::spawn(async move {
+        if let Some(events) = ask_others(&server, vec!["events".into()]).await.into_iter().flatten().next() {
+            set_events_here(&server, &events, false);
+        }
+    });
+}
+
+fn answer_here(server: &ServerState, words: &[Bytes]) -> Vec<Bytes> {
+    let Some((kind, arguments)) = words.split_first() else { return Vec::new() };
+    let (scripts, channels) = (&server.scripts, server.keyspace.channels());
+    let number = |number: usize| Bytes::from(number.to_string());
+    let subscribers = |topic: fn(Bytes) -> Topic| {
+        arguments.iter().map(|name| number(channels.subscribers(&topic(name.clone())))).collect()
+    };
+    match (&kind[..], arguments) {
+        (b"script", [sha]) => return Vec::from_iter(scripts.find(sha).map(|script| script.source)),
+        (b"load", [source]) => drop(scripts.add(source)),
+        (b"forget", []) => scripts.forget(),
+        (b"stop", []) => return vec![number(scripts.stop().into())],
+        (b"channels", [pattern]) => return channels.names(false, pattern),
+        (b"shardchannels", [pattern]) => return channels.names(true, pattern),
+        (b"patterns", []) => return channels.pattern_names(),
+        (b"numsub", _) => return subscribers(Topic::Channel),
+        (b"shardnumsub", _) => return subscribers(Topic::Shard),
+        (b"publish" | b"spublish", [channel]) => {
+            return vec![number(channels.receivers(kind == "spublish", channel))];
+        }
+        (b"clients", []) => {
+            let named = server.clients.all().into_iter().filter(|client| !client.shown().name.is_empty());
+            return named.map(|client| client.line().into()).collect();
+        }
+        (b"events", []) => {
+            return Vec::from_iter(server.tuned.lock().by_client.get(EVENTS).cloned().map(Bytes::from));
+        }
+        (b"events", [events]) => set_events_here(server, events, true),
+        _ => {}
+    }
+    Vec::new()
+}
+
+fn set_events_here(server: &ServerState, events: &[u8], replaces: bool) {
+    let Some(Ok(value)) = Parameter::named(EVENTS).map(|parameter| parameter.read(events)) else { return };
+    refresh(server, |tuned| {
+        if replaces || !tuned.by_client.contains_key(EVENTS) {
+            tuned.by_client.insert(EVENTS, value);
+        }
+    });
+}
+
+async fn ask_others(server: &ServerState, words: Vec<Bytes>) -> Vec<Vec<Bytes>> {
+    match server.keyspace.front_ends() {
+        Some(front_ends) => front_ends.ask(words).await,
+        None => Vec::new(),
+    }
+}
+
+/// Returns the answer of this node, and then those of the others if `of_all`.
+async fn ask(server: &ServerState, words: Vec<Bytes>, of_all: bool) -> Vec<Vec<Bytes>> {
+    let own = answer_here(server, &words);
+    let others = if of_all { ask_others(server, words).await } else { Vec::new() };
+    [own].into_iter().chain(others).collect()
+}
+
+/// Returns the script with this digest, which this node keeps from then on.
+pub(super) async fn find_script(server: &ServerState, sha: Bytes) -> Option<Script> {
+    if let Some(script) = server.scripts.find(&sha) {
+        return Some(script);
+    }
+    let source = ask_others(server, vec!["script".into(), sha]).await.into_iter().flatten().next()?;
+    Some(server.scripts.add(&source))
+}
+
+/// Gives a script to all nodes, so that it outlasts this one.
+pub(super) async fn load_script(server: &ServerState, source: Bytes) {
+    ask(server, vec!["load".into(), source], true).await;
+}
+
+pub(super) async fn forget_scripts(server: &ServerState) {
+    ask(server, vec!["forget".into()], true).await;
+}
+
+/// Ends the running scripts of all nodes; returns whether there were any.
+pub(super) async fn stop_scripts(server: &ServerState) -> bool {
+    ask(server, vec!["stop".into()], true).await.iter().flatten().any(|count| count != "0")
+}
+
+/// Returns the names of one kind, each once. Clients that are redirected ask each node themselves.
+pub(super) async fn names(server: &ServerState, words: Vec<Bytes>) -> BTreeSet<Bytes> {
+    ask(server, words, !server.keyspace.redirects()).await.into_iter().flatten().collect()
+}
+
+/// Returns a number for each argument: the sum of this node's, and of the others' if `of_all`.
+pub(super) async fn sums(server: &ServerState, words: Vec<Bytes>, of_all: bool) -> Vec<i64> {
+    let mut sums = vec![0; words.len().saturating_sub(1)];
+    for answer in ask(server, words, of_all).await {
+        sums.iter_mut().zip(answer).for_each(|(sum, text)| *sum += parse_integer(&text).unwrap_or(0));
+    }
+    sums
+}
+
+/// Returns the lines of CLIENT LIST for the clients of other nodes that have a name, by which job queues find
+/// their workers. Their id is 0, because on this node an id names another client.
+pub(super) async fn named_clients(server: &ServerState) -> Vec<String> {
+    let lines = ask_others(server, vec!["clients".into()]).await.into_iter().flatten();
+    lines
+        .filter_map(|line| Some(format!("id=0 {}", str::from_utf8(&line).ok()?.split_once(' ')?.1)))
+        .collect()
+}
+
+/// Lets the other nodes notify these events, too.
+pub(super) async fn set_events(server: &ServerState, events: String) {
+    ask_others(server, vec!["events".into(), events.into()]).await;
+}

@@ -1,0 +1,201 @@
+//! MSET, MGET, DEL, UNLINK, EXISTS and TOUCH as one atomic operation on keys of any partitions.
+//!
+//! Writes are a transaction. Reads lock nothing at first: they read all keys twice, and if none has changed,
+//! all had these states between the two rounds. What no transaction can do runs key by key, as in release
+//! 8164da6.
+
+use std::sync::Arc;
+
+use caskade_engine::slots::partition_of;
+use futures::FutureExt as _;
+use tokio::sync::oneshot;
+
+use super::command::IN_FLIGHT_MAX;
+use super::context::{Context, Handled, Later, Reply, submit_for};
+use crate::exchange::Ticket;
+use crate::frontend::keyspace::Keyspace;
+use crate::frontend::resp::encoder::Encoder;
+use crate::frontend::resp::reply::{Gather, Refusal, Room, encode_many, write_error};
+use crate::kv::{
+    Action, ActionError, Answer, Failure, KEYS_MAX, Meta, Operation, Outcome, Stamped, Step, Transaction,
+    is_head,
+};
+
+/// Upper bound of the rounds of a read without locks.
+const READ_ROUNDS_MAX: usize = 3;
+
+/// Starts operations that are all reads or all writes, each of one key.
+///
+/// # Errors
+/// The reply would be too long.
+pub(super) fn start(context: &Context<'_>, operations: Vec<Operation>, gather: Gather) -> Handled {
+    let (keyspace, readonly) = (&context.server.keyspace, context.client.readonly);
+    let writes = operations.first().is_some_and(|operation| operation.action.writes());
+    let is_atomic =
+        context.server.atomic_keys && (2..=KEYS_MAX).contains(&operations.len()) && (writes || !readonly);
+    let is_atomic = is_atomic && context.within.is_none() && keyspace.uses_protocol_2();
+    let (mut room, bytes_max) = (context.room(), context.server.front_end.limits.message_bytes_max());
+    if is_atomic && context.client.follows_writes {
+        return Ok(Reply::Many(follow_writes(context, &operations), gather));
+    }
+    if context.within.is_some() || !is_atomic && operations.len() < IN_FLIGHT_MAX {
+        let mut tickets = Vec::with_capacity(operations.len());
+        for operation in operations {
+            let ticket = context.submit(operation.key, operation.action);
+            room.take(ticket.bytes())?;
+            tickets.push(ticket);
+        }
+        return Ok(Reply::Many(tickets, gather));
+    }
+    operations.iter().for_each(|operation| context.note_write(operation));
+    let (keyspace, protocol) = (Arc::clone(keyspace), context.to.protocol);
+    let mut answers = Box::pin(async move {
+        let atomic = match (is_atomic, writes) {
+            (true, true) => together(keyspace.as_ref(), &operations).await?,
+            (true, false) => read(keyspace.as_ref(), &operations, bytes_max).await?,
+            (false, _) => None,
+        };
+        match atomic {
+            Some(answers) => Ok(answers),
+            None => by_key(keyspace.as_ref(), readonly, operations.into_iter(), room).await,
+        }
+    });
+    if let Some(answers) = (&mut answers).now_or_never() {
+        return Ok(Reply::Many(answers?.into_iter().map(Ticket::Ready).collect(), gather));
+    }
+    Ok(Reply::Later(Box::pin(async move {
+        let (answers, (mut out, mut tally)) = (answers.await, Later::default());
+        let mut to = Encoder::new(&mut out, protocol);
+        match answers {
+            Ok(answers) => encode_many(answers.into_iter(), gather, &mut to, &mut tally),
+            Err(Refusal(text)) => write_error(&text, &mut to, &mut tally),
+        }
+        (out, tally)
+    })))
+}
+
+/// Starts reads of one partition behind the pending writes of their connection.
+fn follow_writes(context: &Context<'_>, operations: &[Operation]) -> Vec<Ticket> {
+    let Some(first) = operations.first().filter(|first| operations.iter().all(|it| it.key == first.key))
+    else {
+        return vec![context.server.keyspace.submit(as_transaction(operations))];
+    };
+    // Only a read of one key can join the writes that are forwarded together.
+    let ticket = context.submit(first.key.clone(), first.action.clone());
+    let ordered = !matches!(ticket, Ticket::Waiting { ordered: false, .. });
+    let (senders, tickets): (Vec<_>, _) = operations
+        .iter()
+        .map(|_| oneshot::channel())
+        .map(|(sender, answer)| (sender, Ticket::Waiting { answer, ordered }))
+        .unzip();
+    tokio::spawn(async move {
+        let answer = ticket.wait().await;
+        senders.into_iter().for_each(|sender| drop(sender.send(answer.clone())));
+    });
+    tickets
+}
+
+/// Runs operations independently, as many at a time as may be in flight.
+async fn by_key(
+    keyspace: &dyn Keyspace,
+    readonly: bool,
+    mut operations: impl ExactSizeIterator<Item = Operation>,
+    mut room: Room,
+) -> Result<Vec<Answer>, Refusal> {
+    let mut answers = Vec::with_capacity(operations.len());
+    while operations.len() > 0 {
+        let mut tickets = Vec::new();
+        for operation in operations.by_ref().take(IN_FLIGHT_MAX) {
+            let ticket = submit_for(readonly, keyspace, operation);
+            room.take(ticket.bytes())?;
+            tickets.push(ticket);
+        }
+        for ticket in tickets {
+            let (counted, answer) = (ticket.bytes(), ticket.wait().await);
+            room.take(answer.as_ref().map_or(0, Outcome::bytes) - counted)?;
+            answers.push(answer);
+        }
+    }
+    Ok(answers)
+}
+
+fn as_transaction(operations: &[Operation]) -> Operation {
+    let steps = operations.iter().cloned().map(Step::One).collect();
+    let key = operations.first().map(|first| first.key.clone()).unwrap_or_default();
+    Operation { key, action: Action::Transaction(Transaction { watched: Vec::new(), steps }) }
+}
+
+/// Runs operations as one transaction. Returns `None` if they are possible only key by key: their values are
+/// too large together, or they replace a damaged record, or delete on a full disk.
+async fn together(keyspace: &dyn Keyspace, operations: &[Operation]) -> Result<Option<Vec<Answer>>, Refusal> {
+    let Some(first) = operations.first() else { return Ok(None) };
+    match keyspace.submit(as_transaction(operations)).wait().await {
+        Ok(Outcome::Transaction(outcomes)) => {
+            Ok(outcomes.map(|all| all.into_iter().map(|outcome| outcome.map_err(Failure::Action)).collect()))
+        }
+        Ok(outcome) => Ok(Some(vec![Ok(outcome)])),
+        Err(Failure::Damaged(_)) => Ok(None),
+        Err(Failure::NoRoom(_)) if first.action == Action::Delete => Ok(None),
+        Err(failure) if failure.is_beyond_limit() => Ok(None),
+        Err(failure) if first.action.writes() => Err(Refusal::of_write(&failure)),
+        Err(failure) => Err(failure.into()),
+    }
+}
+
+/// Reads keys at one moment. Returns `None` as [`together`] does.
+async fn read(
+    keyspace: &dyn Keyspace,
+    operations: &[Operation],
+    bytes_max: usize,
+) -> Result<Option<Vec<Answer>>, Refusal> {
+    let Some(first) = operations.first() else { return Ok(None) };
+    let (with_value, partition) = (first.action == Action::Read, partition_of(&first.key));
+    if operations.iter().any(|operation| partition_of(&operation.key) != partition) {
+        let mut states = stamps(keyspace, operations.iter(), with_value, bytes_max).await?;
+        for _ in 0..READ_ROUNDS_MAX {
+            let again = stamps(keyspace, operations.iter(), false, bytes_max).await?;
+            let changed =
+                Vec::from_iter((0..states.len()).filter(|it| !again[*it].is_unchanged_since(&states[*it])));
+            if changed.is_empty() {
+                return Ok(Some(states.into_iter().map(|stamped| answer_of(stamped, with_value)).collect()));
+            }
+            let newer =
+                stamps(keyspace, changed.iter().map(|it| &operations[*it]), with_value, bytes_max).await?;
+            changed.into_iter().zip(newer).for_each(|(index, stamped)| states[index] = stamped);
+        }
+    }
+    together(keyspace, operations).await
+}
+
+async fn stamps<'a>(
+    keyspace: &dyn Keyspace,
+    operations: impl Iterator<Item = &'a Operation>,
+    with_value: bool,
+    bytes_max: usize,
+) -> Result<Vec<Stamped>, Refusal> {
+    let stamp = |operation: &Operation| Operation {
+        key: operation.key.clone(),
+        action: Action::Stamp { with_value },
+    };
+    let operations = Vec::from_iter(operations.map(stamp)).into_iter();
+    let stamped = |answer: Answer| match answer? {
+        Outcome::Stamped(stamped) => Ok(*stamped),
+        _ => Err(Refusal::from(Failure::Action(ActionError::Impossible))),
+    };
+    by_key(keyspace, false, operations, Room::new(bytes_max)).await?.into_iter().map(stamped).collect()
+}
+
+/// Returns the answer that a read of the value, or else an inspection, would have had.
+fn answer_of(Stamped { entry, .. }: Stamped, with_value: bool) -> Answer {
+    if with_value {
+        return Ok(Outcome::Entry(entry.filter(|entry| !is_head(entry.user_flags))));
+    }
+    let meta = |entry: crate::kv::Entry| Meta {
+        value_len: 0,
+        user_flags: entry.user_flags,
+        expiry_ms: entry.expiry_ms,
+        now_ms: 0,
+        version: entry.version,
+    };
+    Ok(Outcome::Meta(entry.map(meta)))
+}
