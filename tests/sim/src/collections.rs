@@ -1,12 +1,13 @@
 //! Collections under faults: a [`client`] of each type, whose replies must fit a [`model`] in some [`order`].
 //!
 //! A takeover or a restored directory may lose writes, so there the replies are not ordered. The trees must
-//! be whole all the same.
+//! be whole all the same. Elsewhere a [`queue`] must lose no job.
 
 mod client;
 mod command;
 mod model;
 mod order;
+mod queue;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,6 +27,7 @@ use tokio::task::JoinHandle;
 
 use self::client::{Client, Group, Route};
 use self::command::{Chooser, Command, KEYS, Seen};
+use self::queue::Queue;
 use crate::faults::{Attack, Profile};
 use crate::invariants::check_trees_at_rest;
 use crate::schedule::Scene;
@@ -56,6 +58,7 @@ pub(crate) fn attack(seed: u64, scene: Option<Scene>) -> Attack {
 pub(crate) struct Collections {
     world: Arc<Mutex<World>>,
     clients: Vec<Arc<Client>>,
+    queue: Option<Arc<Queue>>,
     tasks: Vec<JoinHandle<Result<(), String>>>,
 }
 
@@ -80,7 +83,14 @@ impl Collections {
             let (kind, rng) = (client.kind, StdRng::seed_from_u64(seed ^ client.kind as u64));
             tokio::spawn(client.clone().work(Chooser { rng, kind, named: 0 }))
         };
-        Self { world: world.clone(), tasks: clients.iter().map(work).collect(), clients }
+        let queue = (!may_lose).then(|| Queue::start(world, format!("{{{}}}queue", tags()[0]), seed));
+        let producer = queue.clone().map(|queue| tokio::spawn(queue.produce()));
+        Self {
+            world: world.clone(),
+            tasks: clients.iter().map(work).chain(producer).collect(),
+            clients,
+            queue,
+        }
     }
 
     /// Stops the clients, and waits until their transactions have ended.
@@ -89,6 +99,7 @@ impl Collections {
     /// A client has had a wrong reply.
     pub(crate) async fn stop(&mut self) -> Result<(), String> {
         self.clients.iter().for_each(|client| client.is_stopped.store(true, Ordering::SeqCst));
+        self.queue.iter().for_each(|queue| queue.is_stopped.store(true, Ordering::SeqCst));
         for task in self.tasks.drain(..) {
             task.await.map_err(|error| error.to_string())??;
         }
@@ -114,6 +125,9 @@ impl Collections {
             if !client.may_lose {
                 order::check(client.kind, &events).map_err(|why| format!("{:?}: {why}", group.keys))?;
             }
+        }
+        if let Some(queue) = &self.queue {
+            queue.check().await?;
         }
         self.wait_swept().await?;
         let keys = groups.iter().flat_map(|(client, group)| (0..KEYS).map(move |key| (client, group, key)));

@@ -70,7 +70,8 @@ impl Args {
             Some(
                 "HeadApart" | "TreeIdOfKey" | "OnlyDeleteFrees" | "SweepStage" | "ExpiringPages"
                 | "MergePages" | "PublishedPages" | "LostPageIsEmpty" | "CallAtOwnTime" | "EntryIdOfClock"
-                | "HideExpiredField" | "HeadUnderProtocol1" | "PointerToVersion" | "HeadBeforePages",
+                | "HideExpiredField" | "HeadUnderProtocol1" | "PointerToVersion" | "HeadBeforePages"
+                | "IgnoreReceipt" | "KeepUndelivered" | "ReportLineOnce",
             ) => Profile::Collections,
             _ => Profile::Mixed,
         };

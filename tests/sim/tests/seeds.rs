@@ -27,7 +27,7 @@ const RARE_BUGS: [(&str, u64); 5] = [
     ("SplitBatch", 40),
 ];
 /// The same for all bugs of collections, whose seeds take the kinds of faults in turn.
-const BUGS_OF_COLLECTIONS: [(&str, u64); 14] = [
+const BUGS_OF_COLLECTIONS: [(&str, u64); 17] = [
     ("HeadApart", 2),
     ("TreeIdOfKey", 2),
     ("OnlyDeleteFrees", 2),
@@ -42,6 +42,9 @@ const BUGS_OF_COLLECTIONS: [(&str, u64); 14] = [
     ("HeadUnderProtocol1", 15),
     ("PointerToVersion", 10),
     ("HeadBeforePages", 22),
+    ("IgnoreReceipt", 15),
+    ("KeepUndelivered", 4),
+    ("ReportLineOnce", 2),
 ];
 
 fn simulate(args: &[&str]) -> (bool, String) {
@@ -120,11 +123,12 @@ fn collections_follow_their_model_and_their_trees_are_whole_and_leave_no_garbage
 
 /// 10282: a copy returns with an unacknowledged write that is older than `history_keep_s`.
 /// 11192 and 11823: a copy returns with an unacknowledged commit, to a primary that does not know the time.
+/// 33: a pop on a full disk has no receipt, and its client has gone.
 /// 2051: a copy removes files of an inherited history that are older than its own history.
 #[test]
 fn seeds_that_have_found_a_bug_are_clean() {
     let mixed = ["10282", "11192", "11823"].map(|seed| ("mixed", seed));
-    for (faults, seed) in mixed.into_iter().chain(["2051", "5046"].map(|seed| ("collections", seed))) {
+    for (faults, seed) in mixed.into_iter().chain(["33", "2051", "5046"].map(|seed| ("collections", seed))) {
         let (clean, output) = simulate(&["--faults", faults, "--from", seed, "--seeds", "1"]);
         assert!(clean, "{output}");
     }
