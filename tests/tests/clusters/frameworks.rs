@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use caskade_tests::conformance::reply::Reply;
 use caskade_tests::conformance::wire::Wire;
 use caskade_tests::{Builder, Python, run_for, tools, with_cluster};
 use futures::future::try_join_all;
 use tempfile::TempDir;
 
+use super::queues;
 use super::redis_clients::kill_one;
 
 /// Includes the time to install all packages.
@@ -67,7 +67,7 @@ const FRAMEWORKS: &[Framework] = &[
         language: Language::Python,
         script: "celery_results.py",
         works: "the result backend",
-        lacks: "the broker needs `BRPOP`",
+        lacks: "",
     },
     Framework {
         name: "redlock-py",
@@ -99,10 +99,6 @@ const FRAMEWORKS: &[Framework] = &[
                 one",
     },
 ];
-
-/// Frameworks that do not work, with commands that they need.
-const LACKING: &[(&str, &[&str])] =
-    &[("BullMQ", &["BZPOPMIN"]), ("Sidekiq", &["BRPOP"]), ("RQ (Redis Queue)", &["BLMOVE", "BLPOP"])];
 
 /// Commands that clients send by themselves, as recorded from them.
 const RECORDED: &[(&str, &[&str])] = &[
@@ -251,14 +247,6 @@ fn commands_that_clients_send_by_themselves_are_answered() {
                 ensure!(reply.error().is_none(), "{client}: {command}: {reply:?}");
             }
         }
-        let mut wire = Wire::connect(&cluster.node(1)?.addr())?;
-        for (framework, commands) in LACKING {
-            for command in *commands {
-                let reply = wire.ask(&["COMMAND", "INFO", command])?;
-                let is_missing = reply.elements().is_some_and(|found| found.iter().all(Reply::is_null));
-                ensure!(is_missing, "{command} exists: does {framework} work now?");
-            }
-        }
         Ok(())
     });
 }
@@ -284,12 +272,11 @@ fn render() -> Result<String> {
         writeln!(page, "| {client} |")?;
     }
     page.push_str(
-        "\nThese need blocking commands, and end with `ERR unknown command`:\n\n\
-         | framework | lacks |\n|---|---|\n",
+        "\nAnother test runs these [queues](queues.md) with default settings, on one node and on three:\n\n\
+         | framework | works |\n|---|---|\n",
     );
-    for (framework, commands) in LACKING {
-        let commands: Vec<String> = commands.iter().map(|command| format!("`{command}`")).collect();
-        writeln!(page, "| {framework} | {} |", commands.join(", "))?;
+    for (name, _, works) in queues::FRAMEWORKS {
+        writeln!(page, "| {name} | {works} |")?;
     }
     Ok(page)
 }
