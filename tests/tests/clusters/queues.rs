@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use caskade_tests::{Builder, Python, run_for, size, tools, with_cluster};
-use futures::future::try_join_all;
 use tempfile::TempDir;
 
 /// Includes the time to install all packages.
@@ -78,7 +77,10 @@ fn queues_work_on_one_node_and_on_three() {
         let Some(packages) = Packages::install().await? else { return Ok(()) };
         let (alone, jobs) = (Builder::new(1).sync("interval:20").start().await?, size("CASKADE_JOBS", 50));
         for addrs in [alone.addrs(), cluster.addrs()] {
-            try_join_all(FRAMEWORKS.map(|(_, script, _)| packages.run(script, jobs, &addrs))).await?;
+            // One at a time: a walk over all keys waits for the transactions of the others.
+            for (_, script, _) in FRAMEWORKS {
+                packages.run(script, jobs, &addrs).await?;
+            }
         }
         Ok(())
     });
