@@ -19,9 +19,10 @@ const COLLECTIONS: u64 = 11;
 const BUG_SEEDS_MAX: u64 = 2_000;
 /// Bugs that few seeds show, each with the first such seed, which is tried before the search. A change of the
 /// node's timing moves these seeds: the search then takes minutes, and prints the new ones.
-const RARE_BUGS: [(&str, u64); 5] = [
+const RARE_BUGS: [(&str, u64); 6] = [
     ("OverwriteUnmerged", 207),
-    ("NoFencing", 56),
+    ("ForgetfulVoter", 140),
+    ("NoFencing", 95),
     ("RevealPrepared", 54),
     ("HideAbandoned", 54),
     ("SplitBatch", 40),
@@ -41,7 +42,7 @@ const BUGS_OF_COLLECTIONS: [(&str, u64); 17] = [
     ("HideExpiredField", 2),
     ("HeadUnderProtocol1", 15),
     ("PointerToVersion", 10),
-    ("HeadBeforePages", 22),
+    ("HeadBeforePages", 83),
     ("IgnoreReceipt", 15),
     ("KeepUndelivered", 4),
     ("ReportLineOnce", 2),
