@@ -54,7 +54,7 @@ def bullmq(stack: contextlib.ExitStack) -> None:
 
 
 def keys(stack: contextlib.ExitStack) -> None:
-    clusters = [speed.caskade(stack, 3, more_flags=f"--atomic-keys {value}") for value in ("false", "true")]
+    clusters = [speed.caskade(stack, 3, more_flags=f"--atomic-keys={value}") for value in ("false", "true")]
     pair = [speed.Servers(cluster.ports, cluster.pids) for cluster in clusters]
     key = "key:__rand_int__"
     speed.compare("MSET of 10 keys", pair, 10_000, "-r", 100_000, "MSET", *[key, speed.VALUE] * 10)
