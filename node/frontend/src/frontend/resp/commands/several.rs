@@ -14,6 +14,7 @@ use super::command::IN_FLIGHT_MAX;
 use super::context::{Context, Handled, Later, Reply, submit_for};
 use crate::exchange::Ticket;
 use crate::frontend::keyspace::Keyspace;
+use crate::frontend::order::of_steps;
 use crate::frontend::resp::encoder::Encoder;
 use crate::frontend::resp::reply::{Gather, Refusal, Room, encode_many, write_error};
 use crate::kv::{
@@ -130,10 +131,8 @@ fn as_transaction(operations: &[Operation]) -> Operation {
 async fn together(keyspace: &dyn Keyspace, operations: &[Operation]) -> Result<Option<Vec<Answer>>, Refusal> {
     let Some(first) = operations.first() else { return Ok(None) };
     match keyspace.submit(as_transaction(operations)).wait().await {
-        Ok(Outcome::Transaction(outcomes)) => {
-            Ok(outcomes.map(|all| all.into_iter().map(|outcome| outcome.map_err(Failure::Action)).collect()))
-        }
-        Ok(outcome) => Ok(Some(vec![Ok(outcome)])),
+        Ok(Outcome::Transaction(None)) => Ok(None),
+        Ok(outcome) => Ok(Some(of_steps([Ok(outcome)].into_iter()))),
         Err(Failure::Damaged(_)) => Ok(None),
         Err(Failure::NoRoom(_)) if first.action == Action::Delete => Ok(None),
         Err(failure) if failure.is_beyond_limit() => Ok(None),

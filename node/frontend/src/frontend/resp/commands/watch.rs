@@ -41,11 +41,10 @@ async fn add(keyspace: &dyn Keyspace, watched: &Watched, keys: Vec<Bytes>) -> Re
     for (key, ticket) in keys.into_iter().zip(tickets) {
         let (version, absence) = match ticket.wait().await? {
             Outcome::Meta(meta) => (meta.map_or(0, |meta| meta.version), None),
-            Outcome::Stamped(stamped) => stamped
-                .entry
-                .as_ref()
-                .map(|entry| entry.version)
-                .map_or((0, Some(*stamped)), |version| (version, None)),
+            Outcome::Stamped(stamped) => match &stamped.entry {
+                Some(entry) => (entry.version, None),
+                None => (0, Some(*stamped)),
+            },
             outcome => return Err(unfitting(&outcome)),
         };
         let mut watched = watched.lock();
