@@ -1,4 +1,4 @@
-//! What blocked clients wait for.
+//! Wake-up conditions of blocked clients, and their reports to a key's primary.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

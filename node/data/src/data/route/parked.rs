@@ -1,7 +1,7 @@
 //! Requests that wait at their primary for locked keys, and are tried again in the order of their arrival.
 //!
-//! So a client of another node has the same chance as one of this node, however often keys are locked anew. A
-//! request that has waited too long returns to its entry node, which keeps its time-out.
+//! Retrying here keeps local clients from starving remote ones on a hot key. A request that has waited too
+//! long returns to its entry node, which enforces the request's time-out.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

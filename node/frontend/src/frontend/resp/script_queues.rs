@@ -28,7 +28,7 @@ impl ScriptQueues {
         is_new
     }
 
-    /// Takes the next group. If there is none, the task of the queue has to end.
+    /// Takes the next group. `None`: the queue was empty and is removed, so its serving task must exit.
     pub(super) fn take(&self, name: &Bytes) -> Option<Vec<Waiting>> {
         let mut queues = self.0.lock();
         let queue = queues.get_mut(name)?;

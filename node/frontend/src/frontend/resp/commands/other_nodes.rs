@@ -1,5 +1,5 @@
-//! What each node keeps by itself, and clients must see as that of one server: scripts, subscribers, the
-//! names of clients, and the events that are notified.
+//! Queries and changes per-node state on all nodes, so that clients see one server: the script cache,
+//! subscriptions, client names and `notify-keyspace-events`.
 //!
 //! A question is its kind and its arguments, as words. A node that is down or does not answer is left out.
 
