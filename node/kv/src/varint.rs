@@ -76,9 +76,15 @@ impl<'a> Reader<'a> {
 
     /// Reads a length, and that many bytes.
     pub(crate) fn counted(&mut self) -> Option<Bytes> {
+        self.counted_slice().map(|slice| self.bytes.slice_ref(slice))
+    }
+
+    /// Reads like [`Reader::counted`], and shares no ownership.
+    #[inline]
+    pub(crate) fn counted_slice(&mut self) -> Option<&'a [u8]> {
         let len = usize::try_from(self.number()?).ok()?;
-        let end = self.at.checked_add(len).filter(|end| *end <= self.bytes.len())?;
-        Some(self.bytes.slice(std::mem::replace(&mut self.at, end)..end))
+        let end = self.at.checked_add(len)?;
+        self.bytes.get(std::mem::replace(&mut self.at, end)..end)
     }
 
     pub(crate) fn rest(self) -> Bytes {

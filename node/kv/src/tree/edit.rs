@@ -5,10 +5,8 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
-
 use super::leaf::Leaf;
-use super::node::{Child, Growth, Node, child_at, child_for};
+use super::node::{Child, Growth, Node, Separator, child_at, child_for};
 use super::pages::{Pages, Pointer};
 use crate::Stop;
 
@@ -205,7 +203,7 @@ impl Edit<'_, '_> {
         if root.exceeds(Self::root_weight(page, root.height())) {
             while root.exceeds(Self::root_weight(page, root.height())) {
                 let (height, mut pieces) = (root.height(), Vec::new());
-                std::mem::take(root).split(Bytes::new(), page, growth, &mut pieces);
+                std::mem::take(root).split(Separator::new(), page, growth, &mut pieces);
                 *root = Node::Inner(height + 1, pieces);
             }
             return Ok(());

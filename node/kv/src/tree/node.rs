@@ -11,6 +11,7 @@
 use std::cell::OnceCell;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::leaf::Leaf;
@@ -29,6 +30,9 @@ pub(crate) fn checksum(page: &[u8]) -> u64 {
     xxh3_64(page)
 }
 
+/// A copy of a key's prefix. A slice of the page would cost two atomic operations for each child that is read.
+pub(super) type Separator = SmallVec<[u8; 24]>;
+
 /// A leaf, or the children of an inner node with its height.
 #[derive(Debug)]
 pub(super) enum Node {
@@ -40,7 +44,7 @@ pub(super) enum Node {
 #[derive(Debug)]
 pub(super) struct Child {
     /// No key of the subtree is lower, and all keys of the children before it are. Void in a first child.
-    pub(super) separator: Bytes,
+    pub(super) separator: Separator,
     /// Number of its items, at least 1.
     pub(super) count: u64,
     /// Bytes of its items.
@@ -62,7 +66,7 @@ pub(super) enum Growth {
 }
 
 impl Child {
-    pub(super) fn of(separator: Bytes, node: Node) -> Self {
+    pub(super) fn of(separator: Separator, node: Node) -> Self {
         let (count, bytes) = node.totals();
         Self { separator, count, bytes, page: None, node: OnceCell::from(Box::new(node)), is_changed: true }
     }
@@ -82,7 +86,7 @@ impl Child {
     fn decode(reader: &mut Reader<'_>) -> Option<Self> {
         let (number, count, bytes) = (reader.number()?, reader.number()?, reader.number()?);
         let page = Some((number, u64::from_le_bytes(reader.array()?)));
-        let separator = reader.counted()?;
+        let separator = Separator::from_slice(reader.counted_slice()?);
         let is_valid = count > 0 && number < TOTAL_MAX;
         is_valid.then(|| Self { separator, count, bytes, page, node: OnceCell::new(), is_changed: false })
     }
@@ -101,7 +105,8 @@ impl Node {
         if height == 0 {
             return Leaf::decode(bytes).map(Self::Leaf);
         }
-        let (mut reader, mut children, mut total) = (Reader::new(&bytes), Vec::new(), 0_u64);
+        let (mut reader, mut total) = (Reader::new(&bytes), 0_u64);
+        let mut children = Vec::with_capacity((bytes.len() / 16).min(256));
         reader.array::<1>()?;
         while children.is_empty() || !reader.is_at_end() {
             let child = Child::decode(&mut reader)?;
@@ -164,7 +169,13 @@ impl Node {
 
     /// Divides a node into children that fit into pages, and adds them to `pieces`. An item that is larger
     /// than a page gets a leaf of its own.
-    pub(super) fn split(mut self, separator: Bytes, page: usize, growth: Growth, pieces: &mut Vec<Child>) {
+    pub(super) fn split(
+        mut self,
+        separator: Separator,
+        page: usize,
+        growth: Growth,
+        pieces: &mut Vec<Child>,
+    ) {
         if !self.exceeds(page) {
             return pieces.push(Child::of(separator, self));
         }
@@ -188,7 +199,7 @@ impl Node {
     }
 
     /// Adds the items of its right neighbour, whose separator is given.
-    pub(super) fn append(&mut self, separator: Bytes, right: Self) {
+    pub(super) fn append(&mut self, separator: Separator, right: Self) {
         match (self, right) {
             (Self::Leaf(leaf), Self::Leaf(right)) => leaf.append(&right),
             (Self::Inner(_, children), Self::Inner(_, mut right)) => {
@@ -204,9 +215,9 @@ impl Node {
 }
 
 /// Returns the shortest prefix of `upper` that is above `lower`.
-fn shortest_above(lower: &[u8], upper: &[u8]) -> Bytes {
+fn shortest_above(lower: &[u8], upper: &[u8]) -> Separator {
     let common = lower.iter().zip(upper).take_while(|(a, b)| a == b).count();
-    Bytes::copy_from_slice(upper.get(..=common).unwrap_or(upper))
+    Separator::from_slice(upper.get(..=common).unwrap_or(upper))
 }
 
 /// Returns the index of the child that has the item of this rank, and the item's rank in that child. A rank
