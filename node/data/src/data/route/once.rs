@@ -30,9 +30,11 @@ pub(super) fn add_receipt(
     }
     let partition = partition_of(&operation.key);
     let lane = lanes.take(partition);
-    let name = [&shared.node.as_bytes()[..8], &incarnation.to_be_bytes(), &lane.index.to_be_bytes()].concat();
+    let node = shared.node.as_bytes()[..8].iter().fold(0, |bits, byte| bits << 8 | u64::from(*byte));
+    // Text, because readers of changes that were written for release 8164da6 may take every key for text.
+    let name = format!("{node:x}.{incarnation}.{}", lane.index);
     operation.action = Action::Once(Box::new(Once {
-        key: receipt_key(partition, &name).into(),
+        key: receipt_key(partition, name.as_bytes()).into(),
         number: lane.number,
         until_ms: shared.time.now_ms() + shared.live.request_timeout_ms() + OUTLASTS_MS,
         purpose: Purpose::Execute { transaction: take(transaction), is_repeat: false, undo },
