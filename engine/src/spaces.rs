@@ -21,7 +21,7 @@ use crate::slots::{Partition, RESERVED, all_partitions, partition_of, tag_of};
 /// The number of a database.
 pub type Database = u16;
 
-/// The name that all pages of one collection share. No two collections have the same.
+/// The name that all pages of one collection share. No two collections of a partition have the same.
 pub type TreeId = u128;
 
 /// Upper bound of the bytes before a client's key in its stored key.

@@ -191,6 +191,10 @@ impl Keyspace for NodeKeyspace {
         self.0.plane.page_at_hand(page)
     }
 
+    fn guess(&self, key: &[u8]) -> Option<crate::kv::Entry> {
+        self.0.plane.guess(key)
+    }
+
     fn prefetch(&self, keys: &[&[u8]], with_records: bool) {
         self.0.plane.prefetch(keys, with_records);
     }

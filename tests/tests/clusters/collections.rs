@@ -79,6 +79,58 @@ fn scripts_on_every_node_read_and_write_the_pages_of_collections() {
 }
 
 #[test]
+fn script_reads_collections_of_two_partitions_that_have_one_tree_id() {
+    with_cluster(Builder::new(3).arg("--page-bytes", "64"), LIMIT, async |cluster| {
+        let (mut clients, keys) = (clients(cluster).await?, Vec::from_iter((0..30).map(|n| format!("l{n}"))));
+        // A tree id follows from the version of its write, and each is the first of its partition.
+        for (number, key) in keys.iter().enumerate() {
+            clients[0].ask::<u64>(cmd("RPUSH").arg(key).arg(vec![number; 200])).await?;
+        }
+        let middles = "local all = {} for n, key in ipairs(KEYS) do all[n] = redis.call('lindex', key, 99) end \
+                       return all";
+        for client in &mut clients {
+            let found: Vec<usize> = client.ask(cmd("EVAL").arg(middles).arg(keys.len()).arg(&keys)).await?;
+            ensure!(found == Vec::from_iter(0..keys.len()), "{found:?}");
+        }
+        Ok(())
+    });
+}
+
+/// Follows the names in a chain of keys to its end, which gets one more element. Declares only the first.
+const FOLLOW: &str = "local key = KEYS[1] \
+    while redis.call('type', key).ok == 'string' do key = redis.call('get', key) end \
+    return {key, redis.call('rpush', key, ARGV[1]), redis.call('lindex', key, 0)}";
+
+#[test]
+fn script_is_right_whether_its_guesses_are_fresh_or_stale() {
+    with_cluster(Builder::new(3).arg("--page-bytes", "64"), LIMIT, async |cluster| {
+        let (mut clients, mut lists) = (clients(cluster).await?, vec![Vec::new(); 6]);
+        let point = "redis.call('hset', KEYS[1], 'a', 1) redis.call('set', ARGV[1], ARGV[2])";
+        for round in 0..300_usize {
+            // Each node remembers what its own scripts wrote, and the next one changes that.
+            let (chain, list) = (round / 2 % 5, round * 7 / 4 % lists.len());
+            let (first, link, end) = (format!("first{chain}"), format!("link{chain}"), format!("end{list}"));
+            for (from, to) in [(&first, &link), (&link, &end)] {
+                let point = cmd("EVAL").arg(point).arg(1).arg("other").arg(from).arg(to).to_owned();
+                clients[round % 3].ask::<()>(&point).await?;
+            }
+            if let Some(head) = lists[list].first_mut() {
+                *head = round;
+                ask::<()>(&mut clients[round / 7 % 3], &format!("LSET {end} 0 {round}")).await?;
+            }
+            lists[list].push(round);
+            let follow = cmd("EVAL").arg(FOLLOW).arg(1).arg(&first).arg(round).to_owned();
+            let found: (String, usize, usize) = clients[round / 3 % 3].ask(&follow).await?;
+            ensure!(found == (end, lists[list].len(), round), "round {round}: {found:?}");
+        }
+        for (number, list) in lists.iter().enumerate() {
+            ensure!(ask::<Vec<usize>>(&mut clients[0], &format!("LRANGE end{number} 0 -1")).await? == *list);
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn script_never_takes_a_changed_page_for_a_damaged_one() {
     with_cluster(Builder::new(2).arg("--page-bytes", "64"), LIMIT, async |cluster| {
         let numbers: Vec<u32> = (0..200).collect();

@@ -35,7 +35,7 @@ use crate::cluster::time::TimeReport;
 use crate::disk::DiskState;
 use crate::exchange::Ticket;
 use crate::id::{Incarnation, NodeId, Partition};
-use crate::kv::{Failure, Functions, Newest, Operation, ScanPage};
+use crate::kv::{Entry, Failure, Functions, Newest, Operation, ScanPage};
 use crate::net::Refusals;
 use crate::tracking::Tracking;
 
@@ -289,6 +289,12 @@ impl Plane {
     /// Returns the newest state of a page, published or pending; `None`: read it by [`Plane::submit`].
     pub fn page_at_hand(&self, page: &Bytes) -> Option<Option<Bytes>> {
         self.cells.page_at_hand(page)
+    }
+
+    /// Returns the value that a stored key probably has, without asking its primary.
+    #[doc(hidden)]
+    pub fn guess(&self, key: &[u8]) -> Option<Entry> {
+        self.router.guess(key)
     }
 
     /// Returns the number of keys that this node, as their primary, found expired and removed or replaced

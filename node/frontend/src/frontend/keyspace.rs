@@ -24,7 +24,7 @@ use crate::databases::Namespace;
 use crate::documents::{Document, DocumentName};
 use crate::exchange::Ticket;
 use crate::id::{Epoch, Incarnation, NodeId};
-use crate::kv::{Failure, Newest, Operation, ScanPage};
+use crate::kv::{Entry, Failure, Newest, Operation, ScanPage};
 use crate::tracking::Tracking;
 
 /// A snapshot of the cluster, as the `CLUSTER` commands report it.
@@ -257,6 +257,12 @@ pub trait Keyspace: Send + Sync + 'static {
     /// Returns the newest state of a page, if this node has it at hand. `None`: read it by
     /// [`Keyspace::pages`].
     fn page_at_hand(&self, _page: &Bytes) -> Option<Option<Bytes>> {
+        None
+    }
+
+    /// Returns the value that a stored key probably has, without asking its primary.
+    #[doc(hidden)]
+    fn guess(&self, _key: &[u8]) -> Option<Entry> {
         None
     }
 

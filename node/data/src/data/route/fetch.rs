@@ -1,9 +1,9 @@
 //! Evaluates a transaction over several partitions on its locked keys, and fetches the pages that it misses.
 //!
-//! The lock of a head covers its pages, so those that the primary reads under it are of that head. After each
-//! fetch the evaluation begins again. Each fetch from a tree brings twice as many neighbours as the one
-//! before, so a walk through a whole tree takes few rounds. Refuses a transaction that reads too much, or for
-//! too long.
+//! Pages are guessed until one does not fit its parent. The lock of a head covers its pages, so those that the
+//! primary reads under it are of that head. After each fetch the evaluation begins again. Each fetch from a
+//! tree brings twice as many neighbours as the one before, so a walk through a whole tree takes few rounds.
+//! Refuses a transaction that reads too much, or for too long.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{Space, TreeId, space_of, tree_of};
 use futures::future::join_all;
 
+use super::guesses::GuessedPages;
 use super::router::Router;
 use super::two_phase::{Attempt, UNNUMBERED};
 use crate::host::blocking;
@@ -55,11 +56,13 @@ struct Fetched {
     read_bytes: usize,
     /// Bytes of neighbours for the next fetch from each tree.
     next_bytes: BTreeMap<TreeId, u64>,
+    guessed: GuessedPages,
 }
 
 impl Fetched {
-    fn read(&mut self, key: &Bytes) -> Result<Option<Entry>, Halt> {
-        let page = self.pages.get(key).cloned().ok_or_else(|| Halt::Missing(key.clone()))?;
+    fn read(&mut self, key: &Bytes, router: &Router) -> Result<Option<Entry>, Halt> {
+        let guess = || self.guessed.page(key, || router.guess(key)).map(Some);
+        let page = self.pages.get(key).cloned().or_else(guess).ok_or_else(|| Halt::Missing(key.clone()))?;
         self.read_bytes += page.as_ref().map_or(0, Bytes::len);
         Ok(page.map(|value| Entry { value, user_flags: 0, expiry_ms: 0, version: 0 }))
     }
@@ -94,12 +97,13 @@ impl Router {
             let is_long = fetched.bytes >= LONG_BYTES;
             fetched.read_bytes = 0;
             let read = |key: &Bytes| match space_of(key) {
-                Space::Pages => fetched.read(key),
+                Space::Pages => fetched.read(key, self),
                 _ => Ok(entries.get(key).cloned()),
             };
             let conclude = || conclude_as(origin, self.shared.functions(), attempt.transaction, &at, read);
             let page = match if is_long { blocking(conclude) } else { conclude() } {
                 Ok(concluded) => return Ok(Some(concluded)),
+                Err(Halt::Failed(Failure::Damaged(_))) if fetched.guessed.give_up() => continue,
                 Err(Halt::Failed(failure)) => return Err(failure),
                 Err(Halt::Missing(page)) => page,
             };

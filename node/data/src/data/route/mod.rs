@@ -3,11 +3,12 @@
 //! without a lease, [`two_phase`] executes transactions over several partitions. These [`fetch`] the pages
 //! that they need, or make a [`staged`] copy. [`versions`] keeps from old nodes what they cannot decode.
 //! [`hold`] locks keys for a script, [`parked`] keeps the requests that wait for a lock, [`once`] repeats
-//! writes with receipts, and [`blocking`] has the lines of blocked clients.
+//! writes with receipts, and [`blocking`] has the lines of blocked clients. [`guesses`] spare round trips.
 
 mod blocking;
 mod fetch;
 mod forwards;
+mod guesses;
 mod hold;
 mod lanes;
 mod once;
@@ -21,6 +22,7 @@ mod two_phase;
 mod versions;
 
 pub use blocking::{Blocking, Delivery, Turn, Waiter};
+pub use guesses::GuessedPages;
 pub use hold::Hold;
 #[cfg(test)]
 pub(crate) use reads::{READS_MAX, VALUE_BYTES_MAX};

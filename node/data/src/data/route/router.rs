@@ -13,6 +13,7 @@ use caskade_engine::slots::partition_of;
 use tokio::time::Instant;
 
 use super::forwards::{Forwards, Receive, unanswered};
+use super::guesses::RecentWrites;
 use super::lanes::{Lane, Lanes};
 use super::once;
 use super::parked::Parked;
@@ -77,6 +78,7 @@ pub(crate) struct Router {
     /// Writes that are in flight to other nodes, by key.
     pub(super) runs: Runs,
     lanes: Lanes,
+    pub(super) recent: RecentWrites,
     /// Requests that wait here for locked keys.
     parked: Arc<Parked>,
     /// Number of attempts to execute transactions over several partitions.
@@ -97,6 +99,7 @@ impl Router {
             healer: Arc::clone(healer),
             runs: Runs::default(),
             lanes: Lanes::default(),
+            recent: RecentWrites::default(),
             parked: Parked::new(cells),
             transactions: AtomicU64::default(),
             incarnation: AtomicU64::default(),

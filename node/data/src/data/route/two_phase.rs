@@ -224,6 +224,9 @@ impl Router {
         match self.commit(id, decider, &evaluated.shares, locked.time_ms).await {
             Ok(Some(version)) => {
                 let first = self.apply(id, decider, version, keys).await;
+                if attempt.transaction.has_calls() {
+                    self.remember(&evaluated.shares, &first);
+                }
                 Ok(Some(evaluated.numbered(&first)))
             }
             other => {

@@ -8,8 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{TreeId, tree_of};
 
+use crate::data::GuessedPages;
 use crate::frontend::keyspace::Keyspace;
 use crate::frontend::resp::reply::Refusal;
 use crate::kv::collection::Head;
@@ -30,6 +32,7 @@ pub(super) struct CopiedPages {
     /// Those that came from other nodes, for all runs on the same heads.
     fetched: BTreeMap<Bytes, Option<Bytes>>,
     fetched_bytes: u64,
+    pub(super) guessed: GuessedPages,
     /// The page that this run lacks. The run is void.
     pub(super) lacked: Option<Bytes>,
 }
@@ -51,11 +54,18 @@ impl CopiedPages {
             return Ok(written.clone());
         }
         let at_hand = || self.keyspace.as_ref()?.page_at_hand(key);
-        let Some(page) = self.fetched.get(key).cloned().or_else(at_hand) else {
+        let guess = || self.guessed.page(key, || self.keyspace.as_ref()?.guess(key)).map(Some);
+        let Some(page) = self.fetched.get(key).cloned().or_else(at_hand).or_else(guess) else {
             self.lacked.get_or_insert_with(|| key.clone());
             return Err(Failure::Refused("a page of the collection is on another node".to_owned()));
         };
         Ok(page.map(|value| Entry { value, user_flags: 0, expiry_ms: 0, version: 0 }))
+    }
+
+    /// Returns the value that a key probably has; `None` also for a head with pages, which cannot be fetched
+    /// for a key that is not read.
+    pub(super) fn guess_key(&self, key: &[u8]) -> Option<Entry> {
+        self.keyspace.as_ref()?.guess(key).filter(|entry| tree_id(entry).is_none())
     }
 
     /// Starts the fetch of the page that the run lacked, if there is one. `heads`: the keys as they were
@@ -66,7 +76,9 @@ impl CopiedPages {
     ) -> Option<impl Future<Output = Result<Fetched, Refusal>> + use<>> {
         let (page, keyspace) = (self.lacked.take()?, self.keyspace.clone()?);
         let id = tree_of(&page).map(|(id, _)| id);
-        let owns = |(_, entry): &&(Bytes, Option<Entry>)| entry.as_ref().and_then(tree_id) == id;
+        let owns = |(key, entry): &&(Bytes, Option<Entry>)| {
+            partition_of(key) == partition_of(&page) && entry.as_ref().and_then(tree_id) == id
+        };
         let owner = heads.entries.iter().find(owns).map(|(key, _)| key.clone());
         let fetched_bytes = self.fetched_bytes;
         Some(async move {

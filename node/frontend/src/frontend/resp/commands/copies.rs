@@ -1,7 +1,7 @@
 //! The keys of a script, as its commands change them: copies, until all of its effects are written together.
 //!
-//! A run that needs a key without a copy *guesses* that it is absent, and continues in order to find further
-//! keys. Such a run is void.
+//! A run that needs a key without a copy *guesses* its state, and continues in order to find further keys.
+//! Such a run is void unless the locked records confirm all its guesses.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,6 +23,8 @@ pub(in crate::frontend::resp) struct Copies {
     entries: Vec<(Bytes, Option<Entry>)>,
     /// The keys that this run has guessed, as it has left them.
     pub(super) guessed: BTreeMap<Bytes, Option<Entry>>,
+    /// The same keys, as they were guessed.
+    guesses: Vec<(Bytes, Option<Entry>)>,
     /// The messages that are sent if the run counts.
     pub(super) messages: Vec<Message>,
     /// The error of a step that no Redis would have refused. The script then has no effect.
@@ -57,6 +59,7 @@ impl Copies {
         Self {
             entries: Vec::new(),
             guessed: BTreeMap::new(),
+            guesses: Vec::new(),
             messages: Vec::new(),
             refused: None,
             mark: Mark::default(),
@@ -79,6 +82,7 @@ impl Copies {
         self.entries.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
         self.entries.dedup_by(|(a, _), (b, _)| a == b);
         self.guessed.clear();
+        self.guesses.clear();
         self.pages.written.clear();
         self.steps.clear();
         self.messages.clear();
@@ -130,8 +134,17 @@ impl Copies {
     /// Notes that the run uses a stored key.
     pub(super) fn need(&mut self, key: &[u8]) {
         if self.place(key).is_none() && !self.guessed.contains_key(key) {
-            self.guessed.insert(Bytes::copy_from_slice(key), None);
+            let is_live = |entry: &Entry| entry.expiry_ms == 0 || entry.expiry_ms > self.at.now_ms;
+            let (key, entry) = (Bytes::copy_from_slice(key), self.pages.guess_key(key).filter(is_live));
+            self.guesses.push((key.clone(), entry.clone()));
+            self.guessed.insert(key, entry);
         }
+    }
+
+    /// Returns whether each guess of this run is the live state that `actual` returns.
+    pub(super) fn has_guessed_right(&self, actual: impl Fn(&Bytes) -> Option<Entry>) -> bool {
+        // A key that was written without being needed has no guess to compare.
+        self.guesses.len() == self.guessed.len() && self.guesses.iter().all(|(key, it)| actual(key) == *it)
     }
 
     fn place(&self, key: &[u8]) -> Option<usize> {
@@ -155,6 +168,7 @@ impl Copies {
     pub(super) fn end(&mut self) -> Vec<Step> {
         self.entries.clear();
         self.guessed.clear();
+        self.guesses.clear();
         self.mark.former.clear();
         self.pages.written.clear();
         std::mem::take(&mut self.steps)
@@ -202,9 +216,15 @@ impl Copies {
         let mut transaction = Transaction::of(step);
         // The ids of new trees stay in the copies: the primary draws its own.
         let (origin, at) = (rand::random(), self.at);
-        let read =
-            |key: &Bytes| if is_internal(key) { self.pages.read(key) } else { Ok(self.get(key).cloned()) };
-        let concluded = conclude_as(origin, caskade_commands::function, &transaction, &at, read);
+        let concluded = loop {
+            let read = |key: &Bytes| {
+                if is_internal(key) { self.pages.read(key) } else { Ok(self.get(key).cloned()) }
+            };
+            match conclude_as(origin, caskade_commands::function, &transaction, &at, read) {
+                Err(Failure::Damaged(_)) if self.pages.guessed.give_up() => {}
+                concluded => break concluded,
+            }
+        };
         self.is_in_doubt |= matches!(concluded, Err(Failure::Damaged(_)));
         let Concluded { effects, outcome, .. } = concluded?;
         if !effects.is_empty() {

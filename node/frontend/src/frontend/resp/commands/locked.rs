@@ -1,9 +1,9 @@
 //! Executes scripts, and transactions that have scripts or watch absent keys, under the locks of their keys.
 //!
 //! The entry node locks and reads the keys that it knows, and runs everything on copies. If a run has guessed
-//! further keys, it locks these, too, and runs again. So the rounds follow the depth of the dependencies. It
-//! then commits the steps of the last run. Where nothing can be locked, the commit is void if a key has
-//! changed.
+//! further keys, it locks these, too, and runs again unless all guesses were right. So the rounds follow the
+//! depth of the dependencies at most. It then commits the steps of the last run. Where nothing can be locked,
+//! the commit is void if a key has changed.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -121,6 +121,11 @@ pub(super) async fn execute_group(server: &ServerState, scripts: &[Part<'_>]) ->
     done.map(|done| done.scripts).ok_or_else(|| CONTENDED.into())
 }
 
+/// Returns the record of a locked key, unless it has expired.
+fn live(hold: &Hold, key: &Bytes, now_ms: u64) -> Option<Entry> {
+    hold.entry(key).filter(|entry| entry.expiry_ms == 0 || entry.expiry_ms > now_ms).cloned()
+}
+
 /// The end of an attempt.
 enum Attempt {
     Done(Done),
@@ -178,29 +183,32 @@ impl<'a> Execution<'a> {
             Copies::new(self.server.front_end.limits.value_bytes_max as u64).with_pages(keyspace);
         for round in 0..ROUNDS_MAX {
             let now_ms = keyspace.cluster_ms();
-            let read = self.read(hold.as_ref(), now_ms).await?;
+            let mut read = self.read(hold.as_ref(), now_ms).await?;
             copies.begin(&read, now_ms);
             if round == 0 && self.has_watched_changed(&copies, hold.as_ref()).await? {
                 return Ok(Attempt::WatchedChanged);
             }
             let (steps, own, scripts) = self.draft(&mut copies, &read, now_ms).await?;
             let guessed: Vec<Bytes> = copies.guessed.keys().cloned().collect();
-            if guessed.is_empty() {
-                let Some(all) = self.commit(hold, read, steps).await? else { return Ok(Attempt::Void) };
-                join_all(copies.messages.into_iter().map(|message| keyspace.publish(message))).await;
-                let outcomes =
-                    all.into_iter().zip(own).filter_map(|(outcome, is_own)| is_own.then_some(outcome));
-                return Ok(Attempt::Done(Done { outcomes: outcomes.collect(), scripts }));
+            if !guessed.is_empty() {
+                if self.parts.iter().any(|part| matches!(part, Part::Script(script) if script.follows_flush))
+                {
+                    return Err(AFTER_FLUSH.into());
+                }
+                self.keys.extend_from_slice(&guessed);
+                let Some(hold) = &mut hold else { continue };
+                if self.keys.len() > KEYS_MAX || !hold.add(&guessed).await? {
+                    return Ok(Attempt::Void);
+                }
+                if !copies.has_guessed_right(|key| live(hold, key, now_ms)) {
+                    continue;
+                }
+                read.entries.extend(guessed.iter().map(|key| (key.clone(), live(hold, key, now_ms))));
             }
-            if self.parts.iter().any(|part| matches!(part, Part::Script(script) if script.follows_flush)) {
-                return Err(AFTER_FLUSH.into());
-            }
-            self.keys.extend_from_slice(&guessed);
-            if let Some(hold) = &mut hold
-                && (self.keys.len() > KEYS_MAX || !hold.add(&guessed).await?)
-            {
-                return Ok(Attempt::Void);
-            }
+            let Some(all) = self.commit(hold, read, steps).await? else { return Ok(Attempt::Void) };
+            join_all(copies.messages.into_iter().map(|message| keyspace.publish(message))).await;
+            let outcomes = all.into_iter().zip(own).filter_map(|(outcome, is_own)| is_own.then_some(outcome));
+            return Ok(Attempt::Done(Done { outcomes: outcomes.collect(), scripts }));
         }
         Err(beyond_limit(&format!("the script finds its keys in more than {ROUNDS_MAX} steps")).into())
     }
@@ -208,8 +216,7 @@ impl<'a> Execution<'a> {
     /// Returns the live states of the keys. The commit removes those that have expired.
     async fn read(&self, hold: Option<&Hold>, now_ms: u64) -> Result<Newest, Refusal> {
         let Some(hold) = hold else { return read(self.server, &self.keys).await };
-        let is_live = |entry: &&Entry| entry.expiry_ms == 0 || entry.expiry_ms > now_ms;
-        let entries = self.keys.iter().map(|key| (key.clone(), hold.entry(key).filter(is_live).cloned()));
+        let entries = self.keys.iter().map(|key| (key.clone(), live(hold, key, now_ms)));
         Ok(Newest { entries: entries.collect(), is_pending: false })
     }
 
