@@ -61,15 +61,28 @@ impl Core {
     pub(crate) fn find(&self, key: &[u8]) -> Result<Option<Stored>, ReadError> {
         let (partition, space, position) = (partition_of(key), space_of(key), position_of(key));
         let look_up = || self.keydir.entries_in(partition, space, position);
-        self.read_found(look_up, |entries| {
-            for entry in entries {
-                let stored = self.read_entry(entry)?;
-                if stored.key() == key {
-                    return Ok(Some(stored));
-                }
+        self.read_found(look_up, |entries| self.find_among(entries, key))
+    }
+
+    /// Reads like [`Self::read`], or returns `None` if that is known to wait for the disk.
+    pub(crate) fn read_cached(&self, key: &[u8]) -> Option<Result<Option<Record>, ReadError>> {
+        let found = self.keydir.entries_in(partition_of(key), space_of(key), position_of(key));
+        if found.as_slice().iter().any(|entry| self.files.is_cold(entry.location())) {
+            return None;
+        }
+        let stored = self.find_among(found.as_slice(), key).or_else(|_| self.find(key));
+        Some(stored.map(|stored| stored.map(Stored::into_record)))
+    }
+
+    #[inline]
+    fn find_among(&self, entries: &[Entry], key: &[u8]) -> Result<Option<Stored>, ReadError> {
+        for entry in entries {
+            let stored = self.read_entry(entry)?;
+            if stored.key() == key {
+                return Ok(Some(stored));
             }
-            Ok(None)
-        })
+        }
+        Ok(None)
     }
 
     /// Calls `read` with the keydir's entries of a position. If `read` fails, for example because a merge

@@ -19,6 +19,7 @@ use crate::error::{IoError, ReadError};
 use crate::file_system::{FileHandle, FileSystem, Mapping, OpenMode};
 use crate::format::{FileHeader, FileKind, Header, Kind, Parsed, RECORD_HEADER_LEN, Salt, bound_of};
 use crate::options::Options;
+use crate::probing;
 use crate::record::Record;
 
 /// A file's number in memory, reused after the file is removed; 0: no file.
@@ -285,6 +286,8 @@ pub(crate) struct FileTable {
     files: ArcSwap<Vec<Option<Arc<DataFile>>>>,
     max_open: usize,
     maps: bool,
+    /// See [`FileSystem::models_cache`].
+    probes_each: bool,
     /// Size limit of a file in bytes; only a single record that is longer may exceed it.
     max_file_size: u64,
     openings: AtomicU64,
@@ -296,6 +299,7 @@ pub(crate) struct FileTable {
 impl FileTable {
     pub(crate) fn new(file_system: Arc<dyn FileSystem>, options: &Options) -> Self {
         Self {
+            probes_each: file_system.models_cache(),
             file_system,
             files: ArcSwap::from_pointee(vec![None]),
             max_open: options.max_open_files,
@@ -396,6 +400,36 @@ impl FileTable {
                 in_file.iter().for_each(|at| mapping.prefetch(at.offset));
             }
         }
+    }
+
+    /// Returns whether the record at this place is known to be outside the page cache.
+    #[inline]
+    pub(crate) fn is_cold(&self, at: Location) -> bool {
+        let is_cached = || {
+            self.with_stretch(at, |content, offset, len| match (&content.mapping, &content.handle) {
+                (Some(mapping), _) => mapping.is_cached(offset, len),
+                (None, handle) => handle.as_ref().is_none_or(|handle| handle.is_cached(offset, len)),
+            })
+            .unwrap_or(true)
+        };
+        if self.probes_each { !is_cached() } else { probing::is_cold(at.len, is_cached) }
+    }
+
+    /// Asks the disk for the record at this place. `waits`: until it is in the page cache.
+    pub(crate) fn load(&self, at: Location, waits: bool) {
+        self.with_stretch(at, |content, offset, len| match (&content.mapping, &content.handle) {
+            (Some(mapping), _) if waits => mapping.finish_load(offset, len),
+            (Some(mapping), _) => mapping.begin_load(offset, len),
+            (None, Some(handle)) if waits => handle.load(offset, len),
+            (None, _) => {}
+        });
+    }
+
+    /// Runs `act` on the file of a record, with its offset and length; `None` if the file cannot be opened.
+    fn with_stretch<T>(&self, at: Location, act: impl FnOnce(&Content, u64, usize) -> T) -> Option<T> {
+        let (file, offset) = (self.get(at.file)?, u64::from(at.offset));
+        let len = u64::from(at.len).min(file.len().saturating_sub(offset));
+        self.with_content(&file, |content| Ok(act(content, offset, len as usize))).ok()
     }
 
     /// Reads and verifies the record at this place.

@@ -71,6 +71,11 @@ pub trait FileSystem: Debug + Send + Sync {
 
     /// Returns the size of the file system of this directory, and the bytes that can still be written.
     fn space(&self, directory: &Path) -> io::Result<Space>;
+
+    /// Returns whether its files answer [`FileHandle::is_cached`] at no cost, so that each read asks.
+    fn models_cache(&self) -> bool {
+        false
+    }
 }
 
 /// Space of a file system, in bytes.
@@ -117,6 +122,17 @@ pub trait FileHandle: Debug + Send + Sync {
 
     /// Makes content and attributes durable.
     fn sync_all(&self) -> io::Result<()>;
+
+    /// Returns whether a read of this stretch would not wait for the disk, as far as is known.
+    fn is_cached(&self, offset: u64, len: usize) -> bool {
+        let _ = (offset, len);
+        true
+    }
+
+    /// Waits until a stretch for which [`FileHandle::is_cached`] has returned false is cached.
+    fn load(&self, offset: u64, len: usize) {
+        let _ = (offset, len);
+    }
 
     /// Maps the first `len` bytes, where the file system supports it. They must never be written afterwards.
     fn map(&self, len: u64) -> io::Result<Option<Mapping>> {

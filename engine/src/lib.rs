@@ -93,6 +93,7 @@ mod ordered;
 #[doc(hidden)]
 pub mod parts;
 pub mod past;
+mod probing;
 mod progress;
 mod record;
 mod recovery;

@@ -3,6 +3,7 @@
 //! The owner assigns the versions, judges expiry, publishes what it appended, declares up to which versions
 //! partitions are clean, and heals damage from another copy. The store creates no record by itself.
 
+mod cold;
 mod spaces;
 
 use std::fmt;

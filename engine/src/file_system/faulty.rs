@@ -15,7 +15,7 @@ mod faults;
 mod handle;
 mod tree;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Debug};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -44,6 +44,8 @@ struct State {
     open: BTreeMap<NodeId, Open>,
     locked: Vec<NodeId>,
     moments: Option<Vec<Moment>>,
+    /// The files and offsets that were loaded since the last eviction. `None`: all is cached.
+    cached: Option<BTreeSet<(NodeId, u64)>>,
 }
 
 /// An open file.
@@ -97,6 +99,11 @@ impl FaultyFileSystem {
     /// still unsynced. Nothing is open or locked, and no faults are set.
     pub fn killed(&self) -> Self {
         Self::of(self.0.lock().tree.clone())
+    }
+
+    /// Empties its page cache: from now on a stretch counts as cached only after [`FileHandle::load`].
+    pub fn evict(&self) {
+        self.0.lock().cached = Some(BTreeSet::new());
     }
 
     /// Starts to record an image before each call that changes something, for [`FaultyFileSystem::moments`].
@@ -279,6 +286,10 @@ impl State {
 }
 
 impl FileSystem for FaultyFileSystem {
+    fn models_cache(&self) -> bool {
+        true
+    }
+
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn FileHandle>> {
         let kind = if mode == OpenMode::Create { FileCall::Create } else { FileCall::Open };
         let node = self.0.lock().call(kind, path, |state| {

@@ -96,6 +96,10 @@ impl Drop for Region {
 }
 
 const CACHE_LINE_BYTES: usize = 64;
+/// Smallest size of a page of memory.
+const PAGE_BYTES_MIN: usize = 4 << 10;
+/// Bytes of one request to load. Linux ignores what exceeds a device's readahead, which is this by default.
+const LOAD_STEP_BYTES: usize = 128 << 10;
 
 /// Begins to load a value that this thread changes next into the processor's cache, without waiting for it.
 /// Other processors give up their copies meanwhile. Reads nothing, so the address need not be valid. Does
@@ -150,6 +154,43 @@ impl Mapping {
     /// Begins to load the bytes at `offset` into the processor's cache, if they are in memory.
     pub(crate) fn prefetch(&self, offset: u32) {
         prefetch(self.0.start.wrapping_add(offset as usize));
+    }
+
+    /// Returns whether these bytes are in the page cache; `true` if the system does not tell.
+    pub(crate) fn is_cached(&self, offset: u64, len: usize) -> bool {
+        self.steps(offset, len).all(|(start, len)| {
+            let mut pages = [1_u8; LOAD_STEP_BYTES / PAGE_BYTES_MIN];
+            // SAFETY: the range is mapped, and has no more pages than the array has bytes.
+            unsafe { libc::mincore(start, len, pages.as_mut_ptr()) };
+            pages.iter().all(|page| page & 1 == 1)
+        })
+    }
+
+    /// Asks the disk for these bytes, and does not wait.
+    pub(crate) fn begin_load(&self, offset: u64, len: usize) {
+        for (start, len) in self.steps(offset, len) {
+            // SAFETY: the range is mapped; the advice changes no content.
+            unsafe { libc::madvise(start, len, libc::MADV_WILLNEED) };
+        }
+    }
+
+    /// Waits until these bytes are in memory, and in the page tables.
+    pub(crate) fn finish_load(&self, offset: u64, len: usize) {
+        // SAFETY: as in `begin_load`. A lost page is an error of the call, and raises no signal.
+        let populate = |(start, len)| unsafe { libc::madvise(start, len, libc::MADV_POPULATE_READ) } == 0;
+        if !self.steps(offset, len).all(populate) {
+            // Linux before 5.14 lacks that advice.
+            drop(self.copy(offset, len, &mut Vec::new()));
+        }
+    }
+
+    /// Divides the mapped ones of these bytes into ranges that begin at a page.
+    fn steps(&self, offset: u64, len: usize) -> impl Iterator<Item = (*mut libc::c_void, usize)> {
+        let offset = usize::try_from(offset).unwrap_or(usize::MAX);
+        let (first, end) = (offset & !(rustix::param::page_size() - 1), offset.saturating_add(len));
+        let end = end.min(self.0.len);
+        let step = move |at: usize| (self.0.start.wrapping_add(at).cast(), LOAD_STEP_BYTES.min(end - at));
+        (first..end).step_by(LOAD_STEP_BYTES).map(step)
     }
 
     /// Appends `len` bytes from `offset` on to `buffer`. Fails, and appends nothing, if not all are mapped or
@@ -331,6 +372,28 @@ mod tests {
         assert!(mapping.copy(7, 4, &mut bytes).is_err());
         assert!(mapping.copy(u64::MAX, 4, &mut bytes).is_err());
         assert_eq!(bytes, b"x3456");
+    }
+
+    #[test]
+    fn loaded_bytes_are_cached_and_a_load_beyond_the_file_does_no_harm() {
+        let (_directory, file) = file_of(&vec![7; 1 << 20]);
+        file.sync_all().unwrap();
+        // Not every file system drops the pages, so the test does not expect cold ones.
+        rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+        let mapping = Mapping::new(&file, 2 << 20).unwrap();
+        for (offset, len) in [(5000, 1), (4095, 300_000), ((1 << 20) - 10, 10)] {
+            mapping.begin_load(offset, len);
+            mapping.finish_load(offset, len);
+            assert!(mapping.is_cached(offset, len));
+        }
+        assert!(!mapping.is_cached((1 << 20) - 10, 70_000), "the file has no such pages");
+        for offset in [2 << 20, u64::MAX] {
+            mapping.begin_load(offset, usize::MAX);
+            mapping.finish_load(offset, usize::MAX);
+        }
+        let mut bytes = Vec::new();
+        mapping.copy(5000, 3, &mut bytes).unwrap();
+        assert_eq!(bytes, [7; 3]);
     }
 
     #[test]

@@ -7,13 +7,18 @@
 
 use std::future::Future;
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::AbortHandle;
 
 use crate::clock;
 use crate::supervise::{Part, Supervisor, Task};
+
+/// Time that a simulated disk takes for a read: so long that other writes and faults fall into it.
+const SIMULATED_READ: Duration = Duration::from_millis(15);
 
 /// A simulated machine.
 pub trait Machine: Send + Sync + 'static {
@@ -94,6 +99,20 @@ impl Host {
         task: impl Future<Output = ()> + Send + 'static,
     ) -> AbortHandle {
         self.start(self.supervisor.essential(part, task))
+    }
+
+    /// Starts work that waits for the disk, on a thread of its own. Callable from any thread.
+    #[doc(hidden)]
+    pub fn spawn_reader(&self, work: impl FnOnce() + Send + 'static) {
+        if self.machine.is_none() {
+            // The task is ready when it is first polled.
+            let task = self.supervisor.watched(async { work() });
+            return drop(self.runtime.spawn_blocking(|| task.now_or_never()));
+        }
+        self.spawn(async {
+            tokio::time::sleep(SIMULATED_READ).await;
+            work();
+        });
     }
 
     fn start(&self, task: Task) -> AbortHandle {

@@ -131,11 +131,13 @@ pub enum Mutation {
     KeepUndelivered,
     /// R21: an entry node does not report a line again after a failure.
     ReportLineOnce,
+    /// An operation uses the record that it has found cold, although a write has replaced it meanwhile.
+    ColdReadUnchecked,
 }
 
 impl Mutation {
     /// Every planted bug.
-    pub const ALL: [Self; 61] = [
+    pub const ALL: [Self; 62] = [
         Self::OldTermAfterRestart,
         Self::Gaps,
         Self::AcknowledgePastFailure,
@@ -197,6 +199,7 @@ impl Mutation {
         Self::IgnoreReceipt,
         Self::KeepUndelivered,
         Self::ReportLineOnce,
+        Self::ColdReadUnchecked,
     ];
 }
 

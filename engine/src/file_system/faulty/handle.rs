@@ -136,6 +136,16 @@ impl FileHandle for Handle {
         self.call(FileCall::Allocate, |state| self.lengthen(state, end))
     }
 
+    fn is_cached(&self, offset: u64, _len: usize) -> bool {
+        self.file_system.0.lock().cached.as_ref().is_none_or(|cached| cached.contains(&(self.node, offset)))
+    }
+
+    fn load(&self, offset: u64, _len: usize) {
+        if let Some(cached) = &mut self.file_system.0.lock().cached {
+            cached.insert((self.node, offset));
+        }
+    }
+
     fn sync_data(&self) -> io::Result<()> {
         self.sync()
     }

@@ -14,7 +14,8 @@ use super::cells::{Cells, PrimaryState, Reply, Role};
 use super::shared::{Lease, Shared, full, is_near_whole_second};
 use crate::id::Partition;
 use crate::kv::{
-    Action, Failure, Functions, Newest, Operation, Outcome, Step, Transaction, TransactionId, TwoPhase,
+    Action, ActionError, Failure, Functions, Newest, Operation, Outcome, Step, Transaction, TransactionId,
+    TwoPhase,
 };
 use crate::mutation::{Mutation, planted};
 use crate::partition::{self, Conditions, Cut, Primary, Surroundings, Swept, Unfinished, Unknown, entry};
@@ -25,19 +26,38 @@ const STAGE_TIMEOUTS: u64 = 24;
 /// Immediate result of an operation at its primary.
 pub(super) type Executed = partition::Executed<Reply, ReadError>;
 
+/// The records that an execution may read under the partition's lock.
+#[derive(Clone, Copy)]
+pub(super) enum Reading<'a> {
+    /// Of clients' keys and pages only those in the page cache. The nodes' own records are seldom cold.
+    Cache,
+    /// All.
+    Disk,
+    /// All, but this record for its key: see [`Mutation::ColdReadUnchecked`].
+    Stale(&'a Record),
+}
+
 /// This node as an execution sees it.
 struct Here<'a> {
     shared: &'a Shared,
     partition: Partition,
     /// The lease at the begin of the execution.
     lease: Option<Lease>,
+    reading: Reading<'a>,
 }
 
 impl Surroundings for Here<'_> {
     type Damage = ReadError;
 
     fn published(&self, key: &[u8]) -> Result<Option<Record>, Unknown<ReadError>> {
-        let found = self.shared.engine.read(key).map_err(Unknown::Damaged)?;
+        let found = match self.reading {
+            Reading::Cache if matches!(space_of(key), Space::Keys(_) | Space::Pages) => {
+                self.shared.engine.read_cached(key).ok_or(Unknown::Cold)?
+            }
+            Reading::Stale(record) if record.key == key => Ok(Some(record.clone())),
+            _ => self.shared.engine.read(key),
+        };
+        let found = found.map_err(Unknown::Damaged)?;
         if !self.shared.damage.proves(self.partition, found.as_ref().map(|record| record.version)) {
             return Err(Unknown::Lost(self.shared.damage.lost(&self.shared.state(), self.partition)));
         }
@@ -93,16 +113,31 @@ impl Cells {
         });
     }
 
-    /// Executes an operation if this node serves its partition. Does not restore damaged records.
+    /// Executes an operation if this node serves its partition. Neither restores damaged records nor loads
+    /// cold ones.
+    #[inline]
     pub(super) fn execute_once(
         self: &Arc<Self>,
         partition: Partition,
         operation: &Operation,
         reply: Reply,
     ) -> Executed {
+        self.execute_reading(partition, operation, reply, Reading::Cache)
+    }
+
+    /// Executes an operation as [`Cells::execute_once`] does, on the records that `reading` allows.
+    pub(super) fn execute_reading(
+        self: &Arc<Self>,
+        partition: Partition,
+        operation: &Operation,
+        reply: Reply,
+        reading: Reading<'_>,
+    ) -> Executed {
         self.with_role(partition, |role| {
             let executed = match role {
-                Role::Primary(primary) => self.execute_as_primary(partition, primary, operation, reply),
+                Role::Primary(primary) => {
+                    self.execute_as_primary(partition, primary, operation, reply, reading)
+                }
                 _ => Executed::NotPrimary(reply),
             };
             match executed {
@@ -125,13 +160,14 @@ impl Cells {
         primary: &mut PrimaryState,
         operation: &Operation,
         reply: Reply,
+        reading: Reading<'_>,
     ) -> Executed {
         if operation.action.writes() {
             primary.prefetch_pending();
         }
         self.note_heat(partition, operation);
         let (here, now) = self.surroundings(partition);
-        let executed = primary.execute(&here, &now, operation, reply);
+        let executed = primary.execute(&Here { reading, ..here }, &now, operation, reply);
         let unlocks = matches!(
             operation.action,
             Action::TwoPhase(
@@ -209,7 +245,7 @@ impl Cells {
         self.with_role(partition, |role| {
             let Role::Primary(primary) = role else { return None };
             let (here, now) = self.surroundings(partition);
-            primary.newest_of(&here, &now, keys)
+            primary.newest_of(&Here { reading: Reading::Cache, ..here }, &now, keys)
         })
     }
 
@@ -241,6 +277,7 @@ impl Cells {
         })?;
         Some(open.map_err(|unknown| match unknown {
             Unknown::Damaged(error) => damaged(&error),
+            Unknown::Cold => ActionError::Impossible.into(),
             Unknown::Lost(failure) => failure,
         }))
     }
@@ -278,6 +315,6 @@ impl Cells {
             is_paused: waits_for_moment || gives_times && is_near_whole_second(cluster_ms, error_ms),
             gives_times,
         };
-        (Here { shared: &self.shared, partition, lease }, now)
+        (Here { shared: &self.shared, partition, lease, reading: Reading::Disk }, now)
     }
 }

@@ -9,6 +9,7 @@ use caskade_engine::slots::{PARTITIONS, all_partitions};
 use caskade_engine::spaces::{is_alarm, is_receipt};
 
 use super::cells::Reply;
+use super::execute::Reading;
 use super::maintenance::Maintenance;
 use crate::id::Partition;
 use crate::kv::answer_alarm;
@@ -59,11 +60,8 @@ impl Maintenance {
                 }
             };
             if let Some(action) = action {
-                drop(self.cells.execute_once(
-                    partition,
-                    &Operation { key: expired.key, action },
-                    Reply::Nobody,
-                ));
+                let operation = Operation { key: expired.key, action };
+                drop(self.cells.execute_reading(partition, &operation, Reply::Nobody, Reading::Disk));
             }
         }
         page.next

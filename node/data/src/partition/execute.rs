@@ -93,6 +93,8 @@ pub(crate) enum Executed<R, E> {
     Ordered,
     /// The record of a key that the operation needs is damaged here: nothing was done.
     Damaged(Bytes, E, R),
+    /// The record of a key that the operation needs is not in memory: nothing was done.
+    Cold(Bytes, R),
     /// A transaction over several partitions has locked the keys, or writes are paused: nothing was done.
     Locked(R),
     /// This node does not serve the partition: nothing was done.
@@ -115,6 +117,8 @@ pub(crate) struct Waiter<R> {
 pub(crate) enum Unknown<E> {
     /// Its record is damaged: another copy may have it.
     Damaged(E),
+    /// Its record is not in memory. Only of clients' keys and of pages.
+    Cold,
     /// A record newer than the one found may have been lost.
     Lost(Failure),
 }
@@ -146,6 +150,8 @@ pub(super) enum Stopped<E> {
     Failed(Failure),
     /// The record of this key is damaged here.
     Damaged(Bytes, E),
+    /// The record of this key is not in memory.
+    Cold(Bytes),
     /// A transaction over several partitions has locked the keys, or writes are paused.
     Locked,
 }
@@ -160,6 +166,7 @@ impl<E> Stopped<E> {
     pub(super) fn by(key: &Bytes, unknown: Unknown<E>) -> Self {
         match unknown {
             Unknown::Damaged(damage) => Self::Damaged(key.clone(), damage),
+            Unknown::Cold => Self::Cold(key.clone()),
             Unknown::Lost(failure) => Self::Failed(failure),
         }
     }
@@ -198,6 +205,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             Ok(decided) => decided,
             Err(Stopped::Failed(failure)) => return Executed::Done(Err(failure), reply),
             Err(Stopped::Damaged(key, damage)) => return Executed::Damaged(key, damage, reply),
+            Err(Stopped::Cold(key)) => return Executed::Cold(key, reply),
             Err(Stopped::Locked) => return Executed::Locked(reply),
         };
         let Decided { result, records, saw_pending, events, time_ms } = decided;
@@ -388,7 +396,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         match node.published(key) {
             Ok(found) => Ok((found.and_then(entry), false)),
             // Only its events depend on the former state: a damaged record can always be replaced.
-            Err(_) if is_blind(action) => Ok((None, false)),
+            Err(Unknown::Damaged(_) | Unknown::Lost(_)) if is_blind(action) => Ok((None, false)),
             Err(unknown) => Err(unknown),
         }
     }

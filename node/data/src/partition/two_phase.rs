@@ -309,6 +309,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         Some(match self.read_locks(node, now, partition) {
             Ok(()) | Err(Stopped::Locked) => Ok(self.locks.await_shares()),
             Err(Stopped::Damaged(_, damage)) => Err(Unknown::Damaged(damage)),
+            Err(Stopped::Cold(_)) => Err(Unknown::Cold),
             Err(Stopped::Failed(failure)) => Err(Unknown::Lost(failure)),
         })
     }

@@ -87,7 +87,7 @@ impl Router {
     /// Returns the value that a stored key probably has.
     pub(crate) fn guess(&self, key: &[u8]) -> Option<Entry> {
         if self.has_copy(partition_of(key)) {
-            self.shared.engine.read(key).ok().flatten().and_then(entry)
+            self.shared.engine.read_cached(key)?.ok().flatten().and_then(entry)
         } else {
             self.recent.0.lock().get(key)
         }

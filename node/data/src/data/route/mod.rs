@@ -4,8 +4,10 @@
 //! that they need, or make a [`staged`] copy. [`versions`] keeps from old nodes what they cannot decode.
 //! [`hold`] locks keys for a script, [`parked`] keeps the requests that wait for a lock, [`once`] repeats
 //! writes with receipts, and [`blocking`] has the lines of blocked clients. [`guesses`] spare round trips.
+//! [`cold`] loads records from the disk.
 
 mod blocking;
+mod cold;
 mod fetch;
 mod forwards;
 mod guesses;

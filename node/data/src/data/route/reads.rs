@@ -138,6 +138,10 @@ fn execute_one(cells: &Arc<Cells>, operation: &Operation) -> Option<kv::Answer> 
     }
     match cells.execute_once(partition_of(&operation.key), operation, Reply::Nobody) {
         Executed::Done(result, _) => Some(result),
-        Executed::Ordered | Executed::Damaged(..) | Executed::Locked(_) | Executed::NotPrimary(_) => None,
+        Executed::Cold(..)
+        | Executed::Ordered
+        | Executed::Damaged(..)
+        | Executed::Locked(_)
+        | Executed::NotPrimary(_) => None,
     }
 }

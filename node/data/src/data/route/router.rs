@@ -12,6 +12,7 @@ use bytes::Bytes;
 use caskade_engine::slots::partition_of;
 use tokio::time::Instant;
 
+use super::cold::Cold;
 use super::forwards::{Forwards, Receive, unanswered};
 use super::guesses::RecentWrites;
 use super::lanes::{Lane, Lanes};
@@ -23,7 +24,7 @@ use super::two_phase::spans_partitions;
 use super::versions::{fit_to_protocol, needs_protocol_2};
 use crate::data::ask::damaged;
 use crate::data::cells::{Cells, Reply};
-use crate::data::execute::Executed;
+use crate::data::execute::{Executed, Reading};
 use crate::data::heal::Healer;
 use crate::data::message::{Answer, MESSAGE_BYTES_MAX, Request};
 use crate::data::shared::{Shared, Waiting, full};
@@ -81,6 +82,7 @@ pub(crate) struct Router {
     pub(super) recent: RecentWrites,
     /// Requests that wait here for locked keys.
     parked: Arc<Parked>,
+    pub(super) cold: Arc<Cold>,
     /// Number of attempts to execute transactions over several partitions.
     pub(super) transactions: AtomicU64,
     /// Incarnation of this process, which no other process of the node has; 0 until it follows a state.
@@ -101,6 +103,7 @@ impl Router {
             lanes: Lanes::default(),
             recent: RecentWrites::default(),
             parked: Parked::new(cells),
+            cold: Cold::new(Weak::clone(router)),
             transactions: AtomicU64::default(),
             incarnation: AtomicU64::default(),
         })
@@ -157,12 +160,8 @@ impl Router {
                 Ticket::Ready(result)
             }
             Executed::Ordered => Ticket::Waiting { answer, ordered: true },
-            Executed::NotPrimary(reply) | Executed::Locked(reply) => {
-                self.route_elsewhere(operation, reply, &Answer::Locked);
-                Ticket::Waiting { answer, ordered: false }
-            }
-            Executed::Damaged(key, _, reply) => {
-                self.execute_healed(partition, operation, key, reply);
+            executed => {
+                self.pass_on(partition, operation, executed);
                 Ticket::Waiting { answer, ordered: false }
             }
         }
@@ -195,7 +194,7 @@ impl Router {
             let (mut key, mut reply, mut attempt) = (key, reply, 1);
             loop {
                 router.healer.heal_key(&key).await;
-                match router.cells.execute_once(partition, &operation, reply) {
+                match router.cells.execute_reading(partition, &operation, reply, Reading::Disk) {
                     Executed::Damaged(other, _, back) if other != key && Instant::now() < deadline => {
                         (key, reply) = (other, back);
                         continue;
@@ -207,19 +206,7 @@ impl Router {
                         back.send(Err(damaged(&error)));
                         break;
                     }
-                    Executed::Done(result, back) => {
-                        back.send(result);
-                        break;
-                    }
-                    Executed::Ordered => break,
-                    Executed::NotPrimary(back) => {
-                        router.route_elsewhere(operation.clone(), back, &router.shared.not_primary());
-                        break;
-                    }
-                    Executed::Locked(back) => {
-                        router.route_elsewhere(operation.clone(), back, &Answer::Locked);
-                        break;
-                    }
+                    executed => break router.pass_on(partition, operation, executed),
                 }
                 tokio::time::sleep(TRY_PAUSE).await;
             }
@@ -290,18 +277,20 @@ impl Router {
             Executed::Locked(reply) => {
                 let (router, parked) =
                     (Arc::clone(self), self.parked.execute(partition, operation.clone(), reply));
-                self.shared.host.spawn(async move { router.answer_peer(partition, operation, parked.await) });
+                self.shared.host.spawn(async move { router.pass_on(partition, operation, parked.await) });
             }
-            executed => self.answer_peer(partition, operation, executed),
+            executed => self.pass_on(partition, operation, executed),
         }
     }
 
-    fn answer_peer(self: &Arc<Self>, partition: Partition, operation: Operation, executed: Executed) {
+    /// Sends the result of an execution to its receiver, or starts what the operation needs first.
+    pub(super) fn pass_on(self: &Arc<Self>, partition: Partition, operation: Operation, executed: Executed) {
         match executed {
             Executed::Done(result, reply) => reply.send(result),
             Executed::NotPrimary(reply) => self.route_elsewhere(operation, reply, &self.shared.not_primary()),
             Executed::Locked(reply) => self.route_elsewhere(operation, reply, &Answer::Locked),
             Executed::Damaged(key, _, reply) => self.execute_healed(partition, operation, key, reply),
+            Executed::Cold(key, reply) => self.execute_loaded(partition, operation, key, reply),
             Executed::Ordered => {}
         }
     }
@@ -374,8 +363,8 @@ impl Router {
                 };
                 match executed {
                     Executed::Done(result, _) => Attempt::Final(result),
-                    Executed::Damaged(key, _, reply) => {
-                        self.execute_healed(partition, operation.clone(), key, reply);
+                    unread @ (Executed::Damaged(..) | Executed::Cold(..)) => {
+                        self.pass_on(partition, operation.clone(), unread);
                         Attempt::Final(answer.await.unwrap_or_else(|_| Err(stopped())))
                     }
                     Executed::Ordered => Attempt::Final(answer.await.unwrap_or_else(|_| Err(stopped()))),

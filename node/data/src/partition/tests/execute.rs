@@ -129,6 +129,7 @@ impl Runner for Trace {
                     }
                     Executed::Ordered => String::new(),
                     Executed::Damaged(_, (), reply) => format!("{reply} needs a damaged record\n"),
+                    Executed::Cold(_, reply) => format!("{reply} needs a cold record\n"),
                     Executed::Locked(reply) => format!("{reply} waits for a transaction\n"),
                     Executed::NotPrimary(reply) => format!("{reply} is not served\n"),
                 };
