@@ -5,6 +5,8 @@ use caskade_engine::Record;
 use caskade_engine::scan::POSITION_STEP;
 use caskade_engine::slots::{PARTITIONS, all_partitions};
 use caskade_engine::spaces::{Space, home_of};
+use futures::StreamExt as _;
+use futures::stream::FuturesOrdered;
 
 use super::walker::Walker;
 use crate::data::ask::damaged;
@@ -54,16 +56,29 @@ impl Walker {
         let (mut partition, mut from) = place_of(cursor).max((partitions.start, 0));
         let mut keys = Vec::new();
         let last = partition.saturating_add(SCAN_PARTITIONS_MAX).min(partitions.end);
-        while partition < last && keys.len() < limit {
-            let (page, next) = self.keys_page(listing, partition, from, limit - keys.len()).await?;
-            keys.extend(page);
-            if next.is_some() && keys.len() < limit {
-                // A large partition may have many pages without a live key.
-                tokio::task::yield_now().await;
-            }
-            (partition, from) = next.map_or((partition + 1, 0), |next| (partition, next));
-            // Keys of other types count as examined, so that a call ends soon although it finds none.
-            if next.is_some() && listing.type_flags.is_some() {
+        // Partitions that are asked at one time. They double while each has fewer keys than its share.
+        let mut width: u16 = 1;
+        'walk: while partition < last && keys.len() < limit {
+            let (first, share) = ((partition, from), (limit - keys.len()).div_ceil(width.into()));
+            let ask =
+                |asked| self.keys_page(listing, asked, if asked == first.0 { first.1 } else { 0 }, share);
+            let mut pages = FuturesOrdered::from_iter((partition..last.min(partition + width)).map(ask));
+            width *= 2;
+            while keys.len() < limit
+                && let Some(answer) = pages.next().await
+            {
+                let (page, next) = answer?;
+                keys.extend(page);
+                (partition, from) = next.map_or((partition + 1, 0), |next| (partition, next));
+                match next {
+                    None => continue,
+                    // Keys of other types count as examined, so that a call ends soon although it finds none.
+                    Some(_) if listing.type_flags.is_some() => break 'walk,
+                    // A large partition may have many pages without a live key.
+                    Some(_) if keys.len() < limit => tokio::task::yield_now().await,
+                    Some(_) => {}
+                }
+                width = 1;
                 break;
             }
         }
