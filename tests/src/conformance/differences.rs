@@ -153,6 +153,12 @@ pub const DIFFERENCES: &[Difference] = &[
         fits: |exchange| format!("{:?}", exchange.theirs).contains("ignore_error_stats_update"),
     },
     Difference {
+        commands: &["FUNCTION|LOAD"],
+        what: "a library that loads may use all variables of scripts meanwhile",
+        why: "stored libraries do",
+        fits: |_| false,
+    },
+    Difference {
         commands: &["FCALL"],
         what: "what a function keeps in variables of its library is there for some later calls, and for \
                others not",

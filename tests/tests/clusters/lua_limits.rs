@@ -138,7 +138,8 @@ fn script_cannot_change_what_later_ones_see() {
         ("table.insert(math, 'left')", readonly),
         ("table.insert(_G, 7, 'left')", readonly),
         ("rawset(redis, 1, 'left')", readonly),
-        ("setmetatable(_G, {})", "cannot change a protected metatable"),
+        ("setmetatable(_G, {})", readonly),
+        ("rawset(getmetatable(_G), 1, 'left')", readonly),
         ("return tostring(getmetatable('')) .. tostring(getmetatable(cjson.null))", "falsenil"),
         (
             "local _, raised = coroutine.resume(coroutine.create(function() redis.call() end)) \

@@ -30,7 +30,7 @@ pub(crate) mod server;
 pub(crate) mod stream;
 pub(crate) mod string;
 pub(crate) mod transactions;
-mod unserved;
+pub(crate) mod unserved;
 
 /// Returns all commands and subcommands that ACL rules may name.
 pub(crate) fn specs() -> impl Iterator<Item = &'static Spec> {

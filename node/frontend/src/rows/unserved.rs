@@ -3,8 +3,8 @@
 use caskade_commands::row::*;
 
 pub(super) const SPECS: &[Spec] = &[
-    spec("bgrewriteaof", -1, "", ADMIN),
-    spec("bgsave", -1, "", ADMIN),
+    spec("bgrewriteaof", -1, "", ADMIN | NOSCRIPT),
+    spec("bgsave", -1, "", ADMIN | NOSCRIPT),
     spec("cluster|addslots", -1, "", ADMIN),
     spec("cluster|addslotsrange", -1, "", ADMIN),
     spec("cluster|bumpepoch", -1, "", ADMIN),
@@ -17,7 +17,7 @@ pub(super) const SPECS: &[Spec] = &[
     spec("cluster|meet", -1, "", ADMIN),
     spec("cluster|replicas", -1, "", ADMIN),
     spec("cluster|replicate", -1, "", ADMIN),
-    spec("cluster|reset", -1, "", ADMIN),
+    spec("cluster|reset", -1, "", ADMIN | NOSCRIPT),
     spec("cluster|saveconfig", -1, "", ADMIN),
     spec("cluster|set-config-epoch", -1, "", ADMIN),
     spec("cluster|setslot", -1, "", ADMIN),
@@ -25,6 +25,14 @@ pub(super) const SPECS: &[Spec] = &[
     spec("latency|graph", -1, "", ADMIN),
     spec("memory|malloc-stats", -1, "", 0),
     spec("memory|purge", -1, "", 0),
-    spec("save", -1, "", ADMIN),
-    spec("shutdown", -1, "", ADMIN),
+    spec("save", -1, "", ADMIN | NOSCRIPT | NO_MULTI),
+    spec("shutdown", -1, "", ADMIN | NOSCRIPT | NO_MULTI),
 ];
+
+/// Returns whether the first two words of a request name one of these commands, and it has the flag.
+pub(crate) fn has(flag: u32, words: [&[u8]; 2]) -> bool {
+    let is_named = |spec: &Spec| {
+        spec.name.split('|').zip(words).all(|(name, word)| name.as_bytes().eq_ignore_ascii_case(word))
+    };
+    SPECS.iter().any(|spec| spec.has(flag) && is_named(spec))
+}

@@ -138,7 +138,10 @@ impl Interpreter {
     /// # Errors
     /// Redis's error for a library that is not valid, or `watch` ended it.
     pub(crate) fn load(&mut self, library: &Script, watch: &Arc<Watch>) -> Result<Vec<Registered>, Void> {
-        let functions = self.functions(library, watch)?;
+        let functions = self.functions(library, watch).map_err(|void| match watch.ended() {
+            Some(_) => Void("ERR Error registering functions: ERR FUNCTION LOAD timeout".to_owned()),
+            None => void,
+        })?;
         let registered = functions.sequence_values::<Table>().map(|properties| {
             let properties = properties?;
             let description: Option<mlua::LuaString> = properties.get("description")?;

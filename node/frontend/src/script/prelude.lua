@@ -14,8 +14,12 @@ local function reject()
   error('Attempt to modify a readonly table', 2)
 end
 
+-- What scripts get in the place of the metatable of a view.
+local hidden = setmetatable({}, {__newindex = reject, __metatable = false})
+protected[hidden] = true
+
 local function readonly(table)
-  local view = setmetatable({}, {__index = table, __newindex = reject, __metatable = false})
+  local view = setmetatable({}, {__index = table, __newindex = reject, __metatable = hidden})
   protected[view] = true
   return view
 end
@@ -83,7 +87,7 @@ local globals = {
   coroutine = readonly(coroutine), math = readonly(math), string = readonly(string), table = readonly(table),
   _VERSION = _VERSION, assert = assert, error = error, gcinfo = gcinfo,
   getmetatable = getmetatable, ipairs = ipairs, next = next, pairs = pairs, rawequal = rawequal,
-  rawget = rawget, select = select, setmetatable = setmetatable, tonumber = tonumber, tostring = tostring,
+  rawget = rawget, select = select, tonumber = tonumber, tostring = tostring,
   type = type, unpack = unpack,
 }
 getmetatable('').__metatable = false
@@ -125,6 +129,13 @@ function globals.rawset(table, key, value)
   return rawset(table, key, value)
 end
 
+function globals.setmetatable(...)
+  if protected[(...)] then error({err = 'ERR Attempt to modify a readonly table'}) end
+  local done, result = pcall(setmetatable, ...)
+  -- Lua's own error would name neither the function nor the line of the script.
+  return done and result or error(tostring(result):gsub("'%?'", "'setmetatable'"), 2)
+end
+
 function globals.loadstring(text, name) return load_text(tostring(text), name) end
 
 function globals.load(read, name)
@@ -154,11 +165,11 @@ end
 function table.foreach(list, f) return foreach(list, in_lua(f)) end
 function table.foreachi(list, f) return foreachi(list, in_lua(f)) end
 
-setmetatable(globals, {
-  __index = function(_, name)
-    error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
-  end,
-})
+local function nonexistent(name)
+  return "Script attempted to access nonexistent global variable '" .. tostring(name) .. "'"
+end
+
+setmetatable(globals, {__index = function(_, name) error(nonexistent(name), 2) end})
 
 local function located(problem)
   local text, is_reply = problem, false
@@ -248,31 +259,54 @@ end
 -- The global variables of each function of a library.
 local homes = setmetatable({}, {__mode = 'k'})
 
+-- The fields of `redis` that Redis has while it loads a library.
+local while_loading = {
+  log = true, LOG_DEBUG = true, LOG_VERBOSE = true, LOG_NOTICE = true, LOG_WARNING = true,
+  REDIS_VERSION = true, REDIS_VERSION_NUM = true,
+}
+
+local function register(functions, home, properties)
+  local name = tostring(properties.function_name)
+  if not name:find('^[%w_]+$') then
+    refuse('Library names can only contain letters, numbers, or underscores(_) and must be at least one ' ..
+      'character long')
+  end
+  if functions[name] then refuse('Function already exists in the library') end
+  functions[name] = properties.callback
+  homes[properties.callback] = home
+  functions[#functions + 1] = {
+    name = name, description = properties.description, flags = properties.flags or {},
+  }
+end
+
 -- Runs the code of a library. Returns the functions that it registers: their properties by number, and each
 -- function by its name.
+--
+-- Redis offers this code hardly any variable. Libraries of release 8164da6 use them all, so only a library that
+-- fails anyway gets Redis's error for the first such use.
 local function load_library(chunk)
-  local functions, of_library = {}, setmetatable({}, {__index = globals})
-  local own = readonly(of_library)
-  local api = setmetatable({}, {__index = redis})
-  function api.register_function(...)
-    local properties = declared(...)
-    local name = tostring(properties.function_name)
-    if not name:find('^[%w_]+$') then
-      refuse('Library names can only contain letters, numbers, or underscores(_) and must be at least one ' ..
-        'character long')
-    end
-    if functions[name] then refuse('Function already exists in the library') end
-    functions[name] = properties.callback
-    homes[properties.callback] = own
-    functions[#functions + 1] = {
-      name = name, description = properties.description, flags = properties.flags or {},
-    }
+  local functions, of_library, api, is_loading, first_use = {}, {}, {}, true, nil
+  local function noting(table, offered)
+    return {__index = function(_, name)
+      if not offered[name] and not first_use then
+        first_use = {err = 'ERR ' .. (native.place() or '?') .. ': ' .. nonexistent(name)}
+      end
+      return table[name]
+    end}
   end
-  of_library.redis, of_library._G = readonly(api), own
+  local own = readonly(setmetatable(of_library, noting(globals, {})))
+  function api.register_function(...)
+    if not is_loading then refuse('redis.register_function can only be called on FUNCTION LOAD command') end
+    register(functions, own, declared(...))
+  end
+  of_library.redis, of_library._G = readonly(setmetatable(api, noting(redis, while_loading))), own
   present = own
   local done, problem = xpcall(setfenv(chunk, own), located)
-  api.register_function = nil
-  return done, done and functions or problem
+  is_loading, of_library.redis = false, nil
+  setmetatable(of_library, {__index = globals})
+  setmetatable(api, {__index = redis})
+  if done and (#functions > 0 or not first_use) then return true, functions end
+  return false, first_use or problem
 end
 
 local function call(callback, keys, arguments)

@@ -25,6 +25,15 @@ pub(super) fn split(line: &mut [u8], offset: usize, spans: &mut Vec<Span>) -> bo
     }
 }
 
+/// Returns the arguments of a line; `None` if a quote is not closed.
+pub(super) fn words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let (mut line, mut spans) = (line.to_vec(), Vec::new());
+    let word = |line: &[u8], span: &Span| {
+        line.get(span.start as usize..span.end as usize).unwrap_or_default().to_vec()
+    };
+    split(&mut line, 0, &mut spans).then(|| spans.iter().map(|span| word(&line, span)).collect())
+}
+
 /// Returns whether a byte is a blank, as C's `isspace` does.
 fn is_blank(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t'..=b'\r')

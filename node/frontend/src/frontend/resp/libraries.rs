@@ -7,6 +7,7 @@ use bytes::Bytes;
 use caskade_api::dump;
 use tokio::sync::Mutex;
 
+use super::inline;
 use super::reply::Refusal;
 use super::state::ServerState;
 use crate::documents::{Document, DocumentName};
@@ -123,9 +124,14 @@ fn name_of(code: &[u8]) -> Result<String, Refusal> {
         return Err("ERR Missing library metadata".into());
     }
     let end = code.iter().position(|byte| *byte == b'\n').ok_or("ERR Invalid library metadata")?;
-    let line = String::from_utf8_lossy(code.get(2..end).unwrap_or_default()).into_owned();
-    let mut words = line.split_whitespace();
-    let engine = words.next().unwrap_or_default();
+    let line = code.get(..end).unwrap_or_default();
+    let words = inline::words(line).ok_or("ERR Invalid library metadata")?;
+    let mut words = words.iter().map(|word| str::from_utf8(word).unwrap_or("\u{fffd}")).peekable();
+    let mut engine = words.next().and_then(|first| first.get(2..)).unwrap_or_default();
+    // Release 8164da6 has stored libraries with a blank before the engine.
+    if engine.is_empty() {
+        engine = words.next_if(|word| !word.contains('=')).unwrap_or_default();
+    }
     let mut name = None;
     for word in words {
         match word.strip_prefix("name=") {

@@ -1,4 +1,4 @@
-//! The parameters by which Redis chooses the encodings of collections. Clients and test suites set them, so a
+//! Thresholds of Redis, most of them for the encodings of collections. Clients and test suites set them, so a
 //! node keeps their values until it stops. Only `stream-node-max-entries` has an effect.
 
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -8,9 +8,10 @@ use caskade_api::read_size;
 use crate::kv::parse_integer;
 
 /// Names of a parameter (the present one first), its lowest value and its default.
-const TABLE: [(&[&str], i64, i64); 12] = [
+const TABLE: [(&[&str], i64, i64); 13] = [
     (&["stream-node-max-entries"], 0, 100),
     (&["stream-node-max-bytes"], 0, 4096),
+    (&["busy-reply-threshold", "lua-time-limit"], 0, 5000),
     (&["hash-max-listpack-entries", "hash-max-ziplist-entries"], 0, 512),
     (&["hash-max-listpack-value", "hash-max-ziplist-value"], 0, 64),
     (&["hll-sparse-max-bytes"], 0, 3000),

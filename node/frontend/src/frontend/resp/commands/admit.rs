@@ -11,6 +11,9 @@ use crate::databases::Namespace;
 use crate::frontend::resp::client::Fate;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
+use crate::rows::unserved;
+
+const NOT_IN_MULTI: &str = "ERR Command not allowed inside a transaction";
 
 /// Runs a command, or queues it in the open transaction.
 ///
@@ -57,13 +60,17 @@ fn admit(
     context: &Context<'_>,
     args: Args<'_>,
 ) -> Result<&'static Command, Refusal> {
-    let command = command.ok_or_else(|| unknown_command(args))?;
+    let is_queued = context.client.queue.is_some();
+    let Some(command) = command else {
+        let is_barred = is_queued && unserved::has(flags::NO_MULTI, [args.get(0), args.get(1)]);
+        return Err(if is_barred { NOT_IN_MULTI.into() } else { unknown_command(args) });
+    };
     if !command.arity_fits(args) {
         return Err(wrong_arity(command.name));
     }
     admit_subcommand(command, context, args)?;
-    if context.client.queue.is_some() && command.has(flags::NO_MULTI) {
-        return Err("ERR Command not allowed inside a transaction".into());
+    if is_queued && command.has(flags::NO_MULTI) {
+        return Err(NOT_IN_MULTI.into());
     }
     auth::check(command, context, args)?;
     pubsub::check(context, command, args)?;

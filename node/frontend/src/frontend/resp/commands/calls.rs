@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use caskade_commands::arguments::is;
 use caskade_commands::flags;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -12,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::auth;
-use super::command::{Command, CommandTable, Kind};
+use super::command::{Command, CommandTable};
 use super::context::{Context, Later, Within};
 use super::copies::Copies;
 use super::transactions::{self, Part};
@@ -27,6 +28,7 @@ use crate::frontend::resp::reply_tree;
 use crate::frontend::resp::state::ServerState;
 use crate::frontend::stats::Tally;
 use crate::kv::{KEYS_MAX, Outcome, STEPS_MAX};
+use crate::rows::unserved;
 use crate::script::{Argument, Commands, Reply};
 
 const BARRED: &str = "ERR This Redis command is not allowed from script";
@@ -123,7 +125,12 @@ impl Calls {
     /// Redis's errors for an unknown command and a wrong arity.
     fn find(&self, args: Args<'_>) -> Result<(&'static Command, Option<&'static Command>), Refusal> {
         let command = self.table.find(args).filter(|command| self.table.is_whole(command, args));
-        let command = command.ok_or("ERR Unknown Redis command called from script")?;
+        let Some(command) = command else {
+            let is_barred = unserved::has(flags::NOSCRIPT, [args.get(0), args.get(1)]);
+            return Err(
+                if is_barred { BARRED } else { "ERR Unknown Redis command called from script" }.into()
+            );
+        };
         let sub =
             command.may_have_subcommands().then(|| self.table.subcommand(args.get(0), args.get(1))).flatten();
         if !command.arity_fits(args) || sub.is_some_and(|sub| !sub.arity_fits(args)) {
@@ -138,9 +145,12 @@ impl Calls {
     /// Redis's errors for commands that scripts cannot call, or a limit is exceeded.
     fn check(&mut self, args: Args<'_>) -> Result<&'static Command, Refusal> {
         let (command, sub) = self.find(args)?;
-        let is_on_keys = command.writes() || command.kind == Kind::Read;
-        if !is_on_keys && sub.unwrap_or(command).has(flags::NOSCRIPT) {
+        if sub.unwrap_or(command).has(flags::NOSCRIPT) {
             return Err(BARRED.into());
+        }
+        if command.blocks(args) && command.group == "stream" && has_block_option(args) {
+            let name = String::from_utf8_lossy(args.get(0));
+            return Err(format!("ERR {name} command is not allowed with BLOCK option from scripts").into());
         }
         if self.read_only && (command.writes() || command.name.ends_with("publish")) {
             return Err("ERR Write commands are not allowed from read-only scripts.".into());
@@ -215,6 +225,20 @@ impl Calls {
             reply => Ok(reply),
         }
     }
+}
+
+/// Returns whether XREAD or XREADGROUP has the option BLOCK. A group, consumer or stream may have that name.
+fn has_block_option(args: Args<'_>) -> bool {
+    let mut words = args.from(1);
+    while let Some(word) = words.next().filter(|word| !is(word, "streams")) {
+        if is(word, "block") {
+            return true;
+        }
+        if is(word, "group") {
+            words.nth(1);
+        }
+    }
+    false
 }
 
 fn error(refusal: &Refusal) -> Reply {

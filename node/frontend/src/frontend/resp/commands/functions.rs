@@ -7,7 +7,7 @@ use bytes::Bytes;
 use caskade_api::dump;
 
 use super::context::{Context, Handled, later};
-use super::errors::integer;
+use super::errors::{integer, wrong_subcommand};
 use super::scripting::{self, Found};
 use crate::frontend::resp::encoder::Encoder;
 use crate::frontend::resp::libraries::{Libraries, Library, find};
@@ -77,7 +77,10 @@ pub(super) fn delete(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 /// `FUNCTION FLUSH [ASYNC | SYNC]`
 pub(super) fn flush(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let is = |name: &[u8]| args.get(2).eq_ignore_ascii_case(name);
-    if args.len() > 3 || (args.len() == 3 && !is(b"sync") && !is(b"async")) {
+    if args.len() > 3 {
+        return Err(wrong_subcommand(args));
+    }
+    if args.len() == 3 && !is(b"sync") && !is(b"async") {
         return Err("ERR FUNCTION FLUSH only supports SYNC|ASYNC option".into());
     }
     change(context, |libraries| {
@@ -107,7 +110,10 @@ pub(super) fn dump(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
 /// `FUNCTION RESTORE payload [FLUSH | APPEND | REPLACE]`
 pub(super) fn restore(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let policy = if args.len() > 3 { args.get(3).to_ascii_lowercase() } else { b"append".to_vec() };
-    if args.len() > 4 || ![&b"flush"[..], b"append", b"replace"].contains(&&policy[..]) {
+    if args.len() > 4 {
+        return Err(wrong_subcommand(args));
+    }
+    if ![&b"flush"[..], b"append", b"replace"].contains(&&policy[..]) {
         return Err("ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.".into());
     }
     let codes =
@@ -121,6 +127,10 @@ pub(super) fn restore(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         let add = |libraries: &mut Libraries| {
             if policy == b"flush" {
                 libraries.clear();
+            }
+            let taken = restored.iter().find(|library| libraries.contains_key(&library.name));
+            if let Some(library) = taken.filter(|_| policy == b"append") {
+                return Err(format!("ERR Library {} already exists", library.name).into());
             }
             restored.iter().try_for_each(|library| library.add_to(libraries, policy == b"replace"))
         };
