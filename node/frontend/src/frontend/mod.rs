@@ -15,6 +15,7 @@ mod connection;
 mod connection_memory;
 pub mod context;
 mod databases;
+mod error_codes;
 pub mod flush;
 pub mod http;
 pub mod keyspace;

@@ -13,6 +13,8 @@ use caskade_engine::stats::Durations;
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 
+use super::error_codes::{ErrorCodes, RecentCodes};
+
 /// Length of a window of latencies.
 const WINDOW: Duration = Duration::from_secs(1);
 /// Shortest interval between two log lines about HTTP requests.
@@ -20,24 +22,6 @@ const HTTP_LOGGED_EVERY: Duration = Duration::from_secs(60);
 /// Longest recorded latency, in microseconds: a minute. Longer ones count as this.
 const LATENCY_MAX_US: u64 = 60_000_000;
 
-/// Codes of Redis's error replies that are counted separately; the last one stands for all others.
-pub const ERROR_CODES: [&str; 15] = [
-    "BUSYKEY",
-    "CROSSSLOT",
-    "DAMAGED",
-    "ERR",
-    "EXECABORT",
-    "MISCONF",
-    "MOVED",
-    "NOAUTH",
-    "NOPERM",
-    "NOPROTO",
-    "TRYAGAIN",
-    "UNKNOWN",
-    "WRONGPASS",
-    "WRONGTYPE",
-    "OTHER",
-];
 /// Buckets of the times that calls took; the last one begins at 67 s.
 const TIME_BUCKETS: usize = 28;
 
@@ -58,6 +42,7 @@ pub struct Stats {
     cut_for_unread: AtomicU64,
     cut_for_silence: AtomicU64,
     counted: Mutex<Tally>,
+    by_code: Mutex<ErrorCodes>,
     by_command: Mutex<BTreeMap<&'static str, Calls>>,
     /// Counters that only memcached's `stats` has, by their names there.
     of_memcached: Mutex<BTreeMap<&'static str, u64>>,
@@ -81,8 +66,10 @@ pub struct Tally {
     pub misses: u64,
     /// Error replies.
     pub errors: u64,
-    /// Error replies to Redis clients, in the order of [`ERROR_CODES`].
-    pub errors_by_code: [u64; ERROR_CODES.len()],
+    /// Errors of the commands of scripts that did not become the script's reply.
+    pub(super) caught: u64,
+    /// The errors of Redis clients and of their scripts. [`Stats`] keeps their sums apart.
+    pub(super) codes: RecentCodes,
     /// Bytes read.
     pub bytes_in: u64,
     /// Bytes written.
@@ -99,17 +86,15 @@ impl Tally {
         self.hits += other.hits;
         self.misses += other.misses;
         self.errors += other.errors;
-        self.errors_by_code.iter_mut().zip(other.errors_by_code).for_each(|(sum, count)| *sum += count);
+        self.caught += other.caught;
+        self.codes.merge(&other.codes);
         self.bytes_in += other.bytes_in;
         self.bytes_out += other.bytes_out;
     }
 
     /// Counts an error reply to a Redis client; `text` begins with its code.
     pub fn count_error(&mut self, text: &[u8]) {
-        let code = text.split(|byte| *byte == b' ').next().unwrap_or_default();
-        let place = ERROR_CODES.iter().position(|known| known.as_bytes() == code);
-        let count = self.errors_by_code.get_mut(place.unwrap_or(ERROR_CODES.len() - 1));
-        count.into_iter().for_each(|count| *count += 1);
+        self.codes.count(text);
         self.errors += 1;
     }
 }
@@ -273,6 +258,7 @@ impl Default for Stats {
             cut_for_unread: AtomicU64::default(),
             cut_for_silence: AtomicU64::default(),
             counted: Mutex::default(),
+            by_code: Mutex::default(),
             by_command: Mutex::default(),
             of_memcached: Mutex::default(),
             latencies: Mutex::default(),
@@ -367,13 +353,22 @@ impl Stats {
 
     /// Adds the counts of a connection, and clears `tally`.
     pub fn add(&self, tally: &mut Tally) {
+        if tally.errors + tally.caught > 0 {
+            self.by_code.lock().add(&std::mem::take(&mut tally.codes));
+        }
         self.counted.lock().merge(std::mem::take(tally));
+    }
+
+    /// Returns the number of the errors with each code.
+    pub(super) fn errors(&self) -> BTreeMap<String, u64> {
+        self.by_code.lock().all()
     }
 
     /// Resets the counters (CONFIG RESETSTAT), except open connections and uptime. `expired` is the number of
     /// expired keys that the keyspace has counted until now.
     pub fn reset(&self, expired: u64) {
         *self.counted.lock() = Tally::default();
+        *self.by_code.lock() = ErrorCodes::default();
         self.by_command.lock().clear();
         self.of_memcached.lock().clear();
         self.expired_before.store(expired, Ordering::Relaxed);
@@ -541,19 +536,6 @@ mod tests {
         assert_eq!(Calls::default().quantile_us(0.99), 0);
         stats.reset(0);
         assert_eq!(stats.calls(), []);
-    }
-
-    #[test]
-    fn errors_are_counted_by_code() {
-        let mut tally = Tally::default();
-        for text in ["ERR no such key", "WRONGTYPE", "ERR syntax error", "NEWCODE text"] {
-            tally.count_error(text.as_bytes());
-        }
-        let counted = |code| {
-            let place = ERROR_CODES.iter().position(|known| *known == code).unwrap();
-            tally.errors_by_code[place]
-        };
-        assert_eq!((tally.errors, counted("ERR"), counted("WRONGTYPE"), counted("OTHER")), (4, 2, 1, 1));
     }
 
     #[test]

@@ -162,7 +162,7 @@ impl Interpreter {
         let code = self
             .parse(library, LIBRARY)
             .map_err(|text| Void(format!("ERR Error compiling function: {text}")))?;
-        let loaded = self.attempt(&self.load, code, None, watch, Ok)?;
+        let loaded = self.attempt(&self.load, code, &mut None, watch, Ok)?;
         let functions = match loaded.map_err(|(text, _)| text) {
             Ok(Value::Table(functions)) => functions,
             Ok(other) => return Err(Void(format!("ERR cannot load the library: {}", other.type_name()))),
@@ -198,16 +198,15 @@ impl Interpreter {
         self.lua.set_memory_limit(0).map_err(|error| failed(&error))?;
         let (keys, arguments) = (self.list(keys, watch), self.list(arguments, watch));
         self.lua.set_memory_limit(MEMORY_MAX).map_err(|error| failed(&error))?;
-        let arguments = (code, keys?, arguments?);
-        Ok(
-            match self.attempt(how, arguments, Some(commands), watch, |value| from_lua(&self.lua, &value))? {
-                Ok(reply) => reply,
-                Err((text, place)) => {
-                    let place = place.map(|place| format!(" script: {name}, on @{place}."));
-                    Reply::error(text + &place.unwrap_or_default())
-                }
-            },
-        )
+        let (arguments, mut commands) = ((code, keys?, arguments?), Some(commands));
+        let ended =
+            self.attempt(how, arguments, &mut commands, watch, |value| from_lua(&self.lua, &value))?;
+        let reply = ended.unwrap_or_else(|(text, place)| {
+            let place = place.map(|place| format!(" script: {name}, on @{place}."));
+            Reply::error(text + &place.unwrap_or_default())
+        });
+        commands.iter_mut().for_each(|commands| commands.end(&reply));
+        Ok(reply)
     }
 
     /// Creates an array of strings. Checks the time, because a client can choose strings with one hash.
@@ -240,17 +239,17 @@ impl Interpreter {
         &self,
         function: &Function,
         arguments: impl IntoLuaMulti,
-        commands: Option<Box<dyn Commands>>,
+        commands: &mut Option<Box<dyn Commands>>,
         watch: &Arc<Watch>,
         convert: impl FnOnce(Value) -> Result<T, Void>,
     ) -> Result<Result<T, Problem>, Void> {
-        self.lua.set_app_data(Run::new(commands, watch));
+        self.lua.set_app_data(Run::new(commands.take(), watch));
         let result = match set_hook(&self.lua, CHECK_INSTRUCTIONS).and_then(|()| function.call(arguments)) {
             Ok((true, value)) => convert(value).map(Ok),
             Ok((false, value)) => problem(value).map(Err).map_err(|error| failed(&error)),
             Err(error) => Err(failed(&error)),
         };
-        self.lua.remove_app_data::<Run>();
+        *commands = self.lua.remove_app_data::<Run>().and_then(|run| run.commands);
         watch.ended().map_or(result, |why| Err(Void(why.to_owned())))
     }
 }

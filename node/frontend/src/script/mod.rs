@@ -80,6 +80,9 @@ pub(crate) trait Commands: Send + 'static {
         Reply::Boolean(true)
     }
 
+    /// Notes the reply with which the script has ended.
+    fn end(&mut self, _reply: &Reply) {}
+
     /// Returns the first state of `math.random`, the same for all runs of one call.
     fn seed(&self) -> u64 {
         0

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use caskade_commands::arguments::is;
 use caskade_commands::flags;
 use futures::FutureExt as _;
@@ -51,6 +52,8 @@ pub(super) struct Calls {
     /// Bytes of the arguments of all commands.
     bytes: usize,
     pub(super) tally: Tally,
+    /// The last error of a command, which is not counted yet: it may become the reply of the script.
+    uncounted: Option<Bytes>,
     /// Whether the run has a thread of its own, on which it may wait.
     may_wait: bool,
     /// Whether the run is void, because it would have had to wait.
@@ -82,6 +85,7 @@ impl Calls {
             copies: Mutex::new(copies),
             bytes: 0,
             tally: Tally::default(),
+            uncounted: None,
             may_wait: false,
             needs_thread: false,
             refused: None,
@@ -104,7 +108,7 @@ impl Calls {
     /// Begins a run, and drops the effects of the one before it.
     pub(super) fn begin(&mut self, may_wait: bool) {
         (self.bytes, self.tally, self.refused) = (0, Tally::default(), None);
-        (self.may_wait, self.needs_thread) = (may_wait, false);
+        (self.may_wait, self.needs_thread, self.uncounted) = (may_wait, false, None);
         self.client.called = ScriptLines::default();
         self.client.database.clone_from(&self.start);
         self.copies.get_mut().roll_back();
@@ -113,6 +117,14 @@ impl Calls {
     /// Returns the refusal for which the run has no effect, if there is one.
     pub(super) fn take_refusal(&mut self) -> Option<Refusal> {
         self.refused.take().or_else(|| self.copies.get_mut().refused.take().map(Refusal::from))
+    }
+
+    /// Counts the last error as one that the script has caught, and keeps the next one.
+    fn count_caught(&mut self, next: Option<Bytes>) {
+        if let Some(text) = std::mem::replace(&mut self.uncounted, next) {
+            self.tally.codes.count(&text);
+            self.tally.caught += 1;
+        }
     }
 
     fn refuse(&mut self, refusal: impl Into<Refusal>) -> Refusal {
@@ -262,9 +274,21 @@ impl Commands for Arc<Mutex<Calls>> {
         }
         let owned = OwnedArgs::of(args);
         let args = owned.as_args();
-        let protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
+        let (protocol, counted) = (if resp3 { Protocol::Resp3 } else { Protocol::Resp2 }, calls.tally);
         let reply = calls.check(args).and_then(|command| calls.call(command, args, protocol));
-        reply.unwrap_or_else(|refusal| error(&refusal))
+        let reply = reply.unwrap_or_else(|refusal| error(&refusal));
+        if let Reply::Error(text) = &reply {
+            // Only its own reply decides whether the script has failed.
+            (calls.tally.errors, calls.tally.codes) = (counted.errors, counted.codes);
+            calls.count_caught(Some(text.clone()));
+        }
+        reply
+    }
+
+    fn end(&mut self, reply: &Reply) {
+        let mut calls = self.lock();
+        calls.uncounted.take_if(|last| matches!(reply, Reply::Error(text) if text.starts_with(last)));
+        calls.count_caught(None);
     }
 
     fn permits(&mut self, args: &[Argument]) -> Reply {

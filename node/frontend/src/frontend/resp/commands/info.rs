@@ -17,7 +17,7 @@ use crate::frontend::keyspace::Keyspace;
 use crate::frontend::limits::ClientLimits;
 use crate::frontend::resp::REDIS_VERSION;
 use crate::frontend::resp::parser::Args;
-use crate::frontend::stats::{Calls, ERROR_CODES, Snapshot};
+use crate::frontend::stats::{Calls, Snapshot};
 use crate::machine::{Memory, memory, process_stats};
 
 /// Sections of INFO, in their order.
@@ -54,6 +54,7 @@ pub(super) fn info(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let readings = Readings {
         now: front_end.stats.snapshot(),
         calls: front_end.stats.calls(),
+        errors: front_end.stats.errors(),
         denials: front_end.security.access.denials(),
         limits: Arc::clone(&front_end.limits),
         run_id: context.server.run_id.clone(),
@@ -80,6 +81,7 @@ pub(super) fn info(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 struct Readings {
     now: Snapshot,
     calls: Vec<(&'static str, Calls)>,
+    errors: BTreeMap<String, u64>,
     denials: Denials,
     limits: Arc<ClientLimits>,
     run_id: String,
@@ -137,7 +139,7 @@ fn write_section(section: &str, keyspace: &dyn Keyspace, readings: &Readings, te
         }
         "errorstats" => {
             text.push_str("# Errorstats\r\n");
-            let codes = ERROR_CODES.iter().zip(now.tally.errors_by_code).filter(|(_, count)| *count > 0);
+            let codes = readings.errors.iter();
             codes.for_each(|(code, count)| text.push_str(&format!("errorstat_{code}:count={count}\r\n")));
         }
         "latencystats" => {
@@ -237,7 +239,7 @@ fn write_stats(
     field("evicted_keys", &0);
     field("keyspace_hits", &now.tally.hits);
     field("keyspace_misses", &now.tally.misses);
-    field("total_error_replies", &now.tally.errors);
+    field("total_error_replies", &(now.tally.errors + now.tally.caught));
     field("pubsub_channels", &keyspace.channels().count(false));
     field("pubsub_patterns", &keyspace.channels().patterns());
     field("pubsubshard_channels", &keyspace.channels().count(true));
