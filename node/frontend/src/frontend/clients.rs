@@ -67,6 +67,7 @@ pub struct Registered {
     shown: Mutex<Shown>,
     ended: AtomicBool,
     is_monitor: AtomicBool,
+    is_paused: AtomicBool,
     database: AtomicU16,
     blocked: Mutex<Weak<Blocked>>,
     /// Invalidations for the client, and the wake-up of its connection.
@@ -87,6 +88,16 @@ impl Registered {
     /// Sets whether the list shows the client as a monitor.
     pub(super) fn show_as_monitor(&self, is_monitor: bool) {
         self.is_monitor.store(is_monitor, Ordering::Relaxed);
+    }
+
+    /// Sets whether the next command of the client waits for the end of a pause.
+    pub(super) fn show_as_paused(&self, is_paused: bool) {
+        self.is_paused.store(is_paused, Ordering::Relaxed);
+    }
+
+    /// Returns whether the client waits for elements, or for the end of a pause.
+    pub(super) fn waits(&self) -> bool {
+        self.is_paused.load(Ordering::Relaxed) || self.blocked().is_some()
     }
 
     /// Sets the database that the list shows.
@@ -137,7 +148,7 @@ impl Registered {
         let flags = [
             (self.is_monitor.load(Ordering::Relaxed), 'O'),
             (shown.channels + shown.patterns + shown.shards > 0, 'P'),
-            (self.blocked().is_some(), 'b'),
+            (self.waits(), 'b'),
             (shown.readonly, 'r'),
             (shown.caches.is_some(), 't'),
             (shown.no_evict, 'e'),
@@ -238,6 +249,7 @@ impl Clients {
             shown,
             ended,
             is_monitor,
+            is_paused: AtomicBool::new(false),
             inbox,
         });
         self.open.lock().insert(id, Arc::clone(&client));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caskade_api::dump;
-use tokio::sync::Mutex;
+use parking_lot::Mutex;
 
 use super::inline;
 use super::reply::Refusal;
@@ -25,11 +25,26 @@ pub(super) struct Library {
 /// Libraries by name. No two have a function of the same name.
 pub(super) type Libraries = BTreeMap<String, Library>;
 
-/// The libraries that were loaded last, and the epoch in which they were written.
+/// The libraries that were loaded last.
 #[derive(Debug, Default)]
-pub(super) struct Loaded(Mutex<(Epoch, Arc<Libraries>)>);
+pub(super) struct Loaded {
+    /// With the epoch in which they were written.
+    last: Mutex<(Epoch, Arc<Libraries>)>,
+    /// Held while their code runs, so that it runs once for many clients.
+    loading: tokio::sync::Mutex<()>,
+}
 
 impl Loaded {
+    /// Returns the present libraries, if they are loaded.
+    pub(super) fn at_hand(&self, server: &ServerState) -> Option<Arc<Libraries>> {
+        self.of_epoch(server.keyspace.document(DocumentName::Libraries).since)
+    }
+
+    fn of_epoch(&self, epoch: Epoch) -> Option<Arc<Libraries>> {
+        let last = self.last.lock();
+        (last.0 == epoch).then(|| Arc::clone(&last.1))
+    }
+
     /// Returns the present libraries.
     ///
     /// # Errors
@@ -39,18 +54,20 @@ impl Loaded {
     }
 
     async fn load(&self, server: &ServerState, document: Document) -> Result<Arc<Libraries>, Refusal> {
-        let mut loaded = self.0.lock().await;
-        if document.since != loaded.0 {
-            let codes = dump::decode_libraries(&document.text)
-                .ok_or("ERR the functions of the cluster cannot be read: upgrade this node")?;
-            let mut libraries = Libraries::new();
-            for code in codes {
-                let library = Library::load(server, code.into()).await?;
-                libraries.insert(library.name.clone(), library);
-            }
-            *loaded = (document.since, Arc::new(libraries));
+        let _loading = self.loading.lock().await;
+        if let Some(libraries) = self.of_epoch(document.since) {
+            return Ok(libraries);
         }
-        Ok(Arc::clone(&loaded.1))
+        let codes = dump::decode_libraries(&document.text)
+            .ok_or("ERR the functions of the cluster cannot be read: upgrade this node")?;
+        let mut libraries = Libraries::new();
+        for code in codes {
+            let library = Library::load(server, code.into()).await?;
+            libraries.insert(library.name.clone(), library);
+        }
+        let libraries = Arc::new(libraries);
+        *self.last.lock() = (document.since, Arc::clone(&libraries));
+        Ok(libraries)
     }
 
     /// Changes the libraries of the cluster.

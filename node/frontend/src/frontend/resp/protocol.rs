@@ -256,7 +256,10 @@ impl ClientProtocol for Resp {
             self.refuse_client(pipeline);
             return ControlFlow::Continue(());
         }
-        if self.pause.is_some_and(|pause| pause.holds(command.is_some_and(|command| command.writes()))) {
+        let at_hand = (self.server.as_ref(), &self.client);
+        let is_paused = self.pause.is_some_and(|pause| commands::is_paused(pause, at_hand, command, args));
+        self.client.registered.show_as_paused(is_paused);
+        if is_paused {
             return ControlFlow::Break(Halt::Paused);
         }
         if command.is_some_and(|command| command.uses_databases) && !self.user.enter() {

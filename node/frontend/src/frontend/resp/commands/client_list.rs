@@ -208,7 +208,13 @@ pub(super) fn pause(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         _ => return Err(wrong_subcommand(args)),
     };
     context.server.clients.pause(timeout(args.get(2))?, all);
-    context.ok()
+    let server = Arc::clone(context.server);
+    // Only loaded libraries tell which functions may run meanwhile. Without them all wait.
+    let loaded = async move {
+        drop(server.libraries.present(&server).await);
+        Ok(())
+    };
+    later(context, loaded, |(), to| to.ok())
 }
 
 pub(super) fn unpause(context: &mut Context<'_>, _args: Args<'_>) -> Handled {

@@ -58,7 +58,7 @@ pub(super) fn info(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         denials: front_end.security.access.denials(),
         limits: Arc::clone(&front_end.limits),
         run_id: context.server.run_id.clone(),
-        blocked: context.server.clients.all().iter().filter(|client| client.blocked().is_some()).count(),
+        blocked: context.server.clients.all().iter().filter(|client| client.waits()).count(),
         certificate_end_s: front_end.security.tls.as_ref().map_or(0, |tls| tls.end_s()),
     };
     let text = async move {
@@ -85,7 +85,7 @@ struct Readings {
     denials: Denials,
     limits: Arc<ClientLimits>,
     run_id: String,
-    /// Number of the clients that wait for elements.
+    /// Number of the clients that wait for elements, or for the end of a pause.
     blocked: usize,
     certificate_end_s: u64,
 }

@@ -43,6 +43,7 @@ mod moment;
 mod monitor;
 mod other_nodes;
 mod parameter;
+mod pause;
 mod pubsub;
 mod range;
 mod record;
@@ -69,6 +70,7 @@ pub(super) use self::monitor::write as write_sightings;
 pub(super) use self::other_nodes::answer as answer_other_nodes;
 #[cfg(feature = "internals")]
 pub use self::parameter::parameter_of;
+pub(super) use self::pause::holds as is_paused;
 pub(super) use self::pubsub::write as write_message;
 pub(super) use self::sources::follow as follow_settings;
 pub(super) use self::table::TABLE;

@@ -133,7 +133,7 @@ pub(super) fn debug(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 ///
 /// # Errors
 /// Redis's error for another language, option or flag.
-fn read_only(source: &[u8]) -> Result<bool, Refusal> {
+pub(super) fn read_only(source: &[u8]) -> Result<bool, Refusal> {
     if !source.starts_with(b"#!") {
         return Ok(false);
     }
