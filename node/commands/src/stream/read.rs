@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use caskade_kv::collection::{Collection, name_of};
+use caskade_kv::collection::{Collection, Kind, name_of};
 use caskade_kv::{Event, Reply, Stop, View, Wanted, parse_integer};
 
 use super::groups::{Progress, no_key_or_group};
@@ -188,8 +188,13 @@ pub(super) fn xreadgroup(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, S
     read_group(args, view, true)
 }
 
-/// XREADGROUP that leaves a stream without new entries as it is.
+/// XREADGROUP of a client that has waited. Leaves a stream without new entries as it is.
 pub(crate) fn read_group_again(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
+    for key in Request::read(&args[1..], true)?.keys {
+        if view.get(key)?.and_then(|entry| Kind::of(entry.user_flags)) != Some(Kind::Stream) {
+            return Err("UNBLOCKED the stream key no longer exists".into());
+        }
+    }
     read_group(args, view, false)
 }
 

@@ -3,12 +3,14 @@
 //! Invariants: one try is in flight at a time, so a command pops from one key only. A try is never abandoned.
 //! A waiting command does not keep a change of the databases waiting, and follows it.
 
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_commands::blocking::Plan;
 use caskade_engine::slots::partition_of;
+use futures::FutureExt as _;
 use tokio::time::Instant;
 
 use super::context::{Context, Handled, Later, Reply};
@@ -44,7 +46,7 @@ fn begin(context: &mut Context<'_>, call: Call, plan: Plan) -> Reply {
     database.select(context.client.database.number());
     let shape = if call.writes { Shape::WritingCall } else { Shape::ReadingCall };
     let mut task = Task { call: server.tune(call), server, plan, blocked, database, user };
-    Reply::Later(Box::pin(async move {
+    let mut reply = Box::pin(async move {
         let (ended, (mut out, mut tally)) = (task.run().await, Later::default());
         let is_gone = task.blocked.is_waiting() && task.blocked.reason() == Some(Unblock::Gone);
         task.blocked.set_waiting(false);
@@ -60,7 +62,12 @@ fn begin(context: &mut Context<'_>, call: Call, plan: Plan) -> Reply {
             Err(refusal) => write_error(&refusal.0, &mut to, &mut tally),
         }
         (out, tally)
-    }))
+    });
+    // The first try starts now, as any other command does, and not behind the commands of later clients.
+    match (&mut reply).now_or_never() {
+        Some(reply) => Reply::Soon(Box::pin(ready(reply))),
+        None => Reply::Later(reply),
+    }
 }
 
 /// The end of a blocking command.

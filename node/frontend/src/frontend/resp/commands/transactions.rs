@@ -273,6 +273,11 @@ impl Execution {
         let Collected { steps, answers, scripts, .. } = collected.into_inner();
         let server = context.server.clone();
         Reply::Then(Box::pin(async move {
+            // Redis serves blocked clients before the next command, and they may change a watched key.
+            let blocking = server.keyspace.blocking().filter(|blocking| blocking.has_turns());
+            if let Some(blocking) = blocking.filter(|_| !watched.versions.is_empty()) {
+                blocking.after_turns().await;
+            }
             let outcomes = execute(&server, watched, steps, scripts).await;
             let go_on: Box<GoOn> = Box::new(move |context: &mut Context<'_>| {
                 if line.is_some() && matches!(outcomes, Ok(Some(_))) {
