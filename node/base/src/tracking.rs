@@ -53,8 +53,10 @@ pub struct Inbox {
 pub struct Invalid {
     /// Whether all keys are invalid.
     pub all: bool,
-    /// The keys, unless all are.
-    pub keys: BTreeSet<Bytes>,
+    /// The keys, unless all are: those of each message, oldest first.
+    pub messages: Vec<Vec<Bytes>>,
+    /// The same keys, so that none waits twice.
+    keys: BTreeSet<Bytes>,
     /// Whether another client has redirected its invalidations here.
     pub is_redirected: bool,
     /// The client whose connection should have got the invalidations, and is gone.
@@ -63,17 +65,17 @@ pub struct Invalid {
 }
 
 impl Invalid {
-    fn add(&mut self, key: &Bytes) {
-        if !self.all && self.keys.insert(key.clone()) {
-            self.bytes += key.len();
-        }
+    fn add(&mut self, mut keys: Vec<Bytes>) {
+        keys.retain(|key| !self.all && self.keys.insert(key.clone()));
+        self.bytes += keys.iter().map(Bytes::len).sum::<usize>();
+        self.messages.extend((!keys.is_empty()).then_some(keys));
         if self.bytes > WAITING_BYTES_MAX {
             self.add_all();
         }
     }
 
     fn add_all(&mut self) {
-        (self.all, self.keys, self.bytes) = (true, BTreeSet::new(), 0);
+        (self.all, self.messages, self.keys, self.bytes) = (true, Vec::new(), BTreeSet::new(), 0);
     }
 }
 
@@ -113,9 +115,9 @@ struct Caching {
     target: Option<(u64, Arc<Inbox>)>,
     /// Prefixes of the keys of which the client wants all changes; `None`: of the keys that it has read.
     prefixes: Option<BTreeSet<Bytes>>,
-    /// Keys that the client is writing and needs no invalidation for, with the number of writes and whether
-    /// the key has changed since the first of them began.
-    writing: BTreeMap<Bytes, (usize, bool)>,
+    /// Keys that the client is writing, whose invalidations wait for its replies: the number of these writes,
+    /// and of the changes that are not reported.
+    writing: BTreeMap<Bytes, (usize, usize)>,
 }
 
 impl Caching {
@@ -124,11 +126,25 @@ impl Caching {
         self.prefixes.iter().flatten().any(|prefix| name_of(key).starts_with(prefix))
     }
 
-    fn invalidate(&mut self, key: &Bytes) {
-        match self.writing.get_mut(key) {
-            Some((_, changed)) => *changed = true,
-            None => self.notify(|waiting| waiting.add(key)),
+    fn invalidate(&mut self, mut keys: Vec<Bytes>) {
+        keys.retain(|key| self.writing.get_mut(key).map(|(_, changes)| *changes += 1).is_none());
+        self.report(&keys);
+    }
+
+    /// Reports keys in Redis's messages: one for each prefix, or else one for each key.
+    fn report(&self, keys: &[Bytes]) {
+        if keys.is_empty() {
+            return;
         }
+        let Some(prefixes) = &self.prefixes else {
+            return self.notify(|waiting| keys.iter().for_each(|key| waiting.add(vec![key.clone()])));
+        };
+        let mut by_prefix: BTreeMap<Option<&Bytes>, Vec<Bytes>> = BTreeMap::new();
+        for key in keys {
+            let prefix = prefixes.iter().find(|prefix| name_of(key).starts_with(prefix));
+            by_prefix.entry(prefix).or_default().push(key.clone());
+        }
+        self.notify(|waiting| by_prefix.into_values().for_each(|keys| waiting.add(keys)));
     }
 
     /// Adds invalidations for the client, or for the one that gets them in its place.
@@ -156,9 +172,10 @@ pub struct Tracking {
 #[derive(Debug, Default)]
 struct Table {
     clients: BTreeMap<u64, Caching>,
-    /// Readers of each key, with the time of their first read since it changed, by `clock`.
-    readers: BTreeMap<(Partition, Bytes), BTreeMap<u64, u64>>,
+    /// Readers of each key, with the times of their first and last read since it changed, by `clock`.
+    readers: BTreeMap<(Partition, Bytes), BTreeMap<u64, (u64, u64)>>,
     bytes: usize,
+    keys_max: Option<usize>,
     clock: u64,
     /// The key after which the next one is removed for want of room.
     last_removed: (Partition, Bytes),
@@ -174,7 +191,7 @@ impl Table {
         self.bytes -= key.1.len() + KEY_OVERHEAD_BYTES;
         for id in readers.keys() {
             if let Some(client) = self.clients.get_mut(id).filter(|client| client.prefixes.is_none()) {
-                client.invalidate(&key.1);
+                client.invalidate(vec![key.1.clone()]);
             }
         }
     }
@@ -196,15 +213,13 @@ impl Table {
             return !client.wants(key) || self.hears && self.lost_at <= read_at;
         }
         let readers = self.readers.get(&(partition_of(key), key.clone()));
-        readers.and_then(|readers| readers.get(&id)).is_some_and(|since| *since <= read_at)
+        readers.and_then(|readers| readers.get(&id)).is_some_and(|(since, _)| *since <= read_at)
     }
 
-    fn invalidate_key(&mut self, key: &Bytes) {
-        self.remove(&(partition_of(key), key.clone()));
-        for client in self.clients.values_mut() {
-            if client.wants(key) {
-                client.invalidate(key);
-            }
+    fn invalidate_keys(&mut self, keys: &[Bytes]) {
+        keys.iter().for_each(|key| self.remove(&(partition_of(key), key.clone())));
+        for client in self.clients.values_mut().filter(|client| client.prefixes.is_some()) {
+            client.invalidate(keys.iter().filter(|key| client.wants(key)).cloned().collect());
         }
     }
 
@@ -214,12 +229,14 @@ impl Table {
         keys.iter().for_each(|key| self.remove(key));
     }
 
-    /// Removes the next key in a round, to make room.
-    fn remove_one(&mut self) {
-        let next = self.readers.range(self.last_removed.clone()..).next().or(self.readers.iter().next());
-        let Some(key) = next.map(|(key, _)| key.clone()) else { return };
-        self.remove(&key);
-        self.last_removed = key;
+    /// Removes the next keys in a round, until the others are within the bounds.
+    fn make_room(&mut self) {
+        while self.bytes > REMEMBERED_BYTES_MAX || self.keys_max.is_some_and(|max| self.readers.len() > max) {
+            let next = self.readers.range(self.last_removed.clone()..).next().or(self.readers.iter().next());
+            let Some(key) = next.map(|(key, _)| key.clone()) else { return };
+            self.remove(&key);
+            self.last_removed = key;
+        }
     }
 }
 
@@ -246,14 +263,28 @@ impl Tracking {
             .collect()
     }
 
+    /// Returns the number of the remembered keys, and that of their readers together.
+    pub fn remembered(&self) -> (usize, usize) {
+        let table = self.table.lock();
+        (table.readers.len(), table.readers.values().map(BTreeMap::len).sum())
+    }
+
+    /// Bounds the number of the remembered keys. Further ones are invalidated as if they had changed.
+    pub fn set_keys_max(&self, keys_max: Option<usize>) {
+        let mut table = self.table.lock();
+        table.keys_max = keys_max;
+        table.make_room();
+    }
+
     /// Invalidates keys for the clients that have cached them.
     pub fn invalidate(&self, invalid: &Invalidation) {
-        if self.is_idle() {
+        // Clients that are gone may have left keys.
+        if self.is_idle() && *invalid != Invalidation::All {
             return;
         }
         let mut table = self.table.lock();
         match invalid {
-            Invalidation::Keys(keys) => keys.iter().for_each(|key| table.invalidate_key(key)),
+            Invalidation::Keys(keys) => table.invalidate_keys(keys),
             Invalidation::Partitions(partitions) => {
                 table.note_loss();
                 partitions.iter().for_each(|partition| table.invalidate_partition(*partition));
@@ -328,41 +359,32 @@ impl Tracker {
             for key in keys {
                 let place = (partition_of(key), key.clone());
                 let is_new = !table.readers.contains_key(&place);
-                table.readers.entry(place).or_default().entry(self.id).or_insert(now);
+                table.readers.entry(place).or_default().entry(self.id).or_insert((now, now)).1 = now;
                 if is_new {
                     table.bytes += key.len() + KEY_OVERHEAD_BYTES;
                 }
             }
-            while table.bytes > REMEMBERED_BYTES_MAX {
-                table.remove_one();
-            }
+            table.make_room();
         }
         now
     }
 
-    /// Notes that the client begins to write these keys, and needs no invalidation for them.
-    pub fn begin_write(&self, keys: &[Bytes]) {
-        if let Some(client) = self.tracking.table.lock().clients.get_mut(&self.id) {
-            keys.iter().for_each(|key| client.writing.entry(key.clone()).or_default().0 += 1);
+    /// Takes back [`Tracker::remember`] for keys that the client has not read after all.
+    pub fn forget(&self, keys: &[Bytes], read_at: u64) {
+        let mut table = self.tracking.table.lock();
+        for key in keys {
+            let place = (partition_of(key), key.clone());
+            let Some(readers) = table.readers.get_mut(&place) else { continue };
+            readers.retain(|id, reads| (*id, *reads) != (self.id, (read_at, read_at)));
+            if readers.is_empty() {
+                table.remove(&place);
+            }
         }
     }
 
-    /// Notes the end of a write. If it failed, another client has made the changes since its begin: they are
-    /// reported now.
-    pub fn end_write(&self, keys: &[Bytes], failed: bool) {
-        let mut table = self.tracking.table.lock();
-        let Some(client) = table.clients.get_mut(&self.id) else { return };
-        for key in keys {
-            let Some((writes, changed)) = client.writing.get_mut(key) else { continue };
-            *writes -= 1;
-            let is_due = std::mem::take(changed) && failed;
-            if *writes == 0 {
-                client.writing.remove(key);
-            }
-            if is_due {
-                client.invalidate(key);
-            }
-        }
+    /// Returns the writer of a command that may change these keys.
+    pub fn writer(&self, keys: Vec<Bytes>) -> Writer {
+        Writer { tracking: Arc::clone(&self.tracking), id: self.id, keys }
     }
 
     /// Invalidates those of the keys whose read at this time will lead to no invalidation. Call it after the
@@ -370,9 +392,52 @@ impl Tracker {
     pub fn confirm(&self, keys: &[Bytes], read_at: u64) {
         let table = self.tracking.table.lock();
         let Some(client) = table.clients.get(&self.id) else { return };
-        for key in keys.iter().filter(|key| !table.will_report(self.id, client, key, read_at)) {
-            client.notify(|waiting| waiting.add(key));
+        let unsure = keys.iter().filter(|key| !table.will_report(self.id, client, key, read_at));
+        client.report(&Vec::from_iter(unsure.cloned()));
+    }
+}
+
+/// The keys that a command of a client may change. While it runs, their invalidations wait for its reply.
+#[derive(Clone, Debug)]
+pub struct Writer {
+    tracking: Arc<Tracking>,
+    id: u64,
+    keys: Vec<Bytes>,
+}
+
+impl Writer {
+    /// Returns the keys.
+    pub fn keys(&self) -> &[Bytes] {
+        &self.keys
+    }
+
+    /// Notes that the command begins, or is tried again.
+    pub fn begin(&self) {
+        if let Some(client) = self.tracking.table.lock().clients.get_mut(&self.id) {
+            self.keys.iter().for_each(|key| client.writing.entry(key.clone()).or_default().0 += 1);
         }
+    }
+
+    /// Notes the end of the command or of a try, and reports the changes since its begin. Without
+    /// `reports_all`, one change of each key counts as the command's own, and is left out.
+    pub fn end(&self, reports_all: bool) {
+        let mut table = self.tracking.table.lock();
+        let Some(client) = table.clients.get_mut(&self.id) else { return };
+        let mut due = Vec::new();
+        for key in &self.keys {
+            let Some((writes, changes)) = client.writing.get_mut(key) else { continue };
+            *writes -= 1;
+            *changes = changes.saturating_sub(usize::from(!reports_all));
+            // The writes that are still in flight may have made as many changes.
+            if *changes > if reports_all { 0 } else { *writes } {
+                *changes = 0;
+                due.push(key.clone());
+            }
+            if *writes == 0 {
+                client.writing.remove(key);
+            }
+        }
+        client.report(&due);
     }
 }
 
@@ -385,126 +450,4 @@ impl Drop for Tracker {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn key(name: &str) -> Bytes {
-        Bytes::copy_from_slice(name.as_bytes())
-    }
-
-    fn changed(tracking: &Tracking, name: &str) {
-        tracking.invalidate(&Invalidation::Keys(vec![key(name)]));
-    }
-
-    fn client(tracking: &Arc<Tracking>, id: u64) -> (Tracker, Arc<Inbox>) {
-        let inbox = Arc::default();
-        (Tracker::new(tracking, id, Arc::clone(&inbox)), inbox)
-    }
-
-    fn taken(inbox: &Inbox) -> (bool, Vec<Bytes>) {
-        let invalid = inbox.take();
-        (invalid.all, invalid.keys.into_iter().collect())
-    }
-
-    #[test]
-    fn key_is_invalidated_once_after_each_read() {
-        let tracking = Arc::default();
-        let ((one, inbox), (_other, others)) = (client(&tracking, 1), client(&tracking, 2));
-        tracking.resume();
-        let read_at = one.remember(&[key("a"), key("b")]);
-        one.confirm(&[key("a"), key("b")], read_at);
-        assert!(!inbox.has_some());
-        changed(&tracking, "a");
-        changed(&tracking, "a");
-        assert_eq!((taken(&inbox), taken(&others)), ((false, vec![key("a")]), (false, vec![])));
-    }
-
-    #[test]
-    fn change_before_the_reply_invalidates_again_after_it() {
-        let tracking = Arc::default();
-        let (one, inbox) = client(&tracking, 1);
-        tracking.resume();
-        let first = one.remember(&[key("a")]);
-        changed(&tracking, "a");
-        assert_eq!(taken(&inbox).1, [key("a")]);
-        // A later read is remembered, but the first reply may still have the old value.
-        let second = one.remember(&[key("a")]);
-        one.confirm(&[key("a")], first);
-        assert_eq!(taken(&inbox).1, [key("a")]);
-        one.confirm(&[key("a")], second);
-        assert!(!inbox.has_some());
-    }
-
-    #[test]
-    fn nothing_is_cached_while_changes_may_be_missed() {
-        let tracking = Arc::default();
-        let ((one, inbox), (all, broadcast)) = (client(&tracking, 1), client(&tracking, 2));
-        all.configure(None, Some([key("")].into()));
-        tracking.resume();
-        one.remember(&[key("a")]);
-        tracking.lose();
-        assert_eq!((taken(&inbox).0, taken(&broadcast).0), (true, true));
-        for (client, inbox) in [(&one, &inbox), (&all, &broadcast)] {
-            let read_at = client.remember(&[key("a")]);
-            client.confirm(&[key("a")], read_at);
-            assert_eq!(taken(inbox).1, [key("a")]);
-        }
-        let read_at = all.remember(&[key("a")]);
-        tracking.resume();
-        all.confirm(&[key("a")], read_at);
-        assert_eq!(taken(&broadcast).1, [key("a")], "it was read before the node heard of changes");
-    }
-
-    #[test]
-    fn other_primary_invalidates_the_keys_of_its_partition() {
-        let tracking = Arc::default();
-        let (one, inbox) = client(&tracking, 1);
-        tracking.resume();
-        one.remember(&[key("a"), key("b")]);
-        tracking.invalidate(&Invalidation::Partitions(vec![partition_of(b"a")]));
-        assert_eq!(taken(&inbox), (false, vec![key("a")]));
-    }
-
-    #[test]
-    fn own_writes_are_reported_only_if_they_failed() {
-        let tracking = Arc::default();
-        let (one, inbox) = client(&tracking, 1);
-        tracking.resume();
-        for (failed, invalidated) in [(false, vec![]), (true, vec![key("a")])] {
-            one.remember(&[key("a")]);
-            one.begin_write(&[key("a")]);
-            changed(&tracking, "a");
-            assert!(!inbox.has_some());
-            one.end_write(&[key("a")], failed);
-            assert_eq!(taken(&inbox).1, invalidated);
-        }
-    }
-
-    #[test]
-    fn memory_is_bounded_by_invalidations() {
-        let tracking: Arc<Tracking> = Arc::default();
-        let (one, inbox) = client(&tracking, 1);
-        tracking.resume();
-        let long = |number: usize| Bytes::from(format!("{number:060000}"));
-        for number in 0..1200 {
-            one.remember(&[long(number)]);
-        }
-        assert!(tracking.table.lock().bytes <= REMEMBERED_BYTES_MAX);
-        assert!(taken(&inbox).0, "more keys than may wait for a client");
-    }
-
-    #[test]
-    fn client_learns_that_the_target_of_its_invalidations_is_gone() {
-        let tracking = Arc::default();
-        let ((one, inbox), target) = (client(&tracking, 1), Arc::<Inbox>::default());
-        one.configure(Some((7, Arc::clone(&target))), None);
-        tracking.resume();
-        one.remember(&[key("a")]);
-        changed(&tracking, "a");
-        assert_eq!(taken(&target).1, [key("a")]);
-        target.close();
-        one.remember(&[key("a")]);
-        changed(&tracking, "a");
-        assert_eq!((inbox.take().lost_target, one.has_lost_target()), (Some(7), true));
-    }
-}
+mod tests;

@@ -2,7 +2,8 @@
 //!
 //! The walk removes every key that exists from its beginning to its end. It is not a snapshot: a key written
 //! during the walk may be removed or stay. Other clients may see some keys removed and others not yet. The
-//! number of in-flight operations is bounded.
+//! number of in-flight operations is bounded. The clients of this node that cache values get one
+//! invalidation of all keys before the walk.
 
 use std::collections::HashSet;
 
@@ -12,6 +13,7 @@ use crate::data::Listing;
 use crate::databases::Namespace;
 use crate::frontend::keyspace::Keyspace;
 use crate::kv::{Action, Failure, Operation, Outcome};
+use crate::tracking::Invalidation;
 
 /// Keys of one step of the walk: their deletes are in flight at the same time.
 const IN_FLIGHT_MAX: usize = 256;
@@ -22,9 +24,10 @@ const IN_FLIGHT_MAX: usize = 256;
 /// The first failure of a scan or a delete. Keys before it are removed, keys after it are not. The caller may
 /// retry.
 pub async fn flush(keyspace: &dyn Keyspace, kept: &HashSet<Bytes>) -> Result<u64, Failure> {
-    let mut removed = flush_database(keyspace, 0, kept).await?;
+    keyspace.tracking().invalidate(&Invalidation::All);
+    let mut removed = remove(keyspace, 0, kept).await?;
     for stored in keyspace.count_databases().await?.into_keys().filter(|stored| *stored != 0) {
-        removed += flush_database(keyspace, stored, kept).await?;
+        removed += remove(keyspace, stored, kept).await?;
     }
     Ok(removed)
 }
@@ -35,6 +38,11 @@ pub(super) async fn flush_database(
     stored: u16,
     kept: &HashSet<Bytes>,
 ) -> Result<u64, Failure> {
+    keyspace.tracking().invalidate(&Invalidation::All);
+    remove(keyspace, stored, kept).await
+}
+
+async fn remove(keyspace: &dyn Keyspace, stored: u16, kept: &HashSet<Bytes>) -> Result<u64, Failure> {
     // In all partitions: a write whose outcome was unknown may have arrived after a change of the placement.
     let listing = Listing { namespace: Namespace { stored, is_together: false }, type_flags: None };
     let (mut removed, mut cursor) = (0, 0);

@@ -1,10 +1,12 @@
 //! A client that caches values (CLIENT TRACKING): what it has asked for, and the keys of its commands.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 
-use crate::tracking::Tracker;
+use crate::tracking::{Tracker, Writer};
 
 /// The reads after which a client wants an invalidation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,7 +43,10 @@ pub(super) struct Seen {
     pub(super) reads: Vec<Bytes>,
     /// Time of the read, of [`Tracker::remember`].
     pub(super) read_at: u64,
-    pub(super) writes: Vec<Bytes>,
+    /// Set if the invalidations of the keys that it writes wait for its reply.
+    pub(super) writer: Option<Writer>,
+    /// Of a script: whether it has called a command that reads. As in Redis, it has then read all its keys.
+    pub(super) has_read: Option<Arc<AtomicBool>>,
 }
 
 impl Caching {
@@ -56,11 +61,15 @@ impl Caching {
 
     /// Sends the invalidations that are due once the reply to a command is written.
     pub(super) fn end(&self, seen: Seen, failed: bool) {
-        let Seen { mut reads, read_at, writes } = seen;
-        self.tracker.end_write(&writes, failed);
-        if !failed {
+        let Seen { mut reads, read_at, writer, has_read } = seen;
+        if has_read.is_some_and(|has_read| !has_read.load(Ordering::Acquire)) {
+            self.tracker.forget(&std::mem::take(&mut reads), read_at);
+        }
+        if let Some(writer) = writer {
+            let skips_own = self.no_loop && !failed;
+            writer.end(!skips_own);
             // A script has read its keys and written them: the client needs no invalidation for them.
-            reads.retain(|key| !writes.contains(key));
+            reads.retain(|key| !skips_own || !writer.keys().contains(key));
         }
         self.tracker.confirm(&reads, read_at);
     }

@@ -315,7 +315,7 @@ impl ClientProtocol for Resp {
             Ok(Reply::Later(future) | Reply::Soon(future)) => {
                 let (bytes, tally) = future.await;
                 // As in Redis, a client that publishes to itself gets the message before the reply.
-                self.push_messages(pipeline);
+                self.push_published(pipeline);
                 if !muted {
                     pipeline.output.extend_from_slice(&bytes);
                 }
@@ -363,6 +363,8 @@ impl ClientProtocol for Resp {
         if muted {
             pipeline.output.truncate(begin);
         }
+        // Those that have waited for this reply come before the next one.
+        self.push_invalid(pipeline);
     }
 
     fn sent(&mut self) {
@@ -377,20 +379,8 @@ impl ClientProtocol for Resp {
     }
 
     fn push_messages(&mut self, pipeline: &mut Pipeline) {
-        if self.client.registered.inbox.has_some() && !pipeline.is_output_full() {
-            let invalid = self.client.registered.inbox.take();
-            let mut to = Encoder::new(&mut pipeline.output, self.client.protocol);
-            commands::write_invalid(&invalid, &self.client, &mut to);
-        }
-        if let Some(monitor) = self.client.monitor.as_ref().filter(|_| !pipeline.is_output_full()) {
-            let mut to = Encoder::new(&mut pipeline.output, self.client.protocol);
-            commands::write_sightings(monitor, self.server.keyspace.as_ref(), &mut to);
-        }
-        let Some(subscriber) = &self.client.subscriber else { return };
-        while !pipeline.is_output_full() {
-            let Some(delivery) = subscriber.take() else { break };
-            commands::write_message(&delivery, &mut Encoder::new(&mut pipeline.output, self.client.protocol));
-        }
+        self.push_invalid(pipeline);
+        self.push_published(pipeline);
     }
 
     fn is_listening(&self) -> bool {
@@ -449,6 +439,28 @@ impl ClientProtocol for Resp {
 }
 
 impl Resp {
+    #[inline]
+    fn push_invalid(&self, pipeline: &mut Pipeline) {
+        if self.client.registered.inbox.has_some() && !pipeline.is_output_full() {
+            let invalid = self.client.registered.inbox.take();
+            let mut to = Encoder::new(&mut pipeline.output, self.client.protocol);
+            commands::write_invalid(&invalid, &self.client, &mut to);
+        }
+    }
+
+    /// Writes what the client gets as a monitor or a subscriber.
+    fn push_published(&self, pipeline: &mut Pipeline) {
+        if let Some(monitor) = self.client.monitor.as_ref().filter(|_| !pipeline.is_output_full()) {
+            let mut to = Encoder::new(&mut pipeline.output, self.client.protocol);
+            commands::write_sightings(monitor, self.server.keyspace.as_ref(), &mut to);
+        }
+        let Some(subscriber) = &self.client.subscriber else { return };
+        while !pipeline.is_output_full() {
+            let Some(delivery) = subscriber.take() else { break };
+            commands::write_message(&delivery, &mut Encoder::new(&mut pipeline.output, self.client.protocol));
+        }
+    }
+
     /// Announces the keys of a group of commands, assuming that they are like its first one. A single
     /// command gains, too: its partition and its record are loaded at the same time.
     fn prefetch(&self, command: &Command) {
@@ -526,6 +538,8 @@ impl Resp {
             Ok(Reply::Soon(future)) => Some(What::Soon(future)),
             Ok(Reply::Written | Reply::Then(_)) => None,
             Ok(Reply::Close) => {
+                // Whoever has seen the reply may rely on the end of the connection.
+                self.client.registered.inbox.close();
                 pipeline.closing = true;
                 None
             }

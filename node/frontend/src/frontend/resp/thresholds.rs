@@ -1,5 +1,5 @@
 //! Thresholds of Redis, most of them for the encodings of collections. Clients and test suites set them, so a
-//! node keeps their values until it stops. Only `stream-node-max-entries` has an effect.
+//! node keeps their values until it stops. Only the first two of the table have an effect.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -8,8 +8,9 @@ use caskade_api::read_size;
 use crate::kv::parse_integer;
 
 /// Names of a parameter (the present one first), its lowest value and its default.
-const TABLE: [(&[&str], i64, i64); 13] = [
+const TABLE: [(&[&str], i64, i64); 14] = [
     (&["stream-node-max-entries"], 0, 100),
+    (&["tracking-table-max-keys"], 0, 1_000_000),
     (&["stream-node-max-bytes"], 0, 4096),
     (&["busy-reply-threshold", "lua-time-limit"], 0, 5000),
     (&["hash-max-listpack-entries", "hash-max-ziplist-entries"], 0, 512),
@@ -70,6 +71,10 @@ impl Thresholds {
         TABLE.iter().zip(&self.0).flat_map(|((names, ..), value)| {
             names.iter().map(|name| ((*name).to_owned(), value.load(Ordering::Relaxed).to_string()))
         })
+    }
+
+    pub(super) fn tracked_keys_max(&self) -> Option<usize> {
+        usize::try_from(self.0[1].load(Ordering::Relaxed)).ok().filter(|keys| *keys > 0)
     }
 
     pub(super) fn stream_node_entries(&self) -> u32 {

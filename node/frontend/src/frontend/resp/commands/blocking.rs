@@ -25,6 +25,7 @@ use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::{Refusal, Shape, encode_one, write_error};
 use crate::frontend::resp::state::ServerState;
 use crate::kv::{self, Action, Answer, Call, Operation, Outcome, Transaction};
+use crate::tracking::Writer;
 
 /// Runs a pure command that may wait.
 pub(super) fn run(context: &mut Context<'_>, args: Args<'_>) -> Handled {
@@ -45,7 +46,8 @@ fn begin(context: &mut Context<'_>, call: Call, plan: Plan) -> Reply {
     let (mut database, user) = Selected::new(&server.directory);
     database.select(context.client.database.number());
     let shape = if call.writes { Shape::WritingCall } else { Shape::ReadingCall };
-    let mut task = Task { call: server.tune(call), server, plan, blocked, database, user };
+    let writer = context.client.seen.as_ref().and_then(|seen| seen.writer.clone());
+    let mut task = Task { call: server.tune(call), server, plan, blocked, database, user, writer };
     let mut reply = Box::pin(async move {
         let (ended, (mut out, mut tally)) = (task.run().await, Later::default());
         let is_gone = task.blocked.is_waiting() && task.blocked.reason() == Some(Unblock::Gone);
@@ -83,6 +85,8 @@ struct Task {
     blocked: Arc<Blocked>,
     database: Selected,
     user: DirectoryUser,
+    /// Of a client that caches values: its invalidations wait for a try, but not for the next turn.
+    writer: Option<Writer>,
 }
 
 impl Task {
@@ -130,6 +134,7 @@ impl Task {
     /// Waits in the lines of its keys. Returns `None` when the numbering of the databases changes.
     async fn wait(&self, blocking: &Blocking, deadline: Option<Instant>, since_ms: u64) -> Option<Ended> {
         self.user.leave();
+        self.writer.iter().for_each(|writer| writer.end(true));
         let mut waiter = blocking.wait_for(self.awaited().to_vec(), &self.plan.wanted, since_ms).await;
         self.blocked.set_waiting(true);
         let known = self.database.numbering();
@@ -144,6 +149,7 @@ impl Task {
             if !self.user.enter() {
                 return None;
             }
+            self.writer.iter().for_each(Writer::begin);
             let answer = self.try_once(blocking, false).await;
             self.user.leave();
             if let Some(answer) = answer {
@@ -151,6 +157,7 @@ impl Task {
                 drop(waiter);
                 return Some(Ended::Answered(answer));
             }
+            self.writer.iter().for_each(|writer| writer.end(true));
             turn.found_nothing();
         }
     }

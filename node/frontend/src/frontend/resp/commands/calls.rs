@@ -4,6 +4,7 @@
 //! error.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use caskade_commands::arguments::is;
@@ -48,6 +49,8 @@ pub(super) struct Calls {
     pub(super) read_only: bool,
     /// See [`Commands::seed`].
     seed: u64,
+    /// See `Seen::has_read`.
+    has_read: Option<Arc<AtomicBool>>,
     pub(super) copies: Mutex<Copies>,
     /// Bytes of the arguments of all commands.
     bytes: usize,
@@ -82,6 +85,7 @@ impl Calls {
             start: client.database.clone(),
             read_only: false,
             seed: 0,
+            has_read: None,
             copies: Mutex::new(copies),
             bytes: 0,
             tally: Tally::default(),
@@ -94,13 +98,20 @@ impl Calls {
 
     /// Returns commands of the same client for another run.
     pub(super) fn another(&self) -> Self {
-        let (read_only, start) = (self.read_only, self.start.clone());
-        Self { read_only, start, seed: self.seed, ..Self::of(self.table, &self.server, &self.client) }
+        let (read_only, start, has_read) = (self.read_only, self.start.clone(), self.has_read.clone());
+        Self {
+            read_only,
+            start,
+            has_read,
+            seed: self.seed,
+            ..Self::of(self.table, &self.server, &self.client)
+        }
     }
 
     /// Begins a call, with the present user and database of the connection.
     pub(super) fn follow(&mut self, context: &Context<'_>) {
         self.seed = rand::random();
+        self.has_read = context.client.seen.as_ref().and_then(|seen| seen.has_read.clone());
         self.client.session.clone_from(&context.client.session);
         self.start.clone_from(&context.client.database);
     }
@@ -200,6 +211,9 @@ impl Calls {
         args: Args<'_>,
         protocol: Protocol,
     ) -> Result<Reply, Refusal> {
+        if let Some(has_read) = self.has_read.as_ref().filter(|_| command.has(flags::READONLY)) {
+            has_read.store(true, Ordering::Release);
+        }
         let mut out = Vec::new();
         let (mut context, copies) = self.context(&mut out, protocol);
         match transactions::part(&mut context, command, args, Within::Script(copies)) {

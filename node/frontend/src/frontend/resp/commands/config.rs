@@ -86,6 +86,7 @@ pub(super) fn set(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     }
     let changes = read_changes(context.server, OwnedArgs::of(others.into_iter()).as_args())?;
     thresholds.into_iter().for_each(|(threshold, value)| context.server.thresholds.set(threshold, value));
+    context.server.keyspace.tracking().set_keys_max(context.server.thresholds.tracked_keys_max());
     let changes = changes.into_iter().map(|(parameter, value)| (parameter.name, value));
     let changes: Vec<_> = changes.collect();
     let events = changes.iter().find(|(name, _)| *name == EVENTS).map(|(_, events)| events.clone());

@@ -243,6 +243,10 @@ fn write_stats(
     field("pubsub_channels", &keyspace.channels().count(false));
     field("pubsub_patterns", &keyspace.channels().patterns());
     field("pubsubshard_channels", &keyspace.channels().count(true));
+    let (keys, readers) = keyspace.tracking().remembered();
+    field("tracking_total_keys", &keys);
+    field("tracking_total_items", &readers);
+    field("tracking_total_prefixes", &keyspace.tracking().prefixes().len());
     field("acl_access_denied_auth", &denials.auth);
     field("acl_access_denied_cmd", &denials.command);
     field("acl_access_denied_key", &denials.key);

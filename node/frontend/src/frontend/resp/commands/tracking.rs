@@ -231,10 +231,16 @@ pub(super) fn trackinginfo(context: &mut Context<'_>, _args: Args<'_>) -> Handle
 pub(super) fn note_keys(context: &mut Context<'_>, command: &Command, args: Args<'_>) {
     let client = &mut *context.client;
     let Some(caching) = &mut client.caching else { return };
-    let mut seen = Seen::default();
-    let mut selected = client.database.clone();
+    let (mut reads, mut writes, mut selected) = (Vec::new(), Vec::new(), client.database.clone());
     let mut add = |command: &Command, args: Args<'_>| {
-        add_keys(&mut seen, command, databases::keys_of(context.server, &mut selected, command, args));
+        let keys = databases::keys_of(context.server, &mut selected, command, args);
+        // A script may read and write its keys.
+        if command.kind == Kind::Read || command.runs_script() {
+            reads.extend(keys.iter().cloned());
+        }
+        if command.orders_as_write() {
+            writes.extend(keys);
+        }
     };
     match &client.queue {
         Some(queue) if command.has(flags::EXECUTES) => {
@@ -242,34 +248,25 @@ pub(super) fn note_keys(context: &mut Context<'_>, command: &Command, args: Args
         }
         _ => add(command, args),
     }
-    if !caching.wants_reads() {
-        seen.reads.clear();
-    }
-    if !caching.no_loop {
-        seen.writes.clear();
+    let mut seen = Seen::default();
+    if caching.wants_reads() && !reads.is_empty() {
+        seen.read_at = caching.tracker.remember(&reads);
+        if caching.mode != Mode::Broadcast {
+            context.server.keyspace.note_reads(&reads);
+        }
+        seen.reads = reads;
     }
     // CLIENT CACHING before MULTI concerns the whole transaction.
     caching.chosen &= command.has(flags::KEEPS_CACHING);
-    if !seen.reads.is_empty() {
-        seen.read_at = caching.tracker.remember(&seen.reads);
-        if caching.mode != Mode::Broadcast {
-            context.server.keyspace.note_reads(&seen.reads);
-        }
+    // Another connection has no reply for which the invalidations could wait.
+    if !writes.is_empty() && (caching.no_loop || caching.redirect == 0) {
+        seen.writer.insert(caching.tracker.writer(writes)).begin();
     }
-    if !seen.writes.is_empty() {
-        caching.tracker.begin_write(&seen.writes);
+    if command.runs_script() {
+        // The script before it may run again with the kept state, and has its own flag there.
+        (seen.has_read, client.calls) = (Some(Arc::default()), None);
     }
-    client.seen = (!seen.reads.is_empty() || !seen.writes.is_empty()).then(|| Box::new(seen));
-}
-
-fn add_keys(seen: &mut Seen, command: &Command, keys: Vec<Bytes>) {
-    // A script may read and write its keys.
-    if command.kind == Kind::Read || command.runs_script() {
-        seen.reads.extend(keys.iter().cloned());
-    }
-    if command.writes() || command.runs_script() {
-        seen.writes.extend(keys);
-    }
+    client.seen = (!seen.reads.is_empty() || seen.writer.is_some()).then(|| Box::new(seen));
 }
 
 /// Writes invalidations to a client. As in Redis, one of RESP2 gets only those of other clients, and only as
@@ -282,10 +279,24 @@ pub(in crate::frontend::resp) fn write_invalid(invalid: &Invalid, client: &Clien
         to.integer(i64::try_from(lost).unwrap_or(i64::MAX));
     }
     let is_understood = is_new || invalid.is_redirected && pubsub::is_subscribed(client);
-    if !is_understood || !invalid.all && invalid.keys.is_empty() {
+    if !is_understood {
         return;
     }
-    if is_new {
+    if invalid.all {
+        begin_message(is_new, to);
+        to.null();
+    }
+    for keys in &invalid.messages {
+        begin_message(is_new, to);
+        // As in Redis, the message does not tell the databases.
+        let names: BTreeSet<&[u8]> = keys.iter().map(|key| name_of(key)).collect();
+        to.array(names.len());
+        names.into_iter().for_each(|name| to.bulk(name));
+    }
+}
+
+fn begin_message(is_resp3: bool, to: &mut Encoder<'_>) {
+    if is_resp3 {
         to.push(2);
         to.bulk(b"invalidate");
     } else {
@@ -293,11 +304,4 @@ pub(in crate::frontend::resp) fn write_invalid(invalid: &Invalid, client: &Clien
         to.bulk(b"message");
         to.bulk(CHANNEL);
     }
-    if invalid.all {
-        return to.null();
-    }
-    // As in Redis, the message does not tell the databases.
-    let names: BTreeSet<&[u8]> = invalid.keys.iter().map(|key| name_of(key)).collect();
-    to.array(names.len());
-    names.into_iter().for_each(|name| to.bulk(name));
 }
