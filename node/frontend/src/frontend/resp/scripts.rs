@@ -176,6 +176,11 @@ impl Scripts {
         self.known.lock().scripts.get(sha.as_str()).cloned()
     }
 
+    /// Returns the number of the known scripts.
+    pub(super) fn count(&self) -> usize {
+        self.known.lock().scripts.len()
+    }
+
     /// Forgets all scripts.
     pub(super) fn forget(&self) {
         *self.known.lock() = Known::default();

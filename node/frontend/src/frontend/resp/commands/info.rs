@@ -57,6 +57,7 @@ pub(super) fn info(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         errors: front_end.stats.errors(),
         denials: front_end.security.access.denials(),
         limits: Arc::clone(&front_end.limits),
+        scripts: context.server.scripts.count(),
         run_id: context.server.run_id.clone(),
         blocked: context.server.clients.all().iter().filter(|client| client.waits()).count(),
         certificate_end_s: front_end.security.tls.as_ref().map_or(0, |tls| tls.end_s()),
@@ -85,6 +86,7 @@ struct Readings {
     denials: Denials,
     limits: Arc<ClientLimits>,
     run_id: String,
+    scripts: usize,
     /// Number of the clients that wait for elements, or for the end of a pause.
     blocked: usize,
     certificate_end_s: u64,
@@ -106,17 +108,7 @@ fn write_section(section: &str, keyspace: &dyn Keyspace, readings: &Readings, te
             field("caskade_client_buffer_bytes", &limits.buffer_bytes());
             field("caskade_client_buffer_bytes_max", &limits.buffer_bytes_max);
         }
-        "memory" => {
-            let Memory { own, resident } = memory();
-            field("# Memory\r\nused_memory", &own);
-            field("used_memory_human", &human(own));
-            field("used_memory_rss", &resident);
-            field("used_memory_rss_human", &human(resident));
-            field("mem_clients_normal", &limits.buffer_bytes());
-            field("maxmemory", &0);
-            field("maxmemory_human", &human(0));
-            field("maxmemory_policy", &"noeviction");
-        }
+        "memory" => write_memory(readings, &mut field),
         "persistence" => write_persistence(keyspace, &mut field),
         "stats" => write_stats(keyspace, readings, &mut field),
         // Each node is the primary of some keys and has copies of others: CLUSTER SHARDS shows which.
@@ -178,6 +170,19 @@ fn write_server(
     field("uptime_in_seconds", &uptime_s);
     field("uptime_in_days", &(uptime_s / 86_400));
     field("caskade_certificate_end_s", &readings.certificate_end_s);
+}
+
+fn write_memory(readings: &Readings, field: &mut impl FnMut(&str, &dyn std::fmt::Display)) {
+    let Memory { own, resident } = memory();
+    field("# Memory\r\nused_memory", &own);
+    field("used_memory_human", &human(own));
+    field("used_memory_rss", &resident);
+    field("used_memory_rss_human", &human(resident));
+    field("number_of_cached_scripts", &readings.scripts);
+    field("mem_clients_normal", &readings.limits.buffer_bytes());
+    field("maxmemory", &0);
+    field("maxmemory_human", &human(0));
+    field("maxmemory_policy", &"noeviction");
 }
 
 /// Returns a size in the largest unit below it, as Redis writes it.
