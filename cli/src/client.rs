@@ -6,6 +6,7 @@
 mod choice;
 mod databases;
 mod reads;
+mod scan;
 
 use std::fmt;
 use std::future::Future;

@@ -7,7 +7,7 @@ use redis::cmd;
 use serde_json::json;
 
 use crate::args::DatabaseCommand;
-use crate::client::{Addr, Client};
+use crate::client::{Addr, Client, ClientError};
 use crate::exit::Exit;
 use crate::output::{Output, count, table};
 
@@ -50,6 +50,17 @@ async fn list(client: &mut Client, out: &mut Output) -> anyhow::Result<Exit> {
     });
     out.either(&table(&[">DATABASE", ">KEYS", ">EXPIRING", "PLACEMENT"], texts), &objects.collect())?;
     Ok(Exit::Done)
+}
+
+/// Returns the number of the keys of the selected database. DBSIZE may count only those of one node, so it
+/// serves only a user without INFO.
+pub(super) async fn key_count(client: &mut Client) -> Result<u64, ClientError> {
+    let info: String = client.ask(cmd("INFO").arg("keyspace")).await.unwrap_or_default();
+    let selected = client.addr().database().unwrap_or(0);
+    match info.lines().filter_map(size_of_line).find(|(number, _)| *number == selected) {
+        Some((_, (keys, _))) => Ok(keys),
+        None => client.ask(&cmd("DBSIZE")).await,
+    }
 }
 
 /// Reads a line such as `db1:keys=5,expires=2,avg_ttl=0`.

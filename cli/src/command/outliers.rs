@@ -7,6 +7,7 @@ use caskade_engine::slots::{partition_of, slot_of};
 use redis::cmd;
 use serde_json::json;
 
+use super::database;
 use crate::args::OutlierArgs;
 use crate::client::{Addr, Client};
 use crate::exit::Exit;
@@ -114,12 +115,12 @@ pub(crate) async fn sizes(router: &mut Router, keys: &[Vec<u8>]) -> anyhow::Resu
 /// Runs `bigkeys`: asks the primary of each key for the length of its value.
 pub(crate) async fn bigkeys(addr: &Addr, args: &OutlierArgs, out: &mut Output) -> anyhow::Result<Exit> {
     let (mut client, mut router) = (Client::connect(addr).await?, Router::to_primaries(addr).await?);
-    let bar = bar("keys", client.ask(&cmd("DBSIZE")).await?);
+    let bar = bar("keys", database::key_count(&mut client).await?);
     let mut largest = Largest { keys_max: args.max as usize, found: Vec::new() };
     let mut cursor = "0".to_owned();
     loop {
         let page = cmd("SCAN").arg(&cursor).arg("COUNT").arg(PAGE_KEYS).to_owned();
-        let (next, keys): (String, Vec<Vec<u8>>) = client.ask(&page).await?;
+        let (next, keys) = client.scan(&page).await?;
         for (key, (kind, bytes)) in keys.iter().zip(sizes(&mut router, &keys).await?) {
             largest.add(bytes, key.clone(), kind);
         }

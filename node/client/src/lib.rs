@@ -2,12 +2,13 @@
 //!
 //! [`target`] chooses the addresses, and [`login`] connects to a node or to a [`collected`] file. [`units`]
 //! formats numbers and times, and [`ring`] judges a partition. [`private`] writes files for their owner only.
-//! [`stream`] opens a connection without the client library.
+//! [`stream`] opens a connection without the client library. [`scan`] asks for the keys of all nodes.
 
 pub mod collected;
 pub mod login;
 pub mod private;
 pub mod ring;
+pub mod scan;
 pub mod stream;
 pub mod target;
 pub mod units;

@@ -21,7 +21,7 @@ use crate::cluster::view;
 use crate::config::{self, Redirect, Settings};
 use crate::data::{
     Blocking, ChangesQuery, DatabaseSizes, FrontEnds, Hold, KeyRange, KeysInOrder, Listing, LookBack,
-    Moments, Monitors, NewRecords, Notifications, Numberings, Plane,
+    Moments, Monitors, NewRecords, Notifications, Numberings, Plane, Reach,
 };
 use crate::databases::Namespace;
 use crate::documents::{Document, DocumentName};
@@ -200,7 +200,24 @@ impl Keyspace for NodeKeyspace {
     }
 
     fn redirects(&self) -> bool {
-        self.0.settings.redirect == Redirect::Moved
+        self.0.settings.redirect != Redirect::Proxy
+    }
+
+    fn reach(&self) -> Reach {
+        if self.0.settings.redirect == Redirect::Cluster { Reach::OwnPartitions } else { Reach::Cluster }
+    }
+
+    fn scan_own(
+        &self,
+        listing: Listing,
+        cursor: u64,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<ScanPage, Failure>> {
+        Box::pin(self.0.plane.walker().scan_within(Reach::OwnPartitions, listing, cursor, limit))
+    }
+
+    fn count_own(&self, namespace: Namespace) -> BoxFuture<'_, Result<u64, Failure>> {
+        Box::pin(self.0.plane.walker().count_own(namespace.stored))
     }
 
     fn elsewhere(&self, key: &[u8], readonly: bool, local: Option<IpAddr>) -> Option<ClientPlace> {

@@ -470,7 +470,7 @@ fn replaced(reply: &Reply, id: &str) -> Reply {
     }
 }
 
-async fn caskctl(addr: &str, args: &[&str]) -> Result<Finished> {
+pub(crate) async fn caskctl(addr: &str, args: &[&str]) -> Result<Finished> {
     let mut command = Command::new(binary("caskctl")?);
     command.args(["--addr", addr]).args(args);
     run(command).await

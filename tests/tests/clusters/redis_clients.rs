@@ -4,9 +4,13 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use caskade_tests::conformance::wire::Wire;
 use caskade_tests::{Builder, Cluster, Python, run_for, tools, with_cluster};
 use redis::cluster::ClusterClientBuilder;
 use redis::{RedisResult, cmd};
+
+use crate::addresses::caskctl;
+use crate::calls::ask;
 
 /// Includes the time to install Python packages.
 pub(crate) const LIMIT: Duration = Duration::from_secs(240);
@@ -70,6 +74,37 @@ fn redis_cluster_of_python_loses_nothing_while_a_node_is_killed() {
             Ok(())
         });
     }
+}
+
+#[test]
+fn cluster_clients_see_each_key_and_event_once_and_caskctl_sees_all() {
+    with_cluster(builder(3).arg("--redirect", "cluster"), LIMIT, async |cluster| {
+        let Some(python) = Python::with(&["redis"]).await? else { return Ok(()) };
+        python.run(&script("with_cluster_walks.py"), cluster.addrs()).await?;
+        let (addr, mut check) = (cluster.node(0)?.addr(), tools::command("redis-cli")?);
+        check.args(["--cluster", "check", &addr]);
+        let report = run_for(check, COMMAND_MAX).await?.success()?;
+        ensure!(report.contains("300 keys in 3 masters"), "{report}");
+        let listed = caskctl(&addr, &["scan"]).await?.success()?;
+        ensure!(listed.lines().count() == 300, "{listed}");
+        let largest = caskctl(&addr, &["bigkeys", "--json", "--max", "1000"]).await?.success()?;
+        ensure!(largest.matches("key:").count() == 300, "{largest}");
+        Ok(())
+    });
+}
+
+/// Programs of release 8164da6 ask one node for all keys.
+#[test]
+fn node_that_only_redirects_shows_all_keys() {
+    with_cluster(builder(3).arg("--redirect", "moved"), LIMIT, async |cluster| {
+        let addr = cluster.node(0)?.addr();
+        let pairs = Vec::from_iter((0..60).map(|number| number.to_string()));
+        let words = Vec::from_iter(["mset"].into_iter().chain(pairs.iter().map(String::as_str)));
+        caskctl(&addr, &words).await?.success()?;
+        let mut wire = Wire::connect(&addr)?;
+        ensure!(ask(&mut wire, "KEYS *")?.split(' ').count() == 30 && ask(&mut wire, "DBSIZE")? == "30");
+        Ok(())
+    });
 }
 
 #[test]

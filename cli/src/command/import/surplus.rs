@@ -77,8 +77,7 @@ async fn search(import: &mut Import, treatment: Treatment, surplus: &mut Counted
     let (mut client, mut cursor) = (Client::connect(&import.addr).await?, "0".to_owned());
     loop {
         let account = &mut import.account;
-        let (next, mut keys): (String, Vec<Vec<u8>>) =
-            client.ask(&scan(&cursor, &account.prefix, SCANNED)).await?;
+        let (next, mut keys) = client.scan(&scan(&cursor, &account.prefix, SCANNED)).await?;
         // SCAN may return a key twice.
         keys.retain(|key| account.see(account.name(key)));
         if treatment == Treatment::Delete {

@@ -39,6 +39,8 @@ pub enum Redirect {
     Proxy,
     /// Redis Cluster's MOVED, with the address of the primary.
     Moved,
+    /// As `Moved`, and the node shows only the keys that it is primary of.
+    Cluster,
 }
 
 /// Policy for client certificates.
@@ -493,7 +495,7 @@ impl Describe for Elsewhere {
     }
 
     fn allowed(&self) -> String {
-        "proxy or moved".into()
+        "proxy, moved or cluster".into()
     }
 }
 
@@ -502,6 +504,7 @@ impl Kind<Redirect> for Elsewhere {
         match text.trim() {
             "proxy" => Some(Redirect::Proxy),
             "moved" => Some(Redirect::Moved),
+            "cluster" => Some(Redirect::Cluster),
             _ => None,
         }
     }
@@ -510,6 +513,7 @@ impl Kind<Redirect> for Elsewhere {
         let name = match value {
             Redirect::Proxy => "proxy",
             Redirect::Moved => "moved",
+            Redirect::Cluster => "cluster",
         };
         Some(Value::String(name.into()))
     }

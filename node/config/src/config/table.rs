@@ -366,7 +366,7 @@ settings! {
     max_clients: u32, Int(1..=1_000_000, "connections"), 10_000, Live;
     /// Reply to a Redis client for a key whose primary is another node. proxy: the node forwards the command
     /// and returns the reply. moved: MOVED, as in Redis Cluster, and CROSSSLOT for commands with keys of
-    /// several slots.
+    /// several slots. cluster: as moved, and SCAN, KEYS, DBSIZE and keyspace events concern one node.
     redirect: Redirect, Elsewhere, Redirect::Proxy;
     /// Databases that clients can select. Keys of higher numbers stay stored.
     databases: u32, Int(1..=1024, "databases"), 16;

@@ -76,4 +76,4 @@ pub use route::{Blocking, Delivery, GuessedPages, Hold, Turn, Waiter};
 #[doc(hidden)]
 pub use shared::Waited;
 pub use shared::{DamageFound, DataLimits, DiskStats, Notice, Parts, Proposals};
-pub use walk::KeysInOrder;
+pub use walk::{KeysInOrder, Reach};

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -20,6 +20,8 @@ use crate::kv::{EventClasses, KeyEvent};
 #[derive(Debug, Default)]
 pub struct Notifications {
     classes: AtomicU16,
+    /// Whether only the subscribers of this node get them.
+    are_local: AtomicBool,
     /// The notifications and other messages that nodes have missed.
     pub(super) gaps: Gaps,
 }
@@ -33,6 +35,12 @@ impl Notifications {
     /// Replaces the selected events, for the operations that begin after it.
     pub fn select(&self, classes: EventClasses) {
         self.classes.store(classes.bits(), Ordering::Relaxed);
+    }
+
+    /// Sets whether only the subscribers of this node get its events.
+    #[doc(hidden)]
+    pub fn set_local(&self, are_local: bool) {
+        self.are_local.store(are_local, Ordering::Relaxed);
     }
 }
 
@@ -55,7 +63,7 @@ impl Gaps {
 }
 
 impl Shared {
-    /// Notifies the subscribers on all nodes of these events. Never blocks.
+    /// Notifies the subscribers of these events. Never blocks.
     pub(super) fn notify(self: &Arc<Self>, events: Vec<KeyEvent>) {
         if events.is_empty() {
             return;
@@ -70,7 +78,12 @@ impl Shared {
             let by_key = classes.by_key().then(|| (channel("keyspace", number, &key), name.clone()));
             let by_event = classes.by_event().then(|| (channel("keyevent", number, &name), key));
             for (channel, text) in by_key.into_iter().chain(by_event) {
-                self.spread(Message { sharded: false, channel, text }, || None);
+                let message = Message { sharded: false, channel, text };
+                if self.notifications.are_local.load(Ordering::Relaxed) {
+                    self.channels.deliver(message);
+                } else {
+                    self.spread(message, || None);
+                }
             }
         }
     }

@@ -18,7 +18,7 @@ use crate::channels::{Channels, Message};
 use crate::config::Settings;
 use crate::data::{
     Blocking, ChangesQuery, DatabaseSize, DatabaseSizes, FrontEnds, Hold, KeyRange, KeysInOrder, Listing,
-    LookBack, Moments, Monitors, NewRecords, Notifications, Numberings,
+    LookBack, Moments, Monitors, NewRecords, Notifications, Numberings, Reach,
 };
 use crate::databases::Namespace;
 use crate::documents::{Document, DocumentName};
@@ -287,6 +287,29 @@ pub trait Keyspace: Send + Sync + 'static {
     /// Returns whether the node redirects clients to a key's primary instead of forwarding their commands.
     fn redirects(&self) -> bool {
         false
+    }
+
+    /// Returns the keys that SCAN, KEYS, DBSIZE and keyspace events show to the Redis clients of this node.
+    #[doc(hidden)]
+    fn reach(&self) -> Reach {
+        Reach::Cluster
+    }
+
+    /// Returns a page as [`Keyspace::scan_of`] does, of [`Reach::OwnPartitions`].
+    #[doc(hidden)]
+    fn scan_own(
+        &self,
+        listing: Listing,
+        cursor: u64,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<ScanPage, Failure>> {
+        self.scan_of(listing, cursor, limit)
+    }
+
+    /// Returns the number of these keys.
+    #[doc(hidden)]
+    fn count_own(&self, namespace: Namespace) -> BoxFuture<'_, Result<u64, Failure>> {
+        self.count_of(namespace)
     }
 
     /// Returns the address of a key's primary if the client must be redirected there. `readonly`: any copy

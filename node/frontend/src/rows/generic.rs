@@ -81,7 +81,7 @@ rows! {
     dump::restore => caskade_commands::dump::RESTORE,
     all_keys::scan => spec("scan", -2, GROUP, READONLY).acl(acl::KEYSPACE)
         .tips(&[VARYING, "request_policy:special"])
-        .docs("cursor [MATCH pattern] [COUNT n] [TYPE type]",
+        .docs("cursor [MATCH pattern] [COUNT n] [TYPE type] [NODES ALL]",
               "Returns the keys, a page at a time."),
     sort::sort => spec("sort", -2, GROUP, WRITE | DENYOOM | MOVABLEKEYS)
         .on(&[one(1, RO | ACCESS), unknown(RO | ACCESS).note(BY_GET), sorted_into(OW | UPDATE).note(STORE)])

@@ -11,4 +11,5 @@ mod walker;
 
 pub use range::KeysInOrder;
 pub(crate) use shares::Awaited;
+pub use walker::Reach;
 pub(crate) use walker::Walker;

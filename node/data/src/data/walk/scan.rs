@@ -8,7 +8,7 @@ use caskade_engine::spaces::{Space, home_of};
 use futures::StreamExt as _;
 use futures::stream::FuturesOrdered;
 
-use super::walker::Walker;
+use super::walker::{Reach, Walker};
 use crate::data::ask::damaged;
 use crate::data::message::{Answer, Listing, Request};
 use crate::id::Partition;
@@ -38,8 +38,17 @@ impl Walker {
     ///
     /// # Errors
     /// No node serves the partition of the cursor.
-    pub async fn scan_of(
+    pub async fn scan_of(&self, listing: Listing, cursor: u64, limit: usize) -> Result<ScanPage, Failure> {
+        self.scan_within(Reach::Cluster, listing, cursor, limit).await
+    }
+
+    /// Returns a page as [`Walker::scan_of`] does, of some partitions.
+    ///
+    /// # Errors
+    /// No node serves the partition of the cursor.
+    pub async fn scan_within(
         &self,
+        reach: Reach,
         mut listing: Listing,
         cursor: u64,
         limit: usize,
@@ -60,8 +69,9 @@ impl Walker {
         let mut width: u16 = 1;
         'walk: while partition < last && keys.len() < limit {
             let (first, share) = ((partition, from), (limit - keys.len()).div_ceil(width.into()));
-            let ask =
-                |asked| self.keys_page(listing, asked, if asked == first.0 { first.1 } else { 0 }, share);
+            let ask = |asked| {
+                self.keys_page(reach, listing, asked, if asked == first.0 { first.1 } else { 0 }, share)
+            };
             let mut pages = FuturesOrdered::from_iter((partition..last.min(partition + width)).map(ask));
             width *= 2;
             while keys.len() < limit
@@ -94,11 +104,15 @@ impl Walker {
 
     async fn keys_page(
         &self,
+        reach: Reach,
         listing: Listing,
         partition: Partition,
         from: u64,
         limit: usize,
     ) -> Result<(Vec<Bytes>, Option<u64>), Failure> {
+        if !self.covers(reach, partition) {
+            return Ok((Vec::new(), None));
+        }
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
         let request = match listing == Listing::default() {
             true => Request::KeysPage { partition, from, limit },

@@ -8,7 +8,7 @@ use caskade_engine::spaces::Space;
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use super::walker::{UNSERVED_PAUSE, Walker};
+use super::walker::{Reach, UNSERVED_PAUSE, Walker};
 use crate::cluster::plan::{PartitionSize, SizesByPartition};
 use crate::data::cells::Role;
 use crate::data::message::{Answer, Counted, DatabaseSize, DatabaseSizes, Request};
@@ -26,7 +26,7 @@ impl Walker {
     /// # Errors
     /// A partition is not served, or a transaction in it is not finished: the sum would be wrong.
     pub async fn count(&self) -> Result<u64, Failure> {
-        Ok(self.sum_of_partitions(Counted::Live).await?.0)
+        Ok(self.sum_of_partitions(Reach::Cluster, Counted::Live).await?.0)
     }
 
     /// Returns the number of keys that have an expiry.
@@ -34,7 +34,7 @@ impl Walker {
     /// # Errors
     /// As [`Walker::count`].
     pub async fn count_expiring(&self) -> Result<u64, Failure> {
-        Ok(self.sum_of_partitions(Counted::Expiring).await?.0)
+        Ok(self.sum_of_partitions(Reach::Cluster, Counted::Expiring).await?.0)
     }
 
     /// Returns the numbers of the keys of each stored database that has any.
@@ -43,21 +43,35 @@ impl Walker {
     /// As [`Walker::count`].
     pub async fn count_databases(&self) -> Result<DatabaseSizes, Failure> {
         if self.shared.state().uses_protocol_2() {
-            return Ok(self.sum_of_partitions(Counted::Databases).await?.1);
+            return Ok(self.sum_of_partitions(Reach::Cluster, Counted::Databases).await?.1);
         }
         let keys @ 1.. = self.count().await? else { return Ok(DatabaseSizes::new()) };
         // Clients write between the two counts.
         Ok([(0, DatabaseSize { keys, expiring: self.count_expiring().await?.min(keys) })].into())
     }
 
+    /// Returns the number of the keys of a stored database in [`Reach::OwnPartitions`].
+    ///
+    /// # Errors
+    /// As [`Walker::count`].
+    pub async fn count_own(&self, stored: u16) -> Result<u64, Failure> {
+        let (_, sizes) = self.sum_of_partitions(Reach::OwnPartitions, Counted::Databases).await?;
+        Ok(sizes.get(&stored).map_or(0, |size| size.keys))
+    }
+
     /// Asks the primaries until each partition is counted. Returns the count, or the sizes of the databases.
-    async fn sum_of_partitions(&self, counted: Counted) -> Result<(u64, DatabaseSizes), Failure> {
+    async fn sum_of_partitions(
+        &self,
+        reach: Reach,
+        counted: Counted,
+    ) -> Result<(u64, DatabaseSizes), Failure> {
         let (began, timeout_ms) = (Instant::now(), self.shared.live.request_timeout_ms());
         let has_waited = |ms| began.elapsed() >= Duration::from_millis(ms);
         let names_partitions = self.shared.state().uses_protocol_2();
         let (mut total, mut left) = (0, BTreeSet::from_iter(all_partitions()));
         let mut all = DatabaseSizes::new();
         loop {
+            left.retain(|partition| self.covers(reach, *partition));
             let by_node = self.by_primary(left.iter().copied());
             let by_node = by_node.map_err(|partition| self.shared.no_primary(partition, 0))?;
             let ask = |(node, partitions): (&NodeId, &Vec<Partition>)| {
@@ -91,7 +105,7 @@ impl Walker {
             if !is_blocked && has_waited(UNSERVED_MS_MAX.min(timeout_ms)) {
                 return Err(self.shared.no_primary(unserved, began.elapsed().as_millis() as u64));
             }
-            if !names_partitions {
+            if !names_partitions && reach == Reach::Cluster {
                 // A node counts all its partitions, so a second answer would count some of them twice.
                 (total, left) = (0, all_partitions().collect());
             }

@@ -20,6 +20,18 @@ const DAMAGED_PAUSE: Duration = Duration::from_millis(200);
 /// Pause before a request is repeated because no node serves the partition.
 pub(super) const UNSERVED_PAUSE: Duration = Duration::from_millis(20);
 
+/// The partitions that a walk covers.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Reach {
+    /// All.
+    #[default]
+    Cluster,
+    /// Those of which no other node is the primary. So a walk fails for a partition without one, and does not
+    /// leave it out unnoticed.
+    OwnPartitions,
+}
+
 /// Answers requests about the keys of many partitions, with the help of their primaries.
 #[doc(hidden)]
 pub struct Walker {
@@ -39,6 +51,12 @@ impl Walker {
         let is_live = |key: &KeyInfo| key.expiry_ms == 0 || key.expiry_ms > now_ms;
         let visible = keys.into_iter().filter(|key| is_live(key) && !is_internal(&key.key));
         visible.map(|key| key.key).collect()
+    }
+
+    /// Returns whether a walk covers the partition now.
+    pub(super) fn covers(&self, reach: Reach, partition: Partition) -> bool {
+        let primary = || self.shared.view.load().primaries.get(usize::from(partition)).copied().flatten();
+        reach == Reach::Cluster || primary().is_none_or(|node| node == self.shared.node)
     }
 
     /// Groups partitions by their primaries.

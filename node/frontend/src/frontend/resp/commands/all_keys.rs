@@ -1,4 +1,4 @@
-//! Commands on all keys of a database, or of the cluster.
+//! Commands on all keys of a database, or of the cluster. Those that read cover the node's [`Reach`].
 //!
 //! In EXEC they run after the transaction, so that its writes are one. They see the keys that the transaction
 //! names as these were at their place among its commands, and all others as they are after it. In a
@@ -13,7 +13,7 @@ use super::command::{Command, IN_FLIGHT_MAX};
 use super::context::{Collected, Context, Handled, Within, later};
 use super::databases;
 use super::errors::{integer, syntax_error};
-use crate::data::Listing;
+use crate::data::{Listing, Reach};
 use crate::databases::Namespace;
 use crate::exchange::Ticket;
 use crate::frontend::flush::{flush, flush_database};
@@ -64,6 +64,7 @@ pub(super) fn prepare(
 /// all keys. There are none outside of transactions.
 #[derive(Default)]
 struct OwnKeys {
+    reach: Reach,
     namespace: Namespace,
     tickets: Vec<(Bytes, Ticket)>,
     others_removed: bool,
@@ -71,6 +72,7 @@ struct OwnKeys {
 
 /// The same keys, with their states.
 struct Seen {
+    reach: Reach,
     namespace: Namespace,
     /// The flags of each that is present.
     own: BTreeMap<Bytes, Option<u64>>,
@@ -79,9 +81,9 @@ struct Seen {
 
 impl OwnKeys {
     fn here(context: &Context<'_>) -> Self {
-        let namespace = context.client.database.namespace();
+        let (reach, namespace) = (context.server.keyspace.reach(), context.client.database.namespace());
         let collected = match context.within {
-            None => return Self { namespace, ..Self::default() },
+            None => return Self { reach, namespace, ..Self::default() },
             Some(Within::Transaction(collected)) => collected,
             Some(Within::Script(copies)) => {
                 let mut copies = copies.lock();
@@ -90,6 +92,7 @@ impl OwnKeys {
                 let inspect =
                     |key: Bytes| (key.clone(), Ticket::Ready(copies.execute(on(key, Action::Inspect))));
                 return Self {
+                    reach,
                     namespace,
                     tickets: keys.into_iter().map(inspect).collect(),
                     others_removed: false,
@@ -101,7 +104,7 @@ impl OwnKeys {
             Vec::from_iter(collected.keys.iter().filter(|key| namespace.name_of(key).is_some()).cloned());
         let others_removed = [None, Some(namespace.stored)].iter().any(|it| collected.flushed.contains(it));
         let inspect = |key: Bytes| (key.clone(), collected.add(on(key, Action::Inspect)));
-        Self { namespace, tickets: keys.into_iter().map(inspect).collect(), others_removed }
+        Self { reach, namespace, tickets: keys.into_iter().map(inspect).collect(), others_removed }
     }
 
     /// Waits for the transaction.
@@ -111,7 +114,7 @@ impl OwnKeys {
             let meta = if let Outcome::Meta(meta) = ticket.wait().await? { meta } else { None };
             own.insert(key, meta.map(|meta| if is_head(meta.user_flags) { meta.user_flags } else { 0 }));
         }
-        Ok(Seen { namespace: self.namespace, own, others_removed: self.others_removed })
+        Ok(Seen { reach: self.reach, namespace: self.namespace, own, others_removed: self.others_removed })
     }
 }
 
@@ -134,7 +137,7 @@ impl Seen {
             return Ok(ScanPage::default());
         }
         let listing = Listing { namespace: self.namespace, type_flags: None };
-        let mut page = keyspace.scan_of(listing, cursor, limit).await?;
+        let mut page = page_of(keyspace, self.reach, listing, (cursor, limit)).await?;
         page.keys.retain(|key| !self.own.contains_key(key));
         Ok(with_names(self.namespace, page))
     }
@@ -144,7 +147,10 @@ impl Seen {
         if self.others_removed {
             return Ok(0);
         }
-        let all = keyspace.count_of(self.namespace).await?;
+        let all = match self.reach {
+            Reach::Cluster => keyspace.count_of(self.namespace).await?,
+            Reach::OwnPartitions => keyspace.count_own(self.namespace).await?,
+        };
         // One by one: a transaction would wait for the locks of the script that asks.
         let inspect = |key: &Bytes| keyspace.submit(Operation { key: key.clone(), action: Action::Inspect });
         let mut own = 0;
@@ -154,6 +160,18 @@ impl Seen {
             }
         }
         Ok(all.saturating_sub(own))
+    }
+}
+
+async fn page_of(
+    keyspace: &dyn Keyspace,
+    reach: Reach,
+    listing: Listing,
+    (cursor, limit): (u64, usize),
+) -> Result<ScanPage, Failure> {
+    match reach {
+        Reach::Cluster => keyspace.scan_of(listing, cursor, limit).await,
+        Reach::OwnPartitions => keyspace.scan_own(listing, cursor, limit).await,
     }
 }
 
@@ -183,12 +201,13 @@ struct Scan {
     pattern: Option<Vec<u8>>,
     /// As in [`Listing`].
     type_flags: Option<u64>,
+    reach: Reach,
 }
 
 impl Scan {
-    fn read(args: Args<'_>) -> Result<Self, Refusal> {
+    fn read(args: Args<'_>, reach: Reach) -> Result<Self, Refusal> {
         let cursor = parse_u64(args.get(1)).ok_or_else(|| Refusal::from("ERR invalid cursor"))?;
-        let mut scan = Self { cursor, count: SCAN_COUNT, pattern: None, type_flags: None };
+        let mut scan = Self { cursor, count: SCAN_COUNT, pattern: None, type_flags: None, reach };
         for index in (2..args.len()).step_by(2) {
             let (option, value) = (args.get(index), args.get(index + 1));
             let is = |name: &str| index + 1 < args.len() && option.eq_ignore_ascii_case(name.as_bytes());
@@ -199,6 +218,8 @@ impl Scan {
                 scan.pattern = (value != b"*").then(|| value.to_vec());
             } else if is("type") {
                 scan.type_flags = Some(flags_of_type(value));
+            } else if is("nodes") && value.eq_ignore_ascii_case(b"all") {
+                scan.reach = Reach::Cluster;
             } else {
                 return Err(syntax_error());
             }
@@ -217,9 +238,9 @@ fn flags_of_type(name: &[u8]) -> u64 {
     kind.map_or(if name.eq_ignore_ascii_case(b"string") { 0 } else { u64::MAX }, Kind::flags)
 }
 
-/// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
+/// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [NODES ALL]`
 pub(super) fn scan(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    let scan = Scan::read(args)?;
+    let scan = Scan::read(args, context.server.keyspace.reach())?;
     let keyspace = context.server.keyspace.clone();
     let mut room = context.room();
     let listing = Listing { namespace: databases::present(context)?, type_flags: scan.type_flags };
@@ -229,7 +250,8 @@ pub(super) fn scan(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         OwnKeys::default()
     };
     let page = async move {
-        let (seen, mut page) = (own.seen().await?, keyspace.scan_of(listing, scan.cursor, scan.count).await?);
+        let seen = own.seen().await?;
+        let mut page = page_of(keyspace.as_ref(), scan.reach, listing, (scan.cursor, scan.count)).await?;
         page.keys.retain(|key| !seen.own.contains_key(key));
         let mut page = with_names(listing.namespace, page);
         page.keys.extend(seen.present_of(scan.type_flags).filter(|_| scan.cursor == 0));
@@ -250,7 +272,7 @@ const KEYS_MAX: usize = 1_000_000;
 /// Keys of one page of a walk.
 const WALK_STEP: usize = 1000;
 
-/// `KEYS pattern`: a walk over the whole cluster.
+/// `KEYS pattern`: a whole walk.
 pub(super) fn keys(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let (keyspace, pattern) = (context.server.keyspace.clone(), args.bytes(1));
     let (mut room, own) = (context.room(), OwnKeys::here(context));

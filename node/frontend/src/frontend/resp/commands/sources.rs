@@ -14,6 +14,7 @@ use caskade_engine::history::HistoryLimits;
 
 use super::parameter::{Parameter, Target};
 use crate::config::{Settings, Source, changed, check_change};
+use crate::data::Reach;
 use crate::documents::{Document, DocumentName, SharedSettings};
 use crate::frontend::context::Configured;
 use crate::frontend::resp::state::ServerState;
@@ -147,6 +148,7 @@ fn apply(server: &ServerState, before: &Settings, settings: &Settings) {
     if settings.client_unread_s != before.client_unread_s {
         limits.set_patience_s(settings.client_unread_s);
     }
+    keyspace.notifications().set_local(keyspace.reach() == Reach::OwnPartitions);
     if keyspace.notifications().classes() != settings.notify_keyspace_events {
         keyspace.notifications().select(settings.notify_keyspace_events);
     }
