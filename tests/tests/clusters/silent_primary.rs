@@ -3,7 +3,10 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use caskade_tests::{Builder, keys_led_by, with_cluster};
+use caskade_tests::conformance::wire::Wire;
+use caskade_tests::{Builder, eventually, keys_led_by, with_cluster};
+
+use crate::calls::talk;
 
 const LIMIT: Duration = Duration::from_secs(60);
 /// The configured time-out, plus time for a slow machine.
@@ -32,5 +35,20 @@ fn request_to_a_silent_primary_ends_with_the_request_time_out() {
             ensure!(error.code() == Some(expected), "{expected}, not {error:?}");
         }
         cluster.node_mut(victim)?.resume()
+    });
+}
+
+#[test]
+fn change_of_all_nodes_fails_while_one_is_silent() {
+    let builder = Builder::new(3).arg("--lease-ms", "30000").arg("--request-timeout-ms", "1000");
+    with_cluster(builder, LIMIT, async |cluster| {
+        let victim = (cluster.coordinator().await? + 1) % 3;
+        let mut wire = Wire::connect(&cluster.node((victim + 1) % 3)?.addr())?;
+        let changes = ["SCRIPT FLUSH", "CONFIG SET notify-keyspace-events KEA"];
+        cluster.node_mut(victim)?.pause()?;
+        talk(&mut wire, &changes.map(|line| (line, "UNKNOWN node *")))?;
+        cluster.node_mut(victim)?.resume()?;
+        eventually("all nodes answer", LIMIT, async || talk(&mut wire, &changes.map(|line| (line, "OK"))))
+            .await
     });
 }

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 
 use super::message::{Answer, Request};
 use super::shared::Shared;
+use crate::id::NodeId;
 
 /// Longest wait for another node's answer: about the time after which a silent node counts as down.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
@@ -41,13 +42,23 @@ impl FrontEnds {
     /// Returns the answers of the other nodes that are up and answer in time; none under version 1 of the
     /// peer protocol.
     pub async fn ask(&self, words: Vec<Bytes>) -> Vec<Vec<Bytes>> {
+        self.ask_each(words).await.into_iter().filter_map(|(_, answer)| answer).collect()
+    }
+
+    /// Sends a change to the same nodes. Returns those that have not confirmed it.
+    pub async fn tell(&self, words: Vec<Bytes>) -> Vec<NodeId> {
+        let answers = self.ask_each(words).await.into_iter();
+        answers.filter(|(_, answer)| answer.is_none()).map(|(node, _)| node).collect()
+    }
+
+    async fn ask_each(&self, words: Vec<Bytes>) -> Vec<(NodeId, Option<Vec<Bytes>>)> {
         if !self.shared.state().uses_protocol_2() {
             return Vec::new();
         }
-        let request = Request::FrontEnd(words);
-        let ask = |node| tokio::time::timeout(ANSWER_TIME_MAX, self.shared.ask(node, &request));
-        let answers = join_all(self.shared.others_up().into_iter().map(ask)).await;
+        let (request, nodes) = (Request::FrontEnd(words), self.shared.others_up());
+        let ask = |node: &NodeId| tokio::time::timeout(ANSWER_TIME_MAX, self.shared.ask(*node, &request));
+        let answers = join_all(nodes.iter().map(ask)).await;
         let words = |answer| if let Answer::Words(words) = answer { Some(words) } else { None };
-        answers.into_iter().flatten().filter_map(words).collect()
+        nodes.into_iter().zip(answers.into_iter().map(|answer| answer.ok().and_then(words))).collect()
     }
 }

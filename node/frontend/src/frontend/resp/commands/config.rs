@@ -5,7 +5,6 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use caskade_commands::arguments::is;
-use futures::FutureExt as _;
 
 use super::context::{Context, Handled, Reply, later};
 use super::errors::syntax_error;
@@ -93,7 +92,7 @@ pub(super) fn set(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     refresh(context.server, |tuned| tuned.by_client.extend(changes));
     let (Some(events), server) = (events, Arc::clone(context.server)) else { return context.ok() };
     // Each node notifies of the keys that it is primary of.
-    later(context, async move { other_nodes::set_events(&server, events).map(Ok).await }, |(), to| to.ok())
+    later(context, async move { other_nodes::set_events(&server, events).await }, |(), to| to.ok())
 }
 
 /// Returns whether a parameter always has this value, so that setting it changes nothing.

@@ -1,7 +1,8 @@
 //! Queries and changes per-node state on all nodes, so that clients see one server: the script cache,
 //! subscriptions, client names and `notify-keyspace-events`.
 //!
-//! A question is its kind and its arguments, as words. A node that is down or does not answer is left out.
+//! A question is its kind and its arguments, as words. A node that is down or does not answer is left out;
+//! a change that a silent node may have missed ends with an error.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use bytes::Bytes;
 use super::parameter::Parameter;
 use super::sources::refresh;
 use crate::channels::Topic;
+use crate::frontend::resp::reply::Refusal;
 use crate::frontend::resp::state::ServerState;
 use crate::kv::parse_integer;
 use crate::script::Script;
@@ -80,6 +82,22 @@ async fn ask_others(server: &ServerState, words: Vec<Bytes>) -> Vec<Vec<Bytes>> 
     }
 }
 
+/// Sends a change to the other nodes.
+///
+/// # Errors
+/// One that counts as up has not confirmed it.
+async fn tell_others(server: &ServerState, words: Vec<Bytes>) -> Result<(), Refusal> {
+    let Some(front_ends) = server.keyspace.front_ends() else { return Ok(()) };
+    match front_ends.tell(words).await.first() {
+        Some(node) => Err(format!(
+            "UNKNOWN node {node} did not answer, so the change may have reached only some nodes; send the \
+             command again"
+        )
+        .into()),
+        None => Ok(()),
+    }
+}
+
 /// Returns the answer of this node, and then those of the others if `of_all`.
 async fn ask(server: &ServerState, words: Vec<Bytes>, of_all: bool) -> Vec<Vec<Bytes>> {
     let own = answer_here(server, &words);
@@ -96,13 +114,14 @@ pub(super) async fn find_script(server: &ServerState, sha: Bytes) -> Option<Scri
     Some(server.scripts.add(&source))
 }
 
-/// Gives a script to all nodes, so that it outlasts this one.
+/// Gives a script to all nodes, so that it outlasts this one. A node that misses it asks for it later.
 pub(super) async fn load_script(server: &ServerState, source: Bytes) {
     ask(server, vec!["load".into(), source], true).await;
 }
 
-pub(super) async fn forget_scripts(server: &ServerState) {
-    ask(server, vec!["forget".into()], true).await;
+pub(super) async fn forget_scripts(server: &ServerState) -> Result<(), Refusal> {
+    server.scripts.forget();
+    tell_others(server, vec!["forget".into()]).await
 }
 
 /// Ends the running scripts of all nodes; returns whether there were any.
@@ -134,6 +153,6 @@ pub(super) async fn named_clients(server: &ServerState) -> Vec<String> {
 }
 
 /// Lets the other nodes notify these events, too.
-pub(super) async fn set_events(server: &ServerState, events: String) {
-    ask_others(server, vec!["events".into(), events.into()]).await;
+pub(super) async fn set_events(server: &ServerState, events: String) -> Result<(), Refusal> {
+    tell_others(server, vec!["events".into(), events.into()]).await
 }

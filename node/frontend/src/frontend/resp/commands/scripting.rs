@@ -102,10 +102,7 @@ pub(super) fn flush(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         return Err("ERR SCRIPT FLUSH only support SYNC|ASYNC option".into());
     }
     let server = Arc::clone(context.server);
-    let forgotten = async move {
-        other_nodes::forget_scripts(&server).await;
-        Ok(())
-    };
+    let forgotten = async move { other_nodes::forget_scripts(&server).await };
     later(context, forgotten, |(), to| to.ok())
 }
 
