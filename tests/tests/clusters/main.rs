@@ -25,6 +25,7 @@ mod conditions;
 mod conformance;
 mod counters;
 mod databases;
+mod dialogues;
 mod disk_full;
 mod doctor;
 mod drain;

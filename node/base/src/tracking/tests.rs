@@ -149,3 +149,14 @@ fn key_stays_remembered_for_other_reads_than_the_one_that_is_taken_back() {
     tracking.invalidate(&Invalidation::Keys(keys.into()));
     assert_eq!(taken(&inbox).1, [key("before"), key("after")]);
 }
+
+#[test]
+fn keys_beyond_a_chosen_number_are_invalidated() {
+    let tracking: Arc<Tracking> = Arc::default();
+    let (one, inbox) = client(&tracking, 1);
+    tracking.resume();
+    one.remember(&[key("a"), key("b"), key("c")]);
+    tracking.set_keys_max(Some(2));
+    one.remember(&[key("d")]);
+    assert_eq!((tracking.remembered(), taken(&inbox).1.len()), ((2, 2), 2));
+}
