@@ -1,9 +1,11 @@
-//! Keeps the writes of one collection in order on the disk of each copy. Pure.
+//! Keeps writes that build on each other in order on the disk of each copy. Pure.
 //!
 //! An append can fail while a later one succeeds. That does no harm to a string, but a head would name pages
-//! that are on no disk, and a change would lack its receipt. Invariant: a write is appended only when each
-//! earlier write that has pages or a receipt, and shares a key or a tree id with it, is durable here. The
-//! writes of a stage have no key.
+//! that are on no disk, a change would lack its receipt, and a journal would count a share as written that is
+//! on no disk. Invariant: a write is appended only when each earlier write that *must precede*, and shares a
+//! key, the journal or a tree id with it, is durable here. These are the writes with pages, with a receipt,
+//! or with the journal and other records. A journal alone is replaced whole by the next one. The writes of a
+//! stage have no key.
 //!
 //! No write passes one that waits: it may have read the other's records, as a copy does, and a primary whose
 //! role ends keeps only what it has appended.
@@ -12,18 +14,19 @@ use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::spaces::{TreeId, is_internal, is_receipt, tree_of};
 
+use super::locks::is_journal;
 use crate::mutation::{Mutation, planted};
 
-/// A write that has pages or a receipt and is not durable, or that waits. Those that wait are the newest.
+/// A write that must precede and is not durable, or that waits. Those that wait are the newest.
 #[derive(Debug)]
 struct Link {
     /// Its last sequence.
     last: u64,
-    /// Its keys of clients, sorted.
+    /// Its keys of clients and that of the journal, sorted.
     keys: Vec<Bytes>,
     /// The ids of its pages, anchors and scraps, sorted.
     trees: Vec<TreeId>,
-    /// Whether it has pages or a receipt.
+    /// Whether later writes may build on it.
     must_precede: bool,
     /// Whether its append waits.
     is_held: bool,
@@ -55,13 +58,15 @@ impl Chains {
     fn link(&mut self, last: u64, records: &[Record]) -> bool {
         let keys = records.iter().map(|record| &record.key);
         let mut trees: Vec<TreeId> = keys.clone().filter_map(|key| Some(tree_of(key)?.0)).collect();
-        let must_precede = !trees.is_empty() || records.last().is_some_and(|record| is_receipt(&record.key));
+        let has_receipt = records.last().is_some_and(|record| is_receipt(&record.key));
+        let has_share = records.len() > 1 && keys.clone().any(|key| is_journal(key));
+        let must_precede = !trees.is_empty() || has_receipt || has_share;
         if self.is_empty() && !must_precede || planted(Mutation::HeadBeforePages) {
             return true;
         }
         trees.sort_unstable();
         trees.dedup();
-        let mut keys: Vec<Bytes> = keys.filter(|key| !is_internal(key)).cloned().collect();
+        let mut keys: Vec<Bytes> = keys.filter(|key| !is_internal(key) || is_journal(key)).cloned().collect();
         keys.sort_unstable();
         let link = Link { last, keys, trees, must_precede, is_held: false };
         let is_held = self.0.last().is_some_and(|newest| newest.is_held) || link.must_follow(&self.0);

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use caskade_engine::Record;
-use caskade_engine::slots::reserved_key;
+use caskade_engine::slots::{is_reserved, reserved_key};
 use caskade_engine::spaces::is_internal;
 use serde::{Deserialize, Serialize};
 
@@ -17,9 +17,18 @@ use crate::kv::{Failure, Share, TransactionId};
 /// of all follow; a node of peer protocol 1 ignores them.
 const JOURNAL_LAYOUT: u8 = 1;
 
+/// Name of the journal's reserved key.
+const JOURNAL_NAME: &str = "transactions";
+
 /// Returns the reserved key that holds a partition's journal. Messages of transactions go to it.
 pub(crate) fn journal_key(partition: Partition) -> Bytes {
-    reserved_key(partition, "transactions").into()
+    reserved_key(partition, JOURNAL_NAME).into()
+}
+
+/// Returns whether a key is that of a journal.
+pub(super) fn is_journal(key: &[u8]) -> bool {
+    let before_tag = || key.split(|byte| b"{".contains(byte)).next().unwrap_or_default();
+    is_reserved(key) && before_tag().ends_with(JOURNAL_NAME.as_bytes())
 }
 
 /// State of a transaction in this partition.

@@ -8,14 +8,13 @@ use caskade_engine::Record;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{is_internal, tree_of};
 
-use super::locks::{Held, Locks, Stage, journal_key};
+use super::locks::{Held, Locks, Stage, is_journal};
 use crate::kv::collection::Head;
 use crate::kv::{Effect, is_head};
 
 fn locks_in(record: &Record) -> Option<Locks> {
     let mut locks = Locks::default();
-    let is_journal = is_internal(&record.key) && record.key == journal_key(partition_of(&record.key));
-    (is_journal && locks.take_journal(record.value.as_deref(), 0).is_ok()).then_some(locks)
+    (is_journal(&record.key) && locks.take_journal(record.value.as_deref(), 0).is_ok()).then_some(locks)
 }
 
 /// Returns the keys of clients that a prepared share writes, if it has pages or a head with pages.

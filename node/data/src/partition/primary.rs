@@ -72,7 +72,7 @@ pub(crate) struct Primary<A, W, D> {
     digest_waiters: Vec<(u64, D)>,
     /// Appends to repeat: time and write.
     retries: BTreeSet<(u64, u64)>,
-    /// The writes of collections that wait for earlier appends, and those that they wait for.
+    /// The writes that wait for earlier appends, and those that they wait for.
     chains: Chains,
     /// Number of pending writes whose local append found no disk space and has not succeeded yet.
     failed: usize,

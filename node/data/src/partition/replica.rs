@@ -35,7 +35,7 @@ pub(crate) struct ReplicaLog<A, R> {
     /// First session whose transfers are open.
     transfers_from: u64,
     digest_waiters: Vec<(u64, R)>,
-    /// The writes of collections in this session that wait for earlier appends, and those that they wait for.
+    /// The writes in this session that wait for earlier appends, and those that they wait for.
     chains: Chains,
     /// The appends from the first such waiting write on: writes are stored in their order.
     held: VecDeque<(u64, ReplicaAction<A, R>)>,

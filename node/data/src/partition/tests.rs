@@ -17,7 +17,7 @@ use caskade_engine::Record;
 use caskade_engine::slots::is_reserved;
 use goldenscript::{ArgumentConsumer, Runner};
 
-use super::Rejection;
+use super::{Rejection, journal_key};
 use crate::id::NodeId;
 
 type Fallible<T> = Result<T, Box<dyn Error>>;
@@ -66,10 +66,11 @@ fn number_or(args: &mut ArgumentConsumer<'_>, key: &str, default: u64) -> Fallib
     Ok(args.take_key(key).map(str::parse).transpose()?.unwrap_or(default))
 }
 
-/// Returns a record without a version; `-` as the value is a tombstone.
+/// Returns a record without a version; `-` as the value is a tombstone, `journal` as the key a journal.
 fn record(key: &str, value: &str) -> Record {
     let value = (value != "-").then(|| Bytes::copy_from_slice(value.as_bytes()));
-    Record { key: Bytes::copy_from_slice(key.as_bytes()), version: 0, expiry_ms: 0, user_flags: 0, value }
+    let key = if key == "journal" { journal_key(0) } else { Bytes::copy_from_slice(key.as_bytes()) };
+    Record { key, version: 0, expiry_ms: 0, user_flags: 0, value }
 }
 
 /// Shows the records of one write: one frame, one batch.
