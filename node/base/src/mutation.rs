@@ -131,13 +131,29 @@ pub enum Mutation {
     KeepUndelivered,
     /// R21: an entry node does not report a line again after a failure.
     ReportLineOnce,
+    /// R21: a blocking pop has no receipt.
+    PopWithoutReceipt,
+    /// R21: an entry node confirms a pop before its client has the elements.
+    ConfirmEarly,
+    /// R14: a read of several keys does not check that they have stayed as they were.
+    ReadOnce,
+    /// R14: a lock leaves out the keys that are absent.
+    AbsentUnlocked,
+    /// R14: a transaction that only reads does not check that its locks have lasted.
+    TrustReadOnlyRun,
+    /// A key that a void run of a script took as absent stays so for the run that commits.
+    CommitGuess,
+    /// A script that has locks waits for further ones.
+    LateLockWaits,
+    /// R14: a partition that a transaction has only read unlocks its keys before the decision.
+    UnlockAtPrepare,
     /// An operation uses the record that it has found cold, although a write has replaced it meanwhile.
     ColdReadUnchecked,
 }
 
 impl Mutation {
     /// Every planted bug.
-    pub const ALL: [Self; 62] = [
+    pub const ALL: [Self; 70] = [
         Self::OldTermAfterRestart,
         Self::Gaps,
         Self::AcknowledgePastFailure,
@@ -199,6 +215,14 @@ impl Mutation {
         Self::IgnoreReceipt,
         Self::KeepUndelivered,
         Self::ReportLineOnce,
+        Self::PopWithoutReceipt,
+        Self::ConfirmEarly,
+        Self::ReadOnce,
+        Self::AbsentUnlocked,
+        Self::TrustReadOnlyRun,
+        Self::CommitGuess,
+        Self::LateLockWaits,
+        Self::UnlockAtPrepare,
         Self::ColdReadUnchecked,
     ];
 }

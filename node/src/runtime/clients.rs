@@ -21,7 +21,7 @@ use crate::cluster::view;
 use crate::config::{self, Redirect, Settings};
 use crate::data::{
     Blocking, ChangesQuery, DatabaseSizes, FrontEnds, Hold, KeyRange, KeysInOrder, Listing, LookBack,
-    Moments, Monitors, NewRecords, Notifications, Numberings, Plane, Reach,
+    Moments, Monitors, NewRecords, Notifications, Numberings, Plane, Reach, Reading, Together,
 };
 use crate::databases::Namespace;
 use crate::documents::{Document, DocumentName};
@@ -163,6 +163,13 @@ impl NodeKeyspace {
             incarnation: announcement.incarnation,
         }
     }
+
+    /// Returns whether all clients get stale reads now (rule R11).
+    #[inline]
+    fn reads_stale(&self) -> bool {
+        let node = &self.0;
+        node.settings.pair_stale_reads && !node.plane.has_lease() && node.topology.state().data_members() <= 2
+    }
 }
 
 impl Keyspace for NodeKeyspace {
@@ -171,12 +178,19 @@ impl Keyspace for NodeKeyspace {
     }
 
     fn submit(&self, operation: Operation) -> Ticket {
-        let node = &self.0;
-        let of_a_pair = || node.topology.state().data_members() <= 2;
-        if node.settings.pair_stale_reads && !node.plane.has_lease() && of_a_pair() {
-            return node.plane.submit_stale(operation);
+        if self.reads_stale() {
+            return self.0.plane.submit_stale(operation);
         }
-        node.plane.submit(operation)
+        self.0.plane.submit(operation)
+    }
+
+    fn read_together<'a>(
+        &'a self,
+        keys: &'a [Bytes],
+        reading: Reading,
+    ) -> BoxFuture<'a, Result<Together, Failure>> {
+        let may_be_stale = reading.may_be_stale || self.reads_stale();
+        Box::pin(self.0.plane.read_together(keys, Reading { may_be_stale, ..reading }))
     }
 
     fn submit_stale(&self, operation: Operation) -> Ticket {

@@ -4,10 +4,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use caskade_engine::replicated::prefetch_to_write;
+use caskade_engine::replicated::{PREFETCH_GROUP, prefetch_to_write};
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{Space, is_internal, space_of};
 use caskade_engine::{ReadError, Record};
+use smallvec::SmallVec;
 
 use super::ask::damaged;
 use super::cells::{Cells, PrimaryState, Reply, Role};
@@ -18,7 +19,9 @@ use crate::kv::{
     TwoPhase,
 };
 use crate::mutation::{Mutation, planted};
-use crate::partition::{self, Conditions, Cut, Primary, Surroundings, Swept, Unfinished, Unknown, entry};
+use crate::partition::{
+    self, Conditions, Cut, Look, Primary, Seen, Surroundings, Swept, Unfinished, Unknown, entry,
+};
 
 /// Request time-outs for which a stage lasts without a renewal.
 const STAGE_TIMEOUTS: u64 = 24;
@@ -205,6 +208,39 @@ impl Cells {
     /// serves, and an execution would find them as they are.
     pub(super) fn newest(self: &Arc<Self>, keys: &[Bytes]) -> Option<Newest> {
         if keys.iter().any(|key| is_internal(key)) { None } else { self.newest_records(keys) }
+    }
+
+    /// Answers questions about keys, up to the one at which the values have `bytes_max`.
+    pub(super) fn look_at<'a>(
+        self: &Arc<Self>,
+        mut asked: impl Iterator<Item = (&'a [u8], Look)> + Clone,
+        bytes_max: usize,
+    ) -> Vec<Seen> {
+        // One reading of the lease and the clocks serves all keys.
+        let (mut here, now) = self.surroundings(0);
+        let (mut answers, mut bytes) = (Vec::with_capacity(asked.clone().count()), 0);
+        loop {
+            let group: SmallVec<[_; PREFETCH_GROUP]> = asked.by_ref().take(PREFETCH_GROUP).collect();
+            let Some((_, first)) = group.first().filter(|_| bytes < bytes_max) else { break };
+            let reads = matches!(first, Look::Read { .. });
+            self.prefetch(&SmallVec::<[_; PREFETCH_GROUP]>::from_iter(group.iter().map(|it| it.0)), reads);
+            for (key, look) in group {
+                here.partition = partition_of(key);
+                let seen = self.with_role(here.partition, |role| match role {
+                    Role::Primary(primary) => primary.look_at(&here, &now, key, look),
+                    _ => Seen::Nothing,
+                });
+                if let (Seen::Stamped(stamped), true) = (&seen, reads) {
+                    self.shared.heat.note(here.partition, key, &self.shared.host);
+                    bytes += stamped.entry.as_ref().map_or(0, |entry| entry.value.len());
+                }
+                answers.push(seen);
+                if bytes >= bytes_max {
+                    break;
+                }
+            }
+        }
+        if here.kept_lease() { answers } else { Vec::new() }
     }
 
     /// Returns the newest state of a page as [`Cells::newest`] does.

@@ -33,7 +33,7 @@ use crate::databases::Namespace;
 use crate::disk::DiskState;
 use crate::id::{Epoch, Partition, Term};
 use crate::kv::{Failure, Operation, Outcome, Wait};
-use crate::partition::{Place, Rejection};
+use crate::partition::{Looks, Place, Rejection, Seen};
 use crate::tracking::Invalidation;
 
 /// Upper bound of the bytes of a request, a bulk message or their answers.
@@ -314,6 +314,8 @@ pub(super) enum Request {
     Wait(Wait),
     /// Passes words to the receiver's Redis front end, and returns its answer. Protocol 2.
     FrontEnd(Vec<Bytes>),
+    /// Reads keys with their stamps, or checks these. Answered at once. Protocol 2.
+    Look(Looks),
 }
 
 /// The keys that a walk lists. The default is all of stored database 0.
@@ -393,6 +395,8 @@ pub(crate) enum Answer {
     SizesOf { partitions: Vec<Partition>, sizes: DatabaseSizes },
     /// To `FrontEnd`.
     Words(Vec<Bytes>),
+    /// To `Look`, for its first keys.
+    Seen(Vec<Seen>),
 }
 
 /// A place in the commands that a node records for monitors.

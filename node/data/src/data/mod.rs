@@ -72,7 +72,7 @@ pub use plane::Plane;
 #[doc(hidden)]
 pub use plane::samples::serving_alone;
 #[doc(hidden)]
-pub use route::{Blocking, Delivery, GuessedPages, Hold, Turn, Waiter};
+pub use route::{Blocking, Delivery, GuessedPages, Hold, Reading, Together, Turn, Waiter};
 #[doc(hidden)]
 pub use shared::Waited;
 pub use shared::{DamageFound, DataLimits, DiskStats, Notice, Parts, Proposals};

@@ -24,7 +24,7 @@ use super::monitor::Monitors;
 use super::notify::Notifications;
 use super::numbering::Numberings;
 use super::roles::Roles;
-use super::route::{Blocking, Hold, Router};
+use super::route::{Blocking, Hold, Reading, Router, Together};
 use super::shared::{ClusterTime, DataLimits, DiskWaits, Disks, Notice, OwnLease, Parts, Shared, Waited};
 use super::tasks::TaskBoard;
 use super::walk::Walker;
@@ -271,6 +271,15 @@ impl Plane {
     /// no lease.
     pub fn submit_stale(&self, operation: Operation) -> Ticket {
         self.router.submit_stale(operation)
+    }
+
+    /// Reads keys of any partitions at one moment, without a lock.
+    ///
+    /// # Errors
+    /// A key cannot be read.
+    #[doc(hidden)]
+    pub async fn read_together(&self, keys: &[Bytes], reading: Reading) -> Result<Together, Failure> {
+        self.router.read_together(keys, reading).await
     }
 
     /// Begins to load those of the keys into the processor's cache whose primary this node is.

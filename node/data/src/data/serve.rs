@@ -40,6 +40,7 @@ impl Plane {
         let answer = match request {
             Ok(Request::Execute(operation)) => return self.router.execute_for_peer(operation, reply),
             Ok(Request::Read(operations)) => self.router.read_for_peer(&operations),
+            Ok(Request::Look(looks)) => self.router.look_for_peer(&looks),
             Ok(Request::KeysPage { partition, from, limit }) => {
                 return self.answer_keys(Listing::default(), partition, (from, limit), reply);
             }

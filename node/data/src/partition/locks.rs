@@ -158,6 +158,12 @@ impl Locks {
         !self.held.is_empty() && keys.filter(|key| !is_internal(key)).any(is_held)
     }
 
+    /// Returns whether a read of a key may have to wait for a transaction.
+    pub(super) fn may_hide(&self, key: &[u8]) -> bool {
+        let has_key = |held: &Held| held.keys.binary_search_by(|other| other[..].cmp(key)).is_ok();
+        !self.read || self.held.iter().any(|held| held.hides() && has_key(held))
+    }
+
     /// Returns whether another transaction has one of these keys, and may still ask for further locks.
     pub(super) fn may_lock_more(&self, id: TransactionId, keys: &[Bytes]) -> bool {
         let mut locking = self.held.iter().filter(|held| held.id != id && !held.hides());

@@ -15,6 +15,7 @@
 //! in `node/data/tests/scripts/partition` show each machine.
 //!
 //! [`receipts`] lets a repeated request take effect once, and [`waiters`] gives blocked clients their turns.
+//! [`look`] answers a read of several keys.
 //! For collections, [`pages`] reads and stages their pages, [`chains`] keeps dependent writes in order on the
 //! disk, and [`sweep`] removes the pages that no key needs.
 
@@ -26,6 +27,7 @@ mod event;
 mod execute;
 mod follower;
 mod locks;
+mod look;
 mod merged_journal;
 mod pages;
 mod pending;
@@ -49,6 +51,7 @@ pub(crate) use event::{AppendFailure, Appends, Frame, PrimaryEvent, Rejection, R
 pub(crate) use execute::{Conditions, Executed, Surroundings, Unknown, Waiter, entry, record};
 pub(crate) use follower::{AssignedFollower, Follower, Place};
 pub(crate) use locks::journal_key;
+pub(crate) use look::{Look, Looks, Seen};
 pub(crate) use merged_journal::{keys_of_paged_shares, without_paged_shares};
 pub(crate) use pending::records_bytes;
 pub(crate) use primary::{Phase, Primary};

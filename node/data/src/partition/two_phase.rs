@@ -118,6 +118,9 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             TwoPhase::Lock { keys, waits, bytes_max } => self.lock(node, now, id, keys, (*waits, *bytes_max)),
             TwoPhase::Prepare { decider, decider_keys, share }
             | TwoPhase::PrepareAt { decider, decider_keys, share, .. } => {
+                if planted(Mutation::UnlockAtPrepare) && share.writes.is_empty() {
+                    return Ok(Decided::of(Outcome::Changed(self.locks.remove(id).is_some()), Vec::new()));
+                }
                 let bytes = journal_bytes(share, decider_keys);
                 let (decider_keys, share) = (decider_keys.clone(), share.clone());
                 let stage = Stage::Prepared { decider: *decider, decider_keys, share };
@@ -236,7 +239,8 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         entries.extend(self.next_time_ms(now).map(|time_ms| Ok(Outcome::Integer(time_ms.cast_signed()))));
         self.locks.remove(id);
         let stage = Stage::Locked { until_ms: now.now_ms + LOCK_MS };
-        self.locks.hold(id, keys.to_vec(), stage, now.now_ms);
+        let is_locked = |key: &&Bytes| !planted(Mutation::AbsentUnlocked) || self.is_live(node, key);
+        self.locks.hold(id, keys.iter().filter(is_locked).cloned().collect(), stage, now.now_ms);
         Ok(Decided { saw_pending, ..Decided::of(Outcome::Transaction(Some(entries)), Vec::new()) })
     }
 

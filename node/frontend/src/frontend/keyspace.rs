@@ -18,7 +18,7 @@ use crate::channels::{Channels, Message};
 use crate::config::Settings;
 use crate::data::{
     Blocking, ChangesQuery, DatabaseSize, DatabaseSizes, FrontEnds, Hold, KeyRange, KeysInOrder, Listing,
-    LookBack, Moments, Monitors, NewRecords, Notifications, Numberings, Reach,
+    LookBack, Moments, Monitors, NewRecords, Notifications, Numberings, Reach, Reading, Together,
 };
 use crate::databases::Namespace;
 use crate::documents::{Document, DocumentName};
@@ -242,6 +242,12 @@ pub trait Keyspace: Send + Sync + 'static {
     /// (READONLY).
     fn submit_stale(&self, operation: Operation) -> Ticket {
         self.submit(operation)
+    }
+
+    /// Reads keys of any partitions at one moment, without a lock.
+    #[doc(hidden)]
+    fn read_together<'a>(&'a self, _: &'a [Bytes], _: Reading) -> BoxFuture<'a, Result<Together, Failure>> {
+        Box::pin(async { Ok(Together::NeedsLocks) })
     }
 
     /// Announces operations on these keys; `with_records`: they read their keys. Changes only the time that

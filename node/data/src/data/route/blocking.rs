@@ -103,6 +103,9 @@ impl Blocking {
     pub async fn pop(&self, operation: Operation, undo: Bytes) -> (Answer, Option<Delivery>) {
         // A lane whose last pop could not be settled takes no request until its elements have returned.
         let (router, mut passed) = (&self.0.router, Vec::new());
+        if planted(Mutation::PopWithoutReceipt) {
+            return (router.submit(operation).wait().await, None);
+        }
         while passed.len() < PASSED_LANES_MAX {
             let mut operation = operation.clone();
             let (Some(lane), Action::Once(once)) =
@@ -110,7 +113,8 @@ impl Blocking {
             else {
                 return (router.submit(operation).wait().await, None);
             };
-            let returning = Once { key: once.key.clone(), purpose: Purpose::Return, ..**once };
+            let purpose = if planted(Mutation::ConfirmEarly) { Purpose::Confirm } else { Purpose::Return };
+            let returning = Once { key: once.key.clone(), purpose, ..**once };
             let mut delivery = Delivery { router: Arc::clone(router), settling: Some((returning, lane)) };
             let answer = router.send_to_primary(operation).wait().await;
             match &answer {

@@ -14,6 +14,7 @@ use super::router::Router;
 use super::two_phase::{Attempt, KeysByPartition, Locked, by_partition};
 use crate::id::Partition;
 use crate::kv::{Entry, Failure, Outcome, Transaction, TransactionId};
+use crate::mutation::{Mutation, planted};
 use crate::partition::check_size;
 
 /// Locked keys and their records. The locks end with the commit, or when this is dropped.
@@ -52,7 +53,11 @@ impl Hold {
     /// # Errors
     /// A key cannot be read.
     pub async fn add(&mut self, keys: &[Bytes]) -> Result<bool, Failure> {
-        self.lock(keys, false).await
+        let is_locked = self.lock(keys, planted(Mutation::LateLockWaits)).await?;
+        if planted(Mutation::CommitGuess) {
+            self.locked.entries.retain(|key, _| !keys.contains(key));
+        }
+        Ok(is_locked)
     }
 
     async fn lock(&mut self, keys: &[Bytes], waits: bool) -> Result<bool, Failure> {

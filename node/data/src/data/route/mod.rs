@@ -3,8 +3,8 @@
 //! without a lease, [`two_phase`] executes transactions over several partitions. These [`fetch`] the pages
 //! that they need, or make a [`staged`] copy. [`versions`] keeps from old nodes what they cannot decode.
 //! [`hold`] locks keys for a script, [`parked`] keeps the requests that wait for a lock, [`once`] repeats
-//! writes with receipts, and [`blocking`] has the lines of blocked clients. [`guesses`] spare round trips.
-//! [`cold`] loads records from the disk.
+//! writes with receipts, [`blocking`] has the lines of blocked clients, and [`stamps`] reads several keys at
+//! one moment. [`guesses`] spare round trips. [`cold`] loads records from the disk.
 
 mod blocking;
 mod cold;
@@ -20,6 +20,7 @@ mod router;
 mod runs;
 mod staged;
 mod stale;
+mod stamps;
 mod two_phase;
 mod versions;
 
@@ -31,3 +32,4 @@ pub(crate) use reads::{READS_MAX, VALUE_BYTES_MAX};
 pub(crate) use router::Router;
 #[cfg(test)]
 pub(crate) use runs::RUN_BYTES_MAX;
+pub use stamps::{Reading, Together};

@@ -1,8 +1,7 @@
 //! MSET, MGET, DEL, UNLINK, EXISTS and TOUCH as one atomic operation on keys of any partitions.
 //!
-//! Writes are a transaction. Reads lock nothing at first: they read all keys twice, and if none has changed,
-//! all had these states between the two rounds. What no transaction can do runs key by key, as in release
-//! 8164da6.
+//! Writes are a transaction. Reads lock their keys only if these keep changing. What no transaction can do
+//! runs key by key, as in release 8164da6.
 
 use std::sync::Arc;
 
@@ -12,18 +11,15 @@ use tokio::sync::oneshot;
 
 use super::command::IN_FLIGHT_MAX;
 use super::context::{Context, Handled, Later, Reply, submit_for};
+use crate::data::{Reading, Together};
 use crate::exchange::Ticket;
 use crate::frontend::keyspace::Keyspace;
 use crate::frontend::order::of_steps;
 use crate::frontend::resp::encoder::Encoder;
 use crate::frontend::resp::reply::{Gather, Refusal, Room, encode_many, write_error};
 use crate::kv::{
-    Action, ActionError, Answer, Failure, KEYS_MAX, Meta, Operation, Outcome, Stamped, Step, Transaction,
-    is_head,
+    Action, Answer, Entry, Failure, KEYS_MAX, Meta, Operation, Outcome, Step, Transaction, is_head,
 };
-
-/// Upper bound of the rounds of a read without locks.
-const READ_ROUNDS_MAX: usize = 3;
 
 /// Starts operations that are all reads or all writes, each of one key.
 ///
@@ -150,46 +146,24 @@ async fn read(
     let Some(first) = operations.first() else { return Ok(None) };
     let (with_value, partition) = (first.action == Action::Read, partition_of(&first.key));
     if operations.iter().any(|operation| partition_of(&operation.key) != partition) {
-        let mut states = stamps(keyspace, operations.iter(), with_value, bytes_max).await?;
-        for _ in 0..READ_ROUNDS_MAX {
-            let again = stamps(keyspace, operations.iter(), false, bytes_max).await?;
-            let changed =
-                Vec::from_iter((0..states.len()).filter(|it| !again[*it].is_unchanged_since(&states[*it])));
-            if changed.is_empty() {
-                return Ok(Some(states.into_iter().map(|stamped| answer_of(stamped, with_value)).collect()));
+        let keys = Vec::from_iter(operations.iter().map(|operation| operation.key.clone()));
+        match keyspace.read_together(&keys, Reading { with_value, bytes_max, may_be_stale: false }).await? {
+            Together::Read(entries) => {
+                return Ok(Some(entries.into_iter().map(|entry| answer_of(entry, with_value)).collect()));
             }
-            let newer =
-                stamps(keyspace, changed.iter().map(|it| &operations[*it]), with_value, bytes_max).await?;
-            changed.into_iter().zip(newer).for_each(|(index, stamped)| states[index] = stamped);
+            Together::TooLarge(bytes) => Room::new(bytes_max).take(bytes)?,
+            Together::NeedsLocks => {}
         }
     }
     together(keyspace, operations).await
 }
 
-async fn stamps<'a>(
-    keyspace: &dyn Keyspace,
-    operations: impl Iterator<Item = &'a Operation>,
-    with_value: bool,
-    bytes_max: usize,
-) -> Result<Vec<Stamped>, Refusal> {
-    let stamp = |operation: &Operation| Operation {
-        key: operation.key.clone(),
-        action: Action::Stamp { with_value },
-    };
-    let operations = Vec::from_iter(operations.map(stamp)).into_iter();
-    let stamped = |answer: Answer| match answer? {
-        Outcome::Stamped(stamped) => Ok(*stamped),
-        _ => Err(Refusal::from(Failure::Action(ActionError::Impossible))),
-    };
-    by_key(keyspace, false, operations, Room::new(bytes_max)).await?.into_iter().map(stamped).collect()
-}
-
 /// Returns the answer that a read of the value, or else an inspection, would have had.
-fn answer_of(Stamped { entry, .. }: Stamped, with_value: bool) -> Answer {
+fn answer_of(entry: Option<Entry>, with_value: bool) -> Answer {
     if with_value {
         return Ok(Outcome::Entry(entry.filter(|entry| !is_head(entry.user_flags))));
     }
-    let meta = |entry: crate::kv::Entry| Meta {
+    let meta = |entry: Entry| Meta {
         value_len: 0,
         user_flags: entry.user_flags,
         expiry_ms: entry.expiry_ms,

@@ -1,0 +1,218 @@
+//! Reads keys of several partitions at one moment, without a lock and without a write.
+//!
+//! A first round reads each key with its *stamp*, and a second one asks whether it has changed. If none has,
+//! all had these states between the two rounds. A round is one call to each primary. A key that has no
+//! answer at once, for instance because it is prepared or has expired, is read by an ordinary operation.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use caskade_engine::slots::partition_of;
+
+use super::forwards::unanswered;
+use super::reads::{READS_MAX, VALUE_BYTES_MAX};
+use super::router::Router;
+use crate::data::message::{Answer, MESSAGE_BYTES_MAX, Request};
+use crate::id::NodeId;
+use crate::kv::{Action, ActionError, Entry, Failure, Operation, Outcome, Stamped};
+use crate::mutation::{Mutation, planted};
+use crate::net::{Class, wire};
+use crate::partition::{Look, Looks, Seen};
+
+/// Upper bound of the rounds that look for changes.
+const READ_ROUNDS_MAX: usize = 3;
+
+/// The way in which keys are read together.
+#[derive(Clone, Copy, Debug)]
+pub struct Reading {
+    /// Whether the values of strings are read.
+    pub with_value: bool,
+    /// Upper bound of the bytes of all values.
+    pub bytes_max: usize,
+    /// Whether this node answers from its own copies while it has no lease.
+    pub may_be_stale: bool,
+}
+
+/// Result of a read of keys at one moment.
+#[derive(Debug)]
+pub enum Together {
+    /// The live record of each key. That of a collection has no value.
+    Read(Vec<Option<Entry>>),
+    /// Only a transaction can read them: they kept changing, or the nodes have no stamps.
+    NeedsLocks,
+    /// The values have at least these bytes, which is too many.
+    TooLarge(usize),
+}
+
+/// The keys of one read, and what it knows of them.
+struct States<'a> {
+    keys: &'a [Bytes],
+    reading: Reading,
+    stamps: Vec<Stamped>,
+    /// Bytes of the values of `stamps`.
+    bytes: usize,
+    /// Places of the keys that have changed since they were read.
+    changed: Vec<usize>,
+}
+
+impl States<'_> {
+    fn look(&self, place: usize, checks: bool) -> Look {
+        let Stamped { entry, now, .. } = &self.stamps[place];
+        match entry {
+            _ if !checks => Look::Read { with_value: self.reading.with_value },
+            Some(entry) if entry.expiry_ms != 0 => Look::Check { since: None },
+            _ => Look::Check { since: Some(*now) },
+        }
+    }
+
+    fn note(&mut self, place: usize, checks: bool, stamped: Stamped) {
+        if !checks {
+            self.bytes += value_bytes(&stamped);
+            self.bytes -= value_bytes(&std::mem::replace(&mut self.stamps[place], stamped));
+        } else if !stamped.is_unchanged_since(&self.stamps[place]) {
+            self.changed.push(place);
+        }
+    }
+
+    /// Notes the answers of a primary. Adds the places that have none to `open`.
+    fn note_all(&mut self, places: &[usize], checks: bool, answers: Vec<Seen>, open: &mut Vec<usize>) {
+        let mut answers = answers.into_iter();
+        for &place in places {
+            match answers.next() {
+                Some(Seen::Stamped(stamped)) => self.note(place, checks, stamped),
+                Some(Seen::Unchanged) if checks => {}
+                _ => open.push(place),
+            }
+        }
+    }
+
+    fn is_too_large(&self) -> bool {
+        self.bytes > self.reading.bytes_max
+    }
+}
+
+fn value_bytes(stamped: &Stamped) -> usize {
+    stamped.entry.as_ref().map_or(0, |entry| entry.value.len())
+}
+
+impl Router {
+    /// Reads keys at one moment.
+    ///
+    /// # Errors
+    /// A key cannot be read.
+    pub(crate) async fn read_together(
+        self: &Arc<Self>,
+        keys: &[Bytes],
+        reading: Reading,
+    ) -> Result<Together, Failure> {
+        if !self.shared.view.load().state.uses_protocol_2() {
+            return Ok(Together::NeedsLocks);
+        }
+        let all = Vec::from_iter(0..keys.len());
+        let stamps = vec![Stamped { entry: None, changed: 0, now: 0 }; keys.len()];
+        let mut states = States { keys, reading, stamps, bytes: 0, changed: all.clone() };
+        for _ in 0..READ_ROUNDS_MAX {
+            for places in std::mem::take(&mut states.changed).chunks(READS_MAX) {
+                self.look_at(&mut states, places, false).await?;
+                if states.is_too_large() {
+                    return Ok(Together::TooLarge(states.bytes));
+                }
+            }
+            for places in all.chunks(READS_MAX).filter(|_| !planted(Mutation::ReadOnce)) {
+                self.look_at(&mut states, places, true).await?;
+            }
+            if states.changed.is_empty() {
+                return Ok(Together::Read(states.stamps.into_iter().map(|stamped| stamped.entry).collect()));
+            }
+        }
+        Ok(Together::NeedsLocks)
+    }
+
+    /// Reads the keys at these places, or `checks` whether they have changed.
+    async fn look_at(
+        self: &Arc<Self>,
+        states: &mut States<'_>,
+        places: &[usize],
+        checks: bool,
+    ) -> Result<(), Failure> {
+        let (mut by_primary, mut open) = self.by_primary(states, places);
+        // The other nodes work while this one reads its own keys.
+        by_primary.sort_by_key(|(node, _)| *node == self.shared.node);
+        let mut calls = Vec::with_capacity(by_primary.len());
+        for (node, places) in &by_primary {
+            let asked = places.iter().map(|place| (&states.keys[*place][..], states.look(*place, checks)));
+            if *node == self.shared.node {
+                let answers = self.cells.look_at(asked, VALUE_BYTES_MAX);
+                states.note_all(places, checks, answers, &mut open);
+            } else {
+                let body = wire::encode(&Request::Look(Looks::of(asked))).into();
+                calls.push((places, self.shared.peers.call(*node, Class::Requests, body)));
+            }
+        }
+        let deadline = self.forwards.deadline();
+        for (places, call) in calls {
+            let answer = tokio::time::timeout_at(deadline, call).await;
+            let answer = answer.map_err(|_| unanswered(false, self.shared.live.request_timeout_ms()))?;
+            let answers = match answer.map(|body| wire::decode::<Answer, MESSAGE_BYTES_MAX>(&body)) {
+                Ok(Ok(Answer::Seen(answers))) => answers,
+                _ => Vec::new(),
+            };
+            states.note_all(places, checks, answers, &mut open);
+        }
+        self.look_at_each(states, open, checks).await
+    }
+
+    /// Returns places by the primaries of their keys, and those for which no primary can be asked.
+    fn by_primary(&self, states: &States<'_>, places: &[usize]) -> (Vec<(NodeId, Vec<usize>)>, Vec<usize>) {
+        let (mut by_primary, mut open) = (Vec::<(NodeId, Vec<usize>)>::new(), Vec::new());
+        let (view, is_stale) =
+            (self.shared.view.load(), states.reading.may_be_stale && !self.shared.lease.is_held());
+        for &place in places {
+            match view.primaries[usize::from(partition_of(&states.keys[place]))].filter(|_| !is_stale) {
+                None => open.push(place),
+                Some(primary) => match by_primary.iter_mut().find(|(node, _)| *node == primary) {
+                    Some((_, places)) => places.push(place),
+                    None => by_primary.push((primary, vec![place])),
+                },
+            }
+        }
+        (by_primary, open)
+    }
+
+    /// Looks at keys by operations, which wait for locks, primaries and healing.
+    async fn look_at_each(
+        self: &Arc<Self>,
+        states: &mut States<'_>,
+        places: Vec<usize>,
+        checks: bool,
+    ) -> Result<(), Failure> {
+        let Reading { with_value, bytes_max, may_be_stale } = states.reading;
+        let (mut tickets, mut ready_bytes) = (Vec::with_capacity(places.len()), 0);
+        for place in places {
+            let action = Action::Stamp { with_value: with_value && !checks };
+            let operation = Operation { key: states.keys[place].clone(), action };
+            let ticket = if may_be_stale { self.submit_stale(operation) } else { self.submit(operation) };
+            ready_bytes += ticket.bytes();
+            if ready_bytes > bytes_max && !checks {
+                states.bytes = ready_bytes;
+                return Ok(());
+            }
+            tickets.push((place, ticket));
+        }
+        for (place, ticket) in tickets {
+            match ticket.wait().await? {
+                Outcome::Stamped(stamped) => states.note(place, checks, *stamped),
+                _ => return Err(Failure::Action(ActionError::Impossible)),
+            }
+            if states.is_too_large() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Answers the round of another node.
+    pub(crate) fn look_for_peer(&self, looks: &Looks) -> Answer {
+        Answer::Seen(self.cells.look_at(looks.iter().take(READS_MAX), VALUE_BYTES_MAX))
+    }
+}

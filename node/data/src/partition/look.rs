@@ -1,0 +1,103 @@
+//! Answers a read of several keys about one of them, if that needs no wait and no write. Pure: no I/O, no
+//! clock.
+//!
+//! Invariant: a stamp is the one that [`Action::Stamp`](crate::kv::Action::Stamp) would return.
+
+use bytes::Bytes;
+use caskade_engine::spaces::is_internal;
+use serde::{Deserialize, Serialize};
+
+use super::execute::{Conditions, Surroundings, entry};
+use super::primary::{Phase, Primary};
+use super::version::version;
+use crate::kv::{Stamped, is_head};
+
+/// A question about a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Look {
+    /// Its stamp, perhaps with the value of a string.
+    Read { with_value: bool },
+    /// Whether it has changed. `since`: [`Stamped::now`] of the read, unless time alone can change the key.
+    Check { since: Option<u64> },
+}
+
+/// The keys that a round looks at on one primary. They share one buffer, so that none needs an allocation.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Looks {
+    keys: Bytes,
+    /// The length of each key, and the question about it.
+    looks: Vec<(u32, Look)>,
+}
+
+impl Looks {
+    /// Packs keys and their questions.
+    pub(crate) fn of<'a>(asked: impl Iterator<Item = (&'a [u8], Look)> + Clone) -> Self {
+        let mut keys = Vec::with_capacity(asked.clone().map(|(key, _)| key.len()).sum());
+        asked.clone().for_each(|(key, _)| keys.extend_from_slice(key));
+        Self { keys: keys.into(), looks: asked.map(|(key, look)| (key.len() as u32, look)).collect() }
+    }
+
+    /// Returns the keys with their questions, up to the first length that does not fit.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&[u8], Look)> + Clone {
+        self.looks
+            .iter()
+            .scan(&self.keys[..], |rest, (length, look)| Some((rest.split_off(..*length as usize)?, *look)))
+    }
+}
+
+/// The answer to a [`Look`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Seen {
+    /// Only an operation can tell.
+    Nothing,
+    /// The partition has published no write since the read.
+    Unchanged,
+    /// The published state of the key.
+    Stamped(Stamped),
+}
+
+impl<A, W, D> Primary<A, W, D> {
+    /// Looks at a key. The answer holds only if the node has kept its lease until afterwards.
+    pub(crate) fn look_at<N: Surroundings>(
+        &self,
+        node: &N,
+        now: &Conditions,
+        key: &[u8],
+        look: Look,
+    ) -> Seen {
+        let serves = self.phase() == Phase::Serving && now.leased;
+        if !serves || is_internal(key) || self.locks.may_hide(key) {
+            return Seen::Nothing;
+        }
+        let published = version(self.term(), self.published());
+        if look == (Look::Check { since: Some(published) }) {
+            return Seen::Unchanged;
+        }
+        let Ok(found) = node.published(key) else { return Seen::Nothing };
+        let changed = found.as_ref().map_or_else(|| node.horizon(), |record| record.version);
+        let mut entry = found.and_then(entry);
+        if let Some(entry) = &mut entry {
+            if entry.expiry_ms != 0 && entry.expiry_ms <= now.cluster_ms {
+                return Seen::Nothing;
+            }
+            if look != (Look::Read { with_value: true }) || is_head(entry.user_flags) {
+                entry.value = Bytes::new();
+            }
+        }
+        Seen::Stamped(Stamped { entry, changed, now: changed.max(published) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_of_a_round_come_back_up_to_a_length_that_does_not_fit() {
+        let asked = [&b"ab"[..], b"", b"cde"].map(|key| (key, Look::Check { since: Some(7) }));
+        let mut looks = Looks::of(asked.into_iter());
+        assert_eq!(Vec::from_iter(looks.iter()), asked);
+        looks.keys.truncate(4);
+        assert_eq!(Vec::from_iter(looks.iter()), asked[..2]);
+    }
+}
