@@ -31,6 +31,7 @@ use self::queue::Queue;
 use crate::faults::{Attack, Profile};
 use crate::invariants::check_trees_at_rest;
 use crate::schedule::Scene;
+use crate::scripts::Scripts;
 use crate::world::World;
 
 /// Time limit and number of tries to read a key at the end, and the pause between two.
@@ -59,6 +60,7 @@ pub(crate) struct Collections {
     world: Arc<Mutex<World>>,
     clients: Vec<Arc<Client>>,
     queue: Option<Arc<Queue>>,
+    scripts: Option<Arc<Scripts>>,
     tasks: Vec<JoinHandle<Result<(), String>>>,
 }
 
@@ -72,8 +74,8 @@ fn tags() -> [String; KEYS] {
 }
 
 impl Collections {
-    /// Starts the clients. `may_lose`: the faults may lose acknowledged writes.
-    pub(crate) fn start(world: &Arc<Mutex<World>>, seed: u64, may_lose: bool) -> Self {
+    /// Starts the clients that a profile names. `may_lose`: the faults may lose acknowledged writes.
+    pub(crate) fn start(world: &Arc<Mutex<World>>, seed: u64, asked: Profile, may_lose: bool) -> Self {
         #[cfg(debug_assertions)]
         if seed.is_multiple_of(2) {
             caskade_engine::mutation::stage_copies_above(STAGED_ABOVE_BYTES);
@@ -85,12 +87,10 @@ impl Collections {
         };
         let queue = (!may_lose).then(|| Queue::start(world, format!("{{{}}}queue", tags()[0]), seed));
         let producer = queue.clone().map(|queue| tokio::spawn(queue.produce()));
-        Self {
-            world: world.clone(),
-            tasks: clients.iter().map(work).chain(producer).collect(),
-            clients,
-            queue,
-        }
+        let mut tasks: Vec<_> = clients.iter().map(work).chain(producer).collect();
+        let scripts = (asked == Profile::Scripts).then(|| Scripts::new(world, tags(), may_lose));
+        tasks.extend(scripts.clone().map(|scripts| tokio::spawn(scripts.work(seed))));
+        Self { world: world.clone(), tasks, clients, queue, scripts }
     }
 
     /// Stops the clients, and waits until their transactions have ended.
@@ -100,6 +100,7 @@ impl Collections {
     pub(crate) async fn stop(&mut self) -> Result<(), String> {
         self.clients.iter().for_each(|client| client.is_stopped.store(true, Ordering::SeqCst));
         self.queue.iter().for_each(|queue| queue.is_stopped.store(true, Ordering::SeqCst));
+        self.scripts.iter().for_each(|scripts| scripts.is_stopped.store(true, Ordering::SeqCst));
         for task in self.tasks.drain(..) {
             task.await.map_err(|error| error.to_string())??;
         }
@@ -128,6 +129,9 @@ impl Collections {
         }
         if let Some(queue) = &self.queue {
             queue.check().await?;
+        }
+        if let Some(scripts) = &self.scripts {
+            count += scripts.finish(rng).await?;
         }
         self.wait_swept().await?;
         let keys = groups.iter().flat_map(|(client, group)| (0..KEYS).map(move |key| (client, group, key)));

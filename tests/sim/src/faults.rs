@@ -40,6 +40,15 @@ pub enum Profile {
     /// Clients of collections, under one of the other kinds of faults, by seed. Some seeds begin with an
     /// upgrade from peer protocol 1.
     Collections,
+    /// The same, and clients that use several partitions by MSET, MGET and scripts.
+    Scripts,
+}
+
+impl Profile {
+    /// Returns whether it names clients of collections, and leaves the faults to the seed.
+    pub(crate) fn has_collections(self) -> bool {
+        matches!(self, Self::Collections | Self::Scripts)
+    }
 }
 
 /// Faults that a simulation meets.
@@ -125,7 +134,10 @@ impl World {
             Fault::Kill(node) => self.crash(node, false),
             Fault::PowerLoss(node) => self.crash(node, true),
             Fault::Settle => self.settled_epoch = self.log.state().epoch,
-            Fault::WeakPowerLoss(node) if self.can_lose_its_tail(node) => self.crash(node, true),
+            Fault::WeakPowerLoss(node) if self.can_lose_its_tail(node) => {
+                self.weak_losses += 1;
+                self.crash(node, true);
+            }
             Fault::WeakPowerLoss(_) => {}
             Fault::PlannedStop(node) => self.stop(node),
             Fault::Restart(node) => self.restart(node),

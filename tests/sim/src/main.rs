@@ -73,6 +73,10 @@ impl Args {
                 | "HideExpiredField" | "HeadUnderProtocol1" | "PointerToVersion" | "HeadBeforePages"
                 | "IgnoreReceipt" | "KeepUndelivered" | "ReportLineOnce",
             ) => Profile::Collections,
+            Some(
+                "PopWithoutReceipt" | "ConfirmEarly" | "ReadOnce" | "AbsentUnlocked" | "TrustReadOnlyRun"
+                | "CommitGuess" | "LateLockWaits" | "UnlockAtPrepare",
+            ) => Profile::Scripts,
             _ => Profile::Mixed,
         };
         let scene = match planted {

@@ -185,11 +185,11 @@ fn run_here(seed: u64, attack: Attack) -> Result<Report, Failed> {
 }
 
 async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
-    let has_collections = attack.profile == Profile::Collections;
+    let (asked, has_collections) = (attack.profile, attack.profile.has_collections());
     let attack = if has_collections { collections::attack(seed, attack.scene) } else { attack };
     let (profile, mut rng) = (attack.profile, StdRng::seed_from_u64(seed));
     if profile == Profile::Restored {
-        return restored::simulate(rng, has_collections).await;
+        return restored::simulate(rng, asked).await;
     }
     let nodes = *[3, 3, 3, 4, 4, 5].get(rng.random_range(0..6)).unwrap_or(&3);
     let (replicas, formed) = (if rng.random_ratio(1, 6) { 3 } else { 2 }, rng.random_ratio(7, 8));
@@ -211,19 +211,19 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
     world.lock().promises_progress = matches!(profile, Profile::Mixed | Profile::Membership | Profile::Half);
     world.lock().overlaps_writes = attack.scene == Some(Scene::UnheardFailures);
     let trace = world.lock().trace();
-    let result = phases(&mut rng, attack, has_collections, &shape, &world).await;
+    let result = phases(&mut rng, attack, asked, &shape, &world).await;
     result.map_err(|why| Failed { why, trace: trace.lines() })
 }
 
 async fn phases(
     rng: &mut StdRng,
     attack: Attack,
-    has_collections: bool,
+    asked: Profile,
     shape: &Shape,
     world: &Arc<Mutex<World>>,
 ) -> Result<Report, String> {
-    let mut watched = invariants::watched();
-    let mut collections = begin(rng, has_collections, shape, world, &mut watched).await?;
+    let (mut watched, has_collections) = (invariants::watched(), asked.has_collections());
+    let mut collections = begin(rng, asked, shape, world, &mut watched).await?;
     let clients = Clients::new(world.clone(), !shape.takeovers);
     clients.start(rng.random(), if has_collections { 1 } else { rng.random_range(3..=8) });
     let readers = Readers::start(world, rng.random(), partitions());
@@ -282,14 +282,15 @@ async fn phases(
 /// are then upgraded.
 async fn begin(
     rng: &mut StdRng,
-    has_collections: bool,
+    asked: Profile,
     shape: &Shape,
     world: &Arc<Mutex<World>>,
     watched: &mut [Box<dyn Watch>],
 ) -> Result<Option<Collections>, String> {
     wait_healed(world, watched, FORM_MAX).await.map_err(|why| format!("the cluster did not form: {why}"))?;
     world.lock().note("the cluster is formed");
-    let collections = has_collections.then(|| Collections::start(world, rng.random(), shape.takeovers));
+    let collections =
+        asked.has_collections().then(|| Collections::start(world, rng.random(), asked, shape.takeovers));
     if shape.is_old {
         apply_faults(world, watched, &[], BEFORE_UPGRADE_MS).await?;
         world.lock().upgrade();

@@ -180,6 +180,8 @@ pub struct World {
     pub collections: Vec<Bytes>,
     /// Whether most writes of collections are followed by another one while they are on their way to disk.
     pub overlaps_writes: bool,
+    /// Number of the power losses under weak sync so far.
+    pub weak_losses: u64,
     settings: Settings,
     sync_pause: Duration,
     pub(crate) takeovers: bool,
@@ -237,6 +239,7 @@ impl World {
             moments: Vec::new(),
             collections: Vec::new(),
             overlaps_writes: false,
+            weak_losses: 0,
             settings,
             sync_pause: shape.sync_pause,
             takeovers: shape.takeovers,

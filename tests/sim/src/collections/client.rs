@@ -238,13 +238,16 @@ impl Client {
         let pages: Vec<_> = pages.filter_map(|(key, page)| Some((tree_of(&key)?.1?, page.value))).collect();
         let request = |request: PageRequest| self.submit(request.about(key.clone()), route);
         let not_begun = || Failure::Refused("the stage is incomplete".into());
+        // A store takes back only those lost pages that a head reaches (rule R5), and a stage has none.
+        let weak_losses = self.world.lock().weak_losses;
+        let may_have_ended = || self.may_lose || self.world.lock().weak_losses > weak_losses;
         let Ok(Outcome::Value(Some(id))) = request(PageRequest::Begin).await else { return Err(not_begun()) };
         let id = id[..].try_into().map(TreeId::from_be_bytes).map_err(|_| impossible())?;
         let (entry, count) = (NewEntry { value, user_flags, expiry_ms: 0 }, pages.len() as u64);
         request(PageRequest::Put { id, pages, seals: true }).await.map_err(|_| not_begun())?;
         tokio::time::sleep(STAGE_PAUSE).await;
         match request(PageRequest::Attach { id, entry, pages: count, replace: true }).await? {
-            Outcome::Absent | Outcome::Unmet if self.may_lose => Err(not_begun()),
+            Outcome::Absent | Outcome::Unmet if may_have_ended() => Err(not_begun()),
             Outcome::Absent | Outcome::Unmet => Err(Failure::Damaged("the stage has lost its pages".into())),
             outcome => Ok(outcome),
         }

@@ -1,21 +1,11 @@
-//! Searches an order of the transactions on a group of keys in which the model gives all their replies, and
-//! in which each takes effect between its call and its reply (strict serializability).
-//!
-//! A transaction of unknown outcome may take effect at any later time, or never.
+//! The transactions on a group of collections, as events for the search of their [order](crate::order).
 
-use std::collections::BTreeSet;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::RangeInclusive;
 
 use caskade_node::kv::collection::Kind;
 
 use super::command::{Command, Seen};
 use super::model::Model;
-
-/// Upper bound of the states that one search visits. Right histories need about as many as they have events.
-const STATES_MAX: usize = 200_000;
-/// Number of the events before the first unexplained one that a failure shows.
-const SHOWN: usize = 12;
 
 /// A transaction that was not refused.
 #[derive(Clone, Debug)]
@@ -54,31 +44,8 @@ impl Event {
 /// # Errors
 /// There is no such order.
 pub(super) fn check(kind: Kind, events: &[Event]) -> Result<(), String> {
-    let (mut visited, mut furthest) = (BTreeSet::new(), (0, Model::default()));
-    let mut stack = vec![(vec![false; events.len()], Model::default())];
-    while let Some(state) = stack.pop().filter(|_| visited.len() < STATES_MAX) {
-        if !visited.insert(BuildHasherDefault::<DefaultHasher>::default().hash_one(&state)) {
-            continue;
-        }
-        let (done, model) = state;
-        let open = || events.iter().enumerate().filter(|(index, _)| !done[*index]);
-        let Some((first, due)) = open().find(|(_, event)| event.replies.is_some()) else { return Ok(()) };
-        if first > furthest.0 {
-            furthest = (first, model.clone());
-        }
-        let mut next: Vec<_> = open().filter(|(_, event)| event.called < due.answered).collect();
-        next.sort_by_key(|(_, event)| event.replies.is_none());
-        for (index, event) in next.into_iter().rev() {
-            let mut done = done.clone();
-            done[index] = true;
-            stack.extend(event.after(kind, &model).into_iter().rev().map(|model| (done.clone(), model)));
-        }
-    }
-    let (first, model) = furthest;
-    let is_shown = |(index, event): &(usize, &Event)| index + SHOWN >= first || event.replies.is_none();
-    let shown = events[..=first].iter().enumerate().filter(is_shown).map(|(_, event)| format!("{event:?}"));
-    let shown = shown.collect::<Vec<_>>().join("\n");
-    Err(format!("no order of {} states explains the last of these:\n{shown}\nafter {model:?}", visited.len()))
+    let places = |event: &Event| (event.called, event.replies.as_ref().map(|_| event.answered));
+    crate::order::search(events, places, |event, model| event.after(kind, model))
 }
 
 #[cfg(test)]

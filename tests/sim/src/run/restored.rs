@@ -22,6 +22,7 @@ use rand::seq::SliceRandom;
 use super::{FORM_MAX, Failed, HEAL_MAX, LOOK_PAUSE, Report, look, read_finally, wait_equal, wait_healed};
 use crate::clients::Clients;
 use crate::collections::Collections;
+use crate::faults::Profile;
 use crate::history::{Ask, Reply, When};
 use crate::world::{Shape, World};
 
@@ -52,7 +53,7 @@ struct Restore {
 }
 
 /// Runs one seed.
-pub(super) async fn simulate(mut rng: StdRng, has_collections: bool) -> Result<Report, Failed> {
+pub(super) async fn simulate(mut rng: StdRng, asked: Profile) -> Result<Report, Failed> {
     let (sync_pause, sync) = (Shape::SYNC_PAUSE, SyncPolicy::Always);
     let rebuild_delay_ms = if rng.random() { 1_500 } else { 300_000 };
     let (takeovers, is_old) = (false, false);
@@ -62,13 +63,14 @@ pub(super) async fn simulate(mut rng: StdRng, has_collections: bool) -> Result<R
     let trace = world.lock().trace();
     let clients = Clients::new(world.clone(), false);
     let mut restore = Restore { rng, world, clients, allowed: BTreeMap::new() };
-    restore.phases(has_collections).await.map_err(|why| Failed { why, trace: trace.lines() })
+    restore.phases(asked).await.map_err(|why| Failed { why, trace: trace.lines() })
 }
 
 impl Restore {
-    async fn phases(&mut self, has_collections: bool) -> Result<Report, String> {
+    async fn phases(&mut self, asked: Profile) -> Result<Report, String> {
         wait_healed(&self.world, &mut [], FORM_MAX).await?;
-        let collections = has_collections.then(|| Collections::start(&self.world, self.rng.random(), true));
+        let collections =
+            asked.has_collections().then(|| Collections::start(&self.world, self.rng.random(), asked, true));
         let course = [Course::Living, Course::AllDown, Course::Fork][self.rng.random_range(0..3)];
         let mut nodes = [0, 1, 2];
         nodes.shuffle(&mut self.rng);
