@@ -75,7 +75,7 @@ impl Args {
             ) => Profile::Collections,
             Some(
                 "PopWithoutReceipt" | "ConfirmEarly" | "ReadOnce" | "AbsentUnlocked" | "TrustReadOnlyRun"
-                | "CommitGuess" | "LateLockWaits" | "UnlockAtPrepare",
+                | "CommitGuess" | "LateLockWaits" | "UnlockAtPrepare" | "ColdReadUnchecked",
             ) => Profile::Scripts,
             _ => Profile::Mixed,
         };

@@ -50,6 +50,10 @@ const FINAL_PAUSE: Duration = Duration::from_millis(250);
 const CROSSING_RUN: Duration = Duration::from_millis(200);
 const CROSSING_PATIENCE: Duration = Duration::from_millis(1_500);
 
+/// One seed in so many has cold records, and the pause between two of its evictions.
+const COLD_ONE_IN: u64 = 3;
+const EVICTION_PAUSE: Duration = Duration::from_millis(700);
+
 /// Keys that are used together, and all that happened to them.
 struct Group {
     keys: [Bytes; KEYS],
@@ -89,7 +93,15 @@ impl Scripts {
     /// A reply is wrong in every order.
     pub(crate) async fn work(self: Arc<Self>, seed: u64) -> Result<(), String> {
         let client = |number| self.send_requests(StdRng::seed_from_u64(!seed ^ number), number < READERS);
-        try_join_all((0..READERS + CLIENTS).map(client)).await.map(drop)
+        join(try_join_all((0..READERS + CLIENTS).map(client)), self.evict(seed)).await.0.map(drop)
+    }
+
+    /// Empties the page caches of all nodes again and again, in some seeds. Their reads are then slow.
+    async fn evict(&self, seed: u64) {
+        while seed.is_multiple_of(COLD_ONE_IN) && !self.is_stopped.load(Ordering::SeqCst) {
+            self.world.lock().nodes.iter().for_each(|node| node.disk.evict());
+            sleep(EVICTION_PAUSE).await;
+        }
     }
 
     async fn send_requests(&self, mut rng: StdRng, only_reads: bool) -> Result<(), String> {

@@ -31,7 +31,7 @@ pub(super) type Executed = partition::Executed<Reply, ReadError>;
 
 /// The records that an execution may read under the partition's lock.
 #[derive(Clone, Copy)]
-pub(super) enum Reading<'a> {
+pub(super) enum Readable<'a> {
     /// Of clients' keys and pages only those in the page cache. The nodes' own records are seldom cold.
     Cache,
     /// All.
@@ -46,18 +46,18 @@ struct Here<'a> {
     partition: Partition,
     /// The lease at the begin of the execution.
     lease: Option<Lease>,
-    reading: Reading<'a>,
+    readable: Readable<'a>,
 }
 
 impl Surroundings for Here<'_> {
     type Damage = ReadError;
 
     fn published(&self, key: &[u8]) -> Result<Option<Record>, Unknown<ReadError>> {
-        let found = match self.reading {
-            Reading::Cache if matches!(space_of(key), Space::Keys(_) | Space::Pages) => {
+        let found = match self.readable {
+            Readable::Cache if matches!(space_of(key), Space::Keys(_) | Space::Pages) => {
                 self.shared.engine.read_cached(key).ok_or(Unknown::Cold)?
             }
-            Reading::Stale(record) if record.key == key => Ok(Some(record.clone())),
+            Readable::Stale(record) if record.key == key => Ok(Some(record.clone())),
             _ => self.shared.engine.read(key),
         };
         let found = found.map_err(Unknown::Damaged)?;
@@ -125,21 +125,21 @@ impl Cells {
         operation: &Operation,
         reply: Reply,
     ) -> Executed {
-        self.execute_reading(partition, operation, reply, Reading::Cache)
+        self.execute_on(partition, operation, reply, Readable::Cache)
     }
 
-    /// Executes an operation as [`Cells::execute_once`] does, on the records that `reading` allows.
-    pub(super) fn execute_reading(
+    /// Executes an operation as [`Cells::execute_once`] does, on the records that `readable` allows.
+    pub(super) fn execute_on(
         self: &Arc<Self>,
         partition: Partition,
         operation: &Operation,
         reply: Reply,
-        reading: Reading<'_>,
+        readable: Readable<'_>,
     ) -> Executed {
         self.with_role(partition, |role| {
             let executed = match role {
                 Role::Primary(primary) => {
-                    self.execute_as_primary(partition, primary, operation, reply, reading)
+                    self.execute_as_primary(partition, primary, operation, reply, readable)
                 }
                 _ => Executed::NotPrimary(reply),
             };
@@ -163,14 +163,14 @@ impl Cells {
         primary: &mut PrimaryState,
         operation: &Operation,
         reply: Reply,
-        reading: Reading<'_>,
+        readable: Readable<'_>,
     ) -> Executed {
         if operation.action.writes() {
             primary.prefetch_pending();
         }
         self.note_heat(partition, operation);
         let (here, now) = self.surroundings(partition);
-        let executed = primary.execute(&Here { reading, ..here }, &now, operation, reply);
+        let executed = primary.execute(&Here { readable, ..here }, &now, operation, reply);
         let unlocks = matches!(
             operation.action,
             Action::TwoPhase(
@@ -217,7 +217,8 @@ impl Cells {
         bytes_max: usize,
     ) -> Vec<Seen> {
         // One reading of the lease and the clocks serves all keys.
-        let (mut here, now) = self.surroundings(0);
+        let (here, now) = self.surroundings(0);
+        let mut here = Here { readable: Readable::Cache, ..here };
         let (mut answers, mut bytes) = (Vec::with_capacity(asked.clone().count()), 0);
         loop {
             let group: SmallVec<[_; PREFETCH_GROUP]> = asked.by_ref().take(PREFETCH_GROUP).collect();
@@ -281,7 +282,7 @@ impl Cells {
         self.with_role(partition, |role| {
             let Role::Primary(primary) = role else { return None };
             let (here, now) = self.surroundings(partition);
-            primary.newest_of(&Here { reading: Reading::Cache, ..here }, &now, keys)
+            primary.newest_of(&Here { readable: Readable::Cache, ..here }, &now, keys)
         })
     }
 
@@ -351,6 +352,6 @@ impl Cells {
             is_paused: waits_for_moment || gives_times && is_near_whole_second(cluster_ms, error_ms),
             gives_times,
         };
-        (Here { shared: &self.shared, partition, lease, reading: Reading::Disk }, now)
+        (Here { shared: &self.shared, partition, lease, readable: Readable::Disk }, now)
     }
 }

@@ -9,7 +9,7 @@ use caskade_engine::slots::{PARTITIONS, all_partitions};
 use caskade_engine::spaces::{is_alarm, is_receipt};
 
 use super::cells::Reply;
-use super::execute::Reading;
+use super::execute::Readable;
 use super::maintenance::Maintenance;
 use crate::id::Partition;
 use crate::kv::answer_alarm;
@@ -61,7 +61,7 @@ impl Maintenance {
             };
             if let Some(action) = action {
                 let operation = Operation { key: expired.key, action };
-                drop(self.cells.execute_reading(partition, &operation, Reply::Nobody, Reading::Disk));
+                drop(self.cells.execute_on(partition, &operation, Reply::Nobody, Readable::Disk));
             }
         }
         page.next

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use super::router::Router;
 use crate::data::cells::Reply;
-use crate::data::execute::{Executed, Reading};
+use crate::data::execute::{Executed, Readable};
 use crate::data::shared::Waiting;
 use crate::exchange::{self, Sleeper};
 use crate::id::Partition;
@@ -121,7 +121,7 @@ impl Router {
     ) {
         let Some(waiting) = self.begin_waiting(&operation) else {
             // Waiting here slows the clients that cause the load, and refuses none.
-            let executed = self.cells.execute_reading(partition, &operation, reply, Reading::Disk);
+            let executed = self.cells.execute_on(partition, &operation, reply, Readable::Disk);
             return self.pass_on(partition, operation, executed);
         };
         let read = || self.shared.engine.read(&key).ok().flatten();
@@ -136,18 +136,18 @@ impl Router {
             jobs.iter().flat_map(Job::keys).for_each(|key| engine.begin_load(key));
             let (last, jobs): (Vec<_>, Vec<_>) = jobs.into_iter().partition(|job| job.loads >= LOADS_MAX);
             jobs.iter().flat_map(Job::keys).for_each(|key| engine.finish_load(key));
-            exchange::batch(|| jobs.into_iter().for_each(|job| self.execute_again(job, Reading::Cache)));
+            exchange::batch(|| jobs.into_iter().for_each(|job| self.execute_again(job, Readable::Cache)));
             for job in last {
                 engine.finish_load(&job.key);
                 job.transaction().into_iter().for_each(|transaction| self.rehearse(transaction));
-                self.execute_again(job, Reading::Disk);
+                self.execute_again(job, Readable::Disk);
             }
         }
     }
 
-    fn execute_again(self: &Arc<Self>, job: Job, reading: Reading<'_>) {
-        let reading = job.stale.as_ref().map_or(reading, Reading::Stale);
-        match self.cells.execute_reading(job.partition, &job.operation, job.reply, reading) {
+    fn execute_again(self: &Arc<Self>, job: Job, readable: Readable<'_>) {
+        let readable = job.stale.as_ref().map_or(readable, Readable::Stale);
+        match self.cells.execute_on(job.partition, &job.operation, job.reply, readable) {
             Executed::Cold(key, reply) => self.cold.push(Job { key, reply, loads: job.loads + 1, ..job }),
             executed => self.pass_on(job.partition, job.operation, executed),
         }

@@ -24,7 +24,7 @@ use super::two_phase::spans_partitions;
 use super::versions::{fit_to_protocol, needs_protocol_2};
 use crate::data::ask::damaged;
 use crate::data::cells::{Cells, Reply};
-use crate::data::execute::{Executed, Reading};
+use crate::data::execute::{Executed, Readable};
 use crate::data::heal::Healer;
 use crate::data::message::{Answer, MESSAGE_BYTES_MAX, Request};
 use crate::data::shared::{Shared, Waiting, full};
@@ -194,7 +194,7 @@ impl Router {
             let (mut key, mut reply, mut attempt) = (key, reply, 1);
             loop {
                 router.healer.heal_key(&key).await;
-                match router.cells.execute_reading(partition, &operation, reply, Reading::Disk) {
+                match router.cells.execute_on(partition, &operation, reply, Readable::Disk) {
                     Executed::Damaged(other, _, back) if other != key && Instant::now() < deadline => {
                         (key, reply) = (other, back);
                         continue;
