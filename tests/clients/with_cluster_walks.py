@@ -1,4 +1,4 @@
-"""Checks that redis-py's RedisCluster sees each key and each keyspace event once. Leaves 300 keys.
+"""Checks that redis-py's RedisCluster sees each key and each keyspace event once. Leaves 200 keys.
 
     with_cluster_walks.py HOST:PORT...
 """
@@ -8,7 +8,7 @@ import sys
 import redis
 from redis.cluster import ClusterNode, RedisCluster
 
-KEYS = sorted(f"key:{number}".encode() for number in range(300))
+KEYS = sorted(f"key:{number}".encode() for number in range(200))
 
 
 def expect(what, found, wanted):

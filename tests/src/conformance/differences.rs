@@ -137,7 +137,7 @@ pub const DIFFERENCES: &[Difference] = &[
         commands: &["EVAL"],
         what: "errors that functions of `bit`, `cjson`, `cmsgpack`, `string` and `struct` raise have other \
                texts",
-        why: "a node has its own versions of these libraries; the error names the same line",
+        why: "a node has its own libraries; the line is the same",
         fits: fails_at_the_same_place,
     },
     Difference {
@@ -149,12 +149,12 @@ pub const DIFFERENCES: &[Difference] = &[
     Difference {
         commands: &["EVAL"],
         what: "the table of an error has only the field `err`",
-        why: "Redis adds fields for its own statistics, which are different ones in each version",
+        why: "Redis's other fields vary by version",
         fits: |exchange| format!("{:?}", exchange.theirs).contains("ignore_error_stats_update"),
     },
     Difference {
         commands: &["FUNCTION|LOAD"],
-        what: "a library that loads may use all variables of scripts meanwhile",
+        what: "libraries may use all globals while loading",
         why: "stored libraries do",
         fits: |_| false,
     },
@@ -186,7 +186,7 @@ pub const DIFFERENCES: &[Difference] = &[
     Difference {
         commands: &["CONFIG|GET"],
         what: "returns the node's own settings and few of Redis's",
-        why: "the settings that tools read exist, with the value that describes the node's behaviour",
+        why: "those that tools read exist, and describe the node",
         fits: |exchange| exchange.theirs.same_type(exchange.ours),
     },
     Difference {

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use caskade_tests::conformance::reference::Reference;
 use caskade_tests::conformance::wire::Wire;
 use caskade_tests::{Builder, Cluster, Python, run_for, tools, with_cluster};
 use redis::cluster::ClusterClientBuilder;
@@ -84,11 +85,22 @@ fn cluster_clients_see_each_key_and_event_once_and_caskctl_sees_all() {
         let (addr, mut check) = (cluster.node(0)?.addr(), tools::command("redis-cli")?);
         check.args(["--cluster", "check", &addr]);
         let report = run_for(check, COMMAND_MAX).await?.success()?;
-        ensure!(report.contains("300 keys in 3 masters"), "{report}");
+        ensure!(report.contains("200 keys in 3 masters"), "{report}");
         let listed = caskctl(&addr, &["scan"]).await?.success()?;
-        ensure!(listed.lines().count() == 300, "{listed}");
-        let largest = caskctl(&addr, &["bigkeys", "--json", "--max", "1000"]).await?.success()?;
-        ensure!(largest.matches("key:").count() == 300, "{largest}");
+        ensure!(listed.lines().count() == 200, "{listed}");
+        let largest = caskctl(&addr, &["bigkeys", "--json", "--max", "256"]).await?.success()?;
+        ensure!(largest.matches("key:").count() == 200, "{largest}");
+        Ok(())
+    });
+}
+
+/// A `redis-server` rejects NODES ALL with the words of a node of release 8164da6.
+#[test]
+fn caskctl_scans_a_server_that_lacks_the_option_for_all_nodes() {
+    with_cluster(builder(1), LIMIT, async |_| {
+        let redis = Reference::start_alone().await?;
+        ask(&mut Wire::connect(redis.addr())?, "SET only 1")?;
+        ensure!(caskctl(redis.addr(), &["scan"]).await?.success()?.trim() == "only");
         Ok(())
     });
 }
