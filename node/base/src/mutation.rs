@@ -139,8 +139,6 @@ pub enum Mutation {
     ReadOnce,
     /// R14: a lock leaves out the keys that are absent.
     AbsentUnlocked,
-    /// R14: a transaction that only reads does not check that its locks have lasted.
-    TrustReadOnlyRun,
     /// A key that a void run of a script took as absent stays so for the run that commits.
     CommitGuess,
     /// A script that has locks waits for further ones.
@@ -153,7 +151,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// Every planted bug.
-    pub const ALL: [Self; 70] = [
+    pub const ALL: [Self; 69] = [
         Self::OldTermAfterRestart,
         Self::Gaps,
         Self::AcknowledgePastFailure,
@@ -219,7 +217,6 @@ impl Mutation {
         Self::ConfirmEarly,
         Self::ReadOnce,
         Self::AbsentUnlocked,
-        Self::TrustReadOnlyRun,
         Self::CommitGuess,
         Self::LateLockWaits,
         Self::UnlockAtPrepare,

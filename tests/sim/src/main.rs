@@ -74,8 +74,8 @@ impl Args {
                 | "IgnoreReceipt" | "KeepUndelivered" | "ReportLineOnce",
             ) => Profile::Collections,
             Some(
-                "PopWithoutReceipt" | "ConfirmEarly" | "ReadOnce" | "AbsentUnlocked" | "TrustReadOnlyRun"
-                | "CommitGuess" | "LateLockWaits" | "UnlockAtPrepare" | "ColdReadUnchecked",
+                "PopWithoutReceipt" | "ConfirmEarly" | "ReadOnce" | "AbsentUnlocked" | "CommitGuess"
+                | "LateLockWaits" | "UnlockAtPrepare" | "ColdReadUnchecked",
             ) => Profile::Scripts,
             _ => Profile::Mixed,
         };

@@ -28,8 +28,8 @@ const RARE_BUGS: [(&str, u64); 6] = [
     ("HideAbandoned", 54),
     ("SplitBatch", 40),
 ];
-/// The same for all bugs of collections, whose seeds take the kinds of faults in turn.
-const BUGS_OF_COLLECTIONS: [(&str, u64); 17] = [
+/// The same for the bugs of collections and scripts, whose seeds take the kinds of faults in turn.
+const BUGS_OF_COLLECTIONS: [(&str, u64); 20] = [
     ("HeadApart", 2),
     ("TreeIdOfKey", 2),
     ("OnlyDeleteFrees", 2),
@@ -47,6 +47,9 @@ const BUGS_OF_COLLECTIONS: [(&str, u64); 17] = [
     ("IgnoreReceipt", 15),
     ("KeepUndelivered", 4),
     ("ReportLineOnce", 2),
+    ("PopWithoutReceipt", 19),
+    ("UnlockAtPrepare", 5),
+    ("ColdReadUnchecked", 11),
 ];
 
 fn simulate(args: &[&str]) -> (bool, String) {

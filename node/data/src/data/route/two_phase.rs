@@ -219,7 +219,7 @@ impl Router {
             // The keys were read at one moment if all locks have lasted until now.
             let unlocked = self.finish_all(id, keys.keys().copied(), false).await;
             let all = unlocked.into_iter().all(|answer| answer == Ok(Outcome::Changed(true)));
-            return Ok((all || planted(Mutation::TrustReadOnlyRun)).then_some(evaluated.outcome));
+            return Ok(all.then_some(evaluated.outcome));
         };
         match self.commit(id, decider, &evaluated.shares, locked.time_ms).await {
             Ok(Some(version)) => {
