@@ -86,8 +86,8 @@ fn script_reads_collections_of_two_partitions_that_have_one_tree_id() {
         for (number, key) in keys.iter().enumerate() {
             clients[0].ask::<u64>(cmd("RPUSH").arg(key).arg(vec![number; 200])).await?;
         }
-        let middles = "local all = {} for n, key in ipairs(KEYS) do all[n] = redis.call('lindex', key, 99) end \
-                       return all";
+        let middles = "local all = {} for n, key in ipairs(KEYS) do all[n] = redis.call('lindex', key, 99) \
+                       end return all";
         for client in &mut clients {
             let found: Vec<usize> = client.ask(cmd("EVAL").arg(middles).arg(keys.len()).arg(&keys)).await?;
             ensure!(found == Vec::from_iter(0..keys.len()), "{found:?}");

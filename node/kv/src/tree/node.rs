@@ -30,7 +30,7 @@ pub(crate) fn checksum(page: &[u8]) -> u64 {
     xxh3_64(page)
 }
 
-/// A copy of a key's prefix. A slice of the page would cost two atomic operations for each child that is read.
+/// A copy of a key's prefix. A slice of the page would cost two atomic operations for each child.
 pub(super) type Separator = SmallVec<[u8; 24]>;
 
 /// A leaf, or the children of an inner node with its height.

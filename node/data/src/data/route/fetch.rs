@@ -1,8 +1,8 @@
 //! Evaluates a transaction over several partitions on its locked keys, and fetches the pages that it misses.
 //!
-//! Pages are guessed until one does not fit its parent. The lock of a head covers its pages, so those that the
-//! primary reads under it are of that head. After each fetch the evaluation begins again. Each fetch from a
-//! tree brings twice as many neighbours as the one before, so a walk through a whole tree takes few rounds.
+//! Pages are guessed until one does not fit its parent. The lock of a head covers its pages, so those that
+//! the primary reads under it are of that head. After each fetch the evaluation begins again. Each fetch from
+//! a tree brings twice as many neighbours as the one before, so a walk through a whole tree takes few rounds.
 //! Refuses a transaction that reads too much, or for too long.
 
 use std::collections::BTreeMap;

@@ -8,6 +8,7 @@
 
 mod blocking;
 mod cold;
+mod cold_queue;
 mod fetch;
 mod forwards;
 mod guesses;
@@ -16,6 +17,7 @@ mod lanes;
 mod once;
 mod parked;
 mod reads;
+mod recent;
 mod router;
 mod runs;
 mod staged;

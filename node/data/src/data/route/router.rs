@@ -12,13 +12,13 @@ use bytes::Bytes;
 use caskade_engine::slots::partition_of;
 use tokio::time::Instant;
 
-use super::cold::Cold;
+use super::cold_queue::Cold;
 use super::forwards::{Forwards, Receive, unanswered};
-use super::guesses::RecentWrites;
 use super::lanes::{Lane, Lanes};
 use super::once;
 use super::parked::Parked;
 use super::reads::{self, Reads, Retry};
+use super::recent::RecentWrites;
 use super::runs::{Receiver, Runs};
 use super::two_phase::spans_partitions;
 use super::versions::{fit_to_protocol, needs_protocol_2};
@@ -103,7 +103,7 @@ impl Router {
             lanes: Lanes::default(),
             recent: RecentWrites::default(),
             parked: Parked::new(cells),
-            cold: Cold::new(Weak::clone(router)),
+            cold: Self::cold_queue(Weak::clone(router)),
             transactions: AtomicU64::default(),
             incarnation: AtomicU64::default(),
         })
