@@ -46,7 +46,7 @@ const BUGS_OF_COLLECTIONS: [(&str, u64); 20] = [
     ("HeadBeforePages", 83),
     ("IgnoreReceipt", 15),
     ("KeepUndelivered", 4),
-    ("ReportLineOnce", 2),
+    ("ReportLineOnce", 4),
     ("PopWithoutReceipt", 19),
     ("UnlockAtPrepare", 5),
     ("ColdReadUnchecked", 11),
