@@ -1,4 +1,4 @@
-//! The simulation of [`Profile::Restored`](crate::faults::Profile::Restored): one of three nodes starts from
+//! The simulation of [`Profile::Restored`]: one of three nodes starts from
 //! an older copy of its directory, as after the restore of a machine's snapshot.
 //!
 //! Meanwhile the cluster may show older values, and epochs and terms may repeat, so the other invariants do
