@@ -43,7 +43,7 @@ const BUGS_OF_COLLECTIONS: [(&str, u64); 20] = [
     ("HideExpiredField", 2),
     ("HeadUnderProtocol1", 15),
     ("PointerToVersion", 10),
-    ("HeadBeforePages", 83),
+    ("HeadBeforePages", 127),
     ("IgnoreReceipt", 15),
     ("KeepUndelivered", 4),
     ("ReportLineOnce", 4),
