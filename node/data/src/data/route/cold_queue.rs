@@ -1,4 +1,4 @@
-//! The queue of operations that wait for a cold record. It starts as many readers as it has batches.
+//! The queue of operations that wait for a cold record. It starts a bounded number of reader threads.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -77,7 +77,7 @@ impl Cold {
         exchange::wake(self);
     }
 
-    /// Takes the next batch. `None`: there is none, and the caller is no reader any more.
+    /// Takes the next batch. Returns `None` if the queue is empty; the calling reader must then exit.
     pub(super) fn take(&self) -> Option<Vec<Job>> {
         let mut queue = self.queue.lock();
         let count = queue.jobs.len().min(BATCH_MAX);

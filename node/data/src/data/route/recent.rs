@@ -1,4 +1,4 @@
-//! What this node's transactions have written lately, in bounded memory. It is a source of guesses only.
+//! A bounded cache of the recent writes of this node's transactions. Its entries may be stale.
 
 use std::collections::HashMap;
 
