@@ -1,6 +1,8 @@
 //! Reads the facts about this machine that a doctor examines. A fact that the system does not report stays
 //! unknown.
 
+mod cgroup;
+
 use std::fs;
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
@@ -29,6 +31,10 @@ pub fn read(process: &Path, data_dir: &Path) -> io::Result<Machine> {
     let memory = text("/proc/meminfo");
     machine.memory_bytes = memory_bytes(&memory, "MemTotal:");
     machine.memory_available_bytes = memory_bytes(&memory, "MemAvailable:");
+    for limit in cgroup::limits(&text(process.join("cgroup")), Path::new("/sys/fs/cgroup")) {
+        machine.memory_bytes = machine.memory_bytes.min(limit.bytes);
+        machine.memory_available_bytes = machine.memory_available_bytes.min(limit.available_bytes);
+    }
     machine.swap_bytes = memory_bytes(&memory, "SwapTotal:");
     machine.disk.free_bytes = space.f_bavail * space.f_frsize;
     machine.disk.total_bytes = space.f_blocks * space.f_frsize;

@@ -24,7 +24,7 @@ pub struct Machine {
     pub clock_synchronized: Option<bool>,
     /// Policy of transparent huge pages: `always`, `madvise`, `never`; empty: unknown.
     pub huge_pages: String,
-    /// Memory of the machine in bytes; 0: unknown.
+    /// Memory of the machine in bytes, or the lower limit of a control group; 0: unknown.
     pub memory_bytes: u64,
     /// Memory that processes can still get without swapping, in bytes.
     pub memory_available_bytes: u64,

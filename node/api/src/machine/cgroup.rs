@@ -1,0 +1,60 @@
+//! The memory limits of a process's control group and of those above it (cgroups(7), both versions).
+
+use std::path::Path;
+
+use super::{number, text};
+
+/// The memory that one group may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Limit {
+    pub(super) bytes: u64,
+    /// The page cache counts as available, as it does for a machine.
+    pub(super) available_bytes: u64,
+}
+
+/// Returns all limits. `groups`: the process's file `cgroup`; `root`: where the groups are mounted.
+pub(super) fn limits(groups: &str, root: &Path) -> Vec<Limit> {
+    let mut limits = Vec::new();
+    for (controllers, group) in groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':')) {
+        let (root, limit_file, used) = match controllers {
+            "" => (root.to_owned(), "memory.max", "anon "),
+            _ if controllers.split(',').any(|name| name == "memory") => {
+                (root.join("memory"), "memory.limit_in_bytes", "total_rss ")
+            }
+            _ => continue,
+        };
+        // A container may have its own group at the root, and none of those that the path names.
+        for folder in Path::new(group.trim_start_matches('/')).ancestors().map(|group| root.join(group)) {
+            let Ok(bytes) = text(folder.join(limit_file)).trim().parse::<u64>() else { continue };
+            let figures = text(folder.join("memory.stat"));
+            let used = figures.lines().find_map(|line| line.strip_prefix(used)).map_or(0, number);
+            limits.push(Limit { bytes, available_bytes: bytes.saturating_sub(used) });
+        }
+    }
+    limits
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_of_the_group_and_of_its_parents_count_in_both_versions() {
+        let root = tempfile::tempdir().unwrap();
+        for (file, content) in [
+            ("system.slice/caskd.service/memory.max", "max\n"),
+            ("system.slice/memory.max", "1000\n"),
+            ("system.slice/memory.stat", "anon_thp 1\nanon 300\nfile 650\n"),
+            ("memory/memory.limit_in_bytes", "500\n"),
+            ("memory/memory.stat", "rss 1\ntotal_rss 600\n"),
+        ] {
+            let file = root.path().join(file);
+            std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+            std::fs::write(file, content).unwrap();
+        }
+        let of = |groups| limits(groups, root.path());
+        assert_eq!(of("0::/system.slice/caskd.service\n"), [Limit { bytes: 1000, available_bytes: 700 }]);
+        assert_eq!(of("5:cpu:/a\n4:memory:/docker/a:b\n"), [Limit { bytes: 500, available_bytes: 0 }]);
+        assert_eq!(of("0::/user.slice\n"), []);
+    }
+}
