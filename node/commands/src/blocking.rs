@@ -13,6 +13,8 @@ use crate::{double, list, sorted_set, stream};
 
 /// Name of the function that returns the last id of each of its streams. No client can name it.
 const LAST_IDS: &str = "last ids of streams";
+/// Name of XREAD after its first look at its keys.
+const READ_AGAIN: &str = "xread again";
 /// Name of XREADGROUP after its first try.
 const READ_GROUP_AGAIN: &str = "xreadgroup again";
 
@@ -57,8 +59,12 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 /// The functions that only nodes call.
-pub(crate) const FUNCTIONS: [(&str, Function); 3] =
-    [(RETURN_FUNCTION, put_back), (LAST_IDS, stream::last_ids), (READ_GROUP_AGAIN, stream::read_group_again)];
+pub(crate) const FUNCTIONS: [(&str, Function); 4] = [
+    (RETURN_FUNCTION, put_back),
+    (LAST_IDS, stream::last_ids),
+    (READ_AGAIN, stream::read_again),
+    (READ_GROUP_AGAIN, stream::read_group_again),
+];
 
 /// Runs a command of lists or sorted sets; the first argument stands for its name.
 fn run(name: &str, args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
@@ -195,13 +201,16 @@ impl Plan {
                 text.clone_from(id);
             }
         }
+        self.try_again(call);
     }
 
     /// Makes a call fit for the tries after its first: one that finds nothing must not change its key, or it
-    /// would wake itself.
+    /// would wake itself, and a reader waits on while its key has another type.
     pub fn try_again(&self, call: &mut Call) {
-        if let (Wanted::Group(_), Some(name)) = (&self.wanted, call.args.first_mut()) {
-            *name = READ_GROUP_AGAIN.into();
+        match (&self.wanted, call.args.first_mut()) {
+            (Wanted::Group(_), Some(name)) => *name = READ_GROUP_AGAIN.into(),
+            (Wanted::Entries, Some(name)) => *name = READ_AGAIN.into(),
+            _ => {}
         }
     }
 }
@@ -269,6 +278,18 @@ mod tests {
     }
 
     #[test]
+    fn waiting_reader_passes_over_a_key_that_has_another_type() {
+        let mut store = Store::default();
+        let mut read = call("xread block 0 streams s t 0 0");
+        store.run("rpush s a");
+        assert!(store.show("xread streams s t 0 0").starts_with("-WRONGTYPE"));
+        Plan::of(&read).unwrap().try_again(&mut read);
+        assert_eq!(store.run_call(read.clone()), Some(Reply::NullArray));
+        store.run("xadd t 1-1 f v");
+        assert_eq!(store.run_call(read), store.run_call(call("xread streams t 0")));
+    }
+
+    #[test]
     fn later_tries_of_streams_keep_their_ids_and_write_nothing() {
         let mut store = Store::default();
         store.run("xadd s 5-1 f v");
@@ -277,7 +298,7 @@ mod tests {
         let plan = Plan::of(&read).unwrap();
         let Some(Reply::Array(ids)) = store.run_call(plan.last_ids(&read).unwrap()) else { panic!("no ids") };
         plan.fix_ids(&mut read, &ids);
-        assert_eq!(read, call("xread block 0 streams s t 5-1 0-0"));
+        assert_eq!(read.args[1..], call("xread block 0 streams s t 5-1 0-0").args[1..]);
         let mut read = call("xreadgroup group g c block 0 streams s >");
         Plan::of(&read).unwrap().try_again(&mut read);
         assert_eq!((store.run_call(read), store.written_bytes), (Some(Reply::NullArray), 0));

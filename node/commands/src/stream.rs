@@ -13,7 +13,7 @@ mod state;
 mod tests;
 
 pub(crate) use self::content::{add, elements};
-pub(crate) use self::read::{last_ids, read_group_again, waits};
+pub(crate) use self::read::{last_ids, read_again, read_group_again, waits};
 use crate::row::*;
 
 const GROUP: &str = "stream";

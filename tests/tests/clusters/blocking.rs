@@ -240,3 +240,20 @@ fn each_job_is_pushed_and_popped_once_without_an_error_while_nodes_die_and_join(
         idle.gets("i5 late")
     });
 }
+
+#[test]
+fn reader_of_new_entries_gets_those_that_arrive_during_a_failover() {
+    let builder = Builder::new(3).sync("always").arg("--request-timeout-ms", "25000");
+    with_cluster(builder, LIMIT, async |cluster| {
+        let (addr, mut readers) = (cluster.node(0)?.addr(), Vec::new());
+        let mut other = Wire::connect(&addr)?;
+        for queue in 0..QUEUES {
+            talk(&mut other, &[(&format!("XADD s{queue} 1-1 f old"), "1-1")])?;
+            readers.push(Waiting::on(&addr, &format!("XREAD BLOCK 0 STREAMS s{queue} $")).await?);
+        }
+        cluster.node_mut(1)?.kill9()?;
+        // All at once, so that they reach the next primary before the lines of the readers do.
+        (0..QUEUES).try_for_each(|queue| send(&mut other, &format!("XADD s{queue} 2-1 f new")))?;
+        readers.iter_mut().enumerate().try_for_each(|(queue, it)| it.gets(&format!("s{queue} 2-1 f new")))
+    });
+}

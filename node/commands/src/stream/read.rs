@@ -142,9 +142,22 @@ pub(crate) fn last_ids(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Sto
 }
 
 pub(super) fn xread(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
+    read(args, view, true)
+}
+
+/// XREAD of a client that waits. A key of another type counts as absent.
+pub(crate) fn read_again(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
+    read(args, view, false)
+}
+
+fn is_stream(view: &mut View<'_>, key: &Bytes) -> Result<bool, Stop> {
+    Ok(view.get(key)?.and_then(|entry| Kind::of(entry.user_flags)) == Some(Kind::Stream))
+}
+
+fn read(args: &[Bytes], view: &mut View<'_>, checks_types: bool) -> Result<Reply, Stop> {
     let (request, mut found, mut total) = (Request::read(&args[1..], false)?, Vec::new(), 0);
     for (key, text) in request.keys.iter().zip(request.ids) {
-        let stream = open(view, key)?;
+        let stream = if checks_types || is_stream(view, key)? { open(view, key)? } else { None };
         let id = match &text[..] {
             b"$" => continue,
             b"+" => None,
@@ -191,7 +204,7 @@ pub(super) fn xreadgroup(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, S
 /// XREADGROUP of a client that has waited. Leaves a stream without new entries as it is.
 pub(crate) fn read_group_again(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
     for key in Request::read(&args[1..], true)?.keys {
-        if view.get(key)?.and_then(|entry| Kind::of(entry.user_flags)) != Some(Kind::Stream) {
+        if !is_stream(view, key)? {
             return Err("UNBLOCKED the stream key no longer exists".into());
         }
     }
