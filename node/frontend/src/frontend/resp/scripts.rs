@@ -1,8 +1,9 @@
 //! The scripts that this node knows, and the interpreters that run them.
 //!
-//! A script first runs on its client's thread. If it takes [`SHORT_RUN`] there, the node runs it again
-//! on a thread of its own, because a script has no effect before it has ended. After [`LONG_RUN`] a script
-//! waits until no other long script runs. So hostile scripts use one processor at most.
+//! A script first runs on its client's thread. If it takes [`SHORT_RUN`] there, or [`LOCKED_RUN`] while its
+//! keys are locked, the node runs it again on a thread of its own, because a script has no effect before it
+//! has ended. After [`LONG_RUN`] a script waits until no other long script runs. So hostile scripts use one
+//! processor at most.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -19,14 +20,16 @@ use super::REDIS_VERSION;
 use crate::script::{Commands, Interpreter, Program, Registered, Reply, Script, Void, Watch};
 
 /// Longest time of one run.
-const RUN_MAX: Duration = Duration::from_secs(5);
+pub(super) const RUN_MAX: Duration = Duration::from_secs(5);
 /// Upper bound of the scripts that the node remembers as slow.
 const SLOW_MAX: usize = 1024;
 /// Slow runs in a row after which a script no longer runs on clients' threads. A single one may only have
 /// waited for a processor.
 const SLOW_RUNS: u32 = 8;
 /// Longest time of a run on a client's thread.
-const SHORT_RUN: Duration = Duration::from_micros(250);
+pub(super) const SHORT_RUN: Duration = Duration::from_micros(250);
+/// The same for a run under locks: a change of threads would keep all scripts on its keys waiting.
+pub(super) const LOCKED_RUN: Duration = Duration::from_millis(2);
 /// Time after which a run counts as long.
 const LONG_RUN: Duration = Duration::from_millis(20);
 /// Upper bound of the long runs that wait. The node ends further ones.
@@ -102,8 +105,8 @@ impl LongRuns {
 /// The scripts that this node knows, and the interpreters that run them.
 pub(super) struct Scripts {
     known: Mutex<Known>,
-    /// Digests of programs that were slow on a client's thread, each with the number of such runs in a row.
-    slow: Mutex<HashMap<Arc<str>, u32>>,
+    /// Digests of programs with a time that they exceeded on a client's thread, and how often in a row.
+    slow: Mutex<HashMap<(Arc<str>, Duration), u32>>,
     running: Arc<Mutex<Vec<Running>>>,
     /// Permits to run: as many as the machine has processors.
     places: Arc<Semaphore>,
@@ -202,6 +205,13 @@ impl Scripts {
         Some((Arc::clone(&oldest.call), oldest.since.elapsed()))
     }
 
+    /// Returns the call of the oldest run, if it has taken at least this time.
+    pub(super) fn running_for(&self, time: Duration) -> Option<Arc<Call>> {
+        let running = self.running.lock();
+        let oldest = running.iter().find(|run| run.watch.upgrade().is_some_and(|watch| !watch.is_over()))?;
+        (oldest.since.elapsed() >= time).then(|| Arc::clone(&oldest.call))
+    }
+
     /// Waits until no other thread runs a short script on the slot of this key.
     pub(super) fn turn(&self, key: &[u8]) -> MutexGuard<'_, ()> {
         self.turns[usize::from(slot_of(key)) % TURNS].lock()
@@ -226,14 +236,20 @@ impl Scripts {
         .await?
     }
 
-    /// Runs a program on this thread. Returns `None` if it takes long; the caller then discards its commands.
-    pub(super) fn run_here(&self, call: &Call, commands: Box<dyn Commands>) -> Option<Result<Reply, Void>> {
-        let code = call.program.code();
-        let slow_runs = self.slow.lock().get(&code.sha).copied().unwrap_or(0);
+    /// Runs a program on this thread. Returns `None` if it takes longer than `time`; the caller then discards
+    /// its commands.
+    pub(super) fn run_here(
+        &self,
+        call: &Call,
+        commands: Box<dyn Commands>,
+        time: Duration,
+    ) -> Option<Result<Reply, Void>> {
+        let name = (Arc::clone(&call.program.code().sha), time);
+        let slow_runs = self.slow.lock().get(&name).copied().unwrap_or(0);
         if slow_runs >= SLOW_RUNS {
             return None;
         }
-        let watch = Arc::new(Watch::new(Instant::now() + SHORT_RUN));
+        let watch = Arc::new(Watch::new(Instant::now() + time));
         let texts = (call.names(), &call.arguments[..]);
         let result = with_interpreter(|lua| lua.run(&call.program, texts, commands, &watch)).flatten();
         // A run can also take long between two checks, without being ended.
@@ -242,9 +258,9 @@ impl Scripts {
             if slow.len() >= SLOW_MAX {
                 slow.clear();
             }
-            slow.insert(Arc::clone(&code.sha), slow_runs + 1);
+            slow.insert(name, slow_runs + 1);
         } else if slow_runs > 0 {
-            self.slow.lock().remove(&code.sha);
+            self.slow.lock().remove(&name);
         }
         watch.ended().is_none().then_some(result)
     }

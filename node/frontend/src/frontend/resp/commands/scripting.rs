@@ -8,6 +8,7 @@
 
 use std::future::ready;
 use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::FutureExt as _;
@@ -29,7 +30,7 @@ use crate::frontend::resp::encoder::{Encoder, Protocol};
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::{Refusal, abandoned_task, write_error};
 use crate::frontend::resp::reply_tree;
-use crate::frontend::resp::scripts::Call;
+use crate::frontend::resp::scripts::{Call, LOCKED_RUN, SHORT_RUN};
 use crate::frontend::resp::state::ServerState;
 use crate::frontend::stats::Tally;
 use crate::kv::{Action, Newest, Operation, Outcome, Step, Transaction};
@@ -329,7 +330,7 @@ impl Job {
         let _turn = keys.first().map(|key| self.server.scripts.turn(key));
         let newest = if keys.is_empty() { Newest::default() } else { keyspace.newest(keys)? };
         self.calls.lock().copies.get_mut().begin(&newest, keyspace.cluster_ms());
-        let reply = self.run_here()?;
+        let reply = self.run_here(SHORT_RUN)?;
         let mut calls = self.calls.lock();
         let copies = calls.copies.get_mut();
         if !copies.guessed.is_empty() || !copies.messages.is_empty() || copies.refused.is_some() {
@@ -375,8 +376,15 @@ impl Job {
     async fn run_on_copies(&self, read: &Newest, ended: &OnceLock<Refusal>) -> Result<Reply, Refusal> {
         self.calls.lock().copies.get_mut().begin_script();
         loop {
-            let reply = match self.run_here() {
-                Some(reply) => reply,
+            let began = Instant::now();
+            let reply = match self.run_here(LOCKED_RUN) {
+                Some(reply) => {
+                    if began.elapsed() > SHORT_RUN {
+                        // Otherwise the other clients of this thread would wait for the whole group.
+                        tokio::task::yield_now().await;
+                    }
+                    reply
+                }
                 None => {
                     self.calls.lock().begin(true);
                     let commands = Box::new(Arc::clone(&self.calls));
@@ -396,9 +404,9 @@ impl Job {
     }
 
     /// Runs the program on this thread; `None` if it takes long, or has to wait for other nodes.
-    fn run_here(&self) -> Option<Result<Reply, Refusal>> {
+    fn run_here(&self, time: Duration) -> Option<Result<Reply, Refusal>> {
         self.calls.lock().begin(false);
-        let reply = self.server.scripts.run_here(&self.call, Box::new(Arc::clone(&self.calls)))?;
+        let reply = self.server.scripts.run_here(&self.call, Box::new(Arc::clone(&self.calls)), time)?;
         (!self.calls.lock().needs_thread).then(|| reply.map_err(Refusal::from))
     }
 }
