@@ -1,8 +1,9 @@
 //! Fixed dialogues of several clients, in which a node says exactly what a `redis-server` says.
 //!
 //! A step is `CLIENT VERB TEXT`. `?` sends a command and reads one message, `>` only sends, `<` only reads.
-//! `blocked N` waits until so many clients are blocked, and `info NAME` reads the fields of INFO that begin
-//! so. Blanks separate the words of a command, or `|` if it has one.
+//! `blocked N` waits until so many clients are blocked, `ping TEXT` until PING gets a reply that begins so,
+//! and `info NAME` reads the fields of INFO that begin so. Blanks separate the words of a command, or `|` if
+//! it has one.
 
 use std::time::{Duration, Instant};
 
@@ -50,16 +51,19 @@ fn take(clients: &mut [Wire], step: &str) -> Result<String> {
         "?" if text.starts_with("HELLO") => wire.read().map(|_| String::new())?,
         "?" | "<" => format!("{:?}", wire.read()?),
         "info" => info(wire, text)?,
-        "blocked" => {
-            let began = Instant::now();
-            while info(wire, "blocked_clients")? != format!("blocked_clients:{text}") {
-                ensure!(began.elapsed() < BLOCKED_MAX, "another number of clients is blocked");
-                std::thread::sleep(Duration::from_millis(5));
-            }
-            String::new()
-        }
+        "blocked" => until(|| Ok(info(wire, "blocked_clients")? == format!("blocked_clients:{text}")))?,
+        "ping" => until(|| Ok(ask(wire, "PING")?.starts_with(text)))?,
         _ => bail!("unknown verb"),
     })
+}
+
+fn until(mut holds: impl FnMut() -> Result<bool>) -> Result<String> {
+    let began = Instant::now();
+    while !holds()? {
+        ensure!(began.elapsed() < BLOCKED_MAX, "the server does not reach this state");
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    Ok(String::new())
 }
 
 fn info(wire: &mut Wire, name: &str) -> Result<String> {
@@ -186,6 +190,31 @@ fn blocked_clients_learn_of_changes_first() {
     for end in ["0 ? DEL s", "0 ? SET s text", "0 ? FLUSHALL"] {
         let read = "1 > XREADGROUP GROUP g c BLOCK 0 STREAMS s >";
         steps.extend(["0 ? DEL s", "0 ? XGROUP CREATE s g $ MKSTREAM", read, "0 blocked 1", end, "1 <"]);
+    }
+    is_as_with_redis(&steps);
+}
+
+#[test]
+fn reader_waits_on_while_its_key_has_another_type() {
+    is_as_with_redis(&[
+        "1 > XREAD BLOCK 0 STREAMS {t}a {t}b $ $",
+        "0 blocked 1",
+        "0 ? SET {t}a text",
+        "0 ? XADD {t}b 1-1 f v",
+        "1 <",
+    ]);
+}
+
+#[test]
+fn script_beyond_a_lowered_threshold_makes_the_server_busy() {
+    let library = "0 ? FUNCTION|LOAD|#!lua name=l\nredis.register_function('f',function()while(1)do end end)";
+    let mut steps = vec!["0 ? CONFIG SET busy-reply-threshold 10", library];
+    for (run, wrong, right) in [
+        ("1 > EVAL|while true do end|0", "0 ? FUNCTION KILL", "0 ? SCRIPT KILL"),
+        ("2 > FCALL f 0", "0 ? SCRIPT KILL", "0 ? FUNCTION KILL"),
+    ] {
+        steps.extend([run, "0 ping BUSY", "0 ? MULTI", "0 ? INCR n", "0 ? EXEC", wrong, right]);
+        steps.extend(["0 ping PONG", "0 ? GET n"]);
     }
     is_as_with_redis(&steps);
 }

@@ -22,7 +22,9 @@ pub(super) const MEMORY_MAX: usize = 128 << 20;
 const CHECK_STEPS: u32 = 64;
 
 const CROWDED: &str = "ERR Error running script: too many long scripts run; nothing was changed; retry later";
-pub(super) const KILLED: &str = "ERR Error running script: it was killed by SCRIPT KILL; nothing was changed";
+/// Ends with the words that programs written for Redis look for.
+pub(super) const KILLED: &str =
+    "ERR Error running script: it was killed by SCRIPT KILL; nothing was changed (script killed by user)";
 const LATE: &str = "ERR Error running script: it ran for longer than a script may; nothing was changed";
 
 /// Called once by a run that takes long, on its thread. May block; `false` ends the run.

@@ -1,5 +1,5 @@
 //! Thresholds of Redis, most of them for the encodings of collections. Clients and test suites set them, so a
-//! node keeps their values until it stops. Only the first two of the table have an effect.
+//! node keeps their values until it stops. Only the first three of the table have an effect.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -11,8 +11,8 @@ use crate::kv::parse_integer;
 const TABLE: [(&[&str], i64, i64); 14] = [
     (&["stream-node-max-entries"], 0, 100),
     (&["tracking-table-max-keys"], 0, 1_000_000),
-    (&["stream-node-max-bytes"], 0, 4096),
     (&["busy-reply-threshold", "lua-time-limit"], 0, 5000),
+    (&["stream-node-max-bytes"], 0, 4096),
     (&["hash-max-listpack-entries", "hash-max-ziplist-entries"], 0, 512),
     (&["hash-max-listpack-value", "hash-max-ziplist-value"], 0, 64),
     (&["hll-sparse-max-bytes"], 0, 3000),
@@ -75,6 +75,11 @@ impl Thresholds {
 
     pub(super) fn tracked_keys_max(&self) -> Option<usize> {
         usize::try_from(self.0[1].load(Ordering::Relaxed)).ok().filter(|keys| *keys > 0)
+    }
+
+    #[inline]
+    pub(super) fn busy_after_ms(&self) -> u64 {
+        self.0[2].load(Ordering::Relaxed).cast_unsigned()
     }
 
     pub(super) fn stream_node_entries(&self) -> u32 {

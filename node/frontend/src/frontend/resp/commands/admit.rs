@@ -6,7 +6,7 @@ use caskade_engine::slots::{partition_of, slot_of};
 use super::command::Command;
 use super::context::{Context, Handled};
 use super::errors::{cross_slot, unknown_command, unknown_subcommand, wrong_arity};
-use super::{audit, auth, monitor, pubsub, tracking, transactions};
+use super::{audit, auth, busy, monitor, pubsub, tracking, transactions};
 use crate::databases::Namespace;
 use crate::frontend::resp::client::Fate;
 use crate::frontend::resp::parser::Args;
@@ -54,7 +54,7 @@ pub(in crate::frontend::resp) fn reject(
 /// Checks a command and its keys before it runs or is queued.
 ///
 /// # Errors
-/// The error reply: unknown command, wrong arity, no permission, unfit key, several slots, or MOVED.
+/// The error reply: unknown command, wrong arity, no permission, BUSY, unfit key, several slots, or MOVED.
 fn admit(
     command: Option<&'static Command>,
     context: &Context<'_>,
@@ -74,6 +74,7 @@ fn admit(
     }
     auth::check(command, context, args)?;
     pubsub::check(context, command, args)?;
+    busy::check(command, context, args)?;
     let keys = || command.keys.of(args).map(|index| args.get(index));
     keys().try_for_each(|key| Namespace::default().check(key))?;
     let mut of_channels = command.keys.channels_of(args).map(|index| slot_of(args.get(index)));

@@ -11,6 +11,7 @@ mod auth;
 mod backup;
 mod bits;
 mod blocking;
+mod busy;
 mod calls;
 mod cask;
 mod changes;
