@@ -44,4 +44,17 @@ expect("scan_iter", sorted(cluster.scan_iter()), KEYS)
 expect("scan_iter of a type", sorted(cluster.scan_iter(count=1000, _type="string")), KEYS)
 expect("keys", sorted(cluster.keys(target_nodes=RedisCluster.PRIMARIES)), KEYS)
 expect("dbsize", cluster.dbsize(target_nodes=RedisCluster.PRIMARIES), len(KEYS))
+
+# The client sends each of these to all primaries, which share their functions.
+cluster.function_load("#!lua name=library\nredis.register_function('one', function() return 1 end)")
+libraries = nodes[0].function_dump()
+cluster.function_delete("library")
+expect("libraries", nodes[1].function_list(), [])
+cluster.function_restore(libraries)
+expect("function", cluster.fcall("one", 1, KEYS[0]), 1)
+try:
+    cluster.function_load("#!lua name=library\nredis.register_function('two', function() return 2 end)")
+    sys.exit("other code has replaced the library")
+except redis.ResponseError as error:
+    expect("error", str(error), "Library 'library' already exists")
 print("ok")

@@ -9,6 +9,7 @@ use caskade_api::dump;
 use super::context::{Context, Handled, later};
 use super::errors::{integer, wrong_subcommand};
 use super::scripting::{self, Found};
+use crate::data::Reach;
 use crate::frontend::resp::encoder::Encoder;
 use crate::frontend::resp::libraries::{Libraries, Library, find};
 use crate::frontend::resp::parser::Args;
@@ -48,6 +49,17 @@ async fn program(server: &ServerState, name: &[u8], only_reads: bool) -> Found {
     Ok((program, function.only_reads()))
 }
 
+/// Returns whether clients send each change of the libraries to every primary, as those of Redis Cluster do.
+/// All nodes but the first then find it done, which is no error.
+fn gets_repeats(server: &ServerState) -> bool {
+    server.keyspace.reach() == Reach::OwnPartitions
+}
+
+/// Returns whether a library is there already, from the same command at another node.
+fn is_repeated(server: &ServerState, libraries: &Libraries, library: &Library) -> bool {
+    gets_repeats(server) && libraries.get(&library.name).is_some_and(|it| it.code.sha == library.code.sha)
+}
+
 /// `FUNCTION LOAD [REPLACE] code`
 pub(super) fn load(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let last = args.len() - 1;
@@ -60,7 +72,11 @@ pub(super) fn load(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let (server, code, replaces) = (Arc::clone(context.server), args.bytes(last), last > 2);
     let loaded = async move {
         let library = Library::load(&server, code).await?;
-        server.libraries.change(&server, |libraries| library.add_to(libraries, replaces)).await?;
+        let add = |libraries: &mut Libraries| match is_repeated(&server, libraries, &library) {
+            true => Ok(()),
+            false => library.add_to(libraries, replaces),
+        };
+        server.libraries.change(&server, add).await?;
         Ok(library.name)
     };
     later(context, loaded, |name, to| to.bulk(name.as_bytes()))
@@ -69,8 +85,10 @@ pub(super) fn load(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 /// `FUNCTION DELETE library`
 pub(super) fn delete(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let name = String::from_utf8_lossy(args.get(2)).into_owned();
-    change(context, move |libraries| {
-        libraries.remove(&name).map(drop).ok_or_else(|| "ERR Library not found".into())
+    let may_be_gone = gets_repeats(context.server);
+    change(context, move |libraries| match libraries.remove(&name) {
+        None if !may_be_gone => Err("ERR Library not found".into()),
+        _ => Ok(()),
     })
 }
 
@@ -127,6 +145,9 @@ pub(super) fn restore(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         let add = |libraries: &mut Libraries| {
             if policy == b"flush" {
                 libraries.clear();
+            }
+            if restored.iter().all(|library| is_repeated(&server, libraries, library)) {
+                return Ok(());
             }
             let taken = restored.iter().find(|library| libraries.contains_key(&library.name));
             if let Some(library) = taken.filter(|_| policy == b"append") {
