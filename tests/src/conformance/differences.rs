@@ -129,7 +129,8 @@ pub const DIFFERENCES: &[Difference] = &[
     },
     Difference {
         commands: &["EVAL", "EVALSHA", "FCALL"],
-        what: "KEYS, SCAN and DBSIZE in a script are not atomic with it; FLUSHALL and FLUSHDB are rejected",
+        what: "KEYS, SCAN and DBSIZE in a script are not atomic with it; FLUSHALL and FLUSHDB are rejected, \
+               and BLPOP as in Redis 7.0",
         why: "a script locks only the keys that it names",
         fits: |_| false,
     },

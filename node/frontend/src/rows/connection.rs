@@ -49,7 +49,7 @@ rows! {
         .docs("", "Report tracking status for the current connection."),
     client_list::unblock => spec("client|unblock", -3, GROUP, OF_ADMIN).acl(acl::CONNECTION)
         .docs("<clientid> [TIMEOUT|ERROR]",
-              "Unblock the specified blocked client: without effect, because no command blocks."),
+              "End the wait of a blocked client."),
     client_list::unpause => spec("client|unpause", 2, GROUP, OF_ADMIN).acl(acl::CONNECTION)
         .docs("", "Stop the current client pause, resuming traffic."),
     client::echo => spec("echo", 2, GROUP, LOADING | STALE | FAST).acl(acl::CONNECTION).kind(Kind::Other)

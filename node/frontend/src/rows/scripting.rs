@@ -39,7 +39,7 @@ rows! {
         .docs("", "Print this help."),
     scripting::kill => spec("function|kill", 2, GROUP, NOSCRIPT | ALLOW_BUSY).acl(acl::SCRIPTING)
         .tips(&[ALL_SHARDS, ONE_SUCCEEDED])
-        .docs("", "End the running functions and scripts of this node."),
+        .docs("", "End all running functions and scripts."),
     functions::list => spec("function|list", -2, GROUP, NOSCRIPT).acl(acl::SCRIPTING).tips(&[UNORDERED])
         .docs("[LIBRARYNAME PATTERN] [WITHCODE]", "Return the libraries and their functions."),
     functions::load => spec("function|load", -3, GROUP, WRITE | DENYOOM | NOSCRIPT).acl(acl::SCRIPTING)
@@ -60,12 +60,12 @@ rows! {
         .docs("<sha1> [<sha1> ...]", "Return which scripts are cached."),
     scripting::flush => spec("script|flush", -2, GROUP, NOSCRIPT).acl(acl::SCRIPTING)
         .tips(&[ALL_NODES, ALL_SUCCEEDED])
-        .docs("[ASYNC|SYNC]", "Forget the scripts that this node cached."),
+        .docs("[ASYNC|SYNC]", "Forget all cached scripts."),
     describe::help => spec("script|help", 2, GROUP, LOADING | STALE).acl(acl::SCRIPTING)
         .docs("", "Print this help."),
     scripting::kill => spec("script|kill", 2, GROUP, NOSCRIPT | ALLOW_BUSY).acl(acl::SCRIPTING)
         .tips(&[ALL_SHARDS, ONE_SUCCEEDED])
-        .docs("", "End the running Lua scripts of this node."),
+        .docs("", "End all running Lua scripts."),
     scripting::load => spec("script|load", 3, GROUP, NOSCRIPT | STALE).acl(acl::SCRIPTING)
         .tips(&[ALL_NODES, ALL_SUCCEEDED])
         .docs("<script>", "Cache a script without executing it."),
