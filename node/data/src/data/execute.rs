@@ -185,6 +185,12 @@ impl Cells {
         executed
     }
 
+    /// Returns whether writes have to wait at this instant, in all partitions.
+    pub(super) fn pauses_writes(&self) -> bool {
+        let (_, now) = self.surroundings(0);
+        now.leased && now.is_paused
+    }
+
     /// Counts an operation on its key; of a transaction, each step.
     fn note_heat(&self, partition: Partition, operation: &Operation) {
         let note = |key: &Bytes| self.shared.heat.note(partition, key, &self.shared.host);

@@ -24,6 +24,11 @@ impl Maintenance {
     /// Removes the expired keys of the partitions that this node serves, as many as the time of a round
     /// allows.
     pub(super) fn remove_expired(&self) {
+        // Otherwise the round would pass its keys in vain. The pauses come each second, so the rounds that
+        // reach a key could all fall into one, and the elements of its receipt would never return.
+        if self.cells.pauses_writes() {
+            return;
+        }
         let end_ms = self.shared.host.monotonic_ms() + ROUND_MS_MAX;
         let mut place = self.expiring_from.lock();
         for _ in all_partitions() {
