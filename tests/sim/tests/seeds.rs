@@ -138,7 +138,9 @@ fn scripts_and_commands_of_several_keys_take_effect_at_one_moment() {
 #[test]
 fn seeds_that_have_found_a_bug_are_clean() {
     let mixed = ["10282", "11192", "11823"].map(|seed| ("mixed", seed));
-    for (faults, seed) in mixed.into_iter().chain(["33", "2051", "5046"].map(|seed| ("collections", seed))) {
+    let collections = ["33", "2051", "5046"].map(|seed| ("collections", seed));
+    let scripts = ["101974", "102067"].map(|seed| ("scripts", seed));
+    for (faults, seed) in mixed.into_iter().chain(collections).chain(scripts) {
         let (clean, output) = simulate(&["--faults", faults, "--from", seed, "--seeds", "1"]);
         assert!(clean, "{output}");
     }

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::receipt_key;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::lanes::{Lane, Lanes};
 use crate::data::shared::Shared;
@@ -17,9 +18,20 @@ const REQUEST_BYTES_MAX: u64 = 16 << 20;
 /// Time by which a request outlasts its time-out: more than the cluster times of two nodes differ.
 const OUTLASTS_MS: u64 = 5_000;
 
+/// Returns the name of this process in its receipts and in the ids of its transactions. The node and its
+/// incarnation are not enough: a node that starts from an older copy of its directory uses incarnations
+/// again, and would take the receipt of a former request for that of its own.
+pub(super) fn process_name(Shared { node, host, .. }: &Shared) -> u64 {
+    let node = node.as_bytes()[..8].iter().fold(0, |bits, byte| bits << 8 | u64::from(*byte));
+    // Clocks instead of randomness, so that a simulation replays.
+    let clocks = [host.boot(), host.monotonic_ms(), host.wall_ms()].map(u64::to_le_bytes);
+    // The first bits stay those of the node, for readers of logs.
+    node ^ (xxh3_64(clocks.as_flattened()) >> 16)
+}
+
 /// Gives a transaction that writes a receipt, if it can have one. `undo`: see [`Purpose::Execute`].
 pub(super) fn add_receipt(
-    (shared, lanes, incarnation): (&Shared, &Lanes, Incarnation),
+    (shared, lanes, process, incarnation): (&Shared, &Lanes, u64, Incarnation),
     operation: &mut Operation,
     undo: Option<Bytes>,
 ) -> Option<Lane> {
@@ -30,9 +42,8 @@ pub(super) fn add_receipt(
     }
     let partition = partition_of(&operation.key);
     let lane = lanes.take(partition);
-    let node = shared.node.as_bytes()[..8].iter().fold(0, |bits, byte| bits << 8 | u64::from(*byte));
     // Text, because readers of changes that were written for release 8164da6 may take every key for text.
-    let name = format!("{node:x}.{incarnation}.{}", lane.index);
+    let name = format!("{process:x}.{incarnation}.{}", lane.index);
     operation.action = Action::Once(Box::new(Once {
         key: receipt_key(partition, name.as_bytes()).into(),
         number: lane.number,

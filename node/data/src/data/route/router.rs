@@ -85,8 +85,10 @@ pub(crate) struct Router {
     pub(super) cold: Arc<Cold>,
     /// Number of attempts to execute transactions over several partitions.
     pub(super) transactions: AtomicU64,
-    /// Incarnation of this process, which no other process of the node has; 0 until it follows a state.
+    /// Incarnation of this process; 0 until it follows a state.
     pub(super) incarnation: AtomicU64,
+    /// See [`once::process_name`].
+    pub(super) process: u64,
 }
 
 impl Router {
@@ -96,6 +98,7 @@ impl Router {
         Arc::new_cyclic(|router: &Weak<Self>| Self {
             reads: Reads::new(&shared, Weak::<Self>::clone(router)),
             forwards: Forwards::new(&shared.host, &shared.live),
+            process: once::process_name(&shared),
             shared,
             cells: Arc::clone(cells),
             healer: Arc::clone(healer),
@@ -217,7 +220,7 @@ impl Router {
     /// Gives a transaction a receipt, if it can have one.
     pub(super) fn add_receipt(&self, operation: &mut Operation, undo: Option<Bytes>) -> Option<Lane> {
         let incarnation = self.incarnation.load(Ordering::Relaxed);
-        once::add_receipt((&self.shared, &self.lanes, incarnation), operation, undo)
+        once::add_receipt((&self.shared, &self.lanes, self.process, incarnation), operation, undo)
     }
 
     /// Starts an operation that is in no order with others.

@@ -248,9 +248,8 @@ impl Router {
     pub(super) fn next_transaction(&self) -> Option<TransactionId> {
         let incarnation = Some(self.incarnation.load(Ordering::Relaxed)).filter(|known| *known > 0)?;
         let number = self.transactions.fetch_add(1, Ordering::Relaxed);
-        let (node, _) = self.shared.node.as_bytes().split_at(8);
-        let node = node.iter().fold(0_u128, |bits, byte| bits << 8 | u128::from(*byte));
-        Some(TransactionId(node << 64 | u128::from(incarnation) << 40 | u128::from(number) & ((1 << 40) - 1)))
+        let of_process = u128::from(self.process) << 64 | u128::from(incarnation) << 40;
+        Some(TransactionId(of_process | u128::from(number) & ((1 << 40) - 1)))
     }
 
     /// Sends a message of a transaction to the primary of a partition.
