@@ -3,7 +3,8 @@
 
 `bullmq` compares BullMQ with one redis-server; both sync each write. `keys` compares MGET and MSET with
 `atomic_keys = false`. `faults` sends jobs through BullMQ and Celery while each node is killed in turn and a fourth
-joins, and fails unless all arrive. NODE_PATH must have bullmq, and this Python celery[redis]. Servers are on loopback.
+joins, and fails unless all arrive. `waiters` measures the time from the death of a node until blocked clients of
+other nodes have their jobs. NODE_PATH must have bullmq, and this Python celery[redis]. Servers are on loopback.
 Example: tests/speed_of_queues.py --caskd target/dist/caskd bullmq
 """
 
@@ -17,12 +18,14 @@ import time
 from pathlib import Path
 
 import speed
+from speed_of_types import Connection
 
 SCRIPTS = Path(__file__).parent / "clients/queues"
 BULLMQ = ["node", str(SCRIPTS / "bullmq_jobs.js")]
 CELERY = [sys.executable, str(SCRIPTS / "celery_jobs.py")]
 JOBS_S_MAX = 900
 DOWN_S = 4
+WAITERS = 30
 
 
 def start_jobs(stack: contextlib.ExitStack, script: list[str], ports: list[int], database: int = 0) -> subprocess.Popen[str]:
@@ -89,8 +92,26 @@ def faults(stack: contextlib.ExitStack) -> None:
         print(f"{name}: all jobs have arrived; {figures_of(jobs)}", flush=True)
 
 
+def waiters(_stack: contextlib.ExitStack) -> None:
+    for victim in range(3):
+        with contextlib.ExitStack() as stack:
+            nodes = speed.caskade(stack, 3)
+            ports = [port for node, port in enumerate(nodes.ports) if node != victim]
+            workers, producer = [Connection(ports[0]) for _ in range(WAITERS)], Connection(ports[1])
+            for queue, worker in enumerate(workers):
+                worker.send("BLPOP", queue, 0)
+            speed.wait_for(f"blocked_clients:{WAITERS}", "redis-cli", "-p", ports[0], "info", "clients")
+            os.kill(nodes.pids[victim], 9)
+            began = time.perf_counter()
+            for queue in range(WAITERS):
+                producer.send("RPUSH", queue, "job")
+            if any(worker.read()[1] != b"job" for worker in workers):
+                raise SystemExit("a worker has another job")
+            print(f"node {victim} is killed: all are served after {time.perf_counter() - began:.2f} s", flush=True)
+
+
 if __name__ == "__main__":
-    cases = {case.__name__: case for case in (bullmq, keys, faults)}
+    cases = {case.__name__: case for case in (bullmq, keys, faults, waiters)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("case", choices=cases)
     parser.add_argument("--caskd", type=Path, default=Path("target/dist/caskd"), help="caskctl must be beside it")

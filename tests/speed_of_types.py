@@ -191,6 +191,8 @@ def large(stack: contextlib.ExitStack) -> None:
         print(f"{count:,} elements: LINDEX, ZRANK, LSET, ZADD take {median_us(connection, count)} µs", flush=True)
     expected = digest(port)
     os.kill(pid, 9)
+    # A large process keeps its port and its directory for a while.
+    os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
     pid = start()
     time.sleep(5)
     print(f"{(own_memory(pid) - empty) / (2 * ARGS.elements):.2f} bytes of memory for each element after a start")

@@ -134,6 +134,8 @@ fn scripts_and_commands_of_several_keys_take_effect_at_one_moment() {
 /// 10282: a copy returns with an unacknowledged write that is older than `history_keep_s`.
 /// 11192 and 11823: a copy returns with an unacknowledged commit, to a primary that does not know the time.
 /// 33: a pop on a full disk has no receipt, and its client has gone.
+/// 101974: each round of expiry that reaches a receipt falls into the pause at a whole second.
+/// 102067: a node starts from an older copy of its directory, and finds a receipt with its incarnation.
 /// 2051: a copy removes files of an inherited history that are older than its own history.
 #[test]
 fn seeds_that_have_found_a_bug_are_clean() {
