@@ -1,5 +1,5 @@
 //! Admission: both sides prove that they have the cluster secret. It runs inside the connection upgrade,
-//! after Noise and before the multiplexer. Without the proofs no other byte is exchanged.
+//! after TLS or Noise, and before the multiplexer. Without the proofs no other byte is exchanged.
 //!
 //! On the encrypted channel, D the dialing and A the accepting side:
 //! ```text
@@ -9,7 +9,7 @@
 //! A -> D   verdict  1 | proof [32]   or   0        0: the dialer's proof is wrong; the connection ends
 //! ```
 //! A proof is HMAC-SHA256 under the secret over: a label, the role of the prover, both nonces, both peer ids
-//! (as Noise authenticated them). The dialer proves first, so that a dialer without the secret receives
+//! (as the channel authenticated them). The dialer proves first, so that one without the secret receives
 //! nothing to try secrets against. Nodes without a secret prove with an empty key, which matches only another
 //! node without a secret. All sizes are fixed; [`HANDSHAKE_MS_MAX`] limits the whole exchange.
 
@@ -19,6 +19,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::Either;
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Future};
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use libp2p::core::UpgradeInfo;
@@ -29,12 +30,15 @@ use sha2::Sha256;
 
 use super::cork::Corked;
 use super::pending_admissions;
+use super::tls::{self, Tls};
 use crate::identity::ClusterSecret;
 
 /// Names Noise and the handshake above, so that the negotiation with a peer of another version fails.
 const PROTOCOL: &str = "/caskade/admission/1";
+/// The same with TLS. It is chosen where both sides offer it.
+const TLS_PROTOCOL: &str = "/caskade/admission-tls/1";
 const PROOF_LABEL: &[u8] = b"caskade admission 1";
-/// Time limit for Noise and the proofs together.
+/// Time limit for the channel and the proofs together.
 pub(super) const HANDSHAKE_MS_MAX: u64 = 5_000;
 
 const NONCE_BYTES: usize = 32;
@@ -85,18 +89,20 @@ impl AdmissionError {
     }
 }
 
-/// The upgrade: Noise, then the proofs. Its output is for a multiplexer only: see [`Corked`].
+/// The upgrade: TLS or Noise, then the proofs. Its output is for a multiplexer only: see [`Corked`].
 #[derive(Clone)]
 pub(super) struct Admission {
     noise: noise::Config,
+    tls: Tls,
     local: PeerId,
     secret: Option<Arc<ClusterSecret>>,
 }
 
 impl Admission {
-    pub(super) fn new(keypair: &Keypair, secret: Option<ClusterSecret>) -> Result<Self, noise::Error> {
+    pub(super) fn new(keypair: &Keypair, secret: Option<ClusterSecret>) -> Result<Self, AdmissionError> {
         Ok(Self {
             noise: noise::Config::new(keypair)?,
+            tls: Tls::new(keypair)?,
             local: keypair.public().to_peer_id(),
             secret: secret.map(Arc::new),
         })
@@ -225,15 +231,15 @@ async fn receive_hello<S: AsyncRead + Unpin>(stream: &mut S) -> io::Result<(u8, 
 
 impl UpgradeInfo for Admission {
     type Info = &'static str;
-    type InfoIter = std::iter::Once<Self::Info>;
+    type InfoIter = Vec<Self::Info>;
 
     fn protocol_info(&self) -> Self::InfoIter {
-        std::iter::once(PROTOCOL)
+        if tls::is_fast() { vec![TLS_PROTOCOL, PROTOCOL] } else { vec![PROTOCOL] }
     }
 }
 
-type Upgrading<T> =
-    Pin<Box<dyn Future<Output = Result<(PeerId, Corked<noise::Output<T>>), AdmissionError>> + Send>>;
+type Encrypted<T> = Corked<Either<tls::Channel<T>, noise::Output<T>>>;
+type Upgrading<T> = Pin<Box<dyn Future<Output = Result<(PeerId, Encrypted<T>), AdmissionError>> + Send>>;
 
 /// Limits the time of an upgrade.
 async fn bounded<O>(upgrade: impl Future<Output = Result<O, AdmissionError>>) -> Result<O, AdmissionError> {
@@ -247,14 +253,20 @@ impl<T> InboundConnectionUpgrade<T> for Admission
 where
     T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    type Output = (PeerId, Corked<noise::Output<T>>);
+    type Output = (PeerId, Encrypted<T>);
     type Error = AdmissionError;
     type Future = Upgrading<T>;
 
-    fn upgrade_inbound(self, socket: T, _: Self::Info) -> Self::Future {
+    fn upgrade_inbound(self, socket: T, protocol: Self::Info) -> Self::Future {
         Box::pin(async move {
             let upgrade = async {
-                let (peer, mut stream) = self.noise.clone().upgrade_inbound(socket, "/noise").await?;
+                let (peer, mut stream) = if protocol == TLS_PROTOCOL {
+                    let (peer, stream) = self.tls.accept(socket).await?;
+                    (peer, Either::Left(stream))
+                } else {
+                    let (peer, stream) = self.noise.clone().upgrade_inbound(socket, "/noise").await?;
+                    (peer, Either::Right(stream))
+                };
                 self.prove_as_acceptor(&mut stream, peer).await?;
                 Ok((peer, Corked::new(stream)))
             };
@@ -267,14 +279,20 @@ impl<T> OutboundConnectionUpgrade<T> for Admission
 where
     T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    type Output = (PeerId, Corked<noise::Output<T>>);
+    type Output = (PeerId, Encrypted<T>);
     type Error = AdmissionError;
     type Future = Upgrading<T>;
 
-    fn upgrade_outbound(self, socket: T, _: Self::Info) -> Self::Future {
+    fn upgrade_outbound(self, socket: T, protocol: Self::Info) -> Self::Future {
         Box::pin(async move {
             let upgrade = async {
-                let (peer, mut stream) = self.noise.clone().upgrade_outbound(socket, "/noise").await?;
+                let (peer, mut stream) = if protocol == TLS_PROTOCOL {
+                    let (peer, stream) = self.tls.dial(socket).await?;
+                    (peer, Either::Left(stream))
+                } else {
+                    let (peer, stream) = self.noise.clone().upgrade_outbound(socket, "/noise").await?;
+                    (peer, Either::Right(stream))
+                };
                 self.prove_as_dialer(&mut stream, peer).await?;
                 Ok((peer, Corked::new(stream)))
             };
@@ -346,10 +364,24 @@ mod tests {
 
     #[tokio::test]
     async fn two_nodes_with_one_secret_admit_each_other() {
+        for protocol in [PROTOCOL, TLS_PROTOCOL] {
+            let (dialed, accepted) = connection().await;
+            let (a, b) = (admission(), admission());
+            let (name_a, name_b) = (a.local, b.local);
+            let both =
+                tokio::join!(a.upgrade_outbound(dialed, protocol), b.upgrade_inbound(accepted, protocol));
+            assert_eq!((both.0.unwrap().0, both.1.unwrap().0), (name_b, name_a));
+        }
+    }
+
+    #[tokio::test]
+    async fn tls_does_not_replace_the_proof_and_noise_stays_on_offer() {
         let (dialed, accepted) = connection().await;
-        let (a, b) = (admission(), admission());
-        let (name_a, name_b) = (a.local, b.local);
-        let both = tokio::join!(a.upgrade_outbound(dialed, PROTOCOL), b.upgrade_inbound(accepted, PROTOCOL));
-        assert_eq!((both.0.unwrap().0, both.1.unwrap().0), (name_b, name_a));
+        let secret = ClusterSecret::from_bytes(b"the secret of another cluster");
+        let (other, node) = (Admission::new(&Keypair::generate_ed25519(), secret).unwrap(), admission());
+        assert!(node.protocol_info().contains(&PROTOCOL));
+        let dialing = other.upgrade_outbound(dialed, TLS_PROTOCOL);
+        let both = tokio::join!(dialing, node.upgrade_inbound(accepted, TLS_PROTOCOL));
+        assert!(matches!(both, (Err(_), Err(AdmissionError::WrongSecret))));
     }
 }

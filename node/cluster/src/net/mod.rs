@@ -32,6 +32,7 @@ mod shared;
 mod silence;
 mod stats;
 mod swarm;
+mod tls;
 mod watched;
 pub mod wire;
 

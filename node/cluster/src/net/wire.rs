@@ -70,13 +70,20 @@ pub fn encode<T: Serialize>(message: &T) -> Vec<u8> {
 /// # Errors
 /// When the bytes are not such a message, have bytes after it, or would need more than `LIMIT` bytes.
 pub fn decode<T: DeserializeOwned, const LIMIT: usize>(bytes: &[u8]) -> Result<T, WireError> {
-    let config = bincode::config::standard().with_limit::<LIMIT>();
-    let (message, used) = bincode::serde::decode_from_slice(bytes, config)
-        .map_err(|error| WireError::Malformed(error.to_string()))?;
+    let (message, used) = decode_first::<T, LIMIT>(bytes)?;
     match bytes.len() - used {
         0 => Ok(message),
         left => Err(WireError::Trailing(left)),
     }
+}
+
+/// Decodes like [`decode`] the message with which `bytes` begin. Also returns its length.
+///
+/// # Errors
+/// When they begin with no such message.
+pub fn decode_first<T: DeserializeOwned, const LIMIT: usize>(bytes: &[u8]) -> Result<(T, usize), WireError> {
+    bincode::serde::decode_from_slice(bytes, bincode::config::standard().with_limit::<LIMIT>())
+        .map_err(|error| WireError::Malformed(error.to_string()))
 }
 
 /// Purpose of a frame.

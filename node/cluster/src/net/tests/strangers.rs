@@ -104,9 +104,10 @@ async fn replayed_connection_gets_into_no_node_and_is_counted() {
     until("b disconnected", || b.network.connected().is_empty()).await;
     let heard = b.echo.peers.lock().len();
     let answer = send_without_secret(b.network.listen_addrs()[0], &there).await;
-    // The answer contains the names of the protocols, and the one Noise message that precedes the dialer's
-    // proof.
-    assert!(answer.len() < 300 && answer.len() < back.len(), "{} bytes", answer.len());
+    // The answer contains the names of the protocols, and the first flight of TLS or the one Noise message
+    // that precedes the dialer's proof.
+    let (answer_max, received_max) = if crate::net::tls::is_fast() { (430, 270) } else { (300, 200) };
+    assert!(answer.len() < answer_max && answer.len() < back.len(), "{} bytes", answer.len());
     until("the rejection is counted", || b.refused(Refused::Handshake) == 1).await;
     assert_eq!(*b.echo.calls.lock(), [7], "the recorded call is not repeated");
     assert_eq!(b.echo.peers.lock().len(), heard, "no peer connected");
@@ -125,7 +126,7 @@ async fn replayed_connection_gets_into_no_node_and_is_counted() {
     assert!(matches!(dialed, Err(DialError::Unreachable(_))), "{dialed:?}");
     assert_eq!(a.refused(Refused::Handshake), 1);
     let received = replaying.await.unwrap();
-    assert!(received.len() < 200 && a.network.connected().is_empty(), "{} bytes", received.len());
+    assert!(received.len() < received_max && a.network.connected().is_empty(), "{} bytes", received.len());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
