@@ -48,7 +48,7 @@ impl ActiveHints {
         if end < len {
             let mut scanner = scanner_of(&open_to_read(file_system, &file.path)?, &file.path, &header, len);
             scanner.go_to(end, len);
-            visit(&mut scanner, &header, Bounds::Sealed, |visited| match visited {
+            visit(&mut scanner, Bounds::Sealed, |visited| match visited {
                 Visited::Record(offset, record) => {
                     sections.push(&entry_of(file.id, offset, record));
                     Ok(())

@@ -7,11 +7,12 @@
 
 use std::convert::Infallible;
 
+use crate::cold::ReadAhead;
 use crate::core::Core;
+use crate::data_file::{Caching, Stored};
 use crate::error::ReadError;
 use crate::keydir::Following;
 use crate::record::{Record, Version};
-use crate::scrub::read_version;
 use crate::slots::Partition;
 
 /// A page of changes.
@@ -111,13 +112,17 @@ impl Page {
         mut on_unreadable: impl FnMut(ReadError) -> Result<(), E>,
     ) -> Result<(), E> {
         let after = self.changes.up_to;
-        for (version, position) in entries {
+        let places = entries.iter().take(self.count_max).map(|(_, position)| (partition, *position));
+        let mut ahead = ReadAhead::new(core, places, Caching::Background);
+        for &(version, position) in &entries {
             // The next page begins after a version, so records of one version stay together.
             if self.is_full() && version > self.changes.up_to {
                 self.changes.more = true;
                 return Ok(());
             }
-            match read_version(core, partition, position, version) {
+            let found =
+                ahead.read((partition, position), self.bytes_left, |entry| entry.version() == version);
+            match found.map(|found| found.into_iter().next().map(Stored::into_record)) {
                 Ok(Some(record)) => {
                     self.bytes_left = self.bytes_left.saturating_sub(record.stored_bytes());
                     self.changes.records.push(record);

@@ -76,7 +76,7 @@ fn other_keys(core: &Core, mut unknown: Vec<(Partition, Version, u64)>) -> Optio
     for wanted in unknown.chunk_by(|a, b| a.0 == b.0) {
         let partition = wanted.first()?.0;
         for entry in core.keydir.entries(partition) {
-            let at = wanted.binary_search_by_key(&entry.version, |&(_, version, _)| version);
+            let at = wanted.binary_search_by_key(&entry.version(), |&(_, version, _)| version);
             let Some(&(_, version, position)) = at.ok().and_then(|at| wanted.get(at)) else { continue };
             if position != entry.position {
                 return Some(Conflict { partition, version, difference: "another key" });

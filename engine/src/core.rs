@@ -157,8 +157,7 @@ impl Core {
     /// shows, such as a stale block.
     pub(crate) fn read_entry(&self, entry: &Entry) -> Result<Stored, ReadError> {
         let stored = self.files.read(entry.location())?;
-        let meant = stored.header.version == entry.version && position_of(stored.key()) == entry.position;
-        if meant { Ok(stored) } else { Err(self.files.misplaced(entry.location())) }
+        if is_meant(entry, &stored) { Ok(stored) } else { Err(self.files.misplaced(entry.location())) }
     }
 
     /// Returns the size and free space of the store's file system.
@@ -350,6 +349,11 @@ impl Core {
         }
         found
     }
+}
+
+/// Returns whether a record is the one that an entry means.
+pub(crate) fn is_meant(entry: &Entry, stored: &Stored) -> bool {
+    stored.header.version == entry.version() && position_of(stored.key()) == entry.position
 }
 
 #[cfg(test)]

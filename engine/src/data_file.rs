@@ -7,6 +7,8 @@
 //! unpublished records is not merged: see [`Pin`]. (The count of file openings serves as the clock of uses,
 //! so that a read of an open file writes no shared memory.)
 
+mod cold;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
@@ -15,11 +17,11 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
 
+pub(crate) use self::cold::Caching;
 use crate::error::{IoError, ReadError};
 use crate::file_system::{FileHandle, FileSystem, Mapping, OpenMode};
 use crate::format::{FileHeader, FileKind, Header, Kind, Parsed, RECORD_HEADER_LEN, Salt, bound_of};
 use crate::options::Options;
-use crate::probing;
 use crate::record::Record;
 
 /// A file's number in memory, reused after the file is removed; 0: no file.
@@ -73,11 +75,11 @@ const DAMAGED: u8 = 3;
 /// The file was damaged when the store was opened: the records it held are unknown.
 const LOST: u8 = 4;
 
-/// The access to an open file: at least one of the fields is set.
+/// The access to an open file.
 #[derive(Debug)]
 struct Content {
     mapping: Option<Mapping>,
-    handle: Option<Arc<dyn FileHandle>>,
+    handle: Arc<dyn FileHandle>,
 }
 
 impl DataFile {
@@ -110,7 +112,7 @@ impl DataFile {
         (len, map_len): (u64, Option<u64>),
     ) -> Self {
         let mapping = map_len.and_then(|len| file.map(len).ok().flatten());
-        let active = Self::new(slot, path, header, Some(Content { mapping, handle: Some(file) }));
+        let active = Self::new(slot, path, header, Some(Content { mapping, handle: file }));
         active.grown_to(len);
         active
     }
@@ -291,6 +293,10 @@ pub(crate) struct FileTable {
     /// Size limit of a file in bytes; only a single record that is longer may exceed it.
     max_file_size: u64,
     openings: AtomicU64,
+    /// Bytes of the files up to which background work may fill the page cache with them.
+    cacheable_bytes: AtomicU64,
+    /// Number of reads of large cold records.
+    large_reads: AtomicU64,
     /// Sealed files that are open. Its lock also serialises opening and closing, and inserting and removing.
     open: Mutex<Vec<Arc<DataFile>>>,
     last_slot: Mutex<FileSlot>,
@@ -306,6 +312,8 @@ impl FileTable {
             maps: options.map_files,
             max_file_size: options.max_file_size,
             openings: AtomicU64::new(0),
+            cacheable_bytes: AtomicU64::new(u64::MAX),
+            large_reads: AtomicU64::new(0),
             open: Mutex::default(),
             last_slot: Mutex::new(0),
         }
@@ -402,51 +410,12 @@ impl FileTable {
         }
     }
 
-    /// Returns whether the record at this place is known to be outside the page cache.
-    #[inline]
-    pub(crate) fn is_cold(&self, at: Location) -> bool {
-        let is_cached = || {
-            self.with_stretch(at, |content, offset, len| match (&content.mapping, &content.handle) {
-                (Some(mapping), _) => mapping.is_cached(offset, len),
-                (None, handle) => handle.as_ref().is_none_or(|handle| handle.is_cached(offset, len)),
-            })
-            .unwrap_or(true)
-        };
-        if self.probes_each { !is_cached() } else { probing::is_cold(at.len, is_cached) }
-    }
-
-    /// Asks the disk for the record at this place. `waits`: until it is in the page cache.
-    pub(crate) fn load(&self, at: Location, waits: bool) {
-        self.with_stretch(at, |content, offset, len| match (&content.mapping, &content.handle) {
-            (Some(mapping), _) if waits => mapping.finish_load(offset, len),
-            (Some(mapping), _) => mapping.begin_load(offset, len),
-            (None, Some(handle)) if waits => handle.load(offset, len),
-            (None, _) => {}
-        });
-    }
-
-    /// Runs `act` on the file of a record, with its offset and length; `None` if the file cannot be opened.
-    fn with_stretch<T>(&self, at: Location, act: impl FnOnce(&Content, u64, usize) -> T) -> Option<T> {
-        let (file, offset) = (self.get(at.file)?, u64::from(at.offset));
-        let len = u64::from(at.len).min(file.len().saturating_sub(offset));
-        self.with_content(&file, |content| Ok(act(content, offset, len as usize))).ok()
-    }
-
     /// Reads and verifies the record at this place.
     pub(crate) fn read(&self, at: Location) -> Result<Stored, ReadError> {
         self.with_file(at, |file| {
             let mut bytes = Vec::with_capacity(at.len as usize);
             self.read_bytes(file, at.offset, at.len, &mut bytes)?;
-            let parsed = Parsed::parse(&bytes, file.salt).map_err(|bad| match bad {
-                crate::format::Bad::Short => file.damaged(at.offset, "the file ends within it"),
-                bad => file.damaged(at.offset, bad),
-            })?;
-            if !matches!(parsed.header.kind, Kind::Value | Kind::Tombstone) {
-                return Err(file.damaged(at.offset, "another record is there"));
-            }
-            let header = parsed.header;
-            bytes.truncate(header.record_len() as usize);
-            Ok(Stored { header, bytes: Bytes::from(bytes) })
+            Stored::verify(file, at.offset, bytes.into())
         })
     }
 
@@ -506,27 +475,17 @@ impl FileTable {
     ) -> Result<(), ReadError> {
         let offset = u64::from(offset);
         let failed = |e| IoError::new("read", &file.path, e);
-        let done = self.with_content(file, |content| {
+        self.with_content(file, |content| {
             if let Some(mapping) = &content.mapping {
                 // Limited to the written bytes: beyond them the mapping may have no file behind it.
                 let len = u64::from(len).min(file.len().saturating_sub(offset));
                 if mapping.copy(offset, len as usize, buffer).is_ok() {
-                    return Ok(true);
+                    return Ok(());
                 }
             }
-            match &content.handle {
-                Some(handle) => {
-                    read_through(&**handle, offset, len as usize, buffer).map_err(failed).map(|()| true)
-                }
-                None => Ok(false),
-            }
+            // If the mapping has failed, a read returns the error of the page, or perhaps succeeds.
+            read_through(&*content.handle, offset, len as usize, buffer).map_err(failed)
         })?;
-        if !done {
-            // The mapping failed; a read returns the error of the page, or perhaps succeeds.
-            let handle = self.open_handle(file)?;
-            read_through(&*handle, offset, len as usize, buffer).map_err(failed)?;
-            file.content.store(Some(Arc::new(Content { mapping: None, handle: Some(handle) })));
-        }
         Ok(())
     }
 
@@ -554,8 +513,6 @@ impl FileTable {
         }
         let handle = self.open_handle(file)?;
         let mapping = if self.maps { handle.map(file.len()).ok().flatten() } else { None };
-        // A mapping needs no file descriptor.
-        let handle = mapping.is_none().then_some(handle);
         let content = Arc::new(Content { mapping, handle });
         file.content.store(Some(content.clone()));
         self.admit(&mut open, file.clone());
@@ -613,13 +570,28 @@ pub(crate) fn open_to_read(
 }
 
 /// The verified bytes of a record.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Stored {
     pub(crate) header: Header,
     bytes: Bytes,
 }
 
 impl Stored {
+    /// Verifies the record with which these bytes from an offset of a file begin.
+    #[inline]
+    fn verify(file: &DataFile, offset: u32, bytes: Bytes) -> Result<Self, ReadError> {
+        let parsed = Parsed::parse(&bytes, file.salt).map_err(|bad| match bad {
+            crate::format::Bad::Short => file.damaged(offset, "the file ends within it"),
+            bad => file.damaged(offset, bad),
+        })?;
+        if !matches!(parsed.header.kind, Kind::Value | Kind::Tombstone) {
+            return Err(file.damaged(offset, "another record is there"));
+        }
+        let mut stored = Self { header: parsed.header, bytes };
+        stored.bytes.truncate(stored.header.record_len() as usize);
+        Ok(stored)
+    }
+
     pub(crate) fn key(&self) -> &[u8] {
         self.bytes.get(self.key_range()).unwrap_or_default()
     }

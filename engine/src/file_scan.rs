@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::error::IoError;
 use crate::file_system::FileHandle;
+use crate::file_system::passing::read_in_passing;
 use crate::format::{Bad, FILE_HEADER_LEN, Header, Kind, Parsed, RECORD_HEADER_LEN, Salt};
 
 const WINDOW_BYTES: usize = 1 << 20;
@@ -66,7 +67,9 @@ pub(crate) struct Scanner {
 impl Scanner {
     pub(crate) fn new(file: Arc<dyn FileHandle>, path: &Path, salt: Salt, len: u64) -> Self {
         let start = FILE_HEADER_LEN as u64;
-        let window = Window { file, path: path.to_owned(), len, ahead_end: len, start: 0, bytes: Vec::new() };
+        let (path, bytes) = (path.to_owned(), Vec::new());
+        let window =
+            Window { file, path, len, ahead_end: len, start: 0, bytes, is_passing: false, was_cold: false };
         Self {
             window,
             salt,
@@ -76,6 +79,17 @@ impl Scanner {
             ends_marked: false,
             search_bytes_left: SEARCH_BYTES_MAX,
         }
+    }
+
+    /// Makes its reads leave the page cache as it was, as background work must.
+    pub(crate) fn in_passing(mut self) -> Self {
+        self.window.is_passing = true;
+        self
+    }
+
+    /// Returns whether the page cache lacked most of the bytes that were last read in passing.
+    pub(crate) fn was_cold(&self) -> bool {
+        self.window.was_cold
     }
 
     /// Continues at this offset, where a record must begin, or at the first record if that is later. Reads
@@ -246,6 +260,8 @@ struct Window {
     ahead_end: u64,
     start: u64,
     bytes: Vec<u8>,
+    is_passing: bool,
+    was_cold: bool,
 }
 
 impl Window {
@@ -274,7 +290,13 @@ impl Window {
         self.bytes.resize(wanted.max(ahead), 0);
         self.start = offset;
         let missing = self.bytes.get_mut(kept..).unwrap_or_default();
-        self.file.read_exact_at(missing, offset + kept as u64).map_err(|e| {
+        let read = match self.is_passing {
+            true => {
+                read_in_passing(&*self.file, missing, offset + kept as u64).map(|cold| self.was_cold = cold)
+            }
+            false => self.file.read_exact_at(missing, offset + kept as u64),
+        };
+        read.map_err(|e| {
             // After a failed read the buffer holds neither the old part nor the new one.
             self.bytes.clear();
             IoError::new("read", &self.path, e)
@@ -295,6 +317,8 @@ mod tests {
         disk.write_file(path, &former).unwrap();
         let file = disk.open(path, OpenMode::ReadWrite).unwrap();
         let mut window = Window {
+            is_passing: false,
+            was_cold: false,
             file: file.clone(),
             path: path.to_owned(),
             len: len as u64,

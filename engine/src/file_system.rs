@@ -7,9 +7,12 @@
 //! removed name is durable after its directory was synced. Positioned calls of several threads do not affect
 //! each other.
 
+pub(crate) mod batch;
 mod faulty;
 mod mapping;
+pub(crate) mod passing;
 mod real;
+pub mod uring;
 
 use std::fmt::Debug;
 use std::io;
@@ -132,6 +135,11 @@ pub trait FileHandle: Debug + Send + Sync {
     /// Waits until a stretch for which [`FileHandle::is_cached`] has returned false is cached.
     fn load(&self, offset: u64, len: usize) {
         let _ = (offset, len);
+    }
+
+    /// Returns the operating system's file, if reads may go to it directly.
+    fn as_file(&self) -> Option<&std::fs::File> {
+        None
     }
 
     /// Maps the first `len` bytes, where the file system supports it. They must never be written afterwards.

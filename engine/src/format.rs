@@ -478,11 +478,24 @@ impl<'a> Parsed<'a> {
 
     /// Returns the records of a batch, each with its offset in the frame.
     pub(crate) fn members(&self, salt: Salt) -> Result<Vec<(usize, Parsed<'a>)>, Bad> {
+        self.members_by(|bytes| Parsed::parse(bytes, salt))
+    }
+
+    /// Returns the records of a batch that [`Self::members`] has accepted, without comparing checksums again.
+    pub(crate) fn checked_members(&self) -> Vec<(usize, Parsed<'a>)> {
+        let first = |bytes: &'a [u8]| {
+            let header = Header::decode(bytes)?;
+            Parsed::split(bytes.get(..header.record_len() as usize).ok_or(Bad::Short)?, header)
+        };
+        self.members_by(first).unwrap_or_default()
+    }
+
+    fn members_by(&self, parse: impl Fn(&'a [u8]) -> Result<Self, Bad>) -> Result<Vec<(usize, Self)>, Bad> {
         let mut members = Vec::new();
         let mut rest = self.value;
         let mut offset = RECORD_HEADER_LEN;
         while !rest.is_empty() {
-            let member = Parsed::parse(rest, salt)?;
+            let member = parse(rest)?;
             if !member.header.in_batch() {
                 return Err(Bad::Fields);
             }

@@ -20,6 +20,12 @@ use crate::slots::{PARTITIONS, Partition, partition_of};
 /// Bytes of one section that are buffered before they are written.
 const SECTION_BUFFER_BYTES: usize = 4 << 10;
 
+/// Sections in memory that one call writes.
+const SECTIONS_PER_WRITE: usize = 32;
+
+/// Limit of the bytes of entries that wait in memory while their data file is read.
+const KEPT_BYTES_MAX: usize = 24 << 20;
+
 /// Returns the hint entry of a record.
 pub(crate) fn entry_of<'a>(file_id: u64, offset: u64, record: &Parsed<'a>) -> HintEntry<'a> {
     HintEntry {
@@ -46,12 +52,11 @@ pub(crate) enum Visited<'a> {
 /// Calls `visit` for every item of a data file, from its first record on.
 pub(crate) fn visit<E: From<IoError>>(
     scanner: &mut Scanner,
-    header: &FileHeader,
     bounds: Bounds,
     mut visit: impl FnMut(Visited<'_>) -> Result<(), E>,
 ) -> Result<End, E> {
     loop {
-        if let Some(end) = visit_next(scanner, header, bounds, &mut visit)? {
+        if let Some(end) = visit_next(scanner, bounds, &mut visit)? {
             return Ok(end);
         }
     }
@@ -61,14 +66,13 @@ pub(crate) fn visit<E: From<IoError>>(
 /// records if no item is left.
 pub(crate) fn visit_next<E: From<IoError>>(
     scanner: &mut Scanner,
-    header: &FileHeader,
     bounds: Bounds,
     visit: &mut impl FnMut(Visited<'_>) -> Result<(), E>,
 ) -> Result<Option<End>, E> {
     match scanner.next(bounds)? {
         Found::Record { offset, record } if record.header.kind == Kind::Batch => {
             // The scanner has checked the members already.
-            for (inner, member) in record.members(header.salt).unwrap_or_default() {
+            for (inner, member) in record.checked_members() {
                 visit(Visited::Record(offset + inner as u64, &member))?;
             }
         }
@@ -112,6 +116,18 @@ impl Sections {
             crc: crc32fast::hash(bytes),
         };
         self.bytes.iter().zip(&self.entries).map(head).collect()
+    }
+
+    /// Completes the header, and writes it and the sections into an empty file, durably.
+    fn write_to(&self, file: &dyn FileHandle, hint: &mut HintHeader) -> std::io::Result<()> {
+        hint.sections = self.heads();
+        file.write_all_at(&hint.encode(), 0)?;
+        let mut at = HINT_HEADER_LEN as u64;
+        for bytes in self.bytes.chunks(SECTIONS_PER_WRITE).map(<[_]>::concat) {
+            file.write_all_at(&bytes, at)?;
+            at += bytes.len() as u64;
+        }
+        file.sync_all()
     }
 
     /// Writes the sections as the hint file of a complete data file of this length.
@@ -260,8 +276,8 @@ pub(crate) enum HintWritten {
     Stopped,
 }
 
-/// Writes the hint of a complete data file; the paths are those of data file and hint. Reads the file twice:
-/// to measure the sections, and to fill them.
+/// Writes the hint of a complete data file; the paths are those of data file and hint. Reads the file twice
+/// if its entries exceed [`KEPT_BYTES_MAX`].
 pub(crate) fn write_hint(
     directory: &Directory,
     (data_path, path): (&Path, &Path),
@@ -271,10 +287,14 @@ pub(crate) fn write_hint(
 ) -> Result<HintWritten, IoError> {
     let open = || -> Result<Scanner, IoError> {
         let file = open_to_read(&**directory.file_system(), data_path)?;
-        Ok(Scanner::new(file, data_path, header.salt, data_len))
+        Ok(Scanner::new(file, data_path, header.salt, data_len).in_passing())
     };
     let mut sections = vec![SectionHead::default(); PARTITIONS.into()];
+    let (mut kept, mut bytes) = (Some(Sections::new()), 0);
     let measured = pass(&mut open()?, header, stop, |entry| {
+        bytes += entry.encoded_len();
+        kept.take_if(|_| bytes > KEPT_BYTES_MAX);
+        kept.iter_mut().for_each(|kept| kept.push(entry));
         if let Some(head) = sections.get_mut(usize::from(partition_of(entry.key))) {
             head.bytes += entry.encoded_len() as u32;
             head.entries += 1;
@@ -286,7 +306,13 @@ pub(crate) fn write_hint(
     }
     let mut hint = HintHeader { data_file_id: header.id, salt: header.salt, data_len, sections };
     let file = directory.create_temporary(path)?;
-    let filled = fill(&*file, path, &mut open()?, header, stop, &mut hint);
+    let filled = match kept {
+        Some(kept) => {
+            let written = kept.write_to(&*file, &mut hint);
+            written.map(|()| HintWritten::Done).map_err(|e| IoError::new("write", path, e))
+        }
+        None => fill(&*file, path, &mut open()?, header, stop, &mut hint),
+    };
     if matches!(filled, Ok(HintWritten::Done)) {
         directory.put_in_place(path)?;
     } else {
@@ -365,7 +391,7 @@ fn pass(
     mut give: impl FnMut(&HintEntry<'_>) -> Result<(), IoError>,
 ) -> Result<HintWritten, IoError> {
     let mut records = 0_u32;
-    let visited = visit(scanner, header, Bounds::Sealed, |visited| match visited {
+    let visited = visit(scanner, Bounds::Sealed, |visited| match visited {
         Visited::Record(offset, record) => {
             records = records.wrapping_add(1);
             if records.is_multiple_of(1024) && stop() {

@@ -1,10 +1,10 @@
 //! The keydir: an index of the newest record of each key, by partition, with one lock each.
 //!
-//! Keys are not held in memory: an entry has the key's 64-bit position (a hash). If positions are equal, the
-//! keydir compares the key with the one in the record on disk. It does so outside the lock and then rechecks
-//! under the lock, so that no lock is held across a disk access. Invariants: a key has at most one entry,
-//! that of the highest version published; whenever a partition's lock is free, its statistics, the byte
-//! counts of its files and its ordered keys match its entries.
+//! Keys are not held in memory: an entry has the key's 64-bit position (a hash), and a fingerprint. Where
+//! these do not decide, the keydir compares the key with the one in the record on disk. It does so outside
+//! the lock and then rechecks under the lock, so that no lock is held across a disk access. Invariants: a key
+//! has at most one entry, that of the highest version published; whenever a partition's lock is free, its
+//! statistics, the byte counts of its files and its ordered keys match its entries.
 
 mod newer;
 mod steps;
@@ -115,7 +115,7 @@ impl Slice {
         stats.live_keys = stats.live_keys.wrapping_add_signed(sign);
         stats.expiring_keys = stats.expiring_keys.wrapping_add_signed(sign * i64::from(entry.expires()));
         stats.live_bytes = stats.live_bytes.wrapping_add_signed(sign * i64::from(entry.location().len));
-        let digest = digest_of(entry.position, entry.version);
+        let digest = digest_of(entry.position, entry.version());
         stats.digest =
             if sign > 0 { stats.digest.wrapping_add(digest) } else { stats.digest.wrapping_sub(digest) };
     }
@@ -258,7 +258,7 @@ impl Keydir {
             // The usual case, which must not wait for the table's memory.
             return (highest, None);
         }
-        (highest, slice.tables.at(position).find(|entry| entry.version == version).copied())
+        (highest, slice.tables.at(position).find(|entry| entry.version() == version).copied())
     }
 
     /// Empties a partition and sets its new era.
@@ -280,7 +280,7 @@ impl Keydir {
         for entry in entries.entries() {
             loaded.count(entry, 1);
             self.figures.add(entry);
-            loaded.stats.highest_version = loaded.stats.highest_version.max(entry.version);
+            loaded.stats.highest_version = loaded.stats.highest_version.max(entry.version());
         }
         loaded.stats.highest_version = loaded.stats.highest_version.max(highest_version);
         loaded.keys = loaded.keys.map(|_| keys.into_iter().collect());
@@ -341,7 +341,7 @@ impl Keydir {
             for (index, (candidate, known)) in candidates.iter().zip(&known).enumerate() {
                 let Some(slice) = place(candidate).and_then(|at| slices.get(at)) else { continue };
                 let in_the_way = slice.tables.of(space_of(candidate.key)).at(candidate.entry.position);
-                let is_unknown = |old: &&Entry| !known.iter().any(|(entry, _)| entry == *old);
+                let is_unknown = |old: &&Entry| known_relation(old, &candidate.entry, known).is_none();
                 unknown.extend(in_the_way.filter(is_unknown).map(|old| (index, *old)));
             }
             if unknown.is_empty() {
@@ -366,7 +366,8 @@ impl Keydir {
         candidates: &[Candidate<'_>],
         known: &mut [Vec<(Entry, Relation)>],
     ) -> Vec<Published> {
-        let mut at_position: HashMap<(Partition, u64), Vec<usize>> = HashMap::new();
+        let mut at_position: HashMap<(Partition, u64), SmallVec<[usize; 1]>> =
+            HashMap::with_capacity(candidates.len());
         let mut published = Vec::with_capacity(candidates.len());
         for (index, (candidate, known)) in candidates.iter().zip(known).enumerate() {
             let before = at_position.entry((candidate.partition, candidate.entry.position)).or_default();
@@ -399,22 +400,22 @@ impl Keydir {
             if old.location() == new.location() {
                 return Ok(Published::Void);
             }
-            match known.iter().find(|(entry, _)| entry == old) {
+            match known_relation(old, &new, known) {
                 None => return Err(*old),
-                Some((_, Relation::Other)) => {}
-                Some((entry, relation)) => same = Some((*entry, *relation)),
+                Some(Relation::Other) => {}
+                Some(relation) => same = Some((*old, relation)),
             }
         }
-        if same.is_none_or(|(old, _)| old.version < new.version) {
-            slice.note_version(&new, new.version <= slice.stats.highest_version);
+        if same.is_none_or(|(old, _)| old.version() < new.version()) {
+            slice.note_version(&new, new.version() <= slice.stats.highest_version);
         }
-        slice.stats.highest_version = slice.stats.highest_version.max(new.version);
+        slice.stats.highest_version = slice.stats.highest_version.max(new.version());
         Ok(match same {
             // A copy of the same record replaces the present one only if that is damaged.
-            Some((old, relation)) if old.version == new.version && relation != Relation::Damaged => {
+            Some((old, relation)) if old.version() == new.version() && relation != Relation::Damaged => {
                 Published::Overtaken(old)
             }
-            Some((old, _)) if old.version > new.version => Published::Overtaken(old),
+            Some((old, _)) if old.version() > new.version() => Published::Overtaken(old),
             Some((old, _)) => {
                 self.replace(slice, space, &old, new);
                 self.note_key(slice, candidate);
@@ -487,7 +488,8 @@ impl Keydir {
             }
         }
         let Some(old) = moved else { return Ok(false) };
-        self.replace(&mut slice, space, &old, copy.entry);
+        let new = old.fingerprint().map_or(copy.entry, |of_key| copy.entry.with_fingerprint(of_key));
+        self.replace(&mut slice, space, &old, new);
         Ok(true)
     }
 
@@ -540,7 +542,7 @@ fn settle<T>(
     mut attempt: impl FnMut(&[(Entry, Relation)]) -> Result<T, Entry>,
 ) -> T {
     let related = |entry: Entry| (entry, relate(files, &entry, candidate));
-    // An overwrite nearly always meets one entry, for which no list is allocated.
+    // A position nearly always has one entry, for which no list is allocated.
     let first = match attempt(&[]) {
         Ok(done) => return done,
         Err(unknown) => [related(unknown)],
@@ -583,17 +585,29 @@ impl Found {
     }
 }
 
+/// Returns the relation of an entry to the key of `new`, if that needs no read. Equal versions need one,
+/// because a copy replaces a damaged record.
+fn known_relation(old: &Entry, new: &Entry, known: &[(Entry, Relation)]) -> Option<Relation> {
+    if let Some((_, relation)) = known.iter().find(|(entry, _)| entry == old) {
+        return Some(*relation);
+    }
+    if old.fingerprint()? != new.fingerprint()? {
+        return Some(Relation::Other);
+    }
+    (old.version() != new.version()).then_some(Relation::Same)
+}
+
 /// Compares the key on disk. A record whose key cannot be read is treated as this key's: 64-bit positions are
 /// equal by chance with a probability of 2^-44 or less, and overwriting a key must be able to heal it.
 fn relate(files: &FileTable, old: &Entry, candidate: &Candidate<'_>) -> Relation {
     let at: Location = old.location();
-    if old.version != candidate.entry.version
+    if old.version() != candidate.entry.version()
         && files.read_key_unverified(at).is_ok_and(|key| key == candidate.key)
     {
         return Relation::Same;
     }
     match files.read(at) {
-        Ok(stored) if stored.header.version != old.version => Relation::Damaged,
+        Ok(stored) if stored.header.version != old.version() => Relation::Damaged,
         Ok(stored) if stored.key() == candidate.key => Relation::Same,
         Ok(stored) if position_of(stored.key()) != old.position => Relation::Damaged,
         Ok(_) => Relation::Other,

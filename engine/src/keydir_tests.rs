@@ -105,7 +105,7 @@ fn loading_is_publishing() {
             Entry::new(number << 50, number + 1, place, number % 7 == 0)
         })
         .collect();
-    let name = |entry: &Entry| Box::<[u8]>::from(entry.version.to_be_bytes());
+    let name = |entry: &Entry| Box::<[u8]>::from(entry.version().to_be_bytes());
     for entry in &entries {
         let key = name(entry);
         published
@@ -165,6 +165,23 @@ fn keys_that_share_a_position_and_a_version_are_reported_apart_when_moved() {
     assert!(keydir.relocate(&files, &candidate(b"key-a", position, 2, new[0]), |file| file == 1));
     assert!(moved(1) && moved(0));
     assert_eq!(keydir.stats(1).live_keys, 2);
+}
+
+#[test]
+fn fingerprints_keep_the_keys_of_one_position_apart_without_their_records() {
+    use crate::table::Fingerprint;
+    let (keydir, files) = (keydir(Index::Ordered), no_files());
+    let differs = |key: &[u8; 1]| Fingerprint::of(key) != Fingerprint::of(b"a");
+    let other = (b'b'..b'z').map(|letter| [letter]).find(differs).unwrap();
+    for (key, version) in [(b"a", 1), (&other, 2), (b"a", 5), (&other, 4), (b"a", 3)] {
+        let mut new = candidate(key, 7, version, at(1, version as u32 * 100, 50));
+        new.entry = new.entry.with_fingerprint(Fingerprint::of(key));
+        keydir.publish(&files, &new);
+    }
+    let mut versions: Vec<u64> = keydir.entries(1).iter().map(Entry::version).collect();
+    versions.sort_unstable();
+    assert_eq!(versions, [4, 5]);
+    check_figures(&keydir);
 }
 
 #[test]
@@ -234,7 +251,7 @@ fn check_figures(keydir: &Keydir) {
             stats.live_keys += 1;
             stats.expiring_keys += u64::from(entry.expires());
             stats.live_bytes += bytes;
-            stats.digest = stats.digest.wrapping_add(digest_of(entry.position, entry.version));
+            stats.digest = stats.digest.wrapping_add(digest_of(entry.position, entry.version()));
         }
     }
     assert_eq!(keydir.stats(1), stats);
@@ -266,12 +283,12 @@ proptest! {
                     // Its record cannot be read, so it counts as this key's.
                     keydir.publish(&files, &Candidate { partition: 1, era, key: &[key], entry });
                     let newest = keydir.entries_at(1, position).as_slice()[0];
-                    prop_assert!(newest.version >= version);
+                    prop_assert!(newest.version() >= version);
                 }
                 Step::Relocate(index, file) => {
                     let Some(old) = chosen(index) else { continue };
                     let to = Location { file, offset, ..old.location() };
-                    let entry = Entry::new(old.position, old.version, to, old.is_tombstone())
+                    let entry = Entry::new(old.position, old.version(), to, old.is_tombstone())
                         .with_expiry(old.expires());
                     let copy = Candidate { partition: 1, era, key: &[(old.position >> 50) as u8], entry };
                     let moved = keydir.relocate(&files, &copy, |from| from < file);

@@ -53,6 +53,7 @@ mod background;
 mod budget;
 mod changes;
 mod clock;
+pub mod cold;
 mod conflict;
 mod core;
 mod data_file;
@@ -113,6 +114,8 @@ pub mod testing;
 pub use crate::embedded::{Batch, Conditional};
 pub use crate::engine::Engine;
 pub use crate::error::{AppendError, OpenError, ReadError, StoreError};
+#[doc(hidden)]
+pub use crate::file_system::uring;
 #[doc(hidden)]
 pub use crate::first_release::*;
 pub use crate::format::HEAD;

@@ -30,7 +30,7 @@ use self::encoder::Encoder;
 use self::queue::{Group, Queue, Sink, reusable};
 use self::record::{Appended, AppendedRecord, Callback, Done, Place, Stamp, Unwritten};
 pub(crate) use self::writer::{Writer, create_active, too_many_files};
-use crate::data_file::{FileTable, Location, Pin};
+use crate::data_file::{Location, Pin};
 use crate::directory::Directory;
 use crate::error::{AppendError, IoError, OpenError};
 use crate::failure::OnFailure;
@@ -112,7 +112,6 @@ struct Shared {
     history: Arc<History>,
     /// Gives each record its era. The log publishes nothing.
     keydir: Arc<Keydir>,
-    files: Arc<FileTable>,
     counters: Counters,
     salt: Salt,
     queue: Queue,
@@ -139,7 +138,6 @@ impl Log {
             directory,
             history: Arc::clone(history),
             keydir: Arc::clone(keydir),
-            files: Arc::clone(writer.files()),
             counters: Counters::default(),
             salt: writer.salt(),
             queue: Queue::new(options.append_buffer_bytes),
@@ -493,9 +491,8 @@ impl Sink for Shared {
     }
 
     fn prefetch<'a>(&self, callbacks: impl Iterator<Item = &'a Callback> + Clone) {
-        // A publication compares the key with that of the record that it replaces.
         let records = callbacks.flat_map(|(appended, _)| &appended.records).take(PREFETCHED_MAX);
-        self.keydir.prefetch(&self.files, records.map(|record| (record.partition, record.position)));
+        self.keydir.prefetch_entries(records.map(|record| (record.partition, record.position)));
     }
 
     fn report_group(&self, report_all: &mut dyn FnMut()) {

@@ -250,9 +250,9 @@ impl ChangedWalk {
                 continue;
             }
             let entries = core.keydir.entries_at(partition, position);
-            let present = entries.as_slice().iter().find(|entry| entry.version == seen.newest);
+            let present = entries.as_slice().iter().find(|entry| entry.version() == seen.newest);
             let is_newer =
-                present.is_none() && entries.as_slice().iter().any(|entry| entry.version > seen.newest);
+                present.is_none() && entries.as_slice().iter().any(|entry| entry.version() > seen.newest);
             let is_present = present.is_some_and(|entry| !entry.is_tombstone());
             if is_newer || seen.is_later && present.is_none() {
                 bytes += key.1.len() as u64;

@@ -470,7 +470,7 @@ fn scan(
     let mut sections = Sections::new();
     let mut quarantined = Vec::new();
     let mut scanner = scanner_of(handle, &file.known.path, &file.header, file.known.len);
-    let end = visit(&mut scanner, &file.header, bounds, |visited| {
+    let end = visit(&mut scanner, bounds, |visited| {
         match visited {
             Visited::Record(offset, record) => sections.push(&entry_of(file.known.id, offset, record)),
             Visited::Bad { offset, bytes, reason } => {

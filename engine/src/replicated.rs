@@ -142,8 +142,8 @@ impl Store {
     /// order and however often they are published. Ignores records of a partition that was dropped after
     /// their append.
     ///
-    /// Reads the disk only if the keydir already holds the key's position, to compare the key. If the record
-    /// there is damaged, the new record replaces it.
+    /// Reads the disk only if the keydir already holds the key with this version, or without a fingerprint.
+    /// If the record there is damaged, the new record replaces it.
     pub fn publish(&self, appended: Appended) {
         self.0.publish_appended(&appended);
     }

@@ -14,14 +14,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::clock::now_ms;
+use crate::cold::ReadAhead;
 use crate::core::Core;
+use crate::data_file::{Caching, Stored};
 use crate::error::{ReadError, ScanError};
-use crate::keydir::Listed;
+use crate::keydir::{Listed, position_of};
 use crate::open::OpenStore;
 use crate::options::Index;
 use crate::ordered::KeyRun;
 use crate::record::{Record, Version};
-use crate::slots::{Partition, RESERVED, all_partitions, is_reserved, partition_of_prefix};
+use crate::slots::{Partition, RESERVED, all_partitions, is_reserved, partition_of, partition_of_prefix};
 use crate::spaces::{Database, Placement, database_prefix, space_of, stored_key};
 
 /// Number of keys taken from a partition at once: few at first, since a scan may be short; then it doubles.
@@ -83,10 +85,12 @@ pub(crate) fn keys_page(
         Listed::All | Listed::Expiring => true,
     };
     // Keys that share a position are read together.
-    for same in entries.chunk_by(|a, b| a.position == b.position) {
-        let Some(first) = same.first() else { continue };
-        let records = core.read_position(partition, first.position)?;
-        let live = records.into_iter().filter(|record| record.value.is_some() && is_listed(record));
+    let places = entries.chunk_by(|a, b| a.position == b.position).map(|same| (partition, same[0].position));
+    let caching = if listed == Listed::Expiring { Caching::Background } else { Caching::Client };
+    let mut ahead = ReadAhead::new(core, places.clone(), caching);
+    for place in places {
+        let records = ahead.read(place, u64::MAX, |_| true)?.into_iter().map(Stored::into_record);
+        let live = records.filter(|record| record.value.is_some() && is_listed(record));
         for record in live.filter(&mut keep) {
             // Copied, so that a listed key does not keep its value in memory.
             let key = Bytes::copy_from_slice(&record.key);
@@ -161,24 +165,21 @@ pub(crate) fn range_page(
     let limit = limit.clamp(1, PAGE_KEYS_MAX);
     let step = (limit / chosen.len().max(1) + STEP_MIN).min(STEP_MAX);
     let mut merged = MergedKeys::begin(core, chosen, scope, bounds, step)?;
-    let mut page = RangePage::default();
-    let mut last = None;
-    for _ in 0..limit {
-        let Some(key) = merged.next(core) else { return Ok(page) };
-        let record = match scope {
-            Scope::All => core.read(&key)?,
-            Scope::Of(database, placement) => core.read(&stored_key(database, placement, &key))?,
-        };
-        let record = record.filter(|record| record.value.is_some());
-        let key = Bytes::from(key);
-        page.keys.extend(record.map(|record| KeyInfo {
-            key: key.clone(),
-            expiry_ms: record.expiry_ms,
-            version: record.version,
-        }));
-        last = Some(key);
+    let keys: Vec<Bytes> = std::iter::from_fn(|| merged.next(core)).take(limit).map(Bytes::from).collect();
+    let stored = |key: &Bytes| match scope {
+        Scope::All => key.clone(),
+        Scope::Of(database, placement) => stored_key(database, placement, key).into(),
+    };
+    let stored: Vec<Bytes> = keys.iter().map(stored).collect();
+    let place = |key: &Bytes| (partition_of(key), position_of(key));
+    let mut ahead = ReadAhead::new(core, stored.iter().map(place), Caching::Client);
+    let mut page = RangePage { keys: Vec::new(), next: keys.last().filter(|_| !merged.is_empty()).cloned() };
+    for (key, stored) in keys.into_iter().zip(&stored) {
+        let live = ahead.read(place(stored), u64::MAX, |entry| !entry.is_tombstone())?;
+        if let Some(Stored { header, .. }) = live.iter().find(|record| record.key() == stored) {
+            page.keys.push(KeyInfo { key, expiry_ms: header.expiry_ms, version: header.version });
+        }
     }
-    page.next = last.filter(|_| !merged.is_empty());
     Ok(page)
 }
 

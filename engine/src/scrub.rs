@@ -81,7 +81,7 @@ pub(crate) fn read_version(
     version: Version,
 ) -> Result<Option<Record>, ReadError> {
     core.read_at(partition, position, |entries| {
-        let entry = entries.iter().find(|entry| entry.version == version);
+        let entry = entries.iter().find(|entry| entry.version() == version);
         entry.map(|entry| Ok(core.read_entry(entry)?.into_record())).transpose()
     })
 }
@@ -94,7 +94,7 @@ pub(crate) fn key_of_damaged(
     version: Version,
 ) -> Option<Bytes> {
     let found = core.keydir.entries_at(partition, position);
-    let entry = found.as_slice().iter().find(|entry| entry.version == version)?;
+    let entry = found.as_slice().iter().find(|entry| entry.version() == version)?;
     let is_it = |key: &[u8]| position_of(key) == position && partition_of(key) == partition;
     let on_disk = core.files.read_key_unverified(entry.location()).ok().filter(|key| is_it(key));
     let key_of = |hinted: HintEntry<'_>| Bytes::copy_from_slice(hinted.key);
@@ -120,7 +120,7 @@ pub(crate) fn tombstone_of_damaged(
 /// Forgets a record that is damaged; returns whether it did.
 pub(crate) fn forget_damaged(core: &Core, partition: Partition, position: u64, version: Version) -> bool {
     let found = core.keydir.entries_at(partition, position);
-    let entry = found.as_slice().iter().find(|entry| entry.version == version);
+    let entry = found.as_slice().iter().find(|entry| entry.version() == version);
     entry.is_some_and(|entry| core.read_entry(entry).is_err() && core.keydir.forget(partition, entry))
 }
 
@@ -224,7 +224,7 @@ fn from_hint<T>(
     let found = section_entries(&head, &bytes)
         .ok()?
         .filter_map(Result::ok)
-        .find(|hinted| hinted.offset == at.offset && hinted.version == entry.version)?;
+        .find(|hinted| hinted.offset == at.offset && hinted.version == entry.version())?;
     Some(field(found))
 }
 
@@ -246,7 +246,7 @@ fn walk(core: &Core, file: &DataFile, from: u64, bytes_max: u64) -> Scrubbed {
             return done;
         }
     };
-    let mut scanner = scanner_of(&handle, &file.path, &file.header(), file.len());
+    let mut scanner = scanner_of(&handle, &file.path, &file.header(), file.len()).in_passing();
     scanner.go_to(from, bytes_max);
     let begin = scanner.offset();
     loop {

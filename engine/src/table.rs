@@ -10,8 +10,10 @@
 //! and a freed block fits the next allocation: a thousand tables that grow alike do not fragment memory.
 
 mod segmented;
+mod stamp;
 
 pub(crate) use self::segmented::SegmentedTable;
+pub(crate) use self::stamp::Fingerprint;
 use crate::data_file::{FileSlot, Location};
 use crate::file_system::prefetch;
 use crate::format::{RECORD_HEADER_LEN, TOMBSTONE_VALUE_LEN};
@@ -19,11 +21,13 @@ use crate::length;
 use crate::record::InventoryEntry;
 
 /// The index entry of one key: 24 bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Eq)]
 #[repr(C)]
 pub(crate) struct Entry {
     pub(crate) position: u64,
-    pub(crate) version: u64,
+    /// The version, or a [stamp] that contains it.
+    stamp: u64,
+    /// Offset of the record, plus [`STAMPED`] if the entry has a stamp.
     offset: u32,
     /// Slot of the file; 0: this table slot is empty.
     file: FileSlot,
@@ -34,6 +38,16 @@ pub(crate) struct Entry {
 
 const _: () = assert!(size_of::<Entry>() == 24);
 
+/// Entries of one record are equal, with a fingerprint or without.
+impl PartialEq for Entry {
+    fn eq(&self, other: &Self) -> bool {
+        let record = |entry: &Self| (entry.position, entry.offset & !STAMPED, entry.file, entry.len_and_kind);
+        record(self) == record(other) && self.version() == other.version()
+    }
+}
+
+/// A bit that no offset has: every record begins in the first 2 GiB of its file.
+const STAMPED: u32 = 1 << 31;
 /// Number of length codes.
 const CODES: u16 = length::code_of(length::LEN_MAX) + 1;
 /// First code of values that expire.
@@ -43,7 +57,7 @@ const TOMBSTONE: u16 = 2 * CODES;
 const TOMBSTONE_CODE_MAX: u16 = u16::MAX - TOMBSTONE;
 const TOMBSTONE_LEN_MAX: u32 = (RECORD_HEADER_LEN + u16::MAX as usize + TOMBSTONE_VALUE_LEN) as u32;
 const _: () = assert!(length::code_of(TOMBSTONE_LEN_MAX) <= TOMBSTONE_CODE_MAX);
-const EMPTY: Entry = Entry { position: 0, version: 0, offset: 0, file: 0, len_and_kind: 0 };
+const EMPTY: Entry = Entry { position: 0, stamp: 0, offset: 0, file: 0, len_and_kind: 0 };
 
 /// Slots in a block: 3 KiB.
 const BLOCK_SLOTS: usize = 128;
@@ -60,7 +74,24 @@ impl Entry {
         let code = length::code_of(at.len);
         debug_assert!(!tombstone || code <= TOMBSTONE_CODE_MAX);
         let len_and_kind = if tombstone { TOMBSTONE + code.min(TOMBSTONE_CODE_MAX) } else { code };
-        Self { position, version, offset: at.offset, file: at.file, len_and_kind }
+        // Only a forged file has such an offset, and a read then finds no matching record.
+        let offset = at.offset & !STAMPED;
+        Self { position, stamp: version, offset, file: at.file, len_and_kind }
+    }
+
+    /// Returns the entry with the fingerprint of its key, if its version leaves room for that.
+    pub(crate) fn with_fingerprint(self, fingerprint: Fingerprint) -> Self {
+        let stamped = |stamp| Self { stamp, offset: self.offset | STAMPED, ..self };
+        stamp::stamp_of(self.version(), fingerprint).map_or(self, stamped)
+    }
+
+    pub(crate) fn fingerprint(&self) -> Option<Fingerprint> {
+        (self.offset & STAMPED != 0).then(|| Fingerprint::within(self.stamp))
+    }
+
+    #[inline]
+    pub(crate) fn version(&self) -> u64 {
+        if self.offset & STAMPED == 0 { self.stamp } else { stamp::version_in(self.stamp) }
     }
 
     /// Returns the entry with the given expiry bit; a tombstone stays unchanged.
@@ -90,13 +121,13 @@ impl Entry {
 
     /// Returns the place of the record, with the length to read.
     pub(crate) fn location(&self) -> Location {
-        Location { file: self.file, offset: self.offset, len: length::at_most(self.code()) }
+        Location { file: self.file, offset: self.offset & !STAMPED, len: length::at_most(self.code()) }
     }
 
     /// Returns whether the other entry is of a copy of the same record, as far as entries show.
     pub(crate) fn is_copy_of(&self, other: &Self) -> bool {
         // Ignores the expiry bit: only statistics depend on it, and a merge must find the record it copied.
-        let record = |entry: &Self| (entry.position, entry.version, entry.is_tombstone(), entry.code());
+        let record = |entry: &Self| (entry.position, entry.version(), entry.is_tombstone(), entry.code());
         record(self) == record(other)
     }
 
@@ -416,7 +447,7 @@ fn blocks_for(entries: usize) -> usize {
 
 impl From<&Entry> for InventoryEntry {
     fn from(entry: &Entry) -> Self {
-        Self { position: entry.position, version: entry.version, tombstone: entry.is_tombstone() }
+        Self { position: entry.position, version: entry.version(), tombstone: entry.is_tombstone() }
     }
 }
 

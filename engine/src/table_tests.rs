@@ -73,7 +73,7 @@ proptest! {
             }
         }
         check(&table, &model, from);
-        let new = Entry { version: u64::MAX, ..entry(from, 0) };
+        let new = Entry { stamp: u64::MAX, ..entry(from, 0) };
         prop_assert!(!table.replace(&new, new) && !table.remove(&new));
     }
 }

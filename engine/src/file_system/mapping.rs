@@ -1,4 +1,4 @@
-//! Memory-mapped files: sealed ones to read, the end of the active one to write. The only unsafe module.
+//! Memory-mapped files: sealed ones to read, the end of the active one to write.
 //!
 //! A page that the file lost (truncation) or that the disk cannot read (an I/O error) raises SIGBUS, which by
 //! default ends the process. The handler of this module replaces it by a page of zeros and marks the mapping
@@ -15,6 +15,7 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::ptr;
 use std::sync::OnceLock;
@@ -56,7 +57,10 @@ unsafe impl Sync for Region {}
 
 impl Region {
     fn new(file: &File, offset: u64, len: u64, protection: libc::c_int) -> io::Result<Self> {
-        install_handler()?;
+        // A region that nobody can touch raises no signal.
+        if protection != libc::PROT_NONE {
+            install_handler()?;
+        }
         let len = usize::try_from(len).ok().filter(|&len| len > 0).ok_or(io::ErrorKind::InvalidInput)?;
         let offset = libc::off_t::try_from(offset).map_err(|_| io::ErrorKind::InvalidInput)?;
         let slot = free_slot().ok_or_else(|| io::Error::other("too many mapped files"))?;
@@ -98,8 +102,8 @@ impl Drop for Region {
 const CACHE_LINE_BYTES: usize = 64;
 /// Smallest size of a page of memory.
 const PAGE_BYTES_MIN: usize = 4 << 10;
-/// Bytes of one request to load. Linux ignores what exceeds a device's readahead, which is this by default.
-const LOAD_STEP_BYTES: usize = 128 << 10;
+/// Bytes about which one call asks the page cache.
+const PROBE_STEP_BYTES: usize = 1 << 20;
 
 /// Begins to load a value that this thread changes next into the processor's cache, without waiting for it.
 /// Other processors give up their copies meanwhile. Reads nothing, so the address need not be valid. Does
@@ -159,29 +163,11 @@ impl Mapping {
     /// Returns whether these bytes are in the page cache; `true` if the system does not tell.
     pub(crate) fn is_cached(&self, offset: u64, len: usize) -> bool {
         self.steps(offset, len).all(|(start, len)| {
-            let mut pages = [1_u8; LOAD_STEP_BYTES / PAGE_BYTES_MIN];
+            let mut pages = [1_u8; PROBE_STEP_BYTES / PAGE_BYTES_MIN];
             // SAFETY: the range is mapped, and has no more pages than the array has bytes.
             unsafe { libc::mincore(start, len, pages.as_mut_ptr()) };
             pages.iter().all(|page| page & 1 == 1)
         })
-    }
-
-    /// Asks the disk for these bytes, and does not wait.
-    pub(crate) fn begin_load(&self, offset: u64, len: usize) {
-        for (start, len) in self.steps(offset, len) {
-            // SAFETY: the range is mapped; the advice changes no content.
-            unsafe { libc::madvise(start, len, libc::MADV_WILLNEED) };
-        }
-    }
-
-    /// Waits until these bytes are in memory, and in the page tables.
-    pub(crate) fn finish_load(&self, offset: u64, len: usize) {
-        // SAFETY: as in `begin_load`. A lost page is an error of the call, and raises no signal.
-        let populate = |(start, len)| unsafe { libc::madvise(start, len, libc::MADV_POPULATE_READ) } == 0;
-        if !self.steps(offset, len).all(populate) {
-            // Linux before 5.14 lacks that advice.
-            drop(self.copy(offset, len, &mut Vec::new()));
-        }
     }
 
     /// Divides the mapped ones of these bytes into ranges that begin at a page.
@@ -189,8 +175,8 @@ impl Mapping {
         let offset = usize::try_from(offset).unwrap_or(usize::MAX);
         let (first, end) = (offset & !(rustix::param::page_size() - 1), offset.saturating_add(len));
         let end = end.min(self.0.len);
-        let step = move |at: usize| (self.0.start.wrapping_add(at).cast(), LOAD_STEP_BYTES.min(end - at));
-        (first..end).step_by(LOAD_STEP_BYTES).map(step)
+        let step = move |at: usize| (self.0.start.wrapping_add(at).cast(), PROBE_STEP_BYTES.min(end - at));
+        (first..end).step_by(PROBE_STEP_BYTES).map(step)
     }
 
     /// Appends `len` bytes from `offset` on to `buffer`. Fails, and appends nothing, if not all are mapped or
@@ -214,6 +200,25 @@ impl Mapping {
         unsafe { buffer.set_len(before + len) };
         Ok(())
     }
+}
+
+/// Returns the runs of pages of these bytes that the page cache lacks, as offsets in the file.
+pub(super) fn missing_pages(file: &File, offset: u64, len: usize) -> Vec<Range<u64>> {
+    let page_bytes = rustix::param::page_size();
+    let mut at = offset - offset % page_bytes as u64;
+    let Ok(region) = Region::new(file, at, offset - at + len as u64, libc::PROT_NONE) else {
+        return Vec::new();
+    };
+    let mut pages = vec![1_u8; region.len.div_ceil(page_bytes)];
+    // SAFETY: the range is mapped, and has as many pages as the vector has bytes.
+    unsafe { libc::mincore(region.start.cast(), region.len, pages.as_mut_ptr()) };
+    let mut missing = Vec::new();
+    for run in pages.chunk_by(|one, next| one & 1 == next & 1) {
+        let end = at + (run.len() * page_bytes) as u64;
+        missing.extend((run[0] & 1 == 0).then_some(at..end));
+        at = end;
+    }
+    missing
 }
 
 /// A stretch of a file as writable memory.
@@ -382,14 +387,12 @@ mod tests {
         rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
         let mapping = Mapping::new(&file, 2 << 20).unwrap();
         for (offset, len) in [(5000, 1), (4095, 300_000), ((1 << 20) - 10, 10)] {
-            mapping.begin_load(offset, len);
-            mapping.finish_load(offset, len);
+            mapping.copy(offset, len, &mut Vec::new()).unwrap();
             assert!(mapping.is_cached(offset, len));
         }
         assert!(!mapping.is_cached((1 << 20) - 10, 70_000), "the file has no such pages");
         for offset in [2 << 20, u64::MAX] {
-            mapping.begin_load(offset, usize::MAX);
-            mapping.finish_load(offset, usize::MAX);
+            assert!(mapping.is_cached(offset, usize::MAX));
         }
         let mut bytes = Vec::new();
         mapping.copy(5000, 3, &mut bytes).unwrap();

@@ -7,7 +7,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
-use rustix::fs::FallocateFlags;
+use rustix::fs::{Advice, FallocateFlags, fadvise};
 use rustix::io::Errno;
 
 use super::{FileHandle, FileSystem, Mapping, OpenMode, Space, WritableMapping};
@@ -144,7 +144,13 @@ impl FileHandle for File {
         File::sync_all(self)
     }
 
+    fn as_file(&self) -> Option<&File> {
+        Some(self)
+    }
+
     fn map(&self, len: u64) -> io::Result<Option<Mapping>> {
+        // Cold records of a mapped file are read through its descriptor, at random.
+        let _ = fadvise(self, 0, None, Advice::Random);
         Mapping::new(self, len).map(Some)
     }
 

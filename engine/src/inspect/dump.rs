@@ -79,7 +79,7 @@ pub fn dump_on(
     let file = open_to_read(place.file_system, &known.path)?;
     let mut scanner = scanner_of(&file, &known.path, &header, known.len);
     let mut batches = Batches::default();
-    let ended = visit(&mut scanner, &header, bounds, |visited| {
+    let ended = visit(&mut scanner, bounds, |visited| {
         let dumped = match visited {
             Visited::Record(offset, record) => {
                 let batch_offset = batches.meet(offset, &record.header);

@@ -224,7 +224,7 @@ fn scan(
     let mut buffer = Vec::new();
     let mut reached = 0;
     let mut scanner = scanner_of(file, &known.path, header, known.len);
-    let end = visit(&mut scanner, header, bounds, |visited| {
+    let end = visit(&mut scanner, bounds, |visited| {
         let offset = match visited {
             Visited::Record(offset, record) => {
                 batches.meet(offset, &record.header);

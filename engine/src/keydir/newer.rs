@@ -83,8 +83,8 @@ impl Slice {
         {
             notes.after = oldest;
         }
-        notes.entries.push_back((entry.version, entry.position));
-        notes.up_to = entry.version;
+        notes.entries.push_back((entry.version(), entry.position));
+        notes.up_to = entry.version();
     }
 }
 
@@ -133,8 +133,8 @@ impl Keydir {
             let mut runs = [&newer.notes].into_iter().chain(&newer.runs);
             return runs.find(|run| run.has_next(after)).map(|run| run.following(after, highest));
         }
-        let newer = slice.tables.entries().filter(|entry| entry.version > after);
-        let mut entries: Vec<Listed> = newer.map(|entry| (entry.version, entry.position)).collect();
+        let newer = slice.tables.entries().filter(|entry| entry.version() > after);
+        let mut entries: Vec<Listed> = newer.map(|entry| (entry.version(), entry.position)).collect();
         drop(slice);
         entries.sort_unstable();
         Some(Following { entries, continues_after: None })
@@ -185,8 +185,8 @@ impl Keydir {
         };
         let (mut found, Run { after, up_to, .. }) = (Vec::new(), &search.run);
         search.from = self.step(search.partition, from, |entry| {
-            if entry.version > *after && entry.version <= *up_to {
-                found.push((entry.version, entry.position));
+            if entry.version() > *after && entry.version() <= *up_to {
+                found.push((entry.version(), entry.position));
             }
         });
         search.keep(found);

@@ -116,7 +116,7 @@ impl Keydir {
         mut report: impl FnMut(FileSlot, u32),
     ) {
         self.visit_tombstones(partition, |entry| {
-            if entry.version <= up_to {
+            if entry.version() <= up_to {
                 report(entry.location().file, entry.location().len);
             }
         });

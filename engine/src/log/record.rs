@@ -9,7 +9,7 @@ use crate::format::Era;
 use crate::keydir::{Candidate, Keydir, position_of};
 use crate::record::{Record, Version};
 use crate::slots::{Partition, partition_of};
-use crate::table::Entry;
+use crate::table::{Entry, Fingerprint};
 
 /// Callback that receives the result of an append, exactly once.
 pub(crate) type Done = Box<dyn FnOnce(Result<Appended, AppendError>) + Send>;
@@ -96,8 +96,9 @@ impl AppendedRecord {
     }
 
     pub(crate) fn candidate(&self) -> Candidate<'_> {
-        let entry =
-            Entry::new(self.position, self.version, self.at, self.tombstone).with_expiry(self.expires);
+        let entry = Entry::new(self.position, self.version, self.at, self.tombstone)
+            .with_expiry(self.expires)
+            .with_fingerprint(Fingerprint::of(&self.key));
         Candidate { partition: self.partition, era: self.era, key: &self.key, entry }
     }
 
@@ -138,7 +139,8 @@ impl<'a> Unwritten<'a> {
     /// Returns the candidate to publish after the record is written.
     pub(crate) fn candidate(&self) -> Candidate<'a> {
         let entry = Entry::new(self.position, self.version, self.at, self.value.is_none())
-            .with_expiry(self.expiry_ms != 0);
+            .with_expiry(self.expiry_ms != 0)
+            .with_fingerprint(Fingerprint::of(self.key));
         Candidate { partition: self.partition, era: self.era, key: self.key, entry }
     }
 }

@@ -5,6 +5,7 @@ use std::sync::mpsc;
 use bytes::Bytes;
 
 use super::*;
+use crate::data_file::FileTable;
 use crate::file_system::{FileSystem, OpenMode};
 use crate::format::FILE_HEADER_LEN;
 

@@ -192,10 +192,6 @@ impl Writer {
         }
     }
 
-    pub(super) fn files(&self) -> &Arc<FileTable> {
-        &self.files
-    }
-
     pub(crate) fn salt(&self) -> Salt {
         self.salt
     }

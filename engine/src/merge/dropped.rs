@@ -95,7 +95,7 @@ impl<'a> Dropped<'a> {
             self.outputs.push(Output::begin(&self.core.directory, || 0)?);
         }
         if let Some(output) = self.outputs.last_mut() {
-            output.push(record, bound)?;
+            output.push(record, bound, true)?;
         }
         self.core.options.budget.take(len);
         Ok(())

@@ -1,11 +1,13 @@
 //! A data file or history file that a merge writes, under a temporary name until it is complete.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use crate::data_file::{DataFile, FileTable};
 use crate::directory::{Directory, PastId};
 use crate::error::IoError;
 use crate::file_system::FileHandle;
+use crate::file_system::passing::evict;
 use crate::format::{
     FILE_HEADER_LEN, FileHeader, FileKind, Header, Kind, MARK_LEN, Parsed, encode_mark, encode_record,
 };
@@ -13,6 +15,8 @@ use crate::log::{random_salt, too_many_files};
 
 /// Bytes buffered before they are written.
 const BUFFER_BYTES: usize = 1 << 20;
+/// Buffers of cold records that are synced and dropped from the page cache together.
+const COLD_BUFFERS: usize = 8;
 
 pub(super) struct Output {
     header: FileHeader,
@@ -23,6 +27,10 @@ pub(super) struct Output {
     reach: u64,
     /// The highest bound of its tombstones.
     bound: u64,
+    /// Bytes in the buffer whose originals were cold.
+    cold_bytes: u64,
+    /// Written stretches of mostly such bytes, which the page cache still has.
+    cold: Vec<Range<u64>>,
 }
 
 impl Output {
@@ -32,7 +40,8 @@ impl Output {
         let header = FileHeader { kind: FileKind::Merged, id: directory.allocate_id()?, salt: random_salt() };
         let reach = settled_below().min(header.id);
         let handle = directory.create_temporary(&directory.data_path(header.id))?;
-        Ok(Self { header, handle, written: 0, buffer: header.encode().to_vec(), reach, bound: 0 })
+        let buffer = header.encode().to_vec();
+        Ok(Self { header, handle, written: 0, buffer, reach, bound: 0, cold_bytes: 0, cold: Vec::new() })
     }
 
     /// Returns whether a record of this length fits into a file of at most `max_file_size`. A single record
@@ -42,8 +51,15 @@ impl Output {
         end == FILE_HEADER_LEN as u64 || end + len + MARK_LEN as u64 <= max_file_size
     }
 
-    /// Appends a copy of the record outside any batch; `bound` is that of a tombstone.
-    pub(super) fn push(&mut self, record: &Parsed<'_>, bound: Option<u64>) -> Result<(), IoError> {
+    /// Appends a copy of the record outside any batch; `bound` is that of a tombstone. The copies of cold
+    /// records become cold too.
+    pub(super) fn push(
+        &mut self,
+        record: &Parsed<'_>,
+        bound: Option<u64>,
+        is_cold: bool,
+    ) -> Result<(), IoError> {
+        self.cold_bytes += if is_cold { record.header.record_len() } else { 0 };
         let header = Header { flags: 0, ..record.header };
         debug_assert_eq!(bound.is_some(), header.kind == Kind::Tombstone);
         self.bound = self.bound.max(bound.unwrap_or(0));
@@ -56,9 +72,22 @@ impl Output {
     fn flush(&mut self) -> Result<(), IoError> {
         let failed = |e| IoError::new("write", format!("data file {}", self.header.id), e);
         self.handle.write_all_at(&self.buffer, self.written).map_err(failed)?;
-        self.written += self.buffer.len() as u64;
+        let len = self.buffer.len() as u64;
+        if 2 * std::mem::take(&mut self.cold_bytes) > len {
+            self.cold.push(self.written..self.written + len);
+        }
+        self.written += len;
         self.buffer.clear();
+        if self.cold.len() >= COLD_BUFFERS {
+            self.handle.sync_data().map_err(failed)?;
+            self.evict_cold();
+        }
         Ok(())
+    }
+
+    /// Drops the cold stretches from the page cache; they must be synced.
+    fn evict_cold(&mut self) {
+        self.cold.drain(..).for_each(|bytes| evict(&*self.handle, bytes));
     }
 
     /// Adds it to the data files; nothing points to it yet.
@@ -116,6 +145,7 @@ impl Output {
         };
         self.flush()?;
         self.handle.sync_data().map_err(failed("sync"))?;
+        self.evict_cold();
         self.buffer.extend_from_slice(&encode_mark(self.header.salt, self.written, self.written));
         self.flush()?;
         self.handle.sync_all().map_err(failed("sync"))

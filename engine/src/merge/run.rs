@@ -115,14 +115,14 @@ impl<'a> Run<'a> {
             let handle = open_to_read(&**self.core.directory.file_system(), &input.path)?;
             let mut records = 0;
             let mut seen = 0;
-            let end = visit_prefetched(self.core, input, &handle, |visited| match visited {
+            let end = visit_prefetched(self.core, input, &handle, |visited, is_cold| match visited {
                 Visited::Record(offset, record) => {
                     records += 1;
                     if offset - seen >= STEP_BYTES {
                         self.pace(offset - seen)?;
                         seen = offset;
                     }
-                    self.take(input, offset, record)
+                    self.take(input, offset, record, is_cold)
                 }
                 Visited::Bad { offset, bytes, reason } => {
                     // More of it may have been damaged since it was healed.
@@ -159,7 +159,13 @@ impl<'a> Run<'a> {
     }
 
     /// Copies a record if it is live.
-    fn take(&mut self, input: &DataFile, offset: u64, record: &Parsed<'_>) -> Result<(), MergeError> {
+    fn take(
+        &mut self,
+        input: &DataFile,
+        offset: u64,
+        record: &Parsed<'_>,
+        is_cold: bool,
+    ) -> Result<(), MergeError> {
         let partition = partition_of(record.key);
         let position = position_of(record.key);
         // Files are below 4 GiB.
@@ -184,7 +190,7 @@ impl<'a> Run<'a> {
             Some(output) => output,
             none => none.insert(Output::begin(&self.core.directory, || self.core.log.settled_below())?),
         };
-        output.push(record, bound)?;
+        output.push(record, bound, is_cold)?;
         self.merged.records_copied += 1;
         self.bytes_unbooked += len;
         Ok(())
@@ -206,7 +212,7 @@ impl<'a> Run<'a> {
         // Counts written bytes until the end of the run, which subtracts them from the freed ones.
         self.merged.bytes_freed += file.len();
         let is_input = |slot: FileSlot| self.inputs.iter().any(|input| input.slot == slot);
-        visit_prefetched(core, &file, &handle, |visited| match visited {
+        visit_prefetched(core, &file, &handle, |visited, _| match visited {
             Visited::Record(offset, record) => {
                 relocate(core, &file, offset, record, is_input);
                 Ok(())
@@ -274,23 +280,25 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Calls `visit` for every item of a complete file. Prefetches the keydir's entries of the next records:
-/// their order is random, so each lookup would wait for memory.
+/// Calls `visit` for every item of a complete file, and with whether that part of the file is cold.
+/// Prefetches the keydir's entries of the next records: their order is random, so each lookup would wait for
+/// memory.
 fn visit_prefetched(
     core: &Core,
     file: &DataFile,
     handle: &Arc<dyn FileHandle>,
-    mut visit: impl FnMut(Visited<'_>) -> Result<(), MergeError>,
+    mut visit: impl FnMut(Visited<'_>, bool) -> Result<(), MergeError>,
 ) -> Result<End, MergeError> {
-    let header = file.header();
-    let (mut scanner, mut prefetched_to) = (scanner_of(handle, &file.path, &header, file.len()), 0);
+    let mut scanner = scanner_of(handle, &file.path, &file.header(), file.len()).in_passing();
+    let mut prefetched_to = 0;
     loop {
         if scanner.offset() >= prefetched_to {
             let (keys, end) = scanner.peek_keys();
             core.keydir.prefetch_entries(keys.iter().map(|key| (partition_of(key), position_of(key))));
             prefetched_to = end;
         }
-        if let Some(end) = visit_next(&mut scanner, &header, Bounds::Sealed, &mut visit)? {
+        let is_cold = scanner.was_cold();
+        if let Some(end) = visit_next(&mut scanner, Bounds::Sealed, &mut |item| visit(item, is_cold))? {
             return Ok(end);
         }
     }
@@ -360,6 +368,6 @@ fn note_collected(core: &Core, ids: &[u64], collected: &mut [Version]) {
     }
     for (partition, newest) in all_partitions().zip(collected) {
         let tombstones = core.keydir.tombstones_in(partition, |slot| slots.contains(&slot));
-        *newest = tombstones.iter().map(|tombstone| tombstone.version).fold(*newest, Version::max);
+        *newest = tombstones.iter().map(|tombstone| tombstone.version()).fold(*newest, Version::max);
     }
 }

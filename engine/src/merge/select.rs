@@ -92,7 +92,7 @@ pub(super) fn select(core: &Core, due: Due) -> Result<Vec<Arc<DataFile>>, MergeE
     Ok(inputs)
 }
 
-/// Returns the ids of files whose hints a merge would remove at once. Writing a hint reads its file twice.
+/// Returns the ids of files whose hints a merge would remove at once.
 pub(super) fn needing_no_hint(core: &Core) -> Vec<u64> {
     // A history keeps a dead file together with its hint.
     if core.history.is_kept() || !core.files.all().iter().any(|file| file.lacks_hint()) {

@@ -153,7 +153,7 @@ impl<'a> Sources<'a> {
     pub(crate) fn is_unpublished(&self, entry: &HintEntry<'_>, standing: Standing) -> bool {
         standing == Standing::Own && {
             let present = self.core.keydir.entries_at(self.partition, position_of(entry.key));
-            let newest = present.as_slice().iter().map(|entry| entry.version).max();
+            let newest = present.as_slice().iter().map(|entry| entry.version()).max();
             newest.is_some_and(|newest| entry.version > newest)
         }
     }
@@ -190,7 +190,7 @@ impl Source {
     ) -> Result<(), ReadError> {
         let handle: Arc<dyn FileHandle> = open_to_read(&**core.directory.file_system(), &self.path)?;
         let mut scanner = scanner_of(&handle, &self.path, &self.header, self.len);
-        visit(&mut scanner, &self.header, self.bounds, |visited| match visited {
+        visit(&mut scanner, self.bounds, |visited| match visited {
             Visited::Record(offset, record) => {
                 if partition_of(record.key) == partition {
                     show(&entry_of(self.header.id, offset, record));

@@ -14,7 +14,7 @@ use crate::hint_file::HintSource;
 use crate::keydir::{Keydir, Sorted, position_of};
 use crate::slots::{PARTITIONS, Partition};
 use crate::spaces::space_of;
-use crate::table::Entry;
+use crate::table::{Entry, Fingerprint};
 
 /// Approximate memory of one block's sections.
 const BLOCK_BYTES: u64 = 32 << 20;
@@ -189,7 +189,8 @@ fn id_of(sources: &[Source], found: &Found<'_>) -> u64 {
 fn keydir_entry(sources: &[Source], found: &Found<'_>) -> Option<Entry> {
     let HintEntry { version, offset, len, bound, expires, .. } = found.entry;
     let at = Location { file: file_of(sources, found)?.slot, offset, len };
-    Some(Entry::new(found.position, version, at, bound.is_some()).with_expiry(expires))
+    let entry = Entry::new(found.position, version, at, bound.is_some()).with_expiry(expires);
+    Some(entry.with_fingerprint(Fingerprint::of(found.entry.key)))
 }
 
 /// Lowers the reach of a file that holds an older record of a tombstone's key, if its id is above the

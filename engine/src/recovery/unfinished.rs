@@ -82,7 +82,7 @@ fn complete(file_system: &dyn FileSystem, known: &Known, header: &FileHeader) ->
     let failed = |e| IoError::new("complete", &known.path, e);
     let handle = file_system.open(&known.path, OpenMode::ReadWrite).map_err(failed)?;
     let mut scanner = scanner_of(&handle, &known.path, header, known.len);
-    let end = visit(&mut scanner, header, Bounds::Active, |_| Ok::<_, IoError>(()))?;
+    let end = visit(&mut scanner, Bounds::Active, |_| Ok::<_, IoError>(()))?;
     handle.set_len(end.offset).map_err(failed)?;
     write_again(&*handle, end.marked, end.offset).map_err(failed)?;
     // A mark must not reach the disk before the bytes that it covers are durable.

@@ -1,15 +1,18 @@
-//! Reads of a [`Store`] that leave the waiting for the disk to another thread.
-//!
-//! A record is *cold* if the page cache lacks a part of it. Loading changes no content and fails silently:
-//! the read that follows meets any error again.
+//! The reads of a [`Store`] that heed the page cache: see [`crate::cold`].
 
 use super::Store;
-use crate::data_file::Location;
+use crate::cold::{Loaded, ReadAhead};
+use crate::data_file::Caching;
 use crate::error::ReadError;
-use crate::keydir::position_of;
+use crate::keydir::{Found, position_of};
 use crate::record::Record;
-use crate::slots::partition_of;
+use crate::slots::{Partition, partition_of};
 use crate::spaces::space_of;
+use crate::table::Entry;
+
+/// Records that are left of a copy, and bytes of its page, from which on it reads in bulk.
+const BULK_RECORDS: usize = 256;
+const BULK_BYTES: u64 = 512 << 10;
 
 impl Store {
     /// Reads like [`Store::read`], or returns `None` for a cold record. A thread that has long found no cold
@@ -19,52 +22,70 @@ impl Store {
         self.0.read_cached(key)
     }
 
-    /// Asks the disk for the whole record of a key, and does not wait. So the requests of many keys overlap.
-    pub fn begin_load(&self, key: &[u8]) {
-        self.for_places(key, |at| self.0.files.load(at, false));
+    /// Returns the bytes that a read of this key takes from its file. Reads no disk.
+    pub fn record_bytes(&self, key: &[u8]) -> u64 {
+        self.found(key).as_slice().iter().map(|entry| u64::from(entry.location().len)).sum()
     }
 
-    /// Waits until the record of a key is in the page cache.
-    pub fn finish_load(&self, key: &[u8]) {
-        self.for_places(key, |at| self.0.files.load(at, true));
+    /// Returns whether the record of a key is cold, as far as [`Store::read_cached`] would notice.
+    pub fn is_cold(&self, key: &[u8]) -> bool {
+        self.found(key).as_slice().iter().any(|entry| self.0.files.is_cold(entry.location()))
     }
 
-    fn for_places(&self, key: &[u8], load: impl Fn(Location)) {
-        let found = self.0.keydir.entries_in(partition_of(key), space_of(key), position_of(key));
-        found.as_slice().iter().for_each(|entry| load(entry.location()));
+    /// Reads the records of these keys at once, and adds them to `loaded`. Blocks.
+    pub fn load<'a>(&self, keys: impl IntoIterator<Item = &'a [u8]>, loaded: &mut Loaded) {
+        let mut entries = Vec::new();
+        for key in keys {
+            entries.extend(self.found(key).as_slice().iter().filter(|entry| loaded.get(entry).is_none()));
+        }
+        entries.sort_unstable_by_key(|entry: &Entry| entry.position);
+        entries.dedup();
+        loaded.load(&self.0, &entries, Caching::Client);
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
+    /// Returns the loaded record of a key, if it is still the newest published one. Reads no disk.
+    pub fn read_loaded(&self, key: &[u8], loaded: &Loaded) -> Option<Record> {
+        let found = self.found(key);
+        let mut records = found.as_slice().iter().filter_map(|entry| loaded.get(entry));
+        records.find(|stored| stored.key() == key).map(|stored| stored.clone().into_record())
+    }
 
-    use bytes::Bytes;
+    /// Returns the records at the first of these positions as [`Store::read_timed`] does, at least
+    /// `bytes_min` bytes of them if there are as many, and the number of their positions.
+    ///
+    /// # Errors
+    /// One damaged record fails the whole call.
+    pub fn copy_page(
+        &self,
+        partition: Partition,
+        positions: &[u64],
+        bytes_min: u64,
+    ) -> Result<(Vec<(Record, u64)>, usize), ReadError> {
+        let places = positions.iter().map(|position| (partition, *position));
+        let is_bulk = positions.len() >= BULK_RECORDS && bytes_min >= BULK_BYTES;
+        let caching = if is_bulk { Caching::Bulk } else { Caching::Background };
+        let mut ahead = ReadAhead::new(&self.0, places.clone(), caching);
+        let (mut records, mut bytes_left) = (Vec::new(), bytes_min);
+        for (index, place) in places.enumerate() {
+            for stored in ahead.read(place, bytes_left, |_| true)? {
+                let (written_ms, record) = (stored.header.written_ms, stored.into_record());
+                bytes_left = bytes_left.saturating_sub(record.stored_bytes());
+                records.push((record, written_ms));
+            }
+            if bytes_left == 0 {
+                return Ok((records, index + 1));
+            }
+        }
+        Ok((records, positions.len()))
+    }
 
-    use super::*;
-    use crate::file_system::FaultyFileSystem;
-    use crate::options::Options;
+    /// Sets the size of the data files above which copies, changes and searches for expired keys read cold
+    /// records past the page cache. By default there is none.
+    pub fn set_cacheable_bytes(&self, bytes: u64) {
+        self.0.files.set_cacheable_bytes(bytes);
+    }
 
-    #[test]
-    fn cold_record_is_read_once_it_is_loaded_and_an_absent_key_is_never_cold() {
-        let file_system = FaultyFileSystem::new();
-        let (store, _) = Store::open_on(Arc::new(file_system.clone()), Options::new("/store")).unwrap();
-        let record = |key: &'static str, version| Record {
-            key: key.into(),
-            version,
-            expiry_ms: 0,
-            user_flags: 0,
-            value: Some(Bytes::from(key)),
-        };
-        store.apply(vec![record("a", 1), record("b", 2)]).unwrap();
-        assert_eq!(store.read_cached(b"a").unwrap().unwrap(), Some(record("a", 1)));
-        file_system.evict();
-        assert_eq!(store.read_cached(b"absent").unwrap().unwrap(), None);
-        store.begin_load(b"a");
-        assert!(store.read_cached(b"a").is_none());
-        store.finish_load(b"a");
-        assert_eq!(store.read_cached(b"a").unwrap().unwrap(), Some(record("a", 1)));
-        assert!(store.read_cached(b"b").is_none());
-        assert_eq!(store.read(b"b").unwrap(), Some(record("b", 2)));
+    fn found(&self, key: &[u8]) -> Found {
+        self.0.keydir.entries_in(partition_of(key), space_of(key), position_of(key))
     }
 }

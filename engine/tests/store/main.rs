@@ -1,6 +1,7 @@
 //! Tests of whole stores. They are one program, so that they are linked once and run beside each other.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
+mod cold;
 mod concurrency;
 mod corruption;
 mod crash;

@@ -1,0 +1,124 @@
+//! Reads that leave the waiting for the disk to another thread.
+//!
+//! A record is *cold* if the page cache lacks a part of it. Invariant: a [`Loaded`] record is used only while
+//! the keydir has exactly the entry by which it was read. Loading fails silently: the read that follows meets
+//! any error again.
+
+use std::cell::Cell;
+use std::io;
+
+use crate::core::{Core, is_meant};
+use crate::data_file::{Caching, Stored};
+use crate::error::{IoError, ReadError};
+use crate::slots::Partition;
+use crate::table::Entry;
+
+/// Upper bound of the records that a walk reads ahead.
+const AHEAD_RECORDS_MAX: usize = 64;
+/// Bytes of records after which a walk reads no further ahead.
+const AHEAD_BYTES_MAX: u64 = 1 << 20;
+
+thread_local! {
+    /// Within [`if_cached`]: whether the walk has met a cold record.
+    static MET_COLD: Cell<Option<bool>> = const { Cell::new(None) };
+}
+
+/// Runs `walk`, in which the pages of keys, changes and copies fail instead of waiting for the disk. Returns
+/// `None` if one has failed for that reason, so `walk` must have no other effect than its result.
+pub fn if_cached<T>(walk: impl FnOnce() -> T) -> Option<T> {
+    /// Restores the state of an outer call, also after a panic.
+    struct Outer(Option<bool>);
+
+    impl Drop for Outer {
+        fn drop(&mut self) {
+            MET_COLD.set(self.0);
+        }
+    }
+
+    let _outer = Outer(MET_COLD.replace(Some(false)));
+    Some(walk()).filter(|_| MET_COLD.get() == Some(false))
+}
+
+/// Records that were read from disk ahead of their use.
+#[derive(Debug, Default)]
+pub struct Loaded(Vec<(Entry, Stored)>);
+
+impl Loaded {
+    /// Reads the records of these entries at once, and adds them.
+    pub(crate) fn load(&mut self, core: &Core, entries: &[Entry], caching: Caching) {
+        let records = core.files.read_all(&Vec::from_iter(entries.iter().map(Entry::location)), caching);
+        let found = entries.iter().zip(records).filter_map(|(entry, stored)| Some((*entry, stored?)));
+        self.0.extend(found.filter(|(entry, stored)| is_meant(entry, stored)));
+        self.0.sort_by_key(|(entry, _)| entry.position);
+    }
+
+    pub(crate) fn get(&self, entry: &Entry) -> Option<&Stored> {
+        let first = self.0.partition_point(|(other, _)| other.position < entry.position);
+        let mut same = self.0[first..].iter().take_while(|(other, _)| other.position == entry.position);
+        same.find(|(other, _)| other == entry).map(|(_, stored)| stored)
+    }
+}
+
+/// Reads the records of a walk, and the cold ones of its next positions together.
+pub(crate) struct ReadAhead<'a, I> {
+    core: &'a Core,
+    caching: Caching,
+    /// The places of the walk that were not examined yet.
+    places: I,
+    /// Number of the places that were examined and not read.
+    examined: usize,
+    loaded: Loaded,
+}
+
+impl<'a, I: Iterator<Item = (Partition, u64)>> ReadAhead<'a, I> {
+    /// Creates the reader of a walk that reads these places, in this order.
+    pub(crate) fn new(core: &'a Core, places: I, caching: Caching) -> Self {
+        Self { core, caching, places, examined: 0, loaded: Loaded::default() }
+    }
+
+    /// Returns the wanted records at the next place. `bytes_left`: the walk ends after about so many bytes.
+    pub(crate) fn read(
+        &mut self,
+        (partition, position): (Partition, u64),
+        bytes_left: u64,
+        is_wanted: impl Fn(&Entry) -> bool,
+    ) -> Result<Vec<Stored>, ReadError> {
+        if self.examined == 0 {
+            self.examine(bytes_left.min(AHEAD_BYTES_MAX))?;
+        }
+        self.examined = self.examined.saturating_sub(1);
+        let read =
+            |entry: &Entry| self.loaded.get(entry).cloned().map_or_else(|| self.core.read_entry(entry), Ok);
+        self.core
+            .read_at(partition, position, |all| all.iter().filter(|it| is_wanted(it)).map(read).collect())
+    }
+
+    fn examine(&mut self, bytes_max: u64) -> Result<(), ReadError> {
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        for (partition, position) in self.places.by_ref().take(AHEAD_RECORDS_MAX) {
+            self.examined += 1;
+            for entry in self.core.keydir.entries_at(partition, position).as_slice() {
+                bytes += u64::from(entry.location().len);
+                entries.push(*entry);
+            }
+            if bytes >= bytes_max {
+                break;
+            }
+        }
+        self.core.files.prefetch(&mut Vec::from_iter(entries.iter().map(Entry::location)));
+        self.loaded = Loaded::default();
+        let mut cold =
+            entries.into_iter().filter(|entry| self.core.files.is_cold(entry.location())).peekable();
+        if cold.peek().is_none() {
+            return Ok(());
+        }
+        if MET_COLD.get().is_some() {
+            MET_COLD.set(Some(true));
+            return Err(
+                IoError::new("read", self.core.directory.path(), io::ErrorKind::WouldBlock.into()).into()
+            );
+        }
+        self.loaded.load(self.core, &Vec::from_iter(cold), self.caching);
+        Ok(())
+    }
+}

@@ -1,0 +1,120 @@
+//! Cold records, of which the page cache lacks a part: detects them, and reads many at once.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU64;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use rustix::fs::{Advice, fadvise};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{DataFile, FileTable, Location, Stored};
+use crate::file_system::FileHandle;
+use crate::file_system::batch::{Read, open_direct, read_all};
+use crate::probing;
+
+/// Length from which on filling the page cache costs several times as much as the read itself.
+const LARGE_BYTES: u32 = 32 << 10;
+/// One in so many reads of large records fills the page cache. So a popular one is soon cached, and one that
+/// is read once displaces nothing ("bimodal insertion", Qureshi et al. 2007).
+const READS_PER_ADMISSION: u64 = 8;
+/// Bytes around a small record that a bulk read brings into a cache with room for all. The records of a
+/// partition are scattered, so their neighbours would otherwise take one request each.
+const AROUND_BYTES: u64 = 256 << 10;
+
+/// The claim of a read on the page cache.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Caching {
+    /// A client may read the record again.
+    Client,
+    /// The read must not displace the records of clients.
+    Background,
+    /// The same, but much of the store will be read soon.
+    Bulk,
+}
+
+/// A record in an open file.
+struct Stretch {
+    at: Location,
+    file: Arc<DataFile>,
+    handle: Arc<dyn FileHandle>,
+    is_direct: bool,
+}
+
+impl DataFile {
+    /// Returns offset and length of a record, within the written bytes.
+    fn extent(&self, at: Location) -> (u64, usize) {
+        let offset = u64::from(at.offset);
+        (offset, u64::from(at.len).min(self.len().saturating_sub(offset)) as usize)
+    }
+}
+
+impl FileTable {
+    pub(crate) fn set_cacheable_bytes(&self, bytes: u64) {
+        self.cacheable_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Returns whether the record at this place is known to be outside the page cache.
+    #[inline]
+    pub(crate) fn is_cold(&self, at: Location) -> bool {
+        if self.probes_each { !self.is_cached(at) } else { probing::is_cold(at.len, || self.is_cached(at)) }
+    }
+
+    fn is_cached(&self, at: Location) -> bool {
+        let found = self.with_file(at, |file| {
+            let (offset, len) = file.extent(at);
+            Ok(self.with_content(file, |content| match &content.mapping {
+                Some(mapping) => Ok(mapping.is_cached(offset, len)),
+                None => Ok(content.handle.is_cached(offset, len)),
+            })?)
+        });
+        found.unwrap_or(true)
+    }
+
+    /// Reads and verifies the records at these places, with overlapping requests; `None` where that fails.
+    pub(crate) fn read_all(&self, places: &[Location], caching: Caching) -> Vec<Option<Stored>> {
+        let are_direct = caching != Caching::Client && self.exceeds_cache();
+        let open = |&at: &Location| {
+            let file = self.get(at.file)?;
+            let handle = self.with_content(&file, |content| Ok(Arc::clone(&content.handle))).ok()?;
+            let is_direct = handle.as_file().is_some() && (are_direct || !self.admits(at.len));
+            if let Some(file) = handle.as_file().filter(|_| caching == Caching::Bulk && !is_direct) {
+                let start = u64::from(at.offset) / AROUND_BYTES * AROUND_BYTES;
+                let _ = fadvise(file, start, NonZeroU64::new(AROUND_BYTES), Advice::WillNeed);
+            }
+            Some(Stretch { at, file, handle, is_direct })
+        };
+        let stretches: Vec<Option<Stretch>> = places.iter().map(open).collect();
+        let mut direct = BTreeMap::new();
+        for Stretch { file, .. } in stretches.iter().flatten().filter(|stretch| stretch.is_direct) {
+            direct.entry(file.id).or_insert_with(|| open_direct(&file.path));
+        }
+        let reads = stretches.iter().flatten().filter_map(|Stretch { at, file, handle, is_direct }| {
+            let direct = direct.get(&file.id).and_then(Option::as_ref).filter(|_| *is_direct);
+            let (offset, len) = file.extent(*at);
+            Some(Read::new(direct.or(handle.as_file())?, offset, len, direct.is_some()))
+        });
+        let mut read = read_all(reads.collect());
+        let finish = |stretch: &Option<Stretch>| {
+            let Stretch { at, file, handle, .. } = stretch.as_ref()?;
+            let bytes = handle.as_file().and_then(|_| read.next());
+            bytes.and_then(|bytes| Stored::verify(file, at.offset, bytes).ok()).or_else(|| {
+                handle.load(at.offset.into(), at.len as usize);
+                self.read(*at).ok()
+            })
+        };
+        stretches.iter().map(finish).collect()
+    }
+
+    fn exceeds_cache(&self) -> bool {
+        let bytes: u64 = self.files.load().iter().flatten().map(|file| file.len()).sum();
+        bytes > self.cacheable_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether this read of a cold record fills the page cache.
+    fn admits(&self, len: u32) -> bool {
+        // Hashed, so that keys that are read in a cycle all get their turn.
+        let drawn = || xxh3_64(&self.large_reads.fetch_add(1, Ordering::Relaxed).to_le_bytes());
+        len < LARGE_BYTES || drawn().is_multiple_of(READS_PER_ADMISSION)
+    }
+}

@@ -1,0 +1,33 @@
+//! Lets work that passes through a whole file leave the page cache as it was.
+//!
+//! Invariant: only pages that a read has brought in itself are dropped after it. Where the system does not
+//! show its cache, a read is an ordinary one.
+
+use std::io;
+use std::num::NonZeroU64;
+use std::ops::Range;
+
+use rustix::fs::{Advice, fadvise};
+
+use super::FileHandle;
+use super::mapping::missing_pages;
+
+/// Fills the buffer from this offset on. Returns whether the page cache lacked most of these bytes.
+pub(crate) fn read_in_passing(handle: &dyn FileHandle, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
+    let missing = handle.as_file().map_or_else(Vec::new, |file| {
+        // Readahead would bring in pages that the next call takes for those of clients.
+        let _ = fadvise(file, 0, None, Advice::Random);
+        missing_pages(file, offset, buffer.len())
+    });
+    handle.read_exact_at(buffer, offset)?;
+    let missing_bytes: u64 = missing.iter().map(|pages| pages.end - pages.start).sum();
+    missing.into_iter().for_each(|pages| evict(handle, pages));
+    Ok(2 * missing_bytes > buffer.len() as u64)
+}
+
+/// Drops the pages of these bytes from the page cache, except for dirty and mapped ones.
+pub(crate) fn evict(handle: &dyn FileHandle, bytes: Range<u64>) {
+    if let (Some(file), len @ Some(_)) = (handle.as_file(), NonZeroU64::new(bytes.end - bytes.start)) {
+        let _ = fadvise(file, bytes.start, len, Advice::DontNeed);
+    }
+}

@@ -1,0 +1,144 @@
+//! Records outside the page cache: who reads them, and what that leaves in the cache.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use caskade_engine::cold::{Loaded, if_cached};
+use caskade_engine::replicated::{Store, position_of};
+use caskade_engine::slots::partition_of;
+use caskade_engine::testing::{Fault, FaultyFileSystem, FileCall};
+use caskade_engine::{Options, Record};
+use rustix::fs::{Advice, fadvise};
+
+/// Returns records of one partition, whose values have these lengths.
+fn records(round: u64, lengths: impl IntoIterator<Item = usize>) -> Vec<Record> {
+    let record = |(number, len): (u64, usize)| Record {
+        key: format!("{{tag}}{number}").into(),
+        version: round * 1_000_000 + number,
+        expiry_ms: 0,
+        user_flags: 0,
+        value: Some((0..len as u64).map(|at| (at * 31 + number + round) as u8).collect()),
+    };
+    (0..).zip(lengths).map(record).collect()
+}
+
+fn options(path: impl AsRef<Path>) -> Options {
+    let mut options = Options::new(path.as_ref());
+    options.background = false;
+    options
+}
+
+fn open(disk: &FaultyFileSystem) -> Store {
+    Store::open_on(Arc::new(disk.clone()), options("/store")).unwrap().0
+}
+
+/// Opens a store on real files, which are outside the page cache unless their file system is in memory.
+fn reopen_cold(store: Store, folder: &Path) -> Store {
+    store.close().unwrap();
+    let store = Store::open(options(folder)).unwrap().0;
+    for entry in std::fs::read_dir(folder).unwrap() {
+        let file = std::fs::File::open(entry.unwrap().path()).unwrap();
+        file.sync_all().unwrap();
+        fadvise(&file, 0, None, Advice::DontNeed).unwrap();
+    }
+    store
+}
+
+fn copy(store: &Store, all: &[Record]) -> Vec<Record> {
+    let positions: Vec<u64> = all.iter().map(|record| position_of(&record.key)).collect();
+    let (copied, _) = store.copy_page(partition_of(b"tag"), &positions, u64::MAX).unwrap();
+    copied.into_iter().map(|(record, _)| record).collect()
+}
+
+#[test]
+fn overwrite_reads_nothing_also_after_a_start_a_crash_and_a_merge() {
+    let overwrite = |disk: &FaultyFileSystem, store: &Store, round| {
+        disk.inject(Fault::io_error(FileCall::Read, 0).lasting());
+        let (batch, singles) = (records(round, [10; 50]), records(round + 1, [10; 50]));
+        store.apply(batch).unwrap();
+        singles.iter().for_each(|record| store.apply(vec![record.clone()]).unwrap());
+        assert_eq!(disk.clear_faults(), 0, "round {round} has read");
+        assert_eq!(store.partition_stats(partition_of(b"tag")).live_keys, 50);
+        assert_eq!(copy(store, &singles), singles);
+    };
+    let disk = FaultyFileSystem::new();
+    let store = open(&disk);
+    overwrite(&disk, &store, 1);
+    store.merge().unwrap();
+    overwrite(&disk, &store, 3);
+    let killed = disk.killed();
+    overwrite(&killed, &open(&killed), 5);
+    store.close().unwrap();
+    overwrite(&disk, &open(&disk), 7);
+}
+
+#[test]
+fn loaded_record_counts_only_while_it_is_the_newest() {
+    let disk = FaultyFileSystem::new();
+    let (store, all, mut loaded) = (open(&disk), records(1, [10; 3]), Loaded::default());
+    store.apply(all.clone()).unwrap();
+    assert_eq!(store.read_cached(&all[0].key).unwrap().unwrap().as_ref(), Some(&all[0]));
+    disk.evict();
+    assert_eq!(store.read_cached(b"absent").unwrap().unwrap(), None);
+    assert!(store.read_cached(&all[0].key).is_none());
+    store.load(all[..2].iter().map(|record| &record.key[..]), &mut loaded);
+    let found = || Vec::from_iter(all.iter().filter_map(|record| store.read_loaded(&record.key, &loaded)));
+    assert_eq!(found(), all[..2]);
+    store.apply(records(2, [10])).unwrap();
+    assert_eq!(found(), all[1..2]);
+    store.drop_partitions(&[partition_of(b"tag")]).unwrap();
+    assert_eq!(found(), []);
+}
+
+#[test]
+fn walks_that_must_not_wait_read_no_cold_record() {
+    let (disk, partition) = (FaultyFileSystem::new(), partition_of(b"tag"));
+    let store = open(&disk);
+    store.apply(records(1, [10; 200])).unwrap();
+    let keys = || store.keys_page(partition, 0, 1000).ok().map(|page| page.keys.len());
+    let changes = || store.changes(partition, 0, u64::MAX).ok().map(|page| page.records.len());
+    for walk in [&keys as &dyn Fn() -> Option<usize>, &changes] {
+        disk.evict();
+        disk.inject(Fault::io_error(FileCall::Read, 0).lasting());
+        assert_eq!(if_cached(walk), None);
+        assert_eq!(disk.clear_faults(), 0);
+        assert_eq!(walk(), Some(200));
+        assert_eq!(if_cached(walk), Some(Some(200)));
+    }
+    assert_eq!(store.damaged_files(), [0; 0]);
+}
+
+#[test]
+fn records_of_any_length_and_alignment_are_read_together_from_real_files() {
+    let folder = tempfile::tempdir().unwrap();
+    let all = records(1, (0..300).map(|number| [0, 1, 4000, 4096, 32 << 10, 70_001][number % 6] + number));
+    let store = Store::open(options(&folder)).unwrap().0;
+    store.apply(all.clone()).unwrap();
+    let (store, mut loaded) = (reopen_cold(store, folder.path()), Loaded::default());
+    store.load(all.iter().map(|record| &record.key[..]), &mut loaded);
+    assert!(all.iter().all(|record| store.read_loaded(&record.key, &loaded).as_ref() == Some(record)));
+    let store = reopen_cold(store, folder.path());
+    store.set_cacheable_bytes(0);
+    assert!(copy(&store, &all) == all);
+}
+
+#[test]
+fn scrubs_copies_and_merges_leave_cold_records_outside_the_page_cache() {
+    let folder = tempfile::tempdir().unwrap();
+    let (store, all) = (Store::open(options(&folder)).unwrap().0, records(2, [16 << 10; 400]));
+    let fill = |all: &[Record]| all.iter().for_each(|record| store.apply(vec![record.clone()]).unwrap());
+    fill(&records(1, [16 << 10; 100]));
+    fill(&all);
+    let store = reopen_cold(store, folder.path());
+    store.set_cacheable_bytes(0);
+    let cold = || all.iter().filter(|record| store.is_cold(&record.key)).count();
+    // The kernel may keep some pages, such as those around the header of a file.
+    let cold_min = cold() / 2;
+    assert!(copy(&store, &all) == all);
+    assert!(cold() >= cold_min, "a copy has filled the cache");
+    store.merge().unwrap();
+    assert!(cold() >= cold_min, "a merge has filled the cache");
+    let scrubbed: u64 = store.sealed_files().iter().map(|file| store.scrub(*file, 0, u64::MAX).bytes).sum();
+    assert!((400 << 14..500 << 14).contains(&scrubbed), "{scrubbed}");
+    assert!(cold() >= cold_min, "a scrub has filled the cache");
+}
