@@ -5,6 +5,8 @@
 //! that the simulation can pause or end at any moment. Timers are tokio's; a simulation runs them on virtual
 //! time.
 
+mod readers;
+
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -107,7 +109,7 @@ impl Host {
         if self.machine.is_none() {
             // The task is ready when it is first polled.
             let task = self.supervisor.watched(async { work() });
-            return drop(self.runtime.spawn_blocking(|| task.now_or_never()));
+            return readers::spawn(&self.runtime, || _ = task.now_or_never());
         }
         self.spawn(async {
             tokio::time::sleep(SIMULATED_READ).await;

@@ -147,11 +147,13 @@ pub enum Mutation {
     UnlockAtPrepare,
     /// An operation uses the record that it has found cold, although a write has replaced it meanwhile.
     ColdReadUnchecked,
+    /// Only the primary drops the records of an emptied partition.
+    EmptyOnPrimaryOnly,
 }
 
 impl Mutation {
     /// Every planted bug.
-    pub const ALL: [Self; 69] = [
+    pub const ALL: [Self; 70] = [
         Self::OldTermAfterRestart,
         Self::Gaps,
         Self::AcknowledgePastFailure,
@@ -221,6 +223,7 @@ impl Mutation {
         Self::LateLockWaits,
         Self::UnlockAtPrepare,
         Self::ColdReadUnchecked,
+        Self::EmptyOnPrimaryOnly,
     ];
 }
 

@@ -115,6 +115,10 @@ pub(crate) fn open(
         return Err(vanished(&dir, data_dir, what, because).into());
     }
     let (engine, recovery) = replicated::Store::open(options)?;
+    if let Ok(machine) = crate::api::machine::read(Path::new("/proc/self"), data_dir) {
+        // The other half is for the keydir, the connections and other programs.
+        engine.set_cacheable_bytes(machine.memory_bytes / 2);
+    }
     tracing::info!(
         files = recovery.files,
         records = recovery.records,

@@ -97,9 +97,7 @@ impl ClusterState {
                 Ok(())
             }
             Change::HandOver(primary) => {
-                self.check_primary(primary)?;
-                self.hand_over(primary.partition);
-                Ok(())
+                self.check_primary(primary).map(|()| self.hand_over(primary.partition))
             }
             Change::SuspendReplica { primary, replica } => {
                 self.check_primary(primary)?;
@@ -121,6 +119,7 @@ impl ClusterState {
             Change::Lead(run) => self.lead(*run, epoch),
             Change::Started(started) => self.started(started, epoch),
             Change::WentBack { node, incarnation } => self.went_back(*node, *incarnation, epoch),
+            Change::Empty { primary, receipts_until_ms } => self.empty(primary, *receipts_until_ms, epoch),
             Change::TakeOver(_) => Err("a takeover must be the only change of its entry".to_owned()),
             Change::Operate { .. }
             | Change::Retire { .. }
@@ -447,7 +446,7 @@ impl ClusterState {
     }
 
     /// Checks that the primary that proposes a change is still the primary, in that term.
-    fn check_primary(&self, primary: &PrimaryRef) -> Result<(), Rejected> {
+    pub(super) fn check_primary(&self, primary: &PrimaryRef) -> Result<(), Rejected> {
         let PrimaryRef { partition, term, incarnation } = *primary;
         let state =
             self.partition(partition).ok_or_else(|| format!("partition {partition} does not exist"))?;

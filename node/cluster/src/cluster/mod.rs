@@ -4,6 +4,7 @@
 mod apply;
 pub mod branch;
 mod drain;
+pub mod emptied;
 pub mod events;
 pub mod give_up;
 pub mod lease;

@@ -23,6 +23,8 @@ pub(super) const FIRST_TERMS: u16 = 2;
 pub(super) const STARTS: u16 = 3;
 /// Number of a member's copies from a lost branch that are not merged yet.
 pub(super) const BRANCH_COPIES: u16 = 4;
+/// Number of the terms with which partitions began empty.
+pub(super) const EMPTIED: u16 = 5;
 // `DocumentName::DATABASES` has number 16. The front ends write it, in JSON.
 
 impl ClusterState {

@@ -29,7 +29,8 @@ impl Change {
             Self::WriteDocument { name: DocumentName::Part { .. }, .. }
             | Self::Lead(_)
             | Self::Started(_)
-            | Self::WentBack { .. } => 2,
+            | Self::WentBack { .. }
+            | Self::Empty { .. } => 2,
             Self::Found { .. }
             | Self::Register(_)
             | Self::DeclareDown { .. }

@@ -403,6 +403,14 @@ pub enum Change {
         /// The incarnation of the start.
         incarnation: Incarnation,
     },
+    /// A stopped primary without pending writes begins a term in which its partition has no record. If a
+    /// copy is unmerged, the term begins with all records.
+    Empty {
+        /// The primary.
+        primary: PrimaryRef,
+        /// Cluster time up to which the requests of the partition's receipts may be repeated.
+        receipts_until_ms: u64,
+    },
 }
 
 impl Change {

@@ -31,6 +31,7 @@ impl ClusterState {
             Change::Register(_) | Change::DeclareDown { .. } => all_partitions(),
             Change::HandOver(primary)
             | Change::StepDown(primary)
+            | Change::Empty { primary, .. }
             | Change::SuspendReplica { primary, .. } => {
                 primary.partition..primary.partition.saturating_add(1)
             }

@@ -14,6 +14,7 @@ use caskade_engine::slots::all_partitions;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 
+use super::gathered::Share;
 use super::message::Answer;
 use super::shared::Shared;
 use crate::disk::DiskState;
@@ -36,6 +37,8 @@ pub(super) enum Reply {
     Local(AnswerSender),
     /// Another node, for a client of it.
     Remote(Responder),
+    /// Another node, which has sent several writes in one call.
+    Gathered(Share),
     /// No receiver: the caller uses only a result that is available at once.
     Nobody,
 }
@@ -51,6 +54,7 @@ impl Reply {
                 };
                 responder.send(wire::encode(&answer).into());
             }
+            Self::Gathered(share) => share.send(Some(result)),
             Self::Nobody => {}
         }
     }

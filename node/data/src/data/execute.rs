@@ -2,8 +2,10 @@
 //! for [`Primary::execute`](crate::partition::Primary::execute), which decides.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use caskade_engine::cold::Loaded;
 use caskade_engine::replicated::{PREFETCH_GROUP, prefetch_to_write};
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{Space, is_internal, space_of};
@@ -34,6 +36,10 @@ pub(super) type Executed = partition::Executed<Reply, ReadError>;
 pub(super) enum Readable<'a> {
     /// Of clients' keys and pages only those in the page cache. The nodes' own records are seldom cold.
     Cache,
+    /// The same, and those of these that are still the newest.
+    Loaded(&'a Loaded),
+    /// All, but first those of these that are still the newest.
+    LoadedOrDisk(&'a Loaded),
     /// All.
     Disk,
     /// All, but this record for its key: see [`Mutation::ColdReadUnchecked`].
@@ -54,7 +60,14 @@ impl Surroundings for Here<'_> {
 
     fn published(&self, key: &[u8]) -> Result<Option<Record>, Unknown<ReadError>> {
         let found = match self.readable {
-            Readable::Cache if matches!(space_of(key), Space::Keys(_) | Space::Pages) => {
+            Readable::Loaded(loaded) | Readable::LoadedOrDisk(loaded)
+                if let Some(record) = self.shared.engine.read_loaded(key, loaded) =>
+            {
+                Ok(Some(record))
+            }
+            Readable::Cache | Readable::Loaded(_)
+                if matches!(space_of(key), Space::Keys(_) | Space::Pages) =>
+            {
                 self.shared.engine.read_cached(key).ok_or(Unknown::Cold)?
             }
             Readable::Stale(record) if record.key == key => Ok(Some(record.clone())),
@@ -73,6 +86,10 @@ impl Surroundings for Here<'_> {
 
     fn horizon(&self) -> u64 {
         self.shared.horizon(self.partition)
+    }
+
+    fn dropped_receipts_until_ms(&self) -> u64 {
+        self.shared.dropped_receipts_until_ms.load(Ordering::Acquire)
     }
 
     fn stage_ms(&self) -> u64 {
@@ -167,6 +184,11 @@ impl Cells {
     ) -> Executed {
         if operation.action.writes() {
             primary.prefetch_pending();
+            // For an open moment, the publication reads the record that it replaces.
+            let is_kept = matches!(readable, Readable::Cache) && self.shared.frozen.has(partition);
+            if is_kept && self.shared.engine.is_cold(&operation.key) {
+                return Executed::Cold(operation.key.clone(), reply);
+            }
         }
         self.note_heat(partition, operation);
         let (here, now) = self.surroundings(partition);

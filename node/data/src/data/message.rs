@@ -16,6 +16,8 @@
 //! Integers are little-endian. From the first release on, every change of the layout adds a version to
 //! [`crate::cluster::protocol`]; nodes send the old form while the old version is in use.
 
+mod bulk;
+
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -316,6 +318,20 @@ pub(super) enum Request {
     FrontEnd(Vec<Bytes>),
     /// Reads keys with their stamps, or checks these. Answered at once. Protocol 2.
     Look(Looks),
+    /// Stops primaries so that their next terms begin empty; the answer is a count of them. Protocol 2.
+    Empty(Emptying),
+    /// Executes writes of different keys, whose partitions have the same copies. Protocol 2.
+    Write(Arc<Vec<Operation>>),
+}
+
+/// The partitions that a flush asks one node to empty.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Emptying {
+    pub(crate) partitions: Vec<Partition>,
+    /// The flushed database, if the others must stay.
+    pub(crate) only: Option<u16>,
+    /// Cluster time after which the request is void.
+    pub(crate) until_ms: u64,
 }
 
 /// The keys that a walk lists. The default is all of stored database 0.
@@ -397,6 +413,8 @@ pub(crate) enum Answer {
     Words(Vec<Bytes>),
     /// To `Look`, for its first keys.
     Seen(Vec<Seen>),
+    /// To `Write`: a result for each operation. `None`: nothing was done; it must be sent by `Execute`.
+    Written(Vec<Option<Result<Outcome, Failure>>>),
 }
 
 /// A place in the commands that a node records for monitors.

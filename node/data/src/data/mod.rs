@@ -25,6 +25,7 @@ mod front_ends;
 #[cfg(any(test, feature = "internals"))]
 #[doc(hidden)]
 pub mod fuzz;
+mod gathered;
 mod heal;
 mod key_range;
 mod listen;

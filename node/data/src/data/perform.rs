@@ -72,6 +72,11 @@ impl Cells {
                 PrimaryAction::Suspend(name) => self.propose_suspension(partition, primary.term(), name),
                 PrimaryAction::Recover(step) => self.start_recovery_step(partition, primary.term(), step),
                 PrimaryAction::HandOver => self.propose_hand_over(partition, primary.term()),
+                PrimaryAction::Empty { receipts_until_ms } => {
+                    if let Some(primary) = self.primary_ref(partition, primary.term()) {
+                        self.shared.propose(Change::Empty { primary, receipts_until_ms });
+                    }
+                }
                 PrimaryAction::NoteProgress => self.shared.progress.note(),
                 PrimaryAction::MarkClean { up_to } => self.shared.engine.mark_clean(partition, up_to),
                 PrimaryAction::SendMark { to, place, up_to, transfers_from } => {

@@ -538,7 +538,7 @@ impl Plane {
         self.reconciler.rejoiner.report_merged();
     }
 
-    /// Returns the present rate limit of all copies from this node, bytes per second.
+    /// Returns the present rate limit of all copies from this node, bytes per second; 0: none.
     pub fn pace_bytes_per_s(&self) -> u64 {
         self.reconciler.pace.bytes_per_s()
     }

@@ -14,8 +14,7 @@ use caskade_engine::{AppendError, ReadError, Record};
 use super::cells::{Cells, Completion, Role};
 use super::look_back::LookBack;
 use super::message::{
-    BULK_BYTES, Bulk, BulkAction, BulkAnswer, MESSAGE_BYTES_MAX, Position, ReplicationFrame,
-    replication_answer,
+    BULK_BYTES, Bulk, BulkAction, BulkAnswer, Position, ReplicationFrame, replication_answer,
 };
 use crate::id::{NodeId, Partition};
 use crate::mutation::{Mutation, planted};
@@ -75,15 +74,13 @@ impl Cells {
         self: &Arc<Self>,
         look_back: &Arc<LookBack>,
         from: NodeId,
-        body: &[u8],
+        body: &Bytes,
         reply: Responder,
     ) {
         let refuse = |reply: Responder, text: &str| {
             reply.send(wire::encode(&BulkAnswer::Refused(text.to_owned())).into());
         };
-        let Ok(Bulk { partition, term, assigned, session, action }) =
-            wire::decode::<Bulk, MESSAGE_BYTES_MAX>(body)
-        else {
+        let Some(Bulk { partition, term, assigned, session, action }) = Bulk::decode(body) else {
             self.shared.refuse(Refused::Message, from, &"a bulk message");
             return refuse(reply, "the message cannot be decoded");
         };
@@ -142,10 +139,12 @@ impl Cells {
                 );
             }
             BulkAction::Keys(positions) => {
-                reply.send(wire::encode(&keys_answer(&self.shared.engine, partition, &positions)).into());
+                let engine = self.shared.engine.clone();
+                self.shared.readers.answer(reply, move || keys_answer(&engine, partition, &positions));
             }
             BulkAction::Records(positions) => {
-                reply.send(wire::encode(&records_answer(&self.shared.engine, partition, &positions)).into());
+                let engine = self.shared.engine.clone();
+                self.shared.readers.answer(reply, move || records_answer(&engine, partition, &positions));
             }
             BulkAction::Store(records) => store(records, Vec::new(), reply),
             BulkAction::StoreTimed { records, times_ms } => store(records, times_ms, reply),
@@ -199,34 +198,27 @@ fn keys_answer(engine: &Store, partition: Partition, positions: &[u64]) -> BulkA
 }
 
 fn records_answer(engine: &Store, partition: Partition, positions: &[u64]) -> BulkAnswer {
-    let (mut records, mut bytes, mut done) = (Vec::new(), 0, 0);
-    // One position at a time: a record may have a large value.
-    for position in positions {
-        let found = match engine.read_positions(partition, &[*position]) {
-            Ok(found) => found,
-            Err(error) => return BulkAnswer::Refused(error.to_string()),
-        };
-        bytes += found.iter().map(|record| record.stored_bytes() as usize).sum::<usize>();
-        records.extend(found);
-        done += 1;
-        if bytes >= BULK_BYTES {
-            break;
-        }
+    match engine.copy_page(partition, positions, BULK_BYTES as u64) {
+        Ok((timed, count)) => BulkAnswer::Records {
+            records: timed.into_iter().map(|it| it.0).collect(),
+            positions: count as u32,
+        },
+        Err(error) => BulkAnswer::Refused(error.to_string()),
     }
-    BulkAnswer::Records { records, positions: done }
 }
 
-/// Reads the keys of the records at these positions, one record at a time.
+/// Reads the keys of the records at these positions, a page of records at a time.
 pub(super) fn keys_at(
     engine: &Store,
     partition: Partition,
-    positions: &[u64],
+    mut positions: &[u64],
 ) -> Result<Vec<Bytes>, ReadError> {
     let mut keys = Vec::with_capacity(positions.len());
-    for position in positions {
-        let records = engine.read_positions(partition, &[*position])?;
+    while !positions.is_empty() {
+        let (records, count) = engine.copy_page(partition, positions, BULK_BYTES as u64)?;
         // Copied, so that a key does not keep its value in memory.
-        keys.extend(records.iter().map(|record| Bytes::copy_from_slice(&record.key)));
+        keys.extend(records.iter().map(|(record, _)| Bytes::copy_from_slice(&record.key)));
+        positions = &positions[count..];
     }
     Ok(keys)
 }

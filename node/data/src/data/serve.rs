@@ -40,6 +40,11 @@ impl Plane {
         let answer = match request {
             Ok(Request::Execute(operation)) => return self.router.execute_for_peer(operation, reply),
             Ok(Request::Read(operations)) => self.router.read_for_peer(&operations),
+            Ok(Request::Write(operations)) => return self.router.write_for_peer(&operations, reply),
+            Ok(Request::Empty(asked)) => {
+                return self
+                    .answer_later(reply, |plane| async move { plane.walker.local_empty(asked).await });
+            }
             Ok(Request::Look(looks)) => self.router.look_for_peer(&looks),
             Ok(Request::KeysPage { partition, from, limit }) => {
                 return self.answer_keys(Listing::default(), partition, (from, limit), reply);
@@ -78,7 +83,11 @@ impl Plane {
             }
             Ok(Request::Sizes) => Answer::Sizes(self.walker.local_sizes()),
             Ok(Request::Fetch { partition, position, version }) if all_partitions().contains(&partition) => {
-                self.healer.fetch_answer(partition, position, version)
+                let healer = Arc::clone(&self.healer);
+                return self
+                    .shared
+                    .readers
+                    .answer(reply, move || healer.fetch_answer(partition, position, version));
             }
             Ok(Request::Moment(request)) => {
                 return self
@@ -124,14 +133,20 @@ impl Plane {
     fn answer_page(
         self: &Arc<Self>,
         awaited: Result<Awaited, Answer>,
-        read: impl FnOnce(&Walker) -> Answer + Send + 'static,
+        read: impl Fn(&Walker) -> Answer + Send + 'static,
         reply: Responder,
     ) {
         match awaited {
             Err(answer) => reply.send(wire::encode(&answer).into()),
-            Ok(awaited) if awaited.is_empty() => reply.send(wire::encode(&read(&self.walker)).into()),
+            Ok(awaited) if awaited.is_empty() => {
+                let walker = Walker::clone(&self.walker);
+                self.shared.readers.answer(reply, move || read(&walker));
+            }
             Ok(awaited) => self.answer_later(reply, |plane| async move {
-                plane.walker.wait_for(awaited).await.err().unwrap_or_else(|| read(&plane.walker))
+                match plane.walker.wait_for(awaited).await {
+                    Ok(()) => plane.walker.step(read).await,
+                    Err(answer) => answer,
+                }
             }),
         }
     }

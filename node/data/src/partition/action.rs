@@ -53,6 +53,8 @@ pub(crate) enum PrimaryAction<A, W, D> {
     Recover(RecoveryStep),
     /// Propose to hand the partition over: this primary serves nothing, and nothing is pending (R3).
     HandOver,
+    /// Propose to begin an empty term, under the same conditions (R22).
+    Empty { receipts_until_ms: u64 },
     /// Wake all that wait for a change here: this primary serves now, or it is stopped and nothing is
     /// pending.
     NoteProgress,

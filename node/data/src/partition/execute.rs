@@ -41,6 +41,11 @@ pub(crate) trait Surroundings {
         0
     }
 
+    /// Returns the cluster time up to which requests may be repeated whose receipts a flush has dropped.
+    fn dropped_receipts_until_ms(&self) -> u64 {
+        0
+    }
+
     /// Returns the time for which a stage lasts without a renewal, in milliseconds.
     fn stage_ms(&self) -> u64;
 

@@ -15,7 +15,7 @@
 //! in `node/data/tests/scripts/partition` show each machine.
 //!
 //! [`receipts`] lets a repeated request take effect once, and [`waiters`] gives blocked clients their turns.
-//! [`look`] answers a read of several keys.
+//! [`look`] answers a read of several keys, and [`empty`] stops a primary for a flush.
 //! For collections, [`pages`] reads and stages their pages, [`chains`] keeps dependent writes in order on the
 //! disk, and [`sweep`] removes the pages that no key needs.
 
@@ -23,6 +23,7 @@ mod action;
 mod assignment;
 mod chains;
 mod cut;
+mod empty;
 mod event;
 mod execute;
 mod follower;

@@ -59,6 +59,8 @@ pub(crate) struct Primary<A, W, D> {
     recovery: Option<Recovery>,
     /// When the hand-over is proposed again, if one is due; milliseconds of the monotonic clock.
     hand_over_ms: Option<u64>,
+    /// If a flush has stopped it: the time up to which the requests of its receipts may be repeated.
+    pub(super) empties: Option<u64>,
     /// Whether it is stopped and nothing was pending since.
     settled: bool,
     /// Replicas that must acknowledge every write.
@@ -100,6 +102,7 @@ impl<A, W, D> Primary<A, W, D> {
             phase: if recovery.is_some() { Phase::Recovering } else { Phase::Serving },
             recovery,
             hand_over_ms: None,
+            empties: None,
             settled: false,
             followers: Vec::new(),
             unmerged: Vec::new(),
@@ -614,7 +617,7 @@ impl<A, W, D> Primary<A, W, D> {
     /// Stops serving; proposes the hand-over once nothing is pending (R3).
     fn consent(&mut self) {
         if self.settled || planted(Mutation::NoConsent) {
-            self.actions.push(PrimaryAction::HandOver);
+            self.actions.push(self.last_proposal());
         } else {
             self.stop();
         }
@@ -628,8 +631,13 @@ impl<A, W, D> Primary<A, W, D> {
         self.settled = true;
         self.actions.push(PrimaryAction::NoteProgress);
         if self.hand_over_ms.is_some() && self.recovery.is_none() {
-            self.actions.push(PrimaryAction::HandOver);
+            self.actions.push(self.last_proposal());
         }
+    }
+
+    fn last_proposal(&self) -> PrimaryAction<A, W, D> {
+        self.empties
+            .map_or(PrimaryAction::HandOver, |receipts_until_ms| PrimaryAction::Empty { receipts_until_ms })
     }
 
     fn wake_at(&mut self, at_ms: u64) {

@@ -22,7 +22,7 @@ const LAYOUT: u8 = 1;
 /// Upper bound of the bytes of a receipt. One whose outcome is larger has none.
 const RECEIPT_BYTES_MAX: usize = 8 << 20;
 /// Time by which a receipt outlasts its request: more than the cluster times of two primaries differ.
-const OUTLASTS_MS: u64 = 5_000;
+pub(super) const OUTLASTS_MS: u64 = 5_000;
 
 /// The newest request of a lane.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -124,6 +124,10 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
                 return nothing(stored.outcome.unwrap_or(Outcome::Unmet));
             }
             Purpose::Execute { .. } if now.cluster_ms > once.until_ms => return nothing(Outcome::Unmet),
+            // A flush may have dropped the receipt of an earlier try.
+            Purpose::Execute { .. } if once.until_ms <= node.dropped_receipts_until_ms() => {
+                return nothing(Outcome::Unmet);
+            }
             Purpose::Execute { transaction, is_repeat, undo } => {
                 let mut decided = self.decide_transaction(node, now, partition, transaction)?;
                 // After a repeat without effects, a delayed first try must have none either.

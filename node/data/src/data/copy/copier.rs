@@ -19,8 +19,8 @@ use crate::data::shared::{RESUME_PAUSE_MS, Shared};
 use crate::data::tasks::TaskBoard;
 use crate::id::{Epoch, NodeId, Partition, Term};
 
-/// Upper bound of the partitions that one node copies at once.
-const COPIES_MAX: usize = 4;
+/// Upper bound of the partitions that one node copies at once; half as many at a limited rate.
+const COPIES_MAX: usize = 8;
 /// Time limit for the commit of a proposal, after which it is proposed again.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -123,7 +123,8 @@ impl Copier {
                 self.shared.progress.wait_until(PAUSED_PAUSE, || !self.must_wait(copy)).await;
                 continue;
             }
-            let Ok(permit) = self.permits.acquire().await else {
+            let permits = if self.reconciler.pace.is_free() { 1 } else { 2 };
+            let Ok(permit) = self.permits.acquire_many(permits).await else {
                 break;
             };
             let mut result = self.reconciler.catch_up(partition, term, node, &mut sent).await;

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_engine::Record;
-use caskade_engine::replicated::PREFETCH_GROUP;
 
 use super::bequest::LaterBequests;
 use super::differences::{Differences, compare};
@@ -24,7 +23,7 @@ use super::transfer::{
 };
 use crate::data::cells::Cells;
 use crate::data::look_back::LookBack;
-use crate::data::message::{BULK_BYTES, BulkAction, BulkAnswer};
+use crate::data::message::{BulkAction, BulkAnswer};
 use crate::data::shared::Shared;
 use crate::data::tasks::TaskBoard;
 use crate::id::{NodeId, Partition, Term};
@@ -149,49 +148,40 @@ impl Reconciler {
         positions: &[u64],
         sent: &mut Sent,
     ) -> Result<(), CopyError> {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
-        let positions: Vec<u64> = scattered(positions).collect();
-        // One at a time: a record may have a large value.
-        for (index, position) in positions.iter().enumerate() {
-            if index.is_multiple_of(PREFETCH_GROUP) {
-                let group = &positions[index..positions.len().min(index + PREFETCH_GROUP)];
-                self.shared.engine.prefetch_positions(transfer.partition, group);
-            }
-            let records = self.shared.engine.read_timed(transfer.partition, *position);
-            for (record, written_ms) in records.map_err(|error| CopyError::Damaged(error.to_string()))? {
-                // Counted as in plan previews, so that the two can be compared.
-                bytes += record.stored_bytes() as usize;
-                batch.push((record, written_ms));
-                if bytes >= BULK_BYTES {
-                    self.send_batch(transfer, std::mem::take(&mut batch), bytes, sent).await?;
-                    bytes = 0;
-                }
+        let (positions, mut done): (Arc<[u64]>, _) = (scattered(positions).collect(), 0);
+        while done < positions.len() {
+            let (engine, all, bytes) =
+                (self.shared.engine.clone(), Arc::clone(&positions), self.pace.step_bytes());
+            let page =
+                self.shared.readers.read(move || engine.copy_page(transfer.partition, &all[done..], bytes));
+            let (batch, count) = page.await.map_err(|error| CopyError::Damaged(error.to_string()))?;
+            done += count;
+            if !batch.is_empty() {
+                self.send_batch(transfer, batch, sent).await?;
             }
         }
-        if batch.is_empty() {
-            return Ok(());
-        }
-        self.send_batch(transfer, batch, bytes, sent).await
+        Ok(())
     }
 
     async fn send_batch(
         self: &Arc<Self>,
         transfer: Transfer,
         batch: Vec<(Record, u64)>,
-        bytes: usize,
         sent: &mut Sent,
     ) -> Result<(), CopyError> {
         let keys = batch.len() as u64;
-        self.pace.wait(transfer.partition, transfer.node, bytes as u64).await?;
+        // Counted as in plan previews, so that the two can be compared.
+        let bytes: u64 = batch.iter().map(|(record, _)| record.stored_bytes()).sum();
+        self.pace.wait(transfer.partition, transfer.node, bytes).await?;
         let (records, times_ms): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
         let is_timed = times_ms.iter().any(|time_ms| *time_ms > 0) && self.shared.state().uses_protocol_2();
         let action =
             if is_timed { BulkAction::StoreTimed { records, times_ms } } else { BulkAction::Store(records) };
         match self.transfers.bulk(transfer, action).await? {
             BulkAnswer::Stored => {
-                self.tasks.copied(transfer.node, keys, bytes as u64);
+                self.tasks.copied(transfer.node, keys, bytes);
                 sent.keys += keys;
-                sent.bytes += bytes as u64;
+                sent.bytes += bytes;
                 Ok(())
             }
             other => Err(unexpected(&other)),

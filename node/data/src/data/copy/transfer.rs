@@ -188,7 +188,8 @@ impl Transfers {
             if !keys.is_empty() {
                 tokio::task::yield_now().await;
             }
-            let found = keys_at(&self.shared.engine, partition, positions);
+            let (engine, positions) = (self.shared.engine.clone(), positions.to_vec());
+            let found = self.shared.readers.read(move || keys_at(&engine, partition, &positions)).await;
             keys.extend(found.map_err(|error| CopyError::Damaged(error.to_string()))?);
         }
         Ok(keys)
@@ -227,7 +228,7 @@ impl Transfers {
     /// Sends a bulk message and returns the replica's answer.
     pub(crate) async fn bulk(&self, transfer: Transfer, action: BulkAction) -> Result<BulkAnswer, CopyError> {
         let Transfer { partition, term, node, assigned, session, .. } = transfer;
-        let body = wire::encode(&Bulk { partition, term, assigned, session, action }).into();
+        let body = Bulk { partition, term, assigned, session, action }.encode();
         let answer =
             tokio::time::timeout(ANSWER_TIMEOUT, self.shared.peers.call(node, Class::Bulk, body)).await;
         let body = answer.map_err(|_| unanswered())?.map_err(|error| unreachable(&error))?;

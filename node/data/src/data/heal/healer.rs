@@ -153,8 +153,10 @@ impl Healer {
 
     /// Returns the answer to another node's request for a record.
     pub(crate) fn fetch_answer(&self, partition: Partition, position: u64, version: u64) -> Answer {
-        match self.shared.engine.read_version(partition, position, version) {
-            Ok(record) => Answer::Record(record),
+        match self.shared.engine.copy_page(partition, &[position], 0) {
+            Ok((found, _)) => {
+                Answer::Record(found.into_iter().map(|it| it.0).find(|it| it.version == version))
+            }
             // The record is damaged on this node, too.
             Err(_) => Answer::Record(None),
         }

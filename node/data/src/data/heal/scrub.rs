@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use super::healer::Healer;
 use crate::data::tasks::Work;
+use crate::host::blocking;
 
 /// Bytes verified in one step: so few that no request waits noticeably.
 const STEP_BYTES: u64 = 128 << 10;
@@ -18,8 +19,14 @@ const STEP_BYTES: u64 = 128 << 10;
 const URGENT_BYTES_PER_S: u64 = 64 << 20;
 /// Pause when there is nothing to do.
 const IDLE_PAUSE: Duration = Duration::from_millis(500);
-/// Pause between two rounds over all files.
+/// Shortest pause between two rounds over all files.
 const ROUND_PAUSE_MS: u64 = 5_000;
+/// Longest such pause.
+const ROUND_PAUSE_MS_MAX: u64 = 24 * 3_600_000;
+/// Verified bytes for each millisecond of the pause after their round: an hour for 100 MB.
+const BYTES_PER_PAUSE_MS: u64 = 28;
+/// Bytes of a round that cost too little to lengthen its pause.
+const SMALL_BYTES: u64 = 4 << 20;
 /// Pause before the healing of a file is retried.
 const RETRY_PAUSE_MS: u64 = 10_000;
 
@@ -32,6 +39,8 @@ struct Round {
     next_ms: u64,
     /// Time of the next search for copies of damaged records that no node had.
     missing_ms: u64,
+    /// Bytes of the files that this round has verified.
+    bytes: u64,
     /// Whether an operator has asked for this round.
     asked: bool,
     /// Files whose healing failed, with the time of the next attempt.
@@ -70,7 +79,9 @@ impl Round {
                 Next::File { id, damaged: false }
             }
             None => {
-                (self.last, self.next_ms) = (0, now_ms + ROUND_PAUSE_MS);
+                let pause_ms =
+                    std::mem::take(&mut self.bytes).saturating_sub(SMALL_BYTES) / BYTES_PER_PAUSE_MS;
+                (self.last, self.next_ms) = (0, now_ms + pause_ms.clamp(ROUND_PAUSE_MS, ROUND_PAUSE_MS_MAX));
                 Next::Nothing
             }
         }
@@ -116,7 +127,7 @@ impl Healer {
                         let bytes = self.shared.engine.stats().disk_bytes;
                         self.tasks.add_work(Work::Scrub, "scrub", "verification of all data files", 0, bytes);
                     }
-                    if !self.scrub_file(id, damaged).await {
+                    if !self.scrub_file(id, damaged, &mut round.bytes).await {
                         round.failed.insert(id, self.shared.host.monotonic_ms() + RETRY_PAUSE_MS);
                     }
                 }
@@ -131,14 +142,15 @@ impl Healer {
     }
 
     /// Verifies one file and heals it. Returns whether it is whole or marked for replacement.
-    async fn scrub_file(&self, id: u64, known_damaged: bool) -> bool {
+    async fn scrub_file(&self, id: u64, known_damaged: bool, verified_bytes: &mut u64) -> bool {
         let (mut from, mut stretches) = (0, Vec::new());
         loop {
-            let step = self.shared.engine.scrub(id, from, STEP_BYTES);
+            let step = blocking(|| self.shared.engine.scrub(id, from, STEP_BYTES));
             self.counters.scrubbed_bytes.fetch_add(step.bytes, Ordering::Relaxed);
             self.counters.damaged_stretches.fetch_add(step.damaged.len() as u64, Ordering::Relaxed);
             stretches.extend(step.damaged);
             if !known_damaged {
+                *verified_bytes += step.bytes;
                 self.tasks.advance(Work::Scrub, 0, step.bytes);
             }
             // Damage is healed even if the scrubber was switched off after it found that damage.
@@ -169,6 +181,17 @@ impl Healer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pause_after_a_round_grows_with_its_bytes_up_to_a_day() {
+        let minutes = [1 << 20, 100 << 20, 1 << 40].map(|bytes| {
+            let mut round = Round { last: 3, bytes, ..Round::default() };
+            assert_eq!(round.next(&[], &[3], true, 0), Next::Nothing);
+            assert_eq!(round.next(&[3], &[3], true, 1), Next::File { id: 3, damaged: true });
+            round.next_ms / 60_000
+        });
+        assert_eq!(minutes, [0, 59, 24 * 60]);
+    }
 
     #[test]
     fn damaged_files_come_first_and_those_that_cannot_be_healed_wait() {

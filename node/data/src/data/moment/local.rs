@@ -190,7 +190,9 @@ impl LocalMoments {
         let lost = || "cannot keep all records that were replaced since the moment".to_owned();
         let (engine, version) = (&self.shared.engine, frozen.version(partition).ok_or_else(lost)?);
         let present = loop {
-            let found = engine.found_changes(partition, after, PAGE_BYTES, usize::MAX);
+            let store = engine.clone();
+            let page = move || store.found_changes(partition, after, PAGE_BYTES, usize::MAX);
+            let found = self.shared.readers.read(page).await;
             if let Some(present) = found.map_err(|error| format!("cannot read a record: {error}"))? {
                 break present;
             }

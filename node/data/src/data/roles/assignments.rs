@@ -8,6 +8,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use caskade_engine::AppendError;
 use caskade_engine::replicated::Store;
@@ -15,11 +16,13 @@ use caskade_engine::slots::PARTITIONS;
 use parking_lot::Mutex;
 
 use super::follow::Roles;
+use crate::cluster::emptied::Emptied;
 use crate::cluster::state::{ClusterState, Replica, ReplicaRole};
 use crate::data::numbers;
 use crate::host::blocking;
-use crate::id::{Epoch, Partition};
-use crate::partition::Assignment;
+use crate::id::{Epoch, Partition, Term};
+use crate::mutation::{Mutation, planted};
+use crate::partition::{Assignment, version};
 
 /// Name of the engine's metadata entry with the epochs.
 const NAME: &str = "assignments";
@@ -113,8 +116,12 @@ impl Roles {
     /// Makes the data of all partitions belong to the assignments of this state, before any of them is taken
     /// on. Returns the partitions for which the disk had no room to note that: none of them may be taken on,
     /// and the state is to be followed again. Returns `None` if the store failed: no partition may be taken
-    /// on then.
-    pub(super) fn adopt_assignments(self: &Arc<Self>, state: &ClusterState) -> Option<BTreeSet<Partition>> {
+    /// on then. Adds the partitions whose roles it has ended to `ended`.
+    pub(super) fn adopt_assignments(
+        self: &Arc<Self>,
+        state: &ClusterState,
+        ended: &mut Vec<Partition>,
+    ) -> Option<BTreeSet<Partition>> {
         let mut epochs = self.assignments.epochs.lock();
         let registered_in = state.member(self.shared.node).map_or(0, |member| member.since);
         let assigned = |partition: Partition| {
@@ -124,14 +131,22 @@ impl Roles {
             Some(Assigned { role, epoch: assigned, at_once })
         };
         let held = |partition| self.shared.engine.partition_stats(partition).highest_version > 0;
-        let Some(news) = compare(&epochs, assigned, held) else { return Some(BTreeSet::new()) };
+        let unchanged = || News { empty: Vec::new(), epochs: epochs.clone() };
+        let mut news = compare(&epochs, assigned, held).unwrap_or_else(unchanged);
+        news.empty.extend(self.follow_flushes(state));
+        if news.empty.is_empty() && news.epochs == *epochs {
+            return Some(BTreeSet::new());
+        }
         for &partition in &news.empty {
+            self.shared.frozen.lose(partition);
             self.assume(partition, Assignment::Idle);
+            ended.push(partition);
         }
         if let Err(error) = blocking(|| news.store(&self.shared.engine)) {
             self.cells.on_append_error(news.empty.first().copied().unwrap_or(0), &error);
             let changed = (0..).zip(epochs.iter().zip(&news.epochs)).filter(|(_, (old, new))| old != new);
-            let changed: BTreeSet<Partition> = changed.map(|(partition, _)| partition).collect();
+            let changed: BTreeSet<Partition> =
+                changed.map(|(partition, _)| partition).chain(news.empty).collect();
             tracing::warn!(%error, count = changed.len(), "new assignments of partitions could not be noted");
             return matches!(error, AppendError::NoSpace(_)).then_some(changed);
         }
@@ -140,6 +155,21 @@ impl Roles {
         }
         *epochs = news.epochs;
         Some(BTreeSet::new())
+    }
+
+    /// Notes the receipts that flushes have dropped. Returns the partitions in which this node still has the
+    /// records from before a flush (rule R22). It drops them before it takes a newer one, so the highest
+    /// version decides.
+    fn follow_flushes(&self, state: &ClusterState) -> Vec<Partition> {
+        let (Emptied { terms, receipts_until_ms }, node) = (state.emptied(), self.shared.node);
+        self.shared.dropped_receipts_until_ms.store(receipts_until_ms, Ordering::Release);
+        let is_flushed = |&(partition, term): &(Partition, Term)| {
+            (1..version(term, 0)).contains(&self.shared.engine.partition_stats(partition).highest_version)
+                // The terms of another branch show nothing about the time of its writes (rule R17).
+                && !state.is_of_another_branch(node, partition)
+                && (!planted(Mutation::EmptyOnPrimaryOnly) || state.primary(partition) == Some(node))
+        };
+        (0..PARTITIONS).zip(terms).filter(is_flushed).map(|(partition, _)| partition).collect()
     }
 
     /// Notes the partitions that the state which is followed assigns and that cannot be taken on; returns the

@@ -63,7 +63,8 @@ impl Roles {
         let registered = state.member(self.shared.node).is_some_and(|member| {
             member.status == MemberStatus::Up && member.announcement.incarnation == incarnation
         });
-        let adopted = if registered { self.adopt_assignments(&state) } else { None };
+        let mut ended = Vec::new();
+        let adopted = if registered { self.adopt_assignments(&state, &mut ended) } else { None };
         let takes_part = adopted.is_some().then_some(incarnation);
         let unadopted = adopted.unwrap_or_default();
         if takes_part.is_some() {
@@ -75,7 +76,7 @@ impl Roles {
         } else {
             all_partitions().collect()
         };
-        changed.extend(&unadopted);
+        changed.extend(unadopted.iter().chain(&ended));
         changed.extend(self.set_unadopted(unadopted.clone()));
         let changed: Vec<Partition> = changed.into_iter().collect();
         let mut primaries = former.primaries.clone();

@@ -1,14 +1,16 @@
 //! Operations that have found a cold record: reader threads load it, and execute the operation again.
 //!
-//! A reader first asks the disk for the records of a whole batch, so that these requests overlap, and holds
-//! no lock while it waits. Invariant: loading only fills the page cache. The new execution reads the newest
-//! record and checks role and lease itself, so nothing that has changed meanwhile goes unnoticed.
+//! A reader requests the records of a whole batch at once, and holds no lock while it waits. Invariant: the
+//! new execution checks role and lease itself, and uses a loaded record only if the keydir still points to
+//! it. So nothing that has changed meanwhile goes unnoticed.
 
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use caskade_engine::cold::Loaded;
+use smallvec::{SmallVec, smallvec};
 
-use super::cold_queue::{Cold, Job};
+use super::cold_queue::{Cold, Job, named_keys, transaction_of};
 use super::router::Router;
 use crate::data::cells::Reply;
 use crate::data::execute::{Executed, Readable};
@@ -19,8 +21,12 @@ use crate::mutation::{Mutation, planted};
 use crate::partition::{READ_BYTES_MAX, entry};
 
 /// Upper bound of the loads of one operation. The next one loads all that it reads, and then it waits for
-/// whatever is still cold: a page that the disk cannot read, or that has left the cache again.
+/// whatever is still cold: a page that the disk cannot read, or that a write has brought into reach.
 const LOADS_MAX: u32 = 4;
+/// Bytes of records after which the first load of an operation takes no further key.
+const AHEAD_BYTES_MAX: u64 = 4 << 20;
+/// Bytes of a load above which the next one is the last: large records may not stay in the page cache.
+const REPEATED_BYTES_MAX: u64 = 16 << 10;
 
 impl Router {
     /// Creates the queue of a router, which owns it.
@@ -48,21 +54,35 @@ impl Router {
         };
         let read = || self.shared.engine.read(&key).ok().flatten();
         let stale = planted(Mutation::ColdReadUnchecked).then(read).flatten();
-        self.cold.push(Job { partition, operation, key, reply, loads: 0, stale, _waiting: waiting });
+        let (mut keys, mut bytes) = (SmallVec::new(), 0);
+        // The other keys of the operation are likely to be as cold.
+        for key in std::iter::once(&key).chain(named_keys(&operation).filter(|other| **other != key)) {
+            bytes += self.shared.engine.record_bytes(key);
+            keys.push(key.clone());
+            if bytes >= AHEAD_BYTES_MAX {
+                break;
+            }
+        }
+        self.cold.push(Job { partition, operation, keys, bytes, reply, loads: 0, stale, _waiting: waiting });
     }
 
     /// Serves batches until none is left.
     fn read_cold(self: &Arc<Self>) {
         let engine = &self.shared.engine;
         while let Some(jobs) = self.cold.take() {
-            jobs.iter().flat_map(Job::keys).for_each(|key| engine.begin_load(key));
             let (last, jobs): (Vec<_>, Vec<_>) = jobs.into_iter().partition(|job| job.loads >= LOADS_MAX);
-            jobs.iter().flat_map(Job::keys).for_each(|key| engine.finish_load(key));
-            exchange::batch(|| jobs.into_iter().for_each(|job| self.execute_again(job, Readable::Cache)));
+            let mut loaded = Loaded::default();
+            engine.load(jobs.iter().flat_map(|job| &job.keys).map(|key| &key[..]), &mut loaded);
+            exchange::batch(|| {
+                jobs.into_iter().for_each(|job| self.execute_again(job, Readable::Loaded(&loaded)))
+            });
             for job in last {
-                engine.finish_load(&job.key);
-                job.transaction().into_iter().for_each(|transaction| self.rehearse(transaction));
-                self.execute_again(job, Readable::Disk);
+                loaded = Loaded::default();
+                engine.load(job.keys.iter().map(|key| &key[..]), &mut loaded);
+                if let Some(transaction) = transaction_of(&job.operation) {
+                    self.rehearse(transaction, &mut loaded);
+                }
+                self.execute_again(job, Readable::LoadedOrDisk(&loaded));
             }
         }
     }
@@ -70,18 +90,26 @@ impl Router {
     fn execute_again(self: &Arc<Self>, job: Job, readable: Readable<'_>) {
         let readable = job.stale.as_ref().map_or(readable, Readable::Stale);
         match self.cells.execute_on(job.partition, &job.operation, job.reply, readable) {
-            Executed::Cold(key, reply) => self.cold.push(Job { key, reply, loads: job.loads + 1, ..job }),
+            Executed::Cold(key, reply) => {
+                let loads = if job.bytes > REPEATED_BYTES_MAX { LOADS_MAX } else { job.loads + 1 };
+                let bytes = self.shared.engine.record_bytes(&key);
+                self.cold.push(Job { keys: smallvec![key], bytes, reply, loads, ..job });
+            }
             executed => self.pass_on(job.partition, job.operation, executed),
         }
     }
 
     /// Evaluates a transaction on the published records without any lock, only to load the pages it reads.
-    fn rehearse(&self, transaction: &Transaction) {
+    fn rehearse(&self, transaction: &Transaction, loaded: &mut Loaded) {
         let (now_ms, value_bytes_max) = (self.shared.time.now_ms(), self.shared.limits.value_bytes_max);
         let mut room = READ_BYTES_MAX;
         let read = |key: &Bytes| {
-            self.shared.engine.begin_load(key);
-            let found = self.shared.engine.read(key).ok().flatten().and_then(entry);
+            let engine = &self.shared.engine;
+            let found = engine.read_cached(key).map(|read| read.ok().flatten()).unwrap_or_else(|| {
+                engine.load([&key[..]], loaded);
+                engine.read_loaded(key, loaded)
+            });
+            let found = found.and_then(entry);
             let bytes = found.as_ref().map_or(0, |entry| entry.value.len());
             room = room.checked_sub(bytes).ok_or_else(|| Failure::Refused(String::new()))?;
             Ok::<_, Failure>(found)

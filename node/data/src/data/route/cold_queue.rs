@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use caskade_engine::Record;
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 
 use crate::data::cells::Reply;
 use crate::data::shared::Waiting;
@@ -17,6 +18,10 @@ use crate::kv::{Action, Operation, Transaction, TwoPhase};
 const READERS_MAX: usize = 4;
 /// Upper bound of the operations of one batch. Their answers leave together.
 const BATCH_MAX: usize = 32;
+/// Bytes of records after which a batch ends. Its answers delay the other clients of their threads.
+const BATCH_BYTES_MAX: u64 = 256 << 10;
+/// Readers that start for less than a full batch: one works while the other waits for the disk.
+const EAGER_READERS: usize = 2;
 /// Upper bound of the keys of one operation that are loaded together.
 const KEYS_MAX: usize = 256;
 
@@ -24,8 +29,9 @@ const KEYS_MAX: usize = 256;
 pub(super) struct Job {
     pub(super) partition: Partition,
     pub(super) operation: Operation,
-    /// The key of the cold record.
-    pub(super) key: Bytes,
+    /// The keys to load, and the bytes of their records.
+    pub(super) keys: SmallVec<[Bytes; 1]>,
+    pub(super) bytes: u64,
     pub(super) reply: Reply,
     pub(super) loads: u32,
     /// With the planted bug `ColdReadUnchecked`: the record when it was found cold.
@@ -33,25 +39,21 @@ pub(super) struct Job {
     pub(super) _waiting: Waiting,
 }
 
-impl Job {
-    pub(super) fn transaction(&self) -> Option<&Transaction> {
-        match &self.operation.action {
-            Action::Transaction(transaction) => Some(transaction),
-            Action::Once(once) => once.transaction(),
-            _ => None,
-        }
+pub(super) fn transaction_of(operation: &Operation) -> Option<&Transaction> {
+    match &operation.action {
+        Action::Transaction(transaction) => Some(transaction),
+        Action::Once(once) => once.transaction(),
+        _ => None,
     }
+}
 
-    /// Returns the keys to load: at first all that the operation names, which are likely to be as cold.
-    pub(super) fn keys(&self) -> impl Iterator<Item = &Bytes> {
-        let locked = match &self.operation.action {
-            Action::TwoPhase(_, TwoPhase::Lock { keys, .. }) => &keys[..],
-            _ => &[],
-        };
-        let named = self.transaction().into_iter().flat_map(Transaction::keys).chain(locked);
-        let others = named.take(if self.loads == 0 { KEYS_MAX } else { 0 }).filter(|key| **key != self.key);
-        std::iter::once(&self.key).chain(others)
-    }
+/// Returns the first keys that an operation on several names.
+pub(super) fn named_keys(operation: &Operation) -> impl Iterator<Item = &Bytes> {
+    let locked = match &operation.action {
+        Action::TwoPhase(_, TwoPhase::Lock { keys, .. }) => &keys[..],
+        _ => &[],
+    };
+    transaction_of(operation).into_iter().flat_map(Transaction::keys).chain(locked).take(KEYS_MAX)
 }
 
 /// The operations that wait for a reader. The limit of waiting requests bounds them.
@@ -64,6 +66,8 @@ pub(super) struct Cold {
 #[derive(Default)]
 struct Queue {
     jobs: VecDeque<Job>,
+    /// Bytes of the records of these jobs.
+    bytes: u64,
     readers: usize,
 }
 
@@ -73,14 +77,21 @@ impl Cold {
     }
 
     pub(super) fn push(self: &Arc<Self>, job: Job) {
-        self.queue.lock().jobs.push_back(job);
+        let mut queue = self.queue.lock();
+        queue.bytes += job.bytes;
+        queue.jobs.push_back(job);
+        drop(queue);
         exchange::wake(self);
     }
 
     /// Takes the next batch. Returns `None` if the queue is empty; the calling reader must then exit.
     pub(super) fn take(&self) -> Option<Vec<Job>> {
         let mut queue = self.queue.lock();
-        let count = queue.jobs.len().min(BATCH_MAX);
+        let (mut count, mut bytes) = (0, 0);
+        while let Some(job) = queue.jobs.get(count).filter(|_| count < BATCH_MAX && bytes < BATCH_BYTES_MAX) {
+            (count, bytes) = (count + 1, bytes + job.bytes);
+        }
+        queue.bytes -= bytes;
         queue.readers -= usize::from(count == 0);
         (count > 0).then(|| queue.jobs.drain(..count).collect())
     }
@@ -89,7 +100,9 @@ impl Cold {
 impl Sleeper for Cold {
     fn wake(&self) {
         let mut queue = self.queue.lock();
-        let more = queue.jobs.len().div_ceil(BATCH_MAX).min(READERS_MAX - queue.readers);
+        let full = (queue.jobs.len() / BATCH_MAX).max((queue.bytes / BATCH_BYTES_MAX) as usize);
+        let is_eager = !queue.jobs.is_empty() && queue.readers < EAGER_READERS;
+        let more = full.max(is_eager.into()).min(READERS_MAX - queue.readers);
         queue.readers += more;
         drop(queue);
         for _ in 0..more {

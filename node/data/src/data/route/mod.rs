@@ -4,7 +4,8 @@
 //! that they need, or make a [`staged`] copy. [`versions`] keeps from old nodes what they cannot decode.
 //! [`hold`] locks keys for a script, [`parked`] keeps the requests that wait for a lock, [`once`] repeats
 //! writes with receipts, [`blocking`] has the lines of blocked clients, and [`stamps`] reads several keys at
-//! one moment. [`guesses`] spare round trips. [`cold`] loads records from the disk.
+//! one moment. [`guesses`] spare round trips. [`cold`] loads records from the disk. [`writes`] gathers
+//! writes for [`shared_calls`].
 
 mod blocking;
 mod cold;
@@ -20,11 +21,13 @@ mod reads;
 mod recent;
 mod router;
 mod runs;
+mod shared_calls;
 mod staged;
 mod stale;
 mod stamps;
 mod two_phase;
 mod versions;
+mod writes;
 
 pub use blocking::{Blocking, Delivery, Turn, Waiter};
 pub use guesses::GuessedPages;

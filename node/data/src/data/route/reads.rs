@@ -2,7 +2,7 @@
 //!
 //! The primary prefetches their keys together, and answers at once. A read that would have to wait there
 //! gets no result, and this node sends it again alone. Invariant: no read waits for the partition of another
-//! one. Writes are never sent this way, because each must wait for the copies of its own partition.
+//! one.
 
 use std::sync::{Arc, Weak};
 

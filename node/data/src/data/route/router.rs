@@ -22,6 +22,7 @@ use super::recent::RecentWrites;
 use super::runs::{Receiver, Runs};
 use super::two_phase::spans_partitions;
 use super::versions::{fit_to_protocol, needs_protocol_2};
+use super::writes::{Copies, Writes, can_share_call};
 use crate::data::ask::damaged;
 use crate::data::cells::{Cells, Reply};
 use crate::data::execute::{Executed, Readable};
@@ -46,7 +47,7 @@ const REST_MS_MAX: u64 = 5;
 const ANSWER_MIN: Duration = Duration::from_millis(100);
 
 /// Result of one attempt to reach the primary.
-enum Attempt {
+pub(super) enum Attempt {
     Final(Result<Outcome, Failure>),
     /// Nothing was done: retry after this node has applied a newer state.
     Again,
@@ -76,6 +77,9 @@ pub(crate) struct Router {
     pub(super) forwards: Arc<Forwards<Receiver>>,
     /// Reads that are on their way to other nodes.
     reads: Arc<Reads>,
+    /// Writes that will share a call, and such calls that wait for their answers.
+    writes: Arc<Writes<Receiver>>,
+    pub(super) shared_calls: Arc<Forwards<Vec<Receiver>>>,
     /// Writes that are in flight to other nodes, by key.
     pub(super) runs: Runs,
     lanes: Lanes,
@@ -98,6 +102,15 @@ impl Router {
         Arc::new_cyclic(|router: &Weak<Self>| Self {
             reads: Reads::new(&shared, Weak::<Self>::clone(router)),
             forwards: Forwards::new(&shared.host, &shared.live),
+            writes: Writes::new({
+                let router = Weak::clone(router);
+                move |call| {
+                    if let Some(router) = router.upgrade() {
+                        router.send_together(call);
+                    }
+                }
+            }),
+            shared_calls: Forwards::new(&shared.host, &shared.live),
             process: once::process_name(&shared),
             shared,
             cells: Arc::clone(cells),
@@ -236,6 +249,12 @@ impl Router {
         let Some(node) = primary.filter(|node| *node != self.shared.node) else {
             return self.route_later(operation, receiver, self.forwards.deadline());
         };
+        if let Some(copies) = self.copies_to_share(&operation).filter(|copies| copies.first() == Some(&node))
+        {
+            return self.writes.add(copies, operation, receiver);
+        }
+        // Otherwise this operation would overtake them.
+        self.writes.flush();
         // A receipt costs a second record, which writes of strings alone do not get.
         if let Action::Transaction(transaction) = &operation.action
             && (!receiver.is_run() || transaction.has_calls())
@@ -259,8 +278,16 @@ impl Router {
         });
     }
 
+    /// Returns the nodes that an operation waits for, if it can share a call with others.
+    fn copies_to_share(&self, operation: &Operation) -> Option<Copies> {
+        let state = &self.shared.view.load().state;
+        let entry = state.partition(partition_of(&operation.key))?;
+        let can_share = state.uses_protocol_2() && can_share_call(operation);
+        can_share.then(|| entry.replicas.iter().map(|replica| replica.node).collect())
+    }
+
     /// Starts a task that retries the operation until a primary serves it or the deadline passes.
-    fn route_later(self: &Arc<Self>, operation: Operation, receiver: Receiver, deadline: Instant) {
+    pub(super) fn route_later(self: &Arc<Self>, operation: Operation, receiver: Receiver, deadline: Instant) {
         let waiting = if receiver.is_run() { None } else { self.begin_waiting(&operation) };
         if waiting.is_none() && !receiver.is_run() {
             return receiver.send(Err(once::after_refusal(&operation, full())));
@@ -315,6 +342,7 @@ impl Router {
                 self.route_later(operation, Receiver::Client(sender), self.forwards.deadline());
             }
             Reply::Remote(responder) => responder.send(wire::encode(answer).into()),
+            Reply::Gathered(share) => share.send(None),
             Reply::Nobody => {}
         }
     }
@@ -410,7 +438,7 @@ fn is_sent_once(operation: &Operation) -> bool {
 
 /// Converts a primary's answer to a result. `once`: see [`is_sent_once`]. `epoch` is that of the state this
 /// node has applied.
-fn read_answer(answer: Result<Bytes, CallError>, once: bool, epoch: Epoch) -> Attempt {
+pub(super) fn read_answer(answer: Result<Bytes, CallError>, once: bool, epoch: Epoch) -> Attempt {
     match answer.map(|body| wire::decode::<Answer, MESSAGE_BYTES_MAX>(&body)) {
         Ok(Ok(Answer::Outcome(outcome))) => Attempt::Final(Ok(outcome)),
         Ok(Ok(Answer::Failed(failure))) => Attempt::Final(Err(failure)),

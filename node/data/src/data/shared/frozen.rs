@@ -110,6 +110,13 @@ impl FrozenList {
         self.0.load().iter().any(|frozen| frozen.version(partition).is_some())
     }
 
+    /// Loses the moments that need a partition. Call it before the partition's records are dropped.
+    pub(crate) fn lose(&self, partition: Partition) {
+        for frozen in self.0.load().iter().filter(|frozen| frozen.version(partition).is_some()) {
+            *frozen.0.lock() = Kept { is_lost: true, ..Kept::default() };
+        }
+    }
+
     /// Publishes a write, and keeps what it replaces for the open moments. Call it under the partition's
     /// lock.
     pub(crate) fn publish(&self, engine: &Store, partition: Partition, appended: Appended) {

@@ -23,7 +23,7 @@ pub struct DataLimits {
     pub in_flight_bytes_max: u64,
     /// Maximum length of a value that a command computes from the present one, bytes.
     pub value_bytes_max: u64,
-    /// Rate of all copies of partitions from this node, bytes per second.
+    /// Rate of all copies of partitions from this node, bytes per second; 0: no limit.
     pub migration_bytes_per_s: u64,
     /// Rate at which complete data files are verified, bytes per second; 0: never.
     pub scrub_bytes_per_s: u64,
@@ -75,6 +75,10 @@ impl LiveLimits {
         // Created first, so that it receives a change that `length` misses.
         let changed = self.changed.notified();
         let length = length();
+        if length.is_zero() {
+            // A timer would take up to a millisecond.
+            return tokio::task::yield_now().await;
+        }
         tokio::select! {
             biased;
             () = tokio::time::sleep(length) => {}

@@ -16,6 +16,7 @@ mod notices;
 mod pause;
 mod probation;
 mod progress;
+mod readers;
 mod view;
 
 use std::sync::atomic::AtomicU64;
@@ -49,6 +50,7 @@ pub(crate) use self::pause::{PAUSE_MS_MAX, is_near_whole_second};
 use self::probation::Probations;
 pub(crate) use self::probation::RESUME_PAUSE_MS;
 pub(crate) use self::progress::Progress;
+use self::readers::Readers;
 pub(crate) use self::view::{Committed, View};
 use super::listeners::Listeners;
 use super::notify::Notifications;
@@ -129,6 +131,9 @@ pub(crate) struct Shared {
     pub(crate) notifications: Notifications,
     /// Keys that this node, as their primary, found expired.
     pub(crate) expired_keys: AtomicU64,
+    /// See [`Emptied::receipts_until_ms`](crate::cluster::emptied::Emptied::receipts_until_ms).
+    pub(crate) dropped_receipts_until_ms: AtomicU64,
+    pub(crate) readers: Readers,
     /// Counts of the operations on the keys that this node is primary of.
     pub(crate) heat: Heat,
     pub(crate) ack_times: AckTimes,
@@ -169,6 +174,8 @@ impl Shared {
             listeners: Listeners::default(),
             notifications: Notifications::default(),
             expired_keys: AtomicU64::default(),
+            dropped_receipts_until_ms: AtomicU64::default(),
+            readers: Readers::new(&host),
             heat: Heat::default(),
             ack_times: AckTimes::default(),
             background: engine.budget().whole().part(0),

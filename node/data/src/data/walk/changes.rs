@@ -10,6 +10,7 @@
 use std::time::Duration;
 
 use caskade_engine::ReadError;
+use caskade_engine::cold::if_cached;
 use caskade_engine::replicated::Changes;
 use tokio::time::Instant;
 
@@ -106,7 +107,9 @@ impl Walker {
     ) -> Result<Option<NewRecords>, ReadError> {
         let (engine, partition) = (&self.shared.engine, query.partition);
         while may_read() {
-            match self.read(query)? {
+            match self.step(move |walker| walker.read(query)).await? {
+                // The copy may have been dropped while a reader waited for the disk.
+                Some(_) if !may_read() => {}
                 Some(page) if page.horizon == self.shared.horizon(partition) => return Ok(Some(page)),
                 // A merge has collected tombstones during the read.
                 Some(_) => {}
@@ -138,9 +141,9 @@ impl Walker {
         self.cells.with_role(partition, |_| {
             let mut stats = engine.partition_stats(partition);
             if (stats.digest, stats.highest_version) != (before.digest, before.highest_version) {
-                // Something was published meanwhile. The records are in memory now, so this read takes little
-                // time. If it needs a search, the reader's next page has the rest.
-                page = changes()?.unwrap_or(Changes { more: true, ..page });
+                // Something was published meanwhile. If another read needs the disk or a search, the
+                // reader's next page has the rest.
+                page = if_cached(changes).transpose()?.flatten().unwrap_or(Changes { more: true, ..page });
                 stats = engine.partition_stats(partition);
             }
             let digest = (!page.more).then_some(stats.digest);

@@ -101,7 +101,8 @@ impl Walker {
             let first = partitions.first().copied().unwrap_or_default();
             let (range, limit) = (range.clone(), limit as u32);
             let answer = if node == self.shared.node {
-                let read = || self.local_keys_in_order(namespace, &partitions, &range, limit);
+                let own = partitions.clone();
+                let read = move |walker: &Self| walker.local_keys_in_order(namespace, &own, &range, limit);
                 self.after_shares(&partitions, read).await
             } else if namespace != Namespace::default() {
                 self.shared.ask(node, &Request::KeysInOrderOf { namespace, partitions, range, limit }).await

@@ -119,8 +119,11 @@ impl Walker {
             false => Request::KeysPageOf { listing, partition, from, limit },
         };
         let partitions = [partition];
-        let local =
-            || self.after_shares(&partitions, move || self.local_keys_page(listing, partition, from, limit));
+        let local = || {
+            self.after_shares(&partitions, move |walker| {
+                walker.local_keys_page(listing, partition, from, limit)
+            })
+        };
         match self.ask_primary(partition, &request, local).await? {
             Answer::Keys { keys, next } => Ok((keys, next)),
             _ => Err(self.shared.no_primary(partition, 0)),

@@ -73,9 +73,13 @@ impl Walker {
     }
 
     /// Returns the answer of `read` after [`Walker::wait_for_shares`].
-    pub(super) async fn after_shares(&self, partitions: &[Partition], read: impl Fn() -> Answer) -> Answer {
+    pub(super) async fn after_shares(
+        &self,
+        partitions: &[Partition],
+        read: impl Fn(&Self) -> Answer + Send + 'static,
+    ) -> Answer {
         match self.wait_for_shares(partitions).await {
-            Ok(()) => read(),
+            Ok(()) => self.step(read).await,
             Err(answer) => answer,
         }
     }

@@ -34,6 +34,7 @@ pub enum Reach {
 
 /// Answers requests about the keys of many partitions, with the help of their primaries.
 #[doc(hidden)]
+#[derive(Clone)]
 pub struct Walker {
     pub(super) shared: Arc<Shared>,
     pub(super) cells: Arc<Cells>,
@@ -43,6 +44,12 @@ impl Walker {
     /// Creates the walker of a node.
     pub(crate) fn new(cells: &Arc<Cells>) -> Self {
         Self { shared: Arc::clone(&cells.shared), cells: Arc::clone(cells) }
+    }
+
+    /// Returns the result of a step that reads records, from a reader thread if one is cold.
+    pub(crate) async fn step<T: Send + 'static>(&self, read: impl Fn(&Self) -> T + Send + 'static) -> T {
+        let walker = self.clone();
+        self.shared.readers.read(move || read(&walker)).await
     }
 
     /// Returns the keys that clients can see: without expired ones and those that nodes reserve.

@@ -8,13 +8,14 @@ use std::fmt::{self, Display, Write as _};
 use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::slots::partition_of;
+use caskade_engine::spaces::receipt_key;
 use goldenscript::{ArgumentConsumer, Command, Context, Runner};
 
 use super::primary::{copies, event, show_action};
 use super::{Fallible, number_or, positional, run_all};
 use crate::kv::{
     Action, Condition, Deadline, Effect, Entry, EventClasses, ExpireCondition, ExpiryPolicy, Failure, Newest,
-    Operation, Outcome, Share, Step, Transaction, TransactionId, TwoPhase,
+    Once, Operation, Outcome, Purpose, Share, Step, Transaction, TransactionId, TwoPhase,
 };
 use crate::partition::{
     Conditions, Executed, Primary, PrimaryAction, PrimaryEvent, Surroundings, Unknown, Waiter, journal_key,
@@ -28,6 +29,7 @@ struct Map {
     lease_ends: bool,
     lost_lease: Cell<bool>,
     is_full: bool,
+    dropped_receipts_until_ms: u64,
 }
 
 impl Surroundings for Map {
@@ -36,6 +38,10 @@ impl Surroundings for Map {
     fn published(&self, key: &[u8]) -> Result<Option<Record>, Unknown<()>> {
         self.lost_lease.set(self.lease_ends);
         Ok(self.published.get(key).cloned())
+    }
+
+    fn dropped_receipts_until_ms(&self) -> u64 {
+        self.dropped_receipts_until_ms
     }
 
     fn stage_ms(&self) -> u64 {
@@ -84,6 +90,8 @@ impl Runner for Trace {
                 self.primary.on_event(PrimaryEvent::Assigned(copies(&mut args)?));
             }
             "disk" => self.node.is_full = positional(&mut args, "full or free")? == "full",
+            "empty" => writeln!(out, "agrees: {}", self.primary.stop_to_empty(None, 0, 0))?,
+            "emptied" => self.node = emptied(number_or(&mut args, "until", 0)?),
             "stop" => self.primary.stop(),
             "rewrite-journal" => {
                 let key = journal_key(partition_of(b"{p}"));
@@ -162,6 +170,10 @@ impl Trace {
     }
 }
 
+fn emptied(dropped_receipts_until_ms: u64) -> Map {
+    Map { dropped_receipts_until_ms, ..Map::default() }
+}
+
 fn shown(newest: &Newest) -> String {
     let value = |(_, entry): &(Bytes, Option<Entry>)| entry.as_ref().map(|entry| entry.value.clone());
     format!("{:?}", newest.entries.iter().map(value).collect::<Vec<_>>())
@@ -193,6 +205,13 @@ fn operation(name: &str, args: &mut ArgumentConsumer<'_>) -> Fallible<Operation>
             let pairs = pairs(args);
             let (key, _) = pairs.first().cloned().ok_or("a pair is missing")?;
             (key, Action::Transaction(Transaction::of(Step::SetAllIfAbsent(pairs))))
+        }
+        "repeat" => {
+            let transaction = Transaction::of(Step::SetAllIfAbsent(vec![(bytes("{p}a"), bytes("1"))]));
+            let purpose = Purpose::Execute { transaction, is_repeat: true, undo: None };
+            let (key, until_ms) =
+                (receipt_key(partition_of(b"p"), b"lane").into(), number_or(args, "ends", 0)?);
+            (bytes("{p}a"), Action::Once(Box::new(Once { key, number: 1, until_ms, purpose })))
         }
         "lock" | "prepare" | "commit" | "finish" | "resolve" | "forget" => {
             let id = TransactionId(number_or(args, "id", 1)?.into());

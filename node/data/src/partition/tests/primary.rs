@@ -141,6 +141,7 @@ pub(super) fn show_action<W: Display>(
             show_place(*place),
             show_version(*up_to)
         ),
+        PrimaryAction::Empty { receipts_until_ms } => format!("empty receipts_until={receipts_until_ms}"),
         PrimaryAction::Wake { at_ms } => format!("wake at={at_ms}"),
     }
 }
