@@ -276,6 +276,10 @@ impl Keyspace for NodeKeyspace {
         Box::pin(self.0.plane.walker().count_databases())
     }
 
+    fn empty_partitions(&self, only: Option<u16>) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(self.0.plane.walker().empty_partitions(only))
+    }
+
     fn numberings(&self) -> Option<&Numberings> {
         Some(self.0.plane.numberings())
     }

@@ -21,6 +21,8 @@ use futures::{FutureExt as _, StreamExt as _};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::watch;
 
+use super::arrival;
+use super::batched::Socket;
 use super::connection_memory::{ConnectionMemory, NO_MEMORY, Silence};
 use super::limits::ClientLimits;
 use super::pipeline::{OUT_BYTES_MAX, Pipeline};
@@ -29,10 +31,14 @@ use super::read_ahead::ReadAhead;
 
 /// Time that sending the end of a connection may take.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Upper bound of the output that waits for a batch. A longer one gains nothing, and delays the others.
+const BATCHED_BYTES_MAX: usize = 32 << 10;
 
 /// A connection and its requests in flight.
 pub(super) struct Connection<P: ClientProtocol, S> {
     stream: ReadAhead<S>,
+    /// The socket of the stream, if its writes can join those of other connections.
+    batched: Option<Arc<Socket>>,
     protocol: P,
     limits: Arc<ClientLimits>,
     /// Changes when users are deleted or reloaded.
@@ -54,9 +60,14 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
             input: BytesMut::new(),
             pipeline: Pipeline::new(&context.stats),
             memory: ConnectionMemory::new(&context.limits, &context.stats),
+            batched: None,
             stopping: false,
             protocol: P::new(state, accepted),
         }
+    }
+
+    pub(super) fn sending_by(self, batched: Option<Arc<Socket>>) -> Self {
+        Self { batched, ..self }
     }
 
     /// Serves the client until it disconnects or the node stops.
@@ -124,6 +135,7 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
                     Ok(0) => self.pipeline.closing = true,
                     Ok(count) => {
                         self.pipeline.read_at = self.pipeline.read_clock();
+                        self.pipeline.waited = arrival::waited(self.pipeline.read_at);
                         self.memory.note_activity(count);
                         self.pipeline.tally.bytes_in += count as u64;
                     }
@@ -189,6 +201,7 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         // Before the next requests: a client that asks after a message was published has the message first.
         self.protocol.push_messages(&mut self.pipeline);
         self.protocol.begin();
+        self.pipeline.is_background = self.protocol.is_background();
         let mut halt = self.start_requests();
         if halt == Halt::Alone {
             self.protocol.run_alone(&mut self.pipeline).await;
@@ -256,13 +269,23 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         if len == 0 {
             return Ok(());
         }
-        if answered > 1 {
+        let batched = self.batched.as_ref().filter(|_| len <= BATCHED_BYTES_MAX);
+        if len > BATCHED_BYTES_MAX {
+            turn_of_long_output().await;
+        } else if answered > 1 && batched.is_none() {
             // A write to a client that sleeps costs as much as several commands. So the pipelines that are
             // ready run first, and their replies leave in a row, while the client stays awake.
             after_ready_tasks().await;
         }
         self.pipeline.tally.bytes_out += len as u64;
         self.pipeline.hand_over_counts();
+        if let Some(socket) = batched {
+            self.pipeline.output = socket.send(std::mem::take(&mut self.pipeline.output)).await;
+            if self.pipeline.output_len() == 0 {
+                self.pipeline.clear_output();
+                return Ok(());
+            }
+        }
         self.stream.is_allowed = self.protocol.is_admitted();
         tokio::select! {
             biased;
@@ -273,6 +296,16 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         self.pipeline.clear_output();
         Ok(())
     }
+}
+
+/// Waits for this thread's next poll of the sockets that no other long output has waited for. So a short
+/// request waits for one long write, not for all that are ready.
+async fn turn_of_long_output() {
+    thread_local! {
+        static TURN: Arc<tokio::sync::Mutex<()>> = Arc::default();
+    }
+    let _turn = TURN.with(Arc::clone).lock_owned().await;
+    tokio::task::yield_now().await;
 }
 
 /// Lets the tasks run that are ready now. Unlike `yield_now`, it does not wait for those that the runtime's

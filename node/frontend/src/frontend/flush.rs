@@ -1,4 +1,5 @@
 //! Removes every key of a database, or of all: a walk over all keys that deletes each with its own operation.
+//! A large flush first has whole partitions dropped.
 //!
 //! The walk removes every key that exists from its beginning to its end. It is not a snapshot: a key written
 //! during the walk may be removed or stay. Other clients may see some keys removed and others not yet. The
@@ -17,6 +18,8 @@ use crate::tracking::Invalidation;
 
 /// Keys of one step of the walk: their deletes are in flight at the same time.
 const IN_FLIGHT_MAX: usize = 256;
+/// Keys from which on partitions are dropped. That pauses their requests, and gives readers of changes a gap.
+const LARGE_KEYS: u64 = 50_000;
 
 /// Removes all keys but those of `kept`. Returns how many existed.
 ///
@@ -25,11 +28,12 @@ const IN_FLIGHT_MAX: usize = 256;
 /// retry.
 pub async fn flush(keyspace: &dyn Keyspace, kept: &HashSet<Bytes>) -> Result<u64, Failure> {
     keyspace.tracking().invalidate(&Invalidation::All);
+    let dropped = drop_partitions(keyspace, None, kept).await?;
     let mut removed = remove(keyspace, 0, kept).await?;
     for stored in keyspace.count_databases().await?.into_keys().filter(|stored| *stored != 0) {
         removed += remove(keyspace, stored, kept).await?;
     }
-    Ok(removed)
+    Ok(removed.max(dropped))
 }
 
 /// Removes the keys of one stored database as [`flush`] does.
@@ -39,7 +43,25 @@ pub(super) async fn flush_database(
     kept: &HashSet<Bytes>,
 ) -> Result<u64, Failure> {
     keyspace.tracking().invalidate(&Invalidation::All);
-    remove(keyspace, stored, kept).await
+    let dropped = drop_partitions(keyspace, Some(stored), kept).await?;
+    Ok(remove(keyspace, stored, kept).await?.max(dropped))
+}
+
+/// Has partitions dropped if the flush is large, and returns the number of its keys then; otherwise 0.
+async fn drop_partitions(
+    keyspace: &dyn Keyspace,
+    only: Option<u16>,
+    kept: &HashSet<Bytes>,
+) -> Result<u64, Failure> {
+    if !kept.is_empty() {
+        return Ok(0);
+    }
+    let mut sizes = keyspace.count_databases().await?;
+    sizes.retain(|stored, _| only.is_none_or(|only| only == *stored));
+    match sizes.values().map(|size| size.keys).sum() {
+        keys @ LARGE_KEYS.. => keyspace.empty_partitions(only).await.map(|()| keys),
+        _ => Ok(0),
+    }
 }
 
 async fn remove(keyspace: &dyn Keyspace, stored: u16, kept: &HashSet<Bytes>) -> Result<u64, Failure> {

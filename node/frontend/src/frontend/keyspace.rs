@@ -376,6 +376,13 @@ pub trait Keyspace: Send + Sync + 'static {
         })
     }
 
+    /// Has whole partitions dropped where that is possible; a walk must delete the keys that are left.
+    /// `only`: the keys of all other stored databases stay.
+    #[doc(hidden)]
+    fn empty_partitions(&self, _only: Option<u16>) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// Returns the number of the keys of one stored database.
     #[doc(hidden)]
     fn count_of(&self, namespace: Namespace) -> BoxFuture<'_, Result<u64, Failure>> {

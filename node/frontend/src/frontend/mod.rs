@@ -3,13 +3,17 @@
 //!
 //! `server` accepts clients, `threads` runs their connections, `connection` is one of them, `pipeline` holds
 //! its pending replies, for every protocol; `resp` and `memcached` implement `protocol::ClientProtocol`.
+//! `batched` reads and writes many sockets at once, and `arrival` measures how long their input has waited.
 //! `http` has health checks and metrics, on a server of its own.
 //!
 //! Invariants: replies are in the order of their commands; a command sees the effects of the commands before
 //! it on its connection (`order`); every buffer is bounded (`connection_memory`).
 
+mod arrival;
+mod batched;
 mod blocked;
 mod certificate;
+mod client_stream;
 pub mod clients;
 mod connection;
 mod connection_memory;

@@ -8,7 +8,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::sync::oneshot::error::TryRecvError;
@@ -49,6 +49,10 @@ pub(super) struct Pending<R> {
 pub(super) struct Pipeline<R> {
     /// Time at which the input was read last.
     pub(super) read_at: Instant,
+    /// Time for which that input had waited in the socket.
+    pub(super) waited: Duration,
+    /// Whether the requests are background work, whose latency is not that of clients.
+    pub(super) is_background: bool,
     /// Latest reading of the clock: a command begins when the one before it ended.
     pub(super) clock: Instant,
     pub(super) claims: Claims,
@@ -70,6 +74,8 @@ impl<R: PendingReply> Pipeline<R> {
     pub(super) fn new(stats: &Arc<Stats>) -> Self {
         Self {
             read_at: Instant::now(),
+            waited: Duration::ZERO,
+            is_background: false,
             clock: Instant::now(),
             claims: Claims::default(),
             pending: VecDeque::new(),
@@ -173,8 +179,8 @@ impl<R: PendingReply> Pipeline<R> {
     /// Records the latency of `count` requests that were read at `since` and completed at the latest reading
     /// of the clock.
     pub(super) fn record(&self, count: u64, since: Instant) {
-        if count > 0 {
-            self.stats.record_latency(since, self.clock, count);
+        if count > 0 && !self.is_background {
+            self.stats.record_latency(since.checked_sub(self.waited).unwrap_or(since), self.clock, count);
         }
     }
 

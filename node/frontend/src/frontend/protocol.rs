@@ -95,6 +95,11 @@ pub(super) trait ClientProtocol: Send + Sized + 'static {
     /// Returns whether the client has logged in, or needs no password.
     fn is_admitted(&self) -> bool;
 
+    /// Returns whether the client is a tool whose requests are background work.
+    fn is_background(&self) -> bool {
+        false
+    }
+
     /// Waits until an operator closes the connection. Cancel safe.
     fn killed(&self) -> impl Future<Output = ()> + Send {
         std::future::pending()

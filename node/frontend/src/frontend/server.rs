@@ -15,6 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
+use super::client_stream::ClientStream;
 use super::connection::{Connection, stopped};
 use super::context::FrontEndContext;
 use super::protocol::{Accepted, ClientProtocol, Place};
@@ -286,7 +287,9 @@ async fn serve<P: ClientProtocol>(
     stopping: watch::Receiver<bool>,
 ) -> io::Result<()> {
     let accepted = Accepted { peer, local: stream.tcp().local_addr().ok(), place };
-    Connection::<P, _>::new(state, stream, accepted).run(stopping).await
+    let stream = ClientStream::new(stream);
+    let batched = stream.batched();
+    Connection::<P, _>::new(state, stream, accepted).sending_by(batched).run(stopping).await
 }
 
 /// Sends the reason of a rejection and closes the connection. Waits at most [`REFUSAL_TIMEOUT`].

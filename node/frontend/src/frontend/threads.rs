@@ -8,6 +8,7 @@ use std::sync::Arc;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::watch;
 
+use super::batched;
 use crate::exchange::Home;
 use crate::supervise::{Part, Supervisor};
 
@@ -36,6 +37,7 @@ impl ClientThreads {
             let runtime = Builder::new_current_thread().enable_all().build()?;
             let handle = runtime.handle().clone();
             runtime.spawn(supervisor.essential(Part::ClientThreads, Home::run()));
+            runtime.spawn(supervisor.essential(Part::ClientThreads, batched::run()));
             let mut until = until.clone();
             let stopped = async move {
                 // An error means that the sender was dropped.

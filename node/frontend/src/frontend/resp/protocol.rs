@@ -177,6 +177,10 @@ impl ClientProtocol for Resp {
         self.client.session.has_ended()
     }
 
+    fn is_background(&self) -> bool {
+        self.client.name == caskade_api::pacer::BACKGROUND_CLIENT
+    }
+
     fn is_admitted(&self) -> bool {
         self.server.access().is_admitted(&self.client.session)
     }

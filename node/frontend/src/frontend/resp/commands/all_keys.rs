@@ -323,7 +323,7 @@ pub(super) fn randomkey(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
     later(context, found, |key: Option<Bytes>, to| to.value_or_null(key.as_deref()))
 }
 
-/// `FLUSHALL [ASYNC | SYNC]`: removes each key separately, and replies when all are removed. ASYNC does the
+/// `FLUSHALL [ASYNC | SYNC]`: removes the keys, and replies when all are removed. ASYNC does the
 /// same: in Redis, too, no key is visible after it, only the memory is freed later. In EXEC the keys of the
 /// transaction change at one moment, and all others are removed after it.
 pub(super) fn flush_all(context: &mut Context<'_>, args: Args<'_>) -> Handled {
