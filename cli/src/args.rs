@@ -44,6 +44,7 @@ pub(crate) use self::plan::{PlanArgs, PlanCommand};
 pub(crate) use self::spelling::{SHARED_NAMES, ShellArgs};
 pub(crate) use self::store::{SnapshotArgs, StoreCommand};
 pub(crate) use self::transfer::{ExportArgs, Form, ImportArgs, WatchArgs};
+pub(crate) use self::values::Rate;
 pub(crate) use self::values::Throttle;
 use self::values::{WatchOption, parse_ttl};
 use crate::output::note;

@@ -93,6 +93,11 @@ impl Addr {
         Self { address, login: Arc::clone(&self.login), choice: None, is_member: true }
     }
 
+    /// Returns the same address for work whose latency is not that of clients.
+    pub(crate) fn in_background(&self) -> Self {
+        Self { login: Arc::new(self.login.in_background()), ..self.clone() }
+    }
+
     /// Returns the address of exactly the node that is tried first.
     pub(crate) fn present(&self) -> Self {
         self.at(self.addresses().into_iter().next().unwrap_or_else(|| self.address.clone()))

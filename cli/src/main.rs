@@ -18,6 +18,7 @@ mod exit;
 mod members;
 mod mirror;
 mod output;
+mod pace;
 mod partitions;
 mod past;
 mod read_only;

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use caskade_api::databases::Databases;
+use caskade_engine::options::Budget;
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::Partition;
 use caskade_engine::{Record, Version};
@@ -116,8 +117,8 @@ pub(crate) struct Updated {
     pub(crate) databases: Databases,
 }
 
-/// Makes a mirror equal to one moment of the cluster. `what` names the task; `bytes_per_s` limits the rate
-/// until the moment, unless it is 0.
+/// Makes a mirror equal to one moment of the cluster. `what` names the task; `budget` limits the rate
+/// until the moment.
 ///
 /// # Errors
 /// The nodes did not answer, or the mirror failed. It keeps what it has, and the next update continues.
@@ -125,9 +126,9 @@ pub(crate) async fn update<M: Mirror>(
     addr: &Addr,
     what: &'static str,
     mirror: &M,
-    bytes_per_s: u64,
+    budget: &Budget,
 ) -> anyhow::Result<Updated> {
-    let sources = Source::several(addr, CONNECTIONS, bytes_per_s).await?;
+    let sources = Source::several(addr, CONNECTIONS, budget).await?;
     // The first address may be that of a node that fails meanwhile.
     let nodes: Vec<Addr> = sources.first().map_or(&[][..], Source::nodes).iter().rev().cloned().collect();
     let mut copied = catch_up(addr, what, mirror, &sources).await?;

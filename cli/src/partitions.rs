@@ -89,12 +89,12 @@ impl Cluster {
 }
 
 impl Source {
-    /// Returns `count` sources of one cluster, which read this many bytes a second together; 0: no limit.
+    /// Returns `count` sources of one cluster, which share a budget.
     ///
     /// # Errors
     /// The node at `addr` does not name the members.
-    pub(crate) async fn several(addr: &Addr, count: usize, bytes_per_s: u64) -> anyhow::Result<Vec<Self>> {
-        let (cluster, budget) = (Arc::new(Cluster::read(addr).await?), Budget::new(bytes_per_s));
+    pub(crate) async fn several(addr: &Addr, count: usize, budget: &Budget) -> anyhow::Result<Vec<Self>> {
+        let (cluster, budget) = (Arc::new(Cluster::read(addr).await?), budget.clone());
         let (clients, without_types, failed) = Default::default();
         Ok(vec![Self { cluster, clients, without_types, failed, budget }; count])
     }

@@ -54,9 +54,22 @@ pub(super) fn parse_folder(path: PathBuf) -> Result<PathBuf, String> {
 #[derive(Clone, Copy, Debug, ClapArgs)]
 pub(crate) struct RateOption {
     /// Copy at most this many bytes per second, or at full speed. Each record counts 256 bytes more than it
-    /// has. By default clients notice little.
-    #[arg(long = "rate", value_name = "BYTES|full", default_value = "4M", value_parser = parse_rate)]
-    pub(crate) bytes_per_s: u64,
+    /// has. auto: as fast as the latency of clients allows, and at least 4M.
+    #[arg(long = "rate", value_name = "BYTES|full|auto", default_value = "auto", value_parser = parse_pace)]
+    pub(crate) pace: Rate,
+}
+
+/// The value of [`RateOption`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Rate {
+    /// The rate that the clients leave.
+    Auto,
+    /// Bytes per second; 0: no limit.
+    Fixed(u64),
+}
+
+fn parse_pace(text: &str) -> Result<Rate, String> {
+    if text == "auto" { Ok(Rate::Auto) } else { parse_rate(text).map(Rate::Fixed) }
 }
 
 /// Parses `64K`, `10M` or `full`, in bytes per second; 0: no limit.

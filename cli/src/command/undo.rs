@@ -258,7 +258,8 @@ async fn time_ms(router: &mut Router, name: &[u8]) -> anyhow::Result<u64> {
 
 /// Waits until every transaction that is decided now is in the history of its partitions.
 async fn wait_for_transactions(addr: &Addr) -> anyhow::Result<()> {
-    let mut source = Source::several(addr, 1, 0).await?.pop().context("there is no node to read from")?;
+    let mut source =
+        Source::several(addr, 1, &Budget::default()).await?.pop().context("there is no node to read from")?;
     for partition in all_partitions() {
         match source.page(Role::Primary, partition, "$").await {
             Ok(_) => {}
@@ -284,6 +285,7 @@ async fn settle(addr: &Addr, args: &UndoArgs) -> anyhow::Result<Option<String>> 
 
 /// Runs `restore`.
 pub(crate) async fn restore(addr: &Addr, args: UndoArgs, out: &mut Output) -> anyhow::Result<Exit> {
+    let (addr, budget) = &crate::pace::begin(addr, args.rate.pace);
     let after_ms = args.at.resolve(Client::connect(addr).await?.time_ms().await?)?;
     // Under protocol 1 a share that is applied after `until_ms` would count as a later change, and stay.
     let mut unsettled = settle(addr, &args).await?;
@@ -306,7 +308,7 @@ pub(crate) async fn restore(addr: &Addr, args: UndoArgs, out: &mut Output) -> an
         // A transaction from before `until_ms` must not be set back in some of its partitions only.
         unsettled = unsettled.or(settle(addr, &args).await?);
         let incomplete = undone.incomplete.iter().map(|(partition, _)| *partition).collect();
-        let executed = undo(Some(Execution { budget: Budget::new(args.rate.bytes_per_s), incomplete })).await;
+        let executed = undo(Some(Execution { budget: budget.clone(), incomplete })).await;
         undone =
             executed.context("the restore has stopped; some keys may be set back; repeat the command")?;
         ensure!(

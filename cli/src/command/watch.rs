@@ -19,6 +19,7 @@ use caskade_api::Status;
 use caskade_api::databases::Databases;
 use caskade_api::feed::Position;
 use caskade_engine::Record;
+use caskade_engine::options::Budget;
 use caskade_engine::slots::{Partition, all_partitions, partition_of};
 use caskade_engine::spaces::Database;
 use caskade_kv::collection::Kind;
@@ -73,7 +74,8 @@ struct Look {
 
 /// Follows the changes until it is interrupted.
 pub(crate) async fn run(addr: &Addr, args: &WatchArgs, out: &mut Output) -> anyhow::Result<Exit> {
-    let mut source = Source::several(addr, 1, 0).await?.pop().context("there is no node to read from")?;
+    let mut source =
+        Source::several(addr, 1, &Budget::default()).await?.pop().context("there is no node to read from")?;
     let cluster_id = status(&mut Client::connect(addr).await?).await?.cluster_id;
     ensure!(!cluster_id.is_empty(), "{addr} belongs to no cluster yet; repeat the command when it serves");
     let databases = Client::connect(addr).await?.databases().await?;

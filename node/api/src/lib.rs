@@ -23,6 +23,8 @@ pub mod machine;
 pub mod manual;
 mod naming;
 mod own;
+#[doc(hidden)]
+pub mod pacer;
 mod part;
 #[cfg(feature = "password")]
 pub mod password;

@@ -66,6 +66,8 @@ pub struct Login {
     password: Option<String>,
     tls: Option<Tls>,
     database: Option<u16>,
+    /// Whether connections declare their requests as background work.
+    is_background: bool,
     /// Answers in place of those of running nodes.
     collected: Option<Arc<Collected>>,
 }
@@ -136,7 +138,7 @@ impl LoginArgs {
         let ca = self.tls_ca.as_deref().map(read).transpose()?;
         ensure!(self.tls || (own.is_none() && ca.is_none()), "--cacert, --cert and --key need --tls");
         let tls = self.tls.then_some(Tls { ca, own });
-        Ok(Login { user: self.user.clone(), password, tls, database: self.db, collected: None })
+        Ok(Login { user: self.user.clone(), password, tls, database: self.db, ..Login::default() })
     }
 }
 
@@ -165,6 +167,12 @@ impl Login {
     /// Returns the database that connections select, if one was given.
     pub fn database(&self) -> Option<u16> {
         self.database
+    }
+
+    /// Returns the same login for work whose latency is not that of clients.
+    #[must_use]
+    pub fn in_background(&self) -> Self {
+        Self { is_background: true, ..self.clone() }
     }
 
     /// Returns the same login for another database.
@@ -206,6 +214,12 @@ impl Login {
         }
         if let Some(select) = self.selection() {
             select.exec_async(&mut connection).await?;
+        }
+        if self.is_background {
+            // A user without that right only gets a slower pace.
+            let name =
+                redis::cmd("CLIENT").arg("SETNAME").arg(caskade_api::pacer::BACKGROUND_CLIENT).to_owned();
+            connection.send_packed_command(&name).await?;
         }
         Ok(connection)
     }

@@ -19,6 +19,8 @@ use crate::documents::DocumentName;
 
 /// Time for which a node waits to receive the committed state, so that its answer includes it.
 const SEEN_TIMEOUT: Duration = Duration::from_secs(1);
+/// Rate by which a preview estimates the time of copies that have no limit: about that of a gigabit link.
+const ASSUMED_BYTES_PER_S: u64 = 100 << 20;
 
 impl Admin {
     /// `CASK.PLAN`, with the words after it; returns JSON.
@@ -118,8 +120,9 @@ impl Admin {
 
     async fn preview(&self, state: &ClusterState, question: &Question) -> Result<PlanPreview, String> {
         let figures = self.plane.walker().sizes().await;
-        let preview =
-            plan::preview(state, question, &figures, &self.disk_rooms(), self.plane.pace_bytes_per_s())?;
+        let bytes_per_s =
+            Some(self.plane.pace_bytes_per_s()).filter(|it| *it > 0).unwrap_or(ASSUMED_BYTES_PER_S);
+        let preview = plan::preview(state, question, &figures, &self.disk_rooms(), bytes_per_s)?;
         let words = words_of(question);
         let operation = text(&words);
         let next = match question {

@@ -12,6 +12,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Member;
 use crate::api::NodeRow;
+use crate::api::pacer::load_of;
 use crate::cluster::report::{NodeReport, REPORT_BYTES_MAX};
 use crate::cluster::starts::Mark;
 use crate::disk::DiskState;
@@ -65,11 +66,7 @@ impl Reports {
         let others =
             heard.iter().filter(|(other, heard)| **other != node && now_ms <= heard.at_ms + FRESH_MS);
         let loads = others.map(|(_, heard)| (heard.report.row.ops_per_s, heard.report.row.latency_p99_us));
-        let (commands, weighted) = loads
-            .chain([(own.0 as f64, own.1)])
-            .fold((0.0, 0.0), |sum, (commands, p99_us)| (sum.0 + commands, sum.1 + commands * p99_us as f64));
-        // The pacer multiplies the result, so a false report must not make it arbitrarily large.
-        (commands as u64, u64::from((weighted / commands.max(1.0)) as u32))
+        load_of(loads.chain([(own.0 as f64, own.1)]))
     }
 
     /// Returns every node's last report.

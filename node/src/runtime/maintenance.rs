@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Node;
-use super::pacer::{Pacer, Sample};
 use crate::api::Event;
+use crate::api::pacer::{Pacer, Sample};
 use crate::disk::DiskState;
 use crate::frontend::stats::Snapshot;
 use crate::host::blocking;

@@ -10,7 +10,6 @@ mod kept_load;
 mod last_words;
 mod live_settings;
 mod maintenance;
-mod pacer;
 mod passwords;
 mod private;
 pub mod reload;

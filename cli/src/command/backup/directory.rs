@@ -61,7 +61,8 @@ async fn create(addr: &Addr, path: &Path, args: &CreateArgs, out: &mut Output) -
     let damaged_ms = survey.damaged.iter().filter_map(|it| folder.owner(it.0)).map(|it| it.order_ms).max();
     let mut is_first_attempt = true;
     let (number, description, copied, broken) = loop {
-        let updated = newest.update(addr, &begun.status, args.rate.bytes_per_s).await?;
+        let (addr, budget) = &crate::pace::begin(addr, args.rate.pace);
+        let updated = newest.update(addr, &begun.status, budget).await?;
         let mut description =
             begun.describe(addr, Contents::of(&newest.store), &updated, &survey.complete).await?;
         description.follows_ms = description.follows_ms.max(damaged_ms);

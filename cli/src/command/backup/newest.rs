@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use caskade_api::Status;
 use caskade_engine::listed::{MARKER, files_by_name};
+use caskade_engine::options::Budget;
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::Partition;
 use caskade_engine::{ContentSum, OpenError, Options, SyncPolicy};
@@ -94,12 +95,12 @@ impl Newest {
         Ok(Self { store: Store::open_on(file_system(), options(&path))?.0, path, owner })
     }
 
-    /// Makes the store equal to the cluster. `bytes_per_s` limits the rate, unless it is 0.
+    /// Makes the store equal to the cluster. `budget` limits the rate.
     pub(super) async fn update(
         &mut self,
         addr: &Addr,
         status: &Status,
-        bytes_per_s: u64,
+        budget: &Budget,
     ) -> anyhow::Result<Updated> {
         let runs = runs(addr, status).await;
         // A node that has run since the last update proves that the cluster has not gone back. A user who may
@@ -109,13 +110,13 @@ impl Newest {
         if is_trusted {
             self.trust(&runs)?;
         }
-        let mut updated = mirror::update(addr, "backup", &self.store, bytes_per_s).await?;
+        let mut updated = mirror::update(addr, "backup", &self.store, budget).await?;
         if !is_trusted {
-            let other = partitions_of_other_content(addr, &self.store, bytes_per_s).await?;
+            let other = partitions_of_other_content(addr, &self.store, budget).await?;
             if !other.is_empty() {
                 block_in_place(|| self.store.drop_partitions(&other))?;
                 let before = updated.copied;
-                updated = mirror::update(addr, "backup", &self.store, bytes_per_s).await?;
+                updated = mirror::update(addr, "backup", &self.store, budget).await?;
                 updated.copied.records += before.records;
                 updated.copied.bytes += before.bytes;
             }
@@ -197,7 +198,7 @@ pub(super) async fn runs(addr: &Addr, status: &Status) -> Vec<String> {
 async fn partitions_of_other_content(
     addr: &Addr,
     store: &Store,
-    bytes_per_s: u64,
+    budget: &Budget,
 ) -> anyhow::Result<Vec<Partition>> {
     let store = store.clone();
     let compare = move |mut source: Source, partition| {
@@ -215,7 +216,7 @@ async fn partitions_of_other_content(
             Ok((source, (!is_equal).then_some(partition)))
         }
     };
-    let sources = Source::several(addr, CONNECTIONS, bytes_per_s).await?;
+    let sources = Source::several(addr, CONNECTIONS, budget).await?;
     Ok(each_partition(addr, "backup", sources, compare).await?.into_iter().flatten().collect())
 }
 

@@ -127,7 +127,8 @@ async fn create(
     let origin = Origin { cluster_id, generation, processes: runs(addr, &begun.status).await };
     let (sink, earlier) = block_in_place(|| Sink::open(bucket, origin))?;
     let made = async {
-        let updated = mirror::update(addr, "backup", &sink, args.rate.bytes_per_s).await?;
+        let (addr, budget) = &crate::pace::begin(addr, args.rate.pace);
+        let updated = mirror::update(addr, "backup", &sink, budget).await?;
         let (contents, chain) = block_in_place(|| sink.finish())?;
         let mut description = begun.describe(addr, contents, &updated, &earlier).await?;
         let broken = block_in_place(|| sink.broken(&chain, &description))?;

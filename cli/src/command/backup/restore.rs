@@ -13,7 +13,6 @@ use std::sync::Arc;
 
 use caskade_api::databases::Databases;
 use caskade_client::units;
-use caskade_engine::options::Budget;
 use serde_json::json;
 use tokio::task::block_in_place;
 
@@ -57,6 +56,7 @@ pub(super) async fn run(
     missing += broken.keys.count;
     notes.splice(..0, broken.problem());
     let bytes = |text: &OsString| text.as_encoded_bytes().to_vec();
+    let (addr, budget) = &crate::pace::begin(addr, args.rate.pace);
     let wanted = Arc::new(Wanted {
         records,
         databases: description.databases.clone(),
@@ -65,7 +65,7 @@ pub(super) async fn run(
         prefix: bytes(&args.prefix),
         pattern: bytes(&args.pattern),
         under: bytes(&args.under),
-        budget: Budget::new(args.rate.bytes_per_s),
+        budget: budget.clone(),
     });
     let mut written = Written::default();
     if !args.dry_run {

@@ -20,6 +20,7 @@ use caskade_api::databases::Databases;
 use caskade_api::{Status, escape};
 use caskade_client::target::TargetArgs;
 use caskade_commands::dump;
+use caskade_engine::options::Budget;
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::{Partition, all_partitions};
 use caskade_engine::spaces::{Database, Space, client_key, space_of};
@@ -296,7 +297,7 @@ async fn collect(
         is_rescue: false,
     };
     for _ in 0..COPIES_MAX {
-        let updated = mirror::update(&addr, "export", &keys, 0).await?;
+        let updated = mirror::update(&addr, "export", &keys, &Budget::default()).await?;
         keys.time_ms = updated.moment_ms.unwrap_or(0);
         if std::mem::replace(&mut keys.databases, updated.databases) == keys.databases {
             return Ok(keys);

@@ -28,6 +28,10 @@ pub(super) fn relations(settings: &Settings, problems: &mut Vec<Problem>, warnin
              writes"
         ));
     }
+    if (1..64 << 10).contains(&settings.migration_bytes_per_s) {
+        let text = "migration_bytes_per_s is below 64K, at which copies would not end; raise it, or set 0";
+        problems.push(Problem::new(source(settings, "migration_bytes_per_s"), text.to_owned()));
+    }
     if settings.replicas == 1 {
         warnings.push("replicas = 1: each key has one copy; a lost disk loses its keys".to_owned());
     }

@@ -306,14 +306,14 @@ settings! {
     pair_stale_reads: bool, Switch, false;
     /// Rate limit of all background work of this node together, for reading and sending: merges, copies of
     /// partitions, repair, verification of data files. Each has its own limit within this one. 0: no limit.
-    background_bytes_per_s: u64, Size(0..=64 << 30, "bytes a second"), 64 << 20, Live;
+    background_bytes_per_s: u64, Size(0..=64 << 30, "bytes a second"), 0, Live;
     /// Slow background work down while the 99th percentile of clients' latency exceeds this percentage of its
     /// value without such work. Merges still keep up with writes, and a node with a damaged file keeps 16
     /// MiB a second. 0: only the rate limits apply.
     background_p99_percent: u64, Int(0..=100_000, "percent"), 200, Live;
-    /// Rate limit of this node for sending copies of partitions to other nodes, all copies together. The
-    /// default leaves bandwidth for the clients; `caskctl plan throttle` sets another limit for all nodes.
-    migration_bytes_per_s: u64, Size(64 << 10..=64 << 30, "bytes a second"), 4 << 20, Live;
+    /// Rate limit of this node for sending copies of partitions to other nodes, all copies together. 0: they
+    /// take what clients leave. `caskctl plan throttle` sets another limit for all nodes.
+    migration_bytes_per_s: u64, Size(0..=64 << 30, "bytes a second"), 0, Live;
     /// Rate at which the node verifies complete data files in the background. 0: never. It restores damaged
     /// records from another copy.
     scrub_bytes_per_s: u64, Size(0..=64 << 30, "bytes a second"), 4 << 20, Live;

@@ -53,7 +53,7 @@ struct Comparison<'a> {
 pub(super) async fn compare_all(addr: &Addr, wanted: Arc<Wanted>, by_sums: bool) -> anyhow::Result<Compared> {
     let mut sources = Vec::new();
     if by_sums {
-        sources = Source::several(addr, CONNECTIONS, wanted.budget.bytes_per_s()).await?;
+        sources = Source::several(addr, CONNECTIONS, &wanted.budget).await?;
     }
     let workers = (0..CONNECTIONS).map(|_| (sources.pop(), Routers::new(addr))).collect();
     let asked = Instant::now();

@@ -7,6 +7,9 @@
 //!
 //! Invariant: the rates stay at or above floors at which copies end, damage heals soon and merges keep up.
 
+/// Name of the connections of a tool that paces itself. Their latency is not that of clients.
+pub const BACKGROUND_CLIENT: &str = "caskctl-background";
+
 /// Lowest rate, in bytes a second.
 const FLOOR_BYTES_PER_S: u64 = 1 << 20;
 /// Lowest rate while a data file is damaged. Until the file is verified and healed, some of its records may
@@ -26,35 +29,47 @@ const FALLING_SAMPLES: u64 = 4;
 
 /// The state of a node and of the cluster's clients at one moment.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Sample {
+pub struct Sample {
     /// Reading of the monotonic clock.
-    pub(super) now_ms: u64,
+    pub now_ms: u64,
     /// Bytes of this node's background work since its start.
-    pub(super) background_bytes: u64,
+    pub background_bytes: u64,
     /// Bytes of this node's appends since its start.
-    pub(super) appended_bytes: u64,
+    pub appended_bytes: u64,
     /// Commands a second of the clients of all nodes.
-    pub(super) commands_per_s: u64,
+    pub commands_per_s: u64,
     /// 99th percentile of their latency.
-    pub(super) p99_us: u64,
+    pub p99_us: u64,
     /// Whether a data file of this node is known to be damaged.
-    pub(super) has_damage: bool,
+    pub has_damage: bool,
+}
+
+/// Returns the commands a second of the clients of all nodes, and the mean of the nodes' 99th percentiles,
+/// weighted by their commands. Takes both for each node; one without a percentile serves no client.
+pub fn load_of(nodes: impl Iterator<Item = (f64, u64)>) -> (u64, u64) {
+    let (commands, weighted) = nodes
+        .filter(|(_, p99_us)| *p99_us > 0)
+        .fold((0.0, 0.0), |sum, (commands, p99_us)| (sum.0 + commands, sum.1 + commands * p99_us as f64));
+    // The pacer multiplies the result, so a false report must not make it arbitrarily large.
+    (commands as u64, u64::from((weighted / commands.max(1.0)) as u32))
 }
 
 /// Limits of background work, in bytes a second.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Rates {
+pub struct Rates {
     /// Limit of copies and verifications, which can wait.
-    pub(super) copies: u64,
+    pub copies: u64,
     /// Limit of all work, including merges, which must keep up with the appends.
-    pub(super) all: u64,
+    pub all: u64,
 }
 
 /// The state of the adaptation.
 #[derive(Debug, Default)]
-pub(super) struct Pacer {
+pub struct Pacer {
     /// Target for the p99, in percent of the quiet one; 0: none.
     target_percent: u64,
+    /// Lowest rate of this work, if it is above the general one, in bytes a second.
+    floor: u64,
     last: Sample,
     /// Estimate of the p99 without background work.
     quiet_us: Option<u64>,
@@ -64,22 +79,29 @@ pub(super) struct Pacer {
 
 impl Pacer {
     /// Creates a pacer that limits nothing yet.
-    pub(super) fn new(target_percent: u64) -> Self {
+    pub fn new(target_percent: u64) -> Self {
         Self { target_percent, ..Self::default() }
     }
 
+    /// Returns the pacer with a higher floor, in bytes a second.
+    #[must_use]
+    pub fn with_floor(self, floor: u64) -> Self {
+        Self { floor, ..self }
+    }
+
     /// Changes the target for the p99.
-    pub(super) fn set_target(&mut self, target_percent: u64) {
+    pub fn set_target(&mut self, target_percent: u64) {
         self.target_percent = target_percent;
     }
 
     /// Takes a sample. Returns the limits of background work; `None`: clients need none.
-    pub(super) fn rates(&mut self, now: Sample) -> Option<Rates> {
+    pub fn rates(&mut self, now: Sample) -> Option<Rates> {
         let last = std::mem::replace(&mut self.last, now);
         let per_s = |bytes: u64| bytes.saturating_mul(1000) / (now.now_ms - last.now_ms).max(1);
         let used = per_s(now.background_bytes.saturating_sub(last.background_bytes));
         let appended = per_s(now.appended_bytes.saturating_sub(last.appended_bytes));
         let floor = if now.has_damage { HEALING_FLOOR_BYTES_PER_S } else { FLOOR_BYTES_PER_S };
+        let floor = floor.max(self.floor);
         let floor_of_all = floor.max(WORK_PER_APPENDED * appended);
         if self.target_percent == 0 || now.commands_per_s < COMMANDS_PER_S_MIN {
             self.limit = None;
