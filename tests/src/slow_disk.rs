@@ -8,14 +8,16 @@ use anyhow::{Context, Result};
 use tempfile::TempDir;
 
 use crate::cluster::Builder;
-use crate::program::run;
-use crate::tools;
+use crate::preload;
 
 const SOURCE: &str = include_str!("slow_disk.c");
 
 /// The disks of the nodes of one cluster.
 #[derive(Debug)]
-pub struct SlowDisks(TempDir);
+pub struct SlowDisks {
+    folder: TempDir,
+    library: PathBuf,
+}
 
 impl SlowDisks {
     /// A delay that no test outlasts.
@@ -26,26 +28,17 @@ impl SlowDisks {
     /// # Errors
     /// The C compiler fails.
     pub async fn new() -> Result<Self> {
-        let disks = Self(tempfile::Builder::new().prefix("caskade-").tempdir()?);
-        let source = disks.0.path().join("slow_disk.c");
-        std::fs::write(&source, SOURCE)?;
-        let mut compile = tools::command("cc")?;
-        compile.args(["-Wall", "-Werror", "-shared", "-fPIC", "-o"]).arg(disks.library()).arg(source);
-        run(compile).await?.success()?;
-        Ok(disks)
-    }
-
-    fn library(&self) -> PathBuf {
-        self.0.path().join("slow_disk.so")
+        let folder = tempfile::Builder::new().prefix("caskade-").tempdir()?;
+        Ok(Self { library: preload::compile(SOURCE, folder.path()).await?, folder })
     }
 
     fn control(&self, node: usize) -> PathBuf {
-        self.0.path().join(format!("node-{node}"))
+        self.folder.path().join(format!("node-{node}"))
     }
 
     /// Puts the nodes of a cluster on these disks, which are quick at first.
     pub fn under(&self, builder: Builder) -> Builder {
-        let builder = builder.variable("LD_PRELOAD", &self.library().display().to_string());
+        let builder = builder.variable("LD_PRELOAD", &self.library.display().to_string());
         (0..builder.nodes).fold(builder, |builder, node| {
             builder.node_variable(node, "SLOW_DISK_CONTROL", &self.control(node).display().to_string())
         })

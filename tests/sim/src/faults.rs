@@ -42,6 +42,9 @@ pub enum Profile {
     Collections,
     /// The same, and clients that use several partitions by MSET, MGET and scripts.
     Scripts,
+    /// Flushes that drop whole partitions, and walks and copies of cold records, under mixed faults or full
+    /// disks.
+    Flush,
 }
 
 impl Profile {

@@ -61,6 +61,7 @@ impl Args {
             Some("TrustDamage") => Profile::Damage,
             Some("NoTail" | "CleanWhileAway" | "AgedTombstones" | "HideGap") => Profile::Weak,
             Some("TrustOlderDirectory") => Profile::Restored,
+            Some("EmptyOnPrimaryOnly") => Profile::Flush,
             Some("AnyAssignment") => Profile::Membership,
             Some(
                 "ReconcileOlderGeneration" | "OverwriteUnmerged" | "TermsOfTheLostSide" | "ServeUncompared",

@@ -1,6 +1,7 @@
 //! Runs one simulation: forms a cluster, injects faults while clients use it, ends the faults, and checks the
 //! invariants and the replies.
 
+mod flush;
 mod restored;
 
 use std::cell::RefCell;
@@ -190,6 +191,9 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
     let (profile, mut rng) = (attack.profile, StdRng::seed_from_u64(seed));
     if profile == Profile::Restored {
         return restored::simulate(rng, asked).await;
+    }
+    if profile == Profile::Flush {
+        return flush::simulate(rng).await;
     }
     let nodes = *[3, 3, 3, 4, 4, 5].get(rng.random_range(0..6)).unwrap_or(&3);
     let (replicas, formed) = (if rng.random_ratio(1, 6) { 3 } else { 2 }, rng.random_ratio(7, 8));

@@ -404,6 +404,11 @@ impl World {
         }
     }
 
+    /// Lets no node keep a history. Call it before the cluster has formed.
+    pub fn keep_no_history(&mut self) {
+        self.settings.history_keep_s = 0;
+    }
+
     /// Has each node that serves keep a history: a node applies this setting when it is ready for clients.
     pub fn keep_histories(&self) {
         let keep_ms = self.settings.history_keep_s * 1000;

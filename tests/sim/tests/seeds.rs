@@ -16,6 +16,7 @@ const DISK: u64 = 40;
 const HALF: u64 = 40;
 const COLLECTIONS: u64 = 11;
 const SCRIPTS: u64 = 6;
+const FLUSH: u64 = 30;
 /// Seeds within which every planted bug must be found.
 const BUG_SEEDS_MAX: u64 = 2_000;
 /// Bugs that few seeds show, each with the first such seed, which is tried before the search. A change of the
@@ -129,6 +130,11 @@ fn collections_follow_their_model_and_their_trees_are_whole_and_leave_no_garbage
 #[test]
 fn scripts_and_commands_of_several_keys_take_effect_at_one_moment() {
     must_be_clean("scripts", SCRIPTS);
+}
+
+#[test]
+fn flush_removes_every_earlier_key_and_no_later_one() {
+    must_be_clean("flush", FLUSH);
 }
 
 /// 10282: a copy returns with an unacknowledged write that is older than `history_keep_s`.

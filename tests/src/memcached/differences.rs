@@ -183,7 +183,7 @@ pub const DIFFERENCES: &[Difference] = &[
     Difference {
         about: "`flush_all`",
         send: &[],
-        caskade: "removes keys one by one: other clients may see a part of them removed. With a delay the \
+        caskade: "removes keys in steps: other clients may see a part of them removed. With a delay the \
                   node that was asked executes it, if it still runs then",
         memcached: "hides all keys at one moment",
         why: "Keys are in many partitions on many nodes.",
