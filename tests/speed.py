@@ -3,8 +3,9 @@
 
 Starts all servers on loopback, loads them in turn with redis-benchmark (50 connections), and reports medians of
 the rounds: the servers' processor time per operation, and the throughput. Both sides sync each write. Needs
-Debian's redis-server and redis-tools. Two cases have another peer and its load generator: `memcached` needs memcached
-and libmemcached-tools, and `etcd` needs etcd-server and etcd-client.
+Debian's redis-server and redis-tools. Some cases need more in PATH: `memcached` memcached and libmemcached-tools; `etcd`
+etcd-server and etcd-client; `peers` redis-server-8 and valkey-server; `cold` kvrocks, valkey-benchmark and root;
+`large_join` fio.
 Example: tests/speed.py --caskd target/published/caskd one scripts
 """
 
@@ -16,6 +17,7 @@ import re
 import socket
 import statistics
 import subprocess
+import sys
 import tempfile
 import time
 from dataclasses import dataclass, replace
@@ -93,7 +95,7 @@ def caskade(stack, nodes, program=None, founder=None, more_flags=""):
     return Servers(ports, pids, routed=nodes > 1, founder=founder)
 
 
-def peer(stack, nodes):
+def peer(stack, nodes, program="redis-server"):
     """Starts redis-server, as a cluster with one replica for each of several nodes; or the former caskd."""
     if ARGS.before:
         return caskade(stack, nodes, ARGS.before)
@@ -102,7 +104,7 @@ def peer(stack, nodes):
         ports.append(free_port())
         flags = f"--bind 127.0.0.1 --port {ports[-1]} --appendonly yes --appendfsync always"
         flags += f" --cluster-enabled yes --cluster-port {free_port()}" if nodes > 1 else ""
-        pids.append(start(stack, ["redis-server", *flags.split(), "--save", ""]))
+        pids.append(start(stack, [program, *flags.split(), "--save", ""]))
         wait_for("PONG", "redis-cli", "-p", ports[-1], "ping")
     if nodes > 1:
         addresses = [f"127.0.0.1:{port}" for port in ports]
@@ -135,15 +137,16 @@ def measure(servers, requests, load):
 
 
 def compare(name, pair, requests, *load, prepare=lambda servers: None):
-    """Loads both sides in turn, and prints one row."""
+    """Loads all sides in turn, and prints one row: the last against the fastest of the others."""
     rounds = []
     for _ in range(ARGS.rounds):
         figures = []
         for servers in pair:
             prepare(servers)
-            figures += measure(servers, requests, load)
+            figures.append(measure(servers, requests, load))
         rounds.append(figures)
-    print_row(name, rounds)
+    fastest = max(range(len(pair) - 1), key=lambda side: statistics.median(figures[side][1] for figures in rounds))
+    print_row(name, [[*figures[fastest], *figures[-1]] for figures in rounds])
 
 
 def print_row(name, rounds):
@@ -171,6 +174,14 @@ def one(stack):
     for servers in pair:
         fill(servers)
     sets_and_gets(pair, {1: 60_000, 16: 400_000})
+
+
+def peers(stack):
+    """One node, small values, against the faster of Redis 8 and Valkey."""
+    sides = peer(stack, 1, "redis-server-8"), peer(stack, 1, "valkey-server"), caskade(stack, 1)
+    for servers in sides:
+        fill(servers)
+    sets_and_gets(sides, {1: 100_000, 16: 800_000})
 
 
 def three(stack):
@@ -277,7 +288,8 @@ def join(stack):
         wait_until_idle(nodes)
         saturated = bench(port, "-n 50000")
         rate = int(saturated[1] / 2)
-        # At the default pace, the join takes longer than these six seconds.
+        # At this pace, the join takes longer than these six seconds.
+        run(*caskctl(port, "plan throttle 4M"), check=True)
         half = f"--rate {rate} -n {6 * rate}"
         before = bench(port, half)
         fourth = caskade(stack, 1, founder=nodes.founder)
@@ -332,15 +344,23 @@ def backup(stack):
         raise SystemExit(f"below {BACKUP_RECORDS_PER_S_MIN:,} records a second")
 
 
-CASES = (one, memcached, three, forwarded, counter, large, scripts, etcd, join, idle, backup)
+CASES = (one, peers, memcached, three, forwarded, counter, large, scripts, etcd, join, idle, backup)
 CASES = {case.__name__: case for case in CASES}
 
 if __name__ == "__main__":
+    # These modules import this one, and must see its ARGS.
+    sys.modules["speed"] = sys.modules[__name__]
+    from speed_of_cold_data import cold
+    from speed_of_large_data import flush, large_join
+
+    CASES |= {case.__name__: case for case in (cold, large_join, flush)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("cases", nargs="+", choices=CASES)
     parser.add_argument("--caskd", type=Path, default=Path("target/dist/caskd"), help="caskctl is beside it")
     parser.add_argument("--before", type=Path, help="another build of caskd, in place of redis-server")
     parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--mebibytes", type=int, default=1536, help="of the case cold: size of the data")
+    parser.add_argument("--kibibytes", type=int, nargs="+", default=[1, 64, 1024], help="of the case cold: sizes of values")
     ARGS = parser.parse_args()
     for case in map(CASES.get, ARGS.cases):
         columns = "before | now | p99" if case is join else " | | " if case is backup else "peer | caskd | CPU"

@@ -1,15 +1,15 @@
-#!/usr/bin/env python3
-"""Compares one node with Kvrocks on data outside the page cache, for docs/performance.md.
+"""The case `cold` of tests/speed.py: one node and Kvrocks on data outside the page cache.
 
 Both hold `--mebibytes` of values and sync each write. Their files are dropped from the page cache before each round
-of redis-benchmark (50 connections). Needs kvrocks in PATH, and root. Servers are on loopback.
-Example: tests/speed_of_cold_data.py --caskd target/dist/caskd
+of redis-benchmark (50 connections). Needs kvrocks and valkey-benchmark in PATH, and root.
 """
 
-import argparse
 import contextlib
 import ctypes
 import os
+import statistics
+import subprocess
+import time
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +22,8 @@ BATCH_BYTES = 1 << 20
 # The share of the data that one round reads, so that most of its reads are cold.
 READ_SHARE = 0.2
 PAGE_BYTES = 4096
+PROBE_PAUSE_S = 0.001
+CACHED_BYTES = 32 << 20
 
 
 def start_kvrocks(stack: contextlib.ExitStack) -> Any:
@@ -55,27 +57,50 @@ def drop_from_cache(server: Any) -> None:
     for path in folder.rglob("*"):
         with contextlib.suppress(FileNotFoundError, IsADirectoryError), path.open("rb") as file:
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    # A virtual disk may allow bursts, which the former round has used up.
+    time.sleep(1)
 
 
-def compare(size: int) -> None:
-    keys = (ARGS.mebibytes << 20) // size
-    requests = int(READ_SHARE * (ARGS.mebibytes << 20) / max(size, PAGE_BYTES))
-    with contextlib.ExitStack() as stack:
+def probe_beside(server: Any, load: str) -> tuple[float, float]:
+    """Returns the p99 of a client that reads one cached key, in microseconds, and the rate of the GETs beside it."""
+    connection, waits_us = Connection(server.ports[0]), []
+    connection.ask("SET", "cached", speed.VALUE)
+    command = f"valkey-benchmark -p {server.ports[0]} --csv -t GET {load}"
+    with subprocess.Popen(command.split(), stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as gets:
+        while gets.poll() is None:
+            began = time.perf_counter()
+            connection.ask("GET", "cached")
+            waits_us.append((time.perf_counter() - began) * 1e6)
+            time.sleep(PROBE_PAUSE_S)
+        per_s = float(gets.communicate()[0].splitlines()[-1].split('","')[1])
+    return statistics.quantiles(waits_us, n=100)[-1], per_s
+
+
+def compare_probes(server: Any, size: int, keys: int, requests: int) -> None:
+    """Prints the p99 of a cached key beside cached reads at the rate of cold ones, and beside these."""
+    rounds, cached_keys = [], CACHED_BYTES // size
+    # Only some reads of a large value fill the page cache.
+    passes = 1 if size < PAGE_BYTES else 48
+    for _ in range(speed.ARGS.rounds):
+        drop_from_cache(server)
+        cold_figures = probe_beside(server, f"-n {requests} -r {keys}")
+        probe_beside(server, f"-n {cached_keys * passes} -r {cached_keys} --sequential")
+        rounds.append([*probe_beside(server, f"-n {requests} -r {cached_keys} --rps {cold_figures[1]:.0f}"), *cold_figures])
+    speed.print_row(f"p99 of a cached key beside cached, cold GETs of {size >> 10} KiB", rounds)
+
+
+def cold(stack: contextlib.ExitStack) -> None:
+    """One node against Kvrocks, with their files outside the page cache."""
+    data_bytes = speed.ARGS.mebibytes << 20
+    for size in (kibibytes << 10 for kibibytes in speed.ARGS.kibibytes):
+        keys, requests = data_bytes // size, int(READ_SHARE * data_bytes / max(size, PAGE_BYTES))
         pair = start_kvrocks(stack), speed.caskade(stack, 1, more_flags="--atomic-keys=false")
         for server in pair:
             fill(server, keys, size)
         for command in ("GET", "SET") if size < PAGE_BYTES else ("GET",):
             load = ["-t", command, "-d", size, "-r", keys]
             speed.compare(f"{command} of {size >> 10} KiB", pair, requests, *load, prepare=drop_from_cache)
-
-
-if __name__ == "__main__":
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--caskd", type=Path, default=Path("target/dist/caskd"))
-    parser.add_argument("--mebibytes", type=int, default=1536)
-    parser.add_argument("--kibibytes", type=int, nargs="+", default=[1, 64, 1024], help="sizes of the values")
-    parser.add_argument("--rounds", type=int, default=5)
-    ARGS = speed.ARGS = parser.parse_args()
-    print("| | Kvrocks | caskd | CPU | throughput |\n|---|--:|--:|--:|--:|")
-    for kibibytes in ARGS.kibibytes:
-        compare(kibibytes << 10)
+        speed.wait_until_idle(pair[0])
+        # A p99 needs a thousand probes. Large values stay cold for that long, because few reads of them are cached.
+        compare_probes(pair[1], size, keys, requests if size < PAGE_BYTES else keys)
+        stack.close()
