@@ -52,7 +52,7 @@ fn no_key_returns_with_a_node_that_was_down_after_a_crash_or_from_the_next_backu
         eventually("a flush", LIMIT, async || Ok(client.ask::<()>(&cmd("FLUSHALL")).await?)).await?;
         client.set("{1}1", "new").await?;
 
-        cluster.kill9_all()?;
+        (0..2).try_for_each(|node| cluster.node_mut(node)?.kill9())?;
         cluster.restart_all().await?;
         cluster.wait_converged(LIMIT).await?;
         cluster.assert_copies_equal(2).await?;
@@ -89,6 +89,18 @@ fn with_a_history_a_large_flush_records_each_deletion() {
         fill(&mut client).await?;
         client.ask::<()>(&cmd("FLUSHALL")).await?;
         ensure!(keys(&mut client).await?.is_empty() && has_tombstones(&mut client, "2").await?);
+        Ok(())
+    });
+}
+
+#[test]
+fn flush_waits_for_a_failover() {
+    with_cluster(Builder::new(3).arg("--request-timeout-ms", "60000"), LIMIT, async |cluster| {
+        let mut client = cluster.node(0)?.client().await?;
+        client.set("key", "old").await?;
+        cluster.node_mut(2)?.kill9()?;
+        client.ask::<()>(&cmd("FLUSHDB")).await?;
+        ensure!(client.get("key").await?.is_none());
         Ok(())
     });
 }

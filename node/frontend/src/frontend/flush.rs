@@ -20,6 +20,8 @@ use crate::tracking::Invalidation;
 const IN_FLIGHT_MAX: usize = 256;
 /// Keys from which on partitions are dropped. That pauses their requests, and gives readers of changes a gap.
 const LARGE_KEYS: u64 = 50_000;
+/// Attempts to count the keys. Each waits a second for a primary, so together they outlast a failover.
+const COUNT_TRIES: usize = 4;
 
 /// Removes all keys but those of `kept`. Returns how many existed.
 ///
@@ -56,7 +58,12 @@ async fn drop_partitions(
     if !kept.is_empty() {
         return Ok(0);
     }
-    let mut sizes = keyspace.count_databases().await?;
+    let (mut counted, mut tries) = (keyspace.count_databases().await, 1..COUNT_TRIES);
+    while counted.is_err() && tries.next().is_some() {
+        counted = keyspace.count_databases().await;
+    }
+    // Without a count the walk does all, or reports the cause.
+    let mut sizes = counted.unwrap_or_default();
     sizes.retain(|stored, _| only.is_none_or(|only| only == *stored));
     match sizes.values().map(|size| size.keys).sum() {
         keys @ LARGE_KEYS.. => keyspace.empty_partitions(only).await.map(|()| keys),
