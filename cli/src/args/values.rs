@@ -69,7 +69,10 @@ pub(crate) enum Rate {
 }
 
 fn parse_pace(text: &str) -> Result<Rate, String> {
-    if text == "auto" { Ok(Rate::Auto) } else { parse_rate(text).map(Rate::Fixed) }
+    match text {
+        "auto" => Ok(Rate::Auto),
+        _ => parse_rate(text).map(Rate::Fixed).map_err(|wrong| format!("{wrong} or auto")),
+    }
 }
 
 /// Parses `64K`, `10M` or `full`, in bytes per second; 0: no limit.
