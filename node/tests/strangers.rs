@@ -250,7 +250,8 @@ async fn replayed_connection_is_refused(stranger: &Network, node: &Node) -> Resu
     let _ = again.write_all(&recording).await;
     let mut answer = Vec::new();
     let _ = tokio::time::timeout(SOON, again.read_to_end(&mut answer)).await?;
-    ensure!(answer.len() < 300, "a replay got {} bytes", answer.len());
+    // The names of the protocols, and the first flight of the handshake.
+    ensure!(answer.len() < 430, "a replay got {} bytes", answer.len());
     eventually("a refused handshake", SOON, async || {
         ensure!(refused(node, "handshake").await? == before + 1);
         Ok(())

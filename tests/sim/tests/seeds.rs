@@ -24,10 +24,10 @@ const BUG_SEEDS_MAX: u64 = 2_000;
 const RARE_BUGS: [(&str, u64); 6] = [
     ("OverwriteUnmerged", 207),
     ("ForgetfulVoter", 140),
-    ("NoFencing", 95),
+    ("NoFencing", 23),
     ("RevealPrepared", 54),
-    ("HideAbandoned", 54),
-    ("SplitBatch", 40),
+    ("HideAbandoned", 11),
+    ("SplitBatch", 16),
 ];
 /// The same for the bugs of collections and scripts, whose seeds take the kinds of faults in turn.
 const BUGS_OF_COLLECTIONS: [(&str, u64); 20] = [
@@ -48,8 +48,8 @@ const BUGS_OF_COLLECTIONS: [(&str, u64); 20] = [
     ("IgnoreReceipt", 15),
     ("KeepUndelivered", 4),
     ("ReportLineOnce", 4),
-    ("PopWithoutReceipt", 19),
-    ("UnlockAtPrepare", 5),
+    ("PopWithoutReceipt", 28),
+    ("UnlockAtPrepare", 38),
     ("ColdReadUnchecked", 11),
 ];
 
