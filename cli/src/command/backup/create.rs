@@ -172,7 +172,7 @@ fn print(
     if sums.again > 0 {
         text.push_str(&format!(
             "\n{} partitions were copied as a whole, because the nodes no longer knew all their changes; a \
-             tombstone_keep_s above the time between two backups avoids most of that, except after a large flush",
+             tombstone_keep_s above the time between two backups avoids most of that, except after a flush",
             count(sums.again)
         ));
     }
