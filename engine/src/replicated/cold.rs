@@ -80,7 +80,7 @@ impl Store {
     }
 
     /// Sets the size of the data files above which copies, changes and searches for expired keys read cold
-    /// records past the page cache. By default there is none.
+    /// records without caching them. The default is unlimited.
     pub fn set_cacheable_bytes(&self, bytes: u64) {
         self.0.files.set_cacheable_bytes(bytes);
     }
