@@ -21,6 +21,7 @@ mod error;
 #[cfg(any(test, feature = "internals"))]
 #[doc(hidden)]
 pub mod fuzz;
+mod gathered;
 pub mod gossip;
 mod link;
 mod muxer;

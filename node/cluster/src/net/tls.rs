@@ -8,7 +8,6 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use futures::io::BufWriter;
 use futures::{AsyncRead, AsyncWrite};
 use futures_rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use futures_rustls::rustls::client::danger::{
@@ -28,14 +27,14 @@ use futures_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use libp2p::PeerId;
 use libp2p::identity::{Keypair, PublicKey, ed25519};
 
+use super::gathered::Gathered;
+
 /// The DER before the 32 bytes of an ed25519 key, public and private (RFC 8410).
 const PUBLIC_PREFIX: &[u8] = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00";
 const PRIVATE_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
-/// Bytes that are gathered before they are encrypted: each write to TLS is a system call.
-const GATHERED_BYTES: usize = 60 << 10;
 
-/// An encrypted connection.
-pub(super) type Channel<T> = Box<BufWriter<TlsStream<T>>>;
+/// An encrypted connection. It gathers its writes, because each one to TLS is a system call.
+pub(super) type Channel<T> = Box<Gathered<TlsStream<T>>>;
 
 /// Returns whether this processor has instructions for AES.
 pub(super) fn is_fast() -> bool {
@@ -101,7 +100,7 @@ impl Tls {
 fn identify<T: AsyncRead + AsyncWrite + Unpin>(stream: TlsStream<T>) -> io::Result<(PeerId, Channel<T>)> {
     let presented = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
     let key = presented.ok_or(Error::NoCertificatesPresented).and_then(key_in).map_err(io::Error::other)?;
-    Ok((PublicKey::from(key).to_peer_id(), Box::new(BufWriter::with_capacity(GATHERED_BYTES, stream))))
+    Ok((PublicKey::from(key).to_peer_id(), Box::new(Gathered::new(stream))))
 }
 
 fn key_in(presented: &CertificateDer<'_>) -> Result<ed25519::PublicKey, Error> {

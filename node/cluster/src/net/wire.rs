@@ -175,11 +175,13 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
 pub(super) struct FrameReader {
     buffer: BytesMut,
     body_bytes_max: usize,
+    /// Bytes of the body of the last frame.
+    last_len: usize,
 }
 
 impl FrameReader {
     pub(super) fn new(body_bytes_max: usize) -> Self {
-        Self { buffer: BytesMut::new(), body_bytes_max }
+        Self { buffer: BytesMut::new(), body_bytes_max, last_len: 0 }
     }
 
     /// Returns the bytes of memory for received bytes that are not part of a returned frame.
@@ -216,8 +218,15 @@ impl FrameReader {
             return Err(WireError::TooLong { found: len, limit: self.body_bytes_max });
         }
         if self.buffer.len() < HEADER_BYTES + len {
+            // A buffer that grows copies its bytes again. But a header alone must not take memory.
+            let room = HEADER_BYTES + len + WRITE_BYTES;
+            if self.buffer.capacity() < HEADER_BYTES + len && room <= 2 * self.last_len {
+                let received = std::mem::replace(&mut self.buffer, BytesMut::with_capacity(room));
+                self.buffer.extend_from_slice(&received);
+            }
             return Ok(None);
         }
+        self.last_len = len;
         self.buffer.advance(HEADER_BYTES);
         Ok(Some(Frame { kind, id, body: self.buffer.split_to(len).freeze() }))
     }
@@ -246,6 +255,20 @@ mod tests {
             let expected = [(Kind::Call, 7, Bytes::from("first")), (Kind::Answer, u64::MAX, Bytes::new())];
             assert_eq!(seen, expected);
         }
+    }
+
+    #[test]
+    fn header_reserves_memory_only_after_a_frame_of_similar_length() {
+        let (long, mut reader) = (frame(Kind::Call, 1, &vec![7; 500_000]), FrameReader::new(BODY_BYTES_MAX));
+        for is_reserved in [false, true] {
+            reader.feed(&long[..100]);
+            assert!(reader.next().unwrap().is_none());
+            assert_eq!(reader.held() >= long.len(), is_reserved);
+            reader.feed(&long[100..]);
+            assert!(reader.next().unwrap().unwrap().body == long[HEADER_BYTES..]);
+        }
+        reader.feed(&header(Kind::Call, 2, 50_000_000));
+        assert!(reader.next().unwrap().is_none() && reader.held() <= 2 * long.len());
     }
 
     #[test]
