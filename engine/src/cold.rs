@@ -4,9 +4,14 @@
 //! the keydir has exactly the entry by which it was read. Loading fails silently: the read that follows meets
 //! any error again.
 
+mod loader;
+
 use std::cell::Cell;
 use std::io;
 
+use smallvec::SmallVec;
+
+pub use self::loader::{Loader, suits_loader};
 use crate::core::{Core, is_meant};
 use crate::data_file::{Caching, Stored};
 use crate::error::{IoError, ReadError};
@@ -41,7 +46,7 @@ pub fn if_cached<T>(walk: impl FnOnce() -> T) -> Option<T> {
 
 /// Records that were read from disk ahead of their use.
 #[derive(Debug, Default)]
-pub struct Loaded(Vec<(Entry, Stored)>);
+pub struct Loaded(SmallVec<[(Entry, Stored); 1]>);
 
 impl Loaded {
     /// Reads the records of these entries at once, and adds them.
@@ -70,7 +75,7 @@ pub(crate) struct ReadAhead<'a, I> {
     loaded: Loaded,
 }
 
-impl<'a, I: Iterator<Item = (Partition, u64)>> ReadAhead<'a, I> {
+impl<'a, I: Iterator<Item = (Partition, u64)> + Clone> ReadAhead<'a, I> {
     /// Creates the reader of a walk that reads these places, in this order.
     pub(crate) fn new(core: &'a Core, places: I, caching: Caching) -> Self {
         Self { core, caching, places, examined: 0, loaded: Loaded::default() }
@@ -95,6 +100,7 @@ impl<'a, I: Iterator<Item = (Partition, u64)>> ReadAhead<'a, I> {
 
     fn examine(&mut self, bytes_max: u64) -> Result<(), ReadError> {
         let (mut entries, mut bytes) = (Vec::new(), 0);
+        self.core.keydir.prefetch_entries(self.places.clone().take(AHEAD_RECORDS_MAX));
         for (partition, position) in self.places.by_ref().take(AHEAD_RECORDS_MAX) {
             self.examined += 1;
             for entry in self.core.keydir.entries_at(partition, position).as_slice() {

@@ -8,16 +8,19 @@
 //! so that a read of an open file writes no shared memory.)
 
 mod cold;
+mod unawaited;
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
 
-pub(crate) use self::cold::Caching;
+pub(crate) use self::cold::{Caching, LARGE_BYTES};
+use self::unawaited::Direct;
+pub(crate) use self::unawaited::RecordReads;
 use crate::error::{IoError, ReadError};
 use crate::file_system::{FileHandle, FileSystem, Mapping, OpenMode};
 use crate::format::{FileHeader, FileKind, Header, Kind, Parsed, RECORD_HEADER_LEN, Salt, bound_of};
@@ -80,6 +83,8 @@ const LOST: u8 = 4;
 struct Content {
     mapping: Option<Mapping>,
     handle: Arc<dyn FileHandle>,
+    /// Opened by the first read that wants it.
+    direct: OnceLock<Option<Direct>>,
 }
 
 impl DataFile {
@@ -112,7 +117,8 @@ impl DataFile {
         (len, map_len): (u64, Option<u64>),
     ) -> Self {
         let mapping = map_len.and_then(|len| file.map(len).ok().flatten());
-        let active = Self::new(slot, path, header, Some(Content { mapping, handle: file }));
+        let active =
+            Self::new(slot, path, header, Some(Content { mapping, handle: file, direct: OnceLock::new() }));
         active.grown_to(len);
         active
     }
@@ -513,7 +519,7 @@ impl FileTable {
         }
         let handle = self.open_handle(file)?;
         let mapping = if self.maps { handle.map(file.len()).ok().flatten() } else { None };
-        let content = Arc::new(Content { mapping, handle });
+        let content = Arc::new(Content { mapping, handle, direct: OnceLock::new() });
         file.content.store(Some(content.clone()));
         self.admit(&mut open, file.clone());
         Ok(content)
@@ -525,7 +531,7 @@ impl FileTable {
 
     /// Adds a sealed file to the open ones, and closes the least recently used ones above the limit.
     fn admit(&self, open: &mut Vec<Arc<DataFile>>, file: Arc<DataFile>) {
-        while open.len() >= self.max_open {
+        while open.iter().map(|file| file.descriptors()).sum::<usize>() >= self.max_open {
             let oldest =
                 open.iter().enumerate().min_by_key(|(_, file)| file.last_used.load(Ordering::Relaxed));
             let Some((index, _)) = oldest else { break };

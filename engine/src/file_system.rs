@@ -10,9 +10,11 @@
 pub(crate) mod batch;
 mod faulty;
 mod mapping;
+pub(crate) mod open_reads;
 pub(crate) mod passing;
 mod real;
 pub mod uring;
+pub(crate) mod write_behind;
 
 use std::fmt::Debug;
 use std::io;

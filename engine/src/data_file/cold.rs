@@ -14,7 +14,7 @@ use crate::file_system::batch::{Read, open_direct, read_all};
 use crate::probing;
 
 /// Length from which on filling the page cache costs several times as much as the read itself.
-const LARGE_BYTES: u32 = 32 << 10;
+pub(crate) const LARGE_BYTES: u32 = 32 << 10;
 /// One in so many reads of large records fills the page cache. So a popular one is soon cached, and one that
 /// is read once displaces nothing ("bimodal insertion", Qureshi et al. 2007).
 const READS_PER_ADMISSION: u64 = 8;
@@ -43,7 +43,7 @@ struct Stretch {
 
 impl DataFile {
     /// Returns offset and length of a record, within the written bytes.
-    fn extent(&self, at: Location) -> (u64, usize) {
+    pub(super) fn extent(&self, at: Location) -> (u64, usize) {
         let offset = u64::from(at.offset);
         (offset, u64::from(at.len).min(self.len().saturating_sub(offset)) as usize)
     }

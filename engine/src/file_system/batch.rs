@@ -11,7 +11,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
 use bytes::Bytes;
-use rustix::fs::{Advice, fadvise};
+use rustix::fs::{Advice, AtFlags, StatxFlags, fadvise, statx};
 
 use super::uring::{self, Transfer};
 
@@ -21,6 +21,13 @@ const BLOCK_BYTES: usize = 4 << 10;
 /// Opens a file for reads that pass the page cache by; `None` if that fails or its file system has none.
 pub(crate) fn open_direct(path: &Path) -> Option<File> {
     OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(path).ok()
+}
+
+/// Returns the least alignment of direct reads that a file is known to allow.
+pub(crate) fn direct_step(file: &File) -> usize {
+    let stated = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN);
+    let step = stated.map_or(0, |stated| stated.stx_dio_offset_align.max(stated.stx_dio_mem_align));
+    if step == 0 { BLOCK_BYTES } else { step as usize }
 }
 
 /// One read of a batch.

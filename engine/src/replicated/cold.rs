@@ -1,7 +1,7 @@
 //! The reads of a [`Store`] that heed the page cache: see [`crate::cold`].
 
 use super::Store;
-use crate::cold::{Loaded, ReadAhead};
+use crate::cold::{Loaded, Loader, ReadAhead};
 use crate::data_file::Caching;
 use crate::error::ReadError;
 use crate::keydir::{Found, position_of};
@@ -41,6 +41,17 @@ impl Store {
         entries.sort_unstable_by_key(|entry: &Entry| entry.position);
         entries.dedup();
         loaded.load(&self.0, &entries, Caching::Client);
+    }
+
+    /// Queues the load of a key's record. Returns the tag if that is left to [`Store::load`].
+    ///
+    /// `is_busy`: most loads bypass the page cache, whose filling doubles their cost.
+    #[must_use]
+    pub fn queue_load<T>(&self, loader: &mut Loader<T>, key: &[u8], is_busy: bool, tag: T) -> Option<T> {
+        match self.found(key).as_slice() {
+            [entry] => loader.push(&self.0.files, *entry, is_busy, tag),
+            _ => Some(tag),
+        }
     }
 
     /// Returns the loaded record of a key, if it is still the newest published one. Reads no disk.

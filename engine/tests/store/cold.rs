@@ -1,9 +1,10 @@
 //! Records outside the page cache: who reads them, and what that leaves in the cache.
 
-use std::path::Path;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use caskade_engine::cold::{Loaded, if_cached};
+use caskade_engine::cold::{Loaded, Loader, if_cached};
 use caskade_engine::replicated::{Store, position_of};
 use caskade_engine::slots::partition_of;
 use caskade_engine::testing::{Fault, FaultyFileSystem, FileCall};
@@ -141,4 +142,87 @@ fn scrubs_copies_and_merges_leave_cold_records_outside_the_page_cache() {
     let scrubbed: u64 = store.sealed_files().iter().map(|file| store.scrub(*file, 0, u64::MAX).bytes).sum();
     assert!((400 << 14..500 << 14).contains(&scrubbed), "{scrubbed}");
     assert!(cold() >= cold_min, "a scrub has filled the cache");
+}
+
+/// Returns a store with these records in one real file, and that file; `None` without io_uring.
+fn store_for_loader(folder: &Path, all: &[Record]) -> Option<(Store, PathBuf)> {
+    assert_eq!(Loader::<()>::new().is_ok(), caskade_engine::uring::check().is_ok());
+    caskade_engine::uring::check().ok()?;
+    let store = Store::open(options(folder)).unwrap().0;
+    store.apply(all.to_vec()).unwrap();
+    let store = reopen_cold(store, folder);
+    // The probe opens the file, as it does before each load of a node.
+    store.is_cold(&all[0].key);
+    let paths = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let data = paths.filter(|path| path.extension().is_some_and(|extension| extension == "data"));
+    Some((store, data.max_by_key(|path| path.metadata().unwrap().len()).unwrap()))
+}
+
+/// Starts as many loads as a loader takes, runs `meanwhile`, and returns each record with its loaded one.
+fn load_beside<'a>(
+    store: &Store,
+    all: &'a [Record],
+    is_busy: bool,
+    meanwhile: impl FnOnce(),
+) -> Vec<(&'a Record, Option<Record>)> {
+    let mut loader = Loader::new().unwrap();
+    let started =
+        all.iter().filter(|it| store.queue_load(&mut loader, &it.key, is_busy, *it).is_none()).count();
+    meanwhile();
+    let mut ended = Vec::new();
+    while ended.len() < started {
+        let _ = loader.submit();
+        std::thread::yield_now();
+        ended.extend(loader.pop().map(|(record, loaded)| (record, store.read_loaded(&record.key, &loaded))));
+    }
+    assert!(loader.pop().is_none() && !loader.is_full());
+    ended
+}
+
+#[test]
+fn loader_reads_any_length_and_alignment_up_to_the_end_of_the_file_and_returns_the_excess() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut all = records(1, (0..300).map(|number| [70_001, 0, 400, 4000, 32 << 10, 1][number % 6] + number));
+    let Some((store, _)) = store_for_loader(folder.path(), &all) else { return };
+    for is_busy in [true, true, false, false] {
+        let ended = load_beside(&store, &all, is_busy, || ());
+        assert_eq!(ended.len(), 128);
+        assert!(ended.iter().all(|(record, loaded)| loaded.as_ref() == Some(record)));
+        all.reverse();
+    }
+    assert_eq!(store.queue_load(&mut Loader::new().unwrap(), b"absent", true, 7), Some(7));
+}
+
+#[test]
+fn load_yields_nothing_of_a_record_that_is_replaced_moved_damaged_or_cut_meanwhile() {
+    let open = |path: &Path| std::fs::OpenOptions::new().write(true).open(path).unwrap();
+    for (fault, is_busy) in (0..4).flat_map(|fault| [(fault, true), (fault, false)]) {
+        let (folder, all) = (tempfile::tempdir().unwrap(), records(1, [10_000; 20]));
+        let Some((store, path)) = store_for_loader(folder.path(), &all) else { return };
+        let ended = load_beside(&store, &all, is_busy, || match fault {
+            0 => store.apply(records(2, [10_000; 5])).unwrap(),
+            1 => {
+                store.apply(records(2, [10_000; 15])).unwrap();
+                store.merge().unwrap();
+            }
+            2 => open(&path).write_all_at(b"damage", 5000).unwrap(),
+            _ => open(&path).set_len(35_000).unwrap(),
+        });
+        assert!(ended.iter().all(|(record, loaded)| loaded.iter().all(|loaded| loaded == *record)));
+        let whole = ended.iter().filter(|(_, loaded)| loaded.is_some()).count();
+        assert_eq!((ended.len(), whole), (20, [15, 0, 19, 3][fault]), "fault {fault}");
+    }
+}
+
+#[test]
+fn loads_of_a_busy_thread_bring_only_some_records_into_the_page_cache() {
+    let (folder, all) = (tempfile::tempdir().unwrap(), records(1, [10_000; 128]));
+    let Some((store, _)) = store_for_loader(folder.path(), &all) else { return };
+    let cold = || all.iter().filter(|record| store.is_cold(&record.key)).count();
+    // The kernel may keep or drop some pages by itself.
+    let half = cold() / 2;
+    load_beside(&store, &all, true, || ());
+    assert!((half..all.len()).contains(&cold()));
+    load_beside(&store, &all, false, || ());
+    assert!(cold() <= half);
 }
