@@ -79,12 +79,12 @@ def probe_beside(server: Any, load: str) -> tuple[float, float]:
 def compare_probes(server: Any, size: int, keys: int, requests: int) -> None:
     """Prints the p99 of a cached key beside cached reads at the rate of cold ones, and beside these."""
     rounds, cached_keys = [], CACHED_BYTES // size
-    # Only some reads of a large value fill the page cache.
-    passes = 1 if size < PAGE_BYTES else 48
+    # Only some reads fill the page cache: of short values all, if they come slowly.
+    warming = f"-n {cached_keys} --rps 7000" if size < PAGE_BYTES else f"-n {cached_keys * 48}"
     for _ in range(speed.ARGS.rounds):
         drop_from_cache(server)
         cold_figures = probe_beside(server, f"-n {requests} -r {keys}")
-        probe_beside(server, f"-n {cached_keys * passes} -r {cached_keys} --sequential")
+        probe_beside(server, f"{warming} -r {cached_keys} --sequential")
         rounds.append([*probe_beside(server, f"-n {requests} -r {cached_keys} --rps {cold_figures[1]:.0f}"), *cold_figures])
     speed.print_row(f"p99 of a cached key beside cached, cold GETs of {size >> 10} KiB", rounds)
 

@@ -129,6 +129,12 @@ impl Home {
         }
     }
 
+    /// Returns whether the present thread is one of clients.
+    #[doc(hidden)]
+    pub fn exists() -> bool {
+        HOME.with_borrow(Option::is_some)
+    }
+
     fn is_here(self: &Arc<Self>) -> bool {
         HOME.with_borrow(|home| home.as_ref().is_some_and(|home| Arc::ptr_eq(home, self)))
     }

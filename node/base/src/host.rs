@@ -103,6 +103,12 @@ impl Host {
         self.start(self.supervisor.essential(part, task))
     }
 
+    /// Starts a task like [`Host::spawn`], on the caller's runtime, which must be one of the real machine.
+    #[doc(hidden)]
+    pub fn spawn_here(&self, task: impl Future<Output = ()> + Send + 'static) {
+        tokio::spawn(self.supervisor.watched(task));
+    }
+
     /// Starts work that waits for the disk, on a thread of its own. Callable from any thread.
     #[doc(hidden)]
     pub fn spawn_reader(&self, work: impl FnOnce() + Send + 'static) {

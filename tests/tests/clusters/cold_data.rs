@@ -76,6 +76,26 @@ fn cold_data_are_read_changed_listed_and_copied_through_io_uring() {
 }
 
 #[test]
+fn thousands_of_cold_reads_at_once_get_their_own_values() {
+    with_own_nodes(LIMIT, async || {
+        let mut cluster = Builder::new(1).start().await?;
+        let strings =
+            Vec::from_iter((0..8000).map(|number| (format!("key-{number}"), format!("{number:3000}"))));
+        cluster.node(0)?.client().await?.set_all(&strings).await?;
+        cool(&mut cluster).await?;
+        let addr = &cluster.addrs()[0];
+        let read = async |share: &[(String, String)]| {
+            let mut pipeline = redis::pipe();
+            share.iter().for_each(|(key, _)| _ = pipeline.get(key));
+            let values: Vec<String> = Client::connect(addr).await?.pipeline(&pipeline).await?;
+            ensure!(values.iter().eq(share.iter().map(|(_, value)| value)));
+            Ok(())
+        };
+        try_join_all(strings.chunks(200).map(read)).await.map(drop)
+    });
+}
+
+#[test]
 fn node_that_may_not_use_io_uring_reports_it_and_does_the_same() {
     with_own_nodes(LIMIT, async || {
         let folder = tempfile::tempdir()?;

@@ -24,7 +24,7 @@ const STARTS: [(&str, usize); 19] = [
     ("node/frontend/src/frontend/resp/commands/other_nodes.rs", 1),
     ("node/frontend/src/frontend/server.rs", 2),
     ("node/frontend/src/frontend/threads.rs", 3),
-    ("node/base/src/host.rs", 2),
+    ("node/base/src/host.rs", 3),
     ("node/config/src/logging/mod.rs", 1),
     ("node/cluster/src/net/link.rs", 1),
     ("node/cluster/src/net/swarm.rs", 3),

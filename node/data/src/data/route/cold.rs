@@ -11,6 +11,7 @@ use caskade_engine::cold::Loaded;
 use smallvec::{SmallVec, smallvec};
 
 use super::cold_queue::{Cold, Job, named_keys, transaction_of};
+use super::own_loads;
 use super::router::Router;
 use crate::data::cells::Reply;
 use crate::data::execute::{Executed, Readable};
@@ -63,7 +64,12 @@ impl Router {
                 break;
             }
         }
-        self.cold.push(Job { partition, operation, keys, bytes, reply, loads: 0, stale, _waiting: waiting });
+        self.load(Job { partition, operation, keys, bytes, reply, loads: 0, stale, _waiting: waiting });
+    }
+
+    fn load(self: &Arc<Self>, job: Job) {
+        let left = if job.loads < LOADS_MAX { own_loads::offer(self, job) } else { Some(job) };
+        left.into_iter().for_each(|job| self.cold.push(job));
     }
 
     /// Serves batches until none is left.
@@ -87,13 +93,13 @@ impl Router {
         }
     }
 
-    fn execute_again(self: &Arc<Self>, job: Job, readable: Readable<'_>) {
+    pub(super) fn execute_again(self: &Arc<Self>, job: Job, readable: Readable<'_>) {
         let readable = job.stale.as_ref().map_or(readable, Readable::Stale);
         match self.cells.execute_on(job.partition, &job.operation, job.reply, readable) {
             Executed::Cold(key, reply) => {
                 let loads = if job.bytes > REPEATED_BYTES_MAX { LOADS_MAX } else { job.loads + 1 };
                 let bytes = self.shared.engine.record_bytes(&key);
-                self.cold.push(Job { keys: smallvec![key], bytes, reply, loads, ..job });
+                self.load(Job { keys: smallvec![key], bytes, reply, loads, ..job });
             }
             executed => self.pass_on(job.partition, job.operation, executed),
         }

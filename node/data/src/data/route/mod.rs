@@ -16,6 +16,7 @@ mod guesses;
 mod hold;
 mod lanes;
 mod once;
+mod own_loads;
 mod parked;
 mod reads;
 mod recent;
