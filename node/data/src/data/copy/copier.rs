@@ -19,8 +19,8 @@ use crate::data::shared::{RESUME_PAUSE_MS, Shared};
 use crate::data::tasks::TaskBoard;
 use crate::id::{Epoch, NodeId, Partition, Term};
 
-/// Upper bound of the partitions that one node copies at once; half as many at a limited rate.
-const COPIES_MAX: usize = 8;
+/// Upper bound of the partitions that one node copies at once; a quarter as many at a limited rate.
+const COPIES_MAX: usize = 16;
 /// Time limit for the commit of a proposal, after which it is proposed again.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -123,7 +123,7 @@ impl Copier {
                 self.shared.progress.wait_until(PAUSED_PAUSE, || !self.must_wait(copy)).await;
                 continue;
             }
-            let permits = if self.reconciler.pace.is_free() { 1 } else { 2 };
+            let permits = if self.reconciler.pace.is_free() { 1 } else { 4 };
             let Ok(permit) = self.permits.acquire_many(permits).await else {
                 break;
             };
