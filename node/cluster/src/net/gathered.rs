@@ -1,7 +1,7 @@
 //! Gathers short writes into long ones, in a buffer whose bytes begin in the middle of a page.
 //!
 //! yamux and rustls each put a few bytes of header before what they copy. Between buffers that both begin at
-//! a page, such a copy takes five times as long on some processors ("4K aliasing"), as with a `BufWriter`.
+//! a page, such a copy is much slower on some processors ("4K aliasing"), as with a `BufWriter`.
 
 use std::io;
 use std::pin::Pin;

@@ -1,4 +1,4 @@
-//! Operations that have found a cold record: reader threads load it, and execute the operation again.
+//! Operations that have found a cold record: [`own_loads`] or a reader loads it, and executes them again.
 //!
 //! A reader requests the records of a whole batch at once, and holds no lock while it waits. Invariant: the
 //! new execution checks role and lease itself, and uses a loaded record only if the keydir still points to

@@ -15,7 +15,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 
-use super::cold_queue::Job;
+use super::cold_queue::{Job, transaction_of};
 use super::router::Router;
 use crate::data::execute::Readable;
 use crate::exchange::Home;
@@ -102,9 +102,10 @@ impl Loads {
             }
             let Some(load) = first.take().or_else(|| self.queue.try_recv().ok()) else { return };
             let (router, key) = (Arc::clone(&load.0), load.1.keys[0].clone());
-            if let Some(refused) =
-                router.shared.engine.queue_load(loader, &key, self.rate.count(now_ms), load)
-            {
+            // An operation on several records finds its earlier ones only in the page cache.
+            let reads_one = load.1.loads == 0 && transaction_of(&load.1.operation).is_none();
+            let is_busy = self.rate.count(now_ms) && reads_one;
+            if let Some(refused) = router.shared.engine.queue_load(loader, &key, is_busy, load) {
                 router.cold.push(refused.1);
             }
         }
