@@ -14,7 +14,6 @@ pub(crate) mod open_reads;
 pub(crate) mod passing;
 mod real;
 pub mod uring;
-pub(crate) mod write_behind;
 
 use std::fmt::Debug;
 use std::io;

@@ -13,7 +13,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::data_file::{DataFile, FileTable, Location, Pin};
 use crate::directory::Directory;
 use crate::error::{AppendError, IoError};
-use crate::file_system::write_behind::write_before_sync;
 use crate::file_system::{FileHandle, MAPPING_STEP, WritableMapping};
 use crate::format::{
     FILE_HEADER_LEN, FileHeader, FileKind, Header, Kind, MARK_LEN, RECORD_HEADER_LEN, Salt, encode_mark,
@@ -52,7 +51,6 @@ pub(crate) struct Writer {
     /// Size in bytes at which the next file is begun early; merges set it by the size of the store.
     file_limit: Arc<AtomicU64>,
     preallocates: bool,
-    syncs_each_group: bool,
     /// Whether short writes use the window, which saves a system call each. Useless where each group is
     /// synced.
     maps: bool,
@@ -173,7 +171,6 @@ impl Writer {
             max_file_size: options.max_file_size,
             file_limit: Arc::new(AtomicU64::new(options.max_file_size)),
             preallocates: options.sync == SyncPolicy::Always || options.map_files,
-            syncs_each_group: options.sync == SyncPolicy::Always,
             maps: options.map_files && options.sync != SyncPolicy::Always,
             window: None,
             end,
@@ -297,9 +294,6 @@ impl Writer {
     /// Writes at the end of the records, into preallocated space or, if there is none, beyond it.
     fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
         let end = self.end;
-        if self.syncs_each_group {
-            return write_before_sync(&*self.file, bytes, end);
-        }
         match self.window_for(bytes.len()) {
             Some(window) => window.write(bytes, end),
             None => self.file.write_all_at(bytes, end),
