@@ -305,6 +305,8 @@ pub(crate) struct FileTable {
     large_reads: AtomicU64,
     /// Sealed files that are open. Its lock also serialises opening and closing, and inserting and removing.
     open: Mutex<Vec<Arc<DataFile>>>,
+    /// Whether reads in flight have kept more files open than the limit.
+    is_crowded: AtomicBool,
     last_slot: Mutex<FileSlot>,
 }
 
@@ -321,6 +323,7 @@ impl FileTable {
             cacheable_bytes: AtomicU64::new(u64::MAX),
             large_reads: AtomicU64::new(0),
             open: Mutex::default(),
+            is_crowded: AtomicBool::new(false),
             last_slot: Mutex::new(0),
         }
     }
@@ -531,15 +534,31 @@ impl FileTable {
 
     /// Adds a sealed file to the open ones, and closes the least recently used ones above the limit.
     fn admit(&self, open: &mut Vec<Arc<DataFile>>, file: Arc<DataFile>) {
-        while open.iter().map(|file| file.descriptors()).sum::<usize>() >= self.max_open {
-            let oldest =
-                open.iter().enumerate().min_by_key(|(_, file)| file.last_used.load(Ordering::Relaxed));
-            let Some((index, _)) = oldest else { break };
-            open.swap_remove(index).content.store(None);
-        }
+        self.make_room(open, 1);
         let now = self.openings.fetch_add(1, Ordering::Relaxed) + 1;
         file.last_used.store(now, Ordering::Relaxed);
         open.push(file);
+    }
+
+    /// Closes files that no read holds, until so many more descriptors fit. Returns whether they do.
+    fn make_room(&self, open: &mut Vec<Arc<DataFile>>, more: usize) -> bool {
+        let is_idle = |file: &DataFile| file.content.load().iter().all(|it| Arc::strong_count(it) == 1);
+        let fits = loop {
+            if open.iter().map(|file| file.descriptors()).sum::<usize>() + more <= self.max_open {
+                break true;
+            }
+            let idle = open.iter().enumerate().filter(|(_, file)| is_idle(file));
+            let oldest = idle.min_by_key(|(_, file)| file.last_used.load(Ordering::Relaxed));
+            let Some((index, _)) = oldest else { break false };
+            open.swap_remove(index).content.store(None);
+        };
+        self.is_crowded.store(!fits, Ordering::Relaxed);
+        fits
+    }
+
+    /// Returns whether another read may hold its file open while it is in flight.
+    fn has_room(&self) -> bool {
+        !self.is_crowded.load(Ordering::Relaxed) || self.make_room(&mut self.open.lock(), 0)
     }
 }
 

@@ -22,6 +22,11 @@ impl IoError {
         matches!(self.source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
     }
 
+    /// Returns whether no file descriptor was left. That says nothing about the file or its disk.
+    pub fn is_no_descriptor(&self) -> bool {
+        matches!(self.source.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
+    }
+
     pub(crate) fn new(action: &'static str, path: impl Into<PathBuf>, source: io::Error) -> Self {
         Self { action, path: path.into(), source: Arc::new(source) }
     }
@@ -178,6 +183,13 @@ pub enum ReadError {
     /// The operating system reported an error.
     #[error(transparent)]
     Io(#[from] IoError),
+}
+
+impl ReadError {
+    /// Returns whether no file descriptor was left, so that the record may be whole.
+    pub fn is_no_descriptor(&self) -> bool {
+        matches!(self, Self::Io(error) if error.is_no_descriptor())
+    }
 }
 
 /// Reason why keys could not be scanned in order.

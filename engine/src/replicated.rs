@@ -359,7 +359,7 @@ impl Store {
 
     /// Verifies about `bytes_max` bytes of records of a complete data file, from `from` on: 0, or the `next`
     /// of a former step. A removed file has nothing to verify. Where the disk fails to read, the rest of the
-    /// file counts as damaged.
+    /// file counts as damaged. Without a free file descriptor, the step reads nothing and `next` is `from`.
     pub fn scrub(&self, file_id: u64, from: u64, bytes_max: u64) -> Scrubbed {
         scrub::scrub(&self.0, file_id, from, bytes_max)
     }

@@ -121,7 +121,8 @@ pub(crate) fn tombstone_of_damaged(
 pub(crate) fn forget_damaged(core: &Core, partition: Partition, position: u64, version: Version) -> bool {
     let found = core.keydir.entries_at(partition, position);
     let entry = found.as_slice().iter().find(|entry| entry.version() == version);
-    entry.is_some_and(|entry| core.read_entry(entry).is_err() && core.keydir.forget(partition, entry))
+    let is_damaged = |entry: &Entry| core.read_entry(entry).is_err_and(|error| !error.is_no_descriptor());
+    entry.is_some_and(|entry| is_damaged(entry) && core.keydir.forget(partition, entry))
 }
 
 /// Appends a record again and points the keydir to the copy, if the keydir still has the record's version.
@@ -241,6 +242,7 @@ fn walk(core: &Core, file: &DataFile, from: u64, bytes_max: u64) -> Scrubbed {
         Ok(handle) => handle,
         // A merge may have removed the file meanwhile.
         Err(_) if core.sealed_file(file.id).is_none() => return done,
+        Err(error) if error.is_no_descriptor() => return Scrubbed { next: Some(from), ..done },
         Err(error) => {
             done.damaged.push(stretch(from, file.len().saturating_sub(from), &error));
             return done;

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use rustix::fs::{Advice, fadvise};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{DataFile, FileTable, Location, Stored};
+use super::{Content, DataFile, FileTable, Location, Stored};
 use crate::file_system::FileHandle;
 use crate::file_system::batch::{Read, open_direct, read_all};
 use crate::probing;
@@ -38,6 +38,8 @@ struct Stretch {
     at: Location,
     file: Arc<DataFile>,
     handle: Arc<dyn FileHandle>,
+    /// Keeps the file counted among the open ones.
+    _content: Option<Arc<Content>>,
     is_direct: bool,
 }
 
@@ -82,18 +84,30 @@ impl FileTable {
                 let start = u64::from(at.offset) / AROUND_BYTES * AROUND_BYTES;
                 let _ = fadvise(file, start, NonZeroU64::new(AROUND_BYTES), Advice::WillNeed);
             }
-            Some(Stretch { at, file, handle, is_direct })
+            Some(Stretch { at, _content: file.content.load_full(), file, handle, is_direct })
         };
-        let stretches: Vec<Option<Stretch>> = places.iter().map(open).collect();
+        let (mut records, mut stretches) = (Vec::with_capacity(places.len()), Vec::new());
+        for at in places {
+            stretches.push(open(at));
+            if !self.has_room() {
+                records.extend(self.read_together(&std::mem::take(&mut stretches)));
+            }
+        }
+        records.extend(self.read_together(&stretches));
+        records
+    }
+
+    fn read_together(&self, stretches: &[Option<Stretch>]) -> Vec<Option<Stored>> {
         let mut direct = BTreeMap::new();
         for Stretch { file, .. } in stretches.iter().flatten().filter(|stretch| stretch.is_direct) {
             direct.entry(file.id).or_insert_with(|| open_direct(&file.path));
         }
-        let reads = stretches.iter().flatten().filter_map(|Stretch { at, file, handle, is_direct }| {
-            let direct = direct.get(&file.id).and_then(Option::as_ref).filter(|_| *is_direct);
-            let (offset, len) = file.extent(*at);
-            Some(Read::new(direct.or(handle.as_file())?, offset, len, direct.is_some()))
-        });
+        let reads =
+            stretches.iter().flatten().filter_map(|Stretch { at, file, handle, is_direct, .. }| {
+                let direct = direct.get(&file.id).and_then(Option::as_ref).filter(|_| *is_direct);
+                let (offset, len) = file.extent(*at);
+                Some(Read::new(direct.or(handle.as_file())?, offset, len, direct.is_some()))
+            });
         let mut read = read_all(reads.collect());
         let finish = |stretch: &Option<Stretch>| {
             let Stretch { at, file, handle, .. } = stretch.as_ref()?;

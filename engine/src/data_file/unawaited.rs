@@ -50,7 +50,7 @@ impl<T> RecordReads<T> {
 
     /// Queues the read of a record. Returns the tag if there is no room, or the file is not open.
     pub(crate) fn push(&mut self, files: &FileTable, at: Location, is_busy: bool, tag: T) -> Option<T> {
-        let Some(file) = files.get(at.file) else { return Some(tag) };
+        let Some(file) = files.get(at.file).filter(|_| files.has_room()) else { return Some(tag) };
         let Some(content) = file.content.load_full() else { return Some(tag) };
         let Some(cached) = content.handle.as_file() else { return Some(tag) };
         let open = || {

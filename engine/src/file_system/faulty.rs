@@ -42,6 +42,7 @@ struct State {
     tree: Tree,
     control: Control,
     open: BTreeMap<NodeId, Open>,
+    peak_handles: usize,
     locked: Vec<NodeId>,
     moments: Option<Vec<Moment>>,
     /// The files and offsets that were loaded since the last eviction. `None`: all is cached.
@@ -150,6 +151,11 @@ impl FaultyFileSystem {
     /// Returns the number of calls so far, including those that failed.
     pub fn calls(&self) -> u64 {
         self.0.lock().control.calls
+    }
+
+    /// Returns the largest number of handles that were open at one time.
+    pub fn peak_handles(&self) -> usize {
+        self.0.lock().peak_handles
     }
 
     /// Makes later calls fail.
@@ -267,6 +273,7 @@ impl State {
 
     fn opened(&mut self, node: NodeId, path: &Path) {
         self.open.entry(node).or_insert_with(|| Open { handles: 0, path: path.to_owned() }).handles += 1;
+        self.peak_handles = self.peak_handles.max(self.open.values().map(|open| open.handles).sum());
     }
 
     /// Returns the path under which faults match calls on an open file.

@@ -462,7 +462,7 @@ impl Writer {
         let begun = create_active(directory, &self.files, self.salt);
         let (active, file) = begun.map_err(|NotBegun { error, leftover }| match leftover {
             None => AppendError::from(error),
-            Some(path) if error.is_no_space() => {
+            Some(path) if error.is_no_space() || error.is_no_descriptor() => {
                 self.leftover = Some((path, error.clone()));
                 error.into()
             }

@@ -145,9 +145,10 @@ fn scrubs_copies_and_merges_leave_cold_records_outside_the_page_cache() {
 }
 
 /// Returns a store with these records in one real file, and that file; `None` without io_uring.
+#[expect(clippy::print_stderr, reason = "a skipped test says so")]
 fn store_for_loader(folder: &Path, all: &[Record]) -> Option<(Store, PathBuf)> {
     assert_eq!(Loader::<()>::new().is_ok(), caskade_engine::uring::check().is_ok());
-    caskade_engine::uring::check().ok()?;
+    caskade_engine::uring::check().inspect_err(|_| eprintln!("skipped: io_uring is unavailable")).ok()?;
     let store = Store::open(options(folder)).unwrap().0;
     store.apply(all.to_vec()).unwrap();
     let store = reopen_cold(store, folder);

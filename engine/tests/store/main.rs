@@ -6,6 +6,7 @@ mod concurrency;
 mod corruption;
 mod crash;
 mod crash_points;
+mod descriptors;
 mod disk_full;
 mod embedded;
 mod file_errors;
