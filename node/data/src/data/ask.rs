@@ -56,5 +56,6 @@ impl Shared {
 
 /// Returns the failure for a key whose record cannot be read.
 pub(super) fn damaged(error: &ReadError) -> Failure {
-    Failure::Damaged(format!("cannot read the record of this key: {error}"))
+    let text = format!("cannot read the record of this key: {error}");
+    if error.is_no_descriptor() { Failure::Refused(text) } else { Failure::Damaged(text) }
 }

@@ -38,8 +38,10 @@ pub(crate) enum Healed {
     Rewritten,
     /// The key has another version now, or none.
     Overtaken,
-    /// No other node that answers has the record, or it could not be written.
+    /// No other node that answers has the record.
     NoCopy,
+    /// Its file could not be opened, or a whole record could not be written. Nothing may be given up.
+    Postponed,
 }
 
 /// Counters of [`HealStats`].
@@ -96,6 +98,7 @@ impl Healer {
                 return Healed::Overtaken;
             }
             Ok(Some(record)) => (record, None),
+            Err(error) if error.is_no_descriptor() => return Healed::Postponed,
             Err(_) => match self.replacement(partition, position, version).await {
                 Some(found) => found,
                 None => {
@@ -117,7 +120,7 @@ impl Healer {
             }
             (Err(error), _) => {
                 self.cells.on_append_error(partition, &error);
-                Healed::NoCopy
+                Healed::Postponed
             }
         }
     }
@@ -187,7 +190,7 @@ impl Healer {
                     ),
                 ),
                 Healed::NoCopy => self.report_missing(partition, entry.position, version),
-                Healed::Rewritten | Healed::Overtaken => {}
+                Healed::Rewritten | Healed::Overtaken | Healed::Postponed => {}
             }
         }
     }
@@ -235,7 +238,8 @@ impl Healer {
             futures::stream::iter(records).map(heal).buffered(RESTORES_MAX).collect().await;
         self.tasks.finish_work(Work::Heal);
         let restored = healed.iter().filter(|healed| matches!(healed, Healed::From(_))).count();
-        let retired = !healed.contains(&Healed::NoCopy) && self.shared.engine.retire(file_id, stretches);
+        let is_left = healed.iter().any(|healed| matches!(healed, Healed::NoCopy | Healed::Postponed));
+        let retired = !is_left && self.shared.engine.retire(file_id, stretches);
         if let Some(first) = stretches.first().filter(|_| retired) {
             let message = format!(
                 "data file {file_id} of node {} was damaged at {} places, the first at byte {} ({}): \

@@ -146,6 +146,10 @@ impl Healer {
         let (mut from, mut stretches) = (0, Vec::new());
         loop {
             let step = blocking(|| self.shared.engine.scrub(id, from, STEP_BYTES));
+            if step.next == Some(from) {
+                // No file descriptor is left.
+                tokio::time::sleep(IDLE_PAUSE).await;
+            }
             self.counters.scrubbed_bytes.fetch_add(step.bytes, Ordering::Relaxed);
             self.counters.damaged_stretches.fetch_add(step.damaged.len() as u64, Ordering::Relaxed);
             stretches.extend(step.damaged);

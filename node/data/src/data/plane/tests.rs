@@ -24,6 +24,7 @@ use crate::net::{Class, Done, NetStats, Refusals, Transport, wire};
 mod former_appends;
 mod history;
 mod reads;
+mod unread;
 
 /// Peers whose calls the test answers.
 #[derive(Default)]
