@@ -8,18 +8,19 @@
 //! so that a read of an open file writes no shared memory.)
 
 mod cold;
+mod direct;
 mod unawaited;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
 
 pub(crate) use self::cold::{Caching, LARGE_BYTES};
-use self::unawaited::Direct;
+use self::direct::Direct;
 pub(crate) use self::unawaited::RecordReads;
 use crate::error::{IoError, ReadError};
 use crate::file_system::{FileHandle, FileSystem, Mapping, OpenMode};
@@ -83,8 +84,8 @@ const LOST: u8 = 4;
 struct Content {
     mapping: Option<Mapping>,
     handle: Arc<dyn FileHandle>,
-    /// Opened by the first read that wants it.
-    direct: OnceLock<Option<Direct>>,
+    /// Opened by a read that wants it, and closed ahead of any file.
+    direct: ArcSwapOption<Direct>,
 }
 
 impl DataFile {
@@ -118,7 +119,7 @@ impl DataFile {
     ) -> Self {
         let mapping = map_len.and_then(|len| file.map(len).ok().flatten());
         let active =
-            Self::new(slot, path, header, Some(Content { mapping, handle: file, direct: OnceLock::new() }));
+            Self::new(slot, path, header, Some(Content { mapping, handle: file, direct: None.into() }));
         active.grown_to(len);
         active
     }
@@ -502,7 +503,7 @@ impl FileTable {
     fn with_content<T>(
         &self,
         file: &Arc<DataFile>,
-        read: impl FnOnce(&Content) -> Result<T, IoError>,
+        read: impl FnOnce(&Arc<Content>) -> Result<T, IoError>,
     ) -> Result<T, IoError> {
         if let Some(content) = &*file.content.load() {
             let now = self.openings.load(Ordering::Relaxed);
@@ -522,7 +523,7 @@ impl FileTable {
         }
         let handle = self.open_handle(file)?;
         let mapping = if self.maps { handle.map(file.len()).ok().flatten() } else { None };
-        let content = Arc::new(Content { mapping, handle, direct: OnceLock::new() });
+        let content = Arc::new(Content { mapping, handle, direct: None.into() });
         file.content.store(Some(content.clone()));
         self.admit(&mut open, file.clone());
         Ok(content)
@@ -546,6 +547,9 @@ impl FileTable {
         let fits = loop {
             if open.iter().map(|file| file.descriptors()).sum::<usize>() + more <= self.max_open {
                 break true;
+            }
+            if open.iter().any(|file| is_idle(file) && file.close_direct()) {
+                continue;
             }
             let idle = open.iter().enumerate().filter(|(_, file)| is_idle(file));
             let oldest = idle.min_by_key(|(_, file)| file.last_used.load(Ordering::Relaxed));

@@ -43,7 +43,7 @@ fn hint(source: &io::Error) -> &'static str {
         io::ErrorKind::ReadOnlyFilesystem => {
             "; the file system is mounted read-only: mount it writable, or name another directory"
         }
-        _ if source.raw_os_error() == Some(24) => {
+        _ if matches!(source.raw_os_error(), Some(libc::EMFILE | libc::ENFILE)) => {
             "; raise the limit of open files (ulimit -n) or lower max_open_files"
         }
         _ => "",
@@ -155,6 +155,13 @@ pub enum AppendError {
     /// A record has the highest possible version, so no version is left for a new one. Nothing was written.
     #[error("versions are used up; nothing was written; copy the data into a new directory")]
     VersionsUsedUp,
+}
+
+impl AppendError {
+    /// Returns whether no file descriptor was left. The store writes again once there is one.
+    pub fn is_no_descriptor(&self) -> bool {
+        matches!(self, Self::Io(error) if error.is_no_descriptor())
+    }
 }
 
 impl From<IoError> for AppendError {

@@ -1,6 +1,5 @@
 //! Cold records, of which the page cache lacks a part: detects them, and reads many at once.
 
-use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,9 +7,8 @@ use std::sync::atomic::Ordering;
 use rustix::fs::{Advice, fadvise};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Content, DataFile, FileTable, Location, Stored};
-use crate::file_system::FileHandle;
-use crate::file_system::batch::{Read, open_direct, read_all};
+use super::{Content, DataFile, Direct, FileTable, Location, Stored};
+use crate::file_system::batch::{Read, read_all};
 use crate::probing;
 
 /// Length from which on filling the page cache costs several times as much as the read itself.
@@ -27,6 +25,8 @@ const AROUND_BYTES: u64 = 256 << 10;
 pub(crate) enum Caching {
     /// A client may read the record again.
     Client,
+    /// The record is to be in the page cache afterwards.
+    Always,
     /// The read must not displace the records of clients.
     Background,
     /// The same, but much of the store will be read soon.
@@ -37,10 +37,8 @@ pub(crate) enum Caching {
 struct Stretch {
     at: Location,
     file: Arc<DataFile>,
-    handle: Arc<dyn FileHandle>,
-    /// Keeps the file counted among the open ones.
-    _content: Option<Arc<Content>>,
-    is_direct: bool,
+    content: Arc<Content>,
+    direct: Option<Arc<Direct>>,
 }
 
 impl DataFile {
@@ -75,16 +73,20 @@ impl FileTable {
 
     /// Reads and verifies the records at these places, with overlapping requests; `None` where that fails.
     pub(crate) fn read_all(&self, places: &[Location], caching: Caching) -> Vec<Option<Stored>> {
-        let are_direct = caching != Caching::Client && self.exceeds_cache();
+        let are_direct = matches!(caching, Caching::Background | Caching::Bulk) && self.exceeds_cache();
         let open = |&at: &Location| {
             let file = self.get(at.file)?;
-            let handle = self.with_content(&file, |content| Ok(Arc::clone(&content.handle))).ok()?;
-            let is_direct = handle.as_file().is_some() && (are_direct || !self.admits(at.len));
+            let content = self.with_content(&file, |content| Ok(Arc::clone(content))).ok()?;
+            let handle = &content.handle;
+            let is_direct = handle.as_file().is_some()
+                && caching != Caching::Always
+                && (are_direct || !self.admits(at.len));
             if let Some(file) = handle.as_file().filter(|_| caching == Caching::Bulk && !is_direct) {
                 let start = u64::from(at.offset) / AROUND_BYTES * AROUND_BYTES;
                 let _ = fadvise(file, start, NonZeroU64::new(AROUND_BYTES), Advice::WillNeed);
             }
-            Some(Stretch { at, _content: file.content.load_full(), file, handle, is_direct })
+            let direct = is_direct.then(|| self.direct(&file, &content)).flatten();
+            Some(Stretch { at, file, content, direct })
         };
         let (mut records, mut stretches) = (Vec::with_capacity(places.len()), Vec::new());
         for at in places {
@@ -98,22 +100,17 @@ impl FileTable {
     }
 
     fn read_together(&self, stretches: &[Option<Stretch>]) -> Vec<Option<Stored>> {
-        let mut direct = BTreeMap::new();
-        for Stretch { file, .. } in stretches.iter().flatten().filter(|stretch| stretch.is_direct) {
-            direct.entry(file.id).or_insert_with(|| open_direct(&file.path));
-        }
-        let reads =
-            stretches.iter().flatten().filter_map(|Stretch { at, file, handle, is_direct, .. }| {
-                let direct = direct.get(&file.id).and_then(Option::as_ref).filter(|_| *is_direct);
-                let (offset, len) = file.extent(*at);
-                Some(Read::new(direct.or(handle.as_file())?, offset, len, direct.is_some()))
-            });
+        let reads = stretches.iter().flatten().filter_map(|Stretch { at, file, content, direct }| {
+            let source = direct.as_ref().map(|direct| &direct.file).or(content.handle.as_file())?;
+            let (offset, len) = file.extent(*at);
+            Some(Read::new(source, offset, len, direct.is_some()))
+        });
         let mut read = read_all(reads.collect());
         let finish = |stretch: &Option<Stretch>| {
-            let Stretch { at, file, handle, .. } = stretch.as_ref()?;
-            let bytes = handle.as_file().and_then(|_| read.next());
+            let Stretch { at, file, content, .. } = stretch.as_ref()?;
+            let bytes = content.handle.as_file().and_then(|_| read.next());
             bytes.and_then(|bytes| Stored::verify(file, at.offset, bytes).ok()).or_else(|| {
-                handle.load(at.offset.into(), at.len as usize);
+                content.handle.load(at.offset.into(), at.len as usize);
                 self.read(*at).ok()
             })
         };

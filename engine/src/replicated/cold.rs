@@ -34,13 +34,22 @@ impl Store {
 
     /// Reads the records of these keys at once, and adds them to `loaded`. Blocks.
     pub fn load<'a>(&self, keys: impl IntoIterator<Item = &'a [u8]>, loaded: &mut Loaded) {
+        self.load_with(keys, loaded, Caching::Client);
+    }
+
+    /// Does the same as [`Store::load`], and leaves even large records in the page cache.
+    pub fn load_to_cache<'a>(&self, keys: impl IntoIterator<Item = &'a [u8]>, loaded: &mut Loaded) {
+        self.load_with(keys, loaded, Caching::Always);
+    }
+
+    fn load_with<'a>(&self, keys: impl IntoIterator<Item = &'a [u8]>, loaded: &mut Loaded, caching: Caching) {
         let mut entries = Vec::new();
         for key in keys {
             entries.extend(self.found(key).as_slice().iter().filter(|entry| loaded.get(entry).is_none()));
         }
         entries.sort_unstable_by_key(|entry: &Entry| entry.position);
         entries.dedup();
-        loaded.load(&self.0, &entries, Caching::Client);
+        loaded.load(&self.0, &entries, caching);
     }
 
     /// Queues the load of a key's record. Returns the tag if that is left to [`Store::load`].

@@ -35,6 +35,25 @@ fn no_descriptor(call: FileCall) -> Fault {
     Fault { errno: libc::EMFILE, ..Fault::io_error(call, 0).lasting() }
 }
 
+fn open_data_files(path: &std::path::Path) -> usize {
+    let targets = std::fs::read_dir("/proc/self/fd").unwrap().flatten().flat_map(|fd| fd.path().read_link());
+    targets.filter(|it| it.starts_with(path) && it.extension() == Some("data".as_ref())).count()
+}
+
+#[test]
+fn descriptors_of_direct_reads_keep_to_the_limit() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().canonicalize().unwrap();
+    let store = Store::open(options(&path)).unwrap().0;
+    for record in fill(&store) {
+        let mut loaded = Loaded::default();
+        store.load([&record.key[..]], &mut loaded);
+        assert_eq!(store.read_loaded(&record.key, &loaded), Some(record));
+        // Beyond the limit: both descriptors of the active file.
+        assert!(open_data_files(&path) <= OPEN_FILES + 2);
+    }
+}
+
 #[test]
 fn batch_of_reads_keeps_to_the_limit() {
     let (disk, mut loaded) = (FaultyFileSystem::new(), Loaded::default());
@@ -59,8 +78,7 @@ fn open_loads_keep_to_the_limit() {
         store.read(&record.key).unwrap();
         started += usize::from(store.queue_load(&mut loader, &record.key, true, ()).is_none());
     }
-    let targets = std::fs::read_dir("/proc/self/fd").unwrap().flatten().flat_map(|fd| fd.path().read_link());
-    let open = targets.filter(|it| it.starts_with(&path) && it.extension() == Some("data".as_ref())).count();
+    let open = open_data_files(&path);
     assert!(started >= OPEN_FILES && open <= OPEN_FILES + 2, "{started} loads, {open} descriptors");
 }
 
