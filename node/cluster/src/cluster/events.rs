@@ -150,7 +150,7 @@ impl<'a> Differences<'a> {
                         ended.id, ended.cause
                     )
                 }
-                None if self.new.plans.total == ended.id => done(ended),
+                None if self.new.plans.total == ended.id => done(ended, self.new),
                 _ => format!("plan {} was superseded by a later plan ({})", ended.id, ended.cause),
             };
             self.report(Severity::Info, Kind::Plan, None, message);
@@ -164,7 +164,7 @@ impl<'a> Differences<'a> {
             self.report(Severity::Info, Kind::Plan, None, message);
         } else if new.is_none() && self.new.plans.total > old.map_or(self.old.plans.total, |plan| plan.id) {
             let message = match &self.new.plans.last {
-                Some(last) if last.id == self.new.plans.total => done(last),
+                Some(last) if last.id == self.new.plans.total => done(last, self.new),
                 _ => format!("plan {} started and is already done", self.new.plans.total),
             };
             self.report(Severity::Info, Kind::Plan, None, message);
@@ -196,8 +196,12 @@ impl<'a> Differences<'a> {
     }
 }
 
-fn done(plan: &Plan) -> String {
-    format!("copying is done ({}): plan {} is complete", plan.cause, plan.id)
+fn done(Plan { id, cause, .. }: &Plan, state: &ClusterState) -> String {
+    match state.under_replicated() {
+        0 => format!("copying is done ({cause}): plan {id} is complete"),
+        1 => format!("plan {id} has ended ({cause}), but 1 partition lacks a copy"),
+        count => format!("plan {id} has ended ({cause}), but {count} partitions lack a copy"),
+    }
 }
 
 #[cfg(test)]

@@ -107,6 +107,13 @@ fn a_join_in_many_steps_gives_few_events() {
 }
 
 #[test]
+fn a_plan_that_ends_because_its_node_is_down_is_not_called_complete() {
+    let start = joined(&founded(2), 2);
+    let events = reported(&start, &without(&start, 2));
+    assert_reported(&events, "info", "plan", &["plan 1 has ended", "1024 partitions lack a copy"]);
+}
+
+#[test]
 fn a_second_plan_supersedes_the_first() {
     let first = joined(&cluster_of(3), 4);
     let events = reported(&first, &joined(&first, 5));
