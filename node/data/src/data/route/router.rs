@@ -30,6 +30,7 @@ use crate::data::heal::Healer;
 use crate::data::message::{Answer, MESSAGE_BYTES_MAX, Request};
 use crate::data::shared::{Shared, Waiting, full};
 use crate::exchange::{AnswerSender, Ticket};
+use crate::host::blocking;
 use crate::id::{Epoch, Partition};
 use crate::kv::{Action, Failure, Operation, Outcome, Step, Transaction, TwoPhase};
 use crate::mutation::{Mutation, planted};
@@ -210,7 +211,7 @@ impl Router {
             let (mut key, mut reply, mut attempt) = (key, reply, 1);
             loop {
                 router.healer.heal_key(&key).await;
-                match router.cells.execute_on(partition, &operation, reply, Readable::Disk) {
+                match blocking(|| router.cells.execute_on(partition, &operation, reply, Readable::Disk)) {
                     Executed::Damaged(other, _, back) if other != key && Instant::now() < deadline => {
                         (key, reply) = (other, back);
                         continue;

@@ -1,16 +1,23 @@
 //! Reads without a lease (rule R11): only for connections that allow stale answers, and only from a copy that
 //! is in-sync by the last committed state this node received.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use caskade_engine::cold::Loaded;
 use caskade_engine::slots::partition_of;
+use caskade_engine::{ReadError, Record};
+use tokio::sync::oneshot;
 
 use super::router::Router;
 use crate::data::ask::damaged;
+use crate::data::shared::full;
 use crate::exchange::Ticket;
 use crate::kv::{Action, At, Entry, Failure, Operation, Outcome, Step, Transaction, conclude_with, evaluate};
 use crate::partition::{check_size, entry};
+
+type Read<'a> = &'a dyn Fn(&[u8]) -> Result<Option<Record>, ReadError>;
 
 impl Router {
     /// Starts an operation like [`Router::submit`], but answers reads from this node's own copy while it has
@@ -19,38 +26,77 @@ impl Router {
         if self.shared.lease.is_held() {
             return self.submit(operation);
         }
+        let is_call = matches!(&operation.action, Action::Transaction(it) if is_reading_call(it));
+        if !is_call && !operation.action.reads_one_key() {
+            return self.submit(operation);
+        }
+        let met_cold = Cell::new(false);
+        let answer = self.answer_stale(&operation, &|key| {
+            self.shared.engine.read_cached(key).unwrap_or_else(|| {
+                met_cold.set(true);
+                Ok(None)
+            })
+        });
+        match answer {
+            _ if met_cold.get() => self.submit_cold_stale(operation),
+            Some(answer) => Ticket::Ready(answer),
+            None => self.submit(operation),
+        }
+    }
+
+    fn submit_cold_stale(self: &Arc<Self>, operation: Operation) -> Ticket {
+        let Some(waiting) = self.begin_waiting(&operation) else { return Ticket::Ready(Err(full())) };
+        let (router, (sender, answer)) = (Arc::clone(self), oneshot::channel());
+        self.shared.host.spawn(async move {
+            let reader = Arc::clone(&router);
+            let read =
+                move || (reader.answer_stale(&operation, &|key| reader.read_from_disk(key)), operation);
+            let answer = match router.shared.readers.run(read).await {
+                (Some(answer), _) => answer,
+                (None, operation) => router.submit(operation).wait().await,
+            };
+            drop((sender.send(answer), waiting));
+        });
+        Ticket::Waiting { answer, ordered: false }
+    }
+
+    fn read_from_disk(&self, key: &[u8]) -> Result<Option<Record>, ReadError> {
+        let (engine, mut loaded) = (&self.shared.engine, Loaded::default());
+        engine.load([key], &mut loaded);
+        engine.read_loaded(key, &loaded).map_or_else(|| engine.read(key), |record| Ok(Some(record)))
+    }
+
+    /// Returns the answer of this node's own copy; `None` if only the primary can give one.
+    fn answer_stale(&self, operation: &Operation, read: Read<'_>) -> Option<Result<Outcome, Failure>> {
         match &operation.action {
-            action if action.reads_one_key() => Ticket::Ready(self.read_stale(&operation)),
-            Action::Transaction(transaction) if is_reading_call(transaction) => {
-                match self.call_stale(transaction) {
-                    // The copy may have taken a write between the reads of head and page.
-                    Err(Failure::Damaged(_)) => self.submit(operation),
-                    result => Ticket::Ready(result),
-                }
-            }
-            _ => self.submit(operation),
+            Action::Transaction(transaction) => match self.call_stale(transaction, read) {
+                // The copy may have taken a write between the reads of head and page.
+                Err(Failure::Damaged(_)) => None,
+                answer => Some(answer),
+            },
+            _ => Some(self.read_stale(operation, read)),
         }
     }
 
     /// Answers a call that only reads. Its removal of expired elements is not written.
-    fn call_stale(&self, transaction: &Transaction) -> Result<Outcome, Failure> {
+    fn call_stale(&self, transaction: &Transaction, read: Read<'_>) -> Result<Outcome, Failure> {
         check_size(transaction)?;
         let at = At { now_ms: self.shared.time.now_ms(), version: 0, value_bytes_max: 0 };
-        let read = |key: &Bytes| self.own_entry(key);
+        let read = |key: &Bytes| self.own_entry(key, read);
         Ok(conclude_with(self.shared.functions(), transaction, &at, read)?.outcome)
     }
 
-    fn read_stale(&self, operation: &Operation) -> Result<Outcome, Failure> {
+    fn read_stale(&self, operation: &Operation, read: Read<'_>) -> Result<Outcome, Failure> {
         let now_ms = self.shared.time.now_ms();
         let is_live = |entry: &Entry| entry.expiry_ms == 0 || entry.expiry_ms > now_ms;
-        let live = self.own_entry(&operation.key)?.filter(is_live);
+        let live = self.own_entry(&operation.key, read)?.filter(is_live);
         let at = At { now_ms, version: 0, value_bytes_max: 0 };
         let (_, outcome) = evaluate(&operation.action, live.as_ref(), &at).map_err(Failure::Action)?;
         Ok(outcome)
     }
 
     /// Returns the record of a key in this node's own copy, expired or not.
-    fn own_entry(&self, key: &[u8]) -> Result<Option<Entry>, Failure> {
+    fn own_entry(&self, key: &[u8], read: Read<'_>) -> Result<Option<Entry>, Failure> {
         let partition = partition_of(key);
         if !self.shared.state().partition(partition).is_some_and(|entry| entry.is_in_sync(self.shared.node)) {
             return Err(Failure::Refused(format!(
@@ -61,7 +107,7 @@ impl Router {
                 self.shared.lease.missing_reason()
             )));
         }
-        let found = self.shared.engine.read(key).map_err(|error| damaged(&error))?;
+        let found = read(key).map_err(|error| damaged(&error))?;
         if !self.shared.damage.proves(partition, found.as_ref().map(|record| record.version)) {
             return Err(self.shared.damage.lost(&self.shared.state(), partition));
         }
