@@ -13,7 +13,7 @@ use caskade_tests::{
     Builder, Client, Cluster, Program, binary, eventually, tools, wait_for_log, with_cluster, with_own_nodes,
 };
 use redis::{RedisResult, Value, cmd};
-use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, prlimit};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -265,6 +265,29 @@ async fn rejected_client(
 fn are_all_open(pid: u32, files: u64) -> Result<bool> {
     let open = open_files(pid)?;
     Ok((0..files).all(|number| open.contains_key(&number)))
+}
+
+#[test]
+fn write_that_finds_no_file_left_waits_for_one() {
+    with_own_nodes(LIMIT, async || {
+        let cluster =
+            Builder::new(1).arg("--max-file-size", "1M").arg("--max-value-bytes", "1M").start().await?;
+        let (node, value) = (cluster.node(0)?, "v".repeat(700_000));
+        let mut client = node.client().await?;
+        client.set("first", &value).await?;
+        let pid = Pid::from_raw(figure(&mut client, "server", "process_id").await?.try_into()?);
+        let former =
+            prlimit(pid, Resource::Nofile, Rlimit { current: Some(0), ..getrlimit(Resource::Nofile) })?;
+        let relieve = async {
+            wait_for_log("writes wait for a file descriptor", READY_MAX, || node.log()).await?;
+            anyhow::Ok(prlimit(pid, Resource::Nofile, former)?)
+        };
+        // The client's time may run out first; its write stays ordered.
+        tokio::join!(client.set("second", &value), relieve).1?;
+        client.set("third", &value).await?;
+        ensure!(client.get("second").await? == Some(value));
+        Ok(())
+    });
 }
 
 #[test]

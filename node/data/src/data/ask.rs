@@ -26,17 +26,21 @@ impl Shared {
     }
 
     /// Fetches the record of this position and version from a node. Returns `None` if the node has none or
-    /// returns another one.
+    /// returns another one, and an error if it cannot read it at present.
     pub(crate) async fn fetch_from(
         &self,
         node: NodeId,
         partition: Partition,
         position: u64,
         version: u64,
-    ) -> Option<Record> {
+    ) -> Result<Option<Record>, Failure> {
         let request = Request::Fetch { partition, position, version };
-        let Answer::Record(Some(record)) = self.ask(node, &request).await else { return None };
-        (record.version == version && partition_of(&record.key) == partition).then_some(record)
+        let is_wanted = |record: &Record| record.version == version && partition_of(&record.key) == partition;
+        match self.ask(node, &request).await {
+            Answer::Record(record) => Ok(record.filter(is_wanted)),
+            Answer::Failed(failure) => Err(failure),
+            _ => Ok(None),
+        }
     }
 
     /// Returns the answer to a request for a partition that this node does not serve.

@@ -382,6 +382,10 @@ impl Cells {
                 self.shared.disks.note_no_space(partition, &error);
                 AppendFailure::NoSpace
             }
+            Err(error) if error.is_no_descriptor() => {
+                self.shared.disks.note_no_descriptor(&error);
+                AppendFailure::Overloaded
+            }
             Err(error) => return self.on_append_error(partition, &error),
         };
         let now_ms = self.shared.host.monotonic_ms();
@@ -392,6 +396,7 @@ impl Cells {
     pub(super) fn on_append_error(&self, partition: Partition, error: &AppendError) {
         match error {
             AppendError::NoSpace(_) => return self.shared.disks.note_no_space(partition, error),
+            _ if error.is_no_descriptor() => return self.shared.disks.note_no_descriptor(error),
             AppendError::Io(_)
             | AppendError::Poisoned(_)
             | AppendError::Closed

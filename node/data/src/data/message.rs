@@ -371,7 +371,8 @@ pub(crate) enum Counted {
 pub(crate) enum Answer {
     /// To `Execute`.
     Outcome(Outcome),
-    /// To `Execute`, `KeysPage` and `KeysInOrder`: the operation failed for good.
+    /// To `Execute`, `KeysPage` and `KeysInOrder`: the operation failed for good. To `Fetch`: the record may
+    /// be whole, but cannot be read at present.
     Failed(Failure),
     /// The answering node is not the serving primary, or not yet, or no longer: nothing was done.
     NotPrimary {

@@ -136,6 +136,7 @@ impl Reconciler {
     /// Supersedes keys and waits for their publication, so that the pending writes stay few.
     async fn supersede_all(self: &Arc<Self>, transfer: Transfer, keys: Vec<Bytes>) -> Result<(), CopyError> {
         let Transfer { partition, term, .. } = transfer;
+        self.transfers.warm(&keys).await;
         for key in keys {
             self.supersede(partition, term, key)?;
         }
@@ -154,7 +155,7 @@ impl Reconciler {
                 (self.shared.engine.clone(), Arc::clone(&positions), self.pace.step_bytes());
             let page =
                 self.shared.readers.read(move || engine.copy_page(transfer.partition, &all[done..], bytes));
-            let (batch, count) = page.await.map_err(|error| CopyError::Damaged(error.to_string()))?;
+            let (batch, count) = page.await?;
             done += count;
             if !batch.is_empty() {
                 self.send_batch(transfer, batch, sent).await?;

@@ -213,6 +213,7 @@ impl Rejoiner {
         (unmerged, common): (&OlderGeneration, Option<Term>),
         theirs: Record,
     ) -> Result<(), CopyError> {
+        self.transfers.warm(std::slice::from_ref(&theirs.key)).await;
         let note = |verdict, key: &Bytes| {
             self.note_merged(transfer.node, verdict, (key, theirs.value.is_some()), common.is_some());
         };

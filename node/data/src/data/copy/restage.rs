@@ -126,6 +126,7 @@ impl Transfers {
         if let Some(page) = fetched.remove(&key) {
             return Ok(page);
         }
+        self.warm(std::slice::from_ref(&key)).await;
         let own = self.shared.engine.read(&key).ok().flatten().and_then(|record| record.value);
         if let Some(page) = own.filter(|page| next.fits(page)) {
             return Ok(Some(page));

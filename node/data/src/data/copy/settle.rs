@@ -26,6 +26,7 @@ impl Reconciler {
     ) -> Result<(), CopyError> {
         let Transfer { partition, term, .. } = transfer;
         let keys = self.differing_keys(transfer, differences).await?;
+        self.transfers.warm(&keys).await;
         while self.shared.in_flight.is_full() {
             tokio::time::sleep(ROOM_PAUSE).await;
         }

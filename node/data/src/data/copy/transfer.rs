@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caskade_engine::Record;
+use caskade_engine::cold::Loaded;
 use caskade_engine::spaces::{Space, space_of};
+use caskade_engine::{ReadError, Record};
 use tokio::sync::oneshot;
 
 use crate::cluster::state::OlderGeneration;
@@ -43,6 +44,8 @@ pub(crate) enum CopyError {
     Refused(String),
     #[error("this node cannot read a record that must be copied: {0}")]
     Damaged(String),
+    #[error("this node has no file descriptor left: {0}")]
+    NoDescriptor(String),
     #[error("this node cannot read its history: {0}")]
     History(String),
     #[error("the copies still differ after {ROUNDS_MAX} rounds")]
@@ -53,6 +56,13 @@ pub(crate) enum CopyError {
     Paused,
     #[error("the copies differ in more records than one write can carry")]
     TooMuch,
+}
+
+impl From<ReadError> for CopyError {
+    fn from(error: ReadError) -> Self {
+        let text = error.to_string();
+        if error.is_no_descriptor() { Self::NoDescriptor(text) } else { Self::Damaged(text) }
+    }
 }
 
 /// Records sent for one copy, in all attempts together.
@@ -190,9 +200,21 @@ impl Transfers {
             }
             let (engine, positions) = (self.shared.engine.clone(), positions.to_vec());
             let found = self.shared.readers.read(move || keys_at(&engine, partition, &positions)).await;
-            keys.extend(found.map_err(|error| CopyError::Damaged(error.to_string()))?);
+            keys.extend(found?);
         }
         Ok(keys)
+    }
+
+    /// Brings the records of these keys into the page cache, so that the partition's lock is not held while
+    /// they come from disk.
+    pub(super) async fn warm(&self, keys: &[Bytes]) {
+        let engine = self.shared.engine.clone();
+        let cold: Vec<Bytes> = keys.iter().filter(|key| engine.is_cold(key)).cloned().collect();
+        if !cold.is_empty() {
+            // One by one, because their values together have no bound.
+            let load = move |key: Bytes| engine.load_to_cache([&key[..]], &mut Loaded::default());
+            self.shared.readers.run(move || cold.into_iter().for_each(load)).await;
+        }
     }
 
     /// Returns this primary's newest record of a key, pending or published; a tombstone if there is none.
@@ -209,7 +231,7 @@ impl Transfers {
         if let Some(pending) = primary.newest_pending(key) {
             return Ok(Some(pending.clone()));
         }
-        self.shared.engine.read(key).map_err(|error| CopyError::Damaged(error.to_string()))
+        Ok(self.shared.engine.read(key)?)
     }
 
     /// Orders records that make copies equal, as one write. It has the same time in every history, because

@@ -20,10 +20,12 @@ use super::names::{owner_of, shown};
 use crate::api::HealStats;
 use crate::cluster::events::Severity;
 use crate::cluster::state::ReplicaRole;
+use crate::data::ask::damaged;
 use crate::data::cells::Cells;
 use crate::data::message::Answer;
 use crate::data::shared::Shared;
 use crate::data::tasks::{TaskBoard, Work};
+use crate::host::blocking;
 use crate::id::{NodeId, Partition};
 
 /// Upper bound of the records restored at once.
@@ -40,7 +42,7 @@ pub(crate) enum Healed {
     Overtaken,
     /// No other node that answers has the record.
     NoCopy,
-    /// Its file could not be opened, or a whole record could not be written. Nothing may be given up.
+    /// A node could not open its file, or a whole record could not be written. Nothing may be given up.
     Postponed,
 }
 
@@ -92,7 +94,8 @@ impl Healer {
 
     /// Writes the record of this position and version again, from another copy if it is damaged here.
     pub(crate) async fn heal_record(&self, partition: Partition, position: u64, version: u64) -> Healed {
-        let (record, source) = match self.shared.engine.read_version(partition, position, version) {
+        let own = blocking(|| self.shared.engine.read_version(partition, position, version));
+        let (record, source) = match own {
             Ok(None) => {
                 self.missing.is_there(partition, position);
                 return Healed::Overtaken;
@@ -100,8 +103,9 @@ impl Healer {
             Ok(Some(record)) => (record, None),
             Err(error) if error.is_no_descriptor() => return Healed::Postponed,
             Err(_) => match self.replacement(partition, position, version).await {
-                Some(found) => found,
-                None => {
+                Ok(found) => found,
+                Err(Healed::Postponed) => return Healed::Postponed,
+                Err(_) => {
                     self.counters.missing_records.fetch_add(1, Ordering::Relaxed);
                     self.missing.is_missing(partition, position, version);
                     return Healed::NoCopy;
@@ -125,33 +129,27 @@ impl Healer {
         }
     }
 
-    /// Returns a whole record in place of a damaged one, and the node it is from. The other copies may have
-    /// dropped a tombstone already: it is made again from its key.
+    /// Returns a whole record in place of a damaged one, and the node it is from: in-sync replicas first. The
+    /// other copies may have dropped a tombstone already: it is made again from its key.
     async fn replacement(
         &self,
         partition: Partition,
         position: u64,
         version: u64,
-    ) -> Option<(Record, Option<NodeId>)> {
-        if let Some((record, node)) = self.fetch(partition, position, version).await {
-            return Some((record, Some(node)));
-        }
-        Some((self.shared.engine.tombstone_of_damaged(partition, position, version)?, None))
-    }
-
-    /// Fetches the record of this position and version from another node, in-sync replicas first. Returns the
-    /// record and its source.
-    async fn fetch(&self, partition: Partition, position: u64, version: u64) -> Option<(Record, NodeId)> {
-        let state = self.shared.state();
-        let mut replicas = state.partitions.get(usize::from(partition))?.replicas.clone();
+    ) -> Result<(Record, Option<NodeId>), Healed> {
+        let (state, mut otherwise) = (self.shared.state(), Healed::NoCopy);
+        let mut replicas = state.partition(partition).map(|it| it.replicas.clone()).unwrap_or_default();
         replicas.retain(|replica| replica.node != self.shared.node && state.is_up(replica.node));
         replicas.sort_by_key(|replica| replica.role != ReplicaRole::InSync);
         for replica in replicas {
-            if let Some(record) = self.shared.fetch_from(replica.node, partition, position, version).await {
-                return Some((record, replica.node));
+            match self.shared.fetch_from(replica.node, partition, position, version).await {
+                Ok(Some(record)) => return Ok((record, Some(replica.node))),
+                Ok(None) => {}
+                Err(_) => otherwise = Healed::Postponed,
             }
         }
-        None
+        let tombstone = blocking(|| self.shared.engine.tombstone_of_damaged(partition, position, version));
+        Ok((tombstone.ok_or(otherwise)?, None))
     }
 
     /// Returns the answer to another node's request for a record.
@@ -160,6 +158,7 @@ impl Healer {
             Ok((found, _)) => {
                 Answer::Record(found.into_iter().map(|it| it.0).find(|it| it.version == version))
             }
+            Err(error) if error.is_no_descriptor() => Answer::Failed(damaged(&error)),
             // The record is damaged on this node, too.
             Err(_) => Answer::Record(None),
         }
@@ -175,7 +174,8 @@ impl Healer {
     pub(crate) async fn heal_key(&self, key: &[u8]) {
         let partition = partition_of(key);
         for entry in self.shared.engine.entries_of(key) {
-            if self.shared.engine.read_version(partition, entry.position, entry.version).is_ok() {
+            if blocking(|| self.shared.engine.read_version(partition, entry.position, entry.version)).is_ok()
+            {
                 continue;
             }
             let (version, here) = (entry.version, self.shared.name_of(self.shared.node));
@@ -197,8 +197,8 @@ impl Healer {
 
     fn report_missing(&self, partition: Partition, position: u64, version: u64) {
         let engine = &self.shared.engine;
-        let key = engine.key_of_damaged(partition, position, version);
-        if let Some(owner) = key.and_then(|key| owner_of(engine, &key)) {
+        let owner = blocking(|| owner_of(engine, &engine.key_of_damaged(partition, position, version)?));
+        if let Some(owner) = owner {
             let message = format!(
                 "a page of the collection {} on node {} (partition {partition}, version {version}) is \
                  damaged, and no other node that answers has it whole: commands that need this page fail \

@@ -114,7 +114,7 @@ fn compare(
 
 impl Roles {
     /// Makes the data of all partitions belong to the assignments of this state, before any of them is taken
-    /// on. Returns the partitions for which the disk had no room to note that: none of them may be taken on,
+    /// on. Returns the partitions whose note lacked space or a descriptor: none of them may be taken on,
     /// and the state is to be followed again. Returns `None` if the store failed: no partition may be taken
     /// on then. Adds the partitions whose roles it has ended to `ended`.
     pub(super) fn adopt_assignments(
@@ -148,7 +148,7 @@ impl Roles {
             let changed: BTreeSet<Partition> =
                 changed.map(|(partition, _)| partition).chain(news.empty).collect();
             tracing::warn!(%error, count = changed.len(), "new assignments of partitions could not be noted");
-            return matches!(error, AppendError::NoSpace(_)).then_some(changed);
+            return (matches!(error, AppendError::NoSpace(_)) || error.is_no_descriptor()).then_some(changed);
         }
         if !news.empty.is_empty() {
             tracing::info!(count = news.empty.len(), "partitions that this node had held before start empty");

@@ -21,6 +21,7 @@ use super::follow::Roles;
 use super::tail::{Copies, Place, TailOfCollections};
 use crate::data::copy::{CopyError, Sent, Stretch, scattered};
 use crate::data::shared::Shared;
+use crate::host::blocking;
 use crate::id::{NodeId, Partition, Term};
 use crate::partition::{PrimaryEvent, RecoveryStep, StepFailure};
 
@@ -146,12 +147,17 @@ struct TailSource<'a> {
 impl Copies for TailSource<'_> {
     type Error = CopyError;
 
-    fn own(&self, key: &[u8]) -> Option<Record> {
-        self.shared.engine.read(key).ok().flatten()
+    fn own(&self, key: &[u8]) -> Result<Option<Record>, CopyError> {
+        let engine = &self.shared.engine;
+        match engine.read_cached(key).unwrap_or_else(|| blocking(|| engine.read(key))) {
+            Err(error) if error.is_no_descriptor() => Err(error.into()),
+            found => Ok(found.ok().flatten()),
+        }
     }
 
     async fn fetch(&self, (position, version): Place) -> Result<Record, CopyError> {
         let fetched = self.shared.fetch_from(self.node, self.partition, position, version).await;
+        let fetched = fetched.ok().flatten();
         fetched.ok_or_else(|| CopyError::Refused("it did not return a record that it holds".to_owned()))
     }
 

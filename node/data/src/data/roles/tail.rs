@@ -27,7 +27,7 @@ pub(super) trait Copies {
     type Error;
 
     /// Returns this store's record of a key; `None` also if it is damaged.
-    fn own(&self, key: &[u8]) -> Option<Record>;
+    fn own(&self, key: &[u8]) -> Result<Option<Record>, Self::Error>;
 
     /// Returns a record of the source.
     async fn fetch(&self, place: Place) -> Result<Record, Self::Error>;
@@ -109,7 +109,7 @@ impl<C: Copies> Tree<'_, C> {
     async fn newest(&self, key: &[u8]) -> Result<Option<Bytes>, C::Error> {
         match self.parts.get(key) {
             Some(place) => Ok(self.copies.fetch(*place).await?.value),
-            None => Ok(self.copies.own(key).and_then(|record| record.value)),
+            None => Ok(self.copies.own(key)?.and_then(|record| record.value)),
         }
     }
 
@@ -117,8 +117,9 @@ impl<C: Copies> Tree<'_, C> {
     async fn is_whole(&self, head: &Record) -> Result<bool, C::Error> {
         let anchor = anchor_key(self.partition, self.id);
         let owner_in = |value: Option<Bytes>| Some(Anchor::decode(&value?)?.owner);
-        let holder = owner_in(self.copies.own(&anchor).and_then(|record| record.value))
-            .filter(|owner| self.copies.own(owner).and_then(|record| tree_id(&record)) == Some(self.id));
+        let holder = owner_in(self.copies.own(&anchor)?.and_then(|record| record.value));
+        let held = holder.as_ref().map(|owner| self.copies.own(owner)).transpose()?.flatten();
+        let holder = holder.filter(|_| held.as_ref().and_then(tree_id) == Some(self.id));
         let walk = head_of(head).and_then(|head| PageWalk::new(&head).ok());
         let Some(mut walk) = walk.filter(|_| holder.as_ref().is_none_or(|holder| *holder == head.key)) else {
             return Ok(false);
@@ -147,10 +148,15 @@ impl<C: Copies> Tree<'_, C> {
     /// Stores the newer records and the head as one batch; returns their number. If they exceed a batch,
     /// those that replace no value go first.
     async fn store(&self, head: Record) -> Result<usize, C::Error> {
-        let replaces = |key: &Bytes| self.copies.own(key).is_some_and(|record| record.value.is_some());
-        let (replacing, new): (Vec<_>, Vec<_>) = self.parts.iter().partition(|(key, _)| replaces(key));
+        let (mut replacing, mut new) = (Vec::new(), Vec::new());
+        for (key, place) in self.parts {
+            match self.copies.own(key)?.and_then(|record| record.value) {
+                Some(_) => replacing.push(place),
+                None => new.push(place),
+            }
+        }
         let (mut batch, mut bytes, mut first_replacing) = (Vec::new(), batch_bytes(&head), new.len());
-        for (_, place) in new.into_iter().chain(replacing) {
+        for place in new.into_iter().chain(replacing) {
             let record = self.copies.fetch(*place).await?;
             if bytes + batch_bytes(&record) > BATCH_BYTES_MAX && !batch.is_empty() {
                 let count = if first_replacing > 0 { first_replacing.min(batch.len()) } else { batch.len() };

@@ -1,9 +1,10 @@
-//! Whole records that cannot be read or restored now, for lack of descriptors or space.
+//! Whole records that cannot be read or restored at once: they are cold, or descriptors or space lack.
 
 use caskade_engine::replicated::position_of;
 use caskade_engine::testing::{Fault, FileCall};
 
 use super::*;
+use crate::data::message::Answer;
 
 const EMFILE: i32 = 24;
 
@@ -42,4 +43,26 @@ async fn whole_record_is_not_given_up_because_it_cannot_be_written_again() {
     assert_eq!(plane.healer.remove_damaged(node(1), &[record]).await, 0);
     assert_eq!(disk.clear_faults(), 1);
     assert_eq!(plane.engine().read(b"key").unwrap().unwrap().value.unwrap(), "1");
+}
+
+#[tokio::test]
+async fn node_without_descriptors_does_not_deny_its_record_to_a_peer() {
+    let (plane, disk) = with_closed_file().await;
+    let version = plane.engine().entries_of(b"key")[0].version;
+    let fetch = || plane.healer.fetch_answer(partition_of(b"key"), position_of(b"key"), version);
+    disk.inject(Fault { errno: EMFILE, ..Fault::io_error(FileCall::Open, 0).lasting() });
+    assert!(matches!(fetch(), Answer::Failed(Failure::Refused(_))));
+    disk.clear_faults();
+    assert!(matches!(fetch(), Answer::Record(Some(_))));
+}
+
+#[tokio::test]
+async fn stale_read_of_a_cold_record_does_not_block_its_thread() {
+    let (plane, disk) = with_closed_file().await;
+    let current = plane.submit(read()).wait().await;
+    plane.lease().end();
+    disk.evict();
+    let ticket = plane.submit_stale(read());
+    assert!(matches!(ticket, Ticket::Waiting { ordered: false, .. }));
+    assert_eq!(ticket.wait().await, current);
 }

@@ -74,8 +74,8 @@ struct Fake {
 impl Copies for Fake {
     type Error = ();
 
-    fn own(&self, key: &[u8]) -> Option<Record> {
-        self.own.borrow().0.get(key).cloned()
+    fn own(&self, key: &[u8]) -> Result<Option<Record>, ()> {
+        Ok(self.own.borrow().0.get(key).cloned())
     }
 
     async fn fetch(&self, (index, _): Place) -> Result<Record, ()> {
