@@ -61,9 +61,9 @@ def drop_from_cache(server: Any) -> None:
     time.sleep(1)
 
 
-def probe_beside(server: Any, load: str) -> tuple[float, float]:
-    """Returns the p99 of a client that reads one cached key, in microseconds, and the rate of the GETs beside it."""
-    connection, waits_us = Connection(server.ports[0]), []
+def probe_beside(server: Any, load: str, probed: Any) -> tuple[float, float]:
+    """Returns the p99 of a client that reads one key of `probed`, in microseconds, and the rate of GETs of `server`."""
+    connection, waits_us = Connection(probed.ports[0]), []
     connection.ask("SET", "cached", speed.VALUE)
     command = f"valkey-benchmark -p {server.ports[0]} --csv -t GET {load}"
     with subprocess.Popen(command.split(), stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as gets:
@@ -76,17 +76,19 @@ def probe_beside(server: Any, load: str) -> tuple[float, float]:
     return statistics.quantiles(waits_us, n=100)[-1], per_s
 
 
-def compare_probes(server: Any, size: int, keys: int, requests: int) -> None:
+def compare_probes(server: Any, probed: Any, size: int, keys: int, requests: int) -> None:
     """Prints the p99 of a cached key beside cached reads at the rate of cold ones, and beside these."""
     rounds, cached_keys = [], CACHED_BYTES // size
     # Only some reads fill the page cache: of short values all, if they come slowly.
     warming = f"-n {cached_keys} --rps 7000" if size < PAGE_BYTES else f"-n {cached_keys * 48}"
     for _ in range(speed.ARGS.rounds):
         drop_from_cache(server)
-        cold_figures = probe_beside(server, f"-n {requests} -r {keys}")
-        probe_beside(server, f"{warming} -r {cached_keys} --sequential")
-        rounds.append([*probe_beside(server, f"-n {requests} -r {cached_keys} --rps {cold_figures[1]:.0f}"), *cold_figures])
-    speed.print_row(f"p99 of a cached key beside cached, cold GETs of {size >> 10} KiB", rounds)
+        cold_figures = probe_beside(server, f"-n {requests} -r {keys}", probed)
+        probe_beside(server, f"{warming} -r {cached_keys} --sequential", probed)
+        cached_figures = probe_beside(server, f"-n {requests} -r {cached_keys} --rps {cold_figures[1]:.0f}", probed)
+        rounds.append([*cached_figures, *cold_figures])
+    subject = "a cached key" if probed is server else "an idle redis-server"
+    speed.print_row(f"p99 of {subject} beside cached, cold GETs of {size >> 10} KiB", rounds)
 
 
 def cold(stack: contextlib.ExitStack) -> None:
@@ -101,6 +103,8 @@ def cold(stack: contextlib.ExitStack) -> None:
             load = ["-t", command, "-d", size, "-r", keys]
             speed.compare(f"{command} of {size >> 10} KiB", pair, requests, *load, prepare=drop_from_cache)
         speed.wait_until_idle(pair[0])
-        # A p99 needs a thousand probes. Large values stay cold for that long, because few reads of them are cached.
-        compare_probes(pair[1], size, keys, requests if size < PAGE_BYTES else keys)
+        # A server that has no part in the load shows what the machine alone adds to the wait.
+        for probed in (pair[1], speed.peer(stack, 1)):
+            # A p99 needs a thousand probes. Large values stay cold for that long, because few reads of them are cached.
+            compare_probes(pair[1], probed, size, keys, requests if size < PAGE_BYTES else keys)
         stack.close()
