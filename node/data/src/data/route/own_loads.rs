@@ -28,7 +28,7 @@ const STARTS_PER_TURN: usize = 16;
 /// Loads that must wait before a thread with a backlog starts any: each call to the disk has a fixed cost.
 const STARTS_TOGETHER: usize = 12;
 /// Loads that one turn finishes.
-const ENDS_PER_TURN: usize = 4;
+const ENDS_PER_TURN: usize = 8;
 /// A thread is busy while it starts so many loads in so many milliseconds. Below that rate the disk's
 /// requests are scarcer than the processor's time.
 const BUSY_LOADS: u32 = 512;
