@@ -71,6 +71,15 @@ struct Queue {
     readers: usize,
 }
 
+impl Queue {
+    /// Returns the number of readers that may run. With records of several batches' length, the eager ones
+    /// keep the disk busy, and more would only deliver their answers in longer bursts.
+    fn readers_allowed(&self) -> usize {
+        let is_long = self.jobs.front().is_some_and(|job| job.bytes > 2 * BATCH_BYTES_MAX);
+        if is_long { EAGER_READERS } else { READERS_MAX }
+    }
+}
+
 impl Cold {
     pub(super) fn new(start_reader: impl Fn() + Send + Sync + 'static) -> Arc<Self> {
         Arc::new(Self { start_reader: Box::new(start_reader), queue: Mutex::default() })
@@ -84,16 +93,19 @@ impl Cold {
         exchange::wake(self);
     }
 
-    /// Takes the next batch. Returns `None` if the queue is empty; the calling reader must then exit.
+    /// Takes the next batch. Returns `None` if the calling reader is not needed; it must then exit.
     pub(super) fn take(&self) -> Option<Vec<Job>> {
         let mut queue = self.queue.lock();
+        if queue.jobs.is_empty() || queue.readers > queue.readers_allowed() {
+            queue.readers -= 1;
+            return None;
+        }
         let (mut count, mut bytes) = (0, 0);
         while let Some(job) = queue.jobs.get(count).filter(|_| count < BATCH_MAX && bytes < BATCH_BYTES_MAX) {
             (count, bytes) = (count + 1, bytes + job.bytes);
         }
         queue.bytes -= bytes;
-        queue.readers -= usize::from(count == 0);
-        (count > 0).then(|| queue.jobs.drain(..count).collect())
+        Some(queue.jobs.drain(..count).collect())
     }
 }
 
@@ -102,7 +114,7 @@ impl Sleeper for Cold {
         let mut queue = self.queue.lock();
         let full = (queue.jobs.len() / BATCH_MAX).max((queue.bytes / BATCH_BYTES_MAX) as usize);
         let is_eager = !queue.jobs.is_empty() && queue.readers < EAGER_READERS;
-        let more = full.max(is_eager.into()).min(READERS_MAX - queue.readers);
+        let more = full.max(is_eager.into()).min(queue.readers_allowed().saturating_sub(queue.readers));
         queue.readers += more;
         drop(queue);
         for _ in 0..more {
