@@ -36,7 +36,7 @@ impl Admin {
     /// Executes `CASK.GIVEUP`: returns what is lost, and with the words that confirm it gives that up.
     ///
     /// # Errors
-    /// Why nothing was changed, and what to do instead.
+    /// Why nothing or not all was changed, and what to do.
     pub(crate) async fn give_up(
         &self,
         partitions: &str,
@@ -56,15 +56,16 @@ impl Admin {
         }
         tracing::warn!(partitions, confirmation = words, "an operator gives up last copies");
         self.commit_losses(&state, found.losses.clone()).await?;
+        let given_up = format!("{} given up", partitions_text(found.rows.len()));
         let left = self.remove_damaged_records(&found.losses).await;
-        let message = match left {
-            0 => format!("{} given up; `caskctl events` has the details", partitions_text(found.rows.len())),
-            _ => format!(
-                "{} given up, but {left} damaged records are left: their primaries did not delete them in \
-                 time. Do it again",
-                partitions_text(found.rows.len())
-            ),
-        };
+        if !left.is_empty() {
+            return Err(format!(
+                "{given_up}, but damaged records may be left on node {}, and their keys then still fail; \
+                 look at its log, then give up again",
+                Vec::from_iter(left.iter().map(|node| state.name_of(*node).to_string())).join(", ")
+            ));
+        }
+        let message = format!("{given_up}; `caskctl events` has the details");
         let epoch = self.topology.state().epoch;
         Ok(GiveUpAnswer {
             done: true,
@@ -211,23 +212,26 @@ impl Admin {
         Ok(())
     }
 
-    /// Makes the primaries delete the keys of damaged records; returns the number of records that are left.
-    async fn remove_damaged_records(&self, losses: &[Loss]) -> u64 {
+    /// Makes the primaries delete the keys of damaged records; returns those that may have some left.
+    async fn remove_damaged_records(&self, losses: &[Loss]) -> Vec<NodeId> {
         let mut by_node: BTreeMap<NodeId, Vec<Partition>> = BTreeMap::new();
         for loss in losses.iter().filter(|loss| loss.cause != Cause::Down) {
             by_node.entry(loss.holder).or_default().push(loss.partition);
         }
-        let mut left = 0;
+        let mut left = Vec::new();
         for (node, partitions) in by_node {
             for round in 0..=REMOVAL_ROUNDS {
-                let Ok((damages, _)) = self.plane.healer().damage_of(node, &partitions).await else { break };
+                let Ok((damages, _)) = self.plane.healer().damage_of(node, &partitions).await else {
+                    left.push(node);
+                    break;
+                };
                 let records: Vec<DamagedRecord> = damages
                     .iter()
                     .flat_map(|of| of.records.iter().map(|(version, at, _)| (of.partition, *at, *version)))
                     .collect();
                 let last = records.is_empty() || round == REMOVAL_ROUNDS;
                 if last || self.plane.healer().remove_damaged(node, &records).await == 0 {
-                    left += damages.iter().map(|of| of.records_total).sum::<u64>();
+                    left.extend(damages.iter().any(|of| of.records_total > 0).then_some(node));
                     break;
                 }
             }

@@ -167,6 +167,25 @@ fn damage_of_single_records_ends_when_they_are_overwritten_given_up_or_healed() 
 }
 
 #[test]
+fn give_up_that_leaves_a_damaged_record_fails() {
+    let builder = Builder::new(1).arg("--max-file-size", "1M").arg("--max-value-bytes", "1M");
+    with_cluster(builder, LIMIT, async |cluster| {
+        // This value fills its file, and the next file cannot be made: no tombstone can be written.
+        let (mut client, value) = (cluster.node(0)?.client().await?, value_of("key"));
+        client.set("key", &(value.clone() + &" ".repeat((1 << 20) - value.len()))).await?;
+        flip(cluster, 0, &value)?;
+        is_damaged(&mut client, "key").await?;
+        let words = lost(cluster, 0, "all").await?.confirmation;
+        for id in 1..100 {
+            std::fs::create_dir(cluster.node(0)?.data_dir().join(format!("store/{id:010}.data.tmp")))?;
+        }
+        let refusal = give_up(cluster, 0, "all", Some(&words)).await?.refusal()?;
+        ensure!(refusal.contains("damaged records may be left"), "{refusal}");
+        Ok(())
+    });
+}
+
+#[test]
 fn partitions_of_a_node_that_is_lost_for_good_are_given_up_and_its_copy_never_returns() {
     // Of five nodes three remain, which are a majority of the voters.
     with_cluster(Builder::new(5), LIMIT, async |cluster| {
