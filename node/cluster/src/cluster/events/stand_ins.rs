@@ -25,7 +25,7 @@ impl Differences<'_> {
         self.grouped(Severity::Info, Kind::Failover, named_for, many, |news, of, group| {
             let partitions = counted(group.partitions, "partition");
             let by = news.named(&group.nodes);
-            format!("{partitions}: {by} receive new writes in place of node {}", news.name_of(of))
+            format!("{partitions}: {by} will receive new writes in place of node {}", news.name_of(of))
         });
         let many = "are being rebuilt on stand-ins";
         self.grouped(Severity::Info, Kind::Migration, filled_for, many, |news, of, group| {
