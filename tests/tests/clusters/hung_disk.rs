@@ -6,8 +6,9 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use caskade_api::{DISK_OVERDUE, Event};
 use caskade_tests::{
-    Builder, Cluster, SlowDisks, Workload, binary, eventually, keys_led_by, run, with_own_nodes,
+    Builder, Cluster, SlowDisks, Workload, binary, eventually, keys_led_by, run, with_cluster, with_own_nodes,
 };
+use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 
 const LIMIT: Duration = Duration::from_secs(240);
 /// Far above `disk_timeout_ms` plus a lease.
@@ -173,5 +174,29 @@ fn slow_follower_stays_out_of_all_partitions_until_it_is_quick() {
         disks.delay(slow, QUICK, QUICK)?;
         cluster.wait_converged(RETURN_MAX).await?;
         cluster.assert_copies_equal(2).await.map(drop)
+    });
+}
+
+#[test]
+fn primary_whose_writes_keep_waiting_for_a_descriptor_gives_its_partitions_away_and_returns() {
+    let builder = Builder::new(3).arg("--max-file-size", "1M").arg("--max-value-bytes", "1M");
+    with_cluster(builder, LIMIT, async |cluster| {
+        let (keys, mut client) = (keys_of(cluster, 2, 2).await?, cluster.node(2)?.client().await?);
+        // This value fills its file, so that the next write must open one.
+        client.set(&keys[0], &"v".repeat(1 << 20)).await?;
+        let info: redis::InfoDict = client.ask(redis::cmd("INFO").arg("server")).await?;
+        let pid = info.get("process_id").and_then(Pid::from_raw);
+        ensure!(pid.is_some(), "INFO names no process");
+        let former =
+            prlimit(pid, Resource::Nofile, Rlimit { current: Some(0), ..getrlimit(Resource::Nofile) })?;
+        let value = "w".repeat(1 << 20);
+        let write = async || cluster.node(0)?.client().await?.set(&keys[1], &value).await;
+        eventually("another node takes the write", FAILOVER_MAX, write).await?;
+        prlimit(pid, Resource::Nofile, former)?;
+        wait_for_output(cluster, 2, "events", "writes wait for a file descriptor").await?;
+        cluster.wait_converged(RETURN_MAX).await?;
+        cluster.assert_copies_equal(2).await?;
+        ensure!(client.get(&keys[1]).await? == Some(value));
+        Ok(())
     });
 }

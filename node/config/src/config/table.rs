@@ -332,7 +332,7 @@ settings! {
     disk_timeout_ms: u64, Int(1_000..=3_600_000, "milliseconds"), 5000, Live;
     /// Size at which the node closes a data file and begins a new one.
     max_file_size: u64, Size(1 << 20..=2 << 30, "bytes"), 1 << 30;
-    /// Data files open at one time. Beyond it, the node closes the least recently used one.
+    /// Data files kept open. Beyond it, the node closes the least recently used idle one.
     max_open_files: u64, Int(1..=65_536, "files"), 256;
     /// Read data files through memory mappings. false: one system call for each record.
     map_files: bool, Switch, true;

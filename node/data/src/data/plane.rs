@@ -447,7 +447,8 @@ impl Plane {
     pub fn sample_disk(&self, limit_ms: u64) -> Waited {
         let Shared { engine, disks, disk_waits, host, .. } = &*self.shared;
         // Appends to a full disk fail quickly, and add no bytes.
-        let is_busy = engine.waiting_bytes() > 0 && disks.own_state() != DiskState::Full;
+        let is_busy =
+            (engine.waiting_bytes() > 0 || disks.lacks_descriptors()) && disks.own_state() != DiskState::Full;
         let waited =
             disk_waits.sample(is_busy.then(|| engine.appended_bytes()), host.monotonic_ms(), limit_ms);
         if waited.overdue_since_ms.is_some() && !is_busy && engine.sync_policy() == SyncPolicy::Always {

@@ -38,8 +38,8 @@ const FAR_BYTES: u64 = 4 << 30;
 const UNMEASURED_BYTES: (u64, u64) = (16 << 10, 64 << 20);
 /// Time for which a disk counts as full after a write found no space; after that the next write is tried.
 const FULL_MS: u64 = 1_000;
-/// Least time between two warnings of a lack of descriptors.
-const QUIET_MS: u64 = 10_000;
+/// Time for which descriptors count as lacking after an append found none.
+const LACKING_MS: u64 = 2_000;
 
 /// Free space of this node's disk, and the last known disk states of other nodes.
 #[doc(hidden)]
@@ -58,8 +58,8 @@ pub struct Disks {
     unmeasured: AtomicI64,
     /// Reading of the monotonic clock until which this disk counts as full.
     full_until_ms: AtomicU64,
-    /// Reading of that clock until which a lack of descriptors is not logged again.
-    quiet_until_ms: AtomicU64,
+    /// Reading of that clock until which descriptors count as lacking.
+    lacking_until_ms: AtomicU64,
     /// Last received state of other nodes' disks; a node without one counts as `Ok`.
     others: ArcSwap<BTreeMap<NodeId, DiskState>>,
 }
@@ -106,18 +106,23 @@ impl Disks {
             state: AtomicU8::default(),
             unmeasured: AtomicI64::default(),
             full_until_ms: AtomicU64::default(),
-            quiet_until_ms: AtomicU64::default(),
+            lacking_until_ms: AtomicU64::default(),
             others: ArcSwap::default(),
         }
     }
 
-    /// Warns that an append has found no file descriptor.
+    /// Notes that an append has found no file descriptor, and reports the first of a series.
     pub(crate) fn note_no_descriptor(&self, error: &AppendError) {
         let now_ms = self.host.monotonic_ms();
-        if self.quiet_until_ms.load(Ordering::Relaxed) <= now_ms {
-            self.quiet_until_ms.store(now_ms + QUIET_MS, Ordering::Relaxed);
-            tracing::warn!(%error, "writes wait for a file descriptor; nothing is lost");
+        if self.lacking_until_ms.swap(now_ms + LACKING_MS, Ordering::Relaxed) <= now_ms {
+            let message = format!("writes wait for a file descriptor; no acknowledged one is lost: {error}");
+            self.notices.report(Severity::Error, self.node, message);
         }
+    }
+
+    /// Returns whether appends are being retried for lack of a file descriptor.
+    pub(crate) fn lacks_descriptors(&self) -> bool {
+        self.host.monotonic_ms() < self.lacking_until_ms.load(Ordering::Relaxed)
     }
 
     /// Changes the low mark and the minimum, and measures the disk against them.
