@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caskade_engine::Record;
 use caskade_engine::slots::Partition;
+use caskade_engine::{ReadError, Record};
 use caskade_node::api::feed::Position;
 use caskade_node::data::{ChangesQuery, NewRecords};
 use parking_lot::Mutex;
@@ -33,6 +33,8 @@ const WAITS_MS: [u64; 3] = [0, 30, 800];
 const PATIENCE: Duration = Duration::from_secs(2);
 /// Requests within which a reader of a healed cluster must reach the newest change.
 const FINAL_TRIES: usize = 20;
+/// Pause after such a try has met a damaged record. An idle scrubber looks for damage twice a second.
+const HEALING_PAUSE: Duration = Duration::from_millis(100);
 
 /// The running readers of one simulation.
 pub(crate) struct Readers {
@@ -100,8 +102,11 @@ impl Reader {
         }
         for _ in 0..FINAL_TRIES {
             self.read(u32::MAX, 0).await?;
-            if self.equals_primary() {
-                return Ok(self.mirror);
+            match self.equals_primary() {
+                Ok(true) => return Ok(self.mirror),
+                Ok(false) => {}
+                // The comparison can be the first read of a flipped bit, which the node must then heal.
+                Err(_) => tokio::time::sleep(HEALING_PAUSE).await,
             }
         }
         Err(self.explain("ends with other records"))
@@ -151,18 +156,18 @@ impl Reader {
         text
     }
 
-    fn equals_primary(&self) -> bool {
+    fn equals_primary(&self) -> Result<bool, ReadError> {
         let world = self.world.lock();
         let primary = world.log.state().primary(self.partition);
         let process =
             world.nodes.iter().find(|node| Some(node.id) == primary).and_then(|node| node.process.as_ref());
-        process.is_some_and(|process| {
-            let is_stored = |record: &Record| {
-                process.engine.read(&record.key).is_ok_and(|found| found.as_ref() == Some(record))
-            };
-            process.engine.partition_stats(self.partition).digest == self.mirror.digest()
-                && self.mirror.records.values().all(is_stored)
-        })
+        let Some(process) = process else { return Ok(false) };
+        for record in self.mirror.records.values() {
+            if process.engine.read(&record.key)?.as_ref() != Some(record) {
+                return Ok(false);
+            }
+        }
+        Ok(process.engine.partition_stats(self.partition).digest == self.mirror.digest())
     }
 }
 
