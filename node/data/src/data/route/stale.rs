@@ -12,7 +12,6 @@ use tokio::sync::oneshot;
 
 use super::router::Router;
 use crate::data::ask::damaged;
-use crate::data::shared::full;
 use crate::exchange::Ticket;
 use crate::kv::{Action, At, Entry, Failure, Operation, Outcome, Step, Transaction, conclude_with, evaluate};
 use crate::partition::{check_size, entry};
@@ -37,15 +36,18 @@ impl Router {
                 Ok(None)
             })
         });
-        match answer {
-            _ if met_cold.get() => self.submit_cold_stale(operation),
-            Some(answer) => Ticket::Ready(answer),
-            None => self.submit(operation),
+        if met_cold.get() {
+            return self.submit_cold_stale(operation);
         }
+        answer.map_or_else(|| self.submit(operation), Ticket::Ready)
     }
 
     fn submit_cold_stale(self: &Arc<Self>, operation: Operation) -> Ticket {
-        let Some(waiting) = self.begin_waiting(&operation) else { return Ticket::Ready(Err(full())) };
+        let Some(waiting) = self.begin_waiting(&operation) else {
+            // Waiting here slows the clients that cause the load, and refuses none.
+            let answer = self.answer_stale(&operation, &|key| self.read_from_disk(key));
+            return answer.map_or_else(|| self.submit(operation), Ticket::Ready);
+        };
         let (router, (sender, answer)) = (Arc::clone(self), oneshot::channel());
         self.shared.host.spawn(async move {
             let reader = Arc::clone(&router);
@@ -62,6 +64,9 @@ impl Router {
 
     fn read_from_disk(&self, key: &[u8]) -> Result<Option<Record>, ReadError> {
         let (engine, mut loaded) = (&self.shared.engine, Loaded::default());
+        if let Some(cached) = engine.read_cached(key) {
+            return cached;
+        }
         engine.load([key], &mut loaded);
         engine.read_loaded(key, &loaded).map_or_else(|| engine.read(key), |record| Ok(Some(record)))
     }

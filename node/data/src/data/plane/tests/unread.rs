@@ -66,3 +66,13 @@ async fn stale_read_of_a_cold_record_does_not_block_its_thread() {
     assert!(matches!(ticket, Ticket::Waiting { ordered: false, .. }));
     assert_eq!(ticket.wait().await, current);
 }
+
+#[tokio::test]
+async fn stale_read_of_a_cold_record_is_answered_beyond_the_limit_of_waiting_requests() {
+    let (plane, disk) = with_closed_file().await;
+    let current = plane.submit(read()).wait().await;
+    plane.lease().end();
+    disk.evict();
+    let _waiting = Vec::from_iter(std::iter::from_fn(|| plane.shared.in_flight.begin_waiting(0)));
+    assert_eq!(plane.submit_stale(read()).wait().await, current);
+}
