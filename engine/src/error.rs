@@ -24,12 +24,16 @@ impl IoError {
 
     /// Returns whether no file descriptor was left. That says nothing about the file or its disk.
     pub fn is_no_descriptor(&self) -> bool {
-        matches!(self.source.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
+        is_no_descriptor(&self.source)
     }
 
     pub(crate) fn new(action: &'static str, path: impl Into<PathBuf>, source: io::Error) -> Self {
         Self { action, path: path.into(), source: Arc::new(source) }
     }
+}
+
+fn is_no_descriptor(source: &io::Error) -> bool {
+    matches!(source.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
 
 fn hint(source: &io::Error) -> &'static str {
@@ -43,7 +47,7 @@ fn hint(source: &io::Error) -> &'static str {
         io::ErrorKind::ReadOnlyFilesystem => {
             "; the file system is mounted read-only: mount it writable, or name another directory"
         }
-        _ if matches!(source.raw_os_error(), Some(libc::EMFILE | libc::ENFILE)) => {
+        _ if is_no_descriptor(source) => {
             "; raise the limit of open files (ulimit -n) or lower max_open_files"
         }
         _ => "",
