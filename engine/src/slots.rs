@@ -80,7 +80,13 @@ pub fn is_reserved(key: &[u8]) -> bool {
 /// Returns the bytes between the first `{` and the first `}` after it, unless there are none; otherwise the
 /// key.
 fn hash_tag(key: &[u8]) -> &[u8] {
-    let Some(open) = key.iter().position(|&byte| byte == b'{') else {
+    const OPEN: u8 = b'{';
+    // Most keys have no tag. Whole words are searched without a branch for each byte.
+    let has_brace = |word: &[u8; 8]| word.iter().fold(false, |found, byte| found | (*byte == OPEN));
+    if key.last_chunk().is_some_and(|last| !has_brace(last)) && !key.as_chunks().0.iter().any(has_brace) {
+        return key;
+    }
+    let Some(open) = key.iter().position(|&byte| byte == OPEN) else {
         return key;
     };
     let rest = key.get(open + 1..).unwrap_or_default();
