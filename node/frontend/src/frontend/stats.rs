@@ -161,7 +161,8 @@ impl Calls {
         self.took_us += other.took_us;
         self.failed += other.failed;
         self.rejected += other.rejected;
-        self.by_time.iter_mut().zip(other.by_time).for_each(|(sum, calls)| *sum += calls);
+        // Without overflow checks the processor adds several at once.
+        self.by_time.iter_mut().zip(&other.by_time).for_each(|(sum, calls)| *sum = sum.wrapping_add(*calls));
     }
 }
 
@@ -332,9 +333,10 @@ impl Stats {
             return;
         }
         let mut by_command = self.by_command.lock();
-        for (command, calls) in calls.0.drain(..) {
-            by_command.entry(command).or_default().add(&calls);
+        for (command, calls) in &calls.0 {
+            by_command.entry(command).or_default().add(calls);
         }
+        calls.0.clear();
     }
 
     /// Returns the calls of each command that was called, by name.
