@@ -11,13 +11,16 @@
 //! so that no later sync is reliable. Rejects records that are too long, and appends above the buffer's
 //! limit.
 
+mod chains;
 mod encoder;
 mod queue;
 pub(crate) mod record;
 mod sync;
 mod ticket;
+mod urgency;
 mod writer;
 
+use std::num::NonZeroU64;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,9 +29,11 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 
+use self::chains::BrokenChains;
 use self::encoder::Encoder;
 use self::queue::{Group, Queue, Sink, reusable};
 use self::record::{Appended, AppendedRecord, Callback, Done, Place, Stamp, Unwritten};
+pub use self::urgency::Urgency;
 pub(crate) use self::writer::{Writer, create_active, too_many_files};
 use crate::data_file::{Location, Pin};
 use crate::directory::Directory;
@@ -80,6 +85,8 @@ pub(crate) struct Counters {
     pub(crate) syncs: AtomicU64,
     /// Times of the syncs that appends waited for.
     pub(crate) sync_times: Mutex<Durations>,
+    /// Their moving average, in microseconds.
+    recent_sync_us: AtomicU64,
 }
 
 impl Counters {
@@ -90,6 +97,8 @@ impl Counters {
         let took_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.syncs.fetch_add(1, Ordering::Relaxed);
         self.sync_times.lock().record(took_us, 1);
+        let recent_us = self.recent_sync_us.load(Ordering::Relaxed);
+        self.recent_sync_us.store(recent_us - recent_us / 4 + took_us / 4, Ordering::Relaxed);
         result
     }
 }
@@ -115,6 +124,10 @@ struct Shared {
     counters: Counters,
     salt: Salt,
     queue: Queue,
+    /// Chains with an append that was not queued. Their queued appends are earlier ones, and stay valid.
+    rejected: BrokenChains,
+    /// Chains with an append whose group has failed.
+    failed: BrokenChains,
     writer: Mutex<Writer>,
     on_failure: OnFailure,
     around_reports: AroundReports,
@@ -141,6 +154,8 @@ impl Log {
             counters: Counters::default(),
             salt: writer.salt(),
             queue: Queue::new(options.append_buffer_bytes),
+            rejected: BrokenChains::default(),
+            failed: BrokenChains::default(),
             writer: Mutex::new(writer),
             on_failure: options.on_failure.clone(),
             around_reports: options.around_reports,
@@ -192,18 +207,30 @@ impl Log {
         stamps: &[Stamp],
         done: Done,
     ) {
+        self.enqueue_in(None, records, (written_ms, stamps), done);
+    }
+
+    /// Queues or writes the records, perhaps as the next append of a [chain](chains).
+    pub(crate) fn enqueue_in(
+        &self,
+        chain: Option<NonZeroU64>,
+        records: &[Record],
+        (written_ms, stamps): (Option<u64>, &[Stamp]),
+        done: Done,
+    ) {
         let shared = &*self.shared;
+        let prepared = records.iter().map(|record| AppendedRecord::new(record, &shared.keydir));
+        let mut appended = Appended { records: prepared.collect(), pin: None, chain };
         let lens = records.iter().map(|record| Lens::of(&record.key, record.value.as_deref()));
-        let bytes = match shared.encoded_bytes(lens) {
+        let is_unbroken = shared.rejected.check(appended.chain()).and(shared.failed.check(appended.chain()));
+        let bytes = match is_unbroken.and_then(|()| shared.encoded_bytes(lens)) {
             Ok(bytes) => bytes,
-            Err(error) => return done(Err(error)),
+            Err(error) => return shared.reject((appended, done), error),
         };
         shared.counters.appends.fetch_add(1, Ordering::Relaxed);
         shared.directory.format().expect(records);
         // An empty append needs no time: it must not end the history while the clock does not know one.
         let written_ms = written_ms.or(records.is_empty().then_some(0));
-        let prepared = records.iter().map(|record| AppendedRecord::new(record, &shared.keydir));
-        let mut appended = Appended { records: prepared.collect(), pin: None };
         for (record, stamp) in appended.records.iter_mut().zip(stamps) {
             record.era = stamp.era.unwrap_or(record.era);
         }
@@ -216,7 +243,15 @@ impl Log {
 
     /// Wakes the log's thread if appends wait for it.
     pub(crate) fn begin_commit(&self) {
-        self.shared.queue.begin_commit();
+        self.schedule_commit(Urgency::Now);
+    }
+
+    pub(crate) fn schedule_commit(&self, urgency: Urgency) {
+        self.shared.queue.begin_commit(urgency);
+    }
+
+    pub(crate) fn urgency(&self) -> Option<Urgency> {
+        self.shared.queue.urgency()
     }
 
     /// Appends the records and waits until they are durable under the sync policy; stores in each record its
@@ -361,9 +396,14 @@ impl Shared {
     fn append_queued(&self, records: &[Record], encoder: Encoder<'_>, bytes: usize, callback: Callback) {
         let encode =
             |(appended, done), buffer: &mut Vec<u8>| (encoder.encode_for(buffer, records, appended), done);
-        if let Err((error, (_, done))) = self.queue.push(bytes + APPEND_OVERHEAD, callback, encode) {
-            done(Err(error));
+        if let Err((error, callback)) = self.queue.push(bytes + APPEND_OVERHEAD, callback, encode) {
+            self.reject(callback, error);
         }
+    }
+
+    fn reject(&self, (appended, done): Callback, error: AppendError) {
+        self.rejected.note(appended.chain(), &error);
+        done(Err(error));
     }
 
     fn encoder<'a>(&self, written_ms: Option<u64>, stamps: &'a [Stamp]) -> Encoder<'a> {
@@ -409,11 +449,14 @@ impl Shared {
         let mut writer = self.writer.lock();
         if writer.deliveries.len() >= DELIVERIES_MAX {
             drop(writer);
-            return done(Err(AppendError::Overloaded { waiting: DELIVERIES_MAX, max: DELIVERIES_MAX }));
+            let error = AppendError::Overloaded { waiting: DELIVERIES_MAX, max: DELIVERIES_MAX };
+            return self.reject((appended, done), error);
         }
+        let chain = appended.chain();
         let encode =
             |encoder: Encoder<'_>, buffer: &mut Vec<u8>| encoder.encode_for(buffer, records, appended);
-        let written = self.write_inline(&mut writer, times, encode);
+        let written =
+            self.write_inline(&mut writer, times, encode).inspect_err(|error| self.failed.note(chain, error));
         let result = written.map(|(place, appended)| self.locate(appended, place));
         writer.deliveries.push_back((done, result));
         self.deliver(writer);
@@ -490,6 +533,15 @@ impl Sink for Shared {
         Ok(place)
     }
 
+    // The records of a group are encoded together, so its other appends fail, too.
+    fn check<'a>(&self, callbacks: impl Iterator<Item = &'a Callback>) -> Result<(), AppendError> {
+        self.failed.check(callbacks.filter_map(|(appended, _)| appended.chain()))
+    }
+
+    fn sync_time(&self) -> Duration {
+        Duration::from_micros(self.counters.recent_sync_us.load(Ordering::Relaxed))
+    }
+
     fn prefetch<'a>(&self, callbacks: impl Iterator<Item = &'a Callback> + Clone) {
         let records = callbacks.flat_map(|(appended, _)| &appended.records).take(PREFETCHED_MAX);
         self.keydir.prefetch_entries(records.map(|record| (record.partition, record.position)));
@@ -500,6 +552,7 @@ impl Sink for Shared {
     }
 
     fn report(&self, (appended, done): Callback, outcome: Result<Place, AppendError>) {
+        let outcome = outcome.inspect_err(|error| self.failed.note(appended.chain(), error));
         self.run_callback(done, outcome.map(|place| self.locate(appended, place)));
     }
 }

@@ -3,6 +3,7 @@
 //! The owner assigns the versions, judges expiry, publishes what it appended, declares up to which versions
 //! partitions are clean, and heals damage from another copy. The store creates no record by itself.
 
+mod chained;
 mod cold;
 mod damage;
 mod spaces;
@@ -25,9 +26,9 @@ use crate::file_system::{FileSystem, RealFileSystem, Space};
 use crate::history::{HistoryLimits, HistoryStatus};
 use crate::keydir::{self, Listed};
 pub use crate::keydir::{ChangesSearch, PREFETCH_GROUP};
-pub use crate::log::TakenGroup;
 pub use crate::log::record::Appended;
 use crate::log::record::Stamp;
+pub use crate::log::{TakenGroup, Urgency};
 use crate::open::{self, OpenStore};
 use crate::options::{Budget, Options, SyncPolicy};
 use crate::past::{self, ChangedKeys, ChangedPage, ChangedWalk, KeyVersion};
@@ -110,16 +111,6 @@ impl Store {
         F: FnOnce(Result<Appended, AppendError>) + Send + 'static,
     {
         self.enqueue_at(records, None, done);
-    }
-
-    /// Queues records like [`Store::enqueue`], with the time that the history shows for them, in milliseconds
-    /// since 1970. `None`: the time of the store's clock; 0: before the history began. A store that keeps no
-    /// history writes no time.
-    pub fn enqueue_at<F>(&self, records: &[Record], written_ms: Option<u64>, done: F)
-    where
-        F: FnOnce(Result<Appended, AppendError>) + Send + 'static,
-    {
-        self.0.log.enqueue(records, written_ms, Box::new(done));
     }
 
     /// Appends records like [`Store::append`], each with the time that another copy has for it; 0: before the

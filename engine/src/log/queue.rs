@@ -9,13 +9,14 @@
 //! its result exactly once, after its group's commit; callbacks run in the order of the calls and none under
 //! a lock. Rejects appends above the limit, and all appends after it is closed or poisoned.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::record::{Callback, Place};
 use super::sync::{Condvar, Mutex};
 use super::ticket::{Caller, Ticket};
 use crate::error::{AppendError, IoError};
 use crate::format::MARK_LEN;
+use crate::log::Urgency;
 
 /// Capacity in bytes above which a buffer is not reused.
 const KEPT_BYTES: usize = 4 << 20;
@@ -24,6 +25,16 @@ const KEPT_BYTES: usize = 4 << 20;
 pub(super) trait Sink {
     /// Makes a group durable and returns its place. The first bytes of the group are room for a mark.
     fn commit(&self, group: &mut [u8]) -> Result<Place, AppendError>;
+
+    /// Checks that the appends of these callbacks may be written.
+    fn check<'a>(&self, _callbacks: impl Iterator<Item = &'a Callback>) -> Result<(), AppendError> {
+        Ok(())
+    }
+
+    /// Returns the time that recent syncs have taken.
+    fn sync_time(&self) -> Duration {
+        Duration::ZERO
+    }
 
     /// Loads into the processor's cache what these callbacks will read.
     fn prefetch<'a>(&self, _callbacks: impl Iterator<Item = &'a Callback> + Clone) {}
@@ -69,8 +80,8 @@ pub(super) struct Group {
     buffer: Vec<u8>,
     appends: Vec<Waiting>,
     charged: usize,
-    /// Whether a caller has ended its batch of appends. Until then a sync would cover only a part of it.
-    is_due: bool,
+    /// Set when a caller has ended its batch of appends. Until then a sync would cover only a part of it.
+    urgency: Option<Urgency>,
 }
 
 /// Receiver of the result of an append.
@@ -110,12 +121,17 @@ impl Queue {
     }
 
     /// Lets the log's thread commit the appends that wait.
-    pub(super) fn begin_commit(&self) {
+    pub(super) fn begin_commit(&self, urgency: Urgency) {
         let mut state = self.state.lock();
-        if !state.is_empty() {
-            state.filling.is_due = true;
+        if !state.is_empty() && state.filling.urgency < Some(urgency) {
+            state.filling.urgency = Some(urgency);
             self.wake_thread(&mut state);
         }
+    }
+
+    /// Returns the urgency of the appends that wait.
+    pub(super) fn urgency(&self) -> Option<Urgency> {
+        self.state.lock().filling.urgency
     }
 
     /// Queues an append and waits, or commits it at once if no other append could share its sync. Returns the
@@ -130,7 +146,7 @@ impl Queue {
         let mut state = self.state.lock();
         while wait_for_room && state.is_open() && state.charged + charge > self.charged_max {
             // The appends that take the room may be of this thread's own batch.
-            state.filling.is_due = !state.is_empty();
+            state.filling.urgency = (!state.is_empty()).then_some(Urgency::Now);
             self.wake_thread(&mut state);
             self.room.wait(&mut state);
         }
@@ -147,7 +163,7 @@ impl Queue {
         }
         let ticket = Ticket::own();
         state.filling.appends.push(Waiting::Caller(ticket.caller()));
-        state.filling.is_due = true;
+        state.filling.urgency = Some(Urgency::Now);
         self.wake_thread(&mut state);
         drop(state);
         ticket.wait()
@@ -157,7 +173,7 @@ impl Queue {
     /// and empty.
     pub(super) fn run(&self, sink: &impl Sink) {
         let mut has_several_writers = false;
-        while self.wait_for_group() {
+        while self.wait_for_group(sink.sync_time()) {
             if has_several_writers {
                 // Writers that wait for this processor run first, and their appends share the sync. On an
                 // idle processor the call returns at once.
@@ -190,11 +206,12 @@ impl Queue {
 
     /// Commits a group that was taken, and reports the results.
     pub(super) fn commit(&self, sink: &impl Sink, mut group: Group) {
-        let outcome = sink.commit(&mut group.buffer);
-        sink.prefetch(group.appends.iter().filter_map(|waiting| match waiting {
+        let callbacks = group.appends.iter().filter_map(|waiting| match waiting {
             Waiting::Callback(callback) => Some(callback),
             Waiting::Caller(_) => None,
-        }));
+        });
+        let outcome = sink.check(callbacks.clone()).and_then(|()| sink.commit(&mut group.buffer));
+        sink.prefetch(callbacks);
         sink.report_group(&mut || {
             for waiting in group.appends.drain(..) {
                 match waiting {
@@ -255,19 +272,22 @@ impl Queue {
     }
 
     /// Waits until a group is due; returns `false` after the queue is closed and all appends are committed.
-    fn wait_for_group(&self) -> bool {
+    fn wait_for_group(&self, sync_time: Duration) -> bool {
         let mut state = self.state.lock();
         loop {
-            if !state.committing {
-                if state.filling.is_due || state.closed && !state.is_empty() {
+            if state.closed && !state.committing {
+                return !state.is_empty();
+            }
+            let wait = state.filling.urgency.filter(|_| !state.committing).map(|it| it.wait(sync_time));
+            state.thread_waits = wait != Some(Duration::ZERO);
+            match wait {
+                None => self.work.wait(&mut state),
+                Some(Duration::ZERO) => return true,
+                Some(wait) if self.work.wait_until(&mut state, Instant::now() + wait).timed_out() => {
                     return true;
                 }
-                if state.closed {
-                    return false;
-                }
+                Some(_) => {}
             }
-            state.thread_waits = true;
-            self.work.wait(&mut state);
         }
     }
 
@@ -278,7 +298,7 @@ impl Queue {
         if let Err(AppendError::Poisoned(error)) = outcome {
             state.poisoned = Some(error.clone());
         }
-        if state.filling.is_due || state.closed {
+        if state.filling.urgency.is_some() || state.closed {
             self.wake_thread(&mut state);
         }
         drop(state);
@@ -323,7 +343,7 @@ impl State {
         self.charged -= group.charged;
         group.appends.clear();
         group.buffer.clear();
-        (group.charged, group.is_due) = (0, false);
+        (group.charged, group.urgency) = (0, None);
         group.buffer = reusable(group.buffer);
         self.spare = Some(group);
     }

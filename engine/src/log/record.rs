@@ -1,8 +1,11 @@
 //! Records on their way through the log: unwritten, then appended; and the callbacks that wait for them.
 
+use std::num::NonZeroU64;
+
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+use super::chains::Chain;
 use crate::data_file::{Location, Pin};
 use crate::error::AppendError;
 use crate::format::Era;
@@ -41,9 +44,15 @@ pub struct Appended {
     pub(crate) records: SmallVec<[AppendedRecord; 1]>,
     /// Pin of the records' file; `None` until they are written.
     pub(crate) pin: Option<Pin>,
+    /// Number of its chain in the partition of its records.
+    pub(super) chain: Option<NonZeroU64>,
 }
 
 impl Appended {
+    pub(super) fn chain(&self) -> Option<Chain> {
+        Some((self.records.first()?.partition, self.chain?))
+    }
+
     /// Returns the number of records.
     pub fn len(&self) -> usize {
         self.records.len()

@@ -137,7 +137,7 @@ impl Store {
             };
             let pushed = self.queue.push(1, number, encode);
             // Another thread may append, or the queue may be closed, before the wake-up.
-            self.queue.begin_commit();
+            self.queue.begin_commit(super::Urgency::Now);
             if let Err((error, number)) = pushed {
                 self.disk.note(number, Err(error));
             }

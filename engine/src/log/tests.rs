@@ -107,3 +107,38 @@ fn initializing_space_ahead_overwrites_no_record() {
     assert!(!recovery.is_damaged(), "{recovery:?}");
     assert!((1..240).all(|key| engine.get(&[key]).unwrap().as_deref() == Some(&value(key)[..])));
 }
+
+#[test]
+fn log_holds_a_prefix_of_each_chain() {
+    use crate::testing::{Fault, FaultyFileSystem, FileCall};
+    for sync in [SyncPolicy::Always, SyncPolicy::Never] {
+        let (disk, (sender, results)) = (FaultyFileSystem::new(), mpsc::channel());
+        let options = Options {
+            sync,
+            log_thread: false,
+            background: false,
+            map_files: false,
+            ..Options::new("/store")
+        };
+        let (store, _) = crate::replicated::Store::open_on(Arc::new(disk.clone()), options).unwrap();
+        let append = |chain, version| {
+            let (sender, record) = (
+                sender.clone(),
+                Record { key: "k".into(), version, expiry_ms: 0, user_flags: 0, value: None },
+            );
+            store.enqueue_in(NonZeroU64::new(chain), &[record], None, move |it| {
+                sender.send(it.is_ok()).unwrap()
+            });
+        };
+        disk.inject(Fault::disk_full(FileCall::Write, 0).on(".data"));
+        append(7, 1);
+        let failing = store.take_appends();
+        append(7, 2);
+        failing.into_iter().for_each(TakenGroup::commit);
+        store.take_appends().into_iter().for_each(TakenGroup::commit);
+        append(7, 3);
+        append(8, 1);
+        store.take_appends().into_iter().for_each(TakenGroup::commit);
+        assert_eq!(Vec::from_iter(results.try_iter()), [false, false, false, true], "{sync}");
+    }
+}
