@@ -99,11 +99,13 @@ impl Client {
         Ok(values)
     }
 
-    /// Writes many records, by pipelines.
+    /// Writes many records as a bulk load does: each is stored once, and on all copies when this returns.
     ///
     /// # Errors
     /// The error of the node or of the connection; an unknown part of the records is written then.
     pub async fn set_all<K: AsRef<[u8]>, V: AsRef<[u8]>>(&mut self, records: &[(K, V)]) -> Result<()> {
+        // Older nodes refuse it, and know no other order.
+        drop(self.ask::<()>(redis::cmd("CASK.ORDER").arg("KEY")).await);
         for batch in records.chunks(BATCH) {
             let mut pipeline = Pipeline::with_capacity(batch.len());
             for (key, value) in batch {

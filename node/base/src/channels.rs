@@ -190,6 +190,12 @@ impl Channels {
         }
     }
 
+    /// Ends the subscribers of a message that cannot be given to them in its order.
+    #[doc(hidden)]
+    pub fn end_receivers(&self, message: &Message) {
+        self.0.lock().reached(message.sharded, &message.channel).for_each(|(_, inbox)| inbox.end());
+    }
+
     /// Ends the subscribers that may have missed a message which was published `age` ago.
     #[doc(hidden)]
     pub fn end_subscribers(&self, age: Duration) {

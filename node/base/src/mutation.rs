@@ -157,11 +157,43 @@ pub enum Mutation {
     RerunInLaterDatabase,
     /// A script that runs again gets another answer to its SCAN, and so skips keys.
     ScanAgainAtRerun,
+    /// R14: an entry node that misses a vote tries again without asking the decider.
+    AbortAlone,
+    /// R14: a participant keeps no note of a share that it has applied.
+    FinishWithoutNote,
+    /// R14: a participant denies its vote to the decider, and gives it afterwards.
+    PollKeepsLock,
+    /// R14: a participant reports a vote that is not published.
+    PollUnpublished,
+    /// R14: the decider reveals an abort that is not published.
+    AbortUnpublished,
+    /// R14: a read misses an acknowledged share whose records are pending.
+    ReadPastShare,
+    /// R18: a moment leaves out a transaction that is acknowledged and not decided.
+    MomentIgnoresVotes,
+    /// R18: a late member of a group gets the time of the group's first lock.
+    TimeOfFirstLock,
+    /// A WATCH ignores the writes of the earlier members of its group.
+    WatchWithinGroup,
+    /// R23: a transaction unlocks its keys before its messages are sent.
+    UnlockBeforeMessages,
+    /// Requests for locks overtake the commands that wait for the same keys.
+    LocksOvertake,
+    /// R23: a read behind logged writes of other keys sees only published records.
+    ReadBeforeOwnWrites,
+    /// R23: a command follows one that has its place only in the order of its own key.
+    TrustKeyOrder,
+    /// R23: a pipeline continues behind a write that was refused or whose outcome is unknown.
+    ContinueAfterUnknown,
+    /// R23: a node adds followers while writes of its only copies are pending.
+    FollowBeforeLog,
+    /// R23: a node delivers the messages of a transaction behind those of a later one.
+    DeliverOvertaken,
 }
 
 impl Mutation {
     /// Every planted bug.
-    pub const ALL: [Self; 74] = [
+    pub const ALL: [Self; 90] = [
         Self::OldTermAfterRestart,
         Self::Gaps,
         Self::AcknowledgePastFailure,
@@ -236,6 +268,22 @@ impl Mutation {
         Self::PopForGoneClient,
         Self::RerunInLaterDatabase,
         Self::ScanAgainAtRerun,
+        Self::AbortAlone,
+        Self::FinishWithoutNote,
+        Self::PollKeepsLock,
+        Self::PollUnpublished,
+        Self::AbortUnpublished,
+        Self::ReadPastShare,
+        Self::MomentIgnoresVotes,
+        Self::TimeOfFirstLock,
+        Self::WatchWithinGroup,
+        Self::UnlockBeforeMessages,
+        Self::LocksOvertake,
+        Self::ReadBeforeOwnWrites,
+        Self::TrustKeyOrder,
+        Self::ContinueAfterUnknown,
+        Self::FollowBeforeLog,
+        Self::DeliverOvertaken,
     ];
 }
 

@@ -63,9 +63,14 @@ impl Draft {
         }
     }
 
-    /// Returns the cluster time that all its steps see, in milliseconds since 1970.
+    /// Returns the cluster time that its next step sees, in milliseconds since 1970.
     pub fn now_ms(&self) -> u64 {
         self.at.now_ms
+    }
+
+    /// Lets the further steps see a later time.
+    pub fn advance_to(&mut self, now_ms: u64) {
+        self.at.now_ms = self.at.now_ms.max(now_ms);
     }
 
     /// Returns a number that grows with each write.

@@ -98,14 +98,18 @@ impl Step {
         }
     }
 
-    fn writes(&self) -> bool {
+    /// Returns whether it can write.
+    #[doc(hidden)]
+    pub fn writes(&self) -> bool {
         match self {
             Self::One(operation) => operation.action.writes(),
             Self::Give { .. } | Self::SetAllIfAbsent(_) | Self::Load { .. } | Self::Combine { .. } => true,
         }
     }
 
-    fn bytes(&self) -> u64 {
+    /// Returns the bytes of its keys and values.
+    #[doc(hidden)]
+    pub fn bytes(&self) -> u64 {
         let keys = self.keys().iter().map(|key| key.len() as u64).sum::<u64>();
         keys + match self {
             Self::One(operation) => operation.action.bytes(),

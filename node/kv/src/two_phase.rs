@@ -5,6 +5,10 @@
 //! durable and hides the keys. One of the partitions, the *decider*, prepares nothing: its own write commits
 //! the transaction. Then the others apply their shares. See Gray and Lamport, "Consensus on Transaction
 //! Commit" (2006), section 3; here each participant is itself replicated, and so is the decision.
+//!
+//! From peer protocol 3 on, all partitions *vote* at one time, and the transaction is committed once all
+//! votes are durable. See Taft et al., "CockroachDB: The Resilient Geo-Distributed SQL Database" (2020), on
+//! parallel commits.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -111,6 +115,32 @@ pub enum TwoPhase {
         /// Time for which the keys stay locked, if the primary allows that much.
         hold_ms: u64,
     },
+    /// A [`TwoPhase::Lock`] that does not wait for pending writes, because its transaction's next message
+    /// does. Adds their pages to the answer, as an [`Outcome::Pages`], and the partition's newest version, as
+    /// an [`Outcome::Set`]. Protocol 3, like all that follow.
+    #[doc(hidden)]
+    Acquire {
+        keys: Vec<Bytes>,
+        /// The places of the keys that the transaction overwrites unread, ascending. They may show as absent.
+        blind: Vec<u32>,
+        waits: bool,
+        bytes_max: u64,
+    },
+    /// Prepares a share for a parallel commit. Only the decider gets the other `participants`. Answers an
+    /// [`Outcome::Integer`] that says what the client's reply must wait for, or [`Outcome::Unmet`].
+    #[doc(hidden)]
+    Vote { decider: u16, participants: Vec<u16>, share: Share, time_ms: Option<u64> },
+    /// A [`TwoPhase::Finish`] after all votes. It reveals the share and unlocks at once, and syncs late.
+    #[doc(hidden)]
+    Apply,
+    /// Asks whether a partition has voted, and makes sure that it never will if it has not. Answers
+    /// [`Outcome::Changed`] or [`Outcome::Unmet`].
+    #[doc(hidden)]
+    Poll,
+    /// A [`TwoPhase::Resolve`] that aborts a parallel commit without a decision. `Resolve` answers
+    /// [`Outcome::Absent`] there.
+    #[doc(hidden)]
+    Abort,
 }
 
 impl TwoPhase {
@@ -133,24 +163,39 @@ impl TwoPhase {
     pub fn time_ms(&self) -> Option<u64> {
         match self {
             Self::PrepareAt { time_ms, .. } | Self::CommitAt { time_ms, .. } => Some(*time_ms),
+            Self::Vote { time_ms, .. } => *time_ms,
             _ => None,
         }
     }
 
     /// Returns whether it counts as a write: its outcome is unknown after a lost answer.
     pub fn writes(&self) -> bool {
-        !matches!(self, Self::Lock { .. } | Self::Resolve { .. } | Self::Fetch { .. })
+        !self.locks() && !matches!(self, Self::Resolve { .. } | Self::Fetch { .. } | Self::Poll | Self::Abort)
+    }
+
+    /// Returns whether it asks for locks.
+    #[doc(hidden)]
+    pub fn locks(&self) -> bool {
+        matches!(self, Self::Lock { .. } | Self::Acquire { .. })
     }
 
     /// Returns the bytes of its keys and values.
     pub fn bytes(&self) -> u64 {
         match self {
-            Self::Lock { keys, .. } | Self::Resolve { keys } => keys.iter().map(|key| key.len() as u64).sum(),
+            Self::Lock { keys, .. } | Self::Acquire { keys, .. } | Self::Resolve { keys } => {
+                keys.iter().map(|key| key.len() as u64).sum()
+            }
             Self::Prepare { share, .. }
+            | Self::Vote { share, .. }
             | Self::Commit { share, .. }
             | Self::PrepareAt { share, .. }
             | Self::CommitAt { share, .. } => share.bytes(),
-            Self::Finish { .. } | Self::Forget | Self::Fetch { .. } => 0,
+            Self::Finish { .. }
+            | Self::Forget
+            | Self::Fetch { .. }
+            | Self::Apply
+            | Self::Poll
+            | Self::Abort => 0,
         }
     }
 }

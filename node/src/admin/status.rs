@@ -223,6 +223,7 @@ impl Admin {
         let Ok(_one_at_a_time) = self.snapshots.try_lock() else {
             return Err("another snapshot is being made; nothing was made; try again".into());
         };
+        self.plane.settle_shares().await.map_err(|failure| failure.to_string())?;
         let engine = self.plane.engine().clone();
         let to = path.clone();
         let made = tokio::task::spawn_blocking(move || engine.snapshot(&to)).await;

@@ -72,6 +72,7 @@ impl Member {
                 self.plane.follow(followed.state.clone(), followed.incarnation);
             }
             for (state, incarnation) in followed.next(state, incarnation) {
+                self.plane.prepare_to_follow(&state).await;
                 self.plane.follow(state, incarnation);
             }
             let leader = *coordinators.borrow_and_update();

@@ -144,6 +144,7 @@ impl Node {
             host: parts.host.clone(),
         });
         plane.set_functions(caskade_commands::function);
+        plane.repeat_writes(parts.settings.repeat_writes);
         plane.notifications().select(parts.settings.notify_keyspace_events);
         plane.look_back().begin_by(from_settings::history_limits(&parts.settings));
         let context = Context {

@@ -12,7 +12,7 @@ use super::calls::{ask, shown, talk};
 const LIMIT: Duration = Duration::from_secs(300);
 
 /// Runs a test with a connection to each node.
-fn with_nodes(nodes: usize, test: impl FnOnce(&mut [Wire]) -> Result<()>) {
+pub(super) fn with_nodes(nodes: usize, test: impl FnOnce(&mut [Wire]) -> Result<()>) {
     with_cluster(Builder::new(nodes).sync("never"), LIMIT, async |cluster| {
         let mut wires = Vec::new();
         for addr in cluster.addrs() {
@@ -25,7 +25,10 @@ fn with_nodes(nodes: usize, test: impl FnOnce(&mut [Wire]) -> Result<()>) {
 }
 
 /// Sends commands as one pipeline, and returns their replies.
-fn pipeline(wire: &mut Wire, lines: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Vec<String>> {
+pub(super) fn pipeline(
+    wire: &mut Wire,
+    lines: impl IntoIterator<Item = impl AsRef<str>>,
+) -> Result<Vec<String>> {
     let commands =
         Vec::from_iter(lines.into_iter().map(|it| encoded(&it.as_ref().split(' ').map(Vec::from).collect())));
     wire.send(&commands.concat())?;

@@ -61,6 +61,7 @@ mod object_store;
 mod one_moment;
 mod one_server;
 mod operators;
+mod ordered_pipelines;
 mod other_node;
 mod our_way;
 mod pages;

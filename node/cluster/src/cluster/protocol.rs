@@ -79,6 +79,12 @@ impl ClusterState {
         self.protocol_version >= 2
     }
 
+    /// Returns whether all members know the parallel commit.
+    #[doc(hidden)]
+    pub fn uses_protocol_3(&self) -> bool {
+        self.protocol_version >= 3
+    }
+
     /// Returns the names of the members that do not support version 2.
     pub fn names_without_protocol_2(&self) -> Vec<String> {
         let old = self.members.iter().filter(|(_, member)| member.announcement.protocol < 2);

@@ -399,6 +399,12 @@ settings! {
     /// MSET, MGET, DEL, UNLINK, EXISTS and TOUCH are atomic over all their keys. false: they run key by key,
     /// which is faster.
     atomic_keys: bool, Switch, true;
+    /// The commands of a connection take effect in their order. false: only those that share a key do, which
+    /// is faster on several nodes.
+    ordered_pipelines: bool, Switch, true;
+    /// A write of a string whose primary fails is repeated, and takes effect once. That costs a second record
+    /// for each forwarded write. false: it ends with UNKNOWN.
+    repeat_writes: bool, Switch, false;
     /// The elements of a blocking pop return to their key unless they reach the client. false: they are lost
     /// then, and never delivered twice.
     return_elements: bool, Switch, true;

@@ -5,12 +5,13 @@
 //! unlocks. So no completion waits for another lock, and none is lost.
 
 use std::cell;
+use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use caskade_engine::AppendError;
-use caskade_engine::replicated::{Appended, Store, prefetch_to_write};
+use caskade_engine::replicated::{Appended, Store, Urgency, prefetch_to_write};
 use caskade_engine::slots::all_partitions;
+use caskade_engine::{AppendError, Record};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 
@@ -18,14 +19,15 @@ use super::gathered::Share;
 use super::message::Answer;
 use super::shared::Shared;
 use crate::disk::DiskState;
-use crate::exchange::{AnswerSender, Sleeper};
+use crate::exchange::{self, AnswerSender, Sleeper};
 use crate::host::{Host, blocking};
 use crate::id::{NodeId, Partition, Term};
 use crate::kv::{Failure, Outcome};
+use crate::mutation::{Mutation, planted};
 use crate::net::{Responder, wire};
 use crate::partition::{
     self, AppendFailure, Appends, Phase, Primary, PrimaryAction, PrimaryEvent, RecoveryStep, Rejection,
-    ReplicaAction, ReplicaLog, Waiter, Waiters,
+    ReplicaAction, ReplicaLog, Waiter, Waiters, urgency_of,
 };
 
 /// Sessions and transfers that one primary can number.
@@ -109,6 +111,8 @@ pub(super) enum Completion {
 pub(super) struct Cell {
     role: Mutex<Role>,
     inbox: Mutex<Vec<Completion>>,
+    /// Whether the inbox has completions. Changed under its lock.
+    has_mail: AtomicBool,
     /// Writes whose appends are pending: ordered here, or received in replication frames.
     pub(super) appending: AtomicUsize,
     /// Bulk messages whose appends are pending.
@@ -149,11 +153,11 @@ impl Drop for Held<'_> {
 }
 
 /// The thread of the store's log.
-pub(super) struct StoreLog(Store);
+struct StoreLog(Store, Urgency);
 
 impl Sleeper for StoreLog {
     fn wake(&self) {
-        self.0.begin_commit();
+        self.0.schedule_commit(self.1);
     }
 }
 
@@ -162,7 +166,12 @@ impl Sleeper for StoreLog {
 #[repr(align(128))]
 pub(crate) struct Cells {
     pub(super) shared: Arc<Shared>,
-    pub(super) log: Arc<StoreLog>,
+    /// One for each urgency.
+    logs: [Arc<StoreLog>; 3],
+    /// Whether this node holds the only copy of every partition, and is not about to add a follower.
+    pub(super) is_sole: AtomicBool,
+    /// Number of the appends that have failed.
+    pub(super) failed_appends: AtomicU64,
     cells: Vec<Cell>,
     /// Session numbers given to primaries of this node, a range each.
     sessions: AtomicU64,
@@ -179,6 +188,7 @@ impl Cells {
         let cell = || Cell {
             role: Mutex::new(Role::Idle { since_ms: now_ms }),
             inbox: Mutex::default(),
+            has_mail: AtomicBool::new(false),
             appending: AtomicUsize::new(0),
             storing: AtomicUsize::new(0),
             published: Notify::new(),
@@ -187,7 +197,10 @@ impl Cells {
             has_waiters: AtomicBool::new(false),
         };
         Arc::new(Self {
-            log: Arc::new(StoreLog(shared.engine.clone())),
+            logs: [Urgency::Late, Urgency::Soon, Urgency::Now]
+                .map(|it| Arc::new(StoreLog(shared.engine.clone(), it))),
+            is_sole: AtomicBool::new(false),
+            failed_appends: AtomicU64::new(0),
             shared,
             cells: all_partitions().map(|_| cell()).collect(),
             sessions: AtomicU64::new(0),
@@ -213,7 +226,34 @@ impl Cells {
 
     /// Runs `f` under the partition's lock, then handles the completions that arrived meanwhile.
     pub(super) fn with_role<T>(self: &Arc<Self>, partition: Partition, f: impl FnOnce(&mut Role) -> T) -> T {
-        let result = self.run_locked(partition, self.prefetched(partition).role.lock(), f);
+        let cell = self.prefetched(partition);
+        let result = self.run_locked(partition, cell.role.lock(), |role| {
+            // The caller may have seen a later write of the log in another partition (R23).
+            if cell.has_mail.load(Ordering::Acquire) {
+                self.drain(partition, cell, role);
+            }
+            f(role)
+        });
+        self.drain_if_free(partition);
+        result
+    }
+
+    /// Runs `f` like [`Cells::with_role`], if this node is the primary. It changes nothing, which is cheaper.
+    #[inline]
+    pub(super) fn read_primary<T>(
+        self: &Arc<Self>,
+        partition: Partition,
+        f: impl FnOnce(&PrimaryState) -> T,
+    ) -> Option<T> {
+        let read = |role: &mut Role| if let Role::Primary(primary) = role { Some(f(primary)) } else { None };
+        let cell = self.cell(partition);
+        let mut role = cell.role.lock();
+        if cell.has_mail.load(Ordering::Acquire) {
+            drop(role);
+            return self.with_role(partition, read);
+        }
+        let result = read(&mut role);
+        drop(role);
         self.drain_if_free(partition);
         result
     }
@@ -257,6 +297,27 @@ impl Cells {
         })
     }
 
+    /// Appends a write behind the earlier ones of its term and chain. Call it under the partition's lock.
+    pub(super) fn append_in(
+        self: &Arc<Self>,
+        (partition, term, chain): (Partition, Term, u64),
+        (records, time_ms): (&[Record], Option<u64>),
+        completion: impl FnOnce(Result<Appended, AppendError>) -> Completion + Send + 'static,
+    ) {
+        // The primaries of different terms may use equal numbers.
+        let chain = chain.wrapping_add(u64::from(term).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        let chain = NonZeroU64::new(chain.max(1)).filter(|_| !planted(Mutation::HeadBeforePages));
+        let cells = Arc::clone(self);
+        self.cell(partition).appending.fetch_add(1, Ordering::AcqRel);
+        self.shared.engine.enqueue_in(chain, records, time_ms, move |result| {
+            if result.is_err() {
+                cells.failed_appends.fetch_add(1, Ordering::Relaxed);
+            }
+            cells.complete(partition, completion(result));
+        });
+        exchange::wake(&self.logs[urgency_of(records) as usize]);
+    }
+
     /// Makes a write visible. Call it under the partition's lock.
     pub(super) fn publish(&self, partition: Partition, appended: Appended) {
         self.shared.frozen.publish(&self.shared.engine, partition, appended);
@@ -288,7 +349,9 @@ impl Cells {
                 self.on_completion(partition, role, completion);
             });
         } else {
-            cell.inbox.lock().push(completion);
+            let mut inbox = cell.inbox.lock();
+            inbox.push(completion);
+            cell.has_mail.store(true, Ordering::Release);
         }
         self.drain_if_free(partition);
     }
@@ -304,7 +367,11 @@ impl Cells {
 
     fn drain(self: &Arc<Self>, partition: Partition, cell: &Cell, role: &mut Role) {
         loop {
-            let completions = std::mem::take(&mut *cell.inbox.lock());
+            let completions = {
+                let mut inbox = cell.inbox.lock();
+                cell.has_mail.store(false, Ordering::Release);
+                std::mem::take(&mut *inbox)
+            };
             if completions.is_empty() {
                 return;
             }

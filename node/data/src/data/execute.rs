@@ -17,12 +17,12 @@ use super::cells::{Cells, PrimaryState, Reply, Role};
 use super::shared::{Lease, Shared, full, is_near_whole_second};
 use crate::id::Partition;
 use crate::kv::{
-    Action, ActionError, Failure, Functions, Newest, Operation, Outcome, Step, Transaction, TransactionId,
-    TwoPhase,
+    Action, ActionError, Failure, Functions, Newest, Operation, Outcome, Stamped, Step, Transaction,
+    TransactionId, TwoPhase, is_head,
 };
 use crate::mutation::{Mutation, planted};
 use crate::partition::{
-    self, Conditions, Cut, Look, Primary, Seen, Surroundings, Swept, Unfinished, Unknown, entry,
+    self, Conditions, Cut, Look, Primary, Seen, Surroundings, Swept, Unfinished, Unknown, Writes, entry,
 };
 
 /// Request time-outs for which a stage lasts without a renewal.
@@ -90,6 +90,14 @@ impl Surroundings for Here<'_> {
 
     fn dropped_receipts_until_ms(&self) -> u64 {
         self.shared.dropped_receipts_until_ms.load(Ordering::Acquire)
+    }
+
+    fn has_caching_clients(&self) -> bool {
+        !self.shared.tracking.is_idle() || !self.shared.listeners.is_idle()
+    }
+
+    fn expects_moment(&self, now_ms: u64) -> bool {
+        self.shared.pause.is_announced(now_ms)
     }
 
     fn stage_ms(&self) -> u64 {
@@ -174,6 +182,27 @@ impl Cells {
         })
     }
 
+    /// Executes an operation as [`Cells::execute_once`] does. If it has to wait for a write, `look` gets the
+    /// primary, and its last sequence before the operation.
+    #[inline]
+    pub(super) fn execute_and_look(
+        self: &Arc<Self>,
+        partition: Partition,
+        operation: &Operation,
+        reply: Reply,
+        look: impl FnOnce(&PrimaryState, u64),
+    ) -> Executed {
+        self.with_role(partition, |role| {
+            let Role::Primary(primary) = role else { return Executed::NotPrimary(reply) };
+            let last = primary.last();
+            let executed = self.execute_as_primary(partition, primary, operation, reply, Readable::Cache);
+            if matches!(executed, Executed::Ordered) {
+                look(primary, last);
+            }
+            executed
+        })
+    }
+
     fn execute_as_primary(
         &self,
         partition: Partition,
@@ -192,14 +221,21 @@ impl Cells {
         }
         self.note_heat(partition, operation);
         let (here, now) = self.surroundings(partition);
+        let applies = matches!(operation.action, Action::TwoPhase(_, TwoPhase::Apply));
+        let first = applies.then(|| primary.last() + 1);
         let executed = primary.execute(&Here { readable, ..here }, &now, operation, reply);
-        let unlocks = matches!(
-            operation.action,
-            Action::TwoPhase(
-                _,
-                TwoPhase::Finish { .. } | TwoPhase::Commit { .. } | TwoPhase::CommitAt { .. }
-            )
-        );
+        if let Some(first) = first {
+            let share = primary.pending(Writes { first, last: u64::MAX });
+            share.for_each(|(_, records, _)| self.give_turns_of(partition, records));
+        }
+        let unlocks = applies
+            || matches!(
+                operation.action,
+                Action::TwoPhase(
+                    _,
+                    TwoPhase::Finish { .. } | TwoPhase::Commit { .. } | TwoPhase::CommitAt { .. }
+                )
+            );
         // A parked request that has to wait again must not wake itself.
         if unlocks && !matches!(executed, Executed::Locked(_)) {
             self.cell(partition).unlocked.notify_waiters();
@@ -225,6 +261,9 @@ impl Cells {
             }
         };
         match &operation.action {
+            Action::TwoPhase(_, TwoPhase::Acquire { keys, .. }) => {
+                keys.iter().filter(|key| !is_internal(key)).for_each(note)
+            }
             Action::TwoPhase(..) | Action::Pages(_) => {}
             Action::Once(once) => once.transaction().into_iter().for_each(note_steps),
             Action::Transaction(transaction) if !transaction.steps.is_empty() => note_steps(transaction),
@@ -255,10 +294,9 @@ impl Cells {
             self.prefetch(&SmallVec::<[_; PREFETCH_GROUP]>::from_iter(group.iter().map(|it| it.0)), reads);
             for (key, look) in group {
                 here.partition = partition_of(key);
-                let seen = self.with_role(here.partition, |role| match role {
-                    Role::Primary(primary) => primary.look_at(&here, &now, key, look),
-                    _ => Seen::Nothing,
-                });
+                let seen = self
+                    .read_primary(here.partition, |primary| primary.look_at(&here, &now, key, look))
+                    .unwrap_or(Seen::Nothing);
                 if let (Seen::Stamped(stamped), true) = (&seen, reads) {
                     self.shared.heat.note(here.partition, key, &self.shared.host);
                     bytes += stamped.entry.as_ref().map_or(0, |entry| entry.value.len());
@@ -272,6 +310,38 @@ impl Cells {
         if here.kept_lease() { answers } else { Vec::new() }
     }
 
+    /// See [`Driver::read_here`](super::Driver::read_here).
+    pub(super) fn read_strings(
+        self: &Arc<Self>,
+        keys: &[&[u8]],
+        take: &mut dyn FnMut(Option<&[u8]>) -> bool,
+    ) -> usize {
+        let (view, own) = (self.shared.view.load(), Some(self.shared.node));
+        let partitions = keys.iter().map(|key| partition_of(key));
+        let partitions: SmallVec<[_; PREFETCH_GROUP]> =
+            partitions.take_while(|it| view.primaries[usize::from(*it)] == own).collect();
+        if partitions.is_empty() {
+            return 0;
+        }
+        self.prefetch(&keys[..partitions.len()], true);
+        let (here, now) = self.surroundings(0);
+        let (mut here, mut count) = (Here { readable: Readable::Cache, ..here }, 0);
+        for (key, partition) in keys.iter().zip(partitions) {
+            here.partition = partition;
+            let seen = self
+                .read_primary(partition, |it| it.look_at(&here, &now, key, Look::Read { with_value: true }));
+            let Some(Seen::Stamped(Stamped { entry, .. })) = &seen else { break };
+            if entry.as_ref().is_some_and(|it| is_head(it.user_flags))
+                || !take(entry.as_ref().map(|it| &it.value[..]))
+            {
+                break;
+            }
+            self.shared.heat.note(partition, key, &self.shared.host);
+            count += 1;
+        }
+        if here.kept_lease() { count } else { 0 }
+    }
+
     /// Returns the newest state of a page as [`Cells::newest`] does.
     pub(super) fn page_at_hand(self: &Arc<Self>, page: &Bytes) -> Option<Option<Bytes>> {
         let page = Some(page).filter(|page| space_of(page) == Space::Pages)?;
@@ -279,12 +349,9 @@ impl Cells {
         Some(entry.map(|entry| entry.value))
     }
 
-    /// Returns whether this node has ordered a write of the key that is not published.
-    pub(super) fn has_pending(self: &Arc<Self>, key: &[u8]) -> bool {
-        self.with_role(
-            partition_of(key),
-            |role| matches!(role, Role::Primary(primary) if primary.newest_pending(key).is_some()),
-        )
+    /// Returns the newest record of a key that this node has ordered, unless it is published.
+    pub(super) fn newest_pending(self: &Arc<Self>, key: &[u8]) -> Option<Record> {
+        self.read_primary(partition_of(key), |primary| primary.newest_pending(key).cloned())?
     }
 
     /// Removes pages of these anchors and scraps that no key needs; `None` unless this node serves the
@@ -316,7 +383,7 @@ impl Cells {
 
     /// Returns the transactions over several partitions that this node has to finish as the partition's
     /// primary.
-    pub(super) fn unfinished(self: &Arc<Self>, partition: Partition) -> Vec<Unfinished> {
+    pub(super) fn unfinished(self: &Arc<Self>, partition: Partition) -> Vec<(TransactionId, Unfinished)> {
         self.with_role(partition, |role| match role {
             Role::Primary(primary) if primary.has_transactions() => {
                 let (here, now) = self.surroundings(partition);

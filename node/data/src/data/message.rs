@@ -322,6 +322,9 @@ pub(super) enum Request {
     Empty(Emptying),
     /// Executes writes of different keys, whose partitions have the same copies. Protocol 2.
     Write(Arc<Vec<Operation>>),
+    /// As `Publish`, for messages of a transaction. `places`: the hash of each of its keys, and the version
+    /// of that key's partition when it was locked. Protocol 3.
+    Announce { messages: Vec<Message>, places: Vec<(u64, u64)> },
 }
 
 /// The partitions that a flush asks one node to empty.
@@ -416,6 +419,8 @@ pub(crate) enum Answer {
     Seen(Vec<Seen>),
     /// To `Write`: a result for each operation. `None`: nothing was done; it must be sent by `Execute`.
     Written(Vec<Option<Result<Outcome, Failure>>>),
+    /// To `Announce`: the number of the subscribers of each message.
+    Counts(Vec<u64>),
 }
 
 /// A place in the commands that a node records for monitors.

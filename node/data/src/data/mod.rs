@@ -74,8 +74,8 @@ pub use plane::Plane;
 pub use plane::samples::serving_alone;
 #[doc(hidden)]
 pub use route::{
-    Abort, Blocking, Body, Delivery, Done, Driver, Part, Reading, SharedWorkspace, Store, Together, Turn,
-    Waiter, Work, Workspace,
+    Abort, Blocking, Body, Delivery, Done, Driver, Output, Part, Reading, SharedWorkspace, Store, Together,
+    Turn, Waiter, Work, Workspace,
 };
 #[doc(hidden)]
 pub use shared::Waited;

@@ -51,6 +51,8 @@ pub(super) struct Gaps {
     pub(super) missed: Mutex<BTreeMap<NodeId, Instant>>,
     /// Last reading of the monotonic clock with a lease; `None` once the node counts itself as cut off.
     pub(super) leased_at_ms: Mutex<Option<u64>>,
+    /// The newest place of the delivered messages of recent keys. A key's hash selects its slot.
+    pub(super) places: Mutex<Vec<(u64, u64)>>,
 }
 
 impl Gaps {
@@ -82,7 +84,7 @@ impl Shared {
                 if self.notifications.are_local.load(Ordering::Relaxed) {
                     self.channels.deliver(message);
                 } else {
-                    self.spread(message, || None);
+                    self.spread(message);
                 }
             }
         }

@@ -11,7 +11,6 @@ use super::cells::{Cells, Completion, PRIMARY_ACTIONS, PrimaryState, Role};
 use super::message::{Position, ReplicationFrame, read_replication_answer};
 use super::shared::AckTimer;
 use crate::cluster::state::{Change, PrimaryRef, ReplicaRef};
-use crate::exchange;
 use crate::id::{NodeId, Partition, Term};
 use crate::kv::Failure;
 use crate::net::{CallError, Class};
@@ -98,13 +97,9 @@ impl Cells {
     fn append(self: &Arc<Self>, partition: Partition, primary: &PrimaryState, writes: Writes) {
         let term = primary.term();
         for (sequence, records, time_ms) in primary.pending(writes) {
-            let cells = Arc::clone(self);
-            self.cell(partition).appending.fetch_add(1, Ordering::AcqRel);
-            self.shared.engine.enqueue_at(records, time_ms, move |result| {
-                cells.complete(partition, Completion::Appended { term, sequence, result });
-            });
+            let completion = move |result| Completion::Appended { term, sequence, result };
+            self.append_in((partition, term, primary.chain()), (records, time_ms), completion);
         }
-        exchange::wake(&self.log);
     }
 
     fn send(

@@ -110,6 +110,30 @@ impl Plane {
         self.listener.end_change();
     }
 
+    /// Waits until [`Plane::follow`] can take this state without breaking the order of a pipeline.
+    #[doc(hidden)]
+    pub async fn prepare_to_follow(&self, state: &ClusterState) {
+        if self.roles.end_sole_order(state) {
+            // After a time-out the clients of these writes have an error.
+            self.driver().wait_for_log().await;
+        }
+    }
+
+    /// Waits until this node's store has every acknowledged write of the partitions that it serves.
+    ///
+    /// # Errors
+    /// A transaction stays unfinished.
+    #[doc(hidden)]
+    pub async fn settle_shares(&self) -> Result<(), Failure> {
+        self.walker.settle(&self.cells.serving()).await
+    }
+
+    /// Sets whether forwarded writes of strings get a receipt, so that they can be repeated.
+    #[doc(hidden)]
+    pub fn repeat_writes(&self, repeats: bool) {
+        self.router.repeats_writes.store(repeats, std::sync::atomic::Ordering::Relaxed);
+    }
+
     /// Returns whether the last followed state is to be followed again: the disk had no room to adopt all of
     /// it.
     pub fn follows_again(&self) -> bool {

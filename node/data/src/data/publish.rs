@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::join_all;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -16,6 +17,7 @@ use super::plane::Plane;
 use super::shared::Shared;
 use crate::channels::Message;
 use crate::id::NodeId;
+use crate::mutation::{Mutation, planted};
 use crate::net::{Class, wire};
 use crate::tracking::Invalidation;
 
@@ -24,34 +26,96 @@ use crate::tracking::Invalidation;
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time without a lease after which a node counts itself as cut off: longer than an election takes.
 const CUT_OFF_MS: u64 = 3_000;
+/// Upper bound of the keys by which a node checks the order of messages.
+const PLACES_MAX: usize = 4096;
+/// Upper bound of the bytes of the messages that share a call.
+const ANNOUNCED_BYTES_MAX: usize = 1 << 20;
+
+/// The receiver of a node's number of subscribers for each message.
+type Counter = oneshot::Sender<Vec<u64>>;
 
 impl Plane {
     /// Gives a message to the subscribers on all nodes that are up, once at most. Returns their number.
     /// Messages of a caller that waits for the answer arrive everywhere in their order.
     pub async fn publish(&self, message: Message) -> u64 {
-        if message.is_gap() {
-            return 0;
-        }
-        let mut answers = Vec::new();
-        let here = self.shared.spread(message, || {
-            let (sender, answer) = oneshot::channel();
-            answers.push(tokio::time::timeout(ANSWER_TIMEOUT, answer));
-            Some(sender)
-        });
-        here + futures::future::join_all(answers).await.into_iter().flatten().flatten().sum::<u64>()
+        self.shared.publish(message).await
     }
 }
 
 impl Shared {
-    /// Gives a message to the subscribers on all nodes; never blocks. Returns the number of those on this
-    /// node. `counter` returns the receiver of that number for each other node that is up.
-    pub(super) fn spread(
+    /// See [`Plane::publish`].
+    pub(super) async fn publish(self: &Arc<Self>, message: Message) -> u64 {
+        if message.is_gap() {
+            return 0;
+        }
+        let answers = self.ask_all(&encoded(message.clone()));
+        add_counts(vec![self.channels.deliver(message)], answers).await.iter().sum()
+    }
+
+    /// Publishes the messages of a transaction whose keys are still locked, with the `places` of
+    /// [`Request::Announce`]. Returns the number of the subscribers of each.
+    pub(super) async fn announce(
         self: &Arc<Self>,
-        message: Message,
-        mut counter: impl FnMut() -> Option<oneshot::Sender<u64>>,
-    ) -> u64 {
-        let (state, now, request) = (self.state(), Instant::now(), encoded(message.clone()));
-        let here = self.channels.deliver(message);
+        mut messages: &[Message],
+        places: &[(u64, u64)],
+    ) -> Vec<u64> {
+        let (places, mut calls) = (&places[..places.len().min(PLACES_MAX)], Vec::new());
+        while !messages.is_empty() {
+            let mut bytes = 0;
+            let fitting = messages.iter().take_while(|it| {
+                bytes += size_of::<Message>() + it.channel.len() + it.text.len();
+                bytes <= ANNOUNCED_BYTES_MAX
+            });
+            let (some, rest) = messages.split_at(fitting.count().max(1));
+            let request = Request::Announce { messages: some.to_vec(), places: places.to_vec() };
+            let answers = self.ask_all(&wire::encode(&request).into());
+            calls.push(add_counts(self.deliver_in_order(some.to_vec(), places), answers));
+            messages = rest;
+        }
+        join_all(calls).await.concat()
+    }
+
+    /// Gives the messages of a transaction to this node's subscribers. If a node has stalled, its locks have
+    /// ended, and those of a later transaction may have come first. Then it ends the subscribers instead.
+    pub(super) fn deliver_in_order(&self, messages: Vec<Message>, places: &[(u64, u64)]) -> Vec<u64> {
+        let (mut newest, mut is_overtaken) = (self.notifications.gaps.places.lock(), false);
+        newest.resize(PLACES_MAX, (0, 0));
+        for &(key, version) in places {
+            match &mut newest[key as usize % PLACES_MAX] {
+                (known, later) if *known == key && *later > version => {
+                    is_overtaken = !planted(Mutation::DeliverOvertaken)
+                }
+                slot => *slot = (key, version),
+            }
+        }
+        let deliver = |message: Message| {
+            if is_overtaken {
+                self.channels.end_receivers(&message);
+            }
+            if is_overtaken || message.is_gap() { 0 } else { self.channels.deliver(message) }
+        };
+        messages.into_iter().map(deliver).collect()
+    }
+
+    /// Gives a message to the subscribers on all nodes; never blocks.
+    pub(super) fn spread(self: &Arc<Self>, message: Message) {
+        self.send_to_all(&encoded(message.clone()), || None);
+        self.channels.deliver(message);
+    }
+
+    fn ask_all(self: &Arc<Self>, request: &Bytes) -> Vec<oneshot::Receiver<Vec<u64>>> {
+        let mut answers = Vec::new();
+        self.send_to_all(request, || {
+            let (sender, answer) = oneshot::channel();
+            answers.push(answer);
+            Some(sender)
+        });
+        answers
+    }
+
+    /// `counter` returns the receiver of the counts of each other node that is up.
+    fn send_to_all(self: &Arc<Self>, request: &Bytes, mut counter: impl FnMut() -> Option<Counter>) {
+        let (state, now) = (self.state(), Instant::now());
         for &node in state.members.keys().filter(|node| **node != self.node) {
             if state.is_up(node) {
                 self.send_message(node, request.clone(), now, counter());
@@ -59,22 +123,16 @@ impl Shared {
                 self.notifications.gaps.note(node, now);
             }
         }
-        here
     }
 
     /// Sends a message to a node. Unless the node confirms it, notes a gap at the time `at`.
-    fn send_message(
-        self: &Arc<Self>,
-        node: NodeId,
-        request: Bytes,
-        at: Instant,
-        counter: Option<oneshot::Sender<u64>>,
-    ) {
+    fn send_message(self: &Arc<Self>, node: NodeId, request: Bytes, at: Instant, counter: Option<Counter>) {
         // Weak: the network keeps the call, and is a part of the node.
         let shared = Arc::downgrade(self);
         self.peers.call_with(node, Class::Requests, request, move |answer| {
             match answer.map(|body| wire::decode::<Answer, MESSAGE_BYTES_MAX>(&body)) {
-                Ok(Ok(Answer::Count(count))) => drop(counter.map(|counter| counter.send(count))),
+                Ok(Ok(Answer::Count(count))) => drop(counter.map(|counter| counter.send(vec![count]))),
+                Ok(Ok(Answer::Counts(counts))) => drop(counter.map(|counter| counter.send(counts))),
                 _ => shared.upgrade().into_iter().for_each(|shared| shared.notifications.gaps.note(node, at)),
             }
         });
@@ -104,6 +162,17 @@ impl Shared {
         self.channels.end_subscribers(Duration::ZERO);
         self.tracking.invalidate(&Invalidation::All);
     }
+}
+
+/// Adds the counts of the other nodes that answer in time.
+async fn add_counts(mut counts: Vec<u64>, answers: Vec<oneshot::Receiver<Vec<u64>>>) -> Vec<u64> {
+    let deadline = Instant::now() + ANSWER_TIMEOUT;
+    for answer in answers {
+        if let Ok(Ok(theirs)) = tokio::time::timeout_at(deadline, answer).await {
+            counts.iter_mut().zip(theirs).for_each(|(count, more)| *count = count.saturating_add(more));
+        }
+    }
+    counts
 }
 
 fn encoded(message: Message) -> Bytes {

@@ -34,10 +34,7 @@ impl Plane {
 
     fn on_request(self: &Arc<Self>, from: NodeId, body: &[u8], reply: Responder) {
         let request = wire::decode::<Request, MESSAGE_BYTES_MAX>(body);
-        if let Err(error) = &request {
-            self.shared.refuse(Refused::Message, from, error);
-        }
-        let answer = match request {
+        let answer = match request.inspect_err(|error| self.shared.refuse(Refused::Message, from, error)) {
             Ok(Request::Execute(operation)) => return self.router.execute_for_peer(operation, reply),
             Ok(Request::Read(operations)) => self.router.read_for_peer(&operations),
             Ok(Request::Write(operations)) => return self.router.write_for_peer(&operations, reply),
@@ -74,6 +71,9 @@ impl Plane {
                 return self.answer_count(Some(partitions), counted, reply);
             }
             Ok(Request::Publish(message)) => Answer::Count(self.shared.channels.deliver(message)),
+            Ok(Request::Announce { messages, places }) => {
+                Answer::Counts(self.shared.deliver_in_order(messages, &places))
+            }
             Ok(Request::Listen { session, prefixes }) => {
                 return self.shared.listeners.add(from, session, prefixes, reply);
             }

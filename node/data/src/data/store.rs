@@ -1,14 +1,12 @@
 //! Performs the actions of a replica, in their order and under the partition's lock.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use caskade_engine::replicated::Appended;
 use caskade_engine::{AppendError, Record};
 
 use super::cells::{Cells, Completion, REPLICA_ACTIONS, ReplicaState, Role};
 use crate::cluster::events::Severity;
-use crate::exchange;
 use crate::id::{Partition, Term};
 use crate::mutation::{Mutation, planted};
 use crate::net::Responder;
@@ -65,13 +63,9 @@ impl Cells {
         (records, time_ms): (Vec<Record>, Option<u64>),
         reply: Responder,
     ) {
-        let cells = Arc::clone(self);
-        self.cell(partition).appending.fetch_add(1, Ordering::AcqRel);
         self.shared.disks.note_appending(records_bytes(&records));
-        self.shared.engine.enqueue_at(&records, time_ms, move |result| {
-            cells.complete(partition, Completion::Received { term, session, sequence, result, reply });
-        });
-        exchange::wake(&self.log);
+        let completion = move |result| Completion::Received { term, session, sequence, result, reply };
+        self.append_in((partition, term, session), (&records, time_ms), completion);
     }
 
     /// Returns whether a primary sent a record whose version this node holds with other content (rule R1): a

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_engine::Record;
 use caskade_engine::replicated::Appended;
 use caskade_engine::slots::{all_partitions, partition_of};
 
@@ -55,13 +56,32 @@ impl Cells {
         key: &Bytes,
         change: impl FnOnce(&mut Waiters<Reply>, u64),
     ) {
+        self.give_turns_by(partition, (key, None), change);
+    }
+
+    /// Gives the turns that are due after a share that operations see before its publication.
+    pub(super) fn give_turns_of(&self, partition: Partition, records: &[Record]) {
+        let cell = self.cell(partition);
+        for record in records {
+            if cell.has_waiters.load(Ordering::Relaxed) && cell.waiters.lock().count(&record.key).0 > 0 {
+                self.give_turns_by(partition, (&record.key, Some(record)), |_, _| {});
+            }
+        }
+    }
+
+    fn give_turns_by(
+        &self,
+        partition: Partition,
+        (key, revealed): (&Bytes, Option<&Record>),
+        change: impl FnOnce(&mut Waiters<Reply>, u64),
+    ) {
         let (cell, now_ms) = (self.cell(partition), self.shared.host.monotonic_ms());
         let mut waiters = cell.waiters.lock();
         let before = waiters.count(key);
         change(&mut waiters, now_ms);
         let has_ended_one = waiters.count(key).1 < before.1;
         // The command of a later client finds the damage of a record, and has it restored.
-        if let Ok(found) = self.shared.engine.read(key) {
+        if let Ok(found) = revealed.map_or_else(|| self.shared.engine.read(key), |it| Ok(Some(it.clone()))) {
             let live = found.filter(|record| record.value.is_some());
             let state = live.map_or((0, None), |record| (record.version, Some(record.user_flags)));
             let woken = waiters.wake(key, state, now_ms);

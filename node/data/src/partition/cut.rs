@@ -25,8 +25,8 @@ pub(crate) struct Cut {
 }
 
 impl<A, R, D> Primary<A, Waiter<R>, D> {
-    /// Returns the cut after the newest ordered write; `None` unless this primary serves and can read its
-    /// journal.
+    /// Returns the cut after the newest ordered write; `None` unless this primary serves, can read its
+    /// journal, and has decided all transactions that may be acknowledged.
     pub(crate) fn cut<N: Surroundings>(
         &mut self,
         node: &N,
@@ -34,13 +34,15 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         partition: Partition,
     ) -> Option<Cut> {
         self.open_shares(node, now, partition)?.ok()?;
+        if self.has_undecided() {
+            return None;
+        }
         let version = version(self.term(), self.last());
         let mut cut = Cut { term: self.term(), version, prepared: Vec::new(), committed: Vec::new() };
         for held in &self.locks.held {
             match &held.stage {
-                Stage::Prepared { share, .. } => cut.prepared.push((held.id, share.clone())),
                 Stage::Committed { .. } => cut.committed.push(held.id),
-                Stage::Locked { .. } | Stage::Applied { .. } => {}
+                stage => cut.prepared.extend(stage.share().map(|share| (held.id, share.clone()))),
             }
         }
         // A new primary may have written a locked key again. The share gets the version of the cut, so it

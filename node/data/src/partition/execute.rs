@@ -46,6 +46,16 @@ pub(crate) trait Surroundings {
         0
     }
 
+    /// Returns whether clients on any node may have cached keys of this node.
+    fn has_caching_clients(&self) -> bool {
+        false
+    }
+
+    /// Returns whether a moment is about to cut the partition, at this reading of the monotonic clock.
+    fn expects_moment(&self, _now_ms: u64) -> bool {
+        false
+    }
+
     /// Returns the time for which a stage lasts without a renewal, in milliseconds.
     fn stage_ms(&self) -> u64;
 
@@ -146,6 +156,15 @@ impl Decided {
     pub(super) fn of(outcome: Outcome, records: Vec<Record>) -> Self {
         let (result, records) = (Ok(outcome), records.into());
         Self { result, records, saw_pending: false, events: Vec::new(), time_ms: None }
+    }
+
+    /// Returns the decision on an answer that waits for the pending writes.
+    pub(super) fn after_pending(outcome: Outcome) -> Self {
+        Self { saw_pending: true, ..Self::of(outcome, Vec::new()) }
+    }
+
+    pub(super) fn unmet() -> Self {
+        Self::of(Outcome::Unmet, Vec::new())
     }
 }
 
@@ -372,7 +391,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             stamped.changed = version(self.term(), self.last() + 1);
         } else if stamped.entry.is_none() {
             // A published value has expired, and the read has found its pending removal.
-            stamped.changed = match node.published(key).map_err(|unknown| Stopped::by(key, unknown))? {
+            stamped.changed = match self.visible(node, key).map_err(|unknown| Stopped::by(key, unknown))? {
                 Some(record) if record.value.is_none() => record.version,
                 Some(record) => self.newest_pending(key).unwrap_or(&record).version,
                 None => node.horizon(),
@@ -396,9 +415,9 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         if action.writes()
             && let Some(pending) = self.newest_pending(key)
         {
-            return Ok((entry(pending.clone()), true));
+            return Ok((entry(pending.clone()), self.is_in_doubt(key)));
         }
-        match node.published(key) {
+        match self.visible(node, key) {
             Ok(found) => Ok((found.and_then(entry), false)),
             // Only its events depend on the former state: a damaged record can always be replaced.
             Err(Unknown::Damaged(_) | Unknown::Lost(_)) if is_blind(action) => Ok((None, false)),
@@ -429,7 +448,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             return Ok(node.published(key).map_err(|unknown| Stopped::by(key, unknown))?.and_then(entry));
         }
         let (found, is_pending) = self.newest(node, key).map_err(|unknown| Stopped::by(key, unknown))?;
-        *saw_pending |= is_pending;
+        *saw_pending = *saw_pending || is_pending && self.is_in_doubt(key);
         Ok(found.and_then(entry))
     }
 
@@ -454,7 +473,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
 }
 
 /// Returns whether the outcome of an action is independent of the key's present state.
-fn is_blind(action: &Action) -> bool {
+pub(crate) fn is_blind(action: &Action) -> bool {
     matches!(
         action,
         Action::Set { expiry: ExpiryPolicy::Clear, condition: Condition::Always, return_old: false, .. }

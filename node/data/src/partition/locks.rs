@@ -4,9 +4,12 @@
 //! Invariant: the journal has each prepared share and each decision. Locks, and shares whose records are
 //! pending, are only in memory. The lock of a head covers its pages, its anchor and its alarm.
 
+use std::sync::LazyLock;
+
 use bytes::Bytes;
 use caskade_engine::Record;
-use caskade_engine::slots::{is_reserved, reserved_key};
+use caskade_engine::replicated::Urgency;
+use caskade_engine::slots::{all_partitions, is_reserved, reserved_key};
 use caskade_engine::spaces::is_internal;
 use serde::{Deserialize, Serialize};
 
@@ -16,16 +19,40 @@ use crate::kv::{Failure, Share, TransactionId};
 /// Version of the journal's layout: this byte, then the transactions in bincode. If one has a time, the times
 /// of all follow; a node of peer protocol 1 ignores them.
 const JOURNAL_LAYOUT: u8 = 1;
+/// The layout of peer protocol 3. It may have votes and notes. Its second byte is the place of the write's
+/// urgency in [`URGENCIES`], so that all copies sync alike.
+const VOTES_LAYOUT: u8 = 2;
+const URGENCIES: [Urgency; 3] = [Urgency::Now, Urgency::Soon, Urgency::Late];
 
 /// Upper bound of the bytes of a decoded journal: several times the longest record, whose numbers are short.
 const DECODED_BYTES_MAX: usize = 256 << 20;
+
+/// Time after which a primary finishes a transaction itself, because the entry node may be down.
+pub(super) const UNFINISHED_MS: u64 = 1_000;
 
 /// Name of the journal's reserved key.
 const JOURNAL_NAME: &str = "transactions";
 
 /// Returns the reserved key that holds a partition's journal. Messages of transactions go to it.
 pub(crate) fn journal_key(partition: Partition) -> Bytes {
-    reserved_key(partition, JOURNAL_NAME).into()
+    static KEYS: LazyLock<Vec<Vec<u8>>> =
+        LazyLock::new(|| all_partitions().map(|partition| reserved_key(partition, JOURNAL_NAME)).collect());
+    let known = KEYS.get(usize::from(partition));
+    known.map_or_else(|| reserved_key(partition, JOURNAL_NAME).into(), |key| Bytes::from_static(key))
+}
+
+/// Returns the urgency of a write's sync.
+#[inline]
+pub(crate) fn urgency_of(records: &[Record]) -> Urgency {
+    let Some(journal) = records.last().filter(|record| is_journal(&record.key)) else { return Urgency::Now };
+    match journal.value.as_deref() {
+        Some([VOTES_LAYOUT, place, ..]) => {
+            URGENCIES.get(usize::from(*place)).copied().unwrap_or(Urgency::Now)
+        }
+        // Mostly it only drops forgotten notes.
+        None if records.len() == 1 => Urgency::Late,
+        _ => Urgency::Now,
+    }
 }
 
 /// Returns whether a key is that of a journal.
@@ -48,12 +75,50 @@ pub(super) enum Stage {
         #[serde(skip)]
         last: u64,
     },
+    /// A participant has voted: its share is durable.
+    Voted { decider: Partition, share: Share },
+    /// The decider has voted. The transaction is committed once these partitions have, unless it is aborted.
+    Deciding {
+        participants: Vec<Partition>,
+        share: Share,
+        /// Sequence of the vote; 0 if this primary has found it in the journal.
+        #[serde(skip)]
+        last: u64,
+        /// Whether the entry node waits for the decision before it reveals anything.
+        #[serde(skip)]
+        is_awaited: bool,
+    },
+    /// A participant has applied its share. The decider may still ask for its vote.
+    Noted { decider: Partition },
     /// Its keys are locked until this time; milliseconds of the monotonic clock.
     #[serde(skip)]
     Locked { until_ms: u64 },
-    /// Its share is ordered, up to this sequence, and not published yet.
-    #[serde(skip)]
-    Applied { last: u64 },
+}
+
+impl Stage {
+    /// Returns the share that is durable, and not applied yet.
+    pub(super) fn share(&self) -> Option<&Share> {
+        match self {
+            Self::Prepared { share, .. } | Self::Voted { share, .. } | Self::Deciding { share, .. } => {
+                Some(share)
+            }
+            Self::Committed { .. } | Self::Noted { .. } | Self::Locked { .. } => None,
+        }
+    }
+
+    pub(super) fn is_of_votes(&self) -> bool {
+        matches!(self, Self::Voted { .. } | Self::Deciding { .. } | Self::Noted { .. })
+    }
+}
+
+/// A share that is ordered, and not published yet.
+#[derive(Debug)]
+struct Applied {
+    id: TransactionId,
+    /// Last sequence of its write.
+    last: u64,
+    /// The keys that it hides, ascending; `None`: operations see its records.
+    hidden: Option<Vec<Bytes>>,
 }
 
 /// A transaction with keys in this partition.
@@ -77,12 +142,12 @@ pub(super) struct Held {
 
 impl Held {
     pub(super) fn is_in_journal(&self) -> bool {
-        matches!(self.stage, Stage::Prepared { .. } | Stage::Committed { .. })
+        !matches!(self.stage, Stage::Locked { .. })
     }
 
     /// Returns whether operations must not even read its keys.
     fn hides(&self) -> bool {
-        !matches!(self.stage, Stage::Locked { .. })
+        self.is_in_journal()
     }
 }
 
@@ -94,41 +159,53 @@ pub(super) struct Locks {
     /// Number of times that it was found damaged.
     pub(super) damaged: u32,
     pub(super) held: Vec<Held>,
+    applied: Vec<Applied>,
+    /// Monotonic time since which the stored journal has entries that are finished.
+    pub(super) outdated_ms: Option<u64>,
 }
 
 impl Locks {
     /// Returns whether no operation has to look at the locks.
     pub(super) fn is_idle(&self) -> bool {
-        self.read && self.held.is_empty()
+        self.read && self.held.is_empty() && self.applied.is_empty()
     }
 
     /// Reads the journal again before the next operation, because no message of a transaction wrote it. Keeps
     /// the applied shares: the journal no longer has them, and their records are still pending.
     pub(super) fn read_again(&mut self) {
         self.read = false;
-        self.held.retain(|held| matches!(held.stage, Stage::Applied { .. }));
+        self.held.clear();
     }
 
     /// Adds the transactions of a journal.
     pub(super) fn take_journal(&mut self, journal: Option<&[u8]>, now_ms: u64) -> Result<(), Failure> {
         let held = match journal {
             None => Vec::new(),
-            Some([JOURNAL_LAYOUT, bytes @ ..]) => decode(bytes).ok_or_else(unreadable)?,
+            Some([JOURNAL_LAYOUT, bytes @ ..] | [VOTES_LAYOUT, _, bytes @ ..]) => {
+                decode(bytes).ok_or_else(unreadable)?
+            }
             Some(_) => return Err(unreadable()),
         };
         for mut held in held {
             held.keys.sort_unstable();
-            self.held.push(Held { since_ms: now_ms, looked_ms: now_ms, ..held });
+            // A client may have its reply, and its finish may have ended with the former term.
+            let since_ms =
+                if held.stage.is_of_votes() { now_ms.saturating_sub(UNFINISHED_MS) } else { now_ms };
+            self.held.push(Held { since_ms, looked_ms: since_ms, ..held });
         }
         self.read = true;
         Ok(())
     }
 
     /// Returns the journal's record. If no transaction is prepared or committed, returns a tombstone.
-    pub(super) fn journal(&self, partition: Partition) -> Record {
+    pub(super) fn journal(&mut self, partition: Partition, urgency: Urgency) -> Record {
+        self.outdated_ms = None;
         let kept: Vec<&Held> = self.held.iter().filter(|held| held.is_in_journal()).collect();
         let value = (!kept.is_empty()).then(|| {
-            let mut value = [vec![JOURNAL_LAYOUT], encode(&kept)].concat();
+            let place = URGENCIES.iter().position(|other| *other == urgency).unwrap_or(0) as u8;
+            let has_votes = urgency != Urgency::Now || kept.iter().any(|held| held.stage.is_of_votes());
+            let head: &[u8] = if has_votes { &[VOTES_LAYOUT, place] } else { &[JOURNAL_LAYOUT] };
+            let mut value = [head, &encode(&kept)].concat();
             if kept.iter().any(|held| held.time_ms.is_some()) {
                 value.extend(encode(&Vec::from_iter(kept.iter().map(|held| held.time_ms))));
             }
@@ -139,11 +216,8 @@ impl Locks {
 
     /// Drops expired locks and published shares.
     pub(super) fn expire(&mut self, now_ms: u64, published: u64) {
-        self.held.retain(|held| match held.stage {
-            Stage::Locked { until_ms } => now_ms < until_ms,
-            Stage::Applied { last } => published < last,
-            Stage::Prepared { .. } | Stage::Committed { .. } => true,
-        });
+        self.held.retain(|held| !matches!(held.stage, Stage::Locked { until_ms } if until_ms <= now_ms));
+        self.applied.retain(|applied| published < applied.last);
     }
 
     /// Returns whether a transaction other than `but` blocks an operation on one of these keys. `writes`: the
@@ -155,16 +229,34 @@ impl Locks {
         writes: bool,
     ) -> bool {
         let concerned = |held: &Held| Some(held.id) != but && (writes || held.hides());
-        let is_held =
-            |key| self.held.iter().any(|held| concerned(held) && held.keys.binary_search(key).is_ok());
+        let is_held = |key: &Bytes| {
+            self.held.iter().any(|held| concerned(held) && held.keys.binary_search(key).is_ok())
+                || self.is_being_applied(key)
+        };
         // A write may have thousands of pages, which nobody locks.
-        !self.held.is_empty() && keys.filter(|key| !is_internal(key)).any(is_held)
+        !(self.held.is_empty() && self.applied.is_empty())
+            && keys.filter(|key| !is_internal(key)).any(is_held)
     }
 
     /// Returns whether a read of a key may have to wait for a transaction.
     pub(super) fn may_hide(&self, key: &[u8]) -> bool {
         let has_key = |held: &Held| held.keys.binary_search_by(|other| other[..].cmp(key)).is_ok();
-        !self.read || self.held.iter().any(|held| held.hides() && has_key(held))
+        !self.read || self.held.iter().any(|held| held.hides() && has_key(held)) || self.is_being_applied(key)
+    }
+
+    fn is_being_applied(&self, key: &[u8]) -> bool {
+        let mut hidden = self.applied.iter().flat_map(|applied| &applied.hidden);
+        hidden.any(|keys| keys.binary_search_by(|other| other[..].cmp(key)).is_ok())
+    }
+
+    /// Notes a share whose write ends with this sequence, and the keys that it hides until its publication.
+    pub(super) fn note_applied(&mut self, id: TransactionId, last: u64, hidden: Option<Vec<Bytes>>) {
+        self.applied.push(Applied { id, last, hidden });
+    }
+
+    /// Returns the last sequences of the shares that operations see before their publication.
+    pub(super) fn revealed(&self) -> impl Iterator<Item = u64> {
+        self.applied.iter().filter(|applied| applied.hidden.is_none()).map(|applied| applied.last)
     }
 
     /// Returns whether another transaction has one of these keys, and may still ask for further locks.
@@ -184,16 +276,17 @@ impl Locks {
     /// Returns the transactions whose writes are prepared, or applied and not published. Resets the growing
     /// pause between the attempts to finish them, because a walk waits.
     pub(super) fn await_shares(&mut self) -> Vec<TransactionId> {
-        let is_open = |held: &&mut Held| match &held.stage {
-            Stage::Prepared { share, .. } => !share.writes.is_empty(),
-            Stage::Applied { .. } => true,
-            Stage::Locked { .. } | Stage::Committed { .. } => false,
-        };
+        let is_open = |held: &&mut Held| held.stage.share().is_some_and(|share| !share.writes.is_empty());
         let hurry = |held: &mut Held| {
             held.since_ms = held.looked_ms;
             held.id
         };
-        self.held.iter_mut().filter(is_open).map(hurry).collect()
+        self.held
+            .iter_mut()
+            .filter(is_open)
+            .map(hurry)
+            .chain(self.applied.iter().map(|applied| applied.id))
+            .collect()
     }
 
     pub(super) fn stage(&self, id: TransactionId) -> Option<&Stage> {
@@ -223,7 +316,7 @@ impl Locks {
     pub(super) fn prepared_bytes(&self) -> u64 {
         let bytes = |held: &Held| match &held.stage {
             Stage::Prepared { share, decider_keys, .. } => journal_bytes(share, decider_keys),
-            _ => 0,
+            stage => stage.share().map_or(0, Share::bytes),
         };
         self.held.iter().map(bytes).sum()
     }

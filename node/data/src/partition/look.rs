@@ -4,10 +4,11 @@
 //! Invariant: a stamp is the one that [`Action::Stamp`](crate::kv::Action::Stamp) would return.
 
 use bytes::Bytes;
+use caskade_engine::Record;
 use caskade_engine::spaces::is_internal;
 use serde::{Deserialize, Serialize};
 
-use super::execute::{Conditions, Surroundings, entry};
+use super::execute::{Conditions, Surroundings, Unknown, entry};
 use super::primary::{Phase, Primary};
 use super::version::version;
 use crate::kv::{Stamped, is_head};
@@ -37,6 +38,11 @@ impl Looks {
         Self { keys: keys.into(), looks: asked.map(|(key, look)| (key.len() as u32, look)).collect() }
     }
 
+    /// Returns the number of the keys.
+    pub(crate) fn count(&self) -> usize {
+        self.looks.len()
+    }
+
     /// Returns the keys with their questions, up to the first length that does not fit.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&[u8], Look)> + Clone {
         self.looks
@@ -57,6 +63,16 @@ pub(crate) enum Seen {
 }
 
 impl<A, W, D> Primary<A, W, D> {
+    /// Returns the record of a key that reads see.
+    #[inline]
+    pub(super) fn visible<N: Surroundings>(
+        &self,
+        node: &N,
+        key: &[u8],
+    ) -> Result<Option<Record>, Unknown<N::Damage>> {
+        self.revealed(key).map_or_else(|| node.published(key), |record| Ok(Some(record.clone())))
+    }
+
     /// Looks at a key. The answer holds only if the node has kept its lease until afterwards.
     pub(crate) fn look_at<N: Surroundings>(
         &self,
@@ -70,10 +86,10 @@ impl<A, W, D> Primary<A, W, D> {
             return Seen::Nothing;
         }
         let published = version(self.term(), self.published());
-        if look == (Look::Check { since: Some(published) }) {
+        if look == (Look::Check { since: Some(published) }) && self.revealed(key).is_none() {
             return Seen::Unchanged;
         }
-        let Ok(found) = node.published(key) else { return Seen::Nothing };
+        let Ok(found) = self.visible(node, key) else { return Seen::Nothing };
         let changed = found.as_ref().map_or_else(|| node.horizon(), |record| record.version);
         let mut entry = found.and_then(entry);
         if let Some(entry) = &mut entry {

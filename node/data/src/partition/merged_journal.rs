@@ -2,12 +2,17 @@
 //!
 //! A prepared share has only the pages that it changes. On another state of its collection it would leave a
 //! head whose other pages do not fit. So a merge keeps such a share only if its keys are as they were.
+//!
+//! A vote may be an acknowledged write, and the journals that would prove that may be replaced or not merged
+//! yet. So a vote without pages is merged key by key, like the records of any write of unknown outcome.
 
 use bytes::Bytes;
 use caskade_engine::Record;
+use caskade_engine::replicated::Urgency;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{is_internal, tree_of};
 
+use super::execute::record;
 use super::locks::{Held, Locks, Stage, is_journal};
 use crate::kv::collection::Head;
 use crate::kv::{Effect, is_head};
@@ -19,7 +24,7 @@ fn locks_in(record: &Record) -> Option<Locks> {
 
 /// Returns the keys of clients that a prepared share writes, if it has pages or a head with pages.
 fn keys_if_paged(held: &Held) -> Vec<Bytes> {
-    let Stage::Prepared { share, .. } = &held.stage else { return Vec::new() };
+    let Some(share) = held.stage.share() else { return Vec::new() };
     let is_paged = |(key, effect): &(Bytes, Effect)| match effect {
         Effect::Write { value, user_flags, .. } if is_head(*user_flags) => {
             Head::decode(value).is_some_and(|head| head.paging.is_some())
@@ -41,7 +46,24 @@ pub(crate) fn without_paged_shares(journal: &Record, changed: &[Bytes]) -> (Reco
     let Some(mut locks) = locks_in(journal) else { return (journal.clone(), Vec::new()) };
     let is_stale = |held: &mut Held| keys_if_paged(held).iter().any(|key| changed.contains(key));
     let dropped = locks.held.extract_if(.., is_stale).flat_map(|held| keys_if_paged(&held)).collect();
-    (locks.journal(partition_of(&journal.key)), dropped)
+    (locks.journal(partition_of(&journal.key), Urgency::Now), dropped)
+}
+
+/// Takes the writes out of a journal's votes without pages. Returns them as records of the journal's version.
+pub(crate) fn take_voted(journal: &mut Record) -> Vec<Record> {
+    let (Some(mut locks), mut voted) = (locks_in(journal), Vec::new()) else { return Vec::new() };
+    for held in locks.held.iter_mut().filter(|held| keys_if_paged(held).is_empty()) {
+        if let Stage::Voted { share, .. } | Stage::Deciding { share, .. } = &mut held.stage {
+            let writes = std::mem::take(share).writes.into_iter().filter(|(key, _)| !is_internal(key));
+            voted.extend(
+                writes.map(|(key, effect)| Record { version: journal.version, ..record(key, effect) }),
+            );
+        }
+    }
+    if !voted.is_empty() {
+        journal.value = locks.journal(partition_of(&journal.key), Urgency::Now).value;
+    }
+    voted
 }
 
 #[cfg(test)]
@@ -63,7 +85,7 @@ mod tests {
             let stage = Stage::Prepared { decider: 0, decider_keys: Vec::new(), share };
             locks.hold(TransactionId(id), vec![key.into()], stage, 0);
         }
-        let journal = locks.journal(7);
+        let journal = locks.journal(7, Urgency::Now);
         assert_eq!(keys_of_paged_shares(&journal), ["changed", "unchanged"]);
         assert!(keys_of_paged_shares(&Record { key: "a key".into(), ..journal.clone() }).is_empty());
         let (rest, dropped) = without_paged_shares(&journal, &["changed".into(), "inline".into()]);
@@ -79,7 +101,7 @@ mod tests {
         let stage = Stage::Prepared { decider: 0, decider_keys: Vec::new(), share };
         let mut locks = Locks::default();
         locks.hold(TransactionId(1), vec!["renamed".into()], stage, 0);
-        let (rest, dropped) = without_paged_shares(&locks.journal(7), &["renamed".into()]);
+        let (rest, dropped) = without_paged_shares(&locks.journal(7, Urgency::Now), &["renamed".into()]);
         assert_eq!((rest.value, dropped), (None, vec!["renamed".into()]));
     }
 }

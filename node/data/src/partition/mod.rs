@@ -16,12 +16,11 @@
 //!
 //! [`receipts`] lets a repeated request take effect once, and [`waiters`] gives blocked clients their turns.
 //! [`look`] answers a read of several keys, and [`empty`] stops a primary for a flush.
-//! For collections, [`pages`] reads and stages their pages, [`chains`] keeps dependent writes in order on the
-//! disk, and [`sweep`] removes the pages that no key needs.
+//! For collections, [`pages`] reads and stages their pages, and [`sweep`] removes the pages that no key
+//! needs. [`votes`] is the parallel commit.
 
 mod action;
 mod assignment;
-mod chains;
 mod cut;
 mod empty;
 mod event;
@@ -43,17 +42,18 @@ mod tests;
 mod transaction;
 mod two_phase;
 mod version;
+mod votes;
 mod waiters;
 
 pub(crate) use action::{PrimaryAction, ReplicaAction, Writes};
 pub(crate) use assignment::Assignment;
 pub(crate) use cut::Cut;
 pub(crate) use event::{AppendFailure, Appends, Frame, PrimaryEvent, Rejection, ReplicaEvent};
-pub(crate) use execute::{Conditions, Executed, Surroundings, Unknown, Waiter, entry, record};
+pub(crate) use execute::{Conditions, Executed, Surroundings, Unknown, Waiter, entry, is_blind, record};
 pub(crate) use follower::{AssignedFollower, Follower, Place};
-pub(crate) use locks::journal_key;
+pub(crate) use locks::{journal_key, urgency_of};
 pub(crate) use look::{Look, Looks, Seen};
-pub(crate) use merged_journal::{keys_of_paged_shares, without_paged_shares};
+pub(crate) use merged_journal::{keys_of_paged_shares, take_voted, without_paged_shares};
 pub(crate) use pending::records_bytes;
 pub(crate) use primary::{Phase, Primary};
 pub(crate) use receipts::popped;
@@ -67,4 +67,5 @@ pub(crate) use transaction::{
 };
 pub(crate) use two_phase::{Unfinished, check_share};
 pub(crate) use version::{SEQUENCE_MAX, version};
+pub(crate) use votes::Awaits;
 pub(crate) use waiters::{RENEWAL_MS, Waiters};

@@ -7,9 +7,10 @@
 //! sequence of a write identifies it. No write is published before all present followers have
 //! acknowledged it (promise P1).
 
+mod appends;
 mod overdue;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use caskade_engine::Record;
 use caskade_engine::replicated::prefetch_to_write;
@@ -17,8 +18,7 @@ use caskade_engine::spaces::{Space, space_of};
 use smallvec::smallvec;
 
 use super::action::{self, PrimaryAction, Writes};
-use super::chains::Chains;
-use super::event::{AppendFailure, PrimaryEvent, Rejection};
+use super::event::{PrimaryEvent, Rejection};
 use super::follower::{AssignedFollower, Follower, Place};
 use super::locks::Locks;
 use super::pending::{Pending, Records, records_bytes};
@@ -27,10 +27,6 @@ use super::version::version;
 use crate::id::{NodeId, Term};
 use crate::mutation::{Mutation, planted};
 
-/// Pause before an append is repeated that the overloaded log rejected.
-const OVERLOAD_PAUSE_MS: u64 = 5;
-/// Pause before an append is repeated that found no disk space.
-const NO_SPACE_PAUSE_MS: u64 = 100;
 /// Pause before a hand-over is proposed again: the proposal may have been lost.
 const HAND_OVER_PAUSE_MS: u64 = 1_000;
 
@@ -72,10 +68,10 @@ pub(crate) struct Primary<A, W, D> {
     /// Sequence of the newest published record; the sequences of `pending` follow it.
     published: u64,
     digest_waiters: Vec<(u64, D)>,
-    /// Appends to repeat: time and write.
-    retries: BTreeSet<(u64, u64)>,
-    /// The writes that wait for earlier appends, and those that they wait for.
-    chains: Chains,
+    /// When the failed appends are repeated; milliseconds of the monotonic clock.
+    retry_ms: Option<u64>,
+    /// Number of the chain of its appends in the log.
+    chain: u64,
     /// Number of pending writes whose local append found no disk space and has not succeeded yet.
     failed: usize,
     /// Whether it gave the partition up for lack of disk space: true until a committed state ends its
@@ -109,8 +105,8 @@ impl<A, W, D> Primary<A, W, D> {
             pending: VecDeque::new(),
             published: 0,
             digest_waiters: Vec::new(),
-            retries: BTreeSet::new(),
-            chains: Chains::default(),
+            retry_ms: None,
+            chain: sessions,
             failed: 0,
             steps_down: false,
             locks: Locks::default(),
@@ -185,6 +181,38 @@ impl<A, W, D> Primary<A, W, D> {
     /// Returns the newest pending record of a key.
     pub(crate) fn newest_pending(&self, key: &[u8]) -> Option<&Record> {
         self.newest_write(key).map(|(_, record)| record)
+    }
+
+    /// Returns whether a key has at least so many pending writes.
+    pub(crate) fn has_pending(&self, key: &[u8], count: usize) -> bool {
+        self.pending.len() >= count
+            && self.pending.iter().filter_map(|it| it.record_of(key)).take(count).count() == count
+    }
+
+    /// Returns the records of the newest pending write of a key.
+    pub(super) fn written_with(&self, key: &[u8]) -> Option<(u64, &[Record])> {
+        let write = self.pending.get(self.newest_write(key)?.0)?;
+        Some((write.last, &write.records))
+    }
+
+    /// Returns the record of a key in a share that is pending, but durable by its votes. It counts as
+    /// published.
+    #[inline]
+    pub(super) fn revealed(&self, key: &[u8]) -> Option<&Record> {
+        self.locks.revealed().filter(|_| !planted(Mutation::ReadPastShare)).find_map(|last| {
+            let index = self.pending.binary_search_by_key(&last, |pending| pending.last).ok()?;
+            self.pending[index].record_of(key)
+        })
+    }
+
+    /// Returns whether the newest record of a key is pending, and could still be lost (R6).
+    pub(super) fn is_in_doubt(&self, key: &[u8]) -> bool {
+        self.written_with(key).is_some_and(|(last, _)| self.locks.revealed().all(|other| other != last))
+    }
+
+    /// Returns the waiter that has ordered the newest write, if that follows this sequence.
+    pub(crate) fn writer_after(&self, sequence: u64) -> Option<&W> {
+        self.pending.back().filter(|write| write.last > sequence)?.waiters.first()
     }
 
     fn newest_write(&self, key: &[u8]) -> Option<(usize, &Record)> {
@@ -269,7 +297,6 @@ impl<A, W, D> Primary<A, W, D> {
             record.version = version(self.term, sequence);
         }
         let last = previous + records.len() as u64;
-        let appending = self.chains.admit(last, &records);
         let pending = Pending {
             bytes: records_bytes(&records),
             last,
@@ -279,7 +306,7 @@ impl<A, W, D> Primary<A, W, D> {
             time_ms,
             appended: None,
             failed_ms: None,
-            appending,
+            appending: true,
             sent: !self.followers.is_empty(),
             waiters: waiter.into_iter().collect(),
         };
@@ -290,9 +317,7 @@ impl<A, W, D> Primary<A, W, D> {
             let (to, place) = (follower.node(), follower.place(previous));
             self.actions.push(PrimaryAction::Send { to, place, writes });
         }
-        if appending {
-            self.actions.push(PrimaryAction::Append(writes));
-        }
+        self.actions.push(PrimaryAction::Append(writes));
     }
 
     /// Notes that an operation found its key expired, and removes or replaces it.
@@ -439,8 +464,7 @@ impl<A, W, D> Primary<A, W, D> {
     /// that the next primary sees them when it compares the copies. Otherwise a restart would reveal them.
     pub(crate) fn abandon(&mut self) {
         self.digest_waiters.clear();
-        self.retries.clear();
-        (self.failed, self.chains) = Default::default();
+        (self.failed, self.retry_ms) = (0, None);
         for pending in self.pending.drain(..) {
             self.actions.push(PrimaryAction::Released { bytes: pending.bytes });
             let appended = pending.appended.filter(|_| !planted(Mutation::HideAbandoned));
@@ -472,65 +496,6 @@ impl<A, W, D> Primary<A, W, D> {
         self.open_session(copy.name.node);
     }
 
-    fn on_appended(&mut self, sequence: u64, append: A) {
-        let Some(pending) = self.at(sequence) else { return };
-        (pending.appended, pending.appending) = (Some(append), false);
-        if pending.failed_ms.take().is_some() {
-            self.failed -= 1;
-        }
-        if !self.chains.is_empty() {
-            self.chains.end(sequence).into_iter().for_each(|sequence| self.append(sequence));
-        }
-    }
-
-    fn append(&mut self, sequence: u64) {
-        let Some(pending) = self.at(sequence) else { return };
-        pending.appending = true;
-        let writes = pending.writes();
-        self.actions.push(PrimaryAction::Append(writes));
-    }
-
-    fn on_append_failed(&mut self, sequence: u64, failure: AppendFailure, now_ms: u64) {
-        let Some(pending) = self.at(sequence) else { return };
-        let pause_ms = match failure {
-            AppendFailure::Overloaded => OVERLOAD_PAUSE_MS,
-            AppendFailure::NoSpace => {
-                pending.appending = false;
-                if pending.failed_ms.is_none() {
-                    pending.failed_ms = Some(now_ms);
-                    self.failed += 1;
-                }
-                NO_SPACE_PAUSE_MS
-            }
-        };
-        if failure == AppendFailure::NoSpace && self.take_back() {
-            return;
-        }
-        self.retries.insert((now_ms + pause_ms, sequence));
-        self.wake_at(now_ms + pause_ms);
-    }
-
-    /// Removes all pending writes if each found no space here and none was sent to another node. They
-    /// count as never ordered, except that their versions are not reused (rule R1). Otherwise removes
-    /// none: a later write may have seen an earlier one. Returns whether it removed them. Digests after
-    /// them are never answered.
-    fn take_back(&mut self) -> bool {
-        let is_off_disk = |write: &Pending<A, W>| write.failed_ms.is_some() || self.chains.holds(write.last);
-        let nowhere = |pending: &Pending<A, W>| is_off_disk(pending) && !pending.appending && !pending.sent;
-        if !self.pending.iter().all(nowhere) {
-            return false;
-        }
-        (self.published, self.failed) = (self.last(), 0);
-        self.retries.clear();
-        self.digest_waiters.clear();
-        (self.locks, self.chains) = Default::default();
-        for pending in self.pending.drain(..) {
-            self.actions.push(PrimaryAction::Released { bytes: pending.bytes });
-            self.actions.extend(pending.waiters.into_iter().map(PrimaryAction::Refuse));
-        }
-        true
-    }
-
     fn on_rejected(&mut self, node: NodeId, session: u64, rejection: Rejection, now_ms: u64) {
         let Some(follower) = self.in_session(node, session).filter(|follower| !follower.is_broken()) else {
             return;
@@ -559,12 +524,7 @@ impl<A, W, D> Primary<A, W, D> {
 
     fn on_tick(&mut self, now_ms: u64) {
         self.wake_ms = self.wake_ms.filter(|at_ms| *at_ms > now_ms);
-        while let Some(&(at_ms, sequence)) = self.retries.first()
-            && at_ms <= now_ms
-        {
-            self.retries.pop_first();
-            self.append(sequence);
-        }
+        self.repeat_appends(now_ms);
         while let Some(due) = self.followers.iter().find(|follower| follower.is_due(now_ms)) {
             self.open_session(due.node());
         }

@@ -6,10 +6,7 @@
 //! assignment: they belong to an earlier or later copy of this partition, and acknowledgements of them would
 //! be counted for this one (R16).
 
-use std::collections::VecDeque;
-
 use super::action::{self, ReplicaAction};
-use super::chains::Chains;
 use super::event::{Appends, Frame, Rejection, ReplicaEvent};
 use super::follower::Place;
 use crate::id::{Epoch, NodeId, Term};
@@ -35,10 +32,6 @@ pub(crate) struct ReplicaLog<A, R> {
     /// First session whose transfers are open.
     transfers_from: u64,
     digest_waiters: Vec<(u64, R)>,
-    /// The writes in this session that wait for earlier appends, and those that they wait for.
-    chains: Chains,
-    /// The appends from the first such waiting write on: writes are stored in their order.
-    held: VecDeque<(u64, ReplicaAction<A, R>)>,
     actions: Vec<ReplicaAction<A, R>>,
 }
 
@@ -55,8 +48,6 @@ impl<A, R> ReplicaLog<A, R> {
             missing_from: u64::MAX,
             transfers_from: 0,
             digest_waiters: Vec::new(),
-            chains: Chains::default(),
-            held: VecDeque::new(),
             actions: Vec::new(),
         }
     }
@@ -129,7 +120,6 @@ impl<A, R> ReplicaLog<A, R> {
             (self.session, self.received, self.stored) = (session, previous, previous);
             self.missing_from = u64::MAX;
             self.digest_waiters.clear();
-            self.reject_held();
         }
         if previous == self.received || planted(Mutation::Gaps) { Ok(()) } else { Err(Rejection::Gap) }
     }
@@ -167,13 +157,8 @@ impl<A, R> ReplicaLog<A, R> {
             Frame::Replicate(records, time_ms) => {
                 let sequence = place.previous.saturating_add(records.len() as u64);
                 self.received = sequence;
-                let (session, is_free) = (place.session, self.chains.admit(sequence, &records));
-                let store = ReplicaAction::Store { session, sequence, records, time_ms, reply };
-                if is_free && self.held.is_empty() {
-                    self.actions.push(store);
-                } else {
-                    self.held.push_back((sequence, store));
-                }
+                let session = place.session;
+                self.actions.push(ReplicaAction::Store { session, sequence, records, time_ms, reply });
             }
             // Records being appended may be older than a tombstone that a merge would drop. The primary sends
             // the mark again later.
@@ -205,21 +190,6 @@ impl<A, R> ReplicaLog<A, R> {
         self.reply(reply, Ok(()));
         let due = self.digest_waiters.extract_if(.., |(due, _)| *due == sequence);
         self.actions.extend(due.map(|(_, waiter)| ReplicaAction::Digest(waiter)));
-        if !self.chains.is_empty() {
-            self.chains.end(sequence);
-            let free = self.held.iter().take_while(|(sequence, _)| !self.chains.holds(*sequence)).count();
-            self.actions.extend(self.held.drain(..free).map(|(_, store)| store));
-        }
-    }
-
-    /// Rejects the writes whose appends wait. The next session brings them again, after those they wait for.
-    fn reject_held(&mut self) {
-        self.chains = Chains::default();
-        for (_, store) in std::mem::take(&mut self.held) {
-            if let ReplicaAction::Store { reply, .. } = store {
-                self.reply(reply, Err(Rejection::Gap));
-            }
-        }
     }
 
     /// Notes that the write `sequence` is not on this disk. The session accepts no further frames. It
@@ -231,7 +201,6 @@ impl<A, R> ReplicaLog<A, R> {
             // They wait for a state that this session does not reach; the primary asks again in the next
             // session.
             self.digest_waiters.clear();
-            self.reject_held();
         }
     }
 

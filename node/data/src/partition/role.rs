@@ -11,6 +11,7 @@ use super::replica::ReplicaLog;
 
 /// Role of this node for a partition. The parameters are those of [`Primary`] and [`ReplicaLog`].
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "a box would cost each request a cache miss")]
 pub(crate) enum Role<A, W, D, R> {
     /// No replica, since this reading of the monotonic clock, in milliseconds: its data may be dropped.
     Idle { since_ms: u64 },

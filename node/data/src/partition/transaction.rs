@@ -88,13 +88,17 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         now: &Conditions,
         keys: &[Bytes],
     ) -> Option<Newest> {
-        if self.phase() != Phase::Serving || !now.leased || !self.locks.is_idle() {
+        if self.phase() != Phase::Serving
+            || !now.leased
+            || !self.locks.read
+            || self.locks.blocks(None, keys.iter(), true)
+        {
             return None;
         }
         let (mut newest, mut room) = (Newest::default(), READ_BYTES_MAX);
         for key in keys {
             let (found, is_pending) = self.newest(node, key).ok()?;
-            newest.is_pending |= is_pending;
+            newest.is_pending |= is_pending && self.is_in_doubt(key);
             let entry = found.and_then(entry);
             if let Some(Entry { value, expiry_ms, .. }) = &entry {
                 room = room.checked_sub(value.len())?;

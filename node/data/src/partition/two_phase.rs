@@ -10,17 +10,22 @@
 //! locked there. From the preparation of a share until it is applied or dropped, no operation sees or changes
 //! its keys. The decider answers "not committed" only if the transaction can no longer be committed.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use caskade_engine::Record;
-use caskade_engine::spaces::is_internal;
+use caskade_engine::replicated::Urgency;
+use caskade_engine::spaces::{Space, is_internal, space_of};
+use smallvec::smallvec;
 
 use super::execute::{Conditions, Decided, Stopped, Surroundings, Unknown, Waiter, record};
-use super::locks::{Held, Stage, journal_bytes, journal_key};
+use super::locks::{Held, Stage, UNFINISHED_MS, journal_bytes, journal_key};
 use super::primary::{Phase, Primary};
 use super::transaction::{
-    BATCH_BYTES_MAX, BATCH_RECORD_OVERHEAD, SENT_BYTES_MAX, TOO_LARGE, TOO_MUCH, check_value, refused,
+    BATCH_BYTES_MAX, BATCH_RECORD_OVERHEAD, RECORDS_MAX, SENT_BYTES_MAX, TOO_LARGE, TOO_MUCH, check_value,
+    refused,
 };
-use super::version::version;
+use super::version::{SEQUENCE_MAX, version};
 use crate::id::Partition;
 use crate::kv::{
     Action, Effect, Failure, Operation, Outcome, Share, Transaction, TransactionId, TwoPhase, beyond_limit,
@@ -32,8 +37,10 @@ use crate::mutation::{Mutation, planted};
 const LOCK_MS: u64 = 2_000;
 /// Upper bound of the time by which one renewal extends a lock.
 const RENEWED_MS_MAX: u64 = 10_000;
-/// Time after which this primary finishes a transaction itself, because the entry node may be down.
-const UNFINISHED_MS: u64 = 1_000;
+/// Time after which a journal is written only to drop forgotten notes. A busy partition writes it earlier.
+const OUTDATED_MS: u64 = 500;
+/// Upper bound of the bytes of pending pages in the answer to a lock.
+const LOCK_PAGES_BYTES_MAX: u64 = 64 << 10;
 /// Time for which the decider keeps a decision unless the entry node drops it: the entry node may still ask.
 const DECISION_KEPT_MS: u64 = 60_000;
 /// Upper bound of the transactions that lock keys of one partition at one time; others wait.
@@ -48,11 +55,15 @@ const DAMAGED_TRIES: u32 = 5;
 /// A transaction that this primary has to finish.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Unfinished {
-    /// Prepared here: the decider knows whether it is committed.
-    Prepared { id: TransactionId, decider: Partition, decider_keys: Vec<Bytes> },
+    /// Prepared here: the decider knows whether it is committed. `voted`: the clients' keys in its vote.
+    Prepared { decider: Partition, decider_keys: Vec<Bytes>, voted: Vec<Bytes> },
+    /// Applied here: the note can be dropped once the decider has decided.
+    Noted { decider: Partition },
+    /// This partition has to decide it by the votes of these.
+    Deciding { participants: Vec<Partition>, voted: Vec<Bytes> },
     /// Committed here: these partitions have to apply their shares. `forgets`: this partition can then drop
     /// the decision.
-    Committed { id: TransactionId, participants: Vec<Partition>, forgets: bool },
+    Committed { participants: Vec<Partition>, forgets: bool },
 }
 
 impl<A, R, D> Primary<A, Waiter<R>, D> {
@@ -69,10 +80,10 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
                 Ok((found, _)) => found,
                 // The store has lost records, perhaps this one: the transactions in it are lost, too.
                 Err(Unknown::Lost(_)) => None,
-                // No copy has it whole, mostly because it was empty. The partition must serve its other keys.
-                Err(_) if self.locks.damaged >= DAMAGED_TRIES => None,
+                // Only an empty journal is dispensable. Any other may hold an acknowledged write of any key.
+                Err(_) if self.locks.damaged >= DAMAGED_TRIES && !node.is_live(&key) => None,
                 Err(unknown) => {
-                    self.locks.damaged += 1;
+                    self.locks.damaged = DAMAGED_TRIES.min(self.locks.damaged + 1);
                     return Err(Stopped::by(&key, unknown));
                 }
             };
@@ -117,16 +128,27 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         (id, message): (TransactionId, &TwoPhase),
     ) -> Result<Decided, Stopped<N::Damage>> {
         match message {
-            TwoPhase::Lock { keys, waits, bytes_max } => self.lock(node, now, id, keys, (*waits, *bytes_max)),
+            TwoPhase::Lock { keys, waits, bytes_max } => {
+                self.lock(node, now, id, (keys, None), (*waits, *bytes_max))
+            }
+            TwoPhase::Acquire { keys, blind, waits, bytes_max } => {
+                self.lock(node, now, id, (keys, Some(blind)), (*waits, *bytes_max))
+            }
+            TwoPhase::Vote { decider, participants, share, time_ms } => {
+                self.vote((node, now), (partition, id), (*decider, participants), (share, *time_ms))
+            }
             TwoPhase::Prepare { decider, decider_keys, share }
             | TwoPhase::PrepareAt { decider, decider_keys, share, .. } => {
-                if planted(Mutation::UnlockAtPrepare) && share.writes.is_empty() {
-                    return Ok(Decided::of(Outcome::Changed(self.locks.remove(id).is_some()), Vec::new()));
-                }
                 let bytes = journal_bytes(share, decider_keys);
                 let (decider_keys, share) = (decider_keys.clone(), share.clone());
                 let stage = Stage::Prepared { decider: *decider, decider_keys, share };
-                self.prepare(node, now, partition, (id, stage, bytes), message.time_ms())
+                let journal = self.prepare(
+                    (node, now),
+                    partition,
+                    (id, stage, bytes),
+                    (message.time_ms(), Urgency::Now),
+                )?;
+                Ok(journal.map_or_else(Decided::unmet, |it| Decided::of(Outcome::Changed(true), vec![it])))
             }
             TwoPhase::Fetch { wanted, bytes_max, hold_ms } => {
                 if !self.locks.renew(id, now.now_ms + hold_ms.clamp(&LOCK_MS, &RENEWED_MS_MAX)) {
@@ -152,48 +174,70 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
                 let last = self.last() + share.writes.len() as u64 + 1;
                 let stage = Stage::Committed { participants: participants.clone(), version, last };
                 self.locks.hold(id, Vec::new(), stage, now.now_ms);
-                Ok(self.apply(now, partition, share.clone(), message.time_ms()))
+                Ok(self.apply(now, partition, share.clone(), (message.time_ms(), Urgency::Now)))
             }
-            TwoPhase::Finish { committed } => Ok(self.finish(now, partition, id, *committed)),
-            TwoPhase::Resolve { keys } => {
-                if let Some(Stage::Committed { version, .. }) = self.locks.stage(id) {
-                    let outcome = Outcome::Set { version: Some(*version), old: None };
-                    // The decision may be pending still.
-                    return Ok(Decided { saw_pending: true, ..Decided::of(outcome, Vec::new()) });
-                }
-                if self.locks.is_locked(id) {
-                    self.locks.remove(id);
-                    return Ok(Decided::of(Outcome::Unmet, Vec::new()));
-                }
-                // A primary of an earlier term may have ordered the decision without publishing it. A disk
-                // that still has it must not bring it back: newer records of the same keys supersede it.
-                let mut records = Vec::with_capacity(keys.len() + 1);
-                for key in keys {
-                    let newest = self.newest(node, key).map_err(|unknown| Stopped::by(key, unknown))?;
-                    records.push(newest.0.unwrap_or_else(|| record(key.clone(), Effect::Remove)));
-                }
-                records.push(self.locks.journal(partition));
-                Ok(Decided::of(Outcome::Unmet, records))
+            TwoPhase::Finish { committed: true } => Ok(self.finish_committed(now, partition, id, false)),
+            TwoPhase::Apply => Ok(self.finish_committed(now, partition, id, true)),
+            TwoPhase::Finish { committed: false } => Ok(self.unlock(partition, id)),
+            TwoPhase::Poll => Ok(self.poll(partition, id)),
+            TwoPhase::Resolve { .. } if matches!(self.locks.stage(id), Some(Stage::Deciding { .. })) => {
+                Ok(Decided::of(Outcome::Absent, Vec::new()))
             }
+            TwoPhase::Resolve { keys } => self.resolve(node, partition, id, keys),
+            TwoPhase::Abort => self.resolve(node, partition, id, &self.keys_in_doubt(id)),
             TwoPhase::Forget => {
-                let known = self.locks.remove(id).is_some();
-                let records = if known { vec![self.locks.journal(partition)] } else { Vec::new() };
-                Ok(Decided::of(Outcome::Changed(known), records))
+                // A former primary may send it for a note that it has never published. Here that is a vote.
+                let is_note =
+                    matches!(self.locks.stage(id), Some(Stage::Noted { .. } | Stage::Committed { .. }));
+                let known = is_note && self.locks.remove(id).is_some();
+                self.locks.outdated_ms = self.locks.outdated_ms.or(known.then_some(now.now_ms));
+                Ok(Decided::of(Outcome::Changed(known), Vec::new()))
             }
         }
     }
 
-    /// Adds a share to the journal, where it takes about `bytes`.
-    fn prepare<N: Surroundings>(
+    /// Answers, as its decider, whether a transaction is committed, and aborts it if it is not.
+    fn resolve<N: Surroundings>(
         &mut self,
         node: &N,
-        now: &Conditions,
+        partition: Partition,
+        id: TransactionId,
+        keys: &[Bytes],
+    ) -> Result<Decided, Stopped<N::Damage>> {
+        if let Some(Stage::Committed { version, .. }) = self.locks.stage(id) {
+            // The decision may be pending still.
+            return Ok(Decided::after_pending(Outcome::Set { version: Some(*version), old: None }));
+        }
+        if self.locks.is_locked(id) || planted(Mutation::AbortUnpublished) {
+            self.locks.remove(id);
+            return Ok(Decided::unmet());
+        }
+        // A primary of an earlier term may have ordered the decision without publishing it. A disk that still
+        // has it must not bring it back: newer records of the same keys supersede it.
+        let mut records = Vec::with_capacity(keys.len() + 1);
+        for key in keys {
+            let newest = self.newest(node, key).map_err(|unknown| Stopped::by(key, unknown))?;
+            records.push(newest.0.unwrap_or_else(|| record(key.clone(), Effect::Remove)));
+        }
+        self.locks.remove(id);
+        records.push(self.locks.journal(partition, Urgency::Now));
+        Ok(Decided::of(Outcome::Unmet, records))
+    }
+
+    /// Adds a share to the journal, where it takes about `bytes`. Returns the journal's record; `None` if the
+    /// keys are no longer locked.
+    pub(super) fn prepare<N: Surroundings>(
+        &mut self,
+        (node, now): (&N, &Conditions),
         partition: Partition,
         (id, stage, bytes): (TransactionId, Stage, u64),
-        time_ms: Option<u64>,
-    ) -> Result<Decided, Stopped<N::Damage>> {
+        (time_ms, urgency): (Option<u64>, Urgency),
+    ) -> Result<Option<Record>, Stopped<N::Damage>> {
+        if planted(Mutation::CommitUnlocked) && self.locks.stage(id).is_none() {
+            self.locks.hold(id, Vec::new(), Stage::Locked { until_ms: u64::MAX }, now.now_ms);
+        }
         if !self.locks.is_locked(id) {
-            return Ok(Decided::of(Outcome::Unmet, Vec::new()));
+            return Ok(None);
         }
         let others_bytes = self.locks.prepared_bytes();
         let full = || {
@@ -205,20 +249,22 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         }
         node.check_room(self, false, true)?;
         self.locks.advance(id, stage, now.now_ms, time_ms);
-        let journal = self.locks.journal(partition);
+        let journal = self.locks.journal(partition, urgency);
         if let Err(failure) = check_value(journal.value.as_deref().unwrap_or_default(), now.value_bytes_max) {
             self.locks.remove(id);
+            self.locks.outdated_ms = Some(now.now_ms);
             return Err(if others_bytes == 0 { failure.into() } else { full() });
         }
-        Ok(Decided::of(Outcome::Changed(true), vec![journal]))
+        Ok(Some(journal))
     }
 
+    /// `blind` is that of a [`TwoPhase::Acquire`].
     fn lock<N: Surroundings>(
         &mut self,
         node: &N,
         now: &Conditions,
         id: TransactionId,
-        keys: &[Bytes],
+        (keys, blind): (&[Bytes], Option<&[u32]>),
         (waits, bytes_max): (bool, u64),
     ) -> Result<Decided, Stopped<N::Damage>> {
         // Entry nodes of peer protocol 1 repeat a lock whose answer was lost, so the original may arrive at
@@ -236,13 +282,21 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             return if waits { Err(Stopped::Locked) } else { Ok(Decided::of(Outcome::Unmet, Vec::new())) };
         }
         let (mut saw_pending, mut room, mut entries) = (false, bytes_max, Vec::with_capacity(keys.len()));
-        for key in keys {
-            let found = self.newest_entry(node, key, &mut saw_pending)?;
+        // Events depend on the former state.
+        let unread = blind.filter(|_| !now.notified.select_any()).unwrap_or_default();
+        for (key, place) in keys.iter().zip(0..) {
+            let is_read = unread.binary_search(&place).is_err();
+            let found = if is_read { self.newest_entry(node, key, &mut saw_pending)? } else { None };
             let bytes = found.as_ref().map_or(0, |entry| entry.value.len() as u64);
             room = room.checked_sub(bytes).ok_or_else(|| refused(TOO_MUCH))?;
             entries.push(Ok(Outcome::Entry(found)));
         }
         entries.extend(self.next_time_ms(now).map(|time_ms| Ok(Outcome::Integer(time_ms.cast_signed()))));
+        if blind.is_some() {
+            saw_pending = false;
+            entries.push(Ok(Outcome::Set { version: Some(version(self.term(), self.last())), old: None }));
+            entries.extend(self.pending_pages(keys, room).map(Ok));
+        }
         self.locks.remove(id);
         let stage = Stage::Locked { until_ms: now.now_ms + LOCK_MS };
         let is_locked = |key: &&Bytes| !planted(Mutation::AbsentUnlocked) || self.is_live(node, key);
@@ -250,50 +304,57 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         Ok(Decided { saw_pending, ..Decided::of(Outcome::Transaction(Some(entries)), Vec::new()) })
     }
 
-    fn finish(
-        &mut self,
-        now: &Conditions,
-        partition: Partition,
-        id: TransactionId,
-        committed: bool,
-    ) -> Decided {
+    /// Returns the pages of the pending writes of these keys. The entry node probably needs them, and its own
+    /// copy may lack them.
+    fn pending_pages(&self, keys: &[Bytes], room: u64) -> Option<Outcome> {
+        let writes = BTreeMap::from_iter(keys.iter().filter_map(|key| self.written_with(key)));
+        let mut room = room.min(LOCK_PAGES_BYTES_MAX);
+        let pages = writes
+            .into_values()
+            .flatten()
+            .filter(|it| it.value.is_some() && space_of(&it.key) == Space::Pages);
+        let pages = Vec::from_iter(pages.map_while(|page| {
+            let page = self.newest_pending(&page.key)?;
+            room = room.checked_sub(page.stored_bytes())?;
+            Some((page.key.clone(), page.value.clone()))
+        }));
+        (!pages.is_empty()).then_some(Outcome::Pages(pages))
+    }
+
+    /// Ends a transaction without writes, or one that is not committed.
+    fn unlock(&mut self, partition: Partition, id: TransactionId) -> Decided {
         match self.locks.remove(id) {
-            Some(Held { keys, stage: Stage::Prepared { share, .. }, time_ms, .. }) if committed => {
-                let time_ms = time_ms.filter(|_| !planted(Mutation::ShareAtOwnTime));
-                let mut decided = self.apply(now, partition, share, time_ms);
-                let last = self.last() + decided.records.len() as u64;
-                let stage = Stage::Applied { last };
-                self.locks.hold(id, keys, stage, now.now_ms);
-                if decided.records.len() == 1 {
-                    decided.result = Ok(Outcome::Changed(true));
-                }
-                decided
-            }
             Some(held) if held.is_in_journal() => {
-                Decided::of(Outcome::Changed(true), vec![self.locks.journal(partition)])
+                Decided::of(Outcome::Changed(true), vec![self.locks.journal(partition, Urgency::Now)])
             }
-            Some(held @ Held { stage: Stage::Applied { .. }, .. }) => {
-                self.locks.held.push(held);
-                Decided { saw_pending: true, ..Decided::of(Outcome::Changed(false), Vec::new()) }
+            // The answer confirms reads, which may have seen pending records (R6).
+            Some(held) if held.keys.iter().any(|key| self.is_in_doubt(key)) => {
+                Decided::after_pending(Outcome::Changed(true))
             }
             held => Decided::of(Outcome::Changed(held.is_some()), Vec::new()),
         }
     }
 
     /// Decides to write a share together with the journal, at the time of its transaction.
-    fn apply(&self, now: &Conditions, partition: Partition, share: Share, time_ms: Option<u64>) -> Decided {
+    pub(super) fn apply(
+        &mut self,
+        now: &Conditions,
+        partition: Partition,
+        share: Share,
+        (time_ms, urgency): (Option<u64>, Urgency),
+    ) -> Decided {
         let Share { writes, mut events } = share;
         events.retain(|(_, event)| now.notified.select(*event));
         let first = version(self.term(), self.last() + 1);
         let mut records: Vec<Record> = writes.into_iter().map(|(key, effect)| record(key, effect)).collect();
-        records.push(self.locks.journal(partition));
+        records.push(self.locks.journal(partition, urgency));
         let outcome = Outcome::Set { version: Some(first), old: None };
         Decided { events, time_ms, ..Decided::of(outcome, records) }
     }
 
     /// Returns whether transactions over several partitions may have locked keys.
     pub(crate) fn has_transactions(&self) -> bool {
-        !self.locks.is_idle()
+        !self.locks.is_idle() || self.locks.outdated_ms.is_some()
     }
 
     /// Returns the transactions with writes here that are prepared, or applied and not published: their
@@ -324,13 +385,14 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         })
     }
 
-    /// Returns the transactions that no node has finished within [`UNFINISHED_MS`].
+    /// Returns the transactions that no node has finished within [`UNFINISHED_MS`]. Writes a journal that is
+    /// outdated.
     pub(crate) fn unfinished<N: Surroundings>(
         &mut self,
         node: &N,
         now: &Conditions,
         partition: Partition,
-    ) -> Vec<Unfinished> {
+    ) -> Vec<(TransactionId, Unfinished)> {
         if self.phase() != Phase::Serving || !now.leased || !self.has_transactions() {
             return Vec::new();
         }
@@ -339,9 +401,17 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         if waits || self.read_locks(node, now, partition).is_err() {
             return Vec::new();
         }
+        let is_outdated = self.locks.outdated_ms.is_some_and(|since_ms| since_ms + OUTDATED_MS <= now.now_ms);
+        if is_outdated && !now.is_paused && self.last() + RECORDS_MAX < SEQUENCE_MAX {
+            let journal = self.locks.journal(partition, Urgency::Now);
+            self.order_decided(smallvec![journal], now.now_ms, self.next_time_ms(now), None);
+        }
         let published = self.published();
         let is_due = |held: &&mut Held| {
-            let holds = !matches!(held.stage, Stage::Committed { last, .. } if published < last);
+            let holds = match held.stage {
+                Stage::Committed { last, .. } | Stage::Deciding { last, .. } => last <= published,
+                _ => true,
+            };
             // The pause doubles, because another partition may be unavailable for long.
             let pause_ms = UNFINISHED_MS.max(held.looked_ms - held.since_ms);
             held.is_in_journal() && holds && held.looked_ms + pause_ms <= now.now_ms
@@ -349,17 +419,28 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         let due = self.locks.held.iter_mut().filter(is_due);
         let unfinished = due.filter_map(|held| {
             held.looked_ms = now.now_ms;
-            match &held.stage {
-                Stage::Prepared { decider, decider_keys, .. } => {
-                    let decider_keys = decider_keys.clone();
-                    Some(Unfinished::Prepared { id: held.id, decider: *decider, decider_keys })
+            let written = held.stage.share().into_iter().flat_map(|share| &share.writes);
+            let voted = || written.map(|(key, _)| key.clone()).filter(|key| !is_internal(key)).collect();
+            let unfinished = match &held.stage {
+                Stage::Prepared { decider, decider_keys, .. } => Unfinished::Prepared {
+                    decider: *decider,
+                    decider_keys: decider_keys.clone(),
+                    voted: Vec::new(),
+                },
+                Stage::Voted { decider, .. } => {
+                    Unfinished::Prepared { decider: *decider, decider_keys: Vec::new(), voted: voted() }
+                }
+                Stage::Noted { decider } => Unfinished::Noted { decider: *decider },
+                Stage::Deciding { participants, .. } => {
+                    Unfinished::Deciding { participants: participants.clone(), voted: voted() }
                 }
                 Stage::Committed { participants, .. } => {
                     let forgets = held.since_ms + DECISION_KEPT_MS <= now.now_ms;
-                    Some(Unfinished::Committed { id: held.id, participants: participants.clone(), forgets })
+                    Unfinished::Committed { participants: participants.clone(), forgets }
                 }
-                Stage::Locked { .. } | Stage::Applied { .. } => None,
-            }
+                Stage::Locked { .. } => return None,
+            };
+            Some((held.id, unfinished))
         });
         unfinished.collect()
     }

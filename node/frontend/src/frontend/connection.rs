@@ -129,8 +129,9 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
             if !self.memory.hold(self.bytes()) {
                 return self.end_without_memory().await;
             }
-            let may_read =
-                (all_started || halt == Halt::Blocked) && !self.pipeline.closing && !self.is_all_read;
+            let may_read = (all_started || matches!(halt, Halt::Blocked | Halt::Gathering))
+                && !self.pipeline.closing
+                && !self.is_all_read;
             if may_read {
                 let wanted = self.protocol.wanted(&self.input);
                 self.input.reserve(self.memory.room(self.input.len(), wanted));
@@ -148,6 +149,11 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
                 read = self.stream.read_buf(&mut self.input), if may_read => match read {
                     Err(error) if error.kind() == io::ErrorKind::OutOfMemory => {
                         return self.end_without_memory().await;
+                    }
+                    // The requests that were read still run, as they would have without this read.
+                    Err(_) if halt == Halt::Gathering => {
+                        self.note_side(Side::Reset);
+                        self.is_all_read = true;
                     }
                     Err(error) => return Err(error),
                     Ok(0) => self.end_input(),
@@ -263,8 +269,9 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
 
     /// Starts the requests that may start, and writes the replies that are complete. `before`: the last halt.
     async fn advance(&mut self, before: Halt) -> io::Result<Halt> {
-        // No input is read while requests wait to start, and their client may have given up meanwhile.
-        if before != Halt::OutOfInput && self.pipeline.age() >= HALF_CLOSE_WITHIN {
+        // No input is read while requests wait to start, and their client may have given up meanwhile. An
+        // early look tells that from a client that has closed its side right behind a long pipeline.
+        if before != Halt::OutOfInput && self.pipeline.age() >= HALF_CLOSE_WITHIN / 50 {
             self.note_side(self.side());
         }
         self.encode_settled();
@@ -284,6 +291,7 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
             // it.
             halt = Halt::GoOn;
         }
+        halt = self.protocol.end(halt);
         self.protocol.show(self.input.len() + self.stream.bytes(), &self.pipeline);
         self.deliver().await?;
         Ok(halt)

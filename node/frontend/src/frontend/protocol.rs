@@ -40,6 +40,8 @@ pub(super) enum Halt {
     OutOfInput,
     /// The next request must wait for pending replies.
     MustWait,
+    /// The same, but input is still read, because the waiting requests will start together.
+    Gathering,
     /// The output must be written before further requests are started.
     GoOn,
     /// The next request must complete before any other starts. No request is in flight.
@@ -114,6 +116,12 @@ pub(super) trait ClientProtocol: Send + Sized + 'static {
 
     /// Prepares a wake-up, in which requests are parsed and started.
     fn begin(&mut self) {}
+
+    /// Ends the starts of a wake-up, after the complete replies are encoded. Returns the halt that holds
+    /// then.
+    fn end(&mut self, halt: Halt) -> Halt {
+        halt
+    }
 
     /// Returns how many more bytes the next request needs, as far as that is known.
     fn wanted(&self, input: &BytesMut) -> usize;

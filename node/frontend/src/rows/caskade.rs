@@ -63,6 +63,9 @@ rows! {
               "Takes, reads or releases a consistent snapshot of the cluster."),
     cask::nodes => spec("cask.nodes", 1, GROUP, OF_ADMIN)
         .docs("", "Returns the statistics of every node, as JSON."),
+    client::order => spec("cask.order", 2, GROUP, NOSCRIPT | NO_MULTI | LOADING | STALE | FAST)
+        .acl(acl::CONNECTION)
+        .docs("ALL|KEY", "Sets whether all commands of this connection keep their order, or those of a key."),
     cask::partitions => spec("cask.partitions", 1, GROUP, OF_ADMIN)
         .docs("", "Returns load and size of the partitions that this node is primary of, as JSON."),
     cask::plan => spec("cask.plan", -2, GROUP, OF_ADMIN)

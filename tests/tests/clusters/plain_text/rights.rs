@@ -28,7 +28,8 @@ const ADMINISTERING: &str = "BACKUP 1|COMMIT REBALANCE t|CONFIG GET|CONFIG SET t
 fn every_form_of_every_own_command_has_the_category_of_its_effect() {
     with_cluster(Builder::new(1), LIMIT, async |cluster| {
         let mut client = cluster.node(0)?.client().await?;
-        let classes = [("read", READING), ("write", WRITING), ("admin", ADMINISTERING)];
+        let classes =
+            [("read", READING), ("write", WRITING), ("admin", ADMINISTERING), ("connection", "ORDER KEY")];
         for (user, _) in classes {
             ask(&mut client, &format!("ACL SETUSER {user} on nopass ~* +@{user}")).await?;
         }

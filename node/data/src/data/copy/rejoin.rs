@@ -15,12 +15,12 @@
 //!
 //! The merge can be repeated from any point: a record ordered before is found equal, or is the newest one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use caskade_engine::Record;
-use caskade_engine::replicated::InventoryEntry;
+use caskade_engine::replicated::{InventoryEntry, position_of};
 use caskade_engine::spaces::is_part_of_collection;
 use parking_lot::Mutex;
 
@@ -36,7 +36,9 @@ use crate::data::shared::Shared;
 use crate::data::tasks::{TaskBoard, Work};
 use crate::id::{NodeId, Partition, Term};
 use crate::mutation::{Mutation, planted};
-use crate::partition::{PrimaryEvent, SEQUENCE_MAX, keys_of_paged_shares, version, without_paged_shares};
+use crate::partition::{
+    PrimaryEvent, SEQUENCE_MAX, journal_key, keys_of_paged_shares, take_voted, version, without_paged_shares,
+};
 
 /// Upper bound of the keys in conflict that the event names.
 const NAMED_MAX: usize = 10;
@@ -155,10 +157,16 @@ impl Rejoiner {
         // The entry makes `report_merged` report the end, even if there is nothing to merge.
         self.merged.lock().entry(node).or_default();
         let (mut listing, mut positions) = (self.transfers.listing(transfer), Vec::new());
+        let (of_journal, mut has_journal) = (position_of(&journal_key(partition)), false);
         while let Some(Stretch { mine, theirs }) = listing.next().await? {
+            has_journal |=
+                theirs.iter().any(|&(position, _, is_tombstone)| position == of_journal && !is_tombstone);
             positions.extend(unseen(&mine, &theirs, unmerged));
         }
-        let positions: Vec<u64> = scattered(&positions).collect();
+        positions.retain(|position| *position != of_journal || !has_journal);
+        // The journal comes first, because its votes supersede the records of their keys.
+        let positions: Vec<u64> =
+            has_journal.then_some(of_journal).into_iter().chain(scattered(&positions)).collect();
         let (work, keys) = (Work::Rejoin(node), positions.len() as u64);
         self.tasks.add_work(work, "rejoin", "data of an older generation", keys, 0);
         let merged = self.merge_positions(transfer, unmerged, &positions).await;
@@ -175,7 +183,7 @@ impl Rejoiner {
         positions: &[u64],
     ) -> Result<(), CopyError> {
         let common = self.shared.state().common_term(transfer.node, transfer.partition);
-        let mut journal = None;
+        let (mut journal, mut voted) = (None, BTreeSet::new());
         for positions in positions.chunks(POSITIONS_PER_ASK) {
             let mut left = positions;
             while !left.is_empty() {
@@ -186,9 +194,15 @@ impl Rejoiner {
                         }
                         other => return Err(unexpected(&other)),
                     };
-                for record in records {
-                    if is_part_of_collection(&record.key) && !planted(Mutation::MergePages) {
+                for mut record in records {
+                    if is_part_of_collection(&record.key) && !planted(Mutation::MergePages)
+                        || voted.contains(&record.key)
+                    {
                         continue;
+                    }
+                    for write in take_voted(&mut record) {
+                        voted.insert(write.key.clone());
+                        self.merge_record(transfer, (unmerged, common), write).await?;
                     }
                     if keys_of_paged_shares(&record).is_empty() {
                         self.merge_record(transfer, (unmerged, common), record).await?;
@@ -237,8 +251,10 @@ impl Rejoiner {
         // Decided again: a client may have written the key while its pages were copied.
         let write = |primary: &mut PrimaryState| {
             let verdict = decide(primary)?;
-            if verdict != Verdict::Write {
-                return Ok((verdict, Vec::new()));
+            match verdict {
+                Verdict::Write => {}
+                Verdict::Conflict => return Ok((verdict, keys_of_paged_shares(&theirs))),
+                Verdict::Leave | Verdict::Incomplete => return Ok((verdict, Vec::new())),
             }
             staged.iter().try_for_each(|staged| self.transfers.check_stage(primary, staged))?;
             let (record, dropped) = self.without_stale_shares(primary, &theirs, unmerged)?;

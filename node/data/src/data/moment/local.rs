@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::message::{MomentAnswer, MomentPage, MomentRequest, Step};
-use crate::data::cells::Cells;
+use crate::data::cells::{Cells, Role};
 use crate::data::shared::{Frozen, PAUSE_MS_MAX, Shared};
 use crate::id::{NodeId, Partition};
 use crate::kv::TransactionId;
@@ -26,6 +26,9 @@ use crate::partition::{Cut, Phase, record};
 pub(super) const MOMENTS_MAX: usize = 8;
 /// Time after its last use at which a moment ends by itself.
 pub(super) const UNUSED_MS: u64 = 30_000;
+/// Longest wait of a check for the decisions of transactions, and the pause between its looks at them.
+const DECISIONS_MS: u64 = 500;
+const DECISIONS_PAUSE: Duration = Duration::from_millis(2);
 /// Bytes of records after which a page ends.
 const PAGE_BYTES: u64 = 256 << 10;
 /// Upper bound of the bytes of the completions of one node.
@@ -67,7 +70,7 @@ impl LocalMoments {
     ) -> MomentAnswer {
         let name = (from, id);
         let answer = match step {
-            Step::Check(partitions) => self.check(&partitions),
+            Step::Check(partitions) => self.check(&partitions).await,
             Step::Cut(partitions) => self.cut(name, &partitions),
             Step::Resume { committed } => self.resume(name, &committed).await,
             Step::Read { partition, after } => self.read(name, partition, after).await,
@@ -103,9 +106,20 @@ impl LocalMoments {
         result
     }
 
-    fn check(&self, partitions: &[Partition]) -> Result<MomentAnswer, String> {
+    async fn check(&self, partitions: &[Partition]) -> Result<MomentAnswer, String> {
         if !self.shared.pause.may_begin(self.shared.host.monotonic_ms()) || self.is_full() {
             return Err(BUSY.to_owned());
+        }
+        // A cut counts a transaction by its decision. New ones now reply only after that, and the others end.
+        let deadline_ms = self.shared.host.monotonic_ms() + DECISIONS_MS;
+        self.shared.pause.announce(deadline_ms + DECISIONS_MS);
+        let has_undecided = |role: &mut Role| matches!(role, Role::Primary(it) if it.has_undecided());
+        for &partition in partitions.iter().filter(|partition| all_partitions().contains(partition)) {
+            while self.cells.with_role(partition, has_undecided)
+                && self.shared.host.monotonic_ms() < deadline_ms
+            {
+                tokio::time::sleep(DECISIONS_PAUSE).await;
+            }
         }
         partitions.iter().try_for_each(|partition| self.cut_one(*partition, None).map(drop))?;
         Ok(MomentAnswer::Done)

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use caskade_engine::slots::all_partitions;
 use parking_lot::Mutex;
@@ -15,6 +16,7 @@ use crate::data::cells::{Cells, Role};
 use crate::data::copy::{Copier, Reconciler};
 use crate::data::shared::{Shared, View};
 use crate::id::{Incarnation, NodeId, Partition, Term};
+use crate::mutation::{Mutation, planted};
 use crate::partition::{Assignment, LocalCopy};
 
 /// Upper bound of the partitions that one node hands over at once.
@@ -57,6 +59,18 @@ impl Roles {
         roles
     }
 
+    /// Ends the order of the only copies if this state has others. Returns whether the pending writes must be
+    /// published first: a new follower would delay some of them, and later ones would overtake these (R23).
+    pub(crate) fn end_sole_order(&self, state: &ClusterState) -> bool {
+        !self.is_sole_in(state)
+            && self.cells.is_sole.swap(false, Ordering::SeqCst)
+            && !planted(Mutation::FollowBeforeLog)
+    }
+
+    fn is_sole_in(&self, state: &ClusterState) -> bool {
+        state.partitions().all(|(_, entry)| entry.replicas.iter().all(|it| it.node == self.shared.node))
+    }
+
     /// Takes on the roles of a newly committed state. `incarnation` is this process's: while the state names
     /// another one, this node holds no role (rule R2).
     pub(crate) fn follow(self: &Arc<Self>, state: Arc<ClusterState>, incarnation: Incarnation) {
@@ -94,6 +108,7 @@ impl Roles {
             }
         }
         self.shared.view.replace(View { state: state.clone(), takes_part, primaries });
+        self.cells.is_sole.store(takes_part.is_some() && self.is_sole_in(&state), Ordering::SeqCst);
         self.cut_off_the_dead(&former.state, &state);
         self.shared.disks.forget_removed(&state);
         self.shared.progress.note();

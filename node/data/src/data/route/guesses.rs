@@ -19,6 +19,12 @@ impl Router {
     /// Returns the record of a stored key in this node's copy; `None` if there is no copy, or the record is
     /// not in memory.
     pub(super) fn in_copy(&self, key: &[u8]) -> Option<Option<Entry>> {
+        // The newest transactions are pending still.
+        if self.is_primary(partition_of(key))
+            && let Some(pending) = self.cells.newest_pending(key)
+        {
+            return Some(entry(pending));
+        }
         let found = self.has_copy(partition_of(key)).then(|| self.shared.engine.read_cached(key))??;
         Some(found.ok()?.and_then(entry))
     }

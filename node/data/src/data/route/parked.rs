@@ -1,4 +1,5 @@
 //! Requests that wait at their primary for locked keys, and are tried again in the order of their arrival.
+//! Commands come before requests for locks, which would hide their keys again.
 //!
 //! Retrying here keeps local clients from starving remote ones on a hot key. A request that has waited too
 //! long returns to its entry node, which enforces the request's time-out.
@@ -14,9 +15,10 @@ use tokio::time::Instant;
 use crate::data::cells::{Cells, Reply};
 use crate::data::execute::Executed;
 use crate::id::Partition;
-use crate::kv::{Action, Operation, Outcome, TransactionId, TwoPhase};
+use crate::kv::{Action, Operation, Outcome, TransactionId};
+use crate::mutation::{Mutation, planted};
 
-/// Upper bound of the parked requests of one partition.
+/// Upper bound of the parked commands of one partition, and of its parked requests for locks.
 const PARKED_MAX: usize = 256;
 /// Longest stay of a request. A write whose time-out ends meanwhile has an unknown outcome, so this is less
 /// than the time that its entry node waits for any answer.
@@ -25,6 +27,10 @@ const STAY_MAX: Duration = Duration::from_millis(50);
 const LOCK_STAY_MAX: Duration = Duration::from_secs(1);
 /// Longest pause between two rounds: a lock that expires, or a pause of the writes that ends, wakes nobody.
 const PAUSE_MS_MAX: u64 = 16;
+
+pub(super) fn asks_for_locks(operation: &Operation) -> bool {
+    matches!(&operation.action, Action::TwoPhase(_, message) if message.locks())
+}
 
 struct Request {
     operation: Operation,
@@ -44,6 +50,23 @@ impl Parked {
         Arc::new(Self { cells: Arc::clone(cells), requests: Mutex::default() })
     }
 
+    /// Executes a new operation. A request for locks counts as locked out while others are parked before it.
+    #[inline]
+    pub(super) fn execute_in_turn(
+        &self,
+        partition: Partition,
+        operation: &Operation,
+        reply: Reply,
+    ) -> Executed {
+        if asks_for_locks(operation)
+            && self.requests.lock().contains_key(&partition)
+            && !planted(Mutation::LocksOvertake)
+        {
+            return Executed::Locked(reply);
+        }
+        self.cells.execute_once(partition, operation, reply)
+    }
+
     /// Executes an operation that has found its keys locked, once they are free or its stay has ended.
     pub(super) fn execute(
         self: &Arc<Self>,
@@ -51,15 +74,21 @@ impl Parked {
         operation: Operation,
         reply: Reply,
     ) -> impl Future<Output = Executed> + use<> {
-        let is_lock = matches!(operation.action, Action::TwoPhase(_, TwoPhase::Lock { .. }));
+        let is_lock = asks_for_locks(&operation);
         let until = Instant::now() + if is_lock { LOCK_STAY_MAX } else { STAY_MAX };
         let ((executed, result), mut all) = (oneshot::channel(), self.requests.lock());
         let requests = all.entry(partition).or_insert_with(|| {
             self.cells.shared.host.spawn(Arc::clone(self).serve(partition));
             Vec::new()
         });
-        if requests.len() < PARKED_MAX {
+        // Each kind has its own places, so that neither can keep the other out.
+        if requests.len() < PARKED_MAX
+            || requests.iter().filter(|it| asks_for_locks(&it.operation) == is_lock).count() < PARKED_MAX
+        {
             requests.push(Request { operation, reply, until, executed });
+            if is_lock {
+                self.cells.cell(partition).unlocked.notify_waiters();
+            }
         } else {
             drop(executed.send(Executed::Locked(reply)));
         }
@@ -71,7 +100,7 @@ impl Parked {
     /// a lock. The next request would time out behind it and be granted in turn, while clients retry.
     pub(super) fn withdraw(&self, partition: Partition, id: TransactionId) {
         let is_its_lock = |request: &mut Request| match request.operation.action {
-            Action::TwoPhase(of, TwoPhase::Lock { .. }) => of == id,
+            Action::TwoPhase(of, ref message) => of == id && message.locks(),
             _ => false,
         };
         if let Some(requests) = self.requests.lock().get_mut(&partition) {
@@ -85,7 +114,8 @@ impl Parked {
         let (cell, mut pause_ms) = (self.cells.cell(partition), 2);
         loop {
             let (published, unlocked) = (cell.published.notified(), cell.unlocked.notified());
-            let taken = self.requests.lock().get_mut(&partition).map(std::mem::take).unwrap_or_default();
+            let mut taken = self.requests.lock().get_mut(&partition).map(std::mem::take).unwrap_or_default();
+            taken.sort_by_key(|it| asks_for_locks(&it.operation) != planted(Mutation::LocksOvertake));
             let left: Vec<Request> =
                 taken.into_iter().filter_map(|it| self.try_again(partition, it)).collect();
             {

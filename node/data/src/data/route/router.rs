@@ -4,23 +4,25 @@
 //! time-out. Invariant: a write is sent again only if it never left this node, or if its primary refused it
 //! explicitly before it got a version, or if it has a receipt (rule R7).
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_engine::slots::partition_of;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::cold_queue::Cold;
+use super::contention::{Contended, Queues};
 use super::forwards::{Forwards, Receive, unanswered};
 use super::lanes::{Lane, Lanes};
+use super::looks::LookCalls;
 use super::once;
-use super::parked::Parked;
+use super::parked::{Parked, asks_for_locks};
 use super::reads::{self, Reads, Retry};
 use super::recent::RecentWrites;
 use super::runs::{Receiver, Runs};
-use super::two_phase::spans_partitions;
 use super::versions::{fit_to_protocol, needs_protocol_2};
 use super::writes::{Copies, Writes, can_share_call};
 use crate::data::ask::damaged;
@@ -78,11 +80,16 @@ pub(crate) struct Router {
     pub(super) forwards: Arc<Forwards<Receiver>>,
     /// Reads that are on their way to other nodes.
     reads: Arc<Reads>,
+    pub(super) looks: Arc<LookCalls>,
     /// Writes that will share a call, and such calls that wait for their answers.
     writes: Arc<Writes<Receiver>>,
     pub(super) shared_calls: Arc<Forwards<Vec<Receiver>>>,
     /// Writes that are in flight to other nodes, by key.
     pub(super) runs: Runs,
+    /// Whether each run gets a receipt.
+    pub(crate) repeats_writes: AtomicBool,
+    pub(super) queues: Mutex<Queues>,
+    pub(super) contended: Contended,
     lanes: Lanes,
     pub(super) recent: RecentWrites,
     /// Requests that wait here for locked keys.
@@ -102,6 +109,7 @@ impl Router {
         let shared = Arc::clone(&cells.shared);
         Arc::new_cyclic(|router: &Weak<Self>| Self {
             reads: Reads::new(&shared, Weak::<Self>::clone(router)),
+            looks: LookCalls::new(&shared),
             forwards: Forwards::new(&shared.host, &shared.live),
             writes: Writes::new({
                 let router = Weak::clone(router);
@@ -117,6 +125,9 @@ impl Router {
             cells: Arc::clone(cells),
             healer: Arc::clone(healer),
             runs: Runs::default(),
+            repeats_writes: AtomicBool::new(false),
+            queues: Mutex::default(),
+            contended: Contended::default(),
             lanes: Lanes::default(),
             recent: RecentWrites::default(),
             parked: Parked::new(cells),
@@ -169,7 +180,7 @@ impl Router {
             }
             return Ticket::Waiting { answer, ordered: planted(Mutation::Overtake) };
         }
-        match self.cells.execute_once(partition, &operation, Reply::Local(sender)) {
+        match self.parked.execute_in_turn(partition, &operation, Reply::Local(sender)) {
             Executed::Done(result, reply) => {
                 if let Reply::Local(sender) = reply {
                     sender.give_back(answer);
@@ -258,7 +269,7 @@ impl Router {
         self.writes.flush();
         // A receipt costs a second record, which writes of strings alone do not get.
         if let Action::Transaction(transaction) = &operation.action
-            && (!receiver.is_run() || transaction.has_calls())
+            && (!receiver.is_run() || transaction.has_calls() || self.repeats_writes.load(Ordering::Relaxed))
             && let Some(lane) = self.add_receipt(&mut operation, None)
         {
             receiver = Receiver::InLane(Box::new((receiver, lane)));
@@ -303,11 +314,15 @@ impl Router {
 
     /// Executes an operation that another node forwarded.
     pub(crate) fn execute_for_peer(self: &Arc<Self>, operation: Operation, reply: Responder) {
+        self.execute_or_park(operation, Reply::Remote(reply));
+    }
+
+    pub(super) fn execute_or_park(self: &Arc<Self>, operation: Operation, reply: Reply) {
         let partition = partition_of(&operation.key);
         if let Action::TwoPhase(id, TwoPhase::Finish { committed: false }) = operation.action {
             self.parked.withdraw(partition, id);
         }
-        match self.cells.execute_once(partition, &operation, Reply::Remote(reply)) {
+        match self.parked.execute_in_turn(partition, &operation, reply) {
             Executed::Locked(reply) => {
                 let (router, parked) =
                     (Arc::clone(self), self.parked.execute(partition, operation.clone(), reply));
@@ -392,7 +407,7 @@ impl Router {
             None => Attempt::Again,
             Some(node) if node == self.shared.node => {
                 let (sender, answer) = AnswerSender::new();
-                let executed = match self.cells.execute_once(partition, operation, Reply::Local(sender)) {
+                let executed = match self.parked.execute_in_turn(partition, operation, Reply::Local(sender)) {
                     Executed::Locked(reply) => self.parked.execute(partition, operation.clone(), reply).await,
                     executed => executed,
                 };
@@ -427,16 +442,22 @@ impl Retry for Router {
     }
 }
 
+/// Returns whether the keys of a transaction lie in several partitions.
+pub(super) fn spans_partitions(transaction: &Transaction) -> bool {
+    let mut partitions = transaction.keys().map(|key| partition_of(key));
+    partitions.next().is_some_and(|first| partitions.any(|other| other != first))
+}
+
 /// Returns whether a transaction of one partition is nothing but a copy. A rename there moves no page.
 #[inline]
-fn may_copy(transaction: &Transaction) -> bool {
+pub(super) fn may_copy(transaction: &Transaction) -> bool {
     matches!(&transaction.steps[..], [Step::Give { remove: false, .. }])
 }
 
 /// Returns whether an operation must not be sent again after a lost answer, because the original may still
 /// arrive. A late lock would renew one that has ended, and its transaction would commit on stale reads.
-fn is_sent_once(operation: &Operation) -> bool {
-    let locks = matches!(operation.action, Action::TwoPhase(_, TwoPhase::Lock { .. }));
+pub(super) fn is_sent_once(operation: &Operation) -> bool {
+    let locks = asks_for_locks(operation);
     operation.action.writes() || locks && !planted(Mutation::LateLock)
 }
 

@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use caskade_engine::slots::partition_of;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -25,12 +26,14 @@ use super::lanes::Lane;
 use super::router::Router;
 use crate::data::shared::{Waiting, full};
 use crate::exchange::{AnswerSender, Ticket};
-use crate::kv::{Action, Answer, Failure, Newest, Operation, Outcome, Step, Transaction};
+use crate::kv::{Action, ActionError, Answer, Failure, Newest, Operation, Outcome, Step, Transaction};
 
 /// Maximum number of writes of one run.
 const RUN_WRITES_MAX: usize = 1024;
 /// Maximum bytes of the keys and values of one run. A larger write is a run of its own.
 pub(crate) const RUN_BYTES_MAX: u64 = 1 << 20;
+/// Number of pending writes from which on a collection counts as busy.
+const BUSY_WRITES: usize = 4;
 /// Parts of the table of runs, each under a lock of its own.
 const SHARDS: usize = 16;
 
@@ -69,7 +72,7 @@ impl Receiver {
     }
 }
 
-/// A write of one key, or a transaction of one call or one read of that key.
+/// A write of one key, or a transaction on that key alone.
 struct Write {
     operation: Operation,
     sender: AnswerSender,
@@ -77,6 +80,8 @@ struct Write {
     deadline: Instant,
     /// Whether it must be the only write of its run.
     alone: bool,
+    /// Whether a run has refused it, so that it is sent as it is.
+    is_retry: bool,
     /// Counts the write until it is answered.
     _waiting: Waiting,
 }
@@ -84,7 +89,22 @@ struct Write {
 impl Write {
     /// Returns whether it can be in one run with `writes` earlier ones that have `bytes`.
     fn joins(&self, writes: usize, bytes: u64) -> bool {
-        !self.alone && writes < RUN_WRITES_MAX && bytes + bytes_of(&self.operation) <= RUN_BYTES_MAX
+        !self.alone
+            && writes + self.count() <= RUN_WRITES_MAX
+            && bytes + bytes_of(&self.operation) <= RUN_BYTES_MAX
+    }
+
+    /// Returns its steps if it is a transaction.
+    fn steps(&self) -> Option<&[Step]> {
+        if let Action::Transaction(transaction) = &self.operation.action {
+            Some(&transaction.steps)
+        } else {
+            None
+        }
+    }
+
+    fn count(&self) -> usize {
+        self.steps().map_or(1, <[Step]>::len)
     }
 }
 
@@ -130,7 +150,10 @@ impl Runs {
 
     /// Adds an operation on several keys to the queue of each that has a run in flight. Returns what it has
     /// to wait for.
-    fn queue_several<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) -> Vec<oneshot::Receiver<()>> {
+    pub(super) fn queue_several<'a>(
+        &self,
+        keys: impl Iterator<Item = &'a Bytes>,
+    ) -> Vec<oneshot::Receiver<()>> {
         let queue = |key: &Bytes| {
             let (starts, started) = oneshot::channel();
             let (mut queues, key) = self.lock(key);
@@ -144,12 +167,13 @@ impl Runs {
     /// writes whose deadline has passed. If no write is left, the key has no run.
     fn take_next(&self, key: &Bytes) -> (Vec<Write>, Vec<Write>) {
         let (now, (mut runs, key)) = (Instant::now(), self.lock(key));
-        let (mut next, mut late, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let (mut next, mut late, mut steps, mut bytes) = (Vec::new(), Vec::new(), 0, 0);
         let Some(queue) = runs.get_mut(&key) else { return (next, late) };
         while let Some(queued) = queue.pop_front() {
             match queued {
                 Queued::Write(write) if write.deadline <= now => late.push(write),
-                Queued::Write(write) if next.is_empty() || write.joins(next.len(), bytes) => {
+                Queued::Write(write) if next.is_empty() || write.joins(steps, bytes) => {
+                    steps += write.count();
                     bytes += if write.alone { RUN_BYTES_MAX } else { bytes_of(&write.operation) };
                     next.push(write);
                 }
@@ -172,7 +196,7 @@ impl Runs {
         let (mut queues, key) = self.lock(key);
         if let Some(queue) = queues.get_mut(&key) {
             for write in writes.into_iter().rev() {
-                queue.push_front(Queued::Write(Write { alone: true, ..write }));
+                queue.push_front(Queued::Write(Write { alone: true, is_retry: true, ..write }));
             }
         }
     }
@@ -184,6 +208,8 @@ pub(super) struct Run {
     router: Weak<Router>,
     key: Bytes,
     writes: Vec<Write>,
+    /// Whether its writes are the steps of a new transaction.
+    is_joined: bool,
 }
 
 impl Run {
@@ -191,10 +217,19 @@ impl Run {
     fn end(mut self, answer: Answer) {
         let writes = std::mem::take(&mut self.writes);
         match answer {
-            Ok(Outcome::Transaction(Some(outcomes))) if writes.len() > 1 => {
+            Ok(Outcome::Transaction(Some(outcomes))) if self.is_joined => {
                 let last = writes.iter().rposition(|write| write.operation.action.writes()).unwrap_or(0);
-                for (place, (write, mut outcome)) in writes.into_iter().zip(outcomes).enumerate() {
-                    if let Ok(outcome) = &mut outcome
+                let mut outcomes = outcomes.into_iter();
+                for (place, write) in writes.into_iter().enumerate() {
+                    let mut answer = match write.steps() {
+                        Some(steps) => {
+                            Ok(Outcome::Transaction(Some(outcomes.by_ref().take(steps.len()).collect())))
+                        }
+                        None => {
+                            outcomes.next().unwrap_or(Err(ActionError::Impossible)).map_err(Failure::Action)
+                        }
+                    };
+                    if let Ok(outcome) = &mut answer
                         && place < last
                     {
                         // The record has the value of a later write: a client must not take it for its own.
@@ -202,15 +237,12 @@ impl Run {
                         // more of a version are alone in their run.
                         outcome.renumber(&|version| version.saturating_sub(1));
                     }
-                    write.sender.send(match only_step(&write.operation) {
-                        Some(_) => Ok(Outcome::Transaction(Some(vec![outcome]))),
-                        None => outcome.map_err(Failure::Action),
-                    });
+                    write.sender.send(answer);
                 }
             }
             // Nothing was done. Alone, some of the writes may be possible: a full disk takes deletions, and a
             // damaged record can be replaced but not changed.
-            Err(failure) if writes.len() > 1 && !matches!(failure, Failure::Unknown(_)) => {
+            Err(failure) if self.is_joined && !matches!(failure, Failure::Unknown(_)) => {
                 let now = Instant::now();
                 let (late, again) = writes.into_iter().partition(|write| write.deadline <= now);
                 refuse(late, &failure);
@@ -239,10 +271,18 @@ impl Router {
     /// follows such a write in flight. A call also goes in a run if it follows a pending write.
     pub(super) fn needs_run(&self, operation: &Operation, elsewhere: bool) -> bool {
         if let Some(Operation { key, action: Action::Call(call) }) = only_step(operation) {
-            return call.writes && (elsewhere || self.cells.has_pending(key));
+            return call.writes && (elsewhere || self.cells.newest_pending(key).is_some());
         }
         let writes_one_key = operation.action.writes() && operation.action.is_of_one_key();
         writes_one_key && (elsewhere || self.runs.has_any([&operation.key].into_iter()))
+    }
+
+    /// Returns whether a call's collection is so busy on this node that its writes should share their pages.
+    #[inline]
+    pub(super) fn gains_by_sharing(&self, operation: &Operation) -> bool {
+        let Some(Operation { key, action: Action::Call(_) }) = only_step(operation) else { return false };
+        self.runs.has_any([key].into_iter())
+            || self.cells.read_primary(partition_of(key), |it| it.has_pending(key, BUSY_WRITES)) == Some(true)
     }
 
     /// Starts a write of one key in its present or next run.
@@ -252,8 +292,8 @@ impl Router {
         };
         let (sender, answer) = AnswerSender::new();
         let deadline = self.forwards.deadline();
-        let alone = !operation.action.shares_record() && only_step(&operation).is_none();
-        let write = Write { operation, sender, deadline, alone, _waiting: waiting };
+        let alone = !operation.action.shares_record() && !matches!(operation.action, Action::Transaction(_));
+        let write = Write { operation, sender, deadline, alone, is_retry: false, _waiting: waiting };
         let (mut queues, key) = self.runs.lock(&write.operation.key);
         match queues.entry(key) {
             Entry::Occupied(mut queue) => queue.get_mut().push_back(Queued::Write(write)),
@@ -275,8 +315,15 @@ impl Router {
 
     /// Sends a run, which has at least one write, to the primary of its key.
     fn start_run(self: &Arc<Self>, writes: Vec<Write>) {
-        let operation = as_one(&writes);
-        let run = Run { router: Arc::downgrade(self), key: operation.key.clone(), writes };
+        // Only a transaction can have a receipt.
+        let needs_receipt = |write: &Write| {
+            self.repeats_writes.load(Ordering::Relaxed) && write.steps().is_none() && !write.is_retry
+        };
+        let (operation, is_joined) = match &writes[..] {
+            [write] if !needs_receipt(write) => (write.operation.clone(), false),
+            _ => (as_one(&writes), true),
+        };
+        let run = Run { router: Arc::downgrade(self), key: operation.key.clone(), writes, is_joined };
         self.send_on(operation, Receiver::Run(run));
     }
 
@@ -315,12 +362,14 @@ fn refuse(writes: Vec<Write>, failure: &Failure) {
 
 /// Returns writes of one key as one operation.
 fn as_one(writes: &[Write]) -> Operation {
-    if let [write] = writes {
-        return write.operation.clone();
-    }
     let key = writes.first().map(|write| write.operation.key.clone()).unwrap_or_default();
-    let step = |write: &Write| Step::One(only_step(&write.operation).unwrap_or(&write.operation).clone());
-    let steps = writes.iter().map(step).collect();
+    let mut steps = Vec::with_capacity(writes.len());
+    for write in writes {
+        match write.steps() {
+            Some(own) => steps.extend_from_slice(own),
+            None => steps.push(Step::One(write.operation.clone())),
+        }
+    }
     Operation { key, action: Action::Transaction(Transaction { watched: Vec::new(), steps }) }
 }
 

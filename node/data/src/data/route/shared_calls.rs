@@ -8,14 +8,14 @@ use std::sync::Arc;
 use caskade_engine::slots::partition_of;
 
 use super::forwards::Receive;
-use super::router::{Attempt, Router, read_answer};
+use super::router::{Attempt, Router, is_sent_once, read_answer};
 use super::runs::Receiver;
 use super::writes::Call;
 use crate::data::cells::Reply;
 use crate::data::execute::Executed;
 use crate::data::gathered::Share;
 use crate::data::message::{Answer, MESSAGE_BYTES_MAX, Request};
-use crate::kv::{self, Operation};
+use crate::kv::{self, Action, Operation};
 use crate::net::{Class, Responder, wire};
 
 impl Receive for Vec<Receiver> {
@@ -35,7 +35,8 @@ impl Router {
             let Some((receivers, deadline)) = self.shared_calls.take(waiting) else { return };
             let results = match answer.as_ref().map(|body| wire::decode::<Answer, MESSAGE_BYTES_MAX>(body)) {
                 Ok(Ok(Answer::Written(results))) if results.len() == receivers.len() => results,
-                _ => match read_answer(answer, true, self.shared.view.epoch()) {
+                _ => match read_answer(answer, operations.iter().any(is_sent_once), self.shared.view.epoch())
+                {
                     Attempt::Final(result) => return receivers.send(result),
                     Attempt::Again | Attempt::AgainSoon | Attempt::Locked => vec![None; receivers.len()],
                 },
@@ -52,6 +53,11 @@ impl Router {
     /// Executes the writes that another node forwarded together.
     pub(crate) fn write_for_peer(self: &Arc<Self>, operations: &[Operation], reply: Responder) {
         for (operation, share) in operations.iter().zip(Share::of(reply, operations.len())) {
+            // The messages of a transaction's round wait for each other anyway.
+            if let Action::TwoPhase(..) = operation.action {
+                self.execute_or_park(operation.clone(), Reply::Gathered(share));
+                continue;
+            }
             let partition = partition_of(&operation.key);
             match self.cells.execute_once(partition, operation, Reply::Gathered(share)) {
                 Executed::Ordered => {}

@@ -177,8 +177,9 @@ impl Router {
         let mut keys = copy.attempt.keys.clone();
         keys.entry(partition_of(copy.to)).or_default().push(anchor(copy.to, copy.id));
         let is_same = |entry: &Entry| crate::kv::is_head(entry.user_flags) && entry.value == copy.source;
-        let locked = self.lock(copy.attempt.id, &keys, false).await?;
-        Ok(locked.filter(|locked| locked.entries.get(copy.from).is_some_and(is_same)))
+        let locked = self.lock(copy.attempt.id, (&keys, &Default::default()), false).await?;
+        Ok(locked
+            .filter(|locked| locked.busy.is_none() && locked.entries.get(copy.from).is_some_and(is_same)))
     }
 
     /// Sends a request about the pages of a key. Returns `None` if its answer is lost: no key has changed.

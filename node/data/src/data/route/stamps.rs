@@ -12,11 +12,10 @@ use caskade_engine::slots::partition_of;
 use super::forwards::unanswered;
 use super::reads::{READS_MAX, VALUE_BYTES_MAX};
 use super::router::Router;
-use crate::data::message::{Answer, MESSAGE_BYTES_MAX, Request};
+use crate::data::message::Answer;
 use crate::id::NodeId;
 use crate::kv::{Action, ActionError, Entry, Failure, Operation, Outcome, Stamped};
 use crate::mutation::{Mutation, planted};
-use crate::net::{Class, wire};
 use crate::partition::{Look, Looks, Seen};
 
 /// Upper bound of the rounds that look for changes.
@@ -135,9 +134,7 @@ impl Router {
         places: &[usize],
         checks: bool,
     ) -> Result<(), Failure> {
-        let (mut by_primary, mut open) = self.by_primary(states, places);
-        // The other nodes work while this one reads its own keys.
-        by_primary.sort_by_key(|(node, _)| *node == self.shared.node);
+        let (by_primary, mut open) = self.by_primary(states, places);
         let mut calls = Vec::with_capacity(by_primary.len());
         for (node, places) in &by_primary {
             let asked = places.iter().map(|place| (&states.keys[*place][..], states.look(*place, checks)));
@@ -145,19 +142,14 @@ impl Router {
                 let answers = self.cells.look_at(asked, VALUE_BYTES_MAX);
                 states.note_all(places, checks, answers, &mut open);
             } else {
-                let body = wire::encode(&Request::Look(Looks::of(asked))).into();
-                calls.push((places, self.shared.peers.call(*node, Class::Requests, body)));
+                calls.push((places, self.looks.add((*node, checks), Looks::of(asked))));
             }
         }
         let deadline = self.forwards.deadline();
         for (places, call) in calls {
             let answer = tokio::time::timeout_at(deadline, call).await;
             let answer = answer.map_err(|_| unanswered(false, self.shared.live.request_timeout_ms()))?;
-            let answers = match answer.map(|body| wire::decode::<Answer, MESSAGE_BYTES_MAX>(&body)) {
-                Ok(Ok(Answer::Seen(answers))) => answers,
-                _ => Vec::new(),
-            };
-            states.note_all(places, checks, answers, &mut open);
+            states.note_all(places, checks, answer.unwrap_or_default(), &mut open);
         }
         self.look_at_each(states, open, checks).await
     }

@@ -1,29 +1,28 @@
 //! Locks the keys of a transaction and commits its effects, as its entry node: the two-phase commit of
 //! [`TwoPhase`].
 //!
-//! Invariants: an attempt that is not committed has no effect, and is repeated under a new id. The client
-//! receives its reply when all partitions have applied their shares. If the entry node fails before, the
-//! primaries finish the transaction ([`Router::finish_transactions`]).
+//! Invariant: an attempt that is not committed has no effect, and is repeated under a new id. The serial
+//! commit here serves a single partition, large shares and older peer protocols. All other transactions
+//! commit in [parallel](super::parallel).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caskade_engine::slots::{all_partitions, partition_of};
+use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::is_internal;
-use futures::future::join_all;
 use tokio::sync::watch;
 
+use super::parallel::note_firsts;
+use super::rounds::answers;
 use super::router::Router;
-use crate::exchange::Ticket;
+use crate::channels::Message;
 use crate::id::{Incarnation, Partition};
-use crate::kv::{
-    Action, Concluded, Entry, Failure, Operation, Outcome, Share, Transaction, TransactionId, TwoPhase,
-};
+use crate::kv::{Concluded, Entry, Failure, Outcome, Share, TransactionId, TwoPhase};
 use crate::mutation::{Mutation, planted};
-use crate::partition::{OUTCOME_BYTES_MAX, READ_BYTES_MAX, Unfinished, check_share, journal_key};
+use crate::partition::{BATCH_BYTES_MAX, OUTCOME_BYTES_MAX, READ_BYTES_MAX, check_share};
 
 /// Stands for the version of the first written record while a transaction is evaluated; the others follow. No
 /// record has such a version.
@@ -40,6 +39,36 @@ const READER_KEYS_MAX: usize = 64;
 
 /// The keys of a transaction by partition.
 pub(super) type KeysByPartition = BTreeMap<Partition, Vec<Bytes>>;
+/// Its writes by partition, with an entry for every partition in which it has keys.
+pub(super) type Shares = BTreeMap<Partition, Share>;
+/// The version of its first record in each partition that has reported one.
+pub(super) type Firsts = BTreeMap<Partition, u64>;
+
+/// The conditions of a commit.
+#[derive(Default)]
+pub(super) struct Terms<'a> {
+    /// Time of the transaction in the history.
+    pub(super) time_ms: Option<u64>,
+    /// Whether later transactions may guess from its writes.
+    pub(super) remembers: bool,
+    /// Whether the caller needs the versions of the written records.
+    pub(super) shows_versions: bool,
+    /// The transaction's messages.
+    pub(super) messages: &'a [Message],
+    /// Their place among those of other transactions: see `Request::Announce`.
+    pub(super) places: Vec<(u64, u64)>,
+    /// Gets the numbers of their subscribers, if the commit sends them. Otherwise the caller does.
+    pub(super) receivers: Option<&'a mut Vec<u64>>,
+}
+
+/// Returns the failure of a transaction whose decider has not answered.
+pub(super) fn in_doubt() -> Failure {
+    Failure::Unknown(
+        "the partition that decides this transaction did not answer in time; the transaction may or may not \
+         have been applied; read its keys to find out"
+            .to_owned(),
+    )
+}
 
 /// Returns keys by their partitions, each once.
 pub(super) fn by_partition<'a>(keys: impl Iterator<Item = &'a Bytes>) -> KeysByPartition {
@@ -52,12 +81,6 @@ pub(super) fn by_partition<'a>(keys: impl Iterator<Item = &'a Bytes>) -> KeysByP
     all
 }
 
-/// Returns whether the keys of a transaction lie in several partitions.
-pub(super) fn spans_partitions(transaction: &Transaction) -> bool {
-    let mut partitions = transaction.keys().map(|key| partition_of(key));
-    partitions.next().is_some_and(|first| partitions.any(|other| other != first))
-}
-
 /// The locked keys of a transaction.
 #[derive(Default)]
 pub(super) struct Locked {
@@ -65,13 +88,18 @@ pub(super) struct Locked {
     pub(super) entries: BTreeMap<Bytes, Entry>,
     /// Time of the transaction in the history: not before that of any write that it has seen or replaces.
     pub(super) time_ms: Option<u64>,
+    /// The newest version of each partition when it granted its locks.
+    pub(super) versions: BTreeMap<Partition, u64>,
+    /// Pages that the keys have written lately.
+    pub(super) pages: Vec<(Bytes, Option<Bytes>)>,
+    /// The lowest partition in which another transaction has a key. The records end before it.
+    pub(super) busy: Option<Partition>,
 }
 
 /// An evaluated transaction.
 struct Evaluated {
     outcome: Outcome,
-    /// The writes by partition; an entry for every partition with keys.
-    shares: BTreeMap<Partition, Share>,
+    shares: Shares,
     /// Partition of each written record, and its place among the records there.
     places: Vec<(Partition, u64)>,
 }
@@ -125,10 +153,10 @@ impl Router {
         let (router, (sender, mut partitions)) = (Arc::clone(self), watch::channel(Vec::new()));
         self.shared.host.spawn(async move {
             while tokio::time::timeout(RENEWAL_PAUSE, partitions.wait_for(|_| false)).await.is_err() {
-                let renewal = || TwoPhase::Fetch { wanted: None, bytes_max: 0, hold_ms: 0 };
+                let renewal = TwoPhase::Fetch { wanted: None, bytes_max: 0, hold_ms: 0 };
                 // Nobody waits for the answers: one slow partition must not cost the locks of the others.
                 let partitions = partitions.borrow().clone();
-                partitions.into_iter().for_each(|partition| drop(router.start(id, partition, renewal())));
+                router.start_in_each(id, &partitions, &renewal);
             }
         });
         sender
@@ -140,34 +168,32 @@ impl Router {
         self: &Arc<Self>,
         (id, keys): (TransactionId, &KeysByPartition),
         concluded: Concluded,
-        time_ms: Option<u64>,
-        remembers: bool,
+        terms: Terms<'_>,
     ) -> Result<Option<Outcome>, Failure> {
-        let (evaluated, value_bytes_max) =
+        let (mut evaluated, value_bytes_max) =
             (Evaluated::of(concluded, keys), self.shared.limits.value_bytes_max);
         let fits = evaluated.shares.values().try_for_each(|share| check_share(share, value_bytes_max));
         fits.inspect_err(|_| self.release(id, keys))?;
         let Some(decider) = evaluated.decider() else {
             // The keys were read at one moment if all locks have lasted until now.
-            let unlocked = self.finish_all(id, keys.keys().copied(), false).await;
-            let all = unlocked.into_iter().all(|answer| answer == Ok(Outcome::Changed(true)));
-            return Ok(all.then_some(evaluated.outcome));
+            let partitions = Vec::from_iter(keys.keys().copied());
+            let unlocked =
+                answers(self.start_in_each(id, &partitions, &TwoPhase::Finish { committed: false })).await;
+            if unlocked.into_iter().any(|answer| answer != Ok(Outcome::Changed(true))) {
+                return Ok(None);
+            }
+            return Ok(Some(evaluated.outcome));
         };
-        match self.commit(id, decider, &evaluated.shares, time_ms).await {
-            Ok(Some(version)) => {
-                let first = self.apply(id, decider, version, keys).await;
-                if remembers {
-                    self.remember(&evaluated.shares, &first);
-                }
-                Ok(Some(evaluated.numbered(&first)))
-            }
-            other => {
-                if !matches!(other, Err(Failure::Unknown(_))) {
-                    self.release(id, keys);
-                }
-                other.map(|_| None)
-            }
+        let shares = std::mem::take(&mut evaluated.shares);
+        let committed = if self.can_vote(&shares, &terms) {
+            self.commit_in_parallel(id, shares, terms).await
+        } else {
+            self.commit_serially(id, decider, &shares, terms).await
+        };
+        if !matches!(committed, Ok(Some(_)) | Err(Failure::Unknown(_))) {
+            self.release(id, keys);
         }
+        Ok(committed?.map(|firsts| evaluated.numbered(&firsts)))
     }
 
     /// Notes the incarnation of this process. The committed state may still name that of the former process,
@@ -184,55 +210,53 @@ impl Router {
         Some(TransactionId(of_process | u128::from(number) & ((1 << 40) - 1)))
     }
 
-    /// Sends a message of a transaction to the primary of a partition.
-    pub(super) async fn send_to(
-        self: &Arc<Self>,
-        id: TransactionId,
-        partition: Partition,
-        message: TwoPhase,
-    ) -> Result<Outcome, Failure> {
-        self.start(id, partition, message).wait().await
-    }
-
-    fn start(self: &Arc<Self>, id: TransactionId, partition: Partition, message: TwoPhase) -> Ticket {
-        self.submit(Operation { key: journal_key(partition), action: Action::TwoPhase(id, message) })
-    }
-
-    /// Locks and reads all keys. Returns `None` if another transaction has one of them, or an answer is lost.
+    /// Locks keys, and reads those that are not `blind`. Returns `None` if an answer is lost.
     pub(super) async fn lock(
         self: &Arc<Self>,
         id: TransactionId,
-        keys: &KeysByPartition,
+        (keys, blind): (&KeysByPartition, &BTreeSet<Bytes>),
         waits: bool,
     ) -> Result<Option<Locked>, Failure> {
-        let lock = |partition: Partition, keys: &[Bytes], room: usize| {
-            let bytes_max = room.min(OUTCOME_BYTES_MAX) as u64;
-            self.send_to(id, partition, TwoPhase::Lock { keys: keys.to_vec(), waits, bytes_max })
-        };
-        // Partitions that are asked at one time divide the limit equally.
-        let part = READ_BYTES_MAX / keys.len().max(1);
-        let at_once = Vec::from_iter(keys.iter().filter(|_| !waits).map(|(it, keys)| lock(*it, keys, part)));
-        let (mut answers, mut room) = (join_all(at_once).await.into_iter(), READ_BYTES_MAX);
-        let mut locked = Locked::default();
-        for (partition, keys) in keys {
-            let answer = match answers.next() {
-                Some(answer) if !answer.as_ref().is_err_and(Failure::is_beyond_limit) => answer,
-                _ => lock(*partition, keys, room).await,
-            };
-            room = room.saturating_sub(answer.as_ref().map_or(0, Outcome::bytes));
-            let outcomes = match answer {
-                Ok(Outcome::Transaction(Some(outcomes))) => outcomes,
-                // A lock with an unknown outcome ends by itself; the next attempt has another id.
-                Ok(_) | Err(Failure::Unknown(_)) => return Ok(None),
-                Err(failure) => return Err(failure),
-            };
-            if let Some(Ok(Outcome::Integer(time_ms))) = outcomes.get(keys.len()) {
-                locked.time_ms = locked.time_ms.max(Some(time_ms.cast_unsigned()));
+        let can_acquire = self.shared.view.load().state.uses_protocol_3();
+        let lock = |keys: &[Bytes], bytes_max: u64| {
+            let blind = keys.iter().zip(0..).filter(|(key, _)| blind.contains(*key)).map(|(_, place)| place);
+            match can_acquire {
+                true => TwoPhase::Acquire { keys: keys.to_vec(), blind: blind.collect(), waits, bytes_max },
+                false => TwoPhase::Lock { keys: keys.to_vec(), waits, bytes_max },
             }
-            for (key, outcome) in keys.iter().zip(outcomes) {
-                if let Ok(Outcome::Entry(Some(entry))) = outcome {
-                    locked.entries.insert(key.clone(), entry);
+        };
+        // All answers of a round fit into one message. A partition that needs more is asked again alone.
+        let part = BATCH_BYTES_MAX / keys.len().max(1) as u64;
+        let tickets =
+            self.start_round(id, keys.iter().map(|(partition, keys)| (*partition, lock(keys, part))));
+        let (mut locked, mut room) = (Locked::default(), READ_BYTES_MAX);
+        for ((partition, keys), mut answer) in keys.iter().zip(answers(tickets).await) {
+            if locked.busy.is_none() && answer.as_ref().is_err_and(Failure::is_beyond_limit) {
+                answer = self.send_to(id, *partition, lock(keys, room.min(OUTCOME_BYTES_MAX) as u64)).await;
+            }
+            room = room.saturating_sub(answer.as_ref().map_or(0, Outcome::bytes));
+            match answer {
+                // A lock with an unknown outcome ends by itself; the next attempt has another id.
+                Err(Failure::Unknown(_)) => return Ok(None),
+                Err(failure) if locked.busy.is_none() || !failure.is_beyond_limit() => return Err(failure),
+                Ok(Outcome::Transaction(Some(outcomes))) if locked.busy.is_none() => {
+                    for (place, outcome) in outcomes.into_iter().enumerate() {
+                        match (keys.get(place), outcome) {
+                            (Some(key), Ok(Outcome::Entry(Some(entry)))) => {
+                                drop(locked.entries.insert(key.clone(), entry))
+                            }
+                            (None, Ok(Outcome::Integer(time_ms))) => {
+                                locked.time_ms = locked.time_ms.max(Some(time_ms.cast_unsigned()));
+                            }
+                            (None, Ok(Outcome::Set { version, .. })) => {
+                                locked.versions.extend(version.map(|it| (*partition, it)))
+                            }
+                            (None, Ok(Outcome::Pages(pages))) => locked.pages.extend(pages),
+                            _ => {}
+                        }
+                    }
                 }
+                _ => locked.busy = locked.busy.or(Some(*partition)),
             }
         }
         Ok(Some(locked))
@@ -259,9 +283,10 @@ impl Router {
             let needs_keys = !share.writes.is_empty() || keys.len() <= READER_KEYS_MAX;
             let decider_keys = if needs_keys { keys.clone() } else { Vec::new() };
             let prepare = TwoPhase::Prepare { decider, decider_keys, share: share.clone() };
-            self.send_to(id, *partition, prepare.at(time_ms))
+            (*partition, prepare.at(time_ms))
         };
-        for prepared in join_all(others().map(prepare)).await {
+        let tickets = self.start_round(id, others().map(prepare));
+        for prepared in answers(tickets).await {
             match prepared {
                 Ok(Outcome::Changed(true)) => {}
                 // Without a decision, a share that may be prepared has no effect.
@@ -274,94 +299,57 @@ impl Router {
         match self.send_to(id, decider, TwoPhase::Commit { participants, share }.at(time_ms)).await {
             Ok(Outcome::Set { version, .. }) => Ok(version),
             Ok(_) => Ok(None),
-            Err(Failure::Unknown(_)) => match self.send_to(id, decider, TwoPhase::Resolve { keys }).await {
-                Ok(Outcome::Set { version, .. }) => Ok(version),
-                Ok(_) if self.shared.host.monotonic_ms() < began_ms + DECISION_KNOWN_MS => Ok(None),
-                _ => Err(Failure::Unknown(
-                    "the partition that decides this transaction did not answer in time; the transaction may \
-                     or may not have been applied; read its keys to find out"
-                        .to_owned(),
-                )),
-            },
+            Err(Failure::Unknown(_)) => {
+                self.ask_decider(id, decider, TwoPhase::Resolve { keys }, began_ms).await
+            }
             Err(failure) => Err(failure),
         }
     }
 
-    /// Lets all partitions apply their shares of a committed transaction. Returns the versions of the first
-    /// records.
-    async fn apply(
+    /// Ends the doubt about a commit that began at this monotonic time, with the results of [`Self::commit`].
+    pub(super) async fn ask_decider(
         self: &Arc<Self>,
         id: TransactionId,
         decider: Partition,
-        version: u64,
-        keys: &KeysByPartition,
-    ) -> BTreeMap<Partition, u64> {
+        question: TwoPhase,
+        began_ms: u64,
+    ) -> Result<Option<u64>, Failure> {
+        match self.send_to(id, decider, question).await {
+            Ok(Outcome::Set { version, .. }) => Ok(version),
+            Ok(_) if self.shared.host.monotonic_ms() < began_ms + DECISION_KNOWN_MS => Ok(None),
+            _ => Err(in_doubt()),
+        }
+    }
+
+    /// Commits by the write of the decider, and lets the other partitions apply their shares.
+    async fn commit_serially(
+        self: &Arc<Self>,
+        id: TransactionId,
+        decider: Partition,
+        shares: &Shares,
+        terms: Terms<'_>,
+    ) -> Result<Option<Firsts>, Failure> {
+        let Some(version) = self.commit(id, decider, shares, terms.time_ms).await? else { return Ok(None) };
         if planted(Mutation::ForgetEarly) {
             drop(self.send_to(id, decider, TwoPhase::Forget).await);
         }
-        let others: Vec<Partition> = keys.keys().copied().filter(|partition| *partition != decider).collect();
-        let mut first = BTreeMap::from([(decider, version)]);
-        let mut complete = true;
-        for (partition, applied) in others.iter().zip(self.finish_all(id, others.iter().copied(), true).await)
-        {
-            complete &= applied.is_ok();
-            if let Ok(Outcome::Set { version: Some(version), .. }) = applied {
-                first.insert(*partition, version);
-            }
+        let others = Vec::from_iter(shares.keys().copied().filter(|partition| *partition != decider));
+        let mut firsts = Firsts::from([(decider, version)]);
+        let tickets = self.start_in_each(id, &others, &TwoPhase::Finish { committed: true });
+        if note_firsts(&mut firsts, &others, tickets).await {
+            self.start_in_each(id, &[decider], &TwoPhase::Forget);
         }
-        if complete {
-            let router = Arc::clone(self);
-            self.shared.host.spawn(async move { drop(router.send_to(id, decider, TwoPhase::Forget).await) });
+        if terms.remembers {
+            self.remember(shares, &firsts);
         }
-        first
+        Ok(Some(firsts))
     }
 
-    /// Ends a transaction in these partitions; returns their answers.
-    async fn finish_all(
-        self: &Arc<Self>,
-        id: TransactionId,
-        partitions: impl Iterator<Item = Partition>,
-        committed: bool,
-    ) -> Vec<Result<Outcome, Failure>> {
-        join_all(partitions.map(|partition| self.send_to(id, partition, TwoPhase::Finish { committed })))
-            .await
-    }
-
-    /// Unlocks the keys of an attempt that is not committed. Nobody waits for that.
+    /// Unlocks the keys of an attempt that will never be committed, and drops its shares.
     pub(super) fn release(self: &Arc<Self>, id: TransactionId, keys: &KeysByPartition) {
         let (router, partitions) = (Arc::clone(self), keys.keys().copied().collect::<Vec<_>>());
         self.shared.host.spawn(async move {
-            router.finish_all(id, partitions.into_iter(), false).await;
+            router.start_in_each(id, &partitions, &TwoPhase::Finish { committed: false });
         });
-    }
-
-    /// Finishes the transactions in this node's partitions that their entry nodes have not finished.
-    pub(crate) fn finish_transactions(self: &Arc<Self>) {
-        for partition in all_partitions() {
-            for unfinished in self.cells.unfinished(partition) {
-                let router = Arc::clone(self);
-                self.shared.host.spawn(async move { router.finish_transaction(partition, unfinished).await });
-            }
-        }
-    }
-
-    /// Finishes one transaction. The next round repeats a step that fails.
-    async fn finish_transaction(self: &Arc<Self>, partition: Partition, unfinished: Unfinished) {
-        match unfinished {
-            Unfinished::Prepared { id, decider, decider_keys: keys } => {
-                let committed = match self.send_to(id, decider, TwoPhase::Resolve { keys }).await {
-                    Ok(Outcome::Set { .. }) => true,
-                    Ok(Outcome::Unmet) => false,
-                    _ => return,
-                };
-                drop(self.send_to(id, partition, TwoPhase::Finish { committed }).await);
-            }
-            Unfinished::Committed { id, participants, forgets } => {
-                let applied = self.finish_all(id, participants.into_iter(), true).await;
-                if forgets && applied.iter().all(Result::is_ok) {
-                    drop(self.send_to(id, partition, TwoPhase::Forget).await);
-                }
-            }
-        }
     }
 }

@@ -22,9 +22,21 @@ pub(crate) struct Pause {
     until_ms: AtomicU64,
     /// The moment of the last pause, and the earliest begin of the next one.
     last: Mutex<(u64, u64)>,
+    /// Monotonic time up to which a pause is expected.
+    announced_ms: AtomicU64,
 }
 
 impl Pause {
+    /// Notes that a pause may begin up to this reading of the monotonic clock.
+    pub(crate) fn announce(&self, until_ms: u64) {
+        self.announced_ms.fetch_max(until_ms, Ordering::SeqCst);
+    }
+
+    /// Returns whether a pause is expected.
+    pub(crate) fn is_announced(&self, now_ms: u64) -> bool {
+        now_ms < self.announced_ms.load(Ordering::SeqCst)
+    }
+
     /// Returns whether writes wait at this reading of the monotonic clock.
     pub(crate) fn is_on(&self, now_ms: u64) -> bool {
         now_ms < self.until_ms.load(Ordering::SeqCst)

@@ -72,6 +72,16 @@ impl Walker {
         self.wait_for(awaited).await
     }
 
+    /// Waits like [`Walker::wait_for_shares`], in those partitions whose journal this node can read.
+    pub(crate) async fn settle(&self, partitions: &[Partition]) -> Result<(), Failure> {
+        for partition in partitions {
+            if matches!(self.wait_for_shares(&[*partition]).await, Err(Answer::Locked)) {
+                return Err(self.blocked());
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the answer of `read` after [`Walker::wait_for_shares`].
     pub(super) async fn after_shares(
         &self,

@@ -1,5 +1,7 @@
 //! Collections at a primary: the order of their appends, fetches under a lock, stages, and the sweeper.
 
+mod votes;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -7,16 +9,14 @@ use caskade_engine::Record;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{Space, TreeId, page_key, space_of};
 
-use crate::id::NodeId;
 use crate::kv::collection::{Head, Kind, PageWalk, Pointer};
 use crate::kv::{
     Action, Call, Deadline, EventClasses, ExpireCondition, Failure, Functions, NewEntry, Operation, Outcome,
     PageRequest, Reply, Share, Stop, Transaction, TransactionId, Tuning, TwoPhase, View, parse_integer,
 };
 use crate::partition::{
-    AppendFailure, Appends, Conditions, Executed, Frame, Place, Primary, PrimaryAction, PrimaryEvent,
-    Rejection, ReplicaAction, ReplicaEvent, ReplicaLog, Surroundings, Swept, Unknown, Waiter, Writes,
-    journal_key,
+    AppendFailure, Conditions, Executed, Primary, PrimaryAction, PrimaryEvent, Surroundings, Swept, Unknown,
+    Waiter, journal_key,
 };
 
 const STAGE_MS: u64 = 1000;
@@ -290,66 +290,26 @@ fn pages_stay_while_their_owner_is_expired_damaged_pending_locked_or_prepared() 
 }
 
 #[test]
-fn write_of_a_collection_is_appended_only_after_the_pages_that_it_builds_on() {
+fn failed_appends_are_repeated_in_order_under_a_new_chain_once_all_have_ended() {
     let mut node = Node::with_list(100);
     for operation in [call(A, 50), call(A, 50), call(B, 1)] {
         node.begin(&operation);
     }
-    let heads = |node: &Node| -> Vec<Bytes> {
-        let records = node.appends.values().flatten();
-        records
-            .filter(|record| space_of(&record.key) == Space::Keys(0))
-            .map(|head| head.key.clone())
-            .collect()
-    };
-    assert_eq!(heads(&node), [A], "no write passes one that waits");
-    let (sequence, _) = node.appends.pop_first().unwrap();
-    node.primary.on_event(PrimaryEvent::AppendFailed {
-        sequence,
-        failure: AppendFailure::NoSpace,
-        now_ms: 0,
-    });
-    node.sync();
-    assert!(node.appends.is_empty(), "the second write of the list waits for the first");
-    node.primary.on_event(PrimaryEvent::Tick { now_ms: 1000 });
-    node.perform();
+    let (chain, failed) = (node.primary.chain(), std::mem::take(&mut node.appends));
+    assert_eq!(failed.len(), 3, "no write waits for the sync of another");
+    for (&sequence, now_ms) in failed.keys().zip((0..).step_by(1000)) {
+        assert!(node.appends.is_empty() && node.primary.chain() == chain);
+        node.primary.on_event(PrimaryEvent::AppendFailed {
+            sequence,
+            failure: AppendFailure::Overloaded,
+            now_ms,
+        });
+        node.primary.on_event(PrimaryEvent::Tick { now_ms: now_ms + 500 });
+        node.perform();
+    }
+    assert!(node.appends == failed && node.primary.chain() != chain);
     while node.sync() {}
     assert_eq!(node.answers, [len(150), len(200), len(1)]);
-}
-
-#[test]
-fn replica_stores_a_write_of_a_collection_only_after_the_pages_that_it_builds_on() {
-    let mut node = Node::with_list(100);
-    for operation in [call(A, 50), call(A, 50), call(B, 1)] {
-        node.begin(&operation);
-    }
-    let writes = Vec::from_iter(node.primary.pending(Writes { first: 0, last: u64::MAX }));
-    let (from, begins) = (NodeId::from_bytes([1; 32]), node.primary.published());
-    for fails in [false, true] {
-        let mut replica = ReplicaLog::new(1, from, 1);
-        for (last, records, _) in &writes {
-            let place = Place { assigned: 1, session: 1, begins, previous: last - records.len() as u64 };
-            let (frame, appends) =
-                (Frame::Replicate(records.to_vec(), None), Appends { ordered: false, transferred: false });
-            replica.on_event(ReplicaEvent::Received { from, term: 1, place, frame, appends, reply: () });
-        }
-        let stores_and_rejections = |replica: &mut ReplicaLog<(), ()>| {
-            let actions = replica.take_actions();
-            let stores =
-                actions.iter().filter(|action| matches!(action, ReplicaAction::Store { .. })).count();
-            (
-                stores,
-                actions.iter().filter(|action| matches!(action, ReplicaAction::Reply((), Err(_)))).count(),
-            )
-        };
-        assert_eq!(stores_and_rejections(&mut replica), (1, 0));
-        let (session, sequence) = (1, writes[0].0);
-        replica.on_event(match fails {
-            true => ReplicaEvent::NotStored { session, sequence, rejection: Rejection::NoRoom, reply: () },
-            false => ReplicaEvent::Stored { session, sequence, append: (), reply: () },
-        });
-        assert_eq!(stores_and_rejections(&mut replica), if fails { (0, 3) } else { (2, 0) });
-    }
 }
 
 #[test]
@@ -404,7 +364,7 @@ fn stage_is_attached_once_and_only_if_it_is_sealed_and_whole() {
 }
 
 #[test]
-fn head_of_a_stage_is_appended_only_after_its_pages() {
+fn stage_is_attached_while_its_pages_are_pending() {
     let mut node = Node::with_list(100);
     let Ok(Outcome::Value(Some(id))) = node.run(&PageRequest::Begin.about(B)) else { panic!("no stage") };
     let (id, (entry, pages)) = (TreeId::from_be_bytes(id[..].try_into().unwrap()), node.content(&A));
@@ -412,7 +372,7 @@ fn head_of_a_stage_is_appended_only_after_its_pages() {
     for request in [PageRequest::Put { id, pages, seals: true }, attach] {
         node.begin(&request.about(B));
     }
-    assert_eq!((node.primary.pending_len(), node.appends.len()), (2, 1));
+    assert_eq!((node.primary.pending_len(), node.appends.len()), (2, 2));
     while node.sync() {}
     assert_eq!(node.run(&call(B, 0)), len(100));
 }

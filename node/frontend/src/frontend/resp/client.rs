@@ -4,13 +4,13 @@ use std::any::Any;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::caching::{Caching, Seen};
 use super::commands::Command;
 use super::encoder::Protocol;
 use super::parser::OwnedArgs;
+use super::slice::{InFlight, Slice};
 use super::watched::Watched;
 use super::written::Written;
 use crate::access::Session;
@@ -57,17 +57,26 @@ pub(super) struct Queue {
     pub(super) spoiled: bool,
 }
 
-/// The commands in flight, as far as a script that may use any key must know them.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum InFlight {
-    /// There are none.
-    Nothing,
-    /// Commands that use only the keys that they name.
-    Commands,
-    /// Only scripts, all in the queue of this name. Further scripts may join them; other commands wait.
-    Scripts(Bytes),
-    /// A script that waits for the commands before it. All others wait for it.
-    LateScript,
+/// The order of a connection's commands.
+#[derive(Debug, Default)]
+pub(super) struct Order {
+    /// Whether the client wants all its commands in order, and not only those of a key.
+    pub(super) is_wanted: bool,
+    /// Whether that holds for the commands in flight.
+    pub(super) is_total: bool,
+    pub(super) in_flight: InFlight,
+    /// The commands behind those.
+    pub(super) slice: Slice,
+    /// Bytes of their arguments.
+    pub(super) slice_bytes: usize,
+    /// Whether the running command must join the slice, unless it ends at once or enters the log.
+    pub(super) is_pipelined: bool,
+    /// Whether a write has failed, so that the commands that were read with it are refused.
+    pub(super) is_broken: bool,
+    /// Whether any command has, so that they do not wait for a primary again.
+    pub(super) has_waited: bool,
+    /// Bytes of input that are not parsed.
+    pub(super) unparsed_bytes: usize,
 }
 
 /// State of a connection's client.
@@ -91,8 +100,7 @@ pub(super) struct Client {
     pub(super) readonly: bool,
     /// Whether the reads of the running command follow writes of their keys that are in flight.
     pub(super) follows_writes: bool,
-    /// Current when a script begins, and while scripts are queued.
-    pub(super) in_flight: InFlight,
+    pub(super) order: Order,
     /// The blocking command that has no reply yet. No other command is in flight.
     pub(super) blocked: Option<OwnBlocked>,
     /// Fate of the last command.
@@ -179,7 +187,7 @@ impl Client {
             database: self.database.clone(),
             readonly: false,
             follows_writes: false,
-            in_flight: InFlight::Nothing,
+            order: Order::default(),
             blocked: None,
             fate: Fate::Run,
             executed: Executed::default(),

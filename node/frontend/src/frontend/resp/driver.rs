@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
+use crate::channels::Message;
 use crate::data::{Driver, Store};
 use crate::exchange::Ticket;
 use crate::frontend::keyspace::{Keyspace, Pages};
@@ -23,6 +24,10 @@ struct AsStore(Arc<dyn Keyspace>);
 impl Store for AsStore {
     fn submit(&self, operation: Operation) -> Ticket {
         self.0.submit(operation)
+    }
+
+    fn publish(&self, message: Message) -> BoxFuture<'_, u64> {
+        self.0.publish(message)
     }
 
     fn cluster_ms(&self) -> u64 {

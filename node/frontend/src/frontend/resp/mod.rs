@@ -22,10 +22,10 @@ mod parser;
 mod protocol;
 mod reply;
 mod reply_tree;
-mod script_queues;
 mod scripts;
 mod sequence;
 mod serve;
+mod slice;
 mod state;
 #[cfg(test)]
 mod tests;

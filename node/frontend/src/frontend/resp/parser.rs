@@ -92,7 +92,11 @@ impl Batch {
 
     /// Returns the next `size` commands if a group of that size begins here, else none.
     pub(super) fn group(&self, size: usize) -> impl Iterator<Item = Args<'_>> {
-        let count = if self.next.is_multiple_of(size) { size } else { 0 };
+        self.upcoming(if self.next.is_multiple_of(size) { size } else { 0 })
+    }
+
+    /// Returns the next commands, at most `count`.
+    pub(super) fn upcoming(&self, count: usize) -> impl Iterator<Item = Args<'_>> {
         (self.next..self.next + count).map_while(|index| self.at(index))
     }
 
@@ -113,6 +117,11 @@ impl Batch {
             // The read buffer is reusable only once nothing refers to it.
             self.clear();
         }
+    }
+
+    /// Returns whether a command follows the current one.
+    pub(super) fn has_next(&self) -> bool {
+        self.next + 1 < self.ends.len()
     }
 
     /// Returns whether all commands were taken.

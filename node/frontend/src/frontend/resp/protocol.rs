@@ -1,25 +1,28 @@
 //! The Redis protocol of one connection: parses commands, starts their handlers, and encodes their replies.
 
+mod counting;
+
 use std::future::Future;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use caskade_engine::replicated::PREFETCH_GROUP;
 use smallvec::SmallVec;
 use tokio::sync::{oneshot, watch};
 
+use self::counting::{asked, ended};
 use super::caching::Seen;
-use super::client::{Client, Executed, Fate, InFlight, Replies};
+use super::client::{Client, Executed, Fate, Order, Replies};
 use super::commands::{self, Command, Context, Handled, Reply, TABLE};
 use super::encoder::{Encoder, Protocol};
 use super::interrupts::{arrived, overrun, pause_over, sighted};
 use super::operator::{Operator, unproven};
 use super::parser::{Args, Batch, Bounds, Parser};
 use super::reply::{Waiting, What, count_read, encode_many, encode_one, large_value, write_error};
-use super::sequence::{self, are_ordered, claim, is_ready};
+use super::sequence::{self, is_ready};
+use super::slice::InFlight;
 use super::state::ServerState;
 use super::watched::Watched;
 use super::written::Written;
@@ -35,7 +38,6 @@ use crate::frontend::keyspace::Keyspace;
 use crate::frontend::monitor::ScriptLines;
 use crate::frontend::pipeline::{Pending, answer_of};
 use crate::frontend::protocol::{Accepted, ClientProtocol, Halt, Interrupt, Place};
-use crate::frontend::slowlog;
 use crate::frontend::stats::{Ended, Tally};
 
 type Pipeline = crate::frontend::pipeline::Pipeline<Waiting>;
@@ -127,7 +129,7 @@ impl ClientProtocol for Resp {
             database,
             readonly: false,
             follows_writes: false,
-            in_flight: InFlight::Nothing,
+            order: Order { is_wanted: server.ordered_pipelines, ..Order::default() },
             blocked: None,
             fate: Fate::Rejected,
             executed: Executed::default(),
@@ -202,11 +204,16 @@ impl ClientProtocol for Resp {
         self.pause = *self.pauses.borrow_and_update();
     }
 
+    fn end(&mut self, halt: Halt) -> Halt {
+        self.client.order.end_starts(&self.server, halt)
+    }
+
     fn wanted(&self, input: &BytesMut) -> usize {
         self.parser.wanted(input)
     }
 
     fn parse(&mut self, input: &mut BytesMut, pipeline: &mut Pipeline) -> bool {
+        self.client.order.unparsed_bytes = input.len();
         if !self.batch.is_done() {
             return true;
         }
@@ -220,6 +227,7 @@ impl ClientProtocol for Resp {
             self.refuse(&error.to_string(), pipeline);
             return false;
         }
+        self.client.order.unparsed_bytes = input.len();
         !self.batch.is_done()
     }
 
@@ -265,12 +273,18 @@ impl ClientProtocol for Resp {
         if command.is_some_and(|command| command.uses_databases) && !self.user.enter() {
             return ControlFlow::Break(if pipeline.is_empty() { Halt::Alone } else { Halt::MustWait });
         }
-        sequence::check(command, args, &mut self.client, pipeline)?;
+        if command.is_some_and(|it| it.name == "get" && pipeline.is_empty() && self.answer_gets(it, pipeline))
+        {
+            return ControlFlow::Continue(());
+        }
+        let Some(args) = self.batch.current() else { return ControlFlow::Continue(()) };
+        let has_next = self.batch.has_next() || self.client.order.unparsed_bytes > 0;
+        sequence::check((command, args, has_next), (&self.server, &mut self.client), pipeline)?;
         if let Some(command) = command {
             if !std::mem::take(&mut self.has_yielded)
                 && sequence::yields(command, args, &self.server, &self.client)
             {
-                self.client.follows_writes = false;
+                (self.client.follows_writes, self.client.order.is_pipelined) = (false, false);
                 return ControlFlow::Break(if pipeline.is_empty() { Halt::Alone } else { Halt::MustWait });
             }
             self.prefetch(command);
@@ -311,9 +325,16 @@ impl ClientProtocol for Resp {
             let (output, tally) = (&mut pipeline.output, &mut pipeline.tally);
             handled = go_on(&mut context(&self.server, &mut self.client, output, tally));
         }
+        // A script with many arguments is a slice by itself.
+        self.end(Halt::GoOn);
+        let name = command.map_or("", |command| command.name);
+        if let Err(refusal) = &handled {
+            self.client.order.note_error(name, &refusal.0);
+        }
         match handled {
             Ok(Reply::Later(future) | Reply::Soon(future)) => {
                 let (bytes, tally) = future.await;
+                self.client.order.note_error(name, &bytes);
                 // As in Redis, a client that publishes to itself gets the message before the reply.
                 self.push_published(pipeline);
                 if !muted {
@@ -332,6 +353,7 @@ impl ClientProtocol for Resp {
                 self.note(pipeline, asked, pipeline.read_at, ended(pipeline, errors));
             }
             handled => {
+                self.client.order.in_flight = InFlight::Closed;
                 let from = Asked { bytes: 0, claims: 0, muted, command: asked, seen };
                 self.take_reply(handled, begin, Vec::new(), from, pipeline);
                 let rejected = self.client.fate == Fate::Rejected;
@@ -362,6 +384,9 @@ impl ClientProtocol for Resp {
             return self.note(pipeline, asked, since, Ended::Done);
         }
         what.encode(&mut Encoder::new(&mut pipeline.output, self.client.protocol), &mut pipeline.tally);
+        if let Some((name, _)) = asked.filter(|_| pipeline.tally.errors > errors) {
+            self.client.order.note_error(name, &pipeline.output[begin..]);
+        }
         self.client.end_tracked(seen, pipeline.tally.errors > errors);
         self.note(pipeline, asked, since, ended(pipeline, errors));
         // The client would take the next reply for the missing one.
@@ -495,6 +520,24 @@ impl Resp {
         self.server.keyspace.prefetch(&keys, !command.writes());
     }
 
+    /// Answers the GETs from the current command on, as far as that is possible at once. Returns whether it
+    /// was.
+    fn answer_gets(&mut self, get: &'static Command, pipeline: &mut Pipeline) -> bool {
+        let mut context = context(&self.server, &mut self.client, &mut pipeline.output, &mut pipeline.tally);
+        let (count, began) = (commands::answer_gets(get, &mut context, &self.batch), pipeline.clock);
+        if count == 0 {
+            return false;
+        }
+        let took = pipeline.read_clock().saturating_duration_since(began) / count as u32;
+        for _ in 0..count {
+            self.batch.advance();
+            self.count(pipeline, (get.name, 1), took, Ended::Done);
+        }
+        (self.client.last_command, self.has_yielded) = (get.name, false);
+        pipeline.answered += count as u64;
+        true
+    }
+
     /// Starts the current command of the batch.
     fn start_next(&mut self, command: Option<&'static Command>, pipeline: &mut Pipeline) {
         let Some(args) = self.batch.current() else { return };
@@ -508,16 +551,9 @@ impl Resp {
         let handled = commands::handle(command, &mut context, args);
         let (muted, seen) = (self.client.mute(command), self.client.seen.take());
         let asked = asked(&mut pipeline.tally, self.client.fate, command, args);
-        let follows = std::mem::take(&mut self.client.follows_writes);
-        let ordered = match &handled {
-            Ok(Reply::One(ticket, _)) => are_ordered(std::slice::from_ref(ticket)),
-            Ok(Reply::Many(tickets, _)) => are_ordered(tickets),
-            Ok(Reply::Later(_) | Reply::Soon(_)) => Some(false),
-            _ => None,
-        };
-        let claimed = command.zip(ordered).map_or(0, |(command, ordered)| {
-            claim(&mut pipeline.claims, command, args, follows || command.orders_as_write(), ordered)
-        });
+        let claims = &mut pipeline.claims;
+        let claimed =
+            command.map_or(0, |it| sequence::note_start((it, args), &handled, &mut self.client, claims));
         let bytes = args.bytes_all();
         self.batch.advance();
         let waits = pipeline.len();
@@ -596,31 +632,6 @@ impl Resp {
         Encoder::new(&mut pipeline.output, self.client.protocol).begin_bulk(value.len());
         pipeline.push_large(value, b"\r\n");
     }
-
-    /// Counts a command that was read at `since` and completes now. Adds it to the slow log if it was slow.
-    fn note(
-        &self,
-        pipeline: &mut Pipeline,
-        asked: Option<(&'static str, usize)>,
-        since: Instant,
-        ended: Ended,
-    ) {
-        let took = pipeline.read_clock().saturating_duration_since(since);
-        let Some((command, arguments)) = asked else { return };
-        pipeline.calls.count(command, took, ended);
-        if !self.server.slowlog.wants(took) {
-            return;
-        }
-        self.server.slowlog.add(slowlog::Entry {
-            id: 0,
-            at_s: super::now_ms() / 1000,
-            took_us: u64::try_from(took.as_micros()).unwrap_or(u64::MAX),
-            command,
-            arguments,
-            peer: self.client.peer.to_string(),
-            client: self.client.name.clone(),
-        });
-    }
 }
 
 /// Appends a complete reply: to the output, or behind the pending replies.
@@ -638,11 +649,6 @@ fn add_written(pipeline: &mut Pipeline, bytes: &[u8], commands: u64) {
     }
 }
 
-/// Returns the result of a command before which `errors` errors were counted.
-fn ended(pipeline: &Pipeline, errors: u64) -> Ended {
-    if pipeline.tally.errors > errors { Ended::Failed } else { Ended::Done }
-}
-
 /// Returns whether this is a line of an HTTP request: its first line, or, as in Redis, `POST` or `Host:` in
 /// any form. A complete command such as `SET a HTTP/1.1` is not.
 fn is_http(command: Option<&Command>, args: Args<'_>) -> bool {
@@ -650,21 +656,6 @@ fn is_http(command: Option<&Command>, args: Args<'_>) -> bool {
     let is = |word: &[u8]| name.eq_ignore_ascii_case(word);
     command.is_none_or(|command| !command.arity_fits(args))
         && (is(b"post") || is(b"host:") || args.len() == 3 && args.get(2).starts_with(b"HTTP/"))
-}
-
-/// Counts a command that was run. Returns the name under which its calls are counted, and its number of
-/// arguments; `None` for a queued command, which EXEC counts.
-fn asked(
-    tally: &mut Tally,
-    fate: Fate,
-    command: Option<&'static Command>,
-    args: Args<'_>,
-) -> Option<(&'static str, usize)> {
-    tally.commands += u64::from(fate == Fate::Run);
-    // As in Redis, a command with an unknown subcommand is not counted.
-    let is_counted = |command: &&Command| fate != Fate::Queued && TABLE.is_whole(command, args);
-    let command = command.filter(is_counted)?;
-    Some((TABLE.name_of(command, args), args.len().saturating_sub(1)))
 }
 
 /// Creates the context for a handler.

@@ -1,57 +1,163 @@
 //! Decides when a command may start beside those that its connection has in flight.
 //!
-//! Invariant: each command sees the effects of those before it. Claims order the commands that name their
-//! keys (see `order`). A script may use any key, so it runs beside no other command than scripts of its
-//! queue.
+//! Invariant (rule R23): a command on keys starts only when those before it have ended, or when one order
+//! covers them all. That is the log of a node with the only copies, or a [slice](super::slice). Under the
+//! weaker rule, claims order only the commands that name one key (see `order`). A script may use any key, so
+//! it then runs beside no other command than the scripts of its slice.
 
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
-use super::client::{Client, InFlight};
-use super::commands::Command;
+use super::client::{Client, Order};
+use super::commands::{Command, Handled, Reply, TABLE};
 use super::parser::Args;
 use super::reply::Waiting;
+use super::slice::{InFlight, SLICE_BYTES_MAX, is_stopping_reply, stops_pipeline};
 use super::state::ServerState;
 use crate::exchange::Ticket;
 use crate::frontend::order::{Claims, KeyHash};
 use crate::frontend::pipeline::Pipeline;
 use crate::frontend::protocol::Halt;
+use crate::mutation::{Mutation, planted};
 
-/// Checks that a command may start now, and notes for its handler what is in flight.
+/// Bytes of input up to which a connection reads on while its commands wait for a slice.
+const GATHERED_BYTES_MAX: usize = 32 << 10;
+
+/// Checks that a command may start now, and notes for its handler how. `has_next`: input follows it.
 #[inline]
 pub(super) fn check(
-    command: Option<&Command>,
-    args: Args<'_>,
-    client: &mut Client,
+    (command, args, has_next): (Option<&Command>, Args<'_>, bool),
+    (server, client): (&ServerState, &mut Client),
     pipeline: &Pipeline<Waiting>,
 ) -> ControlFlow<Halt> {
-    match client.in_flight {
-        InFlight::Nothing if pipeline.is_empty() => {}
-        _ if pipeline.is_empty() => client.in_flight = InFlight::Nothing,
-        InFlight::Nothing | InFlight::Commands => client.in_flight = InFlight::Commands,
-        InFlight::Scripts(_) if command.is_some_and(|command| command.runs_script()) => {}
-        InFlight::Scripts(_) | InFlight::LateScript => return ControlFlow::Break(Halt::MustWait),
+    let order = &mut client.order;
+    order.is_pipelined = false;
+    // A handler that fails may leave operations in the slice.
+    let is_idle = pipeline.is_empty() && order.slice.is_empty();
+    if is_idle {
+        (order.in_flight, order.slice_bytes) = (InFlight::Nothing, 0);
+        // Stale reads are in no order. The peer protocol never goes back.
+        order.is_total =
+            order.is_wanted && !client.readonly && (order.is_total || server.driver.orders_pipelines());
     }
     let Some(command) = command else { return ControlFlow::Continue(()) };
     let blocks = command.blocks(args);
     if blocks || command.is_barrier(args) {
-        if !pipeline.is_empty() {
-            return ControlFlow::Break(Halt::MustWait);
-        }
         // With a wrong arity it only gets its error.
-        if !blocks && command.arity_fits(args) {
-            return ControlFlow::Break(Halt::Alone);
-        }
-    } else if client.in_flight == InFlight::Commands
-        && is_barred(pipeline, command, args, command.orders_as_write())
-    {
-        // Stale reads are in no order, and a client that caches must read what is published.
+        let is_alone = !blocks && command.arity_fits(args);
+        wait_unless(is_idle)?;
+        return if is_alone { ControlFlow::Break(Halt::Alone) } else { ControlFlow::Continue(()) };
+    }
+    wait_unless(order.in_flight != InFlight::Closed && order.slice_bytes < SLICE_BYTES_MAX)?;
+    if order.in_flight == InFlight::Scripts {
+        return wait_unless(command.runs_script());
+    }
+    if order.is_total {
+        wait_unless(is_idle || command.joins_slices)?;
+        order.is_pipelined = command.joins_slices && (has_next || !is_idle);
+        // A client that caches must read what is published.
+        let may_cache = client.caching.is_some() && !command.orders_as_write();
+        return wait_unless(!(may_cache && is_barred(pipeline, command, args, false)));
+    }
+    if !order.slice.is_empty() {
+        return wait_unless(command.runs_script());
+    }
+    if !is_idle {
+        order.in_flight = InFlight::Claimed;
+    }
+    if is_barred(pipeline, command, args, command.orders_as_write()) {
         let is_plain = !client.readonly && client.caching.is_none();
-        if !is_plain || !command.may_follow_writes(args) || is_barred(pipeline, command, args, true) {
-            return ControlFlow::Break(Halt::MustWait);
-        }
+        wait_unless(
+            is_plain && command.may_follow_writes(args) && !is_barred(pipeline, command, args, true),
+        )?;
         client.follows_writes = true;
     }
     ControlFlow::Continue(())
+}
+
+#[inline]
+fn wait_unless(may_start: bool) -> ControlFlow<Halt> {
+    if may_start { ControlFlow::Continue(()) } else { ControlFlow::Break(Halt::MustWait) }
+}
+
+/// Notes a command that has started, and returns the number of its claims.
+#[inline]
+pub(super) fn note_start(
+    (command, args): (&Command, Args<'_>),
+    handled: &Handled,
+    client: &mut Client,
+    claims: &mut Claims,
+) -> usize {
+    let (follows, order) = (std::mem::take(&mut client.follows_writes), &mut client.order);
+    let is_pipelined = std::mem::take(&mut order.is_pipelined);
+    let tickets = match handled {
+        Ok(Reply::One(ticket, _)) => std::slice::from_ref(ticket),
+        Ok(Reply::Many(tickets, _)) => tickets,
+        Ok(Reply::Later(_) | Reply::Soon(_)) => &[][..],
+        Ok(_) => return 0,
+        Err(refusal) => {
+            order.note_error(command.name, &refusal.0);
+            return 0;
+        }
+    };
+    let has_failed =
+        |ticket: &Ticket| matches!(ticket, Ticket::Ready(Err(failure)) if stops_pipeline(failure));
+    if tickets.iter().any(has_failed) {
+        order.note_failure(command);
+    }
+    if !tickets.is_empty() && tickets.iter().all(is_ready) {
+        return 0;
+    }
+    let is_ordered =
+        !tickets.is_empty() && !tickets.iter().any(|it| matches!(it, Ticket::Waiting { ordered: false, .. }));
+    if !order.slice.is_empty() {
+        order.slice_bytes += args.bytes_all();
+    } else if order.is_total && order.in_flight != InFlight::Closed {
+        // A script closes the order itself if its write has no place in the log.
+        let is_logged = is_pipelined && (is_ordered || command.runs_script());
+        order.in_flight = if is_logged { InFlight::Logged } else { InFlight::Closed };
+    }
+    if order.is_total && client.caching.is_none() {
+        return 0;
+    }
+    let (writes, mut count) = (follows || command.orders_as_write(), 0);
+    for index in command.keys.of(args) {
+        claims.push(KeyHash::of(args.get(index)), writes, is_ordered);
+        count += 1;
+    }
+    count
+}
+
+impl Order {
+    /// Starts the slice after the last command that could join it, and returns the connection's halt.
+    #[inline]
+    pub(super) fn end_starts(&mut self, server: &Arc<ServerState>, halt: Halt) -> Halt {
+        if halt == Halt::OutOfInput {
+            (self.is_broken, self.has_waited) = (false, false);
+        }
+        if !self.slice.is_empty() {
+            self.in_flight = self.slice.start(server, self.in_flight);
+            // If the slice has no pending reply, nothing else would wake the next command.
+            return if halt == Halt::MustWait { Halt::GoOn } else { halt };
+        }
+        let gathers = matches!(self.in_flight, InFlight::Closed | InFlight::Scripts)
+            && !self.has_waited
+            && self.unparsed_bytes < GATHERED_BYTES_MAX;
+        if halt == Halt::MustWait && gathers { Halt::Gathering } else { halt }
+    }
+
+    /// Notes the reply of a command that has failed.
+    pub(super) fn note_error(&mut self, name: &str, reply: &[u8]) {
+        if is_stopping_reply(reply) {
+            TABLE.by_name(name.as_bytes()).into_iter().for_each(|command| self.note_failure(command));
+        }
+    }
+
+    fn note_failure(&mut self, command: &Command) {
+        let writes = command.orders_as_write() || command.name == "exec";
+        self.has_waited |= self.is_total;
+        self.is_broken |= self.is_total && writes && !planted(Mutation::ContinueAfterUnknown);
+    }
 }
 
 fn is_barred(pipeline: &Pipeline<Waiting>, command: &Command, args: Args<'_>, writes: bool) -> bool {
@@ -77,31 +183,6 @@ pub(super) async fn after_turns(server: &ServerState) {
     if let Some(blocking) = server.keyspace.blocking() {
         blocking.after_turns().await;
     }
-}
-
-/// Returns whether every operation of a command has its place in the order of its key; `None` if none is in
-/// flight.
-#[inline]
-pub(super) fn are_ordered(tickets: &[Ticket]) -> Option<bool> {
-    let is_ordered = |ticket| matches!(ticket, &Ticket::Ready(_) | &Ticket::Waiting { ordered: true, .. });
-    (!tickets.iter().all(is_ready)).then(|| tickets.iter().all(is_ordered))
-}
-
-/// Adds claims for a command whose operations are in flight. Returns how many.
-#[inline]
-pub(super) fn claim(
-    claims: &mut Claims,
-    command: &Command,
-    args: Args<'_>,
-    writes: bool,
-    ordered: bool,
-) -> usize {
-    let mut count = 0;
-    for index in command.keys.of(args) {
-        claims.push(KeyHash::of(args.get(index)), writes, ordered);
-        count += 1;
-    }
-    count
 }
 
 #[inline]

@@ -10,7 +10,6 @@ use super::commands::Referrals;
 use super::driver::driver_of;
 use super::libraries::Loaded;
 use super::reply::Refusal;
-use super::script_queues::ScriptQueues;
 use super::scripts::Scripts;
 use super::thresholds::Thresholds;
 use super::tuned::Tuned;
@@ -43,7 +42,6 @@ pub(super) struct ServerState {
     pub(super) databases: u16,
     pub(super) slowlog: SlowLog,
     pub(super) scripts: Scripts,
-    pub(super) script_queues: ScriptQueues,
     pub(super) libraries: Loaded,
     pub(super) tuned: Mutex<Tuned>,
     pub(super) thresholds: Thresholds,
@@ -52,6 +50,8 @@ pub(super) struct ServerState {
     /// The settings of these names.
     pub(super) atomic_keys: bool,
     pub(super) return_elements: bool,
+    /// Whether a new connection orders all its commands. Cluster clients divide their pipelines anyway.
+    pub(super) ordered_pipelines: bool,
     /// Seed of the next call.
     seeds: AtomicU64,
     /// Number of the next connection.
@@ -70,7 +70,7 @@ impl ServerState {
             atomic_keys: settings.atomic_keys,
             return_elements: settings.return_elements,
             driver: driver_of(&keyspace, front_end.limits.value_bytes_max),
-            script_queues: ScriptQueues::default(),
+            ordered_pipelines: settings.ordered_pipelines && !keyspace.redirects(),
             directory: directory_of(keyspace.as_ref()),
             databases,
             monitors: keyspace.monitors().cloned(),

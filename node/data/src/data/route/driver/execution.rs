@@ -1,4 +1,4 @@
-//! Executes a transaction in attempts, rounds and runs.
+//! Executes a group of transactions in attempts, rounds and runs.
 //!
 //! An *attempt* locks the known keys. A *round* evaluates all parts, and then locks the keys that they have
 //! guessed; another round follows unless all guesses were right. A *run* evaluates one part, and is repeated
@@ -6,22 +6,28 @@
 //! the effects of the last round, and only if each key has been locked since it had the record that this
 //! round has read. Where nothing can be locked, a primary repeats the steps unless a key has changed.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::join_all;
 use tokio::time::Instant;
 
-use super::inputs::{Mode, of_read, void};
+use super::groups::Group;
+use super::inputs::{Fetched, Mode, of_read, void};
+use super::plain::outcomes_of;
 use super::store::Driver;
-use super::work::{Body, Done, Part, Work};
+use super::work::{Body, Done, Output, Part, Work};
 use super::workspace::{Abort, REPLAYED, SharedWorkspace, Workspace};
-use crate::data::route::hold::{Hold, Locking};
+use crate::data::route::hold::Hold;
+use crate::data::route::two_phase::Terms;
 use crate::kv::{
     Action, ActionError, Concluded, Failure, Operation, Outcome, Step, Transaction, beyond_limit,
     check_not_refused,
 };
 use crate::mutation::{Mutation, planted};
-use crate::partition::{check_key_count, check_step_count};
+use crate::partition::{check_key_count, is_blind};
 
 /// Number of the attempts that a transaction with bodies makes in any case, however long each takes.
 const ATTEMPTS_MIN: u32 = 4;
@@ -40,7 +46,8 @@ const MANY: usize = 16;
 const CONTENDED: &str =
     "other transactions or changes of the cluster kept the keys of this transaction; nothing was done; retry";
 
-type Outcomes = Vec<Result<Outcome, ActionError>>;
+/// The results of the first members of a group; `None`: a watched key has changed.
+type Results = Vec<Option<Done>>;
 
 /// Reason why an attempt ends without a commit.
 enum Halt {
@@ -56,34 +63,45 @@ impl From<Failure> for Halt {
 }
 
 impl Driver {
-    /// Executes a transaction. Returns `None` if a watched key has changed.
-    ///
-    /// # Errors
-    /// A part was refused, the keys cannot be read or written, or other transactions keep taking them.
-    pub async fn execute<T: Send>(&self, mut work: Work<'_, T>) -> Result<Option<Done<T>>, Abort> {
-        check_step_count(work.parts.len())?;
-        let (mut keys, is_plain, deadline) = (work.keys(), work.is_plain(), Instant::now() + self.timeout());
-        let mut attempts = 0;
-        while attempts < if is_plain { 1 } else { ATTEMPTS_MIN } || Instant::now() < deadline {
-            let locking = match attempts {
-                0 if is_plain => Locking::AtOnce,
-                0 | 1 if !is_plain => Locking::HomeFirst,
-                _ => Locking::InOrder,
-            };
+    /// Executes the first members of a group, at least one, and removes them from it.
+    pub(super) async fn execute_group(&self, group: &mut Group) {
+        let abort = match self.attempt_until_done(group).await {
+            Ok(results) => {
+                for (member, done) in group.take(0..results.len()).into_iter().zip(results) {
+                    // The receiver is gone if the client has disconnected.
+                    drop(member.reply.send(Ok(done)));
+                }
+                return;
+            }
+            Err(abort) => abort,
+        };
+        // The cause may lie in another member: a limit, a damaged or unavailable key, a full disk.
+        let count = group.members.len();
+        let may_retry = count > 1 && !matches!(abort, Abort::Failed(Failure::Unknown(_))) && self.has_lease();
+        for member in group.take(0..count) {
+            if may_retry && member.work.keys().all(|key| self.is_served(key)) {
+                self.start_alone(member);
+            } else {
+                drop(member.reply.send(Err(abort.clone())));
+            }
+        }
+    }
+
+    async fn attempt_until_done(&self, group: &mut Group) -> Result<Results, Abort> {
+        let (mut keys, mut attempts, deadline) = (Vec::new(), 0, Instant::now() + self.timeout());
+        loop {
+            let is_plain = group.members.iter().all(|member| member.work.is_plain());
+            if attempts >= if is_plain { 1 } else { ATTEMPTS_MIN } && Instant::now() >= deadline {
+                return Err(Failure::Refused(CONTENDED.to_owned()).into());
+            }
             let (hold, workspace) = (self.hold(is_plain)?, Workspace::new(self));
-            let mut attempt = Attempt {
-                driver: self,
-                work: &mut work,
-                keys: &mut keys,
-                hold,
-                workspace,
-                places: Vec::new(),
-            };
-            if !is_plain || attempts >= 2 || attempt.keys.len().max(attempt.work.parts.len()) > MANY {
+            let mut attempt =
+                Attempt { driver: self, group, keys: &mut keys, hold, workspace, places: Vec::new() };
+            if attempts >= 2 {
                 attempt.keep_locks();
             }
-            match attempt.execute(locking).await {
-                Ok(done) => return Ok(done),
+            match attempt.execute(attempts).await {
+                Ok(results) => return Ok(results),
                 Err(Halt::Aborted(abort)) => return Err(abort),
                 Err(Halt::Conflict) => attempts += 1,
             }
@@ -92,7 +110,6 @@ impl Driver {
                 tokio::time::sleep(Duration::from_millis(u64::from(attempts).min(PAUSE_MS_MAX))).await;
             }
         }
-        Err(Failure::Refused(CONTENDED.to_owned()).into())
     }
 
     /// Returns the locks for an attempt. Version 1 of the peer protocol cannot renew them while a body runs.
@@ -106,53 +123,50 @@ impl Driver {
             hold => Ok(hold.flatten()),
         }
     }
-
-    /// Executes a transaction of steps alone: at its primary, if its keys are of one partition. Returns
-    /// `None` if a watched key has changed.
-    ///
-    /// # Errors
-    /// Nothing was done, or the outcome is unknown, as the failure states.
-    pub async fn submit(&self, transaction: Transaction) -> Result<Option<Outcomes>, Failure> {
-        let Some(key) = transaction.keys().next().cloned() else { return Ok(Some(Vec::new())) };
-        outcomes_of(
-            self.store.submit(Operation { key, action: Action::Transaction(transaction) }).wait().await?,
-        )
-    }
 }
 
-fn outcomes_of(outcome: Outcome) -> Result<Option<Outcomes>, Failure> {
-    if let Outcome::Transaction(outcomes) = outcome {
-        Ok(outcomes)
-    } else {
-        Err(ActionError::Impossible.into())
-    }
-}
-
-struct Attempt<'e, 'a, T> {
-    driver: &'e Driver,
-    work: &'e mut Work<'a, T>,
+struct Attempt<'a> {
+    driver: &'a Driver,
+    group: &'a mut Group,
     /// The keys that this attempt and the earlier ones have found.
-    keys: &'e mut Vec<Bytes>,
+    keys: &'a mut Vec<Bytes>,
     hold: Option<Hold>,
     workspace: SharedWorkspace,
     /// Without locks: the place of each [`Part::Step`] among the steps that the primary repeats.
     places: Vec<usize>,
 }
 
-impl<T: Send> Attempt<'_, '_, T> {
-    async fn execute(mut self, locking: Locking) -> Result<Option<Done<T>>, Halt> {
-        self.read(0, locking).await?;
-        if self.was_absent_key_written().await.map_err(of_read)? {
-            return Ok(None);
-        }
+fn held(is_locked: Result<bool, Failure>) -> Result<(), Halt> {
+    if is_locked? { Ok(()) } else { Err(Halt::Conflict) }
+}
+
+impl Attempt<'_> {
+    async fn execute(mut self, attempts: u32) -> Result<Results, Halt> {
+        self.lock_known(attempts == 0).await?;
+        self.read(0).await?;
+        let mut count = self.group.members.len();
         for round in 0..ROUNDS_MAX {
             self.workspace.lock().inputs.reads_guesses = round >= BLIND_ROUNDS;
-            let evaluated = self.evaluate().await;
-            if self.has_guessed_right().await? {
-                return match evaluated {
-                    Ok(done) => self.commit(done).await,
-                    Err(abort) => self.end_aborted(abort).await,
-                };
+            let (results, abort) = self.evaluate(&mut count).await;
+            if !self.has_guessed_right().await? {
+                continue;
+            }
+            let is_blind = self.hold.as_ref().is_some_and(|hold| !hold.blind.is_empty());
+            // A command on all keys must know which of the written ones were present.
+            if is_blind && !self.workspace.lock().inputs.answers.is_empty() {
+                return Err(Halt::Conflict);
+            }
+            let Some(abort) = abort else { return self.commit(results).await };
+            if self.group.members.len() == 1 {
+                return self.end_aborted(abort).await;
+            }
+            // The limit that it has met may be one of the group.
+            self.group
+                .take(results.len()..results.len() + 1)
+                .into_iter()
+                .for_each(|it| self.driver.start_alone(it));
+            if is_blind {
+                return Err(Halt::Conflict);
             }
         }
         Err(beyond_limit(&format!("the script finds its keys in more than {ROUNDS_MAX} steps")).into())
@@ -162,12 +176,58 @@ impl<T: Send> Attempt<'_, '_, T> {
         self.hold.iter_mut().for_each(Hold::keep);
     }
 
-    /// Locks and reads the keys from this place on. Returns whether the runs have assumed their records.
-    async fn read(&mut self, from: usize, locking: Locking) -> Result<bool, Halt> {
-        check_key_count(self.keys.len())?;
-        let keys = &self.keys[from..];
-        let entries = if let Some(hold) = &mut self.hold {
-            hold.lock(keys, locking).await?.ok_or(Halt::Conflict)?
+    /// Locks the known keys. `admits`: also those of the members that arrive during the first wait. Later
+    /// attempts admit none, whose undeclared keys could cause ever new conflicts.
+    async fn lock_known(&mut self, admits: bool) -> Result<(), Halt> {
+        self.note_members(admits)?;
+        let Some(hold) = &mut self.hold else { return Ok(()) };
+        held(hold.take_turn(self.keys).await)?;
+        let has_grown =
+            admits && self.driver.orders_pipelines() && (self.group.admit() | self.group.extend());
+        if has_grown {
+            self.note_members(admits)?;
+        }
+        let Some(hold) = &mut self.hold else { return Ok(()) };
+        held(hold.acquire(self.keys).await)?;
+        if has_grown { held(hold.renew_time().await) } else { Ok(()) }
+    }
+
+    /// Adds the members' keys to the known ones. A first attempt does not read those that it overwrites.
+    fn note_members(&mut self, is_first: bool) -> Result<(), Failure> {
+        let (mut known, mut blind, mut is_certain) = (BTreeSet::new(), BTreeSet::new(), is_first);
+        let works = self.group.members.iter().map(|member| &member.work);
+        for work in works.clone() {
+            is_certain &= work.watched.is_empty();
+            known.extend(work.watched.iter().map(|(key, _)| key));
+            for part in &work.parts {
+                is_certain &= matches!(part, Part::Step(_) | Part::Message(_));
+                match part {
+                    Part::Step(Step::One(Operation { key, action })) if is_certain && is_blind(action) => {
+                        blind.extend(known.insert(key).then(|| key.clone()));
+                    }
+                    part => known.extend(part.keys()),
+                }
+            }
+        }
+        known.extend(self.keys.iter());
+        *self.keys = known.into_iter().cloned().collect();
+        let may_last =
+            self.keys.len() > MANY || works.clone().any(|it| !it.is_plain() || it.parts.len() > MANY);
+        if let Some(hold) = &mut self.hold {
+            hold.blind = blind;
+            if may_last {
+                hold.keep();
+            }
+        }
+        check_key_count(self.keys.len())
+    }
+
+    /// Reads the locked keys from this place on. Returns whether the runs have assumed their records.
+    async fn read(&mut self, from: usize) -> Result<bool, Halt> {
+        let (keys, mut pages) = (&self.keys[from..], Vec::new());
+        let entries: Vec<_> = if let Some(Hold { locked, .. }) = &mut self.hold {
+            pages = std::mem::take(&mut locked.pages);
+            keys.iter().map(|key| locked.entries.get(key).cloned()).collect()
         } else {
             let step = |key: &Bytes| Step::One(Operation { key: key.clone(), action: Action::ReadRecord });
             let reads = Transaction { watched: Vec::new(), steps: keys.iter().map(step).collect() };
@@ -181,7 +241,7 @@ impl<T: Send> Attempt<'_, '_, T> {
         for (key, entry) in keys.iter().zip(entries) {
             were_assumed &= workspace.inputs.set(key, entry);
         }
-        workspace.inputs.check_size()?;
+        workspace.inputs.add(Ok(if pages.is_empty() { Fetched::Nothing } else { Fetched::Pages(pages) }))?;
         Ok(were_assumed)
     }
 
@@ -189,70 +249,89 @@ impl<T: Send> Attempt<'_, '_, T> {
     async fn has_guessed_right(&mut self) -> Result<bool, Halt> {
         let known = self.keys.len();
         self.keys.append(&mut self.workspace.lock().inputs.guessed);
-        let locking = if planted(Mutation::LateLockWaits) { Locking::InOrder } else { Locking::AtOnce };
-        Ok(known == self.keys.len() || self.read(known, locking).await? || planted(Mutation::CommitGuess))
+        if known == self.keys.len() {
+            return Ok(true);
+        }
+        check_key_count(self.keys.len())?;
+        if let Some(hold) = &mut self.hold {
+            held(hold.add(&self.keys[known..]).await)?;
+        }
+        Ok(self.read(known).await? || planted(Mutation::CommitGuess))
     }
 
-    async fn was_absent_key_written(&mut self) -> Result<bool, Failure> {
-        let absences = self.work.absences;
-        // A key that has expired since was written. Its stamp would wait for this lock, to remove it.
-        if absences.iter().any(|(key, _)| self.workspace.lock().stored(key).is_some()) {
-            return Ok(true);
+    /// Returns whether the keys that a member watches are as it has seen them.
+    async fn is_unchanged(&mut self, Work { watched, absences, .. }: &Work) -> Result<bool, Failure> {
+        {
+            let workspace = &mut *self.workspace.lock();
+            if watched.iter().any(|(key, _)| workspace.has_written(key)) {
+                return Ok(planted(Mutation::WatchWithinGroup));
+            }
+            // A key that has expired since was written. Its stamp would wait for this lock, to remove it.
+            if absences.iter().any(|(key, _)| workspace.stored(key).is_some())
+                || !workspace.draft.has_versions(watched, |key| workspace.inputs.read(key))?
+            {
+                return Ok(false);
+            }
         }
         let stamp = |key: &Bytes| Operation { key: key.clone(), action: Action::Stamp { with_value: false } };
         let tickets = Vec::from_iter(absences.iter().map(|(key, _)| self.driver.store.submit(stamp(key))));
         for (ticket, (_, earlier)) in tickets.into_iter().zip(absences) {
-            if !matches!(ticket.wait().await?, Outcome::Stamped(now) if now.is_unchanged_since(earlier)) {
-                return Ok(true);
+            let outcome = ticket.wait().await.map_err(of_read)?;
+            if !matches!(outcome, Outcome::Stamped(now) if now.is_unchanged_since(earlier)) {
+                return Ok(false);
             }
         }
-        Ok(false)
+        Ok(true)
     }
 
-    /// Begins a round. Returns whether the watched keys have their versions.
-    fn begin_round(&mut self) -> Result<bool, Failure> {
-        let workspace = &mut *self.workspace.lock();
-        workspace.begin(self.hold.as_ref().map_or(REPLAYED, Hold::origin));
+    /// Evaluates `count` members once, up to one that aborts. Lowers the count if they take long.
+    async fn evaluate(&mut self, count: &mut usize) -> (Results, Option<Abort>) {
+        self.workspace.lock().begin(self.hold.as_ref().map_or(REPLAYED, Hold::origin));
         self.places.clear();
-        workspace.draft.has_versions(self.work.watched, |key| workspace.inputs.read(key))
+        let (began, mut results) = (Instant::now(), Results::new());
+        while let Some(member) = self.group.members.get(results.len()).filter(|_| results.len() < *count) {
+            match self.evaluate_member(&Arc::clone(&member.work), began).await {
+                Ok(done) => results.push(done),
+                Err(abort) => return (results, Some(abort)),
+            }
+            self.advance_time();
+            if began.elapsed() > GROUP_TIME_MAX {
+                *count = results.len();
+            }
+        }
+        (results, None)
     }
 
-    /// Evaluates the parts once. Returns `None` if a watched key has changed.
-    async fn evaluate(&mut self) -> Result<Option<Done<T>>, Abort> {
-        if !self.begin_round()? {
+    async fn evaluate_member(&mut self, work: &Work, began: Instant) -> Result<Option<Done>, Abort> {
+        if !work.watched.is_empty() && !self.is_unchanged(work).await? {
             return Ok(None);
         }
-        let (began, parts, mut done) = (Instant::now(), self.work.parts, Done::default());
-        for (place, part) in parts.iter().enumerate() {
-            if self.work.is_group && place > 0 && began.elapsed() > GROUP_TIME_MAX {
-                self.work.parts = &parts[..place];
-                break;
-            }
+        let mut done = Done::default();
+        for (place, part) in work.parts.iter().enumerate() {
             match part {
-                Part::Step(step) => done.outcomes.push(self.run_step(step).await?),
+                Part::Step(step) => done.outcomes.push(self.run_step(step, work.parts.len() == 1).await?),
                 Part::Flush(database) => self.workspace.lock().flush(*database),
-                Part::Body(body) => match self.run_body(*body).await {
-                    // The limit may be one of the group, which the caller then divides.
-                    Err(Abort::Failed(failure))
-                        if place > 0 && failure.is_beyond_limit() && self.work.is_group =>
-                    {
-                        return Err(failure.into());
+                Part::Message(message) => done.messages.push((message.clone(), true)),
+                Part::Body(_) if work.is_divisible && place > 0 && began.elapsed() > GROUP_TIME_MAX => break,
+                Part::Body(body) => {
+                    done.bodies.push(self.run_body(body.as_ref()).await?);
+                    done.messages.extend(self.workspace.lock().messages.drain(..).map(|it| (it, false)));
+                    if work.is_divisible {
+                        self.advance_time();
                     }
-                    Err(abort) if !self.work.is_group && !planted(Mutation::CommitAfterRefusal) => {
-                        return Err(abort);
-                    }
-                    result => {
-                        done.bodies.push(result);
-                        done.messages.push(std::mem::take(&mut self.workspace.lock().messages));
-                    }
-                },
+                }
             }
             tokio::task::coop::consume_budget().await;
         }
         Ok(Some(done))
     }
 
-    async fn run_step(&mut self, step: &Step) -> Result<Result<Outcome, ActionError>, Abort> {
+    /// Time stands still only within one request. A later one must not set an expiry that has passed already.
+    fn advance_time(&self) {
+        self.workspace.lock().draft.advance_to(self.driver.store.cluster_ms());
+    }
+
+    async fn run_step(&mut self, step: &Step, is_alone: bool) -> Result<Result<Outcome, ActionError>, Abort> {
         let (mut runs, mut answer) = (1, Some(self.workspace.lock().evaluate(step)));
         while self.fetch_lack(&mut runs).await? {
             let step = step.clone();
@@ -263,13 +342,13 @@ impl<T: Send> Attempt<'_, '_, T> {
         let result = answer.ok_or_else(void).flatten()?;
         result.iter().try_for_each(|outcome| workspace.draft.keep_answer(outcome))?;
         // A command by itself has its refusal as its reply.
-        if self.work.parts.len() > 1 {
+        if !is_alone {
             check_not_refused(step, &result)?;
         }
         Ok(result)
     }
 
-    async fn run_body(&mut self, body: &dyn Body<T>) -> Result<T, Abort> {
+    async fn run_body(&mut self, body: &dyn Body) -> Result<Output, Abort> {
         let mut runs = 1;
         self.workspace.lock().save();
         loop {
@@ -301,25 +380,43 @@ impl<T: Send> Attempt<'_, '_, T> {
         Ok(true)
     }
 
-    /// Commits the last round. Without results it has only removed expired keys.
-    async fn commit(mut self, done: Option<Done<T>>) -> Result<Option<Done<T>>, Halt> {
-        let (is_executed, mut done) = (done.is_some(), done.unwrap_or_default());
-        let ((effects, events), has_calls) = {
+    /// Commits the last round, and sends its messages.
+    async fn commit(mut self, mut results: Results) -> Result<Results, Halt> {
+        let ((effects, events), remembers) = {
             let mut workspace = self.workspace.lock();
-            if !workspace.flushed.is_empty() {
+            if let ([Some(done)], false) = (&mut results[..], workspace.flushed.is_empty()) {
                 let has_value = |key: &&Bytes| workspace.state(key).flatten().is_some();
                 done.written = workspace.written().filter(has_value).cloned().collect();
             }
             (workspace.take_draft().into_effects(), workspace.has_calls)
         };
-        done.outcomes = if let Some(hold) = self.hold.take() {
-            let concluded = Concluded { effects, events, outcome: Outcome::Transaction(Some(done.outcomes)) };
-            outcomes_of(hold.commit(concluded, has_calls).await?.ok_or(Halt::Conflict)?)?.unwrap_or_default()
+        let (mut outcomes, mut counts, mut messages) = (Vec::new(), Vec::new(), Vec::new());
+        for done in results.iter_mut().flatten() {
+            counts.push(done.outcomes.len());
+            outcomes.append(&mut done.outcomes);
+            messages.extend(done.messages.iter().map(|(message, _)| message.clone()));
+        }
+        let mut receivers = Vec::new();
+        let outcomes = if let Some(hold) = self.hold.take() {
+            let shows_versions = self.group.members.iter().any(|member| !member.work.can_share());
+            let (messages, receivers) = (&messages[..], Some(&mut receivers));
+            let terms = Terms { remembers, shows_versions, messages, receivers, ..Terms::default() };
+            let concluded = Concluded { effects, events, outcome: Outcome::Transaction(Some(outcomes)) };
+            outcomes_of(hold.commit(concluded, terms).await?.ok_or(Halt::Conflict)?)?.unwrap_or_default()
         } else {
             let all = self.driver.submit(self.replayed()).await?.ok_or(Halt::Conflict)?;
             self.places.iter().filter_map(|place| all.get(*place).cloned()).collect()
         };
-        Ok(is_executed.then_some(done))
+        if receivers.is_empty() {
+            receivers = join_all(messages.into_iter().map(|it| self.driver.store.publish(it))).await;
+        }
+        let (mut outcomes, mut receivers) = (outcomes.into_iter(), receivers.into_iter());
+        for (done, count) in results.iter_mut().flatten().zip(counts) {
+            done.outcomes.extend(outcomes.by_ref().take(count));
+            let counted = done.messages.drain(..).zip(receivers.by_ref());
+            done.receivers.extend(counted.filter_map(|((_, is_part), count)| is_part.then_some(count)));
+        }
+        Ok(results)
     }
 
     /// Returns the steps of the last round, as a transaction that is void if any key has changed.
@@ -331,21 +428,22 @@ impl<T: Send> Attempt<'_, '_, T> {
         Transaction { watched: watched.collect(), steps }
     }
 
-    async fn end_aborted(mut self, abort: Abort) -> Result<Option<Done<T>>, Halt> {
-        match (&abort, self.work.parts) {
+    /// Ends the attempt of a single member.
+    async fn end_aborted(mut self, abort: Abort) -> Result<Results, Halt> {
+        let work = Arc::clone(&self.group.members[0].work);
+        match (&abort, &work.parts[..]) {
             (Abort::Failed(failure), [Part::Step(copy)]) if failure.is_too_large_to_copy() => {
                 let hold = self.hold.ok_or(Halt::Aborted(abort))?;
-                let copy =
-                    Transaction { watched: self.work.watched.to_vec(), steps: vec![Step::clone(copy)] };
+                let copy = Transaction { watched: work.watched.clone(), steps: vec![Step::clone(copy)] };
                 let outcomes = outcomes_of(hold.copy_by_stage(&copy).await?.ok_or(Halt::Conflict)?)?;
-                return Ok(outcomes.map(|outcomes| Done { outcomes, ..Done::default() }));
+                return Ok(vec![outcomes.map(|outcomes| Done { outcomes, ..Done::default() })]);
             }
             // A page also differs from its head if the key has changed after a lost lock. An empty commit
             // reports that as a conflict.
             (Abort::Failed(Failure::Damaged(_)), _) => {
                 self.workspace.lock().begin(REPLAYED);
                 self.places.clear();
-                self.commit(None).await?;
+                self.commit(Results::new()).await?;
             }
             _ => {}
         }

@@ -2,17 +2,20 @@
 //!
 //! [`execution`] locks the known keys of some [`work`], evaluates its parts in a [`workspace`], and commits
 //! the effects of that evaluation. The workspace takes keys, [`pages`] and answers of other nodes from its
-//! [`inputs`], which reach the cluster through a [`store`]. [`plain`] starts the transactions that consist of
-//! steps alone. Lua and RESP stay outside: they are behind the trait [`Body`].
+//! [`inputs`], which reach the cluster through a [`store`]. [`plain`] is the entrance, contending work forms
+//! [`groups`], and [`pipelines`] has the cases that need no transaction.
+//! Lua and RESP stay outside: they are behind the trait [`Body`].
 
 mod execution;
+mod groups;
 mod inputs;
 mod pages;
+mod pipelines;
 mod plain;
 mod store;
 mod work;
 mod workspace;
 
 pub use store::{Driver, Store};
-pub use work::{Body, Done, Part, Work};
+pub use work::{Body, Done, Output, Part, Work};
 pub use workspace::{Abort, SharedWorkspace, Workspace};

@@ -98,9 +98,7 @@ impl Pages {
 
     /// Returns the request for a missing page; `None` if no key of the transaction has its tree.
     pub(super) fn wanted(&mut self, page: &Bytes) -> Option<Wanted> {
-        for (owner, head) in std::mem::take(&mut self.heads) {
-            self.add_tree(owner, &head);
-        }
+        self.decode_heads();
         let tree = self.trees.get(&tree_name(page)?)?;
         self.missed_trees += usize::from(tree.fetched_bytes == 0);
         let ahead_bytes = (AHEAD_FACTOR * tree.used_bytes).saturating_sub(tree.fetched_bytes);
@@ -120,6 +118,7 @@ impl Pages {
     }
 
     pub(super) fn add(&mut self, pages: PageList) {
+        self.decode_heads();
         if self.bytes > CACHED_BYTES_MAX {
             self.trees.values_mut().for_each(|tree| tree.pages.clear());
             self.bytes = 0;
@@ -131,6 +130,12 @@ impl Pages {
                 self.bytes += bytes_of(page.as_ref());
                 (page, false)
             });
+        }
+    }
+
+    fn decode_heads(&mut self) {
+        for (owner, head) in std::mem::take(&mut self.heads) {
+            self.add_tree(owner, &head);
         }
     }
 

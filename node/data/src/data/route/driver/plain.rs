@@ -1,15 +1,70 @@
-//! Gives the driver the transactions that arrive as operations, and that no single primary can execute.
+//! The entrance of the driver. Transactions of steps alone need it only if no single primary can execute
+//! them.
 
 use std::sync::Arc;
 
+use super::groups::{Group, Member};
 use super::store::Driver;
-use super::work::{Part, Work};
+use super::work::{Done, Part, Work};
 use super::workspace::Abort;
 use crate::data::route::router::Router;
 use crate::data::shared::full;
-use crate::exchange::{AnswerSender, Ticket};
-use crate::kv::{ActionError, Answer, Outcome, Transaction};
-use crate::partition::check_size;
+use crate::exchange::{AnswerSender, Ticket, abandoned};
+use crate::kv::{Action, ActionError, Answer, Failure, Operation, Outcome, Step, Transaction};
+use crate::partition::{check_size, check_step_count};
+
+pub(super) type Outcomes = Vec<Result<Outcome, ActionError>>;
+
+impl Driver {
+    /// Executes a transaction. Returns `None` if a watched key has changed.
+    ///
+    /// # Errors
+    /// A part was refused, the keys cannot be read or written, or other transactions keep taking them.
+    pub async fn execute(&self, work: Work) -> Result<Option<Done>, Abort> {
+        let router = self.router.as_ref().filter(|router| router.shared.view.load().state.uses_protocol_2());
+        if work.is_plain() && (router.is_none() || !work.spans_partitions()) {
+            let step = |part| if let Part::Step(step) = part { Some(step) } else { None };
+            let steps = work.parts.into_iter().filter_map(step).collect();
+            let outcomes = self.submit(Transaction { watched: work.watched, steps }).await?;
+            return Ok(outcomes.map(|outcomes| Done { outcomes, ..Done::default() }));
+        }
+        let Some(router) = router else { return self.execute_locked(work).await };
+        let _waiting = router.shared.in_flight.begin_waiting(work.bytes()).ok_or_else(full)?;
+        if work.follows_runs {
+            for run in router.runs.queue_several(work.keys()) {
+                // The sender is dropped without a message.
+                let _ = run.await;
+            }
+        }
+        self.execute_locked(work).await
+    }
+
+    async fn execute_locked(&self, work: Work) -> Result<Option<Done>, Abort> {
+        check_step_count(work.parts.len())?;
+        let (member, ended) = Member::new(work);
+        match &self.router {
+            Some(router) => self.enqueue(router, member),
+            None => self.execute_group(&mut Group::of(member)).await,
+        }
+        ended.await.unwrap_or_else(|_| Err(abandoned().into()))
+    }
+
+    /// Executes a transaction of steps alone: at its primary, if its keys are of one partition.
+    pub(super) async fn submit(&self, transaction: Transaction) -> Result<Option<Outcomes>, Failure> {
+        let Some(key) = transaction.keys().next().cloned() else { return Ok(Some(Vec::new())) };
+        outcomes_of(
+            self.store.submit(Operation { key, action: Action::Transaction(transaction) }).wait().await?,
+        )
+    }
+}
+
+pub(super) fn outcomes_of(outcome: Outcome) -> Result<Option<Outcomes>, Failure> {
+    if let Outcome::Transaction(outcomes) = outcome {
+        Ok(outcomes)
+    } else {
+        Err(ActionError::Impossible.into())
+    }
+}
 
 impl Router {
     /// Starts a transaction over several partitions.
@@ -22,7 +77,7 @@ impl Router {
         };
         let ((sender, answer), driver) = (AnswerSender::new(), Driver::of(self));
         self.shared.host.spawn(async move {
-            let result = execute(&driver, &transaction).await;
+            let result = execute(&driver, transaction).await;
             drop(waiting);
             sender.send(result);
         });
@@ -30,10 +85,14 @@ impl Router {
     }
 }
 
-async fn execute(driver: &Driver, transaction: &Transaction) -> Answer {
-    check_size(transaction)?;
-    let parts: Vec<Part<'_, ()>> = transaction.steps.iter().map(Part::Step).collect();
-    match driver.execute(Work { watched: &transaction.watched, ..Work::of(&parts) }).await {
+async fn execute(driver: &Driver, transaction: Transaction) -> Answer {
+    check_size(&transaction)?;
+    let Transaction { watched, steps } = transaction;
+    // A group without locks sends its watched steps this way, and must not queue behind itself.
+    let shows_versions =
+        !watched.is_empty() || steps.iter().any(|step| matches!(step, Step::One(_)) && !step.is_call());
+    let work = Work { watched, shows_versions, ..Work::of(steps.into_iter().map(Part::Step).collect()) };
+    match driver.execute_locked(work).await {
         Ok(done) => Ok(Outcome::Transaction(done.map(|done| done.outcomes))),
         Err(Abort::Failed(failure)) => Err(failure),
         // Only a body gives one.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
+use crate::channels::Message;
 use crate::data::route::router::Router;
 use crate::exchange::Ticket;
 use crate::kv::{ActionError, Failure, Functions, Operation, Outcome, PageRequest};
@@ -22,6 +23,8 @@ pub trait Store: Send + Sync {
     fn submit(&self, operation: Operation) -> Ticket;
     /// Returns cluster time, in milliseconds since 1970.
     fn cluster_ms(&self) -> u64;
+    /// Sends a message, and returns the number of its receivers.
+    fn publish(&self, message: Message) -> BoxFuture<'_, u64>;
     /// Returns the newest state of a page, if this node has it at hand.
     fn page_at_hand(&self, page: &Bytes) -> Option<Option<Bytes>>;
     /// Reads a page of the collection of `owner`, and about `bytes_max` of its neighbours.
@@ -36,6 +39,10 @@ pub trait Store: Send + Sync {
 impl Store for Arc<Router> {
     fn submit(&self, operation: Operation) -> Ticket {
         Router::submit(self, operation)
+    }
+
+    fn publish(&self, message: Message) -> BoxFuture<'_, u64> {
+        Box::pin(self.shared.publish(message))
     }
 
     fn cluster_ms(&self) -> u64 {

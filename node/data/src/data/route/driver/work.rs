@@ -1,85 +1,120 @@
 //! The argument and the result of the driver: the parts of a transaction, and their outcomes.
 
-use std::collections::BTreeSet;
+use std::any::Any;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use caskade_engine::slots::partition_of;
 use futures::future::BoxFuture;
 
 use super::workspace::{Abort, SharedWorkspace};
 use crate::channels::Message;
 use crate::kv::{ActionError, Outcome, Stamped, Step};
 
+/// The result of a body, of a type that its caller knows.
+pub type Output = Box<dyn Any + Send>;
+
+type LateParts = Box<dyn FnOnce(&mut Vec<Part>) + Send + Sync>;
+
+/// The result of some work; `None`: a watched key has changed.
+pub(super) type Ended = Result<Option<Done>, Abort>;
+
 /// Code that finds its steps while it runs, such as a script. It has effects only through its workspace, so
 /// it can run any number of times. The last run counts.
-pub trait Body<T>: Send + Sync {
+pub trait Body: Send + Sync {
     /// Returns the stored keys that it is known to use.
     fn keys(&self) -> &[Bytes];
     /// Runs once.
-    fn run<'a>(&'a self, workspace: &'a SharedWorkspace) -> BoxFuture<'a, T>;
+    fn run<'a>(&'a self, workspace: &'a SharedWorkspace) -> BoxFuture<'a, Output>;
 }
 
 /// A part of a transaction. It sees the effects of the parts before it.
-pub enum Part<'a, T> {
+#[derive(Clone)]
+pub enum Part {
     /// A step whose outcome the caller needs.
-    Step(&'a Step),
-    /// Code with a result of this type.
-    Body(&'a dyn Body<T>),
+    Step(Step),
+    /// Code.
+    Body(Arc<dyn Body>),
     /// Empties a stored database, or all, for the following parts. After the commit, the caller removes all
     /// its keys that are not in [`Done::written`].
     Flush(Option<u16>),
+    /// A message that leaves with the commit.
+    Message(Message),
+}
+
+impl Part {
+    /// Returns the stored keys that it is known to use.
+    pub fn keys(&self) -> Vec<&Bytes> {
+        match self {
+            Self::Step(step) => step.keys(),
+            Self::Body(body) => body.keys().iter().collect(),
+            Self::Flush(_) | Self::Message(_) => Vec::new(),
+        }
+    }
 }
 
 /// A transaction for the driver.
-pub struct Work<'a, T> {
+#[derive(Default)]
+pub struct Work {
     /// The parts, in their order.
-    pub parts: &'a [Part<'a, T>],
+    pub parts: Vec<Part>,
     /// Keys and the versions that they must still have (0: absent).
-    pub watched: &'a [(Bytes, u64)],
+    pub watched: Vec<(Bytes, u64)>,
     /// Watched keys that must have been absent ever since these stamps.
-    pub absences: &'a [(Bytes, Stamped)],
-    /// Whether the parts are bodies of different requests. Each then aborts alone, and the last ones are left
-    /// out if the first ones take long.
-    pub is_group: bool,
+    pub absences: Vec<(Bytes, Stamped)>,
+    /// Whether the caller uses the versions of written records. Otherwise they may show as 0.
+    pub shows_versions: bool,
+    /// Whether the parts are independent commands. If they take long, the driver ends before a body.
+    pub is_divisible: bool,
+    /// Whether it must follow the writes of its keys that this node has begun before the first poll.
+    pub follows_runs: bool,
+    /// May be called when it has its first locks, to add the parts that have arrived meanwhile.
+    pub late_parts: Option<LateParts>,
 }
 
-impl<'a, T> Work<'a, T> {
+impl Work {
     /// Creates a transaction that watches no key.
-    pub fn of(parts: &'a [Part<'a, T>]) -> Self {
-        Self { parts, watched: &[], absences: &[], is_group: false }
+    pub fn of(parts: Vec<Part>) -> Self {
+        Self { parts, ..Self::default() }
     }
 
-    /// Returns the known keys, each once. The first key of the first part comes first.
-    pub(super) fn keys(&self) -> Vec<Bytes> {
-        let of_parts = self.parts.iter().flat_map(|part| match part {
-            Part::Step(step) => step.keys(),
-            Part::Body(body) => body.keys().iter().collect(),
-            Part::Flush(_) => Vec::new(),
-        });
-        let mut known = BTreeSet::new();
-        let keys = of_parts.chain(self.watched.iter().map(|(key, _)| key));
-        keys.filter(|key| known.insert(*key)).cloned().collect()
+    /// Returns the known keys.
+    pub(super) fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.parts.iter().flat_map(Part::keys).chain(self.watched.iter().map(|(key, _)| key))
+    }
+
+    pub(super) fn spans_partitions(&self) -> bool {
+        let mut partitions = self.keys().map(|key| partition_of(key));
+        partitions.next().is_some_and(|first| partitions.any(|other| other != first))
     }
 
     /// Returns whether it is nothing but a [`Transaction`](crate::kv::Transaction).
     pub(super) fn is_plain(&self) -> bool {
         self.absences.is_empty() && self.parts.iter().all(|part| matches!(part, Part::Step(_)))
     }
+
+    /// Returns whether it can share its records with other work.
+    pub(super) fn can_share(&self) -> bool {
+        !self.shows_versions && !self.parts.iter().any(|part| matches!(part, Part::Flush(_)))
+    }
+
+    /// Returns the bytes of the keys and values of its steps.
+    pub(super) fn bytes(&self) -> u64 {
+        self.parts.iter().map(|part| if let Part::Step(step) = part { step.bytes() } else { 0 }).sum()
+    }
 }
 
 /// The results of a committed transaction.
-pub struct Done<T> {
+#[derive(Default)]
+pub struct Done {
     /// The outcome of each [`Part::Step`].
     pub outcomes: Vec<Result<Outcome, ActionError>>,
-    /// The result of each [`Part::Body`]. Only a group has errors here.
-    pub bodies: Vec<Result<T, Abort>>,
-    /// The messages of each body, which the caller publishes.
-    pub messages: Vec<Vec<Message>>,
+    /// The result of each [`Part::Body`].
+    pub bodies: Vec<Output>,
+    /// The number of the receivers of each [`Part::Message`].
+    pub receivers: Vec<u64>,
     /// Of a transaction with a [`Part::Flush`]: the keys to which it has given a value.
     pub written: Vec<Bytes>,
-}
-
-impl<T> Default for Done<T> {
-    fn default() -> Self {
-        Self { outcomes: Vec::new(), bodies: Vec::new(), messages: Vec::new(), written: Vec::new() }
-    }
+    /// All its messages, and whether each is a part.
+    pub(super) messages: Vec<(Message, bool)>,
 }

@@ -11,6 +11,7 @@ use crate::databases::Namespace;
 use crate::frontend::resp::client::Fate;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
+use crate::frontend::resp::slice::behind_failure;
 use crate::rows::unserved;
 
 const NOT_IN_MULTI: &str = "ERR Command not allowed inside a transaction";
@@ -75,6 +76,9 @@ fn admit(
     auth::check(command, context, args)?;
     pubsub::check(context, command, args)?;
     busy::check(command, context, args)?;
+    if context.client.order.has_waited && shares_failure(command, context, args) {
+        return Err(behind_failure().into());
+    }
     let keys = || command.keys.of(args).map(|index| args.get(index));
     keys().try_for_each(|key| Namespace::default().check(key))?;
     let mut of_channels = command.keys.channels_of(args).map(|index| slot_of(args.get(index)));
@@ -96,6 +100,18 @@ fn admit(
         Some(place) => Err(format!("MOVED {} {}", slot_of(first), place.in_redis_form()).into()),
         None => Ok(command),
     }
+}
+
+/// Returns whether a command that was read together with a failed one must not run.
+#[cold]
+fn shares_failure(command: &Command, context: &Context<'_>, args: Args<'_>) -> bool {
+    let (driver, client) = (&context.server.driver, &context.client);
+    let would_wait = |index| {
+        let key = client.database.namespace().stored_key(args.get(index));
+        !driver.has_lease() || key.is_ok_and(|key| !driver.is_served(&key))
+    };
+    client.order.is_broken && (command.uses_databases || command.runs_script() || command.publishes())
+        || command.keys.of(args).any(would_wait)
 }
 
 /// Checks the subcommand before the command is run or queued.

@@ -3,14 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::{BoxFuture, join_all};
+use futures::future::BoxFuture;
 
-use crate::channels::Message;
-use crate::data::{Abort, Body, SharedWorkspace, Workspace};
+use crate::data::{Abort, Body, Output, SharedWorkspace, Workspace};
 use crate::frontend::monitor::ScriptLines;
 use crate::frontend::resp::encoder::{Encoder, Protocol};
-use crate::frontend::resp::reply::{Later, Refusal, write_error};
-use crate::frontend::resp::state::ServerState;
+use crate::frontend::resp::reply::{Later, Refusal, abandoned_task, write_error};
 use crate::frontend::stats::Tally;
 
 /// The encoded reply of a body, and the commands that it has called, for monitors.
@@ -34,12 +32,12 @@ pub(super) struct Computed {
     pub(super) compute: Arc<dyn Compute>,
 }
 
-impl Body<Ran> for Computed {
+impl Body for Computed {
     fn keys(&self) -> &[Bytes] {
         &self.keys
     }
 
-    fn run<'a>(&'a self, workspace: &'a SharedWorkspace) -> BoxFuture<'a, Ran> {
+    fn run<'a>(&'a self, workspace: &'a SharedWorkspace) -> BoxFuture<'a, Output> {
         let (compute, protocol) = (Arc::clone(&self.compute), self.protocol);
         let run = move |workspace: &mut Workspace| {
             let (reply, tally) = encoded(protocol, |to, tally| compute(workspace, to, tally));
@@ -47,7 +45,7 @@ impl Body<Ran> for Computed {
             (reply, tally)
         };
         Box::pin(async move {
-            (Workspace::compute(workspace, run).await.unwrap_or_default(), ScriptLines::default())
+            output((Workspace::compute(workspace, run).await.unwrap_or_default(), ScriptLines::default()))
         })
     }
 }
@@ -65,9 +63,18 @@ pub(super) fn encoded(
     (out, tally)
 }
 
-/// Returns the result of a body that has had no effect, or an unknown one.
-pub(super) fn aborted(abort: Abort) -> Ran {
-    (encoded(Protocol::Resp2, |_, _| Err(abort.into())), ScriptLines::default())
+/// Returns the result of a body that the driver has executed, or its error.
+pub(super) fn ran(output: Result<Output, Abort>) -> Ran {
+    match output.map(|output| output.downcast()) {
+        Ok(Ok(ran)) => *ran,
+        Ok(Err(_)) => (abandoned_task(), ScriptLines::default()),
+        Err(abort) => (encoded(Protocol::Resp2, |_, _| Err(abort.into())), ScriptLines::default()),
+    }
+}
+
+/// Returns such a result as the driver takes it.
+pub(super) fn output(ran: Ran) -> Output {
+    Box::new(ran)
 }
 
 /// Ends the transaction of a workspace without any effect, for a refusal that Redis would not make.
@@ -83,9 +90,4 @@ impl From<Abort> for Refusal {
             Abort::Reply(text) => Self(text.to_vec().into()),
         }
     }
-}
-
-/// Publishes the messages of committed bodies, in their order.
-pub(super) async fn publish(server: &ServerState, messages: Vec<Message>) {
-    join_all(messages.into_iter().map(|message| server.keyspace.publish(message))).await;
 }

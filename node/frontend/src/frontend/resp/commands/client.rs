@@ -1,7 +1,7 @@
 //! Commands on the connection itself.
 
 use super::context::{Context, Handled, Reply};
-use super::errors::wrong_arity;
+use super::errors::{syntax_error, wrong_arity};
 use super::pubsub;
 use crate::frontend::resp::client::Replies;
 use crate::frontend::resp::encoder::Protocol;
@@ -43,6 +43,16 @@ pub(super) fn readwrite(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
     context.ok()
 }
 
+/// `CASK.ORDER ALL|KEY`
+pub(super) fn order(context: &mut Context<'_>, args: Args<'_>) -> Handled {
+    context.client.order.is_wanted = match &args.get(1).to_ascii_lowercase()[..] {
+        b"all" => true,
+        b"key" => false,
+        _ => return Err(syntax_error()),
+    };
+    context.ok()
+}
+
 /// `ASKING`: has no effect, because every node serves every key.
 pub(super) fn asking(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
     context.ok()
@@ -56,6 +66,7 @@ pub(super) fn reset(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
     client.database.select(0);
     client.registered.show_database(0);
     client.readonly = false;
+    client.order.is_wanted = context.server.ordered_pipelines;
     client.queue = None;
     client.watched = Default::default();
     client.subscriber = None;

@@ -10,27 +10,19 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::bodies::{self, Ran};
+use super::bodies;
 use crate::channels::Message;
-use crate::data::{Abort, Body, Done, Part, Work};
+use crate::data::{Body, Done, Part, Work};
 use crate::exchange::Ticket;
 use crate::frontend::monitor::ScriptLines;
 use crate::frontend::resp::reply::{Later, Refusal, abandoned_task};
 use crate::frontend::resp::state::ServerState;
 use crate::frontend::resp::watched::Watches;
-use crate::kv::{Answer, Failure, Step, Transaction, check_not_refused};
+use crate::kv::{Answer, Failure, Step, check_not_refused};
 
 /// Upper bound of the parts before each command on all keys, summed over these commands.
 const REVIEWED_MAX: usize = 1 << 22;
 
-/// A part that is no step.
-enum Other {
-    Body(Box<dyn Body<Ran>>),
-    Flush(Option<u16>),
-}
-
-/// The reply of a body, and its messages.
-type Committed = (Later, Vec<Message>);
 /// The commands that the last run of a body has called, for monitors.
 pub(super) type Called = Arc<Mutex<ScriptLines>>;
 /// The keys that a flush within a transaction must keep, once that is committed.
@@ -39,11 +31,11 @@ pub(super) type Kept = Arc<OnceLock<HashSet<Bytes>>>;
 /// The parts of a transaction, and the receivers of their results.
 #[derive(Default)]
 pub(in crate::frontend::resp) struct Collected {
-    steps: Vec<Step>,
+    pub(super) work: Work,
     answers: Vec<oneshot::Sender<Answer>>,
-    /// Each with the number of the steps before it.
-    others: Vec<(usize, Other)>,
-    replies: Vec<(oneshot::Sender<Committed>, Called)>,
+    replies: Vec<(oneshot::Sender<Later>, Called)>,
+    /// The receivers of the messages' counts of subscribers.
+    counts: Vec<oneshot::Sender<u64>>,
     kept: Option<Kept>,
     /// See [`REVIEWED_MAX`].
     reviewed: usize,
@@ -51,38 +43,38 @@ pub(in crate::frontend::resp) struct Collected {
     pub(super) called: Option<Called>,
     /// The first refusal that Redis would not make.
     pub(super) refused: Option<Refusal>,
+    /// Whether the messages of PUBLISH leave with the commit, and not after the reply's other commands.
+    pub(super) takes_messages: bool,
 }
 
 impl Collected {
     /// Adds a step.
     pub(super) fn add(&mut self, step: Step) -> Ticket {
         let (sender, answer) = oneshot::channel();
-        self.steps.push(step);
+        self.work.parts.push(Part::Step(step));
         self.answers.push(sender);
         Ticket::Waiting { answer, ordered: false }
     }
 
     /// Adds a body, and returns the reply of its last run.
-    pub(super) fn add_body(
-        &mut self,
-        server: &Arc<ServerState>,
-        body: Box<dyn Body<Ran>>,
-    ) -> BoxFuture<'static, Later> {
+    pub(super) fn add_body(&mut self, body: Arc<dyn Body>) -> BoxFuture<'static, Later> {
         let (reply, replied) = oneshot::channel();
-        self.others.push((self.steps.len(), Other::Body(body)));
+        self.work.parts.push(Part::Body(body));
         self.replies.push((reply, Arc::clone(self.called.insert(Called::default()))));
-        let server = Arc::clone(server);
-        // EXEC awaits its replies in turn, so the messages keep their place among those of PUBLISH.
-        Box::pin(async move {
-            let Ok((reply, messages)) = replied.await else { return abandoned_task() };
-            bodies::publish(&server, messages).await;
-            reply
-        })
+        Box::pin(async move { replied.await.unwrap_or_else(|_| abandoned_task()) })
+    }
+
+    /// Adds a message, and returns the number of its receivers.
+    pub(super) fn add_message(&mut self, message: Message) -> oneshot::Receiver<u64> {
+        let (sender, count) = oneshot::channel();
+        self.work.parts.push(Part::Message(message));
+        self.counts.push(sender);
+        count
     }
 
     /// Counts a command on all keys, which looks at each key that the transaction has written before it.
     pub(super) fn count_review(&mut self) {
-        self.reviewed += self.steps.len() + self.others.len();
+        self.reviewed += self.work.parts.len();
         if self.reviewed > REVIEWED_MAX {
             let text =
                 "ERR too many keys for the commands on all keys of one transaction; nothing was executed";
@@ -93,7 +85,7 @@ impl Collected {
     /// Adds the flush of a stored database, or of all.
     pub(super) fn add_flush(&mut self, database: Option<u16>) -> Kept {
         self.count_review();
-        self.others.push((self.steps.len(), Other::Flush(database)));
+        self.work.parts.push(Part::Flush(database));
         Arc::clone(self.kept.get_or_insert_default())
     }
 
@@ -104,17 +96,12 @@ impl Collected {
     /// The transaction had no effect, or its outcome is unknown.
     pub(super) async fn execute(mut self, server: &ServerState, watches: Watches) -> Result<bool, Refusal> {
         self.refused.take().map_or(Ok(()), Err)?;
-        let only_step = if let [step] = &self.steps[..] { Some(step.clone()) } else { None };
-        let done = if self.others.is_empty() && watches.absences.is_empty() {
-            let transaction = Transaction { watched: watches.versions, steps: self.steps };
-            let outcomes = server.driver.submit(transaction).await.map_err(Abort::Failed)?;
-            outcomes.map(|outcomes| Done { outcomes, ..Done::default() })
-        } else {
-            let parts = self.parts();
-            let work = Work { watched: &watches.versions, absences: &watches.absences, ..Work::of(&parts) };
-            server.driver.execute(work).await?
+        let only_step = if let [Part::Step(step)] = &self.work.parts[..] { Some(step.clone()) } else { None };
+        let work = Work { watched: watches.versions, absences: watches.absences, ..self.work };
+        let Some(Done { outcomes, bodies, receivers, written, .. }) = server.driver.execute(work).await?
+        else {
+            return Ok(false);
         };
-        let Some(Done { outcomes, bodies, messages, written }) = done else { return Ok(false) };
         // The only step has its refusal as its outcome. The commands without keys must not run after it.
         if let (Some(step), [result]) = (only_step, &outcomes[..]) {
             check_not_refused(&step, result)?;
@@ -126,24 +113,14 @@ impl Collected {
         for (sender, outcome) in self.answers.into_iter().zip(outcomes) {
             drop(sender.send(outcome.map_err(Failure::Action)));
         }
-        for (((sender, shown), ran), messages) in self.replies.into_iter().zip(bodies).zip(messages) {
-            let (reply, called) = ran.unwrap_or_else(bodies::aborted);
+        for ((sender, shown), output) in self.replies.into_iter().zip(bodies) {
+            let (reply, called) = bodies::ran(Ok(output));
             *shown.lock() = called;
-            drop(sender.send((reply, messages)));
+            drop(sender.send(reply));
+        }
+        for (sender, count) in self.counts.into_iter().zip(receivers) {
+            let _ = sender.send(count);
         }
         Ok(true)
-    }
-
-    fn parts(&self) -> Vec<Part<'_, Ran>> {
-        let (mut parts, mut steps) = (Vec::new(), self.steps.iter().map(Part::Step));
-        for (count, (place, other)) in self.others.iter().enumerate() {
-            parts.extend(steps.by_ref().take(place + count - parts.len()));
-            parts.push(match other {
-                Other::Body(body) => Part::Body(body.as_ref()),
-                Other::Flush(database) => Part::Flush(*database),
-            });
-        }
-        parts.extend(steps);
-        parts
     }
 }

@@ -32,6 +32,8 @@ pub(in crate::frontend::resp) struct Command {
     runs: Runs,
     /// Whether it can read or write keys, so that it and a change of the databases wait for each other.
     pub(in crate::frontend::resp) uses_databases: bool,
+    /// Whether it starts all its operations through its context, and uses no version of a record.
+    pub(in crate::frontend::resp) joins_slices: bool,
 }
 
 impl Deref for Command {
@@ -51,7 +53,13 @@ impl std::fmt::Debug for Command {
 impl Command {
     pub(super) fn of(spec: Spec, runs: Runs) -> Self {
         let uses_databases = spec.keys.are_any() || spec.has(flags::ALL_KEYS | flags::EXECUTES);
-        Self { spec, runs, uses_databases }
+        let joins_slices = spec.name != "migrate" && (spec.group != "caskade" || spec.name == "cask.load");
+        Self { spec, runs, uses_databases, joins_slices }
+    }
+
+    /// Returns whether the command sends a message.
+    pub(in crate::frontend::resp) fn publishes(&self) -> bool {
+        self.name.ends_with("publish")
     }
 
     /// Returns whether the command has to run alone.
@@ -138,7 +146,7 @@ impl CommandTable {
     }
 
     /// Returns the command of this name, ignoring case.
-    pub(super) fn by_name(&'static self, name: &[u8]) -> Option<&'static Command> {
+    pub(in crate::frontend::resp) fn by_name(&'static self, name: &[u8]) -> Option<&'static Command> {
         let order = |command: &Command| {
             let lower = name.iter().map(u8::to_ascii_lowercase);
             command.name.bytes().cmp(lower)

@@ -17,9 +17,11 @@ use crate::frontend::resp::client::Client;
 use crate::frontend::resp::encoder::Encoder;
 pub(super) use crate::frontend::resp::reply::Later;
 use crate::frontend::resp::reply::{Gather, Refusal, Room, Shape};
+use crate::frontend::resp::slice::InFlight;
 use crate::frontend::resp::state::ServerState;
 use crate::frontend::stats::Tally;
 use crate::kv::{Action, At, Call, Operation, Step, Transaction, conclude_with};
+use crate::mutation::{Mutation, planted};
 
 /// State of server and connection for a handler.
 pub(in crate::frontend::resp) struct Context<'a> {
@@ -61,7 +63,7 @@ impl Within<'_> {
         match self {
             Self::Transaction(collected) => {
                 let body = Computed { keys, protocol: context.to.protocol, compute: Arc::new(compute) };
-                Ok(Reply::Later(collected.lock().add_body(context.server, Box::new(body))))
+                Ok(Reply::Later(collected.lock().add_body(Arc::new(body))))
             }
             Self::Script(workspace) => {
                 compute(&mut workspace.lock(), &mut context.to, context.tally).map(|()| Reply::Written)
@@ -92,8 +94,24 @@ impl Context<'_> {
         if self.client.follows_writes {
             return self.server.keyspace.submit(following(operation));
         }
+        self.start(operation)
+    }
+
+    #[inline]
+    fn start(&self, operation: Operation) -> Ticket {
         self.note_write(&operation);
-        submit_for(self.client.readonly, self.server.keyspace.as_ref(), operation)
+        let order = &self.client.order;
+        if !order.is_pipelined
+            || planted(Mutation::TrustKeyOrder) && order.slice.is_empty() && operation.action.writes()
+        {
+            return submit_for(self.client.readonly, self.server.keyspace.as_ref(), operation);
+        }
+        // It must see all that precedes the connection's writes in the log.
+        let follows = order.in_flight == InFlight::Logged && operation.action.reads_one_key();
+        let operation =
+            if follows && !planted(Mutation::ReadBeforeOwnWrites) { following(operation) } else { operation };
+        let here = order.slice.is_empty().then(|| self.server.driver.try_here(&operation, false)).flatten();
+        here.unwrap_or_else(|| Ticket::Waiting { answer: order.slice.add(operation, None), ordered: false })
     }
 
     /// Starts a step on several keys of one slot. The ticket has the answer of this step.
@@ -103,8 +121,7 @@ impl Context<'_> {
         }
         let key = step.keys().first().map(|key| Bytes::clone(key)).unwrap_or_default();
         let operation = Operation { key, action: Action::Transaction(Transaction::of(step)) };
-        self.note_write(&operation);
-        submit_for(self.client.readonly, self.server.keyspace.as_ref(), operation)
+        self.start(operation)
     }
 
     /// Starts a pure command.

@@ -30,7 +30,7 @@ mod errors;
 mod expiry;
 mod failover;
 mod functions;
-mod groups;
+mod gets;
 mod history;
 mod hyperloglog;
 mod increase;
@@ -70,6 +70,7 @@ pub(super) use self::command::Command;
 pub(super) use self::context::{Context, Handled, Reply};
 pub(super) use self::databases::renew;
 pub(super) use self::failover::watch as watch_for_sentinel;
+pub(super) use self::gets::answer_gets;
 pub(super) use self::monitor::write as write_sightings;
 pub(super) use self::other_nodes::answer as answer_other_nodes;
 #[cfg(feature = "internals")]

@@ -186,6 +186,14 @@ fn send(context: &mut Context<'_>, args: Args<'_>, sharded: bool) -> Handled {
         let receivers = async move { Ok(other_nodes::sums(&server, words, true).await) };
         return later(context, receivers, |sums, to| to.integer(sums.iter().sum()));
     }
+    if let Some(Within::Transaction(collected)) = context.within
+        && collected.lock().takes_messages
+    {
+        let count = collected.lock().add_message(message);
+        return later(context, async move { Ok(count.await.unwrap_or(0)) }, |count, to| {
+            to.integer(count.cast_signed())
+        });
+    }
     let keyspace = context.server.keyspace.clone();
     let published = async move { Ok(keyspace.publish(message).await) };
     later(context, published, |count, to| to.integer(i64::try_from(count).unwrap_or(i64::MAX)))

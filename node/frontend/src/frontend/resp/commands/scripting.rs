@@ -3,7 +3,7 @@
 //! A script runs in a workspace of the transaction driver, and its effects are committed together. So it is
 //! linearizable, its writes are durable together or not at all, and one that is ended has changed nothing. A
 //! short script whose keys this node has at hand runs at once: the primary repeats its writing steps, unless
-//! a key has changed. Every other one runs under the locks of its keys (see `groups`).
+//! a key has changed. Every other one runs under the locks of its keys.
 
 use std::future::ready;
 use std::sync::{Arc, OnceLock};
@@ -15,21 +15,21 @@ use futures::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::bodies::{Ran, abort, encoded};
+use super::bodies::{abort, encoded, output, ran};
 use super::calls::{Caller, Calls};
 use super::context::{Context, Handled, Later, Reply as Handle, Within, later};
 use super::errors::{integer, syntax_error};
-use super::{groups, other_nodes};
-use crate::data::{Body, SharedWorkspace};
+use super::other_nodes;
+use crate::data::{Abort, Body, Output, SharedWorkspace};
 use crate::databases::name_of;
-use crate::exchange::Ticket;
+use crate::exchange::{Ticket, abandoned};
 use crate::frontend::monitor::ScriptLines;
-use crate::frontend::resp::client::InFlight;
 use crate::frontend::resp::encoder::Protocol;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
 use crate::frontend::resp::reply_tree;
 use crate::frontend::resp::scripts::{Call, LOCKED_RUN, SHORT_RUN};
+use crate::frontend::resp::slice::{InFlight, run_body};
 use crate::frontend::resp::state::ServerState;
 use crate::frontend::stats::Tally;
 use crate::kv::{Action, Newest, Operation, Outcome, Step, Transaction};
@@ -199,8 +199,12 @@ pub(super) fn start(
         return Ok(defer(context, texts(3, 3 + count), job.boxed()));
     };
     let job = job(found?);
-    let may_run = context.within.is_none() && !matches!(context.client.in_flight, InFlight::Scripts(_));
-    let ran = if may_run { job.run_at_once() } else { Err(Vec::new()) };
+    let order = &context.client.order;
+    let may_run = context.within.is_none()
+        && order.slice.is_empty()
+        && order.in_flight != InFlight::Scripts
+        && (!order.is_pipelined || context.server.driver.is_sole());
+    let ran = if may_run { job.run_at_once(order.is_pipelined) } else { Err(Vec::new()) };
     let RanAtOnce { reply, written, called } = match ran {
         Ok(ran) => ran,
         Err(found) => {
@@ -215,10 +219,13 @@ pub(super) fn start(
         reply_tree::encode(&reply, &mut context.to, context.tally);
         return Ok(Handle::Written);
     };
+    if context.client.order.is_total && !matches!(written.ticket, Ticket::Waiting { ordered: true, .. }) {
+        context.client.order.in_flight = InFlight::Closed;
+    }
     Ok(Handle::Soon(Box::pin(job.wait(written, reply, called))))
 }
 
-/// Lets a program run under the locks of its keys: in the transaction that EXEC collects, or in a queue.
+/// Lets a program run under the locks of its keys: in the transaction that EXEC collects, or in a slice.
 fn defer(
     context: &mut Context<'_>,
     keys: Vec<Bytes>,
@@ -226,21 +233,25 @@ fn defer(
 ) -> Handle {
     let script = Deferred::new(keys, job);
     if let Some(Within::Transaction(collected)) = context.within {
-        return Handle::Later(collected.lock().add_body(context.server, script));
+        return Handle::Later(collected.lock().add_body(script));
     }
-    let (server, client) = (Arc::clone(context.server), &mut *context.client);
-    let name = match (&client.in_flight, script.keys.first()) {
-        (InFlight::Scripts(name), _) | (_, Some(name)) => name.clone(),
-        // A queue of the connection alone, by a name that no key has.
-        (_, None) => format!("\0caskade:{}", client.id).into(),
-    };
-    if client.in_flight == InFlight::Commands {
-        client.in_flight = InFlight::LateScript;
+    let (server, order) = (Arc::clone(context.server), &mut context.client.order);
+    if order.in_flight == InFlight::Claimed {
+        order.in_flight = InFlight::Closed;
         // The connection polls a reply when all before it are complete.
-        return Handle::Soon(Box::pin(async move { groups::join(&server, name, script).await }));
+        return Handle::Soon(Box::pin(async move { reply_of(&server, run_body(&server, script).await) }));
     }
-    client.in_flight = InFlight::Scripts(name.clone());
-    Handle::Soon(Box::pin(groups::join(&server, name, script)))
+    let ran = order.slice.add_script(script);
+    Handle::Soon(Box::pin(
+        async move { reply_of(&server, ran.await.unwrap_or_else(|_| Err(abandoned().into()))) },
+    ))
+}
+
+/// Returns the reply of a program that has run under locks, and shows its commands to the monitors.
+fn reply_of(server: &ServerState, output: Result<Output, Abort>) -> Later {
+    let (reply, called) = ran(output);
+    called.record(server.monitors.as_deref());
+    reply
 }
 
 /// A program that runs under the locks of its keys.
@@ -252,21 +263,23 @@ struct Deferred {
 }
 
 impl Deferred {
-    fn new(keys: Vec<Bytes>, job: BoxFuture<'static, Result<Job, Refusal>>) -> Box<Self> {
-        Box::new(Self { keys, job: job.shared(), ended: OnceLock::new() })
+    fn new(keys: Vec<Bytes>, job: BoxFuture<'static, Result<Job, Refusal>>) -> Arc<Self> {
+        Arc::new(Self { keys, job: job.shared(), ended: OnceLock::new() })
     }
 }
 
-impl Body<Ran> for Deferred {
+impl Body for Deferred {
     fn keys(&self) -> &[Bytes] {
         &self.keys
     }
 
-    fn run<'a>(&'a self, workspace: &'a SharedWorkspace) -> BoxFuture<'a, Ran> {
+    fn run<'a>(&'a self, workspace: &'a SharedWorkspace) -> BoxFuture<'a, Output> {
         Box::pin(async move {
             let job = match self.job.clone().await {
                 Ok(job) => job,
-                Err(refusal) => return (encode(Err(refusal), Protocol::Resp2), ScriptLines::default()),
+                Err(refusal) => {
+                    return output((encode(Err(refusal), Protocol::Resp2), ScriptLines::default()));
+                }
             };
             job.calls.lock().workspace = Arc::clone(workspace);
             let reply = match self.ended.get() {
@@ -278,10 +291,10 @@ impl Body<Ran> for Deferred {
                 false => abort(&mut workspace.lock(), void.into()),
             });
             let mut calls = job.calls.lock();
-            (
+            output((
                 encode(reply.map(|reply| (reply, calls.tally)), job.protocol),
                 std::mem::take(&mut calls.client.called),
-            )
+            ))
         })
     }
 }
@@ -335,7 +348,7 @@ impl Job {
     ///
     /// # Errors
     /// It has had no effect, and must run under locks: it takes long, or needs more, such as these keys.
-    fn run_at_once(&self) -> Result<RanAtOnce, Vec<Bytes>> {
+    fn run_at_once(&self, is_pipelined: bool) -> Result<RanAtOnce, Vec<Bytes>> {
         let (keys, keyspace) = (&self.call.keys, &self.server.keyspace);
         let _turn = keys.first().map(|key| self.server.scripts.turn(key));
         let newest =
@@ -348,9 +361,15 @@ impl Job {
         let (changes, called) = (!steps.is_empty(), std::mem::take(&mut calls.client.called));
         let written = keys.first().filter(|_| changes || newest.is_pending).map(|key| {
             let operation = Operation { key: key.clone(), action: if_unchanged(newest, steps) };
-            Written { ticket: keyspace.submit(operation), changes }
+            // Later commands follow at once, so the program must not have to run again.
+            let ticket = if is_pipelined {
+                self.server.driver.try_here(&operation, true)
+            } else {
+                Some(keyspace.submit(operation))
+            };
+            ticket.map(|ticket| Written { ticket, changes }).ok_or_else(Vec::new)
         });
-        Ok(RanAtOnce { reply, written, called })
+        Ok(RanAtOnce { reply, written: written.transpose()?, called })
     }
 
     /// Waits for the write of a run at once. If a key had changed, runs the program again under locks.
@@ -364,9 +383,8 @@ impl Job {
                     job.caller.database = job.calls.lock().client.database.clone();
                 }
                 let (server, keys) = (Arc::clone(&job.server), job.call.keys.clone());
-                let name = keys.first().cloned().unwrap_or_default();
                 let script = Deferred::new(keys, ready(Ok(job)).boxed());
-                return groups::join(&server, name, script).await;
+                return reply_of(&server, run_body(&server, script).await);
             }
             Ok(_) => Ok((reply, Tally::default())),
             Err(failure) if changes => Err(Refusal::of_write(&failure)),

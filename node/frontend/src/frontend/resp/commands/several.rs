@@ -7,19 +7,24 @@ use std::sync::Arc;
 
 use caskade_engine::slots::partition_of;
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 
 use super::command::IN_FLIGHT_MAX;
 use super::context::{Context, Handled, Later, Reply, submit_for};
-use crate::data::{Reading, Together};
-use crate::exchange::Ticket;
+use crate::data::{Abort, Part, Reading, Together, Work};
+use crate::exchange::{Ticket, abandoned};
 use crate::frontend::keyspace::Keyspace;
-use crate::frontend::order::of_steps;
+use crate::frontend::order::{following, of_steps};
 use crate::frontend::resp::encoder::Encoder;
 use crate::frontend::resp::reply::{Gather, Refusal, Room, encode_many, write_error};
+use crate::frontend::resp::slice::{InFlight, Slice, is_stopping_reply, stops_pipeline};
+use crate::frontend::resp::state::ServerState;
 use crate::kv::{
     Action, Answer, Entry, Failure, KEYS_MAX, Meta, Operation, Outcome, Step, Transaction, is_head,
 };
+
+type Answers = BoxFuture<'static, Result<Vec<Answer>, Refusal>>;
 
 /// Starts operations that are all reads or all writes, each of one key.
 ///
@@ -47,19 +52,28 @@ pub(super) fn start(context: &Context<'_>, operations: Vec<Operation>, gather: G
         return Ok(Reply::Many(tickets, if is_bounded { Gather::Values(usize::MAX) } else { gather }));
     }
     operations.iter().for_each(|operation| context.note_write(operation));
-    let (keyspace, protocol) = (Arc::clone(keyspace), context.to.protocol);
-    let mut answers = Box::pin(async move {
-        let atomic = match (is_atomic, writes) {
-            (true, true) => together(keyspace.as_ref(), &operations).await?,
-            (true, false) => read(keyspace.as_ref(), &operations, bytes_max).await?,
+    let (server, protocol, order) = (Arc::clone(context.server), context.to.protocol, &context.client.order);
+    let (sliced, is_behind) =
+        (order.is_pipelined.then(|| as_transaction(&operations)), order.in_flight == InFlight::Logged);
+    let follows_runs = order.in_flight == InFlight::Claimed;
+    let mut answers: Answers = Box::pin(async move {
+        let atomic = match (is_atomic, writes || is_behind) {
+            (true, true) => together(&server, &operations, follows_runs).await?,
+            (true, false) => read(&server, &operations, bytes_max).await?,
             (false, _) => None,
         };
         match atomic {
             Some(answers) => Ok(answers),
-            None => by_key(keyspace.as_ref(), readonly, operations.into_iter(), room).await,
+            None => {
+                let operations =
+                    operations.into_iter().map(|it| if is_behind && !writes { following(it) } else { it });
+                by_key(server.keyspace.as_ref(), readonly, operations, room).await
+            }
         }
     });
-    if let Some(answers) = (&mut answers).now_or_never() {
+    if let Some(operation) = sliced {
+        answers = in_slice(&order.slice, operation, answers);
+    } else if let Some(answers) = (&mut answers).now_or_never() {
         return Ok(Reply::Many(answers?.into_iter().map(Ticket::Ready).collect(), gather));
     }
     Ok(Reply::Later(Box::pin(async move {
@@ -71,6 +85,27 @@ pub(super) fn start(context: &Context<'_>, operations: Vec<Operation>, gather: G
         }
         (out, tally)
     })))
+}
+
+/// Adds a command to a slice, which polls `alone` if the command cannot share its transaction.
+fn in_slice(slice: &Slice, operation: Operation, alone: Answers) -> Answers {
+    let (writes, (sender, answers)) = (operation.action.writes(), oneshot::channel());
+    let alone = alone.map(move |answers| {
+        let stops = match &answers {
+            Ok(answers) => answers.iter().any(|answer| answer.as_ref().is_err_and(stops_pipeline)),
+            Err(refusal) => is_stopping_reply(&refusal.0),
+        };
+        drop(sender.send(answers));
+        writes && stops
+    });
+    let shared = slice.add(operation, Some(alone.boxed()));
+    Box::pin(async move {
+        let refusal = |failure| if writes { Refusal::of_write(&failure) } else { failure.into() };
+        match shared.await {
+            Ok(answer) => Ok(vec![Ok(answer.map_err(refusal)?)]),
+            Err(_) => answers.await.unwrap_or_else(|_| Err(refusal(abandoned()))),
+        }
+    })
 }
 
 /// Starts reads of one partition behind the pending writes of their connection.
@@ -126,9 +161,23 @@ fn as_transaction(operations: &[Operation]) -> Operation {
 
 /// Runs operations as one transaction. Returns `None` if they are possible only key by key: their values are
 /// too large together, or they replace a damaged record, or delete on a full disk.
-async fn together(keyspace: &dyn Keyspace, operations: &[Operation]) -> Result<Option<Vec<Answer>>, Refusal> {
+async fn together(
+    server: &ServerState,
+    operations: &[Operation],
+    follows_runs: bool,
+) -> Result<Option<Vec<Answer>>, Refusal> {
     let Some(first) = operations.first() else { return Ok(None) };
-    match keyspace.submit(as_transaction(operations)).wait().await {
+    let answer = if first.action.writes() {
+        let parts = operations.iter().cloned().map(Step::One).map(Part::Step).collect();
+        match server.driver.execute(Work { follows_runs, ..Work::of(parts) }).await {
+            Ok(done) => Ok(Outcome::Transaction(done.map(|done| done.outcomes))),
+            Err(Abort::Failed(failure)) => Err(failure),
+            Err(abort) => return Err(abort.into()),
+        }
+    } else {
+        server.keyspace.submit(as_transaction(operations)).wait().await
+    };
+    match answer {
         Ok(Outcome::Transaction(None)) => Ok(None),
         Ok(outcome) => Ok(Some(of_steps([Ok(outcome)].into_iter()))),
         Err(Failure::Damaged(_)) => Ok(None),
@@ -141,7 +190,7 @@ async fn together(keyspace: &dyn Keyspace, operations: &[Operation]) -> Result<O
 
 /// Reads keys at one moment. Returns `None` as [`together`] does.
 async fn read(
-    keyspace: &dyn Keyspace,
+    server: &ServerState,
     operations: &[Operation],
     bytes_max: usize,
 ) -> Result<Option<Vec<Answer>>, Refusal> {
@@ -149,7 +198,11 @@ async fn read(
     let (with_value, partition) = (first.action == Action::Read, partition_of(&first.key));
     if operations.iter().any(|operation| partition_of(&operation.key) != partition) {
         let keys = Vec::from_iter(operations.iter().map(|operation| operation.key.clone()));
-        match keyspace.read_together(&keys, Reading { with_value, bytes_max, may_be_stale: false }).await? {
+        match server
+            .keyspace
+            .read_together(&keys, Reading { with_value, bytes_max, may_be_stale: false })
+            .await?
+        {
             Together::Read(entries) => {
                 return Ok(Some(entries.into_iter().map(|entry| answer_of(entry, with_value)).collect()));
             }
@@ -157,7 +210,7 @@ async fn read(
             Together::NeedsLocks => {}
         }
     }
-    together(keyspace, operations).await
+    together(server, operations, false).await
 }
 
 /// Returns the answer that a read of the value, or else an inspection, would have had.

@@ -11,17 +11,18 @@ use bytes::Bytes;
 use caskade_commands::sort::{self, Lookup, Named, Request, Rights, Values};
 
 use super::auth;
-use super::bodies::{Compute, Computed, encoded};
+use super::bodies::{Compute, Computed, encoded, ran};
 use super::command::IN_FLIGHT_MAX;
 use super::context::{Context, Handled, Later, Reply, Within};
 use super::errors::unfitting;
 use crate::access::Asked;
-use crate::data::{Abort, Part, Work};
+use crate::data::Abort;
 use crate::databases::{Namespace, name_of};
 use crate::frontend::order::of_only_step;
 use crate::frontend::resp::encoder::Protocol;
 use crate::frontend::resp::parser::Args;
-use crate::frontend::resp::reply::{Refusal, Room, Shape, abandoned_task, encode_one};
+use crate::frontend::resp::reply::{Refusal, Room, Shape, encode_one};
+use crate::frontend::resp::slice::run_body;
 use crate::frontend::resp::state::ServerState;
 use crate::kv::{
     self, Action, Answer, Call, Failure, KEYS_MAX, Operation, Outcome, Transaction, beyond_limit,
@@ -142,11 +143,8 @@ impl Sorting {
 
     async fn alone(self: Arc<Self>, keys: Vec<Bytes>, protocol: Protocol) -> Later {
         let body = Computed { keys, protocol, compute: Arc::new(Arc::clone(&self).atomic(false)) };
-        let answer = match self.server.driver.execute(Work::of(&[Part::Body(&body)])).await {
-            Ok(done) => {
-                let ran = done.and_then(|mut done| done.bodies.pop()?.ok());
-                return ran.map_or_else(abandoned_task, |(reply, _)| reply);
-            }
+        let answer = match run_body(&self.server, Arc::new(body)).await {
+            Ok(output) => return ran(Ok(output)).0,
             Err(Abort::Failed(failure)) if failure.is_beyond_limit() => self.in_steps().await,
             Err(Abort::Failed(failure)) => Ok(Err(failure)),
             Err(abort) => Err(abort.into()),

@@ -187,8 +187,12 @@ fn prepare(context: &mut Context<'_>) -> Result<Execution, Refusal> {
     if watched.is_incomplete {
         return Err("EXECABORT Transaction discarded because a WATCH has failed.".into());
     }
+    let (mut collected, commands) = (Collected::default(), || queue.commands.iter().map(|it| it.0));
+    collected.work.shows_versions = commands().any(|command| !command.joins_slices);
+    // A subscription begins after the transaction, and must get the messages behind it.
+    collected.takes_messages = !commands().any(Command::pushes);
     Ok(Execution {
-        collected: Mutex::default(),
+        collected: Mutex::new(collected),
         scripts: queue.commands.iter().filter(|(command, _)| command.runs_script()).count(),
         waiting: queue.commands.into_iter(),
         begun: Vec::new(),
@@ -226,6 +230,7 @@ impl Execution {
                 || command.has(flags::LOGS_IN)
                 || command.name == "select"
                 || command.runs_script()
+                || command.publishes() && self.collected.get_mut().takes_messages
                 || all_keys::concerns(command);
             let part =
                 is_now.then(|| part(context, command, args.as_args(), Within::Transaction(&self.collected)));

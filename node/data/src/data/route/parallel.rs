@@ -1,0 +1,146 @@
+//! Commits a transaction in one sync, as its entry node: all its partitions vote at one time.
+//!
+//! Invariants: once all votes have arrived, the entry node never aborts. While a vote is unknown, only the
+//! decider can. The keys stay locked until the transaction's messages are sent.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::rounds::answers;
+use super::router::Router;
+use super::two_phase::{Firsts, Shares, Terms, in_doubt};
+use crate::exchange::Ticket;
+use crate::id::Partition;
+use crate::kv::{Failure, Outcome, Share, TransactionId, TwoPhase};
+use crate::mutation::{Mutation, planted};
+use crate::partition::Awaits;
+
+/// Upper bound of the bytes of a share that votes. A larger one is not worth writing twice.
+const VOTE_BYTES_MAX: u64 = 1 << 20;
+/// Attempts to reach a decider whose answers are lost.
+const DECISION_TRIES: usize = 3;
+
+impl Router {
+    /// Returns whether a transaction commits in parallel. A single partition needs only one write anyway.
+    pub(super) fn can_vote(&self, shares: &Shares, terms: &Terms<'_>) -> bool {
+        let bytes_max = VOTE_BYTES_MAX.min(self.shared.limits.value_bytes_max / 4);
+        (shares.len() > 1 || !terms.messages.is_empty())
+            && self.shared.view.load().state.uses_protocol_3()
+            && shares.values().all(|share| share.bytes() <= bytes_max)
+    }
+
+    /// Commits shares whose keys are locked. Returns `None` if a lock was lost.
+    ///
+    /// # Errors
+    /// Nothing was done, or the outcome is unknown, as the failure says.
+    pub(super) async fn commit_in_parallel(
+        self: &Arc<Self>,
+        id: TransactionId,
+        shares: Shares,
+        terms: Terms<'_>,
+    ) -> Result<Option<Firsts>, Failure> {
+        let all = Vec::from_iter(shares.keys().copied());
+        // A decider on this node can always be asked, and one with writes stores its decision with them.
+        let rank = |(partition, share): &(&Partition, &Share)| {
+            (!self.is_primary(**partition), share.writes.is_empty())
+        };
+        let Some((&decider, _)) = shares.iter().min_by_key(rank) else { return Ok(None) };
+        let Some(awaits) = self.collect_votes(id, decider, &shares, terms.time_ms).await? else {
+            return Ok(None);
+        };
+        if let Some(receivers) = terms.receivers.filter(|_| !planted(Mutation::UnlockBeforeMessages)) {
+            *receivers = self.shared.announce(terms.messages, &terms.places).await;
+        }
+        let mut firsts = Firsts::new();
+        if awaits == Awaits::Decision {
+            firsts.extend(self.publish_decision(id, decider).await?.map(|first| (decider, first)));
+        }
+        let is_early = awaits == Awaits::Votes && !terms.shows_versions;
+        let finish = if is_early { TwoPhase::Apply } else { TwoPhase::Finish { committed: true } };
+        let tickets = self.start_in_each(id, &all, &finish);
+        let finished = Arc::clone(self).forget_after(id, (all, tickets), terms.remembers.then_some(shares));
+        if is_early {
+            self.shared.host.spawn_here(async move { drop(finished.await) });
+        } else {
+            firsts.extend(finished.await);
+        }
+        Ok(Some(firsts))
+    }
+
+    /// Returns what the reply waits for; `None` if the transaction will never be committed.
+    async fn collect_votes(
+        self: &Arc<Self>,
+        id: TransactionId,
+        decider: Partition,
+        shares: &Shares,
+        time_ms: Option<u64>,
+    ) -> Result<Option<Awaits>, Failure> {
+        let votes = shares.iter().map(|(&partition, share)| {
+            let others = || shares.keys().copied().filter(|other| *other != decider).collect();
+            let participants = if partition == decider { others() } else { Vec::new() };
+            (partition, TwoPhase::Vote { decider, participants, share: share.clone(), time_ms })
+        });
+        let (began_ms, tickets) = (self.shared.host.monotonic_ms(), self.start_round(id, votes));
+        let (mut awaits, mut is_unknown) = (Awaits::Votes, false);
+        for answer in answers(tickets).await {
+            match answer.map(|outcome| Awaits::of(&outcome)) {
+                Ok(Some(more)) => awaits = awaits.max(more),
+                Err(Failure::Unknown(_)) => is_unknown = true,
+                // A vote is sent once, so a denied one never comes.
+                denied => return denied,
+            }
+        }
+        if !is_unknown {
+            return Ok(Some(awaits));
+        }
+        if planted(Mutation::AbortAlone) {
+            return Ok(None);
+        }
+        Ok(self.ask_decider(id, decider, TwoPhase::Abort, began_ms).await?.map(|_| Awaits::Shares))
+    }
+
+    /// Lets the decider apply its share. Returns the version of its first record, if that is known.
+    async fn publish_decision(
+        self: &Arc<Self>,
+        id: TransactionId,
+        decider: Partition,
+    ) -> Result<Option<u64>, Failure> {
+        for _ in 0..DECISION_TRIES {
+            match self.send_to(id, decider, TwoPhase::Finish { committed: true }).await {
+                Ok(Outcome::Set { version, .. }) => return Ok(version),
+                Ok(_) => return Ok(None),
+                Err(Failure::Unknown(_)) => {}
+                Err(_) => break,
+            }
+        }
+        Err(in_doubt())
+    }
+
+    /// Waits for the finishes, and lets the partitions drop their notes if all are published.
+    async fn forget_after(
+        self: Arc<Self>,
+        id: TransactionId,
+        (partitions, tickets): (Vec<Partition>, Vec<Ticket>),
+        remembered: Option<Shares>,
+    ) -> Firsts {
+        let mut firsts = BTreeMap::new();
+        if note_firsts(&mut firsts, &partitions, tickets).await || planted(Mutation::ForgetEarly) {
+            self.start_in_each(id, &partitions, &TwoPhase::Forget);
+        }
+        if let Some(shares) = remembered {
+            self.remember(&shares, &firsts);
+        }
+        firsts
+    }
+}
+
+/// Waits for the finishes of these partitions, and notes their versions. Returns whether all are published.
+pub(super) async fn note_firsts(firsts: &mut Firsts, partitions: &[Partition], tickets: Vec<Ticket>) -> bool {
+    let answers = answers(tickets).await;
+    for (partition, answer) in partitions.iter().zip(&answers) {
+        if let Ok(Outcome::Set { version: Some(version), .. }) = answer {
+            firsts.insert(*partition, *version);
+        }
+    }
+    answers.iter().all(Result::is_ok)
+}

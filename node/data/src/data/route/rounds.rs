@@ -1,0 +1,93 @@
+//! Sends the messages of one round of a transaction: in one call to each node, and with one sync here.
+
+use std::sync::Arc;
+
+use smallvec::smallvec;
+
+use super::router::Router;
+use super::runs::Receiver;
+use super::writes::Call;
+use crate::exchange::{self, AnswerSender, Ticket};
+use crate::id::Partition;
+use crate::kv::{Action, Answer, Operation, TransactionId, TwoPhase};
+use crate::partition::journal_key;
+
+/// Upper bound of the bytes of a message that shares a call. One for each partition fits into a frame.
+const SHARED_BYTES_MAX: u64 = 16 << 10;
+
+fn operation(id: TransactionId, partition: Partition, message: TwoPhase) -> Operation {
+    Operation { key: journal_key(partition), action: Action::TwoPhase(id, message) }
+}
+
+/// Waits for all answers of a round.
+pub(super) async fn answers(tickets: Vec<Ticket>) -> Vec<Answer> {
+    let mut answers = Vec::with_capacity(tickets.len());
+    for ticket in tickets {
+        answers.push(ticket.wait().await);
+    }
+    answers
+}
+
+impl Router {
+    /// Returns whether the committed state names this node as the primary of a partition.
+    pub(super) fn is_primary(&self, partition: Partition) -> bool {
+        self.shared.view.load().primaries[usize::from(partition)] == Some(self.shared.node)
+    }
+
+    /// Sends a message of a transaction to the primary of a partition.
+    pub(super) async fn send_to(
+        self: &Arc<Self>,
+        id: TransactionId,
+        partition: Partition,
+        message: TwoPhase,
+    ) -> Answer {
+        self.submit_to_primary(operation(id, partition, message)).wait().await
+    }
+
+    /// Starts a round in which each partition gets the same message.
+    pub(super) fn start_in_each(
+        self: &Arc<Self>,
+        id: TransactionId,
+        partitions: &[Partition],
+        message: &TwoPhase,
+    ) -> Vec<Ticket> {
+        self.start_round(id, partitions.iter().map(|partition| (*partition, message.clone())))
+    }
+
+    /// Starts messages to different partitions.
+    pub(super) fn start_round(
+        self: &Arc<Self>,
+        id: TransactionId,
+        messages: impl Iterator<Item = (Partition, TwoPhase)>,
+    ) -> Vec<Ticket> {
+        let (view, mut calls) = (self.shared.view.load(), Vec::<Call<Receiver>>::new());
+        exchange::batch(|| {
+            let tickets = Vec::from_iter(messages.map(|(partition, message)| {
+                let events =
+                    if let TwoPhase::Vote { share, .. } = &message { &share.events[..] } else { &[] };
+                let bytes = message.bytes() + events.iter().map(|(key, _)| key.len() as u64 + 2).sum::<u64>();
+                let is_serial = matches!(message, TwoPhase::Prepare { .. } | TwoPhase::PrepareAt { .. });
+                let can_share = view.state.uses_protocol_3() && bytes <= SHARED_BYTES_MAX && !is_serial;
+                let operation = operation(id, partition, message);
+                let primary = view.primaries[usize::from(partition)];
+                let Some(node) = primary.filter(|node| *node != self.shared.node && can_share) else {
+                    return self.submit_to_primary(operation);
+                };
+                let place = calls.iter().position(|call| call.copies[0] == node).unwrap_or_else(|| {
+                    calls.push(Call {
+                        copies: smallvec![node],
+                        operations: Vec::new(),
+                        receivers: Vec::new(),
+                    });
+                    calls.len() - 1
+                });
+                let (sender, answer) = AnswerSender::new();
+                calls[place].operations.push(operation);
+                calls[place].receivers.push(Receiver::Client(sender));
+                Ticket::Waiting { answer, ordered: false }
+            }));
+            calls.into_iter().for_each(|call| Arc::clone(self).send_together(call));
+            tickets
+        })
+    }
+}
