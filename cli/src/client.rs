@@ -12,6 +12,7 @@ use std::fmt;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use caskade_api::escape;
@@ -291,13 +292,15 @@ pub(crate) struct Client {
     addr: Addr,
     /// The nodes that it may lead to.
     any: Addr,
+    /// Whether the connection has asked for the order of bulk loads.
+    orders_by_key: Arc<AtomicBool>,
 }
 
 impl Client {
     /// Connects and logs in, within 10 s for each node.
     pub(crate) async fn connect(addr: &Addr) -> Result<Self, ClientError> {
         let (connection, node) = Box::pin(addr.reach(log_in)).await?;
-        Ok(Self { connection, addr: node, any: addr.clone() })
+        Ok(Self { connection, addr: node, any: addr.clone(), orders_by_key: Arc::default() })
     }
 
     /// Sends one command and returns its answer. An error of the node is an error.
@@ -331,6 +334,18 @@ impl Client {
     pub(crate) async fn time_ms(&mut self) -> Result<u64, ClientError> {
         let (seconds, micros): (u64, u64) = self.ask(&redis::cmd("TIME")).await?;
         Ok(seconds * 1000 + micros / 1000)
+    }
+
+    /// Sends a pipeline like [`Client::ask_all`]. Only its commands on the same key keep their order.
+    pub(crate) async fn ask_in_bulk(
+        &mut self,
+        commands: &redis::Pipeline,
+    ) -> Result<Vec<Value>, ClientError> {
+        if commands.len() > 1 && !self.orders_by_key.swap(true, Ordering::Relaxed) {
+            // A refusal only costs speed, and older nodes know no other order.
+            self.ask_all(redis::pipe().cmd("CASK.ORDER").arg("KEY")).await?;
+        }
+        self.ask_all(commands).await
     }
 
     /// Sends several commands in one pipeline. A rejected one is a [`Value::ServerError`] among the answers.

@@ -153,11 +153,11 @@ impl Router {
                 pipeline.add_command((batch.command)(*index));
             }
             if alone {
-                let outcome = client.ask_all(&pipeline).await;
+                let outcome = client.ask_in_bulk(&pipeline).await;
                 self.note(batch, (addr, indices, outcome), answers, &mut again);
             } else {
                 sending.spawn(async move {
-                    let outcome = client.ask_all(&pipeline).await;
+                    let outcome = client.ask_in_bulk(&pipeline).await;
                     (addr, indices, outcome)
                 });
             }

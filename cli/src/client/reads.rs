@@ -8,7 +8,7 @@ use redis::{Arg, Cmd};
 const READS: &str = "get mget exists ttl pttl expiretime pexpiretime strlen getrange substr type dump getbit \
                      bitcount bitpos bitfield_ro lcs dbsize keys scan randomkey ping echo time info command \
                      cask.status cask.nodes cask.ring cask.tasks cask.events cask.getv cask.prefix \
-                     cask.range cask.cluster";
+                     cask.range cask.cluster cask.order";
 
 /// Commands with the first arguments by which they only read.
 const READS_WITH: [(&str, &str); 7] = [
