@@ -47,6 +47,13 @@ pub enum Profile {
     /// Flushes that drop whole partitions, and walks and copies of cold records, under mixed faults or full
     /// disks.
     Flush,
+    /// Busy Redis clients that check the order of pipelines and messages, on a cluster or on one node that
+    /// another joins. Some seeds upgrade from peer protocol 2, node by node.
+    Order,
+    /// One transaction, and faults at the steps of its parallel commit.
+    Votes,
+    /// No faults, and fixed delays: counts the syncs and round trips of transactions.
+    Counts,
 }
 
 impl Profile {

@@ -8,7 +8,7 @@
 pub mod agreement;
 pub mod clients;
 mod collections;
-mod disk_speed;
+mod disk;
 pub mod faults;
 mod feed;
 pub mod history;

@@ -57,41 +57,6 @@ struct Args {
 impl Args {
     fn attack(&self) -> Attack {
         let planted = self.plant.as_deref();
-        let shows = match planted {
-            Some("TrustDamage") => Profile::Damage,
-            Some("NoTail" | "CleanWhileAway" | "AgedTombstones" | "HideGap") => Profile::Weak,
-            Some("TrustOlderDirectory") => Profile::Restored,
-            Some("EmptyOnPrimaryOnly") => Profile::Flush,
-            Some("AnyAssignment") => Profile::Membership,
-            Some(
-                "ReconcileOlderGeneration" | "OverwriteUnmerged" | "TermsOfTheLostSide" | "ServeUncompared",
-            ) => Profile::Takeover,
-            Some("RefuseAfterOrdering" | "StaysFull") => Profile::Disk,
-            Some("KeepHungDisk" | "TrustSilence") => Profile::Half,
-            Some(
-                "HeadApart" | "TreeIdOfKey" | "OnlyDeleteFrees" | "SweepStage" | "ExpiringPages"
-                | "MergePages" | "PublishedPages" | "LostPageIsEmpty" | "CallAtOwnTime" | "EntryIdOfClock"
-                | "HideExpiredField" | "HeadUnderProtocol1" | "PointerToVersion" | "HeadBeforePages"
-                | "IgnoreReceipt",
-            ) => Profile::Collections,
-            Some(
-                "PopWithoutReceipt"
-                | "ConfirmEarly"
-                | "ReadOnce"
-                | "AbsentUnlocked"
-                | "CommitGuess"
-                | "LateLockWaits"
-                | "UnlockAtPrepare"
-                | "ColdReadUnchecked"
-                | "KeepUndelivered"
-                | "ReportLineOnce"
-                | "CommitAfterRefusal"
-                | "PopForGoneClient"
-                | "RerunInLaterDatabase"
-                | "ScanAgainAtRerun",
-            ) => Profile::Scripts,
-            _ => Profile::Mixed,
-        };
         let scene = match planted {
             Some("AcknowledgePastFailure") => Some(Scene::FailedWrites),
             Some("HeadBeforePages") => Some(Scene::UnheardFailures),
@@ -105,7 +70,64 @@ impl Args {
             Some("MomentWithoutPause" | "MomentWithoutShares" | "ShareAtOwnTime") => Some(Scene::SlowMoments),
             _ => None,
         };
-        Attack { profile: self.faults.unwrap_or(shows), scene: self.scene.or(scene) }
+        Attack { profile: self.faults.unwrap_or(faults_that_show(planted)), scene: self.scene.or(scene) }
+    }
+}
+
+fn faults_that_show(planted: Option<&str>) -> Profile {
+    match planted {
+        Some("TrustDamage") => Profile::Damage,
+        Some("NoTail" | "CleanWhileAway" | "AgedTombstones" | "HideGap") => Profile::Weak,
+        Some("TrustOlderDirectory") => Profile::Restored,
+        Some("EmptyOnPrimaryOnly") => Profile::Flush,
+        Some("AnyAssignment") => Profile::Membership,
+        Some("ReconcileOlderGeneration" | "OverwriteUnmerged" | "TermsOfTheLostSide" | "ServeUncompared") => {
+            Profile::Takeover
+        }
+        Some("RefuseAfterOrdering" | "StaysFull") => Profile::Disk,
+        Some("KeepHungDisk" | "TrustSilence") => Profile::Half,
+        Some(
+            "HeadApart" | "TreeIdOfKey" | "OnlyDeleteFrees" | "SweepStage" | "ExpiringPages" | "MergePages"
+            | "PublishedPages" | "LostPageIsEmpty" | "CallAtOwnTime" | "EntryIdOfClock" | "HideExpiredField"
+            | "HeadUnderProtocol1" | "PointerToVersion" | "HeadBeforePages" | "IgnoreReceipt",
+        ) => Profile::Collections,
+        Some(
+            "PopWithoutReceipt"
+            | "ConfirmEarly"
+            | "ReadOnce"
+            | "AbsentUnlocked"
+            | "CommitGuess"
+            | "LateLockWaits"
+            | "UnlockAtPrepare"
+            | "ColdReadUnchecked"
+            | "KeepUndelivered"
+            | "ReportLineOnce"
+            | "CommitAfterRefusal"
+            | "PopForGoneClient"
+            | "RerunInLaterDatabase"
+            | "ScanAgainAtRerun",
+        ) => Profile::Scripts,
+        Some(
+            "AbortAlone"
+            | "FinishWithoutNote"
+            | "PollKeepsLock"
+            | "PollUnpublished"
+            | "AbortUnpublished"
+            | "MomentIgnoresVotes"
+            | "TimeOfFirstLock"
+            | "DeliverOvertaken"
+            | "ContinueAfterUnknown",
+        ) => Profile::Votes,
+        Some(
+            "ReadPastShare"
+            | "WatchWithinGroup"
+            | "UnlockBeforeMessages"
+            | "ReadBeforeOwnWrites"
+            | "TrustKeyOrder"
+            | "FollowBeforeLog",
+        ) => Profile::Order,
+        Some("LocksOvertake") => Profile::Counts,
+        _ => Profile::Mixed,
     }
 }
 

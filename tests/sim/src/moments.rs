@@ -139,7 +139,11 @@ impl Shared {
         pause(rng, MOMENT_PAUSE_MS).await;
         let (before, began_us) = (self.relayed.load(Ordering::SeqCst), virtual_us());
         let delay = Duration::from_millis(rng.random_range(0..READ_PAUSE_MS));
-        let Some(values) = ask(&self.world, rng, |plane| read_moment(plane, delay)).await else {
+        let Some(values) = ask(&self.world, rng, |plane| {
+            read_moment(plane, TAGS.map(|tag| partition_of(tag.as_bytes())).into(), delay)
+        })
+        .await
+        else {
             return Ok(false);
         };
         let wrong = |why: String| format!("the moment that was asked for at {began_us} us {why}");
@@ -166,15 +170,16 @@ fn relay_key(number: usize) -> Bytes {
 }
 
 /// Returns the values of a new moment, which is read after `delay`; within it, why its pages are wrong.
-async fn read_moment(
+pub(crate) async fn read_moment(
     plane: Arc<Plane>,
+    partitions: Vec<Partition>,
     delay: Duration,
 ) -> Result<Result<BTreeMap<Bytes, Bytes>, String>, Failure> {
     let moment = plane.moments().take(virtual_us()).await?;
     tokio::time::sleep(delay).await;
     let mut values = BTreeMap::new();
     let read = async {
-        for partition in TAGS.map(|tag| partition_of(tag.as_bytes())) {
+        for partition in partitions {
             let records = read_partition(&plane, moment.id, partition).await?;
             let live = || records.iter().filter(|record| record.value.is_some());
             if digest_of(live()) != moment.digests[usize::from(partition)] {

@@ -116,6 +116,8 @@ struct State {
     blocked: BTreeMap<Pair, u32>,
     /// Nodes with slow messages, and the factor.
     slow: BTreeMap<NodeId, u32>,
+    /// The time that every message takes, unless the seed draws it.
+    fixed: Option<Duration>,
     /// Most unanswered calls at one time.
     calls_max: usize,
     heard: BTreeMap<NodeId, Heard>,
@@ -142,6 +144,7 @@ impl SimNetwork {
             next: 0,
             blocked: BTreeMap::new(),
             slow: BTreeMap::new(),
+            fixed: None,
             calls_max: 0,
             heard: BTreeMap::new(),
         };
@@ -220,6 +223,11 @@ impl SimNetwork {
     /// Multiplies the delays of a node's messages, sent and received; 1 is normal.
     pub fn slow_down(&self, id: NodeId, factor: u32) {
         self.state.lock().slow.insert(id, factor);
+    }
+
+    /// Lets each message take exactly this time, so that a duration is a count of round trips.
+    pub(crate) fn fix_delay(&self, delay: Duration) {
+        self.state.lock().fixed = Some(delay);
     }
 
     /// Breaks the connections between two nodes.
@@ -444,7 +452,7 @@ impl State {
             _ => self.rng.random_range(50..1_000),
         };
         let slow = |id| self.slow.get(&id).copied().unwrap_or(1);
-        Duration::from_micros(micros) * slow(from).max(slow(to))
+        self.fixed.unwrap_or(Duration::from_micros(micros)) * slow(from).max(slow(to))
     }
 }
 

@@ -2,11 +2,14 @@
 //! [`sweep`], and dialogues at [`rest`]. They see only the bytes of their connections.
 //!
 //! Seeds shrink limits and time-outs, so that small requests meet them. Where the faults may lose writes,
-//! only transactions run, and must succeed again afterwards.
+//! only transactions run, and must succeed again afterwards. [`pipelines`], [`votes`] and [`counts`] have
+//! seeds of their own.
 
+pub(crate) mod counts;
 mod draw;
 mod messages;
 mod model;
+pub(crate) mod pipelines;
 mod queue;
 mod reply;
 mod request;
@@ -14,10 +17,10 @@ mod rest;
 mod serial;
 mod sweep;
 mod transactions;
+pub(crate) mod votes;
 mod wire;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use caskade_node::config::Settings;
@@ -43,6 +46,7 @@ const EVICTION_PAUSE: Duration = Duration::from_millis(290);
 pub(crate) fn draw_settings(rng: &mut StdRng, settings: &mut Settings) {
     settings.page_bytes = any(rng, &[64, 64, 128, settings.page_bytes]);
     (settings.atomic_keys, settings.return_elements) = (rng.random_ratio(15, 16), rng.random_ratio(15, 16));
+    (settings.ordered_pipelines, settings.repeat_writes) = (rng.random_ratio(3, 4), rng.random_ratio(1, 4));
     settings.max_pipeline = any(rng, &[2, settings.max_pipeline, settings.max_pipeline]);
     settings.request_timeout_ms =
         any(rng, &[300, 1_500, settings.request_timeout_ms, settings.request_timeout_ms]);
@@ -64,7 +68,7 @@ impl RespClients {
         let mut rng = || StdRng::seed_from_u64(seeds.random());
         pace::seed(rng().random());
         shrink_limits(any(&mut rng(), &DIVISORS));
-        let site = Arc::new(Site { world: world.clone(), tags, stopped: false.into(), numbers: 2.into() });
+        let site = Arc::new(Site::new(world, tags));
         let transactions = Transactions::new(&site);
         let work = |only_reads| tokio::spawn(transactions.clone().work(rng(), only_reads));
         let mut tasks = Vec::from([true, false, false, false].map(work));
@@ -93,7 +97,7 @@ impl RespClients {
     /// # Errors
     /// A client has had a wrong reply.
     pub(crate) async fn stop(&mut self) -> Result<(), String> {
-        self.site.stopped.store(true, Ordering::SeqCst);
+        self.site.stop();
         shrink_limits(1);
         #[cfg(debug_assertions)]
         caskade_engine::mutation::stage_copies_above(u64::MAX);

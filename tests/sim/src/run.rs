@@ -1,6 +1,7 @@
 //! Runs one simulation: forms a cluster, injects faults while clients use it, ends the faults, and checks the
 //! invariants and the replies.
 
+mod commits;
 mod flush;
 mod restored;
 
@@ -38,6 +39,8 @@ use crate::world::{Shape, SimNode, World};
 const FEW_PARTITIONS: u16 = 128;
 #[cfg(debug_assertions)]
 const EVERY_PARTITION: u64 = 16;
+/// One seed in so many has peer protocol 2, whose commit an upgrade still uses.
+const PROTOCOL_2_EVERY: u64 = 7;
 /// Time limits for a cluster to form, and to heal.
 const FORM_MAX: Duration = Duration::from_secs(120);
 const HEAL_MAX: Duration = Duration::from_secs(180);
@@ -196,6 +199,9 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
     if profile == Profile::Flush {
         return flush::simulate(rng).await;
     }
+    if matches!(profile, Profile::Order | Profile::Votes | Profile::Counts) {
+        return commits::simulate(seed, rng, profile).await;
+    }
     let nodes = *[3, 3, 3, 4, 4, 5].get(rng.random_range(0..6)).unwrap_or(&3);
     let (replicas, formed) = (if rng.random_ratio(1, 6) { 3 } else { 2 }, rng.random_ratio(7, 8));
     let rebuild_delay_ms = *[100, 1_500, 300_000].get(rng.random_range(0..3)).unwrap_or(&300_000);
@@ -212,6 +218,7 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
     let is_old = asked == Profile::Collections && profile == Profile::Membership && rng.random();
     let shape = Shape { nodes, replicas, formed, rebuild_delay_ms, sync_pause, sync, takeovers, is_old };
     let mut settings = Settings::default();
+    settings.protocol_max = if seed.is_multiple_of(PROTOCOL_2_EVERY) { 2 } else { 0 };
     if asked == Profile::Scripts {
         crate::resp::draw_settings(&mut rng, &mut settings);
     }

@@ -53,6 +53,8 @@ struct State {
     reset: Option<Instant>,
     /// Whether the client's buffer is full for good.
     is_stalled: bool,
+    /// Whether bytes are neither fragmented nor delayed.
+    is_steady: bool,
 }
 
 /// One end of a connection.
@@ -70,7 +72,14 @@ impl Socket {
     /// Creates the ends of the client and of the node.
     pub(crate) fn pair(seed: u64) -> [Self; 2] {
         let (rng, ways) = (StdRng::seed_from_u64(seed), Default::default());
-        let state = Arc::new(Mutex::new(State { rng, ways, left: None, reset: None, is_stalled: false }));
+        let state = Arc::new(Mutex::new(State {
+            rng,
+            ways,
+            left: None,
+            reset: None,
+            is_stalled: false,
+            is_steady: false,
+        }));
         [false, true].map(|is_of_node| Self {
             state: state.clone(),
             is_of_node,
@@ -80,10 +89,14 @@ impl Socket {
 
     /// Sends the first of these bytes, and returns their number.
     pub(crate) fn send_some(&self, bytes: &[u8]) -> usize {
-        let State { rng, ways, .. } = &mut *self.state.lock();
-        let is_split = bytes.len() > 1 && rng.random_ratio(1, 6);
+        let State { rng, ways, is_steady, .. } = &mut *self.state.lock();
+        let is_split = !*is_steady && bytes.len() > 1 && rng.random_ratio(1, 6);
         let count = if is_split { rng.random_range(1..bytes.len()) } else { bytes.len() };
-        let delay = Duration::from_millis(if rng.random_ratio(1, 4) { rng.random_range(1..8) } else { 0 });
+        let delay = Duration::from_millis(if !*is_steady && rng.random_ratio(1, 4) {
+            rng.random_range(1..8)
+        } else {
+            0
+        });
         let way = &mut ways[usize::from(self.is_of_node)];
         if way.end.is_some() && !self.is_of_node {
             return bytes.len();
@@ -92,6 +105,11 @@ impl Socket {
         tracing::trace!(self.is_of_node, bytes = ?segment.1);
         way.segments.push_back(segment);
         count
+    }
+
+    /// Lets each write arrive whole, and as early as possible.
+    pub(crate) fn steady(&self) {
+        self.state.lock().is_steady = true;
     }
 
     /// Ends what this side sends.

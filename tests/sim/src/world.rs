@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_engine::history::HistoryLimits;
-use caskade_engine::replicated::{Store, TakenGroup};
+use caskade_engine::replicated::Store;
 use caskade_engine::testing::FaultyFileSystem;
 use caskade_engine::{Options, SyncPolicy};
 use caskade_node::cluster::operations::AdminOperation;
@@ -30,7 +30,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use crate::agreement::ModelLog;
-use crate::disk_speed::DiskSpeed;
+use crate::disk::{DiskSpeed, run_disk};
 use crate::machine::{Clocks, Handle, SimMachine};
 use crate::network::SimNetwork;
 use crate::socket::Socket;
@@ -54,8 +54,6 @@ const HISTORY_WITH_PAGES_BYTES_MAX: u64 = 256 << 20;
 const TOMBSTONE_KEEP_S: [u64; 5] = [0, 0, 0, 3, 3600];
 /// Connections that wait for a paused node.
 const BACKLOG: usize = 128;
-/// Pause between two merges and checks for hint files.
-const MAINTENANCE_PAUSE: Duration = Duration::from_secs(3);
 
 /// Members of a formed cluster that are placed in the ring one after the other; further ones are placed at
 /// once.
@@ -230,7 +228,8 @@ impl World {
         // A front end applies this limit.
         settings.history_bytes = HISTORY_WITH_PAGES_BYTES_MAX;
         (settings.replicas, settings.sync) = (shape.replicas, shape.sync);
-        (settings.rebuild_delay_ms, settings.protocol_max) = (shape.rebuild_delay_ms, shape.is_old.into());
+        settings.rebuild_delay_ms = shape.rebuild_delay_ms;
+        settings.protocol_max = if shape.is_old { 1 } else { settings.protocol_max };
         (settings.disk_low, settings.disk_minimum) = (Mark::Bytes(DISK_LOW), Mark::Bytes(DISK_MINIMUM));
         settings.history_keep_s = HISTORY_KEEP_S[(seed % HISTORY_KEEP_S.len() as u64) as usize];
         settings.tombstone_keep_s = TOMBSTONE_KEEP_S[(seed % TOMBSTONE_KEEP_S.len() as u64) as usize];
@@ -269,6 +268,12 @@ impl World {
             world.start(number);
         }
         world
+    }
+
+    /// Draws the seed of a cluster that keeps a long history, or none.
+    pub(crate) fn draw_seed(rng: &mut StdRng, has_history: bool) -> u64 {
+        let kinds = HISTORY_KEEP_S.len() as u64;
+        u64::from(rng.random::<u32>()) * kinds + if has_history { kinds - 1 } else { 0 }
     }
 
     /// Founds the cluster: with its first node alone, or with all of them, each with its empty share.
@@ -608,47 +613,4 @@ fn settling(state: &ClusterState) -> Vec<Change> {
         }
     }
     changes
-}
-
-/// Does the work of an engine's threads: commits waiting appends, and merges at intervals.
-async fn run_disk(
-    machine: Arc<SimMachine>,
-    engine: Store,
-    sync: SyncPolicy,
-    seed: u64,
-    speed: Arc<DiskSpeed>,
-) {
-    let mut rng = StdRng::seed_from_u64(seed);
-    let mut maintained = Instant::now();
-    loop {
-        // Only a step of the machine can append: an idle disk needs no timers.
-        while sync == SyncPolicy::Always
-            && engine.waiting_bytes() == 0
-            && maintained.elapsed() < MAINTENANCE_PAUSE
-        {
-            machine.next_step().await;
-        }
-        let longest = speed.sync_pause_us();
-        let (idle, busy) = (rng.random_range(0..=longest / 2), rng.random_range(longest / 4..=longest / 2));
-        tokio::time::sleep(Duration::from_micros(idle)).await;
-        let group = if sync == SyncPolicy::Always { engine.take_appends() } else { None };
-        // Appends that arrive while the disk is busy wait for the next group.
-        tokio::time::sleep(Duration::from_micros(busy)).await;
-        speed.responds().await;
-        match sync {
-            SyncPolicy::Always => group.into_iter().for_each(TakenGroup::commit),
-            // The next append reports a failure.
-            _ => drop(engine.sync()),
-        }
-        if maintained.elapsed() >= MAINTENANCE_PAUSE {
-            maintained = Instant::now();
-            // Stores that sync late are merged completely, so that tombstones are dropped as soon as they may
-            // be.
-            let result = if sync == SyncPolicy::Always { engine.run_once() } else { engine.merge() };
-            // The next append reports a full or failed disk.
-            if let Err(error) = result {
-                tracing::info!(%error, "no merge");
-            }
-        }
-    }
 }

@@ -17,6 +17,9 @@ const HALF: u64 = 40;
 const COLLECTIONS: u64 = 11;
 const RESP: u64 = 44;
 const FLUSH: u64 = 30;
+const ORDER: u64 = 24;
+const VOTES: u64 = 48;
+const COUNTS: u64 = 4;
 /// Seeds within which every planted bug must be found.
 const BUG_SEEDS_MAX: u64 = 2_000;
 /// Bugs that few seeds show, each with the first such seed, which is tried before the search. A change of the
@@ -145,6 +148,21 @@ fn seed_replays_with_equal_bytes_at_equal_times() {
 #[test]
 fn flush_removes_every_earlier_key_and_no_later_one() {
     must_be_clean("flush", FLUSH);
+}
+
+#[test]
+fn pipelines_and_messages_keep_their_order() {
+    must_be_clean("order", ORDER);
+}
+
+#[test]
+fn parallel_commit_takes_effect_once_whichever_step_fails() {
+    must_be_clean("votes", VOTES);
+}
+
+#[test]
+fn transaction_waits_for_one_sync_and_shares_it() {
+    must_be_clean("counts", COUNTS);
 }
 
 /// 10282: a copy returns with an unacknowledged write that is older than `history_keep_s`.

@@ -7,6 +7,11 @@ pub(super) fn words(line: &str) -> Words {
     line.split_whitespace().map(str::to_owned).collect()
 }
 
+/// Returns commands that have semicolons between them.
+pub(super) fn lines(text: &str) -> Vec<Words> {
+    text.split(';').map(words).collect()
+}
+
 /// Returns the EVAL of a script. `rest` begins with the number of its keys.
 pub(super) fn eval(script: &str, rest: &str) -> Words {
     [vec!["EVAL".to_owned(), script.to_owned()], words(rest)].concat()

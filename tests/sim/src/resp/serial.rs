@@ -7,9 +7,6 @@ use super::model::{Model, Setting};
 use super::reply::Reply;
 use super::request::Request;
 
-/// Whether a connection orders all its requests, and not only those that name a common key.
-const ORDERS_ALL_KEYS: bool = false;
-
 /// A request that was not refused.
 #[derive(Clone)]
 pub(super) struct Event {
@@ -30,7 +27,7 @@ impl fmt::Debug for Event {
 }
 
 /// Returns whether a request takes effect after an earlier one of its pipeline.
-fn must_follow(earlier: &Event, later: &Event) -> bool {
+fn must_follow(earlier: &Event, later: &Event, orders_all: bool) -> bool {
     let (one, other) = (&earlier.request, &later.request);
     let is_related = || {
         let shares_key =
@@ -40,16 +37,17 @@ fn must_follow(earlier: &Event, later: &Event) -> bool {
     earlier.called == later.called
         && earlier.answered < later.answered
         && earlier.reply.is_some()
-        && (ORDERS_ALL_KEYS || is_related())
+        && (orders_all || is_related())
 }
 
-/// Checks the events of a group.
+/// Checks the events of a group. `orders_all`: a connection also orders requests without a common key.
 ///
 /// # Errors
 /// No order explains them.
-pub(super) fn check(events: &mut [Event]) -> Result<(), String> {
+pub(super) fn check(events: &mut [Event], orders_all: bool) -> Result<(), String> {
     events.sort_by_key(|event| event.answered);
     let places = |event: &Event| (event.called, event.reply.as_ref().map(|_| event.answered));
+    let must_follow = |earlier: &Event, later: &Event| must_follow(earlier, later, orders_all);
     crate::order::search_constrained(events, places, must_follow, |event, model: &Model| {
         let fits = |expected: &Reply| {
             event.reply.as_ref().is_none_or(|reply| reply.fits(expected, event.setting.is_resp3))
@@ -72,7 +70,7 @@ mod tests {
             called,
             answered,
         };
-        check(&mut Vec::from_iter(all.iter().zip(10..).map(event))).is_ok()
+        check(&mut Vec::from_iter(all.iter().zip(10..).map(event)), true).is_ok()
     }
 
     #[test]
@@ -85,6 +83,13 @@ mod tests {
     fn read_sees_the_write_before_it_in_its_pipeline() {
         let can_miss = |called| is_possible(&[(0, "SET {a} 7", "+OK"), (called, "GET {a}", "$-1")]);
         assert!(can_miss(1) && !can_miss(0));
+    }
+
+    #[test]
+    fn two_pipelines_cannot_both_miss_the_write_of_the_other() {
+        let first = [(0, "SET {a} 7", "+OK"), (0, "GET {b}", "$-1"), (1, "SET {b} 7", "+OK")];
+        let can_see = |seen| is_possible(&[&first[..], &[(1, "GET {a}", seen)]].concat());
+        assert!(can_see("+7") && !can_see("$-1"));
     }
 
     #[test]

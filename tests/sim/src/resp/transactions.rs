@@ -244,7 +244,7 @@ impl Transactions {
             let mut events = group.events.lock();
             count += events.len() as u64;
             if is_ordered {
-                serial::check(&mut events)?;
+                serial::check(&mut events, self.site.world.lock().settings.ordered_pipelines)?;
             }
         }
         Ok(count)

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use caskade_engine::slots::{Partition, partition_of};
 use parking_lot::Mutex;
-use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
 use tokio::io::AsyncReadExt as _;
 use tokio::time::{sleep, timeout};
 
@@ -36,6 +37,30 @@ pub(super) struct Site {
 }
 
 impl Site {
+    pub(super) fn new(world: &Arc<Mutex<World>>, tags: Vec<String>) -> Self {
+        Self { world: world.clone(), tags, stopped: false.into(), numbers: 2.into() }
+    }
+
+    /// Returns the partition of a key, and the nodes of its copies with the primary first.
+    pub(super) fn copies_of(&self, key: &str) -> (Partition, Vec<usize>) {
+        let (world, partition) = (self.world.lock(), partition_of(key.as_bytes()));
+        let replicas = &world.log.state().partitions[usize::from(partition)].replicas;
+        (
+            partition,
+            replicas.iter().filter_map(|it| world.nodes.iter().position(|node| node.id == it.node)).collect(),
+        )
+    }
+
+    /// Connects to a node that must listen, without random delays.
+    pub(super) fn connect_steadily(&self, node: usize) -> Result<Wire, String> {
+        let wire = self.connect_to(node, &mut StdRng::seed_from_u64(0));
+        wire.inspect(|wire| wire.socket.steady()).ok_or_else(|| format!("node {node} does not listen"))
+    }
+
+    pub(super) fn stop(&self) {
+        self.stopped.store(true, Ordering::SeqCst);
+    }
+
     pub(super) fn is_stopped(&self) -> bool {
         self.stopped.load(Ordering::SeqCst)
     }
@@ -145,8 +170,13 @@ impl Wire {
     /// Sends commands, and returns the replies that arrive.
     pub(super) async fn exchange(&mut self, commands: &[Words]) -> Vec<Reply> {
         self.send(commands);
+        self.replies(commands.len()).await
+    }
+
+    /// Returns so many replies, or those that arrive.
+    pub(super) async fn replies(&mut self, count: usize) -> Vec<Reply> {
         let mut replies = Vec::new();
-        while replies.len() < commands.len()
+        while replies.len() < count
             && let Some(reply) = self.read_within(PATIENCE).await
         {
             replies.push(reply);

@@ -1,0 +1,112 @@
+//! The clusters and the faults of [`Profile::Order`], [`Profile::Votes`] and [`Profile::Counts`].
+
+use std::sync::Arc;
+
+use caskade_engine::SyncPolicy;
+use caskade_node::config::Settings;
+use futures::future::try_join;
+use parking_lot::Mutex;
+use rand::RngExt;
+use rand::rngs::StdRng;
+
+use super::{FORM_MAX, Failed, HEAL_MAX, Report, apply_faults, wait_equal, wait_healed};
+use crate::faults::{Attack, Fault, Profile};
+use crate::invariants;
+use crate::pace::{self, Pace};
+use crate::resp::counts;
+use crate::resp::pipelines::Pipelines;
+use crate::resp::votes::Ambush;
+use crate::schedule::{Schedule, draw};
+use crate::world::{Shape, World};
+
+/// Length of an attack, in milliseconds.
+const LENGTH_MS: u64 = 5_000;
+/// One seed of [`Profile::Order`] in so many is an upgrade.
+const UPGRADE_EVERY: u64 = 12;
+
+/// Runs one seed.
+pub(super) async fn simulate(seed: u64, mut rng: StdRng, profile: Profile) -> Result<Report, Failed> {
+    let nodes = match profile {
+        Profile::Votes => 5,
+        _ if seed % 3 == 1 => 1,
+        _ => 3,
+    };
+    let (sync_pause, sync, takeovers, is_old) = (Shape::SYNC_PAUSE, SyncPolicy::Always, false, false);
+    // With one copy, a join gives followers only to the partitions that move.
+    let replicas = if nodes == 1 { rng.random_range(1..=2) } else { 2 };
+    let shape = Shape {
+        nodes,
+        replicas,
+        formed: true,
+        rebuild_delay_ms: 300_000,
+        sync_pause,
+        sync,
+        takeovers,
+        is_old,
+    };
+    let (mut settings, upgrades) =
+        (Settings::default(), profile == Profile::Order && seed.is_multiple_of(UPGRADE_EVERY));
+    settings.protocol_max = if upgrades { 2 } else { 0 };
+    let has_history = match profile {
+        Profile::Votes => Ambush::needs_history(seed),
+        _ => profile == Profile::Order && rng.random_ratio(1, 4),
+    };
+    let mut world = World::with_settings(World::draw_seed(&mut rng, has_history), &shape, settings);
+    world.settings.protocol_max = 0;
+    pace::set(Pace::Fast);
+    let (trace, world) = (world.trace(), Arc::new(Mutex::new(world)));
+    let phases = async {
+        wait_healed(&world, &mut invariants::watched(), FORM_MAX).await?;
+        let (operations, faults) = match profile {
+            Profile::Counts => (counts::check(&world, seed).await?, 0),
+            Profile::Votes => ambush(&world, seed, &mut rng).await?,
+            _ => order(&world, &mut rng, upgrades).await?,
+        };
+        wait_equal(&world).await?;
+        let simulated_ms = world.lock().began.elapsed().as_millis() as u64;
+        Ok(Report { operations, faults, simulated_ms, ..Report::default() })
+    };
+    phases.await.map_err(|why| Failed { why, trace: trace.lines() })
+}
+
+async fn attack(world: &Arc<Mutex<World>>, schedule: &Schedule, at_end: impl FnOnce()) -> Result<(), String> {
+    let mut watched = invariants::watched();
+    apply_faults(world, &mut watched, schedule, LENGTH_MS).await?;
+    at_end();
+    world.lock().heal();
+    wait_healed(world, &mut watched, HEAL_MAX).await
+}
+
+/// Returns the numbers of the requests and of the faults.
+async fn ambush(world: &Arc<Mutex<World>>, seed: u64, rng: &mut StdRng) -> Result<(u64, u64), String> {
+    let ambush = Ambush::new(world, seed, rng).await?;
+    let schedule = ambush.schedule(rng);
+    let ((), replies) = try_join(attack(world, &schedule, || {}), ambush.play()).await?;
+    ambush.check(rng, &replies).await?;
+    Ok((1, schedule.len() as u64))
+}
+
+async fn order(world: &Arc<Mutex<World>>, rng: &mut StdRng, upgrades: bool) -> Result<(u64, u64), String> {
+    let nodes = world.lock().nodes.len();
+    let mut schedule = match nodes {
+        1 => of_one_node(rng),
+        _ if upgrades => (0..nodes).map(|node| (1_200 * (node as u64 + 1), Fault::Restart(node))).collect(),
+        _ => draw(rng, Attack { profile: Profile::Mixed, scene: None }, nodes, LENGTH_MS),
+    };
+    schedule.retain(|(due, _)| *due < 2 * LENGTH_MS);
+    let pipelines = Pipelines::new(world, rng.random(), !upgrades);
+    try_join(attack(world, &schedule, || pipelines.stop()), pipelines.run()).await?;
+    Ok((pipelines.finish(rng).await?, schedule.len() as u64))
+}
+
+/// Draws faults for a node whose log orders all writes, until a slow node joins.
+fn of_one_node(rng: &mut StdRng) -> Schedule {
+    let (lost_ms, joins_ms) = (rng.random_range(500..1_500), rng.random_range(2_500..3_500));
+    vec![
+        (0, Fault::SlowDisk(0, rng.random_range(20..200))),
+        (lost_ms, if rng.random() { Fault::PowerLoss(0) } else { Fault::Kill(0) }),
+        (lost_ms + 50, Fault::Restart(0)),
+        (joins_ms, Fault::Join),
+        (joins_ms, Fault::Slow(1, rng.random_range(1..60))),
+    ]
+}
