@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures pipelines against Redis, Valkey and another build.
+"""Measures the price of ordered pipelines and of repeated writes, for docs/performance.md.
 
 Loads all sides in turn as tests/speed.py does, and prints medians of the servers' processor time for a request and
 of the throughput. `one` needs redis-server-8 and valkey-server in PATH. Servers are on loopback.
@@ -41,8 +41,31 @@ def scattered(stack: contextlib.ExitStack) -> None:
     speed.sets_and_gets(both_builds(stack, "proxy"), {16: 200_000})
 
 
+def foreign_tag(cluster: Cluster) -> str:
+    """Returns a hash tag of which the first node has no copy, so that it forwards each write, and does no more."""
+    for tag in (f"{{{number}}}" for number in range(100)):
+        # `key where` fails for a key that does not exist.
+        speed.run("redis-cli", "-p", cluster.ports[0], "set", tag, 1, check=True)
+        if f":{cluster.ports[0]}" not in cluster.caskctl(f"key where {tag}"):
+            return tag
+    raise SystemExit("the first node has a copy of each of 100 keys")
+
+
+def repeated(stack: contextlib.ExitStack) -> None:
+    """SETs that a node of three forwards: `repeat_writes = true` against `false`."""
+    pair = [Cluster(stack, ARGS.caskd, 3, f"--repeat-writes={value} {ARGS.flags}") for value in ("false", "true")]
+    keys = [f"{foreign_tag(cluster)}:__rand_int__" for cluster in pair]
+    loads = [(cluster.servers(), ["-r", speed.KEYS, "SET", key, speed.VALUE]) for cluster, key in zip(pair, keys)]
+    requests, rounds = round(50_000 * ARGS.scale), []
+    for _ in range(ARGS.rounds):
+        rounds.append([figure for servers, load in loads for figure in speed.measure(servers, requests, load)])
+    speed.print_row("all forwarded, to one partition", rounds)
+    load = ["-t", "SET", "-d", len(speed.VALUE), "-r", speed.KEYS]
+    speed.compare("scattered keys, two thirds forwarded", [cluster.servers() for cluster in pair], 50_000, *load)
+
+
 if __name__ == "__main__":
-    cases = {case.__name__: case for case in (one, moved, scattered)}
+    cases = {case.__name__: case for case in (one, moved, scattered, repeated)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("cases", nargs="+", choices=cases)
     parser.add_argument("--caskd", type=Path, default=Path("target/release/caskd"), help="caskctl is beside it")
