@@ -66,7 +66,6 @@ impl Args {
             Some("SplitBatch") => Some(Scene::SlowThenDead),
             Some("HideAbandoned") => Some(Scene::DeposedThenLast),
             Some("LateLock") => Some(Scene::LateMessages),
-            Some("WalkPastPrepared") => Some(Scene::WalkAfterRestart),
             Some("MomentWithoutPause" | "MomentWithoutShares" | "ShareAtOwnTime") => Some(Scene::SlowMoments),
             _ => None,
         };
@@ -98,7 +97,6 @@ fn faults_that_show(planted: Option<&str>) -> Profile {
             | "AbsentUnlocked"
             | "CommitGuess"
             | "LateLockWaits"
-            | "UnlockAtPrepare"
             | "ColdReadUnchecked"
             | "KeepUndelivered"
             | "ReportLineOnce"
@@ -109,6 +107,8 @@ fn faults_that_show(planted: Option<&str>) -> Profile {
         ) => Profile::Scripts,
         Some(
             "AbortAlone"
+            | "UnlockAtPrepare"
+            | "WalkPastPrepared"
             | "FinishWithoutNote"
             | "PollKeepsLock"
             | "PollUnpublished"
@@ -120,6 +120,7 @@ fn faults_that_show(planted: Option<&str>) -> Profile {
         ) => Profile::Votes,
         Some(
             "ReadPastShare"
+            | "RevealPrepared"
             | "WatchWithinGroup"
             | "UnlockBeforeMessages"
             | "ReadBeforeOwnWrites"

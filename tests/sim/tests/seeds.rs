@@ -27,10 +27,10 @@ const BUG_SEEDS_MAX: u64 = 2_000;
 const RARE_BUGS: [(&str, u64); 6] = [
     ("OverwriteUnmerged", 207),
     ("ForgetfulVoter", 140),
-    ("NoFencing", 23),
-    ("RevealPrepared", 54),
+    ("NoFencing", 73),
     ("HideAbandoned", 11),
-    ("SplitBatch", 39),
+    ("SplitBatch", 28),
+    ("AcknowledgePastFailure", 27),
 ];
 /// The same for the bugs of collections, whose seeds take the kinds of faults in turn.
 const BUGS_OF_COLLECTIONS: [(&str, u64); 15] = [
@@ -47,8 +47,8 @@ const BUGS_OF_COLLECTIONS: [(&str, u64); 15] = [
     ("HideExpiredField", 2),
     ("HeadUnderProtocol1", 15),
     ("PointerToVersion", 10),
-    ("HeadBeforePages", 2),
-    ("IgnoreReceipt", 50),
+    ("HeadBeforePages", 90),
+    ("IgnoreReceipt", 11),
 ];
 
 fn simulate(args: &[&str]) -> (bool, String) {

@@ -306,7 +306,8 @@ impl Cells {
     ) {
         // The primaries of different terms may use equal numbers.
         let chain = chain.wrapping_add(u64::from(term).wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        let chain = NonZeroU64::new(chain.max(1)).filter(|_| !planted(Mutation::HeadBeforePages));
+        let has_gaps = planted(Mutation::HeadBeforePages) || planted(Mutation::AcknowledgePastFailure);
+        let chain = NonZeroU64::new(chain.max(1)).filter(|_| !has_gaps);
         let cells = Arc::clone(self);
         self.cell(partition).appending.fetch_add(1, Ordering::AcqRel);
         self.shared.engine.enqueue_in(chain, records, time_ms, move |result| {

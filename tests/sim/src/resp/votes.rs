@@ -48,13 +48,16 @@ enum Scene {
     LateMessage,
     /// The first write of a pipeline never arrives.
     LostWrite,
+    /// The participant is only read, and the decider's share arrives late.
+    LateWrite,
     Drawn,
 }
 
 impl Scene {
     fn of(seed: u64) -> Self {
         use Scene::{
-            LateMember, LateMessage, LateVote, LostAbort, LostAnswer, LostFinish, LostWrite, UnpublishedVote,
+            LateMember, LateMessage, LateVote, LateWrite, LostAbort, LostAnswer, LostFinish, LostWrite,
+            UnpublishedVote,
         };
         let all = [
             LostAnswer,
@@ -65,6 +68,7 @@ impl Scene {
             LateMember,
             LateMessage,
             LostWrite,
+            LateWrite,
         ];
         all.get(seed as usize % (2 * all.len())).copied().unwrap_or(Self::Drawn)
     }
@@ -131,6 +135,7 @@ impl Ambush {
             Scene::LateMember => vec![(5, Block(decider, entry)), (900, Open(decider, entry))],
             Scene::LateMessage => vec![(100, Block(other, entry)), (3_000, Open(other, entry))],
             Scene::LostWrite => vec![(0, Block(entry, other)), (50, Kill(other))],
+            Scene::LateWrite => vec![(25, Block(entry, decider)), (900, Open(entry, decider))],
             Scene::Drawn => {
                 let mut schedule = Vec::from_iter((0..rng.random_range(1..5)).flat_map(|_| self.draw(rng)));
                 schedule.sort_by_key(|(due, _)| *due);
@@ -170,6 +175,7 @@ impl Ambush {
         let Ok(mut wire) = self.site.connect_steadily(*entry) else { return Ok(Replies(Vec::new())) };
         let replies = match self.scene {
             Scene::LateMember => self.join_late().await.map(|()| Vec::new())?,
+            Scene::LateWrite => self.write_late().await.map(|()| Vec::new())?,
             Scene::LateMessage => self.announce_late().await?,
             Scene::LostWrite => {
                 let replies =
@@ -184,12 +190,40 @@ impl Ambush {
             _ => {
                 let replies = wire.exchange(&lines(&format!("MULTI; INCR {a}; INCR {b}; EXEC"))).await;
                 if let Some(Reply::List(_)) = replies.get(3) {
-                    self.check_moment().await?;
+                    try_join(self.check_moment(), self.check_walk()).await?;
                 }
                 vec![replies.get(3).cloned()]
             }
         };
         Ok(Replies(replies))
+    }
+
+    /// Checks that a walk sees an acknowledged transaction.
+    async fn check_walk(&self) -> Result<(), String> {
+        let Ok(mut wire) = self.site.connect_steadily(self.nodes[4]) else { return Ok(()) };
+        match wire.ask("DBSIZE").await {
+            Some(Reply::Int(count @ ..2)) => {
+                Err(format!("a walk finds {count} keys of an acknowledged transaction"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that a key which a transaction has only read stays locked until its commit.
+    async fn write_late(&self) -> Result<(), String> {
+        let [written, read] = self.keys.each_ref().map(|it| format!("{{{it}}}x"));
+        let (mut slow, mut fast) =
+            (self.site.connect_steadily(self.nodes[0])?, self.site.connect_steadily(self.nodes[3])?);
+        slow.send(&lines(&format!("MULTI; EXISTS {read}; INCR {written}; EXEC")));
+        sleep(PAUSE).await;
+        let chased = [fast.ask(&format!("INCR {read}")).await, fast.ask(&format!("EXISTS {written}")).await];
+        let (missed, done) = (Reply::Int(0), Reply::Int(1));
+        let is_first = slow.replies(4).await.pop() == Some(Reply::List(vec![missed.clone(), done.clone()]));
+        if is_first && chased == [Some(done), Some(missed)] {
+            Err("two clients miss each other's writes".into())
+        } else {
+            Ok(())
+        }
     }
 
     /// Checks that a moment has an acknowledged transaction, if one can be taken.
