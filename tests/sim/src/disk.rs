@@ -113,8 +113,7 @@ pub(crate) async fn run_disk(
         if maintained.elapsed() >= MAINTENANCE_PAUSE {
             speed.responds().await;
             maintained = Instant::now();
-            // Stores that sync late are merged completely, so that tombstones are dropped as soon as they may
-            // be.
+            // With a weak sync policy the merge is complete, so that it drops tombstones as early as allowed.
             let result = if sync == SyncPolicy::Always { engine.run_once() } else { engine.merge() };
             // The next append reports a full or failed disk.
             if let Err(error) = result {
@@ -124,7 +123,7 @@ pub(crate) async fn run_disk(
     }
 }
 
-/// Waits as the thread of a log does: anew whenever the appends become more urgent.
+/// Waits until a sync is due. As in the log's thread, a more urgent append restarts the wait.
 async fn wait_until_due(machine: &SimMachine, engine: &Store, sync_time: Duration) {
     while let Some(urgency) = engine.urgency().filter(|it| !it.wait(sync_time).is_zero()) {
         let due = Instant::now() + urgency.wait(sync_time);

@@ -269,8 +269,8 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
 
     /// Starts the requests that may start, and writes the replies that are complete. `before`: the last halt.
     async fn advance(&mut self, before: Halt) -> io::Result<Halt> {
-        // No input is read while requests wait to start, and their client may have given up meanwhile. An
-        // early look tells that from a client that has closed its side right behind a long pipeline.
+        // No input is read while requests wait to start, and their client may have given up meanwhile.
+        // Check the socket early, so that a half-close right after a long pipeline is not mistaken for that.
         if before != Halt::OutOfInput && self.pipeline.age() >= HALF_CLOSE_WITHIN / 50 {
             self.note_side(self.side());
         }

@@ -26,7 +26,7 @@ use crate::partition::{Cut, Phase, record};
 pub(super) const MOMENTS_MAX: usize = 8;
 /// Time after its last use at which a moment ends by itself.
 pub(super) const UNUSED_MS: u64 = 30_000;
-/// Longest wait of a check for the decisions of transactions, and the pause between its looks at them.
+/// Longest wait of a check for the decisions of transactions, and the interval at which it polls them.
 const DECISIONS_MS: u64 = 500;
 const DECISIONS_PAUSE: Duration = Duration::from_millis(2);
 /// Bytes of records after which a page ends.

@@ -15,7 +15,7 @@ use crate::frontend::pipeline::{LARGE_BYTES, OUT_BYTES_MAX};
 use crate::frontend::resp::client::Replies;
 use crate::frontend::resp::parser::{Args, Batch};
 
-/// Answers the GET at the begin of the batch, and those behind it. Returns their number. The connection has
+/// Answers the GET at the start of the batch, and those behind it. Returns their number. The connection has
 /// no command in flight.
 pub(in crate::frontend::resp) fn answer_gets(
     get: &Command,
