@@ -6,6 +6,7 @@
 //! the mirror equals the one that its primary computed. Where it does not, because the nodes no longer have a
 //! tombstone, the partition is copied as a whole.
 
+pub(crate) mod continuity;
 mod moment;
 
 use std::io::{self, Write as _};
@@ -128,10 +129,22 @@ pub(crate) async fn update<M: Mirror>(
     mirror: &M,
     budget: &Budget,
 ) -> anyhow::Result<Updated> {
+    update_from(addr, what, mirror, budget, false).await
+}
+
+/// Does what [`update`] does. A mirror that `is_near` the cluster already takes its moment at once, and so
+/// asks only for the partitions that have changed.
+pub(crate) async fn update_from<M: Mirror>(
+    addr: &Addr,
+    what: &'static str,
+    mirror: &M,
+    budget: &Budget,
+    is_near: bool,
+) -> anyhow::Result<Updated> {
     let sources = Source::several(addr, CONNECTIONS, budget).await?;
     // The first address may be that of a node that fails meanwhile.
     let nodes: Vec<Addr> = sources.first().map_or(&[][..], Source::nodes).iter().rev().cloned().collect();
-    let mut copied = catch_up(addr, what, mirror, &sources).await?;
+    let mut copied = if is_near { Copied::default() } else { catch_up(addr, what, mirror, &sources).await? };
     let (mut lost, mut deadline) = (0, Instant::now() + MOMENT_PATIENCE);
     for node in nodes.iter().cycle() {
         match moment::reach(node, mirror).await {

@@ -1,8 +1,7 @@
 //! The store with a cluster's newest records, which each backup in a directory continues.
 //!
 //! Its folder is `records`, or `records-2` and so on if that name is not ours or of another cluster. An
-//! update compares keys and versions only. That suffices while a version has one content, so not across a
-//! takeover, and not after all nodes have started from older copies of their directories.
+//! update compares keys and versions only, so a takeover empties the store.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -13,27 +12,21 @@ use caskade_api::Status;
 use caskade_engine::listed::{MARKER, files_by_name};
 use caskade_engine::options::Budget;
 use caskade_engine::replicated::Store;
-use caskade_engine::slots::Partition;
-use caskade_engine::{ContentSum, OpenError, Options, SyncPolicy};
-use caskade_kv::collection::add_content;
+use caskade_engine::{OpenError, Options, SyncPolicy};
 use tokio::task::block_in_place;
 
 use super::contents::difference;
 use super::description::Description;
 use super::folder::{Folder, files_of};
 use super::owner::{Owner, is_real_folder, is_taken, remove_files};
-use super::records::Records as _;
-use crate::client::{Addr, Client};
+use crate::client::Addr;
 use crate::compressed::file_system;
+use crate::mirror::continuity::{is_continued, partitions_of_other_content, runs};
 use crate::mirror::{self, Updated};
-use crate::partitions::Source;
-use crate::task::each_partition;
-use crate::{members, read_only};
+use crate::read_only;
 
 /// Maximum number of names that are tried for the folder.
 const NAMES_MAX: u32 = 100;
-/// Connections that compare partitions concurrently.
-const CONNECTIONS: usize = 8;
 /// Number of small data files above which they are merged. Each backup adds one, and shares none that is
 /// merged.
 const SMALL_FILES_MAX: usize = 16;
@@ -103,16 +96,13 @@ impl Newest {
         budget: &Budget,
     ) -> anyhow::Result<Updated> {
         let runs = runs(addr, status).await;
-        // A node that has run since the last update proves that the cluster has not gone back. A user who may
-        // not call INFO cannot find out.
-        let is_continued = runs.is_empty() || runs.iter().any(|run| self.owner.runs.contains(run));
-        let is_trusted = is_continued || self.store.stats().live_keys == 0;
+        let is_trusted = is_continued(&self.owner.runs, &runs) || self.store.stats().live_keys == 0;
         if is_trusted {
             self.trust(&runs)?;
         }
         let mut updated = mirror::update(addr, "backup", &self.store, budget).await?;
         if !is_trusted {
-            let other = partitions_of_other_content(addr, &self.store, budget).await?;
+            let other = partitions_of_other_content(addr, "backup", &self.store, budget).await?;
             if !other.is_empty() {
                 block_in_place(|| self.store.drop_partitions(&other))?;
                 let before = updated.copied;
@@ -182,42 +172,6 @@ fn adopt(folder: &Folder, path: &Path, earlier: &[(u32, Description)]) -> Option
         generation: description.generation,
         ..Owner::default()
     })
-}
-
-/// Returns the `run_id` of each node that reports it: a random name of its process.
-pub(super) async fn runs(addr: &Addr, status: &Status) -> Vec<String> {
-    let up = status.members.iter().filter(|member| member.state == "up").cloned().collect();
-    let question =
-        |mut client: Client| async move { client.ask::<String>(redis::cmd("INFO").arg("server")).await };
-    let run_id = |info: String| info.lines().find_map(|line| Some(line.strip_prefix("run_id:")?.to_owned()));
-    let answers = members::ask(addr, up, question).await;
-    answers.into_iter().filter_map(|answer| run_id(answer.answer.ok()?)).collect()
-}
-
-/// Returns the partitions whose values in the store are not those in the cluster, or that clients change.
-async fn partitions_of_other_content(
-    addr: &Addr,
-    store: &Store,
-    budget: &Budget,
-) -> anyhow::Result<Vec<Partition>> {
-    let store = store.clone();
-    let compare = move |mut source: Source, partition| {
-        let store = store.clone();
-        async move {
-            let (now_ms, mut sum) = (source.time_ms(partition).await?, ContentSum::default());
-            let is_readable = block_in_place(|| {
-                let mut pages = store.pages(partition);
-                pages.all(|page| {
-                    page.map(|page| page.iter().for_each(|record| add_content(&mut sum, record, now_ms)))
-                        .is_ok()
-                })
-            });
-            let is_equal = is_readable && source.sum(partition).await? == sum;
-            Ok((source, (!is_equal).then_some(partition)))
-        }
-    };
-    let sources = Source::several(addr, CONNECTIONS, budget).await?;
-    Ok(each_partition(addr, "backup", sources, compare).await?.into_iter().flatten().collect())
 }
 
 #[cfg(test)]

@@ -44,7 +44,6 @@ use self::verify::Verified;
 use super::bucket::Bucket;
 use super::create::{self, Begun};
 use super::folder::Folder;
-use super::newest::runs;
 use super::warning::warn;
 use super::{listing, restore};
 use crate::args::{BackupCommand, BucketUrl, CreateArgs, RestoreArgs, TransferArgs};
@@ -52,6 +51,7 @@ use crate::client::Addr;
 use crate::collections::names::NAMED_MAX;
 use crate::exit::Exit;
 use crate::mirror;
+use crate::mirror::continuity::runs;
 use crate::output::Output;
 
 /// Runs one command on the backups in an object store.
