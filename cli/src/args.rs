@@ -43,7 +43,7 @@ pub(crate) use self::node::{LogsArgs, NodeCommand, WorkArgs};
 pub(crate) use self::plan::{PlanArgs, PlanCommand};
 pub(crate) use self::spelling::{SHARED_NAMES, ShellArgs};
 pub(crate) use self::store::{SnapshotArgs, StoreCommand};
-pub(crate) use self::transfer::{ExportArgs, Form, ImportArgs, WatchArgs};
+pub(crate) use self::transfer::{ExportArgs, Form, ImportArgs, StandbyArgs, WatchArgs};
 pub(crate) use self::values::Rate;
 pub(crate) use self::values::Throttle;
 use self::values::{WatchOption, parse_ttl};
@@ -281,11 +281,15 @@ pub(crate) enum LocalCommand {
         command: BackupCommand,
     },
     /// Write all keys into a file for other programs: JSON lines, CSV, Redis commands, or a Redis file (RDB).
-    #[command(after_help = examples!("export --output keys.jsonl", "export --format rdb --output dump.rdb"))]
+    /// With --follow, keep a Redis server or a second cluster equal to this one.
+    #[command(after_help = examples!(
+        "export --format rdb --output dump.rdb",
+        "export --follow /var/lib/standby --to redis://standby1:7900"
+    ))]
     Export(ExportArgs),
     /// Write the keys of a Redis server or cluster, of a memcached server, or of a file into the cluster.
     #[command(after_help = examples!(
-        "import redis://old-redis:6379",
+        "import redis://old-redis:6379 --follow /var/tmp/move",
         "import dump.rdb --verify"
     ))]
     Import(ImportArgs),

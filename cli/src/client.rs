@@ -5,8 +5,10 @@
 
 mod choice;
 mod databases;
+pub(crate) mod info;
 mod reads;
 mod scan;
+pub(crate) mod wire;
 
 use std::fmt;
 use std::future::Future;
@@ -87,6 +89,23 @@ impl Addr {
             address = answering.await.unwrap_or(address);
         }
         Self { address, choice: Some(choice), ..first }
+    }
+
+    /// Returns the Redis server or node of a URL, with the login in it, and the database that its path names.
+    /// `role` names the server in the error, which repeats no part of the URL.
+    pub(crate) async fn of_url(url: &str, role: &str) -> anyhow::Result<(Self, Option<u64>)> {
+        let wrong = || {
+            anyhow::anyhow!(
+                "the {role} is no URL such as redis://HOST:PORT or rediss://HOST:PORT/DATABASE; nothing was \
+                 written; write characters such as / and @ of a password as %2F and %40"
+            )
+        };
+        let (scheme, rest) = url.split_once("://").ok_or_else(wrong)?;
+        let (server, path) = rest.split_once('/').unwrap_or((rest, ""));
+        let path = path.split('?').next().filter(|path| !path.is_empty());
+        let database = path.map(str::parse).transpose().map_err(|_| wrong())?;
+        let target = Target::of_url(&format!("{}://{server}", scheme.replace("valkey", "redis")));
+        Ok((Self::of(target.map_err(|_| wrong())?).await, database))
     }
 
     /// Returns the address of exactly one node, with the same login.

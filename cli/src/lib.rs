@@ -15,6 +15,7 @@ mod compare;
 mod compressed;
 mod delay;
 mod exit;
+mod follow;
 mod members;
 mod mirror;
 mod output;
@@ -95,7 +96,9 @@ fn is_job(command: &Command) -> bool {
                 | AskingCommand::Verify
         ),
         Command::Local(LocalCommand::Store { command }) => !matches!(command, StoreCommand::Dump { .. }),
-        Command::Local(command) => matches!(command, LocalCommand::Backup { .. } | LocalCommand::Import(_)),
+        Command::Local(command) => {
+            matches!(command, LocalCommand::Backup { .. } | LocalCommand::Export(_) | LocalCommand::Import(_))
+        }
     }
 }
 
@@ -153,7 +156,7 @@ async fn ask(addr: &Addr, command: AskingCommand, out: &mut Output) -> anyhow::R
 async fn run_here(command: LocalCommand, target: &TargetArgs, out: &mut Output) -> anyhow::Result<Exit> {
     match command {
         LocalCommand::Backup { command } => command::backup::run(&command, target, out).await,
-        LocalCommand::Export(args) => command::export::run(&args, target).await,
+        LocalCommand::Export(args) => command::export::run(&args, target, out).await,
         LocalCommand::Import(args) => command::import::run(&args, target, out).await,
         LocalCommand::Store { command } => tokio::task::block_in_place(|| command::store::run(&command, out)),
         LocalCommand::Cert { command } => command::cert::run(&command, out),

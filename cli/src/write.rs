@@ -24,6 +24,16 @@ type Group<'a> = Vec<&'a Record>;
 /// Records that a node has rejected, each with its answer.
 type Rejected<'a> = Vec<(&'a Record, String)>;
 
+/// Failure of one command of a write.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "cannot write {keys} keys: {error}; the keys before them are written; repeat the command to continue"
+)]
+pub(crate) struct NotWritten {
+    keys: usize,
+    pub(crate) error: ClientError,
+}
+
 /// Writes records, and returns the number of written ones. The others have expired or, without `replace`,
 /// their keys exist.
 pub(crate) async fn write(router: &mut Router, records: &[Record], replace: bool) -> anyhow::Result<u64> {
@@ -76,11 +86,7 @@ async fn write_round<'a>(
                         several => again.extend(several.iter().map(|record| vec![*record])),
                     }
                 }
-                Err(error) => bail!(
-                    "cannot write {} keys: {error}; the keys before them are written; repeat the command to \
-                     continue",
-                    group.len()
-                ),
+                Err(error) => bail!(NotWritten { keys: group.len(), error }),
                 Ok(other) => bail!("the node answered CASK.LOAD with {other:?}; use a node of this version"),
             }
         }

@@ -13,7 +13,7 @@ mod purge;
 mod records;
 mod remote;
 mod restore;
-mod setup;
+pub(super) mod setup;
 mod sums;
 mod trees;
 mod warning;

@@ -44,6 +44,8 @@ const NEW_DEFAULT_USER: &[u8] = b"user default on nopass ~* &* +@all";
 
 /// Contents by name: the line of a user, the code of a library, or the value of a setting.
 type Items = BTreeMap<Vec<u8>, Vec<u8>>;
+/// Name and content of each item, in a form that JSON can hold.
+pub(crate) type Saved = Vec<(Vec<u8>, Vec<u8>)>;
 type Settings = BTreeMap<String, SettingValue>;
 
 /// Returns the setup of a cluster. A part that the node refuses to this user has the error in its place.
@@ -97,7 +99,7 @@ async fn ask(client: &mut Client, words: &[&str]) -> Result<Value, ClientError> 
 
 /// A part of the setup that a restore can bring back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Part {
+pub(crate) enum Part {
     Settings,
     Functions,
     Users,
@@ -110,6 +112,22 @@ impl Part {
             Self::Functions => "functions",
             Self::Users => "users",
         }
+    }
+
+    /// Returns the items that a node or a Redis server has, except the defaults of a new cluster.
+    pub(crate) async fn save(self, client: &mut Client) -> Result<Saved, ClientError> {
+        let items = self.present(client).await?.into_iter().filter(|(_, (_, is_default))| !is_default);
+        Ok(items.map(|(name, (content, _))| (name, content)).collect())
+    }
+
+    /// Writes items into a cluster or a Redis server. Returns the names of those that have another content
+    /// there afterwards.
+    pub(crate) async fn load(self, addr: &Addr, items: &Saved, replace: bool) -> anyhow::Result<Vec<String>> {
+        if items.is_empty() {
+            return Ok(Vec::new());
+        }
+        let outcome = restore(addr, self, &items.iter().cloned().collect(), (replace, false)).await;
+        Ok(outcome.with_context(|| format!("cannot copy the {}", self.name()))?.different)
     }
 
     /// Returns the items of this part in the setup of a backup.

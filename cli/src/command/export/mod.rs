@@ -6,6 +6,7 @@
 
 mod commands;
 mod encoder;
+mod follow;
 mod json;
 mod sink;
 mod workplace;
@@ -40,7 +41,7 @@ use crate::collections::{self, StoredPages, head_of};
 use crate::command::store::store_in;
 use crate::exit::Exit;
 use crate::mirror::{self, Mirror};
-use crate::output::{bar, count};
+use crate::output::{Output, bar, count};
 use crate::read_only;
 
 /// Bytes of records that are read together from a store.
@@ -150,7 +151,10 @@ struct Progress {
 }
 
 /// Exports the records.
-pub(crate) async fn run(args: &ExportArgs, target: &TargetArgs) -> anyhow::Result<Exit> {
+pub(crate) async fn run(args: &ExportArgs, target: &TargetArgs, out: &mut Output) -> anyhow::Result<Exit> {
+    if let Some((path, url)) = args.standby.follow.as_ref().zip(args.standby.to.as_ref()) {
+        return follow::run(path, url, &args.standby, target, out).await.map_err(crate::follow::as_text);
+    }
     let mut progress = Progress::default();
     let outcome = tokio::select! {
         biased;

@@ -41,7 +41,7 @@ pub(super) fn record(key: Vec<u8>, value: Vec<u8>, expiry_ms: u64, user_flags: u
 }
 
 /// Reason for which a part of the source is not imported.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Why {
     /// The cluster holds no key of this type.
     Type,
@@ -118,6 +118,8 @@ pub(super) struct Account {
     /// Number of keys that an earlier run has written, and that still equal those of the source.
     pub(super) resumed: u64,
     skipped: BTreeMap<String, (Why, Counted)>,
+    /// The keys that are counted, for an import that meets a key many times.
+    counted: Option<HashSet<(Name, Why)>>,
     /// Parts of the source whose keys are unknown, each as a sentence.
     gaps: Vec<String>,
     /// Whether the source is the file of one server of a cluster.
@@ -138,6 +140,7 @@ impl Account {
             prefix: args.prefix.as_encoded_bytes().to_vec(),
             has_chosen: args.database.is_some(),
             skips_types: args.skip_types,
+            counted: args.follow.is_some().then(HashSet::new),
             ..Self::default()
         }
     }
@@ -180,12 +183,13 @@ impl Account {
     pub(super) fn skip(&mut self, why: Why, kind: &str, key: &[u8]) {
         let is_selected =
             if why == Why::FileDatabase { key.starts_with(&self.prefix) } else { self.selects(key) };
-        if !is_selected {
+        let name = self.name(key);
+        if !is_selected || self.counted.as_mut().is_some_and(|counted| !counted.insert((name, why))) {
             return;
         }
         // The source has this key, so the cluster's key of that name is not superfluous.
         if why == Why::Key || [LONG_VALUE, BINARY_KEY].contains(&kind) {
-            self.see(self.name(key));
+            self.see(name);
         }
         match self.into {
             number @ 1.. if self.takes_all && why != Why::FileDatabase => {

@@ -1,4 +1,4 @@
-//! Reads the commands of an append-only file.
+//! Reads the commands of an append-only file, or of the stream that a primary sends to its replicas.
 //!
 //! ```text
 //! file:     (command | "#" annotation "\r\n")*
@@ -27,44 +27,52 @@ pub(super) fn load(
     replay: &mut Replay,
     account: &mut Account,
 ) -> anyhow::Result<Option<String>> {
-    let mut file = Commands { input, offset: 0, held_bytes: 0 };
-    // The offset of MULTI, and the commands since.
-    let mut transaction: Option<(u64, Vec<Words>)> = None;
+    let mut file = Commands::new(input);
     replay.database = 0;
     loop {
-        let offset = file.offset;
-        if transaction.is_none() {
-            file.held_bytes = 0;
-        }
-        let damaged = || format!("the file is damaged after byte {offset} of its commands");
-        let Some(words) = file.next().with_context(damaged)? else {
-            let (whole, what) = transaction.map_or((offset, "command"), |(begin, _)| (begin, "transaction"));
-            let rest = file.offset - whole;
+        let whole = file.offset;
+        let damaged = || format!("the file is damaged after byte {whole} of its commands");
+        let Some(commands) = file.next_unit().with_context(damaged)? else {
+            let (rest, what) =
+                (file.offset - whole, if file.is_in_transaction { "transaction" } else { "command" });
             return Ok((rest > 0).then(|| format!("within a {what}, of which {rest} bytes are left out")));
         };
-        let Some(name) = words.first() else { continue };
-        match (name.to_ascii_lowercase().as_slice(), &mut transaction) {
-            (b"multi", None) => transaction = Some((offset, Vec::new())),
-            (b"discard", Some(_)) => transaction = None,
-            (b"exec", Some((_, commands))) => {
-                commands.iter().try_for_each(|words| replay.apply(words, account))?;
-                transaction = None;
-            }
-            (_, Some((_, commands))) => commands.push(words),
-            (_, None) => replay.apply(&words, account)?,
-        }
+        commands.iter().try_for_each(|words| replay.apply(words, account))?;
     }
 }
 
-struct Commands<R> {
+pub(super) struct Commands<R> {
     input: R,
     /// Number of bytes that were read.
-    offset: u64,
+    pub(super) offset: u64,
     /// Bytes of the words in memory.
     held_bytes: usize,
+    /// Whether the last unit began with MULTI.
+    is_in_transaction: bool,
 }
 
 impl<R: BufRead> Commands<R> {
+    pub(super) fn new(input: R) -> Self {
+        Self { input, offset: 0, held_bytes: 0, is_in_transaction: false }
+    }
+
+    /// Returns the next command, or all commands of the next transaction; `None` if the input ends first.
+    pub(super) fn next_unit(&mut self) -> anyhow::Result<Option<Vec<Words>>> {
+        let mut commands = Vec::new();
+        (self.held_bytes, self.is_in_transaction) = (0, false);
+        while let Some(words) = self.next()? {
+            let name = words.first().map(|name| name.to_ascii_lowercase()).unwrap_or_default();
+            match (name.as_slice(), self.is_in_transaction) {
+                (b"multi", false) => self.is_in_transaction = true,
+                (b"discard", true) => return Ok(Some(Vec::new())),
+                (b"exec", true) => return Ok(Some(commands)),
+                (_, true) => commands.push(words),
+                (_, false) => return Ok(Some(vec![words])),
+            }
+        }
+        Ok(None)
+    }
+
     /// Returns the next command, without words for an annotation; `None` if the file ends first.
     fn next(&mut self) -> anyhow::Result<Option<Words>> {
         let Some(line) = self.line(b"*#")? else { return Ok(None) };

@@ -44,6 +44,11 @@ pub(super) struct Clock {
 }
 
 impl Clock {
+    #[cfg(test)]
+    pub(super) fn starting_at(time_ms: u64) -> Self {
+        Self { read_ms: Ok(time_ms), since: Instant::now() }
+    }
+
     /// Returns the time of the cluster, in milliseconds since 1970.
     pub(super) fn now_ms(&self) -> anyhow::Result<u64> {
         let read_ms = self.read_ms.clone().context("a time to live needs the TIME of the cluster")?;
@@ -147,7 +152,7 @@ impl Import {
     }
 
     /// Returns whether the cluster can hold a record, and counts the key if not.
-    fn takes(&mut self, record: &Record) -> bool {
+    pub(super) fn takes(&mut self, record: &Record) -> bool {
         let len = record.value.as_deref().map_or(0, <[u8]>::len);
         let Some(kind) = Kind::of(record.user_flags) else { return self.fits(&record.key, len) };
         if !(self.holds(&record.key, kind) && self.fits(&record.key, 0)) {

@@ -16,6 +16,9 @@ use caskade_kv::{At, Call, Effect, Failure, Outcome, Reply, Transaction, conclud
 
 use super::stage::{AFTER_UNKNOWN, Content, Entry, Stage};
 
+/// Latest expiry of a field that Redis and the nodes accept, in the year 4199. Valkey accepts later ones.
+const FIELD_EXPIRY_MS_MAX: u64 = (1 << 46) - 1;
+
 /// The commands of one database.
 pub(super) struct Machine<'a> {
     pub(super) stage: &'a mut Stage,
@@ -37,7 +40,9 @@ impl Machine<'_> {
     /// Applies a command. Returns whether its effect is known.
     pub(super) fn apply(&mut self, name: &str, words: Vec<Bytes>) -> anyhow::Result<bool> {
         let words = match name {
-            "hexpire" | "hpexpire" | "hsetex" | "hgetex" => self.with_absolute_time(name, words),
+            "hexpire" | "hpexpire" | "hpexpireat" | "hsetex" | "hgetex" => {
+                self.with_absolute_time(name, words)
+            }
             "xadd" | "xtrim" => Some(self.without_new_options(words)),
             "sort" => return self.sort(words),
             "xidmprecord" | "xcfgset" => {
@@ -55,6 +60,7 @@ impl Machine<'_> {
         let (at, unit, absolute) = match name {
             "hexpire" => (0, Unit::Seconds, "hpexpireat"),
             "hpexpire" => (0, Unit::Millis, "hpexpireat"),
+            "hpexpireat" => (0, Unit::UnixMillis, "hpexpireat"),
             _ => {
                 let fields = words.get(2..)?.iter().position(|word| is(word, "fields"))? + 2;
                 words.extract_if(2..fields, |word| is(word, "nx") || is(word, "xx")).for_each(drop);
@@ -66,7 +72,8 @@ impl Machine<'_> {
             }
         };
         let time = words.get_mut(if at == 0 { 2 } else { at + 1 })?;
-        *time = unit.deadline(parse_integer(time)?, self.now_ms)?.at_ms(self.now_ms).to_string().into();
+        let time_ms = unit.deadline(parse_integer(time)?, self.now_ms)?.at_ms(self.now_ms);
+        *time = time_ms.min(FIELD_EXPIRY_MS_MAX).to_string().into();
         *words.get_mut(at)? = absolute.into();
         Some(words)
     }

@@ -12,6 +12,7 @@ mod cluster;
 mod elements;
 mod execute;
 mod file;
+mod follow;
 mod lines;
 mod live;
 mod manifest;
@@ -19,6 +20,7 @@ mod memcached;
 mod other_types;
 mod rdb;
 mod replay;
+mod scratch;
 mod server;
 mod shards;
 mod spill;
@@ -48,6 +50,9 @@ use crate::output::{Output, count};
 
 /// Imports the keys of the source.
 pub(crate) async fn run(args: &ImportArgs, target: &TargetArgs, out: &mut Output) -> anyhow::Result<Exit> {
+    if let Some(path) = &args.follow {
+        return follow::run(path, args, target, out).await.map_err(crate::follow::as_text);
+    }
     let addr = Addr::of(target.read()?).await;
     let mut import = Import::connect(&addr, args).await?;
     read(&mut import, &addr, args).await?;
@@ -123,7 +128,7 @@ async fn read(import: &mut Import, addr: &Addr, args: &ImportArgs) -> anyhow::Re
         ),
         _ => {
             refuse_address(&args.source)?;
-            let stage = Stage::new(import.spill.clone()).map_err(|error| import.ended(&error))?;
+            let stage = Stage::new(import.spill.clone());
             let loaded =
                 block_in_place(|| file::load(&args.source, stage, &import.clock, &mut import.account));
             let (stage, identity) = loaded.map_err(|error| import.ended(&error))?;
@@ -141,15 +146,19 @@ async fn read(import: &mut Import, addr: &Addr, args: &ImportArgs) -> anyhow::Re
 
 /// Passes the keys of a file to the import, database by database.
 async fn add_staged(import: &mut Import, mut stage: Stage) -> anyhow::Result<()> {
-    for (database, places) in block_in_place(|| stage.places())? {
-        let mut places = places.into_iter().map(|place| (database, place));
+    for database in stage.sizes().into_keys() {
+        let mut places = block_in_place(|| stage.take_places(database)).into_iter();
         if import.enter(database).await? {
             let next = |account: &mut _| {
-                places.find_map(|place| stage.record(place, account).transpose()).transpose()
+                let record =
+                    |place| stage.read(place).map(|entry| stage.record(database, entry, account)).transpose();
+                Ok(places.find_map(record).transpose()?)
             };
             import.add_all(next).await?;
         } else {
-            block_in_place(|| places.try_for_each(|place| stage.leave_out(place, &mut import.account)))?;
+            block_in_place(|| {
+                places.try_for_each(|place| stage.leave_out(database, place, &mut import.account))
+            })?;
         }
     }
     Ok(())

@@ -42,6 +42,19 @@ pub(super) fn load(file: impl Read, stage: &mut Stage, account: &mut Account) ->
     Ok(extras.libraries)
 }
 
+/// Returns the database of the commands that follow a dump, which the first fields of a replica's dump name.
+pub(super) fn stream_database(file: impl Read) -> io::Result<u64> {
+    const FIELD: u8 = 0xfa;
+    let mut file = RdbReader::open(file)?;
+    let input = file.input();
+    while input.byte()? == FIELD {
+        if let (Some(b"repl-stream-db"), Some(value)) = (input.string()?.as_deref(), input.string()?) {
+            return Ok(String::from_utf8_lossy(&value).parse().unwrap_or(0));
+        }
+    }
+    Ok(0)
+}
+
 fn explain(error: io::Error) -> anyhow::Error {
     match error.kind() {
         io::ErrorKind::Unsupported => anyhow!("{error}; import the running server instead"),

@@ -62,7 +62,7 @@ pub(super) struct Replay {
     /// Number of libraries of functions.
     pub(super) libraries: u64,
     /// Whether an unknown command was skipped, which may have created keys.
-    has_skipped: bool,
+    pub(super) has_skipped: bool,
     clock: Clock,
 }
 
@@ -75,7 +75,9 @@ impl Replay {
     pub(super) fn apply(&mut self, words: &[Vec<u8>], account: &mut Account) -> anyhow::Result<()> {
         let Some((name, args)) = words.split_first() else { return Ok(()) };
         let name = lower(name);
-        match self.on_strings(&name, args) {
+        let applied = self.on_strings(&name, args);
+        self.stage.reclaim();
+        match applied {
             Ok(()) => return Ok(()),
             Err(Fault::Failed(error)) => return Err(error),
             Err(Fault::Unknown) => {}
@@ -124,10 +126,6 @@ impl Replay {
             ("setbit", [key, offset, bit]) => self.edit(key, |value| bits::setbit(value, offset, bit)),
             ("bitfield", [key, operations @ ..]) => self.edit(key, |value| bits::bitfield(value, operations)),
             ("bitop", [operation, key, sources @ ..]) => self.bitop(operation, key, sources),
-            ("pfdebug", [_, key, ..]) => {
-                let entry = self.take_string(key)?;
-                self.put_back(Entry { content: Content::Unknown(NOT_COMPUTED), ..entry })
-            }
             _ => self.on_keys(name, args),
         }
     }
@@ -141,6 +139,8 @@ impl Replay {
                     self.stage.remove(here, key);
                 }
             }
+            // The condition has held, because the command is in the file.
+            ("delex" | "delifeq", [key, ..]) => self.stage.remove(here, key),
             ("flushdb", _) => self.stage.flush(Some(here)),
             ("flushall", _) => self.stage.flush(None),
             ("swapdb", [one, other]) => self.stage.swap(number(one)?, number(other)?),
@@ -397,4 +397,32 @@ fn write_at(value: &mut Vec<u8>, offset: usize, part: &[u8]) -> Option<()> {
     value.resize(value.len().max(end), 0);
     value.get_mut(offset..end)?.copy_from_slice(part);
     Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pages_are_freed_however_their_collection_shrinks_or_ends() {
+        let mut replay = Replay::new(Stage::new(Default::default()), Clock::starting_at(1));
+        let mut pages_after = |lines: &str| {
+            for line in lines.split("; ") {
+                let words: Vec<Vec<u8>> = line.split(' ').map(Into::into).collect();
+                replay.apply(&words, &mut Account::default()).unwrap();
+            }
+            assert!(!replay.has_skipped, "{lines}");
+            replay.stage.spill.page_count()
+        };
+        let fill = format!("FLUSHALL; RPUSH a{}", format!(" {}", "x".repeat(500)).repeat(3000));
+        let pages = pages_after(&fill);
+        assert!(pages > 500);
+        assert_eq!(pages_after("RENAME a b; COPY b a; MOVE b 1; SWAPDB 1 2; PERSIST a"), 2 * pages);
+        assert!((pages + 1..pages + 20).contains(&pages_after("LTRIM a 1500 1520")));
+        for end in
+            ["DEL a", "SET a 1", "SET a 1 KEEPTTL", "LTRIM a 1 0", "SET b 1; RENAME b a", "SUNIONSTORE a c"]
+        {
+            assert_eq!((pages_after(&fill), pages_after(end)), (pages, 0), "{end}");
+        }
+    }
 }

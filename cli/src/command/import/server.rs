@@ -4,10 +4,7 @@
 //! new value. Stop the writers, and repeat the command with `--replace --delete`, for a last pass. A server
 //! of a cluster that fails, and slots that move meanwhile, are gaps of the account.
 
-use std::collections::BTreeMap;
-
 use anyhow::{Context as _, ensure};
-use caskade_client::target::Target;
 use caskade_kv::collection::Kind;
 use redis::{Cmd, FromRedisValue, Pipeline, Value, cmd};
 
@@ -16,6 +13,7 @@ use super::build::{Built, Decoded};
 use super::cluster::{Import, STEP_BYTES, scan};
 use super::live::{Failure, Live};
 use super::shards::{Shards, of_source};
+use crate::client::info::Info;
 use crate::client::{Addr, Client, ClientError, words};
 
 /// Number of keys that are read and written together.
@@ -32,20 +30,13 @@ type Typed = (Vec<u8>, Kind);
 
 /// Returns the server of a URL, and limits the import to the database that its path names.
 pub(super) async fn of_url(url: &str, account: &mut Account) -> anyhow::Result<Addr> {
-    // The URL may contain a password: no error repeats it.
-    let wrong = "the source is no URL such as redis://HOST:PORT or rediss://HOST:PORT/DATABASE; nothing was \
-                 written; write characters such as / and @ of a password as %2F and %40";
-    let (scheme, rest) = url.split_once("://").context(wrong)?;
-    let (server, path) = rest.split_once('/').unwrap_or((rest, ""));
-    let path = path.split('?').next().unwrap_or_default();
-    if !path.is_empty() {
-        let database = path.parse().ok().context(wrong)?;
+    let (addr, database) = Addr::of_url(url, "source").await?;
+    if let Some(database) = database {
         let agrees = !account.has_chosen || database == account.database;
         ensure!(agrees, "the URL and --database name different databases; nothing was written");
         (account.database, account.takes_all) = (database, false);
     }
-    let scheme = scheme.replace("valkey", "redis");
-    Ok(Addr::of(Target::of_url(&format!("{scheme}://{server}")).ok().context(wrong)?).await)
+    Ok(addr)
 }
 
 /// Imports the keys of a running server and, if it is a cluster, of its other primaries.
@@ -305,20 +296,16 @@ async fn other_databases(account: &mut Account, client: &mut Client) -> Result<V
         Err(ClientError::Refused { .. }) => String::new(),
         info => info?,
     };
-    let fields: BTreeMap<&str, &str> = info.lines().filter_map(|line| line.split_once(':')).collect();
-    if fields.get("master_link_status") == Some(&"down") {
+    let fields = Info::parse(&info);
+    if fields.text("master_link_status") == "down" {
         account.gap(format!("the newest writes: {} is a replica that has lost its primary", client.addr()));
     }
-    if let Some(libraries @ 1..) = fields.get("number_of_libraries").and_then(|number| number.parse().ok()) {
+    if let Some(libraries @ 1..) = fields.number("number_of_libraries") {
         // Each server of a cluster has all libraries.
         account.kind(Why::NoKey, "library of functions").count = libraries;
     }
-    let size = |(name, text): (&&str, &&str)| {
-        let keys = text.strip_prefix("keys=")?.split(',').next()?.parse().ok()?;
-        Some((name.strip_prefix("db")?.parse().ok()?, keys))
-    };
     let mut sizes: Vec<(u64, u64)> = match info.contains("# Keyspace") {
-        true => fields.iter().filter_map(size).collect(),
+        true => fields.sizes().into_iter().map(|(database, size)| (database, size.keys)).collect(),
         false => sizes_by_trial(account, client).await?,
     };
     sizes.retain(|(database, keys)| *database != account.database && *keys > 0);

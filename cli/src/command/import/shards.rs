@@ -84,6 +84,23 @@ impl Shards {
         runs.map(|addr| (addr.to_string(), addr)).collect::<BTreeMap<_, _>>().into_values().collect()
     }
 
+    /// Returns the first slot of each server, and for each slot the index of its server among these. A
+    /// failover changes neither.
+    pub(super) fn layout(&self) -> (Vec<u16>, Vec<u16>) {
+        let (mut firsts, mut indices) = (Vec::new(), Vec::new());
+        for run in self.0.chunk_by(|one, next| one == next) {
+            let slot = indices.len() as u16;
+            let index = firsts.iter().take_while(|first| self.server(**first) != self.server(slot)).count();
+            firsts.extend((index == firsts.len()).then_some(slot));
+            indices.resize(indices.len() + run.len(), index as u16);
+        }
+        (firsts, indices)
+    }
+
+    pub(super) fn server(&self, slot: u16) -> Option<&Addr> {
+        self.0.get(usize::from(slot))?.as_ref()
+    }
+
     /// Returns the number of slots that no server has.
     pub(super) fn unserved(&self) -> usize {
         self.0.iter().filter(|owner| owner.is_none()).count()

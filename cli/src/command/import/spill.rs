@@ -1,42 +1,25 @@
 //! The pages of the collections of a source, kept in a temporary file until they are written.
 //!
-//! The file has no name, and is created with the first page. A page is found by tree id and number, whatever
-//! its partition, so a head may move to any key. Memory holds the place of each page.
+//! A page is found by tree id and number, whatever its partition, so a head may move to any key. Memory holds
+//! the place of each page.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::Context as _;
 use bytes::Bytes;
 use caskade_engine::spaces::{Space, TreeId, space_of, tree_of};
 use caskade_kv::Stop;
-use caskade_kv::collection::{Head, PAGE_BYTES, Source};
+use caskade_kv::collection::{Head, Pointer, Source};
 use parking_lot::Mutex;
 
-/// Room of a page in the file, unless it is longer. A page that changes keeps its place.
-const SLOT_BYTES: usize = PAGE_BYTES as usize * 9 / 8;
-
-/// Returns the error of a temporary file.
-pub(super) fn failed(error: impl std::fmt::Display) -> anyhow::Error {
-    anyhow!("cannot keep the keys in a temporary file: {error}; TMPDIR selects another directory")
-}
-
-#[derive(Clone, Copy)]
-struct Slot {
-    offset: u64,
-    len: usize,
-    room: usize,
-}
+use super::scratch::{Extent, Scratch};
 
 #[derive(Default)]
 struct Pages {
-    file: Option<File>,
-    len: u64,
-    slots: BTreeMap<(TreeId, u64), Slot>,
-    /// Offsets of the unused slots of the usual size.
-    free: Vec<u64>,
+    file: Scratch,
+    places: BTreeMap<(TreeId, u64), Extent>,
     last_id: TreeId,
     read_bytes: u64,
     /// The first error of a read, which a [`Stop`] would make look like one of the source.
@@ -45,32 +28,38 @@ struct Pages {
 
 impl Pages {
     fn read(&mut self, name: (TreeId, u64)) -> io::Result<Option<Bytes>> {
-        let Some((slot, file)) = self.slots.get(&name).zip(self.file.as_ref()) else { return Ok(None) };
-        let mut page = vec![0; slot.len];
-        file.read_exact_at(&mut page, slot.offset)?;
-        self.read_bytes += slot.len as u64;
-        Ok(Some(page.into()))
+        let Some(&place) = self.places.get(&name) else { return Ok(None) };
+        self.read_bytes += place.len;
+        Ok(Some(self.file.read(place)?.into()))
     }
 
     fn write(&mut self, name: (TreeId, u64), page: Option<&[u8]>) -> io::Result<()> {
-        self.free
-            .extend(self.slots.remove(&name).filter(|slot| slot.room == SLOT_BYTES).map(|slot| slot.offset));
-        let Some(page) = page else { return Ok(()) };
-        let room = page.len().max(SLOT_BYTES);
-        let offset = self.free.pop_if(|_| room == SLOT_BYTES).unwrap_or_else(|| {
-            self.len += room as u64;
-            self.len - room as u64
-        });
-        self.slots.insert(name, Slot { offset, len: page.len(), room });
-        let file = match &mut self.file {
-            Some(file) => file,
-            none => none.insert(tempfile::tempfile()?),
-        };
-        file.write_all_at(page, offset)
+        self.remove(name);
+        if let Some(page) = page {
+            self.places.insert(name, self.file.put(page)?);
+        }
+        Ok(())
     }
 
-    fn of_tree(&self, id: TreeId) -> impl Iterator<Item = (u64, Slot)> {
-        self.slots.range((id, 0)..=(id, u64::MAX)).map(|((_, number), slot)| (*number, *slot))
+    fn remove(&mut self, name: (TreeId, u64)) {
+        if let Some(place) = self.places.remove(&name) {
+            self.file.free(place);
+        }
+    }
+
+    /// Removes a page, and all pages below it.
+    fn remove_subtree(&mut self, id: TreeId, root: u64) -> io::Result<()> {
+        let mut waiting = vec![root];
+        while let Some(number) = waiting.pop() {
+            let children = self.read((id, number))?.and_then(|page| Pointer::all_in(&page));
+            waiting.extend(children.iter().flatten().map(|child| child.number));
+            self.remove((id, number));
+        }
+        Ok(())
+    }
+
+    fn of_tree(&self, id: TreeId) -> impl Iterator<Item = (u64, Extent)> {
+        self.places.range((id, 0)..=(id, u64::MAX)).map(|((_, number), place)| (*number, *place))
     }
 }
 
@@ -79,6 +68,16 @@ impl Pages {
 pub(super) struct Spill(Mutex<Pages>);
 
 impl Spill {
+    /// Creates a spill whose file is in this directory instead of `TMPDIR`.
+    pub(super) fn within(directory: &Path) -> Self {
+        Self(Mutex::new(Pages { file: Scratch::new(Some(directory)), ..Pages::default() }))
+    }
+
+    /// Creates another temporary file in the same directory.
+    pub(super) fn sibling(&self) -> Scratch {
+        Scratch::new(self.0.lock().file.directory.as_deref())
+    }
+
     /// Returns a number that it has not returned before.
     pub(super) fn new_id(&self) -> TreeId {
         let mut pages = self.0.lock();
@@ -86,12 +85,29 @@ impl Spill {
         pages.last_id
     }
 
-    /// Writes or removes a record if it is a page. The nodes make their own anchors and alarms.
-    pub(super) fn put(&self, key: &[u8], value: Option<&[u8]>) -> anyhow::Result<()> {
-        match tree_of(key).filter(|_| space_of(key) == Space::Pages) {
-            Some((id, Some(number))) => self.0.lock().write((id, number), value).map_err(failed),
+    /// Writes or removes a page, or removes the subtree of a scrap. The nodes make their own anchors and
+    /// alarms.
+    pub(super) fn put(&self, key: &[u8], value: Option<&[u8]>) -> io::Result<()> {
+        match (space_of(key), tree_of(key)) {
+            (Space::Pages, Some((id, Some(number)))) => self.0.lock().write((id, number), value),
+            (Space::Roots, Some((id, Some(root)))) if value.is_some() => {
+                self.0.lock().remove_subtree(id, root)
+            }
             _ => Ok(()),
         }
+    }
+
+    /// Removes the pages of a collection.
+    pub(super) fn remove(&self, id: TreeId) {
+        let mut pages = self.0.lock();
+        for (number, _) in pages.of_tree(id).collect::<Vec<_>>() {
+            pages.remove((id, number));
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn page_count(&self) -> usize {
+        self.0.lock().places.len()
     }
 
     /// Returns the head of a copy of a collection.
@@ -102,8 +118,8 @@ impl Spill {
             let from = std::mem::replace(&mut paging.id, self.new_id());
             let mut pages = self.0.lock();
             for (number, _) in pages.of_tree(from).collect::<Vec<_>>() {
-                let page = pages.read((from, number)).map_err(failed)?;
-                pages.write((paging.id, number), page.as_deref()).map_err(failed)?;
+                let page = pages.read((from, number))?;
+                pages.write((paging.id, number), page.as_deref())?;
             }
         }
         Ok(head.encode().into())
@@ -111,7 +127,7 @@ impl Spill {
 
     /// Returns the bytes of the longest page of a collection.
     pub(super) fn longest(&self, id: TreeId) -> usize {
-        self.0.lock().of_tree(id).map(|(_, slot)| slot.len).max().unwrap_or(0)
+        self.0.lock().of_tree(id).map(|(_, place)| place.len as usize).max().unwrap_or(0)
     }
 
     /// Returns the bytes of all pages that were read.
@@ -121,12 +137,13 @@ impl Spill {
 
     /// Fails if a page could not be read.
     pub(super) fn check(&self) -> anyhow::Result<()> {
-        self.0.lock().failure.take().map_or(Ok(()), |error| Err(failed(error)))
+        self.0.lock().failure.take().map_or(Ok(()), |error| Err(error.into()))
     }
 
     /// Removes all pages.
     pub(super) fn clear(&self) {
-        *self.0.lock() = Pages::default();
+        let file = self.sibling();
+        *self.0.lock() = Pages { file, ..Pages::default() };
     }
 }
 
@@ -135,7 +152,7 @@ impl Source for Spill {
         let Some((id, Some(number))) = tree_of(key) else { return Ok(None) };
         let mut pages = self.0.lock();
         pages.read((id, number)).map_err(|error| {
-            let stop = failed(&error).to_string().into();
+            let stop = error.to_string().into();
             pages.failure.get_or_insert(error);
             stop
         })

@@ -1,33 +1,33 @@
-//! The keys of a file, kept from its check until they are written.
+//! The keys of a file, kept from its check until they are written; or those of a server that is followed.
 //!
-//! Entries are appended to a temporary file without a name, which vanishes however the process ends. Memory
-//! holds the place of each key, and the long values that commands change again and again. The pages of
-//! collections are in a [`Spill`].
+//! The entries are in a temporary file. Memory holds the place of each key, and the long values that commands
+//! change again and again. The pages of collections are in a [`Spill`].
 
-use std::collections::{BTreeMap, HashMap, HashSet};
-use std::fs::File;
-use std::io::{self, BufWriter, Write as _};
-use std::os::unix::fs::FileExt as _;
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::io;
 use std::sync::Arc;
 
-use anyhow::Context as _;
+use bytes::Bytes;
 use caskade_engine::Record;
-use caskade_kv::collection::Kind;
+use caskade_engine::spaces::TreeId;
+use caskade_kv::collection::{Head, Kind};
 
 use super::account::{Account, LONG_VALUE, Name, PRODUCERS, Why, name_of, record};
 use super::build::Built;
-use super::spill::{Spill, failed};
+use super::scratch::{Extent, Scratch};
+use super::spill::Spill;
+use crate::follow::changes::{Changes, narrowed};
 
 /// Bytes of changed strings in memory, besides the latest one.
 const HELD_BYTES_MAX: usize = 256 << 20;
 /// Length from which a changed string stays in memory: each APPEND would otherwise write all of it again.
 const HELD_LEN_MIN: usize = 256;
-/// Bytes that are written to the file together.
-const BUFFER_BYTES: usize = 1 << 20;
+/// [`HELD_BYTES_MAX`] for a server that is followed, which may be one of many shards.
+const FOLLOWED_HELD_BYTES_MAX: usize = 16 << 20;
 /// Marks the number of an entry in memory among the offsets.
 const HELD: u64 = 1 << 63;
-/// Numbers before the key and value of an entry: kind, two lengths, expiry, flags.
-const FIELDS: usize = 5;
+/// Numbers before the key and value of an entry: length of the key and kind, expiry, flags.
+const FIELDS: usize = 3;
 pub(super) const AFTER_UNKNOWN: &str = "an unknown command may have changed the key";
 
 /// The content of a key.
@@ -56,6 +56,11 @@ impl Content {
         }
     }
 
+    /// Returns the head of a collection.
+    pub(super) fn head(&self) -> Option<Head> {
+        if let Self::Collection(_, head) = self { Head::decode(&Bytes::copy_from_slice(head)) } else { None }
+    }
+
     fn bytes(&self) -> &[u8] {
         if let Self::String(bytes) | Self::Collection(_, bytes) = self { bytes } else { &[] }
     }
@@ -80,11 +85,15 @@ impl Entry {
 /// The databases of a file.
 pub(super) struct Stage {
     pub(super) spill: Arc<Spill>,
-    file: BufWriter<File>,
-    /// Bytes of the file, with those in its buffer.
-    len: u64,
-    /// Offset of each key in the file, or its number in `held`.
-    databases: BTreeMap<u64, HashMap<Name, u64>>,
+    /// The keys that commands have changed; `None`: they are not recorded.
+    pub(super) changes: Option<Changes>,
+    file: Scratch,
+    /// Place of each key in the file. An offset above [`HELD`] is its number in `held`.
+    databases: BTreeMap<u64, HashMap<Name, Extent>>,
+    /// The tree id of each entry that has pages, by its offset.
+    trees: HashMap<u64, TreeId>,
+    /// The trees that have lost their entry since the last [`Stage::reclaim`].
+    orphans: BTreeSet<TreeId>,
     held: HashMap<u64, Entry>,
     held_bytes: usize,
     held_next: u64,
@@ -95,24 +104,26 @@ pub(super) struct Stage {
 }
 
 impl Stage {
-    pub(super) fn new(spill: Arc<Spill>) -> anyhow::Result<Self> {
-        Ok(Self {
+    pub(super) fn new(spill: Arc<Spill>) -> Self {
+        Self {
+            file: spill.sibling(),
             spill,
+            changes: None,
             with_producers: HashSet::new(),
-            file: BufWriter::with_capacity(BUFFER_BYTES, tempfile::tempfile().map_err(failed)?),
-            len: 0,
             databases: BTreeMap::new(),
+            trees: HashMap::new(),
+            orphans: BTreeSet::new(),
             held: HashMap::new(),
             held_bytes: 0,
             held_next: HELD,
             kinds: Vec::new(),
-        })
+        }
     }
 
     /// Stores an entry, and returns whether it replaces one.
     pub(super) fn put(&mut self, database: u64, entry: &Entry) -> anyhow::Result<bool> {
-        let offset = self.append(entry).map_err(failed)?;
-        Ok(self.databases.entry(database).or_default().insert(name_of(&entry.key), offset).is_some())
+        let place = self.write(entry)?;
+        Ok(self.assign(database, entry, place))
     }
 
     /// Stores an entry that further commands are likely to change.
@@ -120,41 +131,58 @@ impl Stage {
         if weight(&entry) < HELD_LEN_MIN {
             return self.put(database, &entry).map(drop);
         }
-        if self.held_bytes > HELD_BYTES_MAX {
-            self.write_held().map_err(failed)?;
+        if self.held_bytes > if self.changes.is_some() { FOLLOWED_HELD_BYTES_MAX } else { HELD_BYTES_MAX } {
+            self.write_held()?;
         }
         self.held_next += 1;
         self.held_bytes += weight(&entry);
-        self.databases.entry(database).or_default().insert(name_of(&entry.key), self.held_next);
+        self.assign(database, &entry, Extent { offset: self.held_next, len: 0 });
         self.held.insert(self.held_next, entry);
         Ok(())
     }
 
-    /// Removes an entry and returns it.
-    pub(super) fn take(&mut self, database: u64, key: &[u8]) -> anyhow::Result<Option<Entry>> {
-        let Some(place) = self.remove(database, key) else { return Ok(None) };
-        match self.held.remove(&place) {
-            Some(entry) => {
-                self.held_bytes -= weight(&entry);
-                Ok(Some(entry))
-            }
-            None => self.read(place).map(Some).map_err(failed),
-        }
+    /// Returns a copy of an entry.
+    pub(super) fn get(&self, database: u64, key: &[u8]) -> io::Result<Option<Entry>> {
+        let place = self.databases.get(&database).and_then(|keys| keys.get(&name_of(key)));
+        place.map(|place| self.read(*place)).transpose()
     }
 
-    /// Removes an entry, and returns the place that it had.
-    pub(super) fn remove(&mut self, database: u64, key: &[u8]) -> Option<u64> {
-        self.databases.get_mut(&database)?.remove(&name_of(key))
+    /// Removes an entry and returns it. Its pages stay until [`Stage::reclaim`].
+    pub(super) fn take(&mut self, database: u64, key: &[u8]) -> anyhow::Result<Option<Entry>> {
+        let Some(place) = self.unassign(database, key) else { return Ok(None) };
+        let stored = (place.offset < HELD).then(|| self.read(place)).transpose()?;
+        Ok(self.release(place).or(stored))
+    }
+
+    pub(super) fn remove(&mut self, database: u64, key: &[u8]) {
+        if let Some(place) = self.unassign(database, key) {
+            self.release(place);
+        }
     }
 
     /// Removes the keys of one database, or of all.
     pub(super) fn flush(&mut self, database: Option<u64>) {
-        self.databases.retain(|number, _| database.is_some_and(|flushed| flushed != *number));
+        for number in self.sizes().into_keys().filter(|number| database.is_none_or(|only| only == *number)) {
+            for place in self.take_places(number) {
+                self.release(place);
+            }
+            self.note_database(number);
+        }
     }
 
     pub(super) fn swap(&mut self, one: u64, other: u64) {
         let swapped = [(other, self.databases.remove(&one)), (one, self.databases.remove(&other))];
         self.databases.extend(swapped.into_iter().filter_map(|(number, keys)| Some((number, keys?))));
+        self.note_database(one);
+        self.note_database(other);
+    }
+
+    /// Removes the pages that no entry has. Call it between two commands: one may take an entry, and put it
+    /// back under another key.
+    pub(super) fn reclaim(&mut self) {
+        while let Some(id) = self.orphans.pop_first() {
+            self.spill.remove(id);
+        }
     }
 
     /// Notes that a stream has ids of producers, which are left out.
@@ -162,36 +190,37 @@ impl Stage {
         self.with_producers.insert((database, name_of(key)));
     }
 
-    /// Returns each database that has keys, with the places of these keys for [`Stage::record`].
-    pub(super) fn places(&mut self) -> anyhow::Result<Vec<(u64, Vec<u64>)>> {
-        self.write_held().map_err(failed)?;
-        let sorted = |(database, keys): (u64, HashMap<Name, u64>)| {
-            let mut places: Vec<u64> = keys.into_values().collect();
-            places.sort_unstable();
-            (database, places)
-        };
-        Ok(std::mem::take(&mut self.databases)
-            .into_iter()
-            .filter(|(_, keys)| !keys.is_empty())
-            .map(sorted)
-            .collect())
+    /// Returns the number of keys in each database that has any.
+    pub(super) fn sizes(&self) -> BTreeMap<u64, u64> {
+        let sizes = self.databases.iter().map(|(number, keys)| (*number, keys.len() as u64));
+        sizes.filter(|(_, keys)| *keys > 0).collect()
     }
 
-    /// Returns the record at a place of a database that is imported; counts a key that no node can hold.
-    pub(super) fn record(
-        &mut self,
-        (database, place): (u64, u64),
-        account: &mut Account,
-    ) -> anyhow::Result<Option<Record>> {
-        let Entry { key, content, expiry_ms, user_flags } =
-            self.read(place).context("cannot read the temporary file")?;
+    /// Returns the places of a database's keys for [`Stage::read`], in the order of the file.
+    pub(super) fn places(&self, database: u64) -> Vec<Extent> {
+        let mut places =
+            self.databases.get(&database).map_or_else(Vec::new, |keys| keys.values().copied().collect());
+        places.sort_unstable();
+        places
+    }
+
+    /// Returns [`Stage::places`], and frees the memory by which these keys are found.
+    pub(super) fn take_places(&mut self, database: u64) -> Vec<Extent> {
+        let places = self.places(database);
+        self.databases.remove(&database);
+        places
+    }
+
+    /// Returns the record of an entry in a database that is imported; counts a key that no node can hold.
+    pub(super) fn record(&self, database: u64, entry: Entry, account: &mut Account) -> Option<Record> {
+        let Entry { key, content, expiry_ms, user_flags } = entry;
         match content {
-            Content::String(value) => return Ok(Some(record(key, value, expiry_ms, user_flags))),
+            Content::String(value) => return Some(record(key, value, expiry_ms, user_flags)),
             Content::Collection(kind, head) => {
                 if self.with_producers.contains(&(database, name_of(&key))) {
                     account.skip(Why::NoKey, PRODUCERS, &key);
                 }
-                return Ok(Some(record(key, head, expiry_ms, kind.flags())));
+                return Some(record(key, head, expiry_ms, kind.flags()));
             }
             Content::Unknown(LONG_VALUE) => account.skip(Why::Type, LONG_VALUE, &key),
             Content::Unknown(reason) => account.skip(Why::Key, reason, &key),
@@ -200,16 +229,12 @@ impl Stage {
                 account.skip(Why::Type, &format!("{kind}{doubt}"), &key);
             }
         }
-        Ok(None)
+        None
     }
 
     /// Counts the key at a place of a database that is not imported.
-    pub(super) fn leave_out(
-        &mut self,
-        (database, place): (u64, u64),
-        account: &mut Account,
-    ) -> anyhow::Result<()> {
-        let Entry { key, content, .. } = self.read(place).context("cannot read the temporary file")?;
+    pub(super) fn leave_out(&self, database: u64, place: Extent, account: &mut Account) -> io::Result<()> {
+        let Entry { key, content, .. } = self.read(place)?;
         let kind = match content {
             Content::Collection(kind, _) => kind.name(),
             Content::Other { kind, .. } => kind,
@@ -220,17 +245,61 @@ impl Stage {
         Ok(())
     }
 
-    /// Moves the entries in memory to the file. Replaced and removed ones have no place, and vanish.
-    fn write_held(&mut self) -> io::Result<()> {
-        let (held, mut databases) = (std::mem::take(&mut self.held), std::mem::take(&mut self.databases));
-        for place in databases.values_mut().flat_map(HashMap::values_mut).filter(|place| **place > HELD) {
-            *place = self.append(held.get(place).ok_or(io::ErrorKind::NotFound)?)?;
+    /// Gives an entry's key its place, and returns whether it had another one.
+    fn assign(&mut self, database: u64, entry: &Entry, place: Extent) -> bool {
+        self.note(database, &entry.key);
+        let former = self.databases.entry(database).or_default().insert(name_of(&entry.key), place);
+        if let Some(former) = former {
+            self.release(former);
         }
-        (self.databases, self.held_bytes) = (databases, 0);
+        if let Some(paging) = entry.content.head().and_then(|head| head.paging) {
+            self.orphans.remove(&paging.id);
+            self.trees.insert(place.offset, paging.id);
+        }
+        former.is_some()
+    }
+
+    /// Removes a key, and returns the place that it had.
+    fn unassign(&mut self, database: u64, key: &[u8]) -> Option<Extent> {
+        self.databases.get_mut(&database)?.remove(&name_of(key)).inspect(|_| self.note(database, key))
+    }
+
+    /// Frees a place that no key has. Returns its entry if that was in memory.
+    fn release(&mut self, place: Extent) -> Option<Entry> {
+        self.orphans.extend(self.trees.remove(&place.offset));
+        if place.offset < HELD {
+            self.file.free(place);
+        }
+        self.held.remove(&place.offset).inspect(|entry| self.held_bytes -= weight(entry))
+    }
+
+    fn note(&mut self, database: u64, key: &[u8]) {
+        if let Some(changes) = &mut self.changes {
+            changes.note(narrowed(database), key);
+        }
+    }
+
+    fn note_database(&mut self, database: u64) {
+        if let Some(changes) = &mut self.changes {
+            changes.note_database(narrowed(database));
+        }
+    }
+
+    /// Moves the entries in memory to the file.
+    fn write_held(&mut self) -> io::Result<()> {
+        for (number, entry) in std::mem::take(&mut self.held) {
+            let (name, written) = (name_of(&entry.key), self.write(&entry)?);
+            let mut places = self.databases.values_mut().filter_map(|keys| keys.get_mut(&name));
+            *places.find(|place| place.offset == number).ok_or(io::ErrorKind::NotFound)? = written;
+            if let Some(id) = self.trees.remove(&number) {
+                self.trees.insert(written.offset, id);
+            }
+        }
+        self.held_bytes = 0;
         Ok(())
     }
 
-    fn append(&mut self, entry: &Entry) -> io::Result<u64> {
+    fn write(&mut self, entry: &Entry) -> io::Result<Extent> {
         let (value, other) = match &entry.content {
             Content::String(value) => (&value[..], None),
             Content::Collection(kind, head) => (&head[..], Some(Content::Collection(*kind, Vec::new()))),
@@ -242,24 +311,22 @@ impl Stage {
             at + 1
         });
         let fields: [u64; FIELDS] =
-            [kind as u64, entry.key.len() as u64, value.len() as u64, entry.expiry_ms, entry.user_flags];
-        let offset = self.len;
-        for part in [fields.map(u64::to_le_bytes).as_flattened(), &entry.key, value] {
-            self.file.write_all(part)?;
-            self.len += part.len() as u64;
-        }
-        Ok(offset)
+            [(entry.key.len() as u64) << u16::BITS | kind as u64, entry.expiry_ms, entry.user_flags];
+        self.file.put(&[fields.map(u64::to_le_bytes).as_flattened(), &entry.key, value].concat())
     }
 
-    fn read(&mut self, offset: u64) -> io::Result<Entry> {
-        self.file.flush()?;
-        let (file, mut head) = (self.file.get_ref(), [[0; size_of::<u64>()]; FIELDS]);
-        file.read_exact_at(head.as_flattened_mut(), offset)?;
-        let [kind, key_len, value_len, expiry_ms, user_flags] = head.map(u64::from_le_bytes);
-        let mut value = vec![0; (key_len + value_len) as usize];
-        file.read_exact_at(&mut value, offset + size_of_val(&head) as u64)?;
-        let key = value.drain(..key_len as usize).collect();
-        let content = match (kind as usize).checked_sub(1).and_then(|at| self.kinds.get(at)) {
+    /// Returns a copy of the entry at a place.
+    pub(super) fn read(&self, place: Extent) -> io::Result<Entry> {
+        if let Some(entry) = self.held.get(&place.offset) {
+            return Ok(entry.clone());
+        }
+        let mut value = self.file.read(place)?;
+        let fields = *value.as_chunks().0.first_chunk::<FIELDS>().ok_or(io::ErrorKind::InvalidData)?;
+        let [first, expiry_ms, user_flags] = fields.map(u64::from_le_bytes);
+        let key_end = size_of_val(&fields) + (first >> u16::BITS) as usize;
+        let key = value.get(size_of_val(&fields)..key_end).ok_or(io::ErrorKind::InvalidData)?.to_vec();
+        value.drain(..key_end);
+        let content = match usize::from(first as u16).checked_sub(1).and_then(|at| self.kinds.get(at)) {
             None => Content::String(value),
             Some(Content::Collection(kind, _)) => Content::Collection(*kind, value),
             Some(other) => other.clone(),

@@ -1,0 +1,258 @@
+//! The copy of the source cluster in the directory of a standby, which notes the keys that a pull changes.
+//!
+//! Versions cannot name these keys afterwards: merges drop tombstones, a partition may be copied again as a
+//! whole, and the records that complete a moment have the version of its cut.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::Context as _;
+use bytes::Bytes;
+use caskade_api::databases::{DATABASES_MAX, Databases};
+use caskade_engine::replicated::Store;
+use caskade_engine::slots::{Partition, all_partitions};
+use caskade_engine::spaces::{Database, Space, is_alarm};
+use caskade_engine::{OpenError, Options, Record, SyncPolicy, Version};
+use caskade_kv::Stop;
+use caskade_kv::collection::{Source, name_of};
+use parking_lot::Mutex;
+
+use crate::client::info::Size;
+use crate::collections::names::Key;
+use crate::collections::present::content;
+use crate::collections::{StoredPages, head_of};
+use crate::follow::changes::Changes;
+use crate::follow::push::{Names, Origin};
+use crate::follow::time::expiry_explains;
+use crate::mirror::Mirror;
+
+/// Keys that are listed together.
+const LISTED: usize = 1000;
+/// Size at which the store begins a new file. Only complete files are merged, so this bounds the dead bytes.
+const FILE_BYTES: u64 = 32 << 20;
+
+/// The effects of the pulls since the last push.
+#[derive(Default)]
+pub(super) struct Noted {
+    pub(super) changes: Changes,
+    /// While writes are watched for: the amount by which the source's clock is ahead of this machine's.
+    watch_offset_ms: Option<i64>,
+    /// A change since the watch began that is no expiry, for a message.
+    write: Option<String>,
+}
+
+#[derive(Clone)]
+pub(super) struct LocalCopy {
+    pub(super) store: Store,
+    /// The numbers of the databases at the last moment.
+    databases: Databases,
+    pub(super) noted: Arc<Mutex<Noted>>,
+}
+
+impl LocalCopy {
+    /// Opens the store at this path. A damaged one is replaced by an empty one.
+    pub(super) fn open(path: &Path, databases: Databases) -> anyhow::Result<Self> {
+        let options = Options {
+            sync: SyncPolicy::Never,
+            max_file_size: FILE_BYTES,
+            reserve_bytes: 0,
+            map_files: false,
+            ..Options::new(path)
+        };
+        let failed = || format!("cannot keep the keys in {}", path.display());
+        let store = match Store::open(options.clone()) {
+            Ok((store, recovery)) if !recovery.is_damaged() => store,
+            Err(error @ (OpenError::Locked { .. } | OpenError::Io(_))) => {
+                return Err(error).with_context(failed);
+            }
+            damaged => {
+                drop(damaged);
+                fs::remove_dir_all(path).with_context(failed)?;
+                Store::open(options).with_context(failed)?.0
+            }
+        };
+        Ok(Self { store, databases, noted: Arc::default() })
+    }
+
+    /// Returns a checksum of all keys and versions.
+    pub(super) fn checksum(&self) -> u64 {
+        all_partitions().map(|partition| self.digest(partition)).fold(0, u64::wrapping_add)
+    }
+
+    /// Makes the copy durable when it has a moment, and lets merges drop its tombstones.
+    pub(super) fn settle(&self) -> anyhow::Result<()> {
+        all_partitions().for_each(|partition| self.mark_clean(partition, self.highest_version(partition)));
+        self.store.sync().context("cannot keep the keys on this machine")
+    }
+
+    /// Adopts the numbers of a new moment. SWAPDB changes all keys of two databases, and no record.
+    pub(super) fn renumber(&mut self, databases: Databases) {
+        let mut noted = self.noted.lock();
+        for number in (0..DATABASES_MAX).filter(|it| databases.stored(*it) != self.databases.stored(*it)) {
+            noted.changes.note_database(number);
+            noted.write = Some(format!("database {number}"));
+        }
+        // Keys may have been noted under a number that no client can select.
+        noted.changes.keys.retain(|number, _| *number < DATABASES_MAX);
+        self.databases = databases;
+    }
+
+    /// Begins or ends the watch for writes. Returns a write since the last call.
+    pub(super) fn watch(&self, offset_ms: Option<i64>) -> Option<String> {
+        let mut noted = self.noted.lock();
+        noted.watch_offset_ms = offset_ms;
+        noted.write.take()
+    }
+
+    /// Removes the records of these partitions.
+    pub(super) fn forget(&self, partitions: &[Partition]) -> anyhow::Result<()> {
+        for &partition in partitions {
+            for (space, _) in self.store.spaces(partition) {
+                let Space::Keys(stored) = space else { continue };
+                for name in self.names_in(partition, space) {
+                    let (key, mut noted) =
+                        (Key { database: self.databases.number_of(stored), name: name? }, self.noted.lock());
+                    noted.changes.note(key.database, &key.name);
+                    noted.write.get_or_insert_with(|| key.to_string());
+                }
+            }
+        }
+        Ok(self.store.drop_partitions(partitions)?)
+    }
+
+    /// Returns the size of each database that has keys.
+    pub(super) fn keyspace(&self) -> BTreeMap<Database, Size> {
+        let mut sizes = BTreeMap::<_, Size>::new();
+        for (space, stats) in all_partitions().flat_map(|partition| self.store.spaces(partition)) {
+            if let Space::Keys(stored) = space {
+                let size = sizes.entry(self.databases.number_of(stored)).or_default();
+                (size.keys, size.expiring) =
+                    (size.keys + stats.live_keys, size.expiring + stats.expiring_keys);
+            }
+        }
+        sizes
+    }
+
+    /// Returns whether a field of a hash expires up to a time, in one database or in any.
+    pub(super) fn has_expiring_fields(
+        &self,
+        database: Option<Database>,
+        up_to_ms: u64,
+    ) -> anyhow::Result<bool> {
+        for key in all_partitions().flat_map(|partition| self.stored_keys(partition, Space::Other)) {
+            let key = key?;
+            // An alarm names its hash, and may outlive it.
+            if is_alarm(&key)
+                && let Some(owner) = self.live(&key)?.and_then(|alarm| alarm.value)
+                && (database.is_none() || Key::of(&self.databases, &owner).map(|it| it.database) == database)
+                && self
+                    .live(&owner)?
+                    .and_then(|hash| head_of(&hash))
+                    .is_some_and(|head| (1..=up_to_ms).contains(&head.alarm_ms))
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn names_in(&self, partition: Partition, space: Space) -> impl Iterator<Item = anyhow::Result<Bytes>> {
+        self.stored_keys(partition, space).map(|key| Ok(name_of(&key?)))
+    }
+
+    fn stored_keys(&self, partition: Partition, space: Space) -> impl Iterator<Item = anyhow::Result<Bytes>> {
+        let mut next = (self.store.space_stats(partition, space).live_keys > 0).then_some(0);
+        let page = move || {
+            Some(match self.store.space_page(partition, space, next.take()?, LISTED, |_| true) {
+                Ok(page) => {
+                    next = page.next;
+                    page.keys.into_iter().map(|found| Ok(found.key)).collect()
+                }
+                Err(error) => vec![Err(unreadable(error))],
+            })
+        };
+        std::iter::from_fn(page).flatten()
+    }
+
+    fn live(&self, stored: &[u8]) -> anyhow::Result<Option<Record>> {
+        Ok(self.store.read(stored).map_err(unreadable)?.filter(|record| record.value.is_some()))
+    }
+
+    /// Returns whether a record changes its key, other than by an expiry.
+    fn is_write(&self, record: &Record, now_ms: u64) -> anyhow::Result<bool> {
+        Ok(self.live(&record.key)?.map_or(record.value.is_some(), |former| {
+            content(&former) != content(record) && !expiry_explains(&former, record, now_ms)
+        }))
+    }
+}
+
+fn unreadable(error: impl std::fmt::Display) -> anyhow::Error {
+    anyhow::anyhow!(
+        "cannot read the copy of the keys on this machine: {error}; the target is not updated; follow with a \
+         new directory and --replace --delete"
+    )
+}
+
+impl Mirror for LocalCopy {
+    fn highest_version(&self, partition: Partition) -> Version {
+        self.store.highest_version(partition)
+    }
+
+    fn digest(&self, partition: Partition) -> u64 {
+        self.store.digest(partition)
+    }
+
+    fn apply(&self, records: Vec<Record>) -> anyhow::Result<()> {
+        // Pages need no note: each change of a collection rewrites its head.
+        for record in &records {
+            let Some(key) = Key::of(&self.databases, &record.key) else { continue };
+            let mut noted = self.noted.lock();
+            noted.changes.note(key.database, &key.name);
+            if let (Some(offset_ms), None) = (noted.watch_offset_ms, &noted.write)
+                && self.is_write(record, crate::clock::now_ms().saturating_add_signed(offset_ms))?
+            {
+                noted.write = Some(key.to_string());
+            }
+        }
+        Mirror::apply(&self.store, records).context("cannot keep the keys on this machine")
+    }
+
+    fn clear(&self, partition: Partition) -> anyhow::Result<()> {
+        self.forget(&[partition])
+    }
+
+    fn mark_clean(&self, partition: Partition, up_to: Version) {
+        self.store.mark_clean(partition, up_to);
+    }
+}
+
+impl Source for LocalCopy {
+    fn page(&self, key: &Bytes) -> Result<Option<Bytes>, Stop> {
+        StoredPages(&self.store).page(key)
+    }
+}
+
+impl Origin for LocalCopy {
+    fn covers(&self, _database: Database) -> bool {
+        true
+    }
+
+    fn sizes(&self) -> Vec<(Database, u64)> {
+        self.keyspace().into_iter().map(|(database, size)| (database, size.keys)).collect()
+    }
+
+    fn names(&self, database: Database) -> Names<'_> {
+        let space = Space::Keys(self.databases.stored(database));
+        Box::new(all_partitions().flat_map(move |partition| self.names_in(partition, space)))
+    }
+
+    fn record(&self, key: &Key) -> anyhow::Result<Option<Record>> {
+        self.live(&key.stored(&self.databases))
+    }
+
+    fn pages(&self) -> &dyn Source {
+        self
+    }
+}

@@ -1,0 +1,232 @@
+//! The copy of a followed source: for each shard, its dump with the commands since.
+//!
+//! No key expires here: as a replica does, it awaits the primary's deletion. It stops only between two
+//! transactions. Rejects a command whose effect is unknown, and a key that the cluster cannot hold.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use anyhow::{Context as _, bail, ensure};
+use caskade_engine::Record;
+use caskade_engine::spaces::Database;
+use parking_lot::Mutex;
+
+use super::link::{Feed, Received};
+use super::source::{SLOTS_MOVE, Source};
+use crate::collections::names::Key;
+use crate::command::import::account::{Account, shown};
+use crate::command::import::aof::Commands;
+use crate::command::import::cluster::Import;
+use crate::command::import::rdb;
+use crate::command::import::replay::Replay;
+use crate::command::import::spill::Spill;
+use crate::command::import::stage::{Entry, Stage};
+use crate::follow::changes::{Changes, narrowed};
+use crate::follow::push::{Names, Origin};
+use crate::follow::time::is_due;
+
+/// The databases that are followed: one of the source with its number in the cluster, or all.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
+pub(super) struct Scope(Option<(u64, Database)>);
+
+impl Scope {
+    pub(super) fn of(account: &Account) -> Self {
+        Self((!account.takes_all).then_some((account.database, account.into)))
+    }
+
+    /// Returns the number that a database of the source has in the cluster, if it is followed.
+    fn target_of(self, database: u64) -> Option<Database> {
+        self.0.map_or(Some(narrowed(database)), |(from, into)| (from == database).then_some(into))
+    }
+
+    pub(super) fn covers(self, database: Database) -> bool {
+        self.0.is_none_or(|(_, into)| into == database)
+    }
+
+    fn source_of(self, database: Database) -> u64 {
+        self.0.map_or(database.into(), |(from, _)| from)
+    }
+}
+
+pub(super) struct Shard {
+    pub(super) link: Arc<Mutex<Received>>,
+    /// The feed whose dump is loaded. Its spool holds the commands that are not applied.
+    feed: Option<Arc<Feed>>,
+    pub(super) replay: Replay,
+}
+
+impl Shard {
+    /// Returns the offset up to which the commands are applied; `None` without a dump.
+    pub(super) fn applied(&self) -> Option<u64> {
+        self.feed.as_ref().map(|feed| feed.commands.held().start)
+    }
+}
+
+pub(super) struct Shadow {
+    pub(super) source: Arc<Source>,
+    pub(super) shards: Vec<Shard>,
+    scope: Scope,
+    /// The limits of the cluster, and the account of the keys that exceed them.
+    pub(super) import: RefCell<Import>,
+    spill: Arc<Spill>,
+    /// The first write that was no expiry since its reader has reset this field, for a message.
+    pub(super) first_write: Option<String>,
+}
+
+impl Shadow {
+    pub(super) fn new(source: Arc<Source>, links: Vec<Arc<Mutex<Received>>>, import: Import) -> Self {
+        let (spill, scope) = (Arc::clone(&import.spill), Scope::of(&import.account));
+        let replay = || Replay::new(Stage::new(Arc::clone(&spill)), import.clock.clone());
+        let shards = links.into_iter().map(|link| Shard { link, feed: None, replay: replay() }).collect();
+        Self { source, shards, scope, import: import.into(), spill, first_write: None }
+    }
+
+    /// Returns whether each shard has a dump. Until then, an absent key proves nothing.
+    pub(super) fn is_complete(&self) -> bool {
+        self.shards.iter().all(|shard| shard.feed.is_some())
+    }
+
+    /// Applies the received commands, for each shard up to its offset in `ends` if it has one, and adds the
+    /// changed keys. Returns `false` if it has stopped early, because these are many. Blocks.
+    pub(super) fn advance(&mut self, ends: &[u64], changes: &mut Changes) -> anyhow::Result<bool> {
+        let mut is_done = true;
+        for at in 0..self.shards.len() {
+            let Some(feed) = self.shards[at].link.lock().feed.clone() else { continue };
+            if !self.shards[at].feed.as_ref().is_some_and(|loaded| Arc::ptr_eq(loaded, &feed)) {
+                self.load(at, &feed).context("cannot read the dump of the source")?;
+            }
+            is_done &= self.apply_spooled(at, &feed, ends.get(at).copied().unwrap_or(u64::MAX))?;
+            let more = self.shards[at].replay.stage.changes.replace(Changes::default()).unwrap_or_default();
+            let is_own = |name: &bytes::Bytes| self.source.shard_of(name) == at;
+            ensure!(!self.source.is_cluster || more.keys.values().flatten().all(is_own), SLOTS_MOVE);
+            changes.add(more, |database| self.scope.target_of(database.into()));
+        }
+        refuse_omissions(&self.import.get_mut().account).map(|()| is_done)
+    }
+
+    fn load(&mut self, at: usize, feed: &Arc<Feed>) -> anyhow::Result<()> {
+        let Shard { replay, feed: loaded, .. } = &mut self.shards[at];
+        (*loaded, replay.stage.changes) = (Some(Arc::clone(feed)), Some(Changes::all()));
+        replay.stage.flush(None);
+        replay.stage.reclaim();
+        replay.database = rdb::stream_database(feed.dump.read_up_to(u64::MAX))?;
+        rdb::load(feed.dump.drain(), &mut replay.stage, &mut self.import.get_mut().account)?;
+        self.first_write = Some("a new dump".to_owned());
+        Ok(())
+    }
+
+    fn apply_spooled(&mut self, at: usize, feed: &Feed, end: u64) -> anyhow::Result<bool> {
+        let (start, mut commands) =
+            (feed.commands.held().start, Commands::new(feed.commands.read_up_to(end)));
+        while let Some(unit) =
+            commands.next_unit().context("the source has sent bytes that are no commands")?
+        {
+            unit.iter().try_for_each(|words| self.apply(at, words))?;
+            feed.commands.release(start + commands.offset);
+            let changes = self.shards[at].replay.stage.changes.as_ref();
+            if changes.is_some_and(|changes| changes.is_large(self.shards.len())) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn apply(&mut self, at: usize, words: &[Vec<u8>]) -> anyhow::Result<()> {
+        let Some((name, args)) = words.split_first() else { return Ok(()) };
+        let (name, replay, import) =
+            (name.to_ascii_uppercase(), &mut self.shards[at].replay, self.import.get_mut());
+        match &name[..] {
+            b"REPLCONF" => return Ok(()),
+            b"RESTORE-ASKING" | b"CLUSTER" | b"TRIMSLOTS" if self.source.is_cluster => bail!(SLOTS_MOVE),
+            _ => {}
+        }
+        if self.first_write.is_none()
+            && is_write((&name, args), replay, self.scope, import.clock.now_or_own_ms())?
+        {
+            self.first_write = Some(shown(&words.iter().take(2).cloned().collect::<Vec<_>>().join(&b' ')));
+        }
+        replay.apply(words, &mut import.account)?;
+        ensure!(
+            !replay.has_skipped,
+            "the source has sent a command whose effect is unknown: {}; the cluster lacks it and all later \
+             writes; repeat the command when clients no longer send it, or import without --follow",
+            shown(&name)
+        );
+        Ok(())
+    }
+}
+
+/// Returns whether the next command may be a client's write of a followed key, and so no expiry.
+fn is_write(
+    (name, args): (&[u8], &[Vec<u8>]),
+    replay: &Replay,
+    scope: Scope,
+    now_ms: u64,
+) -> anyhow::Result<bool> {
+    let entry = |key| replay.stage.get(replay.database, key);
+    let fields_expire =
+        |entry: &Entry| entry.content.head().is_some_and(|head| is_due(head.alarm_ms, now_ms));
+    Ok(match (name, args) {
+        (b"PING" | b"PUBLISH" | b"SPUBLISH" | b"SCRIPT" | b"SELECT", _) => false,
+        (b"FLUSHALL" | b"SWAPDB" | b"MOVE" | b"COPY" | b"FUNCTION", _) => true,
+        _ if scope.target_of(replay.database).is_none() => false,
+        (b"DEL" | b"UNLINK", [key]) => {
+            entry(key)?.is_some_and(|entry| !is_due(entry.expiry_ms, now_ms) && !fields_expire(&entry))
+        }
+        (b"HDEL", [key, ..]) => entry(key)?.is_some_and(|entry| !fields_expire(&entry)),
+        _ => true,
+    })
+}
+
+/// Fails if a part of the source is left out without the user's consent.
+fn refuse_omissions(account: &Account) -> anyhow::Result<()> {
+    let remedies = account.remedies();
+    ensure!(
+        remedies.is_empty(),
+        "the cluster cannot hold all of the source, so both cannot become equal; {}:{}",
+        remedies.join("; "),
+        account.text()
+    );
+    Ok(())
+}
+
+impl Origin for Shadow {
+    fn covers(&self, database: Database) -> bool {
+        self.scope.covers(database)
+    }
+
+    fn sizes(&self) -> Vec<(Database, u64)> {
+        let mut sizes = BTreeMap::new();
+        for (database, keys) in self.shards.iter().flat_map(|shard| shard.replay.stage.sizes()) {
+            if let Some(database) = self.scope.target_of(database) {
+                *sizes.entry(database).or_default() += keys;
+            }
+        }
+        sizes.into_iter().collect()
+    }
+
+    fn names(&self, database: Database) -> Names<'_> {
+        let stages = self.shards.iter().map(|shard| &shard.replay.stage).enumerate();
+        Box::new(stages.flat_map(move |(at, stage)| {
+            stage.places(self.scope.source_of(database)).into_iter().map(move |place| {
+                let name = stage.read(place)?.key;
+                ensure!(self.source.shard_of(&name) == at, SLOTS_MOVE);
+                Ok(name.into())
+            })
+        }))
+    }
+
+    fn record(&self, key: &Key) -> anyhow::Result<Option<Record>> {
+        let stage = &self.shards[self.source.shard_of(&key.name)].replay.stage;
+        let (database, import) = (self.scope.source_of(key.database), &mut *self.import.borrow_mut());
+        let Some(entry) = stage.get(database, &key.name)? else { return Ok(None) };
+        import.account.into = key.database;
+        let record = stage.record(database, entry, &mut import.account).filter(|record| import.takes(record));
+        refuse_omissions(&import.account).map(|()| record)
+    }
+
+    fn pages(&self) -> &dyn caskade_kv::collection::Source {
+        &*self.spill
+    }
+}

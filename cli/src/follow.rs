@@ -1,0 +1,19 @@
+//! The parts that `import --follow` and `export --follow` share.
+//!
+//! Both keep a copy of their source in a [`directory`], note its [`changes`], and [`push`] these to their
+//! target. They send values, never commands, so every write may be repeated.
+//! `docs/decisions/0039-following.md` has the reasons.
+
+mod audit;
+pub(crate) mod changes;
+pub(crate) mod cluster;
+pub(crate) mod directory;
+pub(crate) mod faults;
+pub(crate) mod push;
+pub(crate) mod time;
+
+/// Returns an error as text only: a broken connection must not count as a closed standard output, whose exit
+/// code is 0.
+pub(crate) fn as_text(error: anyhow::Error) -> anyhow::Error {
+    anyhow::anyhow!("{error:#}")
+}

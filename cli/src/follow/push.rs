@@ -1,0 +1,247 @@
+//! Makes a target equal to the copy of a source, by writing the values of the changed keys.
+//!
+//! The copy stands still during a push. The target is consistent between two pushes only. Invariant: a key
+//! stays among the changes until the target has acknowledged its value, so a failed push can be repeated.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use bytes::Bytes;
+use caskade_engine::Record;
+use caskade_engine::spaces::Database;
+use caskade_kv::collection::Source;
+use redis::cmd;
+
+use super::changes::{Changes, narrowed};
+use super::faults::patiently;
+use crate::client::{Addr, Client};
+use crate::collections::head_of;
+use crate::collections::names::Key;
+use crate::output::{count, note};
+
+/// Maximum number of keys that are written together.
+const BATCH_KEYS_MAX: usize = 20_000;
+/// Bytes of records after which they are written.
+const BATCH_BYTES: u64 = 4 << 20;
+/// Keys of the target that one SCAN asks for.
+const SCANNED: usize = 5000;
+/// Maximum number of times that one push mends the differences that its check finds.
+const MENDS_MAX: u32 = 3;
+/// Time between two lines about the progress.
+pub(crate) const REPORT_EVERY: Duration = Duration::from_secs(5);
+
+pub(crate) type Names<'a> = Box<dyn Iterator<Item = anyhow::Result<Bytes>> + 'a>;
+
+/// The copy of a source on this machine. Databases have their numbers in the target. Its methods block.
+pub(crate) trait Origin {
+    /// Returns whether a database of the target is kept equal to the source.
+    fn covers(&self, database: Database) -> bool;
+
+    /// Returns each database that has keys, and their number.
+    fn sizes(&self) -> Vec<(Database, u64)>;
+
+    /// Returns the names of all keys of a database.
+    fn names(&self, database: Database) -> Names<'_>;
+
+    /// Returns the record of a key, expired or not, under the key by which its pages are found.
+    fn record(&self, key: &Key) -> anyhow::Result<Option<Record>>;
+
+    fn pages(&self) -> &dyn Source;
+}
+
+/// The name of a key, and its record; `None`: the key is deleted.
+pub(crate) type Change = (Bytes, Option<Record>);
+
+/// A server or cluster that is kept equal to an origin. It connects on first use.
+pub(crate) trait Target<O> {
+    fn addr(&self) -> &Addr;
+
+    /// Checks that it is still the same server, and that it can take the origin's keys. Changes no key.
+    async fn prepare(&mut self, origin: &O) -> anyhow::Result<()>;
+
+    /// Returns the next cursor and the keys of a SCAN.
+    async fn scan(client: &mut Client, scan: &redis::Cmd) -> anyhow::Result<(String, Vec<Vec<u8>>)>;
+
+    async fn write(&mut self, origin: &O, database: Database, batch: &[Change]) -> anyhow::Result<()>;
+
+    /// Adds the keys in which it differs from the origin, although all changes are written.
+    async fn check(&mut self, origin: &O, changes: &mut Changes) -> anyhow::Result<()>;
+
+    /// Drops its connections after an error.
+    fn disconnect(&mut self);
+}
+
+/// Returns the databases of a target that have keys, and that `covers` accepts.
+async fn filled(target: &Addr, covers: impl Fn(Database) -> bool) -> anyhow::Result<BTreeSet<Database>> {
+    let sizes = Client::connect(target).await?.info().await?.sizes();
+    Ok(sizes.into_keys().map(narrowed).filter(|database| covers(*database)).collect())
+}
+
+/// Checks, before the first write into a target, that its keys may be replaced.
+pub(crate) async fn claim(
+    target: &Addr,
+    covers: impl Fn(Database) -> bool,
+    may_replace: bool,
+    source_has_keys: bool,
+) -> anyhow::Result<()> {
+    let Some(database) = filled(target, covers).await?.pop_first() else { return Ok(()) };
+    ensure!(
+        may_replace,
+        "{target} is not empty: database {database} has keys; nothing was written; --replace --delete \
+         overwrites its keys, and deletes those that the source does not have"
+    );
+    ensure!(
+        source_has_keys,
+        "the source has no key, so all keys of {target} would be deleted; nothing was written; check both \
+         addresses, or empty the target yourself"
+    );
+    Ok(())
+}
+
+/// The work of one push.
+#[derive(Debug, Default)]
+pub(crate) struct Pushed {
+    /// Number of keys that were written or deleted.
+    pub(crate) keys: u64,
+    /// The bytes of the largest key, and that key.
+    pub(crate) largest: Option<(u64, Key)>,
+    /// Time that the checks took.
+    pub(crate) checking: Duration,
+    /// Whether a check has found no difference.
+    pub(crate) is_equal: bool,
+    /// Whether a whole database was written.
+    pub(crate) had_database: bool,
+}
+
+/// One push.
+struct Push<'a, O, T> {
+    origin: &'a O,
+    target: &'a mut T,
+    pushed: Pushed,
+    reported: Instant,
+}
+
+/// Writes the changes into the target. With `checks`, also finds and mends other differences.
+///
+/// # Errors
+/// The target has refused a write, or has not answered for long. `changes` has the keys that are left.
+pub(crate) async fn push<O: Origin>(
+    origin: &O,
+    target: &mut impl Target<O>,
+    changes: &mut Changes,
+    checks: bool,
+) -> anyhow::Result<Pushed> {
+    let what = format!("cannot write to {}", target.addr());
+    let mut push = Push { origin, target, pushed: Pushed::default(), reported: Instant::now() };
+    patiently(&what, async || push.attempt(changes, checks).await.inspect_err(|_| push.target.disconnect()))
+        .await?;
+    Ok(push.pushed)
+}
+
+impl<O: Origin, T: Target<O>> Push<'_, O, T> {
+    async fn attempt(&mut self, changes: &mut Changes, checks: bool) -> anyhow::Result<()> {
+        self.target.prepare(self.origin).await?;
+        self.write_changes(changes).await?;
+        for _ in 0..if checks { MENDS_MAX } else { 0 } {
+            let began = Instant::now();
+            self.target.check(self.origin, changes).await?;
+            self.pushed.checking += began.elapsed();
+            if changes.is_empty() {
+                self.pushed.is_equal = true;
+                break;
+            }
+            self.write_changes(changes).await?;
+        }
+        Ok(())
+    }
+
+    async fn write_changes(&mut self, changes: &mut Changes) -> anyhow::Result<()> {
+        let origin = self.origin;
+        if changes.is_all || !changes.databases.is_empty() {
+            let filled = filled(self.target.addr(), |database| origin.covers(database)).await?;
+            if std::mem::take(&mut changes.is_all) {
+                let own = origin.sizes().into_iter().map(|(database, _)| database);
+                own.chain(filled.iter().copied()).for_each(|database| changes.note_database(database));
+            }
+            while let Some(&database) = changes.databases.first() {
+                if filled.contains(&database) {
+                    self.delete_surplus(database).await?;
+                }
+                let size = origin.sizes().into_iter().find(|(other, _)| *other == database);
+                self.write_keys(database, origin.names(database), size.map_or(0, |(_, keys)| keys)).await?;
+                changes.databases.remove(&database);
+                self.pushed.had_database = true;
+            }
+        }
+        while let Some(entry) = changes.keys.first_entry() {
+            let names = entry.get();
+            self.write_keys(*entry.key(), Box::new(names.iter().cloned().map(Ok)), names.len() as u64)
+                .await?;
+            entry.remove();
+        }
+        *changes = Changes::default();
+        Ok(())
+    }
+
+    /// Deletes the keys of a database that only the target has.
+    async fn delete_surplus(&mut self, database: Database) -> anyhow::Result<()> {
+        let mut client = Client::connect(&self.target.addr().in_database(database)).await?;
+        let mut cursor = "0".to_owned();
+        loop {
+            let (next, names) =
+                T::scan(&mut client, cmd("SCAN").arg(&cursor).arg("COUNT").arg(SCANNED)).await?;
+            let mut surplus = Vec::new();
+            for key in names.into_iter().map(|name| Key { database, name: name.into() }) {
+                if self.origin.record(&key)?.is_none() {
+                    surplus.push((key.name, None));
+                }
+            }
+            self.write(database, &surplus).await?;
+            if next == "0" {
+                return Ok(());
+            }
+            cursor = next;
+        }
+    }
+
+    async fn write_keys(&mut self, database: Database, names: Names<'_>, total: u64) -> anyhow::Result<()> {
+        let (mut batch, mut batch_bytes) = (Vec::new(), 0);
+        for (done, name) in (1..).zip(names) {
+            let key = Key { database, name: name? };
+            let record = self.origin.record(&key)?;
+            let bytes = record.as_ref().map_or(key.name.len() as u64, bytes_with_pages);
+            if self.pushed.largest.as_ref().is_none_or(|(largest, _)| bytes > *largest) {
+                self.pushed.largest = Some((bytes, key.clone()));
+            }
+            batch.push((key.name, record));
+            batch_bytes += bytes;
+            if batch.len() >= BATCH_KEYS_MAX || batch_bytes >= BATCH_BYTES {
+                self.write(database, &std::mem::take(&mut batch)).await?;
+                batch_bytes = 0;
+                if self.reported.elapsed() > REPORT_EVERY && done < total {
+                    note(&format!(
+                        "database {database}: {} of {} keys are written",
+                        count(done),
+                        count(total)
+                    ));
+                    self.reported = Instant::now();
+                }
+            }
+        }
+        self.write(database, &batch).await
+    }
+
+    async fn write(&mut self, database: Database, batch: &[Change]) -> anyhow::Result<()> {
+        if !batch.is_empty() {
+            self.target.write(self.origin, database, batch).await?;
+            self.pushed.keys += batch.len() as u64;
+        }
+        Ok(())
+    }
+}
+
+fn bytes_with_pages(record: &Record) -> u64 {
+    let pointers = head_of(record).and_then(|head| head.pointers()).unwrap_or_default();
+    record.stored_bytes() + pointers.iter().map(|pointer| pointer.bytes).sum::<u64>()
+}
