@@ -94,3 +94,22 @@ tests:
             exp_annotations:
               summary: The last complete backup is 2d 2h 0m 0s old
               action: Run `caskctl backup create DIRECTORY`, and look for the reason why it no longer runs by itself.
+  - name: a standby fires if it falls behind or its process ends, and a current one does not
+    interval: 1m
+    input_series:
+      - {series: 'caskctl_standby_age_seconds{job="caskade-standby", instance="current"}', values: "5x20"}
+      - {series: 'caskctl_standby_age_seconds{job="caskade-standby", instance="behind"}', values: "5+60x20"}
+      - {series: 'up{job="caskade-standby", instance="ended"}', values: "1x5 0x15"}
+    alert_rule_test:
+      - {eval_time: 6m, alertname: CaskadeStandbyOld, exp_alerts: []}
+      - eval_time: 10m
+        alertname: CaskadeStandbyOld
+        exp_alerts:
+          - exp_labels: {severity: warning, job: caskade-standby, instance: behind}
+            exp_annotations:
+              summary: The standby of behind gets no new snapshots
+              action: The output of `caskctl export --follow` has the reason. If it has ended, start it again.
+          - exp_labels: {severity: warning, job: caskade-standby, instance: ended}
+            exp_annotations:
+              summary: The standby of ended gets no new snapshots
+              action: The output of `caskctl export --follow` has the reason. If it has ended, start it again.

@@ -113,6 +113,14 @@ groups:
         annotations:
           summary: "The last complete backup is {{ $value | humanizeDuration }} old"
           action: Run `caskctl backup create DIRECTORY`, and look for the reason why it no longer runs by itself.
+      - alert: CaskadeStandbyOld
+        # Five minutes: for the default of --every. The job reads --metrics-listen of `caskctl export --follow`.
+        expr: caskctl_standby_age_seconds > 300 or up{job="caskade-standby"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The standby of {{ $labels.instance }} gets no new snapshots"
+          action: The output of `caskctl export --follow` has the reason. If it has ended, start it again.
       - alert: CaskadeLogLinesDropped
         expr: increase(caskade_log_lines_dropped_total[10m]) > 0
         labels: {severity: warning}
