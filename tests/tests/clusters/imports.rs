@@ -3,12 +3,19 @@
 mod append_only;
 mod collections;
 mod contents;
+mod cutter;
 mod exports;
 mod files;
+mod follower;
+mod following;
+mod generated;
 mod memcached;
+mod queue;
 mod servers;
+mod standby;
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Duration;
 
@@ -132,7 +139,18 @@ impl Redis {
     }
 
     async fn start_as(program: &str, flags: &str) -> Result<Self> {
-        let (folder, port, bus_port) = (Folder::new()?, free_port()?, free_port()?);
+        Self::start_at(program, free_port()?, flags).await
+    }
+
+    /// Kills the server, and starts one without keys at its port.
+    async fn restart_empty(&mut self, flags: &str) -> Result<()> {
+        self.program.kill9()?;
+        *self = Self::start_at("redis-server", self.server.addr.parse::<SocketAddr>()?.port(), flags).await?;
+        Ok(())
+    }
+
+    async fn start_at(program: &str, port: u16, flags: &str) -> Result<Self> {
+        let (folder, bus_port) = (Folder::new()?, free_port()?);
         let mut command = tools::command(program)?;
         command.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--save", ""]);
         command.args(["--cluster-port", &bus_port.to_string()]).args(flags.split_whitespace());

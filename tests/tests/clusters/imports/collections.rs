@@ -20,7 +20,7 @@ fn words(count: usize, word: impl Fn(usize) -> String) -> String {
 }
 
 /// Writes each type in its small and its large encoding, and keys of other databases.
-async fn fill(server: &mut Server) -> Result<()> {
+pub(super) async fn fill(server: &mut Server) -> Result<()> {
     let numbers = "0 127 128 -1 4095 -4096 4096 -32769 8388608 -2147483649 9223372036854775807 007";
     let (members, pairs) =
         (words(1100, |at| format!("member{at}")), words(600, |at| format!("{}.5 m{at}", at % 7)));

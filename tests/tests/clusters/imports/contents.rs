@@ -8,14 +8,18 @@ use redis::{FromRedisValue, Value, cmd, from_redis_value};
 use super::Server;
 
 /// Databases that the tests use.
-const DATABASES: u16 = 4;
+const DATABASES: u16 = 16;
 
 /// The facts about each key, by database and name.
 pub(super) type Contents = BTreeMap<(u16, Vec<u8>), Vec<String>>;
 
-/// Returns an expiry in units of 1000 seconds: one that travels as a time to live changes a little.
-fn rounded(time_ms: i64) -> String {
-    format!("expiry {}", (time_ms + 500_000) / 1_000_000)
+/// Unit of compared expiries in milliseconds: one that travels as a time to live changes a little.
+const ROUGH_MS: i64 = 1_000_000;
+/// Latest expiry that a command can give to a field of a node. Valkey accepts later ones.
+const FIELD_EXPIRY_MS_MAX: i64 = (1 << 46) - 1;
+
+fn rounded(time_ms: i64, unit_ms: i64) -> String {
+    format!("expiry {}", (time_ms + unit_ms / 2) / unit_ms)
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -43,14 +47,14 @@ impl Server {
             facts.push(chosen(&group, "name consumers pending last-delivered-id entries-read"));
             let name: Vec<u8> = from_redis_value(group["name"].clone())?;
             for entry in self.about::<Vec<Value>>("XPENDING", key, &[&name, b"-", b"+", b"100000"]).await? {
-                let (id, consumer, _, deliveries): (String, String, i64, i64) = from_redis_value(entry)?;
-                facts.push(format!("{id} {consumer} {deliveries}"));
+                let (id, consumer, _, deliveries): (String, Vec<u8>, i64, i64) = from_redis_value(entry)?;
+                facts.push(format!("{id} {} {deliveries}", text(&consumer)));
             }
         }
         Ok(facts)
     }
 
-    async fn of_hash(&mut self, key: &[u8]) -> Result<Vec<String>> {
+    async fn of_hash(&mut self, key: &[u8], unit_ms: i64) -> Result<Vec<String>> {
         let fields: BTreeMap<Vec<u8>, Vec<u8>> = self.about("HGETALL", key, &[]).await?;
         let mut question = cmd("HPEXPIRETIME");
         question.arg(key).arg("FIELDS").arg(fields.len()).arg(fields.keys().collect::<Vec<_>>());
@@ -60,12 +64,12 @@ impl Server {
             _ => self.client.ask(&question).await.context("HPEXPIRETIME")?,
         };
         let fact = |((name, value), time_ms): ((&Vec<u8>, &Vec<u8>), i64)| {
-            format!("{} {} {}", text(name), text(value), rounded(time_ms))
+            format!("{} {} {}", text(name), text(value), rounded(time_ms.min(FIELD_EXPIRY_MS_MAX), unit_ms))
         };
         Ok(fields.iter().zip(times_ms).map(fact).collect())
     }
 
-    async fn of_key(&mut self, key: &[u8]) -> Result<Vec<String>> {
+    async fn of_key(&mut self, key: &[u8], unit_ms: i64) -> Result<Vec<String>> {
         let texts = |all: Vec<Vec<u8>>| all.iter().map(|one| text(one)).collect::<Vec<_>>();
         let kind: String = self.about("TYPE", key, &[]).await?;
         let mut facts = match kind.as_str() {
@@ -81,20 +85,24 @@ impl Server {
                     self.about("ZRANGE", key, &[b"0", b"-1", b"WITHSCORES"]).await?;
                 all.iter().map(|(member, score)| format!("{} {score:?}", text(member))).collect()
             }
-            "hash" => self.of_hash(key).await?,
+            "hash" => self.of_hash(key, unit_ms).await?,
             "stream" => self.of_stream(key).await?,
             _ => Vec::new(),
         };
-        facts.extend([kind, rounded(self.about("PEXPIRETIME", key, &[]).await?)]);
+        facts.extend([kind, rounded(self.about("PEXPIRETIME", key, &[]).await?, unit_ms)]);
         Ok(facts)
     }
 
     pub(super) async fn contents(&self) -> Result<Contents> {
+        self.contents_by(ROUGH_MS).await
+    }
+
+    async fn contents_by(&self, unit_ms: i64) -> Result<Contents> {
         let (mut server, mut contents) = (Self::connect(self.addr.clone()).await?, Contents::new());
         for database in 0..DATABASES {
             server.run(&format!("SELECT {database}")).await?;
             for key in server.ask::<Vec<Vec<u8>>>("KEYS *").await? {
-                contents.insert((database, key.clone()), server.of_key(&key).await?);
+                contents.insert((database, key.clone()), server.of_key(&key, unit_ms).await?);
             }
         }
         Ok(contents)
@@ -102,18 +110,26 @@ impl Server {
 
     /// Checks that the server has exactly these keys.
     pub(super) async fn equals(&self, expected: &Contents, after: &str) -> Result<()> {
-        let found = self.contents().await?;
-        let Some(key) = expected.keys().chain(found.keys()).find(|key| expected.get(*key) != found.get(*key))
-        else {
-            return Ok(());
-        };
-        let [found, expected] = [&found, expected].map(|all| all.get(key).cloned().unwrap_or_default());
-        let at = found.iter().zip(&expected).take_while(|(one, other)| one == other).count();
-        let (database, name) = (key.0, text(&key.1));
-        bail!(
-            "after {after}, {name} of database {database} has {:?} instead of {:?}",
-            found.get(at),
-            expected.get(at)
-        )
+        compare(&self.contents().await?, expected, after)
     }
+
+    /// Checks that both servers have the same keys, and the same expiries to the millisecond.
+    pub(super) async fn mirrors(&self, other: &Self) -> Result<()> {
+        compare(&self.contents_by(1).await?, &other.contents_by(1).await?, "following")
+    }
+}
+
+fn compare(found: &Contents, expected: &Contents, after: &str) -> Result<()> {
+    let Some(key) = expected.keys().chain(found.keys()).find(|key| expected.get(*key) != found.get(*key))
+    else {
+        return Ok(());
+    };
+    let [found, expected] = [found, expected].map(|all| all.get(key).cloned().unwrap_or_default());
+    let at = found.iter().zip(&expected).take_while(|(one, other)| one == other).count();
+    let (database, name) = (key.0, text(&key.1));
+    bail!(
+        "after {after}, {name} of database {database} has {:?} instead of {:?}",
+        found.get(at),
+        expected.get(at)
+    )
 }

@@ -35,7 +35,7 @@ fn databases_that_are_not_imported_and_functions_of_a_server_are_named() {
 }
 
 /// Starts a cluster of two servers. The first has the key `b`, the second `a`.
-async fn two_shards() -> Result<[Redis; 2]> {
+pub(super) async fn two_shards() -> Result<[Redis; 2]> {
     let flags = "--cluster-enabled yes --cluster-node-timeout 600000";
     let mut shards = [Redis::start(flags).await?, Redis::start(flags).await?];
     let meet = format!("CLUSTER MEET {} {}", shards[1].server.addr.replace(':', " "), shards[1].bus_port);
