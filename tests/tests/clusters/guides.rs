@@ -20,13 +20,14 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use super::migrate::MEMCACHED_TOOL;
 
 /// The pages that are run.
-const GUIDES: [&str; 6] = [
+const GUIDES: [&str; 7] = [
     "docs/operating.md",
     "docs/two-machines.md",
     "docs/backup.md",
     "docs/migrating.md",
     "docs/applications.md",
     "docs/production.md",
+    "docs/standby.md",
 ];
 /// The heading of the operating guide before which its first cluster runs. Other pages continue from there.
 const AFTER_FIRST_CLUSTER: &str = "\n## Connect a client\n";
@@ -59,6 +60,11 @@ fn backup_guide_does_what_it_states() {
 fn migrating_guide_does_what_it_states() {
     let programs = ["redis-server", "redis-cli", "memcached", MEMCACHED_TOOL, "gzip", "zcat"];
     with_own_nodes(LIMIT, async || run_page(GUIDES[3], &programs).await);
+}
+
+#[test]
+fn standby_guide_does_what_it_states() {
+    with_own_nodes(LIMIT, async || run_page(GUIDES[6], &[]).await);
 }
 
 #[test]
