@@ -45,6 +45,8 @@ pub(crate) struct Merges {
     /// and no data file is removed.
     pub(crate) running: Mutex<()>,
     pub(crate) stop: AtomicBool,
+    /// Whether files are also due because tombstones wait for them.
+    pub(crate) frees_tombstones: AtomicBool,
     policy: Mutex<Policy>,
     /// The store is being closed: a run must stop, and no other may begin.
     closing: AtomicBool,
@@ -66,6 +68,7 @@ impl Merges {
     pub(crate) fn new(options: &Options, unreadable: Vec<u64>, collected: Vec<Version>) -> Self {
         Self {
             running: Mutex::new(()),
+            frees_tombstones: AtomicBool::new(false),
             stop: AtomicBool::new(false),
             policy: Mutex::new(Policy::of(options)),
             closing: AtomicBool::new(false),

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+pub use self::spaces::LiveEntry;
 pub use crate::changes::Changes;
 use crate::changes::{changes, found_changes, readable_changes};
 pub use crate::conflict::Conflict;
@@ -687,5 +688,11 @@ impl Store {
     /// Makes a running merge end soon. It loses only its work since its last complete output.
     pub fn stop_merge(&self) {
         self.0.merges.stop();
+    }
+
+    /// Sets whether merges also copy files without dead bytes, if many tombstones wait for that. An owner
+    /// that deletes ever new keys needs this: one old file keeps all later tombstones.
+    pub fn set_frees_tombstones(&self, frees: bool) {
+        self.0.merges.frees_tombstones.store(frees, std::sync::atomic::Ordering::Relaxed);
     }
 }

@@ -21,6 +21,9 @@ const RUN_FILES: u64 = 4;
 /// Limit of the bytes of due files that get no hint. After a crash the start scans these files.
 const UNHINTED_BYTES_MAX: u64 = 1 << 30;
 
+/// Bytes of old files that are worth copying for each byte of the tombstones that wait for them.
+const COPIED_PER_TOMBSTONE_BYTE: u64 = 20;
+
 /// Which files are due.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Due {
@@ -107,10 +110,13 @@ pub(super) fn needing_no_hint(core: &Core) -> Vec<u64> {
     due.filter(|file| file.lacks_hint()).take_while(is_within_limit).map(|file| file.id).collect()
 }
 
+fn is_free(file: &&Arc<DataFile>) -> bool {
+    !file.is_active() && !file.is_pinned() && !file.is_damaged()
+}
+
 fn due_files(core: &Core, due: Due) -> Vec<Candidate> {
     let files = core.files.all();
-    let collectable = collectable_bytes(core, &files);
-    let is_free = |file: &&Arc<DataFile>| !file.is_active() && !file.is_pinned() && !file.is_damaged();
+    let (collectable, waiting) = clean_tombstone_bytes(core, &files);
     let candidate = |file: &Arc<DataFile>| {
         let figures = core.keydir.figures().of(file.slot);
         let dropped = collectable.get(&file.slot).copied().unwrap_or(0);
@@ -129,11 +135,25 @@ fn due_files(core: &Core, due: Due) -> Vec<Candidate> {
                 candidate.dead > 0 && file.id < limit
             })
             .collect(),
-        Due::ByTriggers => triggered(core, all),
+        Due::ByTriggers => triggered(core, all, reach_in_the_way(core, &files, &waiting)),
     }
 }
 
-fn triggered(core: &Core, all: Vec<Candidate>) -> Vec<Candidate> {
+/// Returns the reach up to which files are due because so many tombstones wait for them. Their outputs have
+/// a reach above the bounds of these tombstones, so the merges end.
+fn reach_in_the_way(core: &Core, files: &[Arc<DataFile>], waiting: &[(u64, u64)]) -> Option<u64> {
+    if !core.merges.frees_tombstones.load(Ordering::Relaxed) {
+        return None;
+    }
+    let free = Vec::from_iter(files.iter().filter(is_free).cloned());
+    let staying = reach_of_others(core, &free).min(core.log.settled_below());
+    let freed = waiting.iter().filter(|(bound, _)| *bound < staying);
+    let highest = freed.clone().map(|(bound, _)| *bound).max()?;
+    let copied: u64 = free.iter().filter(|file| file.reach() <= highest).map(|file| file.len()).sum();
+    (copied / COPIED_PER_TOMBSTONE_BYTE <= freed.map(|(_, bytes)| bytes).sum()).then_some(highest)
+}
+
+fn triggered(core: &Core, all: Vec<Candidate>, reach_in_the_way: Option<u64>) -> Vec<Candidate> {
     let policy = core.merges.policy();
     // Any two small files fit into one, so each such merge leaves fewer files, and the merges end.
     let small = policy.small_file.min(core.options.max_file_size / 2);
@@ -148,15 +168,17 @@ fn triggered(core: &Core, all: Vec<Candidate>) -> Vec<Candidate> {
                 || candidate.dead > 0 && candidate.dead_percent() >= trigger
                 || candidate.dead >= policy.trigger_bytes
                 || several_small && is_small(candidate)
+                || reach_in_the_way.is_some_and(|reach| candidate.file.reach() <= reach)
         })
         .collect()
 }
 
-/// Returns the bytes of tombstones, by file, that a merge of that file alone would drop.
-fn collectable_bytes(core: &Core, files: &[Arc<DataFile>]) -> HashMap<FileSlot, u64> {
-    let mut bytes = HashMap::new();
+/// Returns the bytes of tombstones, by file, that a merge of that file alone would drop. Returns also bound
+/// and bytes of those that wait only for older files.
+fn clean_tombstone_bytes(core: &Core, files: &[Arc<DataFile>]) -> (HashMap<FileSlot, u64>, Vec<(u64, u64)>) {
+    let (mut bytes, mut waiting) = (HashMap::new(), Vec::new());
     if files.iter().all(|file| core.keydir.figures().of(file.slot).tombstone_bytes == 0) {
-        return bytes;
+        return (bytes, waiting);
     }
     for partition in all_partitions() {
         let clean = core.merges.clean_up_to(core.replicated, partition);
@@ -173,8 +195,8 @@ fn collectable_bytes(core: &Core, files: &[Arc<DataFile>]) -> HashMap<FileSlot, 
     for file in files {
         let of_others = reaches.iter().find(|(_, slot)| *slot != file.slot);
         if of_others.is_some_and(|(reach, _)| *reach <= file.bound()) {
-            bytes.remove(&file.slot);
+            waiting.extend(bytes.remove(&file.slot).map(|bytes| (file.bound(), bytes)));
         }
     }
-    bytes
+    (bytes, waiting)
 }

@@ -5,11 +5,25 @@ use std::ops::Bound;
 use super::Store;
 use crate::error::{ReadError, ScanError};
 use crate::keydir::{Listed, position_of};
-use crate::record::Record;
+use crate::record::{Record, Version};
 use crate::scan::{self, KeysPage, RangePage, Scope};
 use crate::slots::{Partition, all_partitions, partition_of};
 use crate::spaces::{Database, Placement, Space, space_of};
 use crate::stats::SpaceStats;
+use crate::table::Entry;
+
+/// A live key as the keydir has it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LiveEntry {
+    /// Hash of the key: its place in the partition.
+    pub position: u64,
+    /// Version of its record.
+    pub version: Version,
+    /// Bytes of that record, as [`SpaceStats::live_bytes`] counts them.
+    pub bytes: u64,
+    /// Whether it has an expiry.
+    pub expires: bool,
+}
 
 impl Store {
     /// Returns the figures of one space of a partition, in constant time.
@@ -51,6 +65,26 @@ impl Store {
         keep: impl FnMut(&Record) -> bool,
     ) -> Result<KeysPage, ReadError> {
         scan::keys_page(&self.0, partition, from, limit, Listed::Of(space), keep)
+    }
+
+    /// Returns up to about `limit` live keys of one space from a position on, and the position of the next
+    /// ones; `None` after the last. Reads no disk.
+    pub fn live_entries(
+        &self,
+        partition: Partition,
+        space: Space,
+        from: u64,
+        limit: usize,
+    ) -> (Vec<LiveEntry>, Option<u64>) {
+        let (entries, next) =
+            self.0.keydir.page(partition, from, limit, scan::POSITION_STEP, Listed::Of(space));
+        let live = |entry: &Entry| LiveEntry {
+            position: entry.position,
+            version: entry.version(),
+            bytes: entry.location().len.into(),
+            expires: entry.expires(),
+        };
+        (entries.iter().map(live).collect(), next)
     }
 
     /// Returns whether the newest published record of a key is a value, damaged or not. Reads no disk, so

@@ -108,6 +108,32 @@ fn tombstone_of_a_replicated_store_waits_until_its_partition_is_clean() {
 }
 
 #[test]
+fn old_files_without_dead_bytes_are_merged_on_request_when_many_tombstones_wait_for_them() {
+    let directory = fast_directory();
+    let options = options(directory.path());
+    let store = open_store(&options);
+    (0..300).for_each(|number| store.apply(vec![value(&key(number), 1, &[1; 500])]).unwrap());
+    caskade_engine::slots::all_partitions().for_each(|partition| store.mark_clean(partition, 2));
+    let churn = |numbers: std::ops::Range<u32>| {
+        for key in numbers.map(key) {
+            store.apply(vec![value(&key, 1, &[1; 500])]).unwrap();
+            store.apply(vec![tombstone(&key, 2)]).unwrap();
+        }
+        store.run_once().unwrap();
+        store.stats().tombstones
+    };
+    assert_eq!(churn(299..2299), 2000);
+    store.set_frees_tombstones(true);
+    for round in 2..6 {
+        let left = churn(2000 * round..2000 * (round + 1));
+        assert!(left < 1000, "{left} tombstones after round {round}");
+    }
+    assert_eq!(store.run_once().unwrap().files, 0);
+    drop(store);
+    assert_eq!(open_store(&options).stats().live_keys, 299);
+}
+
+#[test]
 fn old_version_that_came_late_does_not_come_back_when_its_tombstone_goes() {
     let directory = fast_directory();
     let options = options(directory.path());
