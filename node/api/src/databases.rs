@@ -41,6 +41,17 @@ impl Databases {
         self.stored.iter().find(|(_, found)| **found == stored).map_or(stored, |(number, _)| *number)
     }
 
+    /// Returns the name of a number's database that neither a swap nor a change of its placement changes.
+    pub fn lasting(&self, number: u16) -> u16 {
+        // Clients can select only one of these two at a time.
+        Some(self.stored(number)).filter(|stored| *stored != SPARE).unwrap_or(0)
+    }
+
+    /// Returns the stored database with such a name.
+    pub fn stored_of_lasting(&self, lasting: u16) -> u16 {
+        if self.stored(SPARE) == lasting { SPARE } else { lasting }
+    }
+
     /// Returns whether all keys of the database with this number are in one partition.
     pub fn is_together(&self, number: u16) -> bool {
         self.together.contains(&number)
@@ -108,6 +119,7 @@ mod tests {
         for _ in 0..2 {
             databases.place(0, true);
             assert!(databases.stored(0) != 0 && databases.number_of(0) >= DATABASES_MAX);
+            assert_eq!((databases.lasting(0), databases.stored_of_lasting(0)), (0, databases.stored(0)));
             assert_eq!(Vec::from_iter(databases.together()), [0]);
         }
         databases.place(0, false);

@@ -9,6 +9,7 @@
 //! [`saved`] decodes the text files of users, and [`escape`] prepares their text for terminals and logs.
 
 mod answers;
+pub mod capacity;
 mod condition;
 pub mod databases;
 pub mod doctor;

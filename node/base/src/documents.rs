@@ -41,6 +41,9 @@ impl DocumentName {
     /// The numbering of the databases.
     #[doc(hidden)]
     pub const DATABASES: Self = Self::Part { number: 16, node: None };
+    /// The limits of the databases. Only written under version 3 of the peer protocol.
+    #[doc(hidden)]
+    pub const LIMITS: Self = Self::Part { number: 17, node: None };
 
     /// Returns the content of the document, for messages.
     pub const fn content(self) -> &'static str {

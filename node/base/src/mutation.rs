@@ -149,6 +149,30 @@ pub enum Mutation {
     ColdReadUnchecked,
     /// Only the primary drops the records of an emptied partition.
     EmptyOnPrimaryOnly,
+    /// R24: a key is evicted although a write has replaced the chosen record.
+    EvictRewritten,
+    /// R24: a key is evicted although a transaction has locked it.
+    EvictLocked,
+    /// R24: `volatile-lru` evicts keys without an expiry.
+    EvictPersistent,
+    /// R24: after SWAPDB, a limit applies to the keys that have its former number.
+    LimitFollowsNumber,
+    /// A limit does not count the pages of collections.
+    CountOnlyHeads,
+    /// A limit still counts the pages of a removed collection.
+    CountEvictedPages,
+    /// A new primary does not count the pages of earlier terms.
+    ForgetPagesAtFailover,
+    /// A read does not protect its key from eviction.
+    ReadIsNoUse,
+    /// Writes do not wait for an allowance.
+    OutrunEviction,
+    /// A transaction over several partitions passes any limit.
+    SharesIgnoreLimit,
+    /// R21: a full database rejects the elements that return to their queue.
+    LimitStopsReturn,
+    /// Evictions continue without a bound while no tombstone can be dropped.
+    EndlessTombstones,
     /// A transaction commits although one of its commands was refused for a limit.
     CommitAfterRefusal,
     /// R21: the first try of a blocking pop counts as delivered although its client has gone.
@@ -193,7 +217,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// Every planted bug.
-    pub const ALL: [Self; 90] = [
+    pub const ALL: [Self; 102] = [
         Self::OldTermAfterRestart,
         Self::Gaps,
         Self::AcknowledgePastFailure,
@@ -264,6 +288,18 @@ impl Mutation {
         Self::UnlockAtPrepare,
         Self::ColdReadUnchecked,
         Self::EmptyOnPrimaryOnly,
+        Self::EvictRewritten,
+        Self::EvictLocked,
+        Self::EvictPersistent,
+        Self::LimitFollowsNumber,
+        Self::CountOnlyHeads,
+        Self::CountEvictedPages,
+        Self::ForgetPagesAtFailover,
+        Self::ReadIsNoUse,
+        Self::OutrunEviction,
+        Self::SharesIgnoreLimit,
+        Self::LimitStopsReturn,
+        Self::EndlessTombstones,
         Self::CommitAfterRefusal,
         Self::PopForGoneClient,
         Self::RerunInLaterDatabase,

@@ -17,7 +17,7 @@ use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{TreeId, alarm_key, anchor_key, client_key, page_key, scrap_key};
 
 pub use self::copy::{COPY_BYTES_MAX, PageWalk, attach, check_foreign, shrinks};
-pub(crate) use self::copy::{give, load};
+pub(crate) use self::copy::{NoPages, give, load};
 pub use self::element::{Element, EntryId};
 pub use self::head::{Anchor, Head, Kind, Paging, Stage};
 pub use self::near::pages_near;

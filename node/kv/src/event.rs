@@ -112,6 +112,8 @@ events! {
     XGroupDelConsumer = ("xgroup-delconsumer", b't'),
     XGroupDestroy = ("xgroup-destroy", b't'),
     XGroupSetId = ("xgroup-setid", b't'),
+    /// The limit of its database has removed it. Protocol 3.
+    Evicted = ("evicted", b'e'),
 }
 
 /// An event and its key.

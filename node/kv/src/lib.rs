@@ -21,6 +21,7 @@ mod evaluate;
 mod event;
 mod expiry;
 mod float;
+mod growth;
 mod increase;
 mod limit;
 mod marks;
@@ -56,6 +57,8 @@ pub use expiry::{Deadline, ExpiryPolicy, Fresh};
 pub use float::compare as compare_decimals;
 #[doc(hidden)]
 pub use float::{NoSum, add as add_decimals};
+#[doc(hidden)]
+pub use growth::adds_no_elements;
 pub use increase::{Amount, Increase};
 #[doc(hidden)]
 pub use limit::{REDIS_STRING_BYTES, check_not_refused, shrink_limits, shrunk};

@@ -43,6 +43,7 @@ impl Admin {
         status.log_lines_dropped = logging::dropped_lines();
         status.counter_ages_s = self.counter_ages.lock().ages_s(self.host.monotonic_ms());
         status.disk = self.disk_status();
+        status.limits = self.plane.capacity().limits();
         status.warnings.extend(self.disk_warnings(&state));
         status.plan = plan::status(&state, &status.tasks);
         if status.coordinator.is_none() && state.epoch > 0 {

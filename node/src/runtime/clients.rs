@@ -295,6 +295,10 @@ impl Keyspace for NodeKeyspace {
         Box::pin(self.0.plane.walker().empty_partitions(only))
     }
 
+    fn capacity(&self) -> Option<&crate::data::Capacity> {
+        Some(self.0.plane.capacity())
+    }
+
     fn numberings(&self) -> Option<&Numberings> {
         Some(self.0.plane.numberings())
     }

@@ -44,6 +44,7 @@ impl Node {
                 return std::future::pending().await;
             }
             self.plane.report_merged();
+            self.plane.capacity().note_coordinator(self.topology.coordinator());
             self.log_notices();
             let snapshot = self.stats.snapshot();
             self.member.note_load(&snapshot);

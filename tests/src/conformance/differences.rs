@@ -197,7 +197,7 @@ pub const DIFFERENCES: &[Difference] = &[
     Difference {
         commands: &["OBJECT|IDLETIME"],
         what: "it returns an error if the key exists",
-        why: "no key is ever evicted, so a node does not record when keys are used",
+        why: "eviction needs only one bit for each key, so a node keeps no time of use",
         fits: |exchange| exchange.ours.error().is_some(),
     },
     Difference {

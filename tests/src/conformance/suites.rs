@@ -21,7 +21,7 @@ Each failure has one of these reasons:
   let a backup script copy a file that does not exist. | 2 | 8 |
 | CONFIG SET rejects `requirepass`. | Nodes share their users; change the password with ACL SETUSER. | 1 | \
   4 |
-| CONFIG SET rejects `maxmemory`, and OBJECT IDLETIME fails. | Values are on disk, and no key is evicted. | \
+| CONFIG SET rejects `maxmemory`, and OBJECT IDLETIME fails. | [Limits](caches.md) work differently. | \
   2 | 0 |
 | MEMORY STATS lacks the percentages and the peak. | They describe a data set in memory. | 2 | 0 |
 | INFO lacks the count of hashes with expiring fields. | The index counts only keys and their expiries. | 0 \

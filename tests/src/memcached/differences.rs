@@ -171,7 +171,7 @@ pub const DIFFERENCES: &[Difference] = &[
         send: &["cache_memlimit 64\r\n"],
         caskade: "ERROR",
         memcached: "OK",
-        why: "Caskade has no slabs and no LRU: nothing is evicted.",
+        why: "Caskade has no slabs, and `caskctl database limit` controls eviction.",
     },
     Difference {
         about: "`incr` and `decr` to fewer digits",

@@ -44,7 +44,8 @@ const HEAD: &str = "# memcached
 
 A node with `--memcached-listen IP:PORT` serves memcached's text protocol there, with its meta commands. Any
 node serves any key. The keys are the same as for Redis clients: `GET` reads a value that `set` stored, and
-the reverse. Values are durable and never evicted; flags and expiry are stored. The specification is
+the reverse. Values are durable, and evicted only if database 0 has a [limit](caches.md).
+Flags and expiry are stored. The specification is
 memcached's `protocol.txt` and, where that is silent, the behaviour of memcached 1.6.18, including its error
 texts.
 

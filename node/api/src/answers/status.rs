@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{PlanStatus, Task};
+use crate::capacity::DatabaseLimit;
 
 /// `CASK.STATUS`: the cluster as one node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -66,6 +67,9 @@ pub struct Status {
     /// Seconds since a counter of trouble last rose on the asked node, by its name in INFO. Counters that
     /// never rose are absent.
     pub counter_ages_s: BTreeMap<String, u64>,
+    /// The databases that have a limit, by their numbers.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub limits: Vec<DatabaseLimit>,
 }
 
 /// Free space of the file system that holds the asked node's data directory. In [`Status`].

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Severity::{Error, Warning};
+use super::capacity::{cache_enlarges_backups, cache_shortens_history, database_full, database_near_limit};
 use super::{Check, Examined, Member};
 use crate::text::seconds;
 use crate::{CLOCK_OFFSET_MS_MAX, DISK_OVERDUE, DISK_SLOW, NodeCondition};
@@ -37,6 +38,8 @@ pub(super) const CHECKS: &[Check<Examined>] = checks! {
         "start the voters that are down, and check the network between the nodes; if a majority of the \
          voters is lost for good, see docs/loss-of-majority.md";
     "disk-minimum" Error disk_minimum: "delete keys, enlarge the file system, or add a node";
+    "database-full" Error database_full:
+        "delete keys, or raise the limit with `caskctl database limit`; start or remove nodes that are down";
     "disk-overdue" Error disk_overdue:
         "check the device and the kernel's log; the node returns by itself when its disk is quick again";
     "damaged-partitions" Error damaged_partitions:
@@ -78,6 +81,13 @@ pub(super) const CHECKS: &[Check<Examined>] = checks! {
     "disk-full-soon" Warning disk_full_soon: "enlarge the file system or add a node";
     "merges-behind" Warning merges_behind:
         "widen merge_window, or raise merge_bytes_per_s and background_bytes_per_s";
+
+    "database-near-limit" Warning database_near_limit:
+        "delete keys, or raise the limit with `caskctl database limit`";
+    "cache-shortens-history" Warning cache_shortens_history:
+        "raise history_bytes, or move the cache to a cluster of its own; see docs/caches.md";
+    "cache-enlarges-backups" Warning cache_enlarges_backups:
+        "leave room for full backups, or move the cache to a cluster of its own; see docs/caches.md";
 
     "sync-differs" Warning sync_differs:
         "set sync to the same value on all nodes: the weakest one decides what a power failure takes";

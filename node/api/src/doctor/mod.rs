@@ -11,6 +11,7 @@ macro_rules! checks {
     };
 }
 
+mod capacity;
 mod checks;
 mod machine;
 #[cfg(test)]

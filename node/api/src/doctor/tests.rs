@@ -1,6 +1,7 @@
 //! Each check finds the fault that is planted for it, and nothing is found in a healthy cluster.
 
 use super::*;
+use crate::capacity::{DatabaseLimit, Policy};
 use crate::{MemberStatus, PartitionView, PlanStatus, RingShare, Task};
 
 const IDS: [&str; 3] = ["node-one", "node-two", "node-three"];
@@ -56,6 +57,13 @@ fn healthy() -> Examined {
             replication_factor: 2,
             copies_now: 2,
             members: IDS.map(status).into(),
+            limits: vec![DatabaseLimit {
+                limit_bytes: 1 << 20,
+                used_bytes: Some(1 << 20),
+                policy: Policy::AllkeysLru,
+                evicted_keys: 1000,
+                ..DatabaseLimit::default()
+            }],
             ..Status::default()
         },
         nodes: Nodes { now_ms: 1_800_000_000_000, nodes: IDS.map(row).into() },
@@ -93,6 +101,7 @@ const PLANTED: &[(&str, Plant)] = &[
     ("no-coordinator", |of| of.status.coordinator = None),
     ("no-lease", |of| of.status.state = "no-lease".into()),
     ("disk-minimum", |of| row(of).disk_state = "minimum".into()),
+    ("database-full", |of| of.status.limits[0].is_full = true),
     ("disk-overdue", |of| row(of).disk_state = "overdue".into()),
     ("damaged-partitions", |of| row(of).damaged_partitions = 3),
     ("damaged-records", |of| row(of).damaged_records = 1),
@@ -119,6 +128,9 @@ const PLANTED: &[(&str, Plant)] = &[
     ("disk-slow", |of| row(of).disk_state = "slow".into()),
     ("disk-full-soon", |of| row(of).disk_days_left = Some(2.5)),
     ("merges-behind", |of| row(of).disk_bytes = 2 << 30),
+    ("database-near-limit", |of| of.status.limits[0].policy = Policy::NoEviction),
+    ("cache-shortens-history", |of| set(of, "history_keep_s", "3600")),
+    ("cache-enlarges-backups", |of| of.status.limits[0].evicted_keys = 5_000_000),
     ("sync-differs", |of| set(of, "sync", "never")),
     ("weak-sync-of-one-copy", |of| {
         of.status.replication_factor = 1;

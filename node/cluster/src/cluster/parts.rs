@@ -26,6 +26,7 @@ pub(super) const BRANCH_COPIES: u16 = 4;
 /// Number of the terms with which partitions began empty.
 pub(super) const EMPTIED: u16 = 5;
 // `DocumentName::DATABASES` has number 16. The front ends write it, in JSON.
+// `DocumentName::LIMITS` has number 17.
 
 impl ClusterState {
     /// Returns the value of a part; the default if the state lacks it.

@@ -54,7 +54,7 @@ impl Maintenance {
 
 /// Returns the number of copies of a partition if all are in-sync, on nodes that are up, and exactly those
 /// the ring names; else `None`.
-fn whole_copies(state: &ClusterState, partition: Partition) -> Option<usize> {
+pub(super) fn whole_copies(state: &ClusterState, partition: Partition) -> Option<usize> {
     let replicas = &state.partitions.get(usize::from(partition))?.replicas;
     if planted(Mutation::CleanWhileAway) {
         return Some(replicas.iter().filter(|replica| replica.role == ReplicaRole::InSync).count());

@@ -47,7 +47,7 @@ pub(super) enum Readable<'a> {
 }
 
 /// This node as an execution sees it.
-struct Here<'a> {
+pub(super) struct Here<'a> {
     shared: &'a Shared,
     partition: Partition,
     /// The lease at the begin of the execution.
@@ -98,6 +98,11 @@ impl Surroundings for Here<'_> {
 
     fn expects_moment(&self, now_ms: u64) -> bool {
         self.shared.pause.is_announced(now_ms)
+    }
+
+    #[inline]
+    fn gate(&self) -> Option<&dyn partition::Gate> {
+        self.shared.allowances.gate()
     }
 
     fn stage_ms(&self) -> u64 {
@@ -429,7 +434,7 @@ impl Cells {
     }
 
     /// Returns this node and its conditions at the begin of an execution.
-    fn surroundings(&self, partition: Partition) -> (Here<'_>, Conditions) {
+    pub(super) fn surroundings(&self, partition: Partition) -> (Here<'_>, Conditions) {
         let lease = self.shared.lease.now();
         // Without a lease nothing is executed, so the times do not matter.
         let now_ms = lease.map_or(0, |lease| lease.now_ms);

@@ -28,6 +28,7 @@ use caskade_engine::slots::all_partitions;
 use caskade_engine::{HEAD, Record, USER_FLAGS_MAX};
 use serde::{Deserialize, Serialize};
 
+use super::capacity::{CapacityRequest, Report};
 use super::key_range::KeyRange;
 use super::moment::{MomentAnswer, MomentRequest};
 use crate::channels::Message;
@@ -325,6 +326,8 @@ pub(super) enum Request {
     /// As `Publish`, for messages of a transaction. `places`: the hash of each of its keys, and the version
     /// of that key's partition when it was locked. Protocol 3.
     Announce { messages: Vec<Message>, places: Vec<(u64, u64)> },
+    /// Concerns the limits of the databases. Protocol 3.
+    Capacity(CapacityRequest),
 }
 
 /// The partitions that a flush asks one node to empty.
@@ -421,6 +424,8 @@ pub(crate) enum Answer {
     Written(Vec<Option<Result<Outcome, Failure>>>),
     /// To `Announce`: the number of the subscribers of each message.
     Counts(Vec<u64>),
+    /// To a round of `Capacity`.
+    Capacity(Box<Report>),
 }
 
 /// A place in the commands that a node records for monitors.

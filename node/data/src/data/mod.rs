@@ -12,10 +12,11 @@
 //! - [`roles`]: follows the committed state; [`maintenance`], [`clean`], [`expire`] and [`sweeper`]:
 //!   periodic work; [`serve`]: peers' calls; [`publish`] and [`notify`]: messages to subscribers; [`listen`]
 //!   and [`listeners`]: changes of keys, for clients that cache values; [`monitor`]: the commands of all
-//!   nodes; [`front_ends`]: their scripts, subscribers and clients.
+//!   nodes; [`front_ends`]: their scripts, subscribers and clients; [`capacity`]: the limits of databases.
 
 mod ask;
 mod authorize;
+mod capacity;
 mod cells;
 mod clean;
 mod copy;
@@ -56,6 +57,8 @@ mod turns;
 mod walk;
 
 #[doc(hidden)]
+pub use capacity::Capacity;
+#[doc(hidden)]
 pub use front_ends::FrontEnds;
 pub use key_range::KeyRange;
 pub use look_back::LookBack;
@@ -77,7 +80,7 @@ pub use route::{
     Abort, Blocking, Body, Delivery, Done, Driver, Output, Part, Reading, SharedWorkspace, Store, Together,
     Turn, Waiter, Work, Workspace,
 };
-#[doc(hidden)]
-pub use shared::Waited;
 pub use shared::{DamageFound, DataLimits, DiskStats, Notice, Parts, Proposals};
+#[doc(hidden)]
+pub use shared::{Limit, Waited};
 pub use walk::{KeysInOrder, Reach};

@@ -11,6 +11,7 @@ use caskade_engine::replicated::Store;
 use caskade_engine::slots::all_partitions;
 use caskade_engine::stats::{DataFileStats, Durations};
 
+use super::capacity::Capacity;
 use super::cells::Cells;
 use super::copy::{Copier, Reconciler};
 use super::front_ends::FrontEnds;
@@ -57,6 +58,7 @@ pub struct Plane {
     listener: Arc<Listener>,
     monitors: Arc<Monitors>,
     numberings: Numberings,
+    capacity: Arc<Capacity>,
     blocking: Blocking,
     front_ends: FrontEnds,
 }
@@ -86,6 +88,7 @@ impl Plane {
             listener: Listener::new(&cells.shared),
             monitors: Monitors::new(&cells.shared),
             numberings: Numberings::new(&cells),
+            capacity: Capacity::new(&cells),
             cells,
             tasks,
             healer,
@@ -104,6 +107,7 @@ impl Plane {
     pub fn follow(&self, state: Arc<ClusterState>, incarnation: Incarnation) {
         self.router.set_incarnation(incarnation);
         self.look_back.follow(&state);
+        self.capacity.follow(&state);
         self.listener.begin_change(&state, incarnation);
         self.roles.follow(Arc::clone(&state), incarnation);
         self.numberings.follow(&state, incarnation);
@@ -211,6 +215,12 @@ impl Plane {
     #[doc(hidden)]
     pub fn numberings(&self) -> &Numberings {
         &self.numberings
+    }
+
+    /// Returns the limits of the databases.
+    #[doc(hidden)]
+    pub fn capacity(&self) -> &Arc<Capacity> {
+        &self.capacity
     }
 
     /// Returns the part that serves blocked clients.

@@ -96,6 +96,7 @@ impl Plane {
             Ok(Request::Monitor(from)) => Answer::Monitor(self.monitors().read(from)),
             Ok(Request::Wait(wait)) => return self.cells.report_line(from, wait, Reply::Remote(reply)),
             Ok(Request::FrontEnd(words)) => Answer::Words(self.front_ends().answer(&words)),
+            Ok(Request::Capacity(request)) => return self.capacity().answer(from, request, reply),
             Ok(Request::Probe) => return self.shared.answer_probe(reply),
             Ok(Request::Damage { partitions }) => return self.healer.answer_damage(partitions, reply),
             Ok(Request::RemoveDamaged { records }) => return self.healer.answer_removal(records, reply),

@@ -12,6 +12,7 @@ use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::is_internal;
 use smallvec::smallvec;
 
+use super::capacity::Gate;
 use super::pending::Records;
 use super::primary::{Phase, Primary};
 use super::transaction::RECORDS_MAX;
@@ -54,6 +55,11 @@ pub(crate) trait Surroundings {
     /// Returns whether a moment is about to cut the partition, at this reading of the monotonic clock.
     fn expects_moment(&self, _now_ms: u64) -> bool {
         false
+    }
+
+    /// Returns the limits of the databases; `None` if there are none.
+    fn gate(&self) -> Option<&dyn Gate> {
+        None
     }
 
     /// Returns the time for which a stage lasts without a renewal, in milliseconds.
@@ -176,7 +182,7 @@ pub(super) enum Stopped<E> {
     Damaged(Bytes, E),
     /// The record of this key is not in memory.
     Cold(Bytes),
-    /// A transaction over several partitions has locked the keys, or writes are paused.
+    /// A transaction over several partitions has locked the keys, writes are paused, or they wait for room.
     Locked,
 }
 
@@ -288,11 +294,16 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         if !self.locks.is_idle() {
             self.read_locks(node, now, partition_of(key))?;
         }
+        if let Some(usage) = &self.usage {
+            usage.note_operation(operation);
+        }
         if let Action::TwoPhase(id, message) = action {
+            self.admit_share((node, now), *id, message)?;
             return self.decide_two_phase(node, now, partition_of(key), (*id, message));
         }
         if let Action::Pages(request) = action {
-            return self.decide_pages(node, now, key, request);
+            let decided = self.decide_pages(node, now, key, request)?;
+            return self.admit_write((node, now), action, &decided.records).map(|()| decided);
         }
         self.check_locks(operation)?;
         let decided = match action {
@@ -303,6 +314,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             _ if is_internal(key) => return Err(Stopped::Failed(reserved())),
             action => self.decide(node, now, key, action)?,
         };
+        self.admit_write((node, now), action, &decided.records)?;
         // A read writes a tombstone if it finds its key expired.
         if self.may_write(&decided.records) { Ok(decided) } else { Err(Stopped::Locked) }
     }

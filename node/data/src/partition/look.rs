@@ -90,6 +90,9 @@ impl<A, W, D> Primary<A, W, D> {
             return Seen::Unchanged;
         }
         let Ok(found) = self.visible(node, key) else { return Seen::Nothing };
+        if let (Some(usage), Look::Read { with_value: true }) = (&self.usage, look) {
+            usage.note_use(key);
+        }
         let changed = found.as_ref().map_or_else(|| node.horizon(), |record| record.version);
         let mut entry = found.and_then(entry);
         if let Some(entry) = &mut entry {

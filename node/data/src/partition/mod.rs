@@ -17,10 +17,11 @@
 //! [`receipts`] lets a repeated request take effect once, and [`waiters`] gives blocked clients their turns.
 //! [`look`] answers a read of several keys, and [`empty`] stops a primary for a flush.
 //! For collections, [`pages`] reads and stages their pages, and [`sweep`] removes the pages that no key
-//! needs. [`votes`] is the parallel commit.
+//! needs. [`votes`] is the parallel commit, and [`capacity`] applies the limits of databases.
 
 mod action;
 mod assignment;
+mod capacity;
 mod cut;
 mod empty;
 mod event;
@@ -47,6 +48,7 @@ mod waiters;
 
 pub(crate) use action::{PrimaryAction, ReplicaAction, Writes};
 pub(crate) use assignment::Assignment;
+pub(crate) use capacity::{Denial, Evicted, Gate, Victim};
 pub(crate) use cut::Cut;
 pub(crate) use event::{AppendFailure, Appends, Frame, PrimaryEvent, Rejection, ReplicaEvent};
 pub(crate) use execute::{Conditions, Executed, Surroundings, Unknown, Waiter, entry, is_blind, record};

@@ -18,6 +18,7 @@ use caskade_engine::spaces::{Space, space_of};
 use smallvec::smallvec;
 
 use super::action::{self, PrimaryAction, Writes};
+use super::capacity::Usage;
 use super::event::{PrimaryEvent, Rejection};
 use super::follower::{AssignedFollower, Follower, Place};
 use super::locks::Locks;
@@ -79,6 +80,8 @@ pub(crate) struct Primary<A, W, D> {
     steps_down: bool,
     /// The transactions over several partitions that have keys in this one.
     pub(super) locks: Locks,
+    /// The databases that have a limit; `None` without any, and before the first count of the term.
+    pub(super) usage: Option<Box<Usage>>,
     /// The latest cluster time of a write: later writes get no earlier one.
     pub(super) latest_ms: u64,
     /// Number of the newest session or transfer.
@@ -110,6 +113,7 @@ impl<A, W, D> Primary<A, W, D> {
             failed: 0,
             steps_down: false,
             locks: Locks::default(),
+            usage: None,
             latest_ms: 0,
             sessions,
             wake_ms: None,
@@ -614,6 +618,9 @@ impl<A, W, D> Primary<A, W, D> {
             && let Some(pending) = self.pending.pop_front()
         {
             self.published = pending.last;
+            if let Some(usage) = &mut self.usage {
+                usage.note_published(&pending.records);
+            }
             self.actions.push(PrimaryAction::Released { bytes: pending.bytes });
             self.actions.extend(pending.appended.map(PrimaryAction::Publish));
             let due = self.digest_waiters.extract_if(.., |(sequence, _)| *sequence == pending.last);

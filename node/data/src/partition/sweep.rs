@@ -75,16 +75,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         roots: &[Bytes],
         reply: R,
     ) -> Option<Swept> {
-        let has_place = self.pending_len() < now.pending_max && self.last() + RECORDS_MAX < SEQUENCE_MAX;
-        if self.phase() != Phase::Serving || !now.leased || now.is_paused || !has_place {
-            return None;
-        }
-        // The write frees more than it adds, so a disk below its minimum takes it.
-        node.check_room(self, false, false).ok()?;
-        // A prepared share may give any tree to its owner.
-        if self.has_damaged_journal(node, partition) || self.read_locks(node, now, partition).is_err() {
-            return None;
-        }
+        self.begin_removal(node, now, partition)?;
         let (records, cluster_ms) = (BTreeMap::new(), now.cluster_ms);
         let mut sweep = Sweep { primary: self, node, partition, cluster_ms, records, probes: 0 };
         let mut swept = Swept::default();
@@ -107,6 +98,26 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             self.order_decided(records, now.now_ms, self.next_time_ms(now), Some(waiter));
         }
         Some(swept)
+    }
+
+    /// Reads the locks for a removal that no client has requested. Returns `None` unless it can be ordered.
+    pub(super) fn begin_removal<N: Surroundings>(
+        &mut self,
+        node: &N,
+        now: &Conditions,
+        partition: Partition,
+    ) -> Option<()> {
+        let has_place = self.pending_len() < now.pending_max && self.last() + RECORDS_MAX < SEQUENCE_MAX;
+        if self.phase() != Phase::Serving || !now.leased || now.is_paused || !has_place {
+            return None;
+        }
+        // The write frees more than it adds, so a disk below its minimum takes it.
+        node.check_room(self, false, false).ok()?;
+        // A prepared share may give any tree to its owner.
+        if self.has_damaged_journal(node, partition) || self.read_locks(node, now, partition).is_err() {
+            return None;
+        }
+        Some(())
     }
 }
 

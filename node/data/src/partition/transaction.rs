@@ -97,6 +97,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         }
         let (mut newest, mut room) = (Newest::default(), READ_BYTES_MAX);
         for key in keys {
+            self.usage.iter().for_each(|usage| usage.note_use(key));
             let (found, is_pending) = self.newest(node, key).ok()?;
             newest.is_pending |= is_pending && self.is_in_doubt(key);
             let entry = found.and_then(entry);

@@ -388,6 +388,12 @@ pub trait Keyspace: Send + Sync + 'static {
         })
     }
 
+    /// Returns the part of the node that keeps databases within their limits.
+    #[doc(hidden)]
+    fn capacity(&self) -> Option<&crate::data::Capacity> {
+        None
+    }
+
     /// Returns the part of the node that follows the numbering of the databases.
     #[doc(hidden)]
     fn numberings(&self) -> Option<&Numberings> {

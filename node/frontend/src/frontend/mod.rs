@@ -12,6 +12,7 @@
 mod arrival;
 mod batched;
 mod blocked;
+mod capacity;
 mod certificate;
 mod client_stream;
 pub mod clients;

@@ -25,9 +25,9 @@ rows! {
         .docs("GET [pattern...]|SET (name value)...|RESET name...|SAVE (name value)...|UNSAVE name...",
               "Returns settings with their sources, or changes the cluster's or the saved ones."),
     databases::databases => spec("cask.databases", -1, GROUP, 0)
-        .acl(acl::KEYSPACE | acl::READ | acl::DANGEROUS).reading_forms(&[""])
-        .docs("[TOGETHER db|SPREAD db]",
-              "Describes the databases, or sets whether an empty one keeps its keys together."),
+        .acl(acl::KEYSPACE | acl::READ | acl::DANGEROUS).reading_forms(&["", "limits"])
+        .docs("[TOGETHER db|SPREAD db|LIMITS|LIMIT db size policy|LIMIT db OFF]",
+              "Describes the databases or their limits, or sets the placement or the limit of one."),
     cask::digests => spec("cask.digests", 1, GROUP, OF_ADMIN)
         .docs("", "Returns role, keys and digest of every partition of which this node has a copy, as JSON."),
     cask::drain => spec("cask.drain", 2, GROUP, OF_ADMIN)

@@ -81,7 +81,7 @@ impl PageWalk {
 }
 
 /// The pages of a collection that is opened for its head only.
-struct NoPages;
+pub(crate) struct NoPages;
 
 impl Source for NoPages {
     fn page(&self, _: &Bytes) -> Result<Option<Bytes>, Stop> {

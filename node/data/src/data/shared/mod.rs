@@ -3,6 +3,7 @@
 //! partition's role.
 
 mod ack_times;
+mod allowances;
 mod cluster_time;
 mod damage;
 mod disk_waits;
@@ -29,6 +30,9 @@ use tokio::sync::mpsc;
 
 pub(crate) use self::ack_times::AckTimer;
 use self::ack_times::AckTimes;
+use self::allowances::Allowances;
+pub use self::allowances::Limit;
+pub(crate) use self::allowances::{Accounts, Fill, Total};
 pub(crate) use self::cluster_time::ClusterTime;
 pub(crate) use self::damage::Damage;
 pub use self::damage::DamageFound;
@@ -121,6 +125,8 @@ pub(crate) struct Shared {
     pub(crate) in_flight: Arc<InFlight>,
     /// The numbering of the databases.
     pub(crate) databases: Arc<Directory>,
+    /// Their limits.
+    pub(crate) allowances: Allowances,
     /// The subscribers on this node.
     pub(crate) channels: Arc<Channels>,
     /// The clients of this node that cache values.
@@ -154,9 +160,11 @@ impl Shared {
         let Parts { node, engine, damage, peers, proposals, limits, host } = parts;
         let (notices, progress) = (Notices::default(), Progress::default());
         let marks = (limits.disk_low, limits.disk_minimum);
+        let live = Arc::new(LiveLimits::new(&limits));
         Arc::new(Self {
             node,
-            live: Arc::new(LiveLimits::new(&limits)),
+            allowances: Allowances::new(&engine, &live),
+            live,
             view: Committed::default(),
             lease: OwnLease::new(&host, &progress),
             time: ClusterTime::restore(&engine, &host),

@@ -7,6 +7,7 @@ use caskade_engine::stats::Durations;
 
 use super::classes::{ClassTimes, by_class};
 use crate::access::Denials;
+use crate::api::capacity::DatabaseLimit;
 use crate::api::{HealStats, PeerStats};
 use crate::documents::DocumentName;
 use crate::frontend::context::FrontEndContext;
@@ -59,6 +60,7 @@ pub(super) struct Readings {
     peers: PeerStats,
     healing: HealStats,
     expired_keys: u64,
+    databases: Vec<DatabaseLimit>,
     process: ProcessStats,
 }
 
@@ -80,6 +82,7 @@ impl Readings {
             peers: keyspace.peers(),
             healing: keyspace.healing(),
             expired_keys: keyspace.expired_keys(),
+            databases: crate::frontend::capacity::limits(keyspace),
             process: crate::machine::process_stats(),
         }
     }
@@ -109,6 +112,13 @@ fn flag(value: bool) -> f64 {
 /// Returns one value for each pair of a label's value and a count.
 fn by<const N: usize>(label: &'static str, values: [(&str, u64); N]) -> Labelled {
     values.into_iter().map(|(name, value)| (vec![(label, name.to_owned())], count(value))).collect()
+}
+
+/// Returns one value for each database that has a limit.
+fn by_database(readings: &Readings, read: fn(&DatabaseLimit) -> Option<u64>) -> Labelled {
+    let labels =
+        |it: &DatabaseLimit| vec![("database", it.database.to_string()), ("policy", it.policy.to_string())];
+    readings.databases.iter().filter_map(|it| Some((labels(it), count(read(it)?)))).collect()
 }
 
 /// Metrics of the process, under the names that all programs use.
@@ -181,6 +191,14 @@ pub(super) static METRICS: &[Metric] = metrics! {
     "keyspace_hits", "Reads that found their key", Counter |f| count(f.clients.tally.hits);
     "keyspace_misses", "Reads that did not find their key", Counter |f| count(f.clients.tally.misses);
     "expired_keys", "Keys that this node, as their primary, found expired", Counter |f| count(f.expired_keys);
+    "evicted_keys", "Keys that this node, as their primary, has evicted from each database with a limit",
+        Counters |f| by_database(f, |it| Some(it.evicted_here));
+    "database_limit" / "bytes", "Limit of each database that has one",
+        Gauges |f| by_database(f, |it| Some(it.limit_bytes));
+    "database_used" / "bytes", "Bytes that count towards this limit, in the whole cluster",
+        Gauges |f| by_database(f, |it| it.used_bytes);
+    "database_full", "1 while this limit rejects the writes that add data",
+        Gauges |f| by_database(f, |it| Some(it.is_full.into()));
     "client_received" / "bytes", "Bytes read from clients", Counter |f| count(f.clients.tally.bytes_in);
     "client_sent" / "bytes", "Bytes written to clients", Counter |f| count(f.clients.tally.bytes_out);
 

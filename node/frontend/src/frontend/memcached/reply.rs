@@ -471,6 +471,7 @@ pub(super) fn failure_text(failure: &Failure, write: bool) -> String {
         Failure::Action(ActionError::TooLong) => {
             return "SERVER_ERROR object too large for cache".to_owned();
         }
+        _ if failure.is_database_full() => return "SERVER_ERROR out of memory storing object".to_owned(),
         Failure::Action(error) => ("", error.to_string()),
         Failure::Refused(reason) => ("not done: ", reason.clone()),
         Failure::Unknown(reason) if write => ("the outcome of this write is not known: ", reason.clone()),

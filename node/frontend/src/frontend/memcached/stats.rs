@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use super::VERSION;
 use super::reply::failure_text;
 use super::state::ServerState;
+use crate::frontend::capacity::limit_of;
 
 /// Lines of figures.
 #[derive(Default)]
@@ -68,18 +69,20 @@ fn general(server: &ServerState, count: u64, lines: &mut Lines) {
     lines.add("cas_badval", counted("cas_badval"));
     lines.add("bytes_read", now.tally.bytes_in);
     lines.add("bytes_written", now.tally.bytes_out);
-    lines.add("limit_maxbytes", 0);
+    let limit = limit_of(server.keyspace.as_ref(), 0);
+    lines.add("limit_maxbytes", limit.limit_bytes);
     lines.add("accepting_conns", 1);
-    // `curr_items` counts the keys of the whole cluster, `bytes` those of this node's copies on disk.
+    // `curr_items` counts the keys of the whole cluster. Without a limit, `bytes` are this node's copies.
     lines.add("curr_items", count);
-    lines.add("bytes", store.live_bytes);
-    lines.add("evictions", 0);
+    lines.add("bytes", limit.used_bytes.unwrap_or(store.live_bytes));
+    lines.add("evictions", limit.evicted_here);
 }
 
 fn settings(server: &ServerState, lines: &mut Lines) {
-    lines.add("maxbytes", 0);
+    let limit = limit_of(server.keyspace.as_ref(), 0);
+    lines.add("maxbytes", limit.limit_bytes);
     lines.add("maxconns", server.front_end.limits.connections_max.load(Ordering::Relaxed));
-    lines.add("evictions", "off");
+    lines.add("evictions", if limit.policy.evicts() { "on" } else { "off" });
     lines.add("cas_enabled", "yes");
     lines.add("flush_enabled", "yes");
     lines.add("item_size_max", server.front_end.limits.value_bytes_max);

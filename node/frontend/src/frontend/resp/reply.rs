@@ -6,7 +6,7 @@
 //! - unknown, of a write: `UNKNOWN` and the reason; the write may or may not have been applied, so read
 //!   before writing again; of a read: `TRYAGAIN`, because a read without an answer changed nothing;
 //! - damaged: `DAMAGED` and the reason; no copy that the node asked can return the value;
-//! - no room on a disk: `MISCONF` and the reason; nothing was changed.
+//! - no room on a disk: `MISCONF` and the reason; in a database: `OOM`, as in Redis; nothing was changed.
 
 use std::borrow::Cow;
 use std::pin::Pin;
@@ -420,7 +420,7 @@ fn encode_use(found: bool, shape: Shape, to: &mut Encoder<'_>, tally: &mut Tally
     match shape {
         _ if !found => to.null(),
         Shape::Frequency => write_error(NO_FREQUENCY, to, tally),
-        _ => write_error(b"ERR idle times are not tracked: no key is ever evicted", to, tally),
+        _ => write_error(b"ERR idle times are not tracked: a node keeps no time of use", to, tally),
     }
 }
 
@@ -557,7 +557,7 @@ fn failure_text(failure: &Failure, write: bool, text: &mut Vec<u8>) {
         Failure::Unknown(_) if write => "UNKNOWN the outcome of this write is not known: ",
         Failure::Unknown(_) => "TRYAGAIN nothing was changed, but there was no answer: ",
         Failure::Damaged(_) => "DAMAGED ",
-        // Redis's code for writes that it rejects while its disk is full.
+        Failure::NoRoom(_) if failure.is_database_full() => "OOM ",
         Failure::NoRoom(_) => "MISCONF ",
     };
     text.extend_from_slice(prefix.as_bytes());

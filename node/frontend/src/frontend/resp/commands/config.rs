@@ -13,6 +13,8 @@ use super::other_nodes::{self, EVENTS};
 use super::parameter::{Parameter, Target};
 use super::sources::refresh;
 use crate::config::{Setting, check_change};
+use crate::data::Capacity;
+use crate::frontend::capacity::limit_of;
 use crate::frontend::resp::parser::{Args, OwnedArgs};
 use crate::frontend::resp::reply::Refusal;
 use crate::frontend::resp::state::ServerState;
@@ -24,18 +26,19 @@ use crate::machine::OpenFiles;
 pub(super) type NewValues = Vec<(Parameter, String)>;
 
 /// Redis parameters with fixed values, which state the behaviour of Caskade.
-const FIXED: [(&str, &str); 6] = [
-    ("appendonly", "yes"),
-    ("cluster-require-full-coverage", "no"),
-    ("io-threads", "1"),
-    ("maxmemory", "0"),
-    ("maxmemory-policy", "noeviction"),
-    ("save", ""),
-];
+const FIXED: [(&str, &str); 4] =
+    [("appendonly", "yes"), ("cluster-require-full-coverage", "no"), ("io-threads", "1"), ("save", "")];
 
-/// Returns the parameters that cannot change while the node runs, with their values.
-fn fixed(server: &ServerState) -> impl Iterator<Item = (&'static str, &'static str)> {
-    FIXED.into_iter().chain([("cluster-enabled", if is_standalone(server) { "no" } else { "yes" })])
+/// Returns the parameters that CONFIG SET cannot change, with their values for the clients of a database.
+fn fixed(server: &ServerState, database: u16) -> Vec<(String, String)> {
+    let limit = limit_of(server.keyspace.as_ref(), database);
+    let bytes = limit.limit_bytes.to_string();
+    let varying = [
+        ("maxmemory", bytes.as_str()),
+        ("maxmemory-policy", limit.policy.name()),
+        ("cluster-enabled", if is_standalone(server) { "no" } else { "yes" }),
+    ];
+    FIXED.into_iter().chain(varying).map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
 /// Returns host and port at which the node listens for Redis clients.
@@ -43,10 +46,9 @@ pub(super) fn listens_on(settings: &[(String, String)]) -> Option<(&str, &str)> 
     settings.iter().find(|(name, _)| name == "listen")?.1.rsplit_once(':')
 }
 
-/// Returns every parameter and setting with the value in effect.
-pub(super) fn all(server: &ServerState) -> Vec<(String, String)> {
-    let mut all: Vec<(String, String)> =
-        fixed(server).map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+/// Returns every parameter and setting with the value in effect for the clients of a database.
+pub(super) fn all(server: &ServerState, database: u16) -> Vec<(String, String)> {
+    let mut all = fixed(server, database);
     let tuned = server.tuned.lock();
     let present = |parameter: Parameter| parameter.value_in(&tuned.in_effect, &server.slowlog);
     let of_redis = Parameter::all().filter(|parameter| parameter.key() != Some(parameter.name));
@@ -63,7 +65,7 @@ pub(super) fn all(server: &ServerState) -> Vec<(String, String)> {
 }
 
 pub(super) fn get(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    let mut settings = all(context.server);
+    let mut settings = all(context.server, context.client.database.number());
     settings.retain(|(name, _)| args.from(2).any(|pattern| glob::matches(pattern, name.as_bytes(), true)));
     context.to.map(settings.len());
     for (name, value) in settings {
@@ -84,7 +86,7 @@ pub(super) fn set(context: &mut Context<'_>, args: Args<'_>) -> Handled {
                 return Err(refuse("duplicate parameter"));
             }
             Some(it) => thresholds.push((it, it.read(args.get(index + 1)).map_err(|why| refuse(&why))?)),
-            None if is_fixed_at(context.server, args.get(index), args.get(index + 1)) => {}
+            None if is_fixed_at(context, args.get(index), args.get(index + 1)) => {}
             None => others.extend([args.get(index), args.get(index + 1)]),
         }
     }
@@ -100,9 +102,10 @@ pub(super) fn set(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     later(context, async move { other_nodes::set_events(&server, events).await }, |(), to| to.ok())
 }
 
-/// Returns whether a parameter always has this value, so that setting it changes nothing.
-fn is_fixed_at(server: &ServerState, name: &[u8], value: &[u8]) -> bool {
-    fixed(server).any(|fixed| is(name, fixed.0) && is(value, fixed.1))
+/// Returns whether such a parameter has this value already, so that setting it changes nothing.
+fn is_fixed_at(context: &Context<'_>, name: &[u8], value: &[u8]) -> bool {
+    let fixed = fixed(context.server, context.client.database.number());
+    fixed.iter().any(|fixed| is(name, &fixed.0) && is(value, &fixed.1))
 }
 
 /// Reads the pairs of name and value after a subcommand.
@@ -157,7 +160,10 @@ pub(super) fn read_name(server: &ServerState, given: &[u8]) -> Result<Parameter,
     let name = given.to_ascii_lowercase();
     Parameter::named(&name).ok_or_else(|| match Setting::named(&name) {
         Some(setting) => failed(&given, &format!("{IMMUTABLE}: {name} {}", setting.how_to_change())),
-        None if all(server).iter().any(|(known, _)| *known == name) => failed(&given, IMMUTABLE),
+        None if matches!(name.as_str(), "maxmemory" | "maxmemory-policy") => {
+            failed(&given, &format!("{IMMUTABLE}: each database has its own; use `caskctl database limit`"))
+        }
+        None if all(server, 0).iter().any(|(known, _)| *known == name) => failed(&given, IMMUTABLE),
         None => format!("ERR Unknown option or number of arguments for CONFIG SET - '{given}'").into(),
     })
 }
@@ -168,5 +174,6 @@ pub(super) fn failed(name: &str, why: &str) -> Refusal {
 
 pub(super) fn reset_stat(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
     context.server.front_end.stats.reset(context.server.keyspace.expired_keys());
+    context.server.keyspace.capacity().into_iter().for_each(Capacity::reset_evicted_keys);
     context.ok()
 }

@@ -12,8 +12,10 @@ use caskade_commands::flags;
 use super::command::Command;
 use super::context::{Context, Handled, Reply, later};
 use super::errors::{integer, syntax_error};
-use crate::data::Numberings;
+use crate::api::capacity::read_limit;
+use crate::data::{Limit, Numberings};
 use crate::databases::{DirectoryUser, KeyError, Namespace, Numbering, name_of};
+use crate::frontend::capacity::{limits, set_limit};
 use crate::frontend::databases::{Change, ChangeError, Selected, change};
 use crate::frontend::resp::client::Client;
 use crate::frontend::resp::parser::{Args, OwnedArgs};
@@ -240,21 +242,46 @@ pub(super) fn swap(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     renumber(context, Change::Swap(one, other))
 }
 
-/// `CASK.DATABASES [TOGETHER db | SPREAD db]`
+/// `CASK.DATABASES [TOGETHER db | SPREAD db | LIMITS | LIMIT db size policy | LIMIT db OFF]`
 pub(super) fn databases(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    let is = |word: &str| args.len() == 3 && args.get(1).eq_ignore_ascii_case(word.as_bytes());
-    if is("together") || is("spread") {
-        let number = number(context.server, args.get(2))?;
-        return renumber(context, Change::Place { number, is_together: is("together") });
-    }
-    if args.len() > 1 {
-        return Err(syntax_error());
-    }
-    let mut databases = context.server.directory.present().databases.clone();
-    databases.count = context.server.databases;
-    let json = serde_json::to_string(&databases).map_err(|error| format!("ERR {error}"))?;
-    context.to.bulk(json.as_bytes());
+    let is = |word: &str| args.get(1).eq_ignore_ascii_case(word.as_bytes());
+    let json = match args.len() {
+        1 => {
+            let mut databases = context.server.directory.present().databases.clone();
+            databases.count = context.server.databases;
+            serde_json::to_string(&databases)
+        }
+        2 if is("limits") => serde_json::to_string(&limits(context.server.keyspace.as_ref())),
+        3 if is("together") || is("spread") => {
+            let number = number(context.server, args.get(2))?;
+            return renumber(context, Change::Place { number, is_together: is("together") });
+        }
+        4 | 5 if is("limit") => return limit(context, args),
+        _ => return Err(syntax_error()),
+    };
+    context.to.bulk(json.map_err(|error| format!("ERR {error}"))?.as_bytes());
     Ok(Reply::Written)
+}
+
+fn limit(context: &Context<'_>, args: Args<'_>) -> Handled {
+    if context.within.is_some() {
+        return Err(context.abort("ERR a transaction or script cannot change a limit; nothing was done"));
+    }
+    let (number, text) = (number(context.server, args.get(2))?, |at| String::from_utf8_lossy(args.get(at)));
+    let wrong = |why: &str| Refusal::from(format!("ERR {why}; nothing was changed"));
+    let limit = match (text(3).eq_ignore_ascii_case("off"), args.len()) {
+        (true, 4) => None,
+        (false, 5) => {
+            let bytes = read_limit(&text(3)).map_err(|why| wrong(&why))?;
+            Some(Limit { bytes, policy: text(4).parse().map_err(wrong)? })
+        }
+        _ => return Err(wrong("a limit is a size and a policy, or the word OFF alone")),
+    };
+    let keyspace = context.server.keyspace.clone();
+    let set = async move {
+        set_limit(keyspace.as_ref(), number, limit).await.map_err(|why| format!("ERR {why}").into())
+    };
+    later(context, set, |(), to| to.ok())
 }
 
 fn renumber(context: &Context<'_>, wanted: Change) -> Handled {

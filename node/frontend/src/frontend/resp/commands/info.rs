@@ -12,7 +12,10 @@ use super::config::listens_on;
 use super::context::{Context, Handled, later};
 use crate::access::Denials;
 use crate::api::PeerStats;
+use crate::api::capacity::DatabaseLimit;
+use crate::data::Capacity;
 use crate::documents::DocumentName;
+use crate::frontend::capacity::{limit_of, limits};
 use crate::frontend::databases::directory_of;
 use crate::frontend::keyspace::Keyspace;
 use crate::frontend::limits::ClientLimits;
@@ -54,6 +57,7 @@ pub(super) fn info(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let (keyspace, front_end) = (context.server.keyspace.clone(), &context.server.front_end);
     let readings = Readings {
         is_standalone: is_standalone(context.server),
+        database: context.client.database.number(),
         now: front_end.stats.snapshot(),
         calls: front_end.stats.calls(),
         errors: front_end.stats.errors(),
@@ -83,6 +87,8 @@ pub(super) fn info(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 /// Statistics of the front ends at the time of INFO.
 struct Readings {
     is_standalone: bool,
+    /// Number of the connection's database.
+    database: u16,
     now: Snapshot,
     calls: Vec<(&'static str, Calls)>,
     errors: BTreeMap<String, u64>,
@@ -111,7 +117,7 @@ fn write_section(section: &str, keyspace: &dyn Keyspace, readings: &Readings, te
             field("caskade_client_buffer_bytes", &limits.buffer_bytes());
             field("caskade_client_buffer_bytes_max", &limits.buffer_bytes_max);
         }
-        "memory" => write_memory(readings, &mut field),
+        "memory" => write_memory(keyspace, readings, &mut field),
         "persistence" => write_persistence(keyspace, &mut field),
         "stats" => write_stats(keyspace, readings, &mut field),
         // Each node is the primary of some keys and has copies of others: CLUSTER SHARDS shows which.
@@ -175,7 +181,11 @@ fn write_server(
     field("caskade_certificate_end_s", &readings.certificate_end_s);
 }
 
-fn write_memory(readings: &Readings, field: &mut impl FnMut(&str, &dyn std::fmt::Display)) {
+fn write_memory(
+    keyspace: &dyn Keyspace,
+    readings: &Readings,
+    field: &mut impl FnMut(&str, &dyn std::fmt::Display),
+) {
     let Memory { own, resident } = memory();
     field("# Memory\r\nused_memory", &own);
     field("used_memory_human", &human(own));
@@ -183,9 +193,16 @@ fn write_memory(readings: &Readings, field: &mut impl FnMut(&str, &dyn std::fmt:
     field("used_memory_rss_human", &human(resident));
     field("number_of_cached_scripts", &readings.scripts);
     field("mem_clients_normal", &readings.limits.buffer_bytes());
-    field("maxmemory", &0);
-    field("maxmemory_human", &human(0));
-    field("maxmemory_policy", &"noeviction");
+    // BullMQ and Sidekiq check that their own database evicts nothing.
+    let own = limit_of(keyspace, readings.database);
+    field("maxmemory", &own.limit_bytes);
+    field("maxmemory_human", &human(own.limit_bytes));
+    field("maxmemory_policy", &own.policy);
+    for DatabaseLimit { database, limit_bytes, policy, used_bytes, evicted_keys, .. } in limits(keyspace) {
+        let used = used_bytes.map(|bytes| format!(",used={bytes}")).unwrap_or_default();
+        let figures = format!("limit={limit_bytes},policy={policy},evicted={evicted_keys}{used}");
+        field(&format!("caskade_limit_db{database}"), &figures);
+    }
 }
 
 /// Returns a size in the largest unit below it, as Redis writes it.
@@ -246,7 +263,7 @@ fn write_stats(
     field("client_output_buffer_limit_disconnections", &now.cut_for_unread);
     field("caskade_idle_clients_closed", &now.cut_for_silence);
     field("expired_keys", &keyspace.expired_keys().saturating_sub(now.expired_before));
-    field("evicted_keys", &0);
+    field("evicted_keys", &keyspace.capacity().map_or(0, Capacity::evicted_keys));
     field("keyspace_hits", &now.tally.hits);
     field("keyspace_misses", &now.tally.misses);
     field("total_error_replies", &(now.tally.errors + now.tally.caught));

@@ -53,7 +53,7 @@ fn get(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let asked = |name: &str| {
         args.len() == 2 || args.from(2).any(|pattern| glob::matches(pattern, name.as_bytes(), true))
     };
-    let all = all(server);
+    let all = all(server, 0);
     let tuned = server.tuned.lock();
     let with_source = |(name, value): (String, String)| {
         let shown = match Parameter::named(&name) {

@@ -1,0 +1,148 @@
+//! Divides the room and the excess of one database among the nodes. Pure: reports in, grants out.
+//!
+//! Invariants: each partition counts once, with its last report. The allowances of a round fit below the
+//! *ceiling*, and are at most a *step* together. Nodes may still use those of the round before, and may die
+//! with unreported writes. So the database stays within its ceiling and two steps.
+
+use std::collections::BTreeMap;
+
+use caskade_engine::slots::all_partitions;
+use caskade_engine::spaces::Database;
+
+use super::message::{Grant, Holding, Report};
+use crate::api::capacity::Policy;
+use crate::data::shared::{Fill, Limit, Total};
+use crate::id::NodeId;
+use crate::kv::shrunk;
+use crate::mutation::{Mutation, planted};
+
+/// The ceiling of a database that evicts, in percent of its limit. That of any other is the limit.
+const CEILING_PERCENT: u64 = 104;
+/// A step, in percent of the limit.
+const STEP_PERCENT: u64 = 3;
+/// An eviction also frees a hundredth of the limit, but at most these bytes, so that its writes are not tiny.
+const SLACK_BYTES_MAX: u64 = 1 << 20;
+/// Upper bound of the tombstones that the partitions of one primary gain while they lack a copy. Beyond it,
+/// no node evicts.
+const HELD_TOMBSTONES_MAX: u64 = 4 << 20;
+
+/// Returns `amount * part / whole`, rounded up; 0 if the whole is 0.
+pub(super) fn share(amount: u64, part: u64, whole: u64) -> u64 {
+    let exact = (u128::from(amount) * u128::from(part)).div_ceil(u128::from(whole.max(1)));
+    u64::try_from(exact).unwrap_or(u64::MAX)
+}
+
+fn sum(numbers: impl Iterator<Item = u64>) -> u64 {
+    numbers.fold(0, u64::saturating_add)
+}
+
+/// The coordinator's knowledge of one database.
+#[derive(Debug, Default)]
+pub(super) struct Budget {
+    /// The bytes by partition; empty before the first round.
+    bytes: Vec<u64>,
+    evicted_keys: BTreeMap<NodeId, u64>,
+}
+
+impl Budget {
+    /// Takes the reports of a round, and returns the grants for their nodes.
+    pub(super) fn decide(
+        &mut self,
+        (database, limit): (Database, Limit),
+        reports: &BTreeMap<NodeId, Report>,
+    ) -> Vec<(NodeId, Grant)> {
+        let holdings =
+            reports.iter().filter_map(|(node, it)| Some((*node, it, it.databases.get(&database)?)));
+        let holdings = Vec::from_iter(holdings);
+        self.note(&holdings);
+        let of_all = |figure: fn(&Holding) -> u64| sum(holdings.iter().map(|(.., it)| figure(it)));
+        let (bytes, evictable) = (sum(self.bytes.iter().copied()), of_all(|it| it.evictable));
+        let staying = bytes.saturating_sub(of_all(|it| it.leaving));
+        let is_paused = reports.values().any(|it| it.held_tombstones > shrunk(HELD_TOMBSTONES_MAX))
+            && !planted(Mutation::EndlessTombstones);
+        let at_limit = match limit.policy {
+            Policy::NoEviction => Fill::Full,
+            Policy::VolatileLru if evictable == 0 => Fill::Full,
+            _ if is_paused => Fill::Paused,
+            _ => Fill::Open,
+        };
+        let (evicts, percent) = (at_limit == Fill::Open, |percent| share(limit.bytes, percent, 100));
+        let ceiling = if evicts { percent(CEILING_PERCENT) } else { limit.bytes };
+        let room = ceiling.saturating_sub(bytes).min(percent(STEP_PERCENT));
+        let excess = match staying.saturating_sub(limit.bytes) {
+            over @ 1.. if evicts => over.saturating_add(percent(1).min(SLACK_BYTES_MAX)),
+            _ => 0,
+        };
+        let fill = if staying < limit.bytes { Fill::Open } else { at_limit };
+        let total = Total { bytes, evicted_keys: sum(self.evicted_keys.values().copied()), fill };
+        // Half of the room follows the writes, which hash tags may send to one node.
+        let taken = of_all(|it| it.taken);
+        let by_demand = if taken > 0 { room / 2 } else { 0 };
+        let equal = share(room - by_demand, 1, holdings.len() as u64);
+        let grant = |holding: &Holding| Grant {
+            total,
+            allowance: equal + share(by_demand, holding.taken, taken),
+            excess: share(excess, holding.evictable, evictable),
+        };
+        holdings.iter().map(|(node, _, holding)| (*node, grant(holding))).collect()
+    }
+
+    fn note(&mut self, holdings: &[(NodeId, &Report, &Holding)]) {
+        let (is_first, mut is_counted) = (self.bytes.is_empty(), vec![false; all_partitions().len()]);
+        self.bytes.resize(is_counted.len(), 0);
+        for (node, report, holding) in holdings {
+            self.evicted_keys.insert(*node, holding.evicted_keys);
+            for (&(partition, is_partial), &bytes) in report.partitions.iter().zip(&holding.bytes) {
+                let Some(known) = self.bytes.get_mut(usize::from(partition)) else { continue };
+                *known = if is_partial { bytes.max(*known) } else { bytes };
+                is_counted[usize::from(partition)] = !is_partial;
+            }
+        }
+        if is_first {
+            // The former coordinator has probably died, and its partitions have no primary yet.
+            let known_total = holdings.iter().map(|(.., it)| it.known_total).max().unwrap_or(0);
+            let missing = known_total.saturating_sub(sum(self.bytes.iter().copied()));
+            let uncounted = self.bytes.iter_mut().zip(is_counted).filter(|(_, is_counted)| !is_counted);
+            let uncounted = Vec::from_iter(uncounted.map(|(bytes, _)| bytes));
+            let each = missing / uncounted.len().max(1) as u64;
+            uncounted.into_iter().for_each(|bytes| *bytes += each);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use super::*;
+
+    const CACHE: (Database, Limit) = (1, Limit { bytes: 1_024_000, policy: Policy::AllkeysLru });
+
+    /// Returns the reports of nodes that have these partitions, with so many bytes in each.
+    fn reports(nodes: &[(Range<u16>, u64)]) -> BTreeMap<NodeId, Report> {
+        let report = |(partitions, each): &(Range<u16>, u64)| {
+            let (bytes, evictable) = (vec![*each; partitions.len()], each * partitions.len() as u64);
+            let holding = Holding { bytes, evictable, known_total: CACHE.1.bytes, ..Holding::default() };
+            let partitions = partitions.clone().map(|partition| (partition, false)).collect();
+            Report { partitions, databases: [(1, holding)].into(), ..Report::default() }
+        };
+        (0..).map(|number| NodeId::from_bytes([number; 32])).zip(nodes.iter().map(report)).collect()
+    }
+
+    #[test]
+    fn partition_counts_once_while_it_moves_or_has_no_primary_also_for_a_new_coordinator() {
+        let mut budget = Budget::default();
+        for nodes in [&[(0..512, 1000)][..], &[(0..700, 1000), (300..1024, 1000)], &[(0..9, 1000)]] {
+            let (_, grant) = budget.decide(CACHE, &reports(nodes))[0];
+            assert_eq!((grant.total.bytes, grant.excess), (1_024_000, 0));
+        }
+    }
+
+    #[test]
+    fn nodes_evict_in_proportion_to_their_bytes_and_get_no_room_above_the_ceiling() {
+        let grants = Budget::default().decide(CACHE, &reports(&[(0..512, 3000), (512..1024, 1000)]));
+        let quarter = (1_024_000 + 10_240) / 4;
+        let decided = Vec::from_iter(grants.iter().map(|(_, grant)| (grant.excess, grant.allowance)));
+        assert_eq!(decided, [(3 * quarter, 0), (quarter, 0)]);
+    }
+}

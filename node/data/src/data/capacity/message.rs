@@ -1,0 +1,70 @@
+//! The messages about the limits of databases. Protocol 3.
+
+use std::collections::BTreeMap;
+
+use caskade_engine::spaces::Database;
+use serde::{Deserialize, Serialize};
+
+use crate::data::shared::Total;
+use crate::id::{Epoch, Partition};
+
+/// A request about the limits.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum CapacityRequest {
+    /// Performs one round; the answer is a [`Report`].
+    Round(Round),
+    /// Waits until the receiver enforces the limits of this epoch or later ones; the answer is a count.
+    Confirm { since: Epoch },
+}
+
+/// The coordinator's message of one round to one node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Round {
+    /// Epoch of the limits. A node with other limits rejects the message.
+    pub(super) since: Epoch,
+    /// Number of the receiver's report that the grants follow from. They are void after a later report, so
+    /// no excess is evicted twice.
+    pub(super) after: u64,
+    pub(super) grants: BTreeMap<Database, Grant>,
+}
+
+/// The decision about one database on one node.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Grant {
+    pub(super) total: Total,
+    /// Bytes by which the database may grow there, counted from the report on.
+    pub(super) allowance: u64,
+    /// Bytes to evict there.
+    pub(super) excess: u64,
+}
+
+/// The count of one node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Report {
+    /// Higher than the numbers of the earlier reports of its process.
+    pub(super) number: u64,
+    /// The partitions that it serves, each with whether its pages are only partly counted.
+    pub(super) partitions: Vec<(Partition, bool)>,
+    /// Tombstones that they have gained while a copy is away.
+    pub(super) held_tombstones: u64,
+    pub(super) databases: BTreeMap<Database, Holding>,
+}
+
+/// One database on one node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Holding {
+    /// Its bytes in each of the report's partitions.
+    pub(super) bytes: Vec<u64>,
+    /// Those of all that pending writes remove.
+    pub(super) leaving: u64,
+    /// An estimate of those that the policy may evict; 0 only if there are none.
+    pub(super) evictable: u64,
+    /// Bytes that writes have added since the last report.
+    pub(super) taken: u64,
+    /// Whether writes have waited for room since then.
+    pub(super) is_short: bool,
+    /// Keys that the node has evicted since its start.
+    pub(super) evicted_keys: u64,
+    /// The bytes in the whole cluster as the node last received them, for a new coordinator.
+    pub(super) known_total: u64,
+}

@@ -1,0 +1,15 @@
+//! Keeps databases within their limits (docs/decisions/0040-limits-of-databases.md).
+//!
+//! [`limits`] follows and changes them. The coordinator runs [`rounds`]: it sends each node a [`message`]
+//! with its allowance and its excess, and gets a count back. The [`budget`] decides these figures. On each
+//! node, the [`steward`] counts, and moves the [`hand`] that evicts. Without a limit none of this runs.
+
+mod budget;
+mod hand;
+mod limits;
+mod message;
+mod rounds;
+mod steward;
+
+pub use self::limits::Capacity;
+pub(super) use self::message::{CapacityRequest, Report};

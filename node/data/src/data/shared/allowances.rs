@@ -1,0 +1,201 @@
+//! The limits of the databases on this node, and the bytes by which its partitions may still grow.
+//!
+//! Invariant: a database grows only within an *allowance* of the coordinator, and by one write beyond it. A
+//! new or changed limit begins without an allowance. Rejects a write that is larger than its whole limit.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use arc_swap::ArcSwap;
+use caskade_engine::replicated::{Store, position_of};
+use caskade_engine::slots::partition_of;
+use caskade_engine::spaces::Database;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use super::limits::LiveLimits;
+use crate::api::capacity::Policy;
+use crate::id::Epoch;
+use crate::kv::Failure;
+use crate::mutation::{Mutation, planted};
+use crate::partition::{Denial, Gate};
+
+const NO_ALLOWANCE: &str = "the limit of this database leaves no room at present; nothing was written; \
+    retry; if that lasts, `caskctl status` shows which nodes are down";
+const PAUSED: &str = "this database is at its limit, and evicts no further keys while a node is missing; \
+    nothing was written; start that node, or remove it with `caskctl plan remove`";
+
+/// The limit of one database, as the committed state has it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Limit {
+    /// Live bytes of one copy of its keys.
+    pub bytes: u64,
+    /// Its behaviour at the limit.
+    pub policy: Policy,
+}
+
+/// Whether a database can grow.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Fill {
+    /// It has room, or an eviction makes room.
+    #[default]
+    Open,
+    /// It is at its limit, and has no key that may be evicted.
+    Full,
+    /// It is at its limit, and a node holds too many tombstones for a copy that is away.
+    Paused,
+}
+
+/// The state of a database in the whole cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Total {
+    pub(crate) bytes: u64,
+    pub(crate) evicted_keys: u64,
+    pub(crate) fill: Fill,
+}
+
+/// The figures of one limited database on this node.
+#[derive(Debug, Default)]
+pub(crate) struct Balance {
+    /// The coordinator's last count.
+    pub(crate) total: Option<Total>,
+    /// Bytes that writes may still add.
+    pub(crate) room: u64,
+    /// Bytes that they have added since this node's last count.
+    pub(crate) taken: u64,
+    /// Whether a write had to wait since then.
+    pub(crate) is_short: bool,
+    /// Time since when writes wait without any room, in milliseconds of the monotonic clock.
+    short_since_ms: Option<u64>,
+    /// Keys that this node has evicted.
+    pub(crate) evicted_keys: u64,
+}
+
+/// One limited database.
+#[derive(Debug)]
+pub(crate) struct Account {
+    pub(crate) limit: Limit,
+    pub(crate) balance: Mutex<Balance>,
+}
+
+/// The limits of one committed state.
+#[derive(Debug, Default)]
+pub(crate) struct Accounts {
+    /// Epoch of their last change.
+    pub(crate) since: Epoch,
+    /// By stored database.
+    pub(crate) all: BTreeMap<Database, Arc<Account>>,
+}
+
+/// The limits that this node enforces.
+pub(crate) struct Allowances {
+    engine: Store,
+    live: Arc<LiveLimits>,
+    /// Whether any database has a limit. Without one, a request reads nothing else here.
+    is_any: AtomicBool,
+    accounts: ArcSwap<Accounts>,
+}
+
+impl Allowances {
+    pub(super) fn new(engine: &Store, live: &Arc<LiveLimits>) -> Self {
+        let (is_any, accounts) = Default::default();
+        Self { engine: engine.clone(), live: Arc::clone(live), is_any, accounts }
+    }
+
+    /// Returns the gate for writes, if any database has a limit.
+    #[inline]
+    pub(crate) fn gate(&self) -> Option<&dyn Gate> {
+        if self.is_any.load(Ordering::Acquire) { Some(self) } else { None }
+    }
+
+    /// Returns the present limits.
+    pub(crate) fn accounts(&self) -> Arc<Accounts> {
+        self.accounts.load_full()
+    }
+
+    /// Replaces the limits. An unchanged one keeps its allowance.
+    pub(crate) fn adopt(&self, since: Epoch, limits: impl Iterator<Item = (Database, Limit)>) {
+        let former = self.accounts();
+        let account = |(database, limit)| match former.all.get(&database) {
+            Some(account) if account.limit == limit => (database, Arc::clone(account)),
+            changed => {
+                let evicted_keys = changed.map_or(0, |account| account.balance.lock().evicted_keys);
+                let balance = Mutex::new(Balance { evicted_keys, ..Balance::default() });
+                (database, Arc::new(Account { limit, balance }))
+            }
+        };
+        let all: BTreeMap<_, _> = limits.map(account).collect();
+        self.engine.set_frees_tombstones(all.values().any(|account| account.limit.policy.evicts()));
+        self.is_any.store(!all.is_empty(), Ordering::Release);
+        self.accounts.store(Arc::new(Accounts { since, all }));
+    }
+}
+
+impl Gate for Allowances {
+    fn policy(&self, database: Database) -> Option<Policy> {
+        self.accounts.load().all.get(&database).map(|account| account.limit.policy)
+    }
+
+    fn take(&self, database: Database, bytes: u64, now_ms: u64) -> Result<(), Denial> {
+        let accounts = self.accounts.load();
+        let Some(account) = accounts.all.get(&database) else { return Ok(()) };
+        let mut balance = account.balance.lock();
+        let failure = match balance.total.unwrap_or_default().fill {
+            // It would evict all other keys, and then itself.
+            _ if bytes > account.limit.bytes => Failure::database_full(),
+            Fill::Full => Failure::database_full(),
+            Fill::Paused => Failure::Refused(PAUSED.to_owned()),
+            Fill::Open if balance.room > 0 || planted(Mutation::OutrunEviction) => {
+                (balance.room, balance.taken) = (balance.room.saturating_sub(bytes), balance.taken + bytes);
+                balance.short_since_ms = None;
+                return Ok(());
+            }
+            Fill::Open => {
+                balance.is_short = true;
+                // Before the request's own time-out, whose error would blame a lock.
+                let patience_ms = self.live.request_timeout_ms() * 9 / 10;
+                if now_ms < *balance.short_since_ms.get_or_insert(now_ms) + patience_ms {
+                    return Err(Denial::Wait);
+                }
+                return Err(Denial::Refuse(Failure::Refused(NO_ALLOWANCE.to_owned())));
+            }
+        };
+        balance.short_since_ms = None;
+        Err(Denial::Refuse(failure))
+    }
+
+    fn live_bytes(&self, key: &[u8]) -> u64 {
+        if self.engine.is_live(key) { self.engine.record_bytes(key) } else { 0 }
+    }
+
+    fn has_version(&self, key: &[u8], version: u64) -> bool {
+        self.engine.has_version(partition_of(key), position_of(key), version)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use caskade_engine::Options;
+    use caskade_engine::testing::FaultyFileSystem;
+
+    use super::*;
+
+    #[test]
+    fn write_without_an_allowance_is_refused_at_its_time_out_and_only_an_unchanged_limit_keeps_one() {
+        let (engine, _) = Store::open_on(Arc::new(FaultyFileSystem::new()), Options::new("/store")).unwrap();
+        // The default time-out is 0.
+        let allowances = Allowances::new(&engine, &Arc::default());
+        let adopt =
+            |bytes| allowances.adopt(1, [(1, Limit { bytes, policy: Policy::AllkeysLru })].into_iter());
+        let refused = || Err(Denial::Refuse(Failure::Refused(NO_ALLOWANCE.to_owned())));
+        let grant = || allowances.accounts().all[&1].balance.lock().room = 10;
+        adopt(1000);
+        grant();
+        adopt(1000);
+        assert_eq!([1, 1, 0].map(|database| allowances.take(database, 500, 0)), [Ok(()), refused(), Ok(())]);
+        grant();
+        adopt(900);
+        assert_eq!(allowances.take(1, 1, 0), refused());
+    }
+}

@@ -1,0 +1,16 @@
+//! The limits of databases in one partition (docs/decisions/0040-limits-of-databases.md). Pure.
+//!
+//! [`usage`] is what a primary keeps about each limited database, and [`recency`] has its recently used keys.
+//! The primary's decisions are in [`admit`] for writes, [`count`] for the bytes, and [`evict`] for victims.
+//! They reach the node through a [`gate`].
+
+mod admit;
+mod count;
+mod evict;
+mod gate;
+mod recency;
+mod usage;
+
+pub(crate) use self::evict::{Evicted, Victim};
+pub(crate) use self::gate::{Denial, Gate};
+pub(super) use self::usage::Usage;

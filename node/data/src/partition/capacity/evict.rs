@@ -1,0 +1,118 @@
+//! Chooses the victims of an eviction by their use bits, and orders their tombstones.
+//!
+//! The keydir has no keys, so the caller reads the chosen records without the lock. Invariant (rule R24): a
+//! key is evicted only if it still has that record, no transaction has locked it, and the present policy of
+//! its database allows it.
+
+use bytes::Bytes;
+use caskade_engine::Record;
+use caskade_engine::replicated::LiveEntry;
+use caskade_engine::spaces::Database;
+
+use super::gate::Gate;
+use super::usage::{counted_bytes, database_of};
+use crate::id::Partition;
+use crate::kv::{Effect, Event, Outcome};
+use crate::mutation::{Mutation, planted};
+use crate::partition::execute::{Conditions, Surroundings, Waiter, record};
+use crate::partition::pending::Records;
+use crate::partition::primary::Primary;
+
+/// A key as it was at its choice.
+#[derive(Debug)]
+pub(crate) struct Victim {
+    key: Bytes,
+    version: u64,
+    expiry_ms: u64,
+    bytes: u64,
+}
+
+impl Victim {
+    /// Returns the victim with this record, without its value.
+    pub(crate) fn of(record: &Record) -> Self {
+        let (key, bytes) = (Bytes::copy_from_slice(&record.key), counted_bytes(record));
+        Self { key, version: record.version, expiry_ms: record.expiry_ms, bytes }
+    }
+}
+
+/// The result of an eviction.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Evicted {
+    /// The removed keys that had not expired.
+    pub(crate) keys: u64,
+    /// The bytes of all removed keys, with their pages.
+    pub(crate) bytes: u64,
+}
+
+fn allows(gate: &dyn Gate, database: Database, expires: bool) -> bool {
+    gate.policy(database).is_some_and(|it| it.may_evict(expires || planted(Mutation::EvictPersistent)))
+}
+
+impl<A, R, D> Primary<A, Waiter<R>, D> {
+    /// Moves the hand over the entries between two positions, until it has found unused keys of `wanted`
+    /// bytes. Returns their entries, and the hand's position; `None` at the end of the partition.
+    pub(crate) fn choose_victims(
+        &self,
+        gate: &dyn Gate,
+        (database, wanted): (Database, u64),
+        entries: &[LiveEntry],
+        (from, mut next): (u64, Option<u64>),
+    ) -> Option<(Vec<LiveEntry>, Option<u64>)> {
+        let tracked = self.usage.as_ref()?.databases.get(&database)?;
+        let (mut chosen, mut bytes) = (Vec::new(), 0);
+        for entry in entries {
+            if bytes >= wanted {
+                next = Some(entry.position);
+                break;
+            }
+            if !tracked.used.is_set(entry.position) && allows(gate, database, entry.expires) {
+                bytes += entry.bytes + tracked.page_bytes_at(entry.position).unwrap_or(0);
+                chosen.push(*entry);
+            }
+        }
+        tracked.used.clear(from, next);
+        Some((chosen, next))
+    }
+
+    /// Orders one write that removes those of the victims that may still be evicted. Returns `None` unless
+    /// this primary can write now.
+    pub(crate) fn evict<N: Surroundings>(
+        &mut self,
+        (node, now): (&N, &Conditions),
+        partition: Partition,
+        victims: &[Victim],
+        reply: R,
+    ) -> Option<Evicted> {
+        let gate = node.gate()?;
+        self.begin_removal(node, now, partition)?;
+        let (mut evicted, mut records, mut events) = (Evicted::default(), Records::new(), Vec::new());
+        for victim in victims {
+            if !self.may_evict(gate, victim) {
+                continue;
+            }
+            let event = if (1..=now.cluster_ms).contains(&victim.expiry_ms) {
+                self.note_expired();
+                Event::Expired
+            } else {
+                evicted.keys += 1;
+                Event::Evicted
+            };
+            evicted.bytes += victim.bytes;
+            events.extend(now.notified.select(event).then(|| (victim.key.clone(), event)));
+            records.push(record(victim.key.clone(), Effect::Remove));
+        }
+        if !records.is_empty() {
+            let waiter = Waiter { result: Ok(Outcome::Changed(true)), reply, events };
+            self.order_decided(records, now.now_ms, self.next_time_ms(now), Some(waiter));
+        }
+        Some(evicted)
+    }
+
+    fn may_evict(&self, gate: &dyn Gate, Victim { key, version, expiry_ms, .. }: &Victim) -> bool {
+        let is_unchanged = self.newest_pending(key).is_none() && gate.has_version(key, *version);
+        let is_free = !self.locks.blocks(None, [key].into_iter(), true);
+        (is_unchanged || planted(Mutation::EvictRewritten))
+            && (is_free || planted(Mutation::EvictLocked))
+            && database_of(key).is_some_and(|database| allows(gate, database, *expiry_ms != 0))
+    }
+}

@@ -1,0 +1,59 @@
+//! The limits of the databases, as the front ends show and change them.
+
+use std::time::Duration;
+
+use super::databases::directory_of;
+use super::keyspace::Keyspace;
+use crate::api::capacity::DatabaseLimit;
+use crate::data::{Capacity, Limit};
+use crate::documents::DocumentName;
+
+/// Attempts of a change that other changes overtake.
+const CHANGE_TRIES: usize = 8;
+/// Longest wait of each for the end of a swap or a flush.
+const HOLD_WAIT: Duration = Duration::from_secs(1);
+
+/// Returns all limits.
+pub(super) fn limits(keyspace: &dyn Keyspace) -> Vec<DatabaseLimit> {
+    keyspace.capacity().map(Capacity::limits).unwrap_or_default()
+}
+
+/// Returns the limit of one database; without one, 0 bytes and no eviction, as Redis reports that.
+pub(super) fn limit_of(keyspace: &dyn Keyspace, number: u16) -> DatabaseLimit {
+    limits(keyspace).into_iter().find(|limit| limit.database == number).unwrap_or_default()
+}
+
+/// Sets or removes the limit of a database, and waits until all nodes that are up enforce that.
+///
+/// # Errors
+/// The text states whether the limit has changed.
+pub(super) async fn set_limit(
+    keyspace: &dyn Keyspace,
+    number: u16,
+    limit: Option<Limit>,
+) -> Result<(), String> {
+    let capacity = keyspace.capacity().ok_or("this server has no limits; nothing was changed")?;
+    let directory = directory_of(keyspace);
+    for _ in 0..CHANGE_TRIES {
+        // Under a hold, another node may have acknowledged a swap that this one lacks.
+        let free = tokio::time::timeout(HOLD_WAIT, directory.wait_for(|numbering| !numbering.is_held));
+        let Ok(numbering) = free.await else { continue };
+        let document = keyspace.document(DocumentName::LIMITS);
+        let text = capacity.with_limit(&document, (&numbering.databases, number), limit)?;
+        let written = keyspace.write_document(DocumentName::LIMITS, document.since, text.into()).await;
+        let unknown = "the coordinator did not confirm the limit; it may or may not have changed; repeat the \
+                       command; `caskctl status` shows which nodes are down";
+        if !written.map_err(|_| unknown)? {
+            continue;
+        }
+        let late = capacity.confirm_all(keyspace.document(DocumentName::LIMITS).since).await;
+        if late.is_empty() {
+            return Ok(());
+        }
+        return Err(format!(
+            "the limit has changed, but these nodes may still use the former one: {}; repeat the command",
+            late.join(", ")
+        ));
+    }
+    Err("other changes of the databases take long; nothing was changed; retry".to_owned())
+}
