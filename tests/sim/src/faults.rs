@@ -47,6 +47,8 @@ pub enum Profile {
     /// Flushes that drop whole partitions, and walks and copies of cold records, under mixed faults or full
     /// disks.
     Flush,
+    /// A database with a limit: eviction under mixed faults, a quota, and a node that stays away.
+    Caches,
     /// Busy Redis clients that check the order of pipelines and messages, on a cluster or on one node that
     /// another joins. Some seeds upgrade from peer protocol 2, node by node.
     Order,

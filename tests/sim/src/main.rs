@@ -79,6 +79,20 @@ fn faults_that_show(planted: Option<&str>) -> Profile {
         Some("NoTail" | "CleanWhileAway" | "AgedTombstones" | "HideGap") => Profile::Weak,
         Some("TrustOlderDirectory") => Profile::Restored,
         Some("EmptyOnPrimaryOnly") => Profile::Flush,
+        Some(
+            "EvictRewritten"
+            | "EvictLocked"
+            | "EvictPersistent"
+            | "LimitFollowsNumber"
+            | "CountOnlyHeads"
+            | "CountEvictedPages"
+            | "ForgetPagesAtFailover"
+            | "ReadIsNoUse"
+            | "OutrunEviction"
+            | "SharesIgnoreLimit"
+            | "LimitStopsReturn"
+            | "EndlessTombstones",
+        ) => Profile::Caches,
         Some("AnyAssignment") => Profile::Membership,
         Some("ReconcileOlderGeneration" | "OverwriteUnmerged" | "TermsOfTheLostSide" | "ServeUncompared") => {
             Profile::Takeover

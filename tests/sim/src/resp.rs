@@ -5,6 +5,7 @@
 //! only transactions run, and must succeed again afterwards. [`pipelines`], [`votes`] and [`counts`] have
 //! seeds of their own.
 
+pub(crate) mod caches;
 pub(crate) mod counts;
 mod draw;
 mod messages;

@@ -1,6 +1,7 @@
 //! Runs one simulation: forms a cluster, injects faults while clients use it, ends the faults, and checks the
 //! invariants and the replies.
 
+mod caches;
 mod commits;
 mod flush;
 mod restored;
@@ -195,6 +196,9 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
     let (profile, mut rng) = (attack.profile, StdRng::seed_from_u64(seed));
     if profile == Profile::Restored {
         return restored::simulate(rng, asked).await;
+    }
+    if profile == Profile::Caches {
+        return caches::simulate(seed, rng).await;
     }
     if profile == Profile::Flush {
         return flush::simulate(rng).await;

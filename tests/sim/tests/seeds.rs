@@ -17,6 +17,7 @@ const HALF: u64 = 40;
 const COLLECTIONS: u64 = 11;
 const RESP: u64 = 44;
 const FLUSH: u64 = 30;
+const CACHES: u64 = 14;
 const ORDER: u64 = 24;
 const VOTES: u64 = 48;
 const COUNTS: u64 = 4;
@@ -148,6 +149,11 @@ fn seed_replays_with_equal_bytes_at_equal_times() {
 #[test]
 fn flush_removes_every_earlier_key_and_no_later_one() {
     must_be_clean("flush", FLUSH);
+}
+
+#[test]
+fn database_stays_within_its_limit_and_loses_only_what_its_policy_allows() {
+    must_be_clean("caches", CACHES);
 }
 
 #[test]

@@ -20,7 +20,7 @@ use crate::schedule::{Schedule, draw};
 use crate::world::{Shape, World};
 
 /// Length of an attack, in milliseconds.
-const LENGTH_MS: u64 = 5_000;
+pub(super) const LENGTH_MS: u64 = 5_000;
 /// One seed of [`Profile::Order`] in so many is an upgrade.
 const UPGRADE_EVERY: u64 = 12;
 
@@ -69,7 +69,11 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng, profile: Profile) -> Re
     phases.await.map_err(|why| Failed { why, trace: trace.lines() })
 }
 
-async fn attack(world: &Arc<Mutex<World>>, schedule: &Schedule, at_end: impl FnOnce()) -> Result<(), String> {
+pub(super) async fn attack(
+    world: &Arc<Mutex<World>>,
+    schedule: &Schedule,
+    at_end: impl FnOnce(),
+) -> Result<(), String> {
     let mut watched = invariants::watched();
     apply_faults(world, &mut watched, schedule, LENGTH_MS).await?;
     at_end();
