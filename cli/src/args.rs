@@ -229,8 +229,8 @@ pub(crate) enum AskingCommand {
         #[command(subcommand)]
         command: ConfigCommand,
     },
-    /// List the numbered databases, or keep one together in one partition.
-    #[command(after_help = examples!("database list", "database together 1"))]
+    /// List the numbered databases, limit the size of one, or keep it in one partition.
+    #[command(after_help = examples!("database list", "database limit 1 20G --policy allkeys-lru"))]
     Database {
         #[command(subcommand)]
         command: DatabaseCommand,

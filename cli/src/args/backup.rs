@@ -203,7 +203,7 @@ pub(crate) struct RestoreArgs {
     /// Restore the libraries of functions too.
     #[arg(long)]
     pub(crate) functions: bool,
-    /// Restore the settings that all nodes share too.
+    /// Restore the settings that all nodes share too, and the limits of databases.
     #[arg(long)]
     pub(crate) settings: bool,
     /// Overwrite keys, users, libraries and settings that exist. Without this, they stay as they are.

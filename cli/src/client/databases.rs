@@ -1,5 +1,6 @@
 //! The numbered databases, as a connection selects them and asks for them.
 
+use caskade_api::capacity::DatabaseLimit;
 use caskade_api::databases::Databases;
 
 use super::{Addr, Client, ClientError};
@@ -17,6 +18,19 @@ impl Addr {
 }
 
 impl Client {
+    /// Returns the limits of the databases; `None` if the node is of a release without limits.
+    pub(crate) async fn limits(&mut self) -> Result<Option<Vec<DatabaseLimit>>, ClientError> {
+        match self.question(redis::cmd("CASK.DATABASES").arg("LIMITS")).await {
+            Ok(json) => self.read(&json),
+            Err(ClientError::Refused { answer, .. })
+                if answer.starts_with("ERR unknown command") || answer.starts_with("ERR syntax") =>
+            {
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     /// Returns the stored database of each number. A server that lacks the command has swapped none.
     pub(crate) async fn databases(&mut self) -> Result<Databases, ClientError> {
         match self.question(&redis::cmd("CASK.DATABASES")).await {

@@ -1,8 +1,11 @@
-//! `database`: the numbered databases, and the placement of their keys.
+//! `database`: the numbered databases, their limits, and the placement of their keys.
 
 use std::collections::BTreeMap;
 
-use anyhow::bail;
+use anyhow::{Context as _, anyhow, bail, ensure};
+use caskade_api::capacity::{DatabaseLimit, Policy, read_limit};
+use caskade_api::show_size;
+use caskade_client::units;
 use redis::cmd;
 use serde_json::json;
 
@@ -16,6 +19,9 @@ pub(crate) async fn run(addr: &Addr, command: &DatabaseCommand, out: &mut Output
     let mut client = Client::connect(addr).await?;
     let (number, is_together) = match *command {
         DatabaseCommand::List => return list(&mut client, out).await,
+        DatabaseCommand::Limit { number, ref size, policy } => {
+            return limit(&mut client, number, (size, policy), out).await;
+        }
         DatabaseCommand::Together { number } => (number, true),
         DatabaseCommand::Spread { number } => (number, false),
     };
@@ -30,25 +36,86 @@ fn placement(is_together: bool) -> &'static str {
     if is_together { "together" } else { "spread" }
 }
 
-/// Prints the databases that have keys or are kept together.
+/// Sets or removes a limit. The node replies when all nodes that are up enforce it.
+async fn limit(
+    client: &mut Client,
+    number: u16,
+    (size, policy): (&str, Option<Policy>),
+    out: &mut Output,
+) -> anyhow::Result<Exit> {
+    let present = async |client: &mut Client| {
+        let limits = client
+            .limits()
+            .await?
+            .context("this node has no limits; nothing was changed; upgrade all nodes")?;
+        anyhow::Ok(limits.into_iter().find(|limit| limit.database == number))
+    };
+    let (before, mut command) = (present(client).await?, cmd("CASK.DATABASES"));
+    command.arg("LIMIT").arg(number);
+    if size.eq_ignore_ascii_case("off") {
+        ensure!(
+            policy.is_none(),
+            "a database without a limit has no policy; nothing was changed; omit --policy"
+        );
+        client.ask::<()>(command.arg("OFF")).await?;
+        out.either(
+            &format!("database {number} has no limit"),
+            &json!({ "database": number, "limit": null }),
+        )?;
+        return Ok(Exit::Done);
+    }
+    let bytes = read_limit(size).map_err(|why| anyhow!("{why}; nothing was changed"))?;
+    let policy = policy.or(before.map(|limit| limit.policy)).unwrap_or_default();
+    client.ask::<()>(command.arg(bytes).arg(policy.name())).await?;
+    let set = present(client).await?.filter(|it| (it.limit_bytes, it.policy) == (bytes, policy));
+    let set = set.context("another client has changed the limit again; see `caskctl database list`")?;
+    let done = format!("database {number} has a limit of {}, with the policy {policy}", show_size(bytes));
+    out.either(&done, &json!({ "database": number, "limit": set }))?;
+    Ok(Exit::Done)
+}
+
+/// Returns the cells of a limit in the list.
+fn cells_of(limit: Option<&DatabaseLimit>) -> [String; 4] {
+    let Some(limit) = limit else { return ["-"; 4].map(str::to_owned) };
+    let size = |bytes: u64| units::bytes(bytes as f64);
+    let used = limit.used_bytes.map_or_else(|| "?".to_owned(), size);
+    [used, size(limit.limit_bytes), limit.policy.to_string(), count(limit.evicted_keys)]
+}
+
+/// Prints the databases that have keys or a limit, or are kept together.
 async fn list(client: &mut Client, out: &mut Output) -> anyhow::Result<Exit> {
     let databases = client.databases().await?;
     let info: String = client.ask(cmd("INFO").arg("keyspace")).await?;
     if let Some(why) = info.lines().find_map(|line| line.strip_prefix("caskade_keys_unknown:")) {
         bail!("cannot count the keys: {why}");
     }
-    let mut sizes: BTreeMap<u16, (u64, u64)> = databases.together().map(|number| (number, (0, 0))).collect();
+    let limits = match client.limits().await {
+        // INFO suffices for the other columns.
+        Err(ClientError::Refused { answer, .. }) if answer.starts_with("NOPERM") => Vec::new(),
+        limits => limits?.unwrap_or_default(),
+    };
+    let limit_of = |number| limits.iter().find(|limit| limit.database == number);
+    let listed = databases.together().chain(limits.iter().map(|limit| limit.database));
+    let mut sizes: BTreeMap<u16, (u64, u64)> = listed.map(|number| (number, (0, 0))).collect();
+    let titles = [">DATABASE", ">KEYS", ">EXPIRING", "PLACEMENT", ">USED", ">LIMIT", "POLICY", ">EVICTED"];
+    let titles = if limits.is_empty() { &titles[..4] } else { &titles };
     sizes.extend(info.lines().filter_map(size_of_line));
     let rows = sizes.iter().map(|(&number, &(keys, expiring))| {
         (number, keys, expiring, placement(databases.is_together(number)))
     });
     let texts = rows.clone().map(|(number, keys, expiring, placement)| {
-        vec![number.to_string(), count(keys), count(expiring), placement.to_owned()]
+        let cells = [number.to_string(), count(keys), count(expiring), placement.to_owned()];
+        Vec::from_iter(cells.into_iter().chain(cells_of(limit_of(number))).take(titles.len()))
     });
     let objects = rows.map(|(number, keys, expiring, placement)| {
-        json!({ "database": number, "keys": keys, "expiring": expiring, "placement": placement })
+        let mut row =
+            json!({ "database": number, "keys": keys, "expiring": expiring, "placement": placement });
+        if let Some(limit) = limit_of(number) {
+            row["limit"] = json!(limit);
+        }
+        row
     });
-    out.either(&table(&[">DATABASE", ">KEYS", ">EXPIRING", "PLACEMENT"], texts), &objects.collect())?;
+    out.either(&table(titles, texts), &objects.collect())?;
     Ok(Exit::Done)
 }
 

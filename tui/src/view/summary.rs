@@ -1,5 +1,6 @@
-//! The cluster in two lines: its health in a sentence, and its main values.
+//! The cluster in two lines: its health in a sentence, and its main values. Each limited database adds one.
 
+use caskade_api::capacity::DatabaseLimit;
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::style::{Modifier, Style};
@@ -11,9 +12,12 @@ use crate::model::{Model, Snapshot};
 use crate::theme::{self, Level};
 use crate::units;
 
+/// Databases with a limit that get a row.
+const LIMIT_ROWS: usize = 3;
+
 /// Returns the number of rows that the panel takes.
 pub(super) fn height(model: &Model) -> u16 {
-    4 + u16::from(warning(model).is_some())
+    4 + u16::from(warning(model).is_some()) + limits(model).len() as u16
 }
 
 pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) {
@@ -33,6 +37,7 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) {
             theme::muted(),
         )),
     });
+    rows.extend(limits(model).iter().map(|text| Line::styled(cut(text, width), theme::text())));
     if let Some(warning) = warning(model) {
         rows.push(Line::from(vec![
             Span::styled(format!("{} ", Level::Warning.symbol()), theme::WARN),
@@ -40,6 +45,27 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) {
         ]));
     }
     lines(rows, inner, buf);
+}
+
+/// Returns the rows of the databases that have a limit, the full ones first.
+fn limits(model: &Model) -> Vec<String> {
+    let mut all = Vec::from_iter(model.snapshot.iter().flat_map(|snapshot| &snapshot.status.limits));
+    all.sort_by_key(|limit| !limit.is_full);
+    let size = |bytes: u64| units::bytes(bytes as f64);
+    let row = |limit: &&DatabaseLimit| {
+        format!(
+            "database {}: {} of {}, {}, {} evicted{}",
+            limit.database,
+            limit.used_bytes.map_or_else(|| "?".to_owned(), size),
+            size(limit.limit_bytes),
+            limit.policy,
+            units::count(limit.evicted_keys),
+            if limit.is_full { ", full" } else { "" }
+        )
+    };
+    let more =
+        (all.len() > LIMIT_ROWS).then(|| format!("`caskctl database list` shows all {} limits", all.len()));
+    all.iter().take(LIMIT_ROWS).map(row).chain(more).collect()
 }
 
 /// Returns the first warning of the node or request that it rejected, and the number of the others.

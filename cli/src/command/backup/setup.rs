@@ -1,5 +1,5 @@
-//! The setup of a cluster in the description of a backup, and its restore: users, libraries of functions and
-//! shared settings.
+//! The setup of a cluster in the description of a backup, and its restore: users, libraries of functions,
+//! shared settings and the limits of databases.
 //!
 //! A restore changes nothing before it has read every requested part. It removes nothing that the backup
 //! lacks. Like a key, an item that the cluster has with another content stays, unless it is to be replaced.
@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, bail, ensure};
+use caskade_api::capacity::DatabaseLimit;
 use caskade_api::{SettingValue, Status};
 use caskade_client::slots;
 use redis::{Cmd, cmd};
@@ -28,6 +29,8 @@ const ANSWERED: [(&str, &[&str]); 4] = [
 ];
 /// The part with the settings that all nodes share.
 const SHARED: &str = "shared_settings";
+/// The part with the limits of databases. A backup of a cluster without any lacks it.
+const LIMITS: &str = "limits";
 /// The settings that nodes of release 8164da6 can share. Its backups have their values, not their sources.
 const SHAREABLE_IN_8164DA6: [&str; 8] = [
     "history_bytes",
@@ -65,7 +68,15 @@ pub(super) async fn read(client: &mut Client, status: &Status) -> Result<Map<Str
         setup.insert(name.to_owned(), or_refusal(answer)?);
     }
     setup.insert(SHARED.to_owned(), or_refusal(read_shared(client, status).await)?);
+    if !status.limits.is_empty() {
+        setup.insert(LIMITS.to_owned(), status.limits.iter().map(limit_item).collect());
+    }
     Ok(setup)
+}
+
+/// Returns the number of a database, and the words that set its limit.
+fn limit_item(limit: &DatabaseLimit) -> (String, String) {
+    (limit.database.to_string(), format!("{} {}", limit.limit_bytes, limit.policy))
 }
 
 /// Returns a warning for each part of a setup that no restore can bring back, because the node refused it.
@@ -101,6 +112,7 @@ async fn ask(client: &mut Client, words: &[&str]) -> Result<Value, ClientError> 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
     Settings,
+    Limits,
     Functions,
     Users,
 }
@@ -109,6 +121,7 @@ impl Part {
     fn name(self) -> &'static str {
         match self {
             Self::Settings => "settings",
+            Self::Limits => LIMITS,
             Self::Functions => "functions",
             Self::Users => "users",
         }
@@ -154,7 +167,7 @@ impl Part {
         match self {
             Self::Users => answer.as_array()?.iter().map(user).collect(),
             Self::Functions => answer.as_array()?.iter().map(library).collect(),
-            Self::Settings => {
+            Self::Settings | Self::Limits => {
                 let is_shared = |name: &str| answer.is_object() || SHAREABLE_IN_8164DA6.contains(&name);
                 let shared = fields(answer)?.into_iter().filter(|(name, _)| is_shared(name));
                 shared.map(|(name, value)| Some((name.into(), bytes(value)?))).collect()
@@ -167,6 +180,11 @@ impl Part {
         let words = match self {
             Self::Functions => FUNCTIONS,
             Self::Users => USERS,
+            Self::Limits => {
+                let limits = client.limits().await?.unwrap_or_default();
+                let item = |(name, words): (String, String)| (name.into(), (words.into(), false));
+                return Ok(limits.iter().map(limit_item).map(item).collect());
+            }
             Self::Settings => {
                 let item = |(name, it): (String, SettingValue)| {
                     (name.into(), (it.value.into(), it.source == "default"))
@@ -188,6 +206,10 @@ impl Part {
         let mut command = Cmd::new();
         match self {
             Self::Settings => command.arg("CASK.CONFIG").arg("SET").arg(name).arg(content),
+            Self::Limits => {
+                let words: Vec<&[u8]> = content.split(|byte| *byte == b' ').collect();
+                command.arg("CASK.DATABASES").arg("LIMIT").arg(name).arg(words)
+            }
             Self::Functions => command.arg("FUNCTION").arg("LOAD").arg("REPLACE").arg(content),
             Self::Users => {
                 // The node joins the words of a selector again.
@@ -247,8 +269,12 @@ impl Restore {
         setup: &Map<String, Value>,
         args: &RestoreArgs,
     ) -> anyhow::Result<Self> {
-        let requested =
-            [(args.settings, Part::Settings), (args.functions, Part::Functions), (args.users, Part::Users)];
+        let requested = [
+            (args.settings, Part::Settings),
+            (args.settings && setup.contains_key(LIMITS), Part::Limits),
+            (args.functions, Part::Functions),
+            (args.users, Part::Users),
+        ];
         let mut parts = Vec::new();
         for part in requested.into_iter().filter_map(|(is_requested, part)| is_requested.then_some(part)) {
             let read = async {
