@@ -26,7 +26,7 @@ fn shown(reply: &Reply) -> String {
 }
 
 /// Sends a command, again while it is answered with TRYAGAIN: a busy machine can be too slow for a swap.
-fn ask(wire: &mut Wire, line: &str) -> Result<String> {
+pub(crate) fn ask(wire: &mut Wire, line: &str) -> Result<String> {
     let began = std::time::Instant::now();
     loop {
         let reply = shown(&wire.ask(&line.split(' ').collect::<Vec<_>>())?);
@@ -37,7 +37,7 @@ fn ask(wire: &mut Wire, line: &str) -> Result<String> {
 }
 
 /// Sends commands, and compares their replies. An expected reply that begins with `~` is a part of it.
-fn talk(wire: &mut Wire, lines: &[(&str, &str)]) -> Result<()> {
+pub(crate) fn talk(wire: &mut Wire, lines: &[(&str, &str)]) -> Result<()> {
     for (line, expected) in lines {
         let reply = ask(wire, line)?;
         let fits = expected.strip_prefix('~').map_or(reply == *expected, |part| reply.contains(part));
@@ -47,7 +47,7 @@ fn talk(wire: &mut Wire, lines: &[(&str, &str)]) -> Result<()> {
 }
 
 /// Reads messages until one ends with this text.
-fn receive(wire: &mut Wire, end: &str) -> Result<()> {
+pub(crate) fn receive(wire: &mut Wire, end: &str) -> Result<()> {
     while !shown(&wire.read().with_context(|| format!("waiting for {end}"))?).ends_with(end) {}
     Ok(())
 }
@@ -63,7 +63,7 @@ async fn until_protocol_2(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn caskctl(addr: &str, words: &str) -> Result<Command> {
+pub(crate) fn caskctl(addr: &str, words: &str) -> Result<Command> {
     let mut command = Command::new(binary("caskctl")?);
     command.args(["--addr", addr]).args(words.split(' '));
     Ok(command)
@@ -80,7 +80,7 @@ async fn shell(addr: &str, input: &str) -> Result<(Option<i32>, String)> {
 }
 
 /// Returns the first line of the reply to a memcached request.
-fn memcached(cluster: &Cluster, request: &str) -> Result<String> {
+pub(crate) fn memcached(cluster: &Cluster, request: &str) -> Result<String> {
     let (mut stream, mut line) = (TcpStream::connect(cluster.node(0)?.memcached_addr())?, String::new());
     stream.write_all(request.as_bytes())?;
     BufReader::new(stream).read_line(&mut line)?;
