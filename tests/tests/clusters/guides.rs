@@ -20,7 +20,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use super::migrate::MEMCACHED_TOOL;
 
 /// The pages that are run.
-const GUIDES: [&str; 7] = [
+const GUIDES: [&str; 8] = [
     "docs/operating.md",
     "docs/two-machines.md",
     "docs/backup.md",
@@ -28,6 +28,7 @@ const GUIDES: [&str; 7] = [
     "docs/applications.md",
     "docs/production.md",
     "docs/standby.md",
+    "docs/caches.md",
 ];
 /// The heading of the operating guide before which its first cluster runs. Other pages continue from there.
 const AFTER_FIRST_CLUSTER: &str = "\n## Connect a client\n";
@@ -65,6 +66,11 @@ fn migrating_guide_does_what_it_states() {
 #[test]
 fn standby_guide_does_what_it_states() {
     with_own_nodes(LIMIT, async || run_page(GUIDES[6], &[]).await);
+}
+
+#[test]
+fn guide_to_caches_does_what_it_states() {
+    with_own_nodes(LIMIT, async || run_steps(&steps_on_first_cluster("docs/caches.md")?, &[]).await);
 }
 
 #[test]
