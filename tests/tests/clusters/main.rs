@@ -13,6 +13,7 @@ mod big_join;
 mod blocking;
 mod bootstrap;
 mod buckets;
+mod caches;
 mod calls;
 mod caskctl;
 mod casktop;
