@@ -105,6 +105,11 @@ impl Directory {
         out: &mut Output,
     ) -> anyhow::Result<ControlFlow<Exit, Self>> {
         let (name, Job { command, server, finishes, accepts_loss }) = (path.display(), job);
+        ensure!(
+            !finishes || path.exists(),
+            "{name} does not exist, so there is nothing to finish; nothing was written; name the directory \
+             of the {command} that follows"
+        );
         let lock =
             marker(path, command).with_context(|| format!("cannot use {name}; nothing was written"))?;
         let own = finishes.then(|| Request { id: rand::random(), server: server.clone(), accepts_loss });

@@ -140,7 +140,9 @@ fn source_that_restarts_empty_never_empties_the_cluster() {
             follower.run(flags, 2, "does not continue the data").await?;
         }
         node.has("a=1").await?;
-        Follower::new(&node.addr, &command)?.finish("").await?;
+        Follower::new(&node.addr, &command)?.run("--finish", 2, "nothing to finish").await?;
+        node.has("a=1").await?;
+        Follower::following(&node.addr, &command).await?.finish("").await?;
         node.has("b=2").await
     });
 }

@@ -138,6 +138,7 @@ async fn planned_move(node: &mut Server, target: &mut Server) -> Result<()> {
         .await?;
     for change in [
         "FLUSHDB; SELECT 0; LSET long-list 700 new; HEXPIRE hash 9000 FIELDS 1 0; DEL set; PEXPIRE text 1",
+        "SETRANGE paged 90000 a; SETRANGE paged 10000 b; APPEND paged c",
         "SWAPDB 1 3",
     ] {
         node.run(change).await?;
@@ -256,8 +257,8 @@ fn target_that_cannot_be_a_standby_is_refused_with_a_remedy() {
             &mut Redis::start(&format!("{PROMPT} --databases 2 --maxmemory-policy allkeys-lru")).await?;
         Follower::new(&node.addr, &export(node))?.run("", 2, "the same cluster").await?;
         let mut follower = Follower::new(&node.addr, &export(&redis.server))?;
-        follower.run("--finish --accept-loss", 2, "has no snapshot").await?;
         follower.run("", 2, "noeviction").await?;
+        follower.run("--finish --accept-loss", 2, "has no snapshot").await?;
         redis.server.run("CONFIG SET maxmemory-policy noeviction").await?;
         let mut import = Follower::following(&node.addr, &format!("import {}", redis.url)).await?;
         follower.run("", 2, "finish that import first").await?;
