@@ -8,6 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use caskade_api::capacity::{DatabaseLimit, Policy};
 use caskade_tests::{Builder, Client, Cluster, Faketime, Program, binary, eventually, run, with_cluster};
 use serde_json::{Value, json};
 
@@ -39,6 +40,23 @@ impl Answers {
     /// Changes the status of the cluster.
     fn status(&mut self, field: &str, value: &Value) -> Result<()> {
         self.cluster("CASK.STATUS", field, value)
+    }
+
+    /// Adds a database that has reached its limit.
+    fn limit(&mut self, policy: Policy, is_full: bool, evicted_keys: u64) -> Result<()> {
+        let (limit_bytes, used_bytes) = (1 << 20, Some(1 << 20));
+        let limit = DatabaseLimit {
+            limit_bytes,
+            used_bytes,
+            policy,
+            is_full,
+            evicted_keys,
+            ..DatabaseLimit::default()
+        };
+        for node in 0..3 {
+            self.at(node, "CASK.STATUS", "")?["limits"] = json!([limit]);
+        }
+        Ok(())
     }
 
     /// Changes a figure that the nodes report of the second one.
@@ -141,6 +159,17 @@ const PLANTED: &[(&str, Plant)] = &[
     ("backup-old", |of| {
         let last_s = of.now_s()? - 9 * 86_400;
         of.count("caskade_last_backup_s", last_s)
+    }),
+    ("database-full", |of| of.limit(Policy::NoEviction, true, 0)),
+    ("database-near-limit", |of| of.limit(Policy::NoEviction, false, 0)),
+    ("cache-shortens-history", |of| {
+        (0..3).try_for_each(|node| of.set_at(node, "history_keep_s", "3600"))?;
+        of.limit(Policy::AllkeysLru, false, 1)
+    }),
+    ("cache-enlarges-backups", |of| {
+        let now_s = of.now_s()?;
+        of.count("caskade_last_backup_s", now_s)?;
+        of.limit(Policy::AllkeysLru, false, 5_000_000)
     }),
     ("no-secret", |of| {
         let (settings, place) = of.setting(1, "cluster_secret_file")?;
