@@ -13,15 +13,15 @@ use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::replicated::Store;
 use caskade_engine::spaces::{Database, TreeId};
-use caskade_kv::collection::{Collection, Head, Kind, PAGE_BYTES, Source};
-use caskade_kv::{NewEntry, Stop};
+use caskade_kv::collection::{Collection, Head, PAGE_BYTES, Source};
+use caskade_kv::{NewEntry, Stop, is_head, paged};
 
 use crate::client::{Addr, ClientError};
 use crate::router::Router;
 
-/// Returns the head that a record has; `None` for a string, a tombstone, and a head that cannot be read.
+/// Returns the head that a record has; `None` for a plain string, a tombstone, and an unreadable head.
 pub(crate) fn head_of(record: &Record) -> Option<Head> {
-    Kind::of(record.user_flags).and(record.value.as_ref()).and_then(Head::decode)
+    record.value.as_ref().filter(|_| is_head(record.user_flags)).and_then(Head::decode)
 }
 
 /// Returns the tree id of a record that is a head with pages.
@@ -34,6 +34,16 @@ pub(crate) fn open<'a>(head: &Record, pages: &'a dyn Source) -> Result<Collectio
     let value = head.value.clone().ok_or(Stop::Damaged)?;
     let entry = NewEntry { value, user_flags: head.user_flags, expiry_ms: head.expiry_ms };
     Collection::open(&head.key, &entry, pages, PAGE_BYTES)
+}
+
+/// Returns a stored record as clients know it: a string in pages as a plain one.
+pub(crate) fn whole(record: &Record, pages: &dyn Source) -> Result<Record, Stop> {
+    let Some(value) = record.value.clone().filter(|_| paged::is_paged(record.user_flags)) else {
+        return Ok(record.clone());
+    };
+    let plain =
+        paged::whole(&record.key, &NewEntry { value, user_flags: record.user_flags, expiry_ms: 0 }, pages)?;
+    Ok(Record { value: Some(plain.value), user_flags: plain.user_flags, ..record.clone() })
 }
 
 /// Returns the number of the elements of a collection, which its head alone shows.

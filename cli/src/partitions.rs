@@ -54,8 +54,9 @@ pub(crate) enum Role {
 pub(crate) struct Source {
     cluster: Arc<Cluster>,
     clients: BTreeMap<(usize, Role), Client>,
-    /// Connections to nodes of a release without collections and databases.
-    without_types: BTreeSet<(usize, Role)>,
+    /// The options of CASK.CHANGES that are tried, and for each connection how many its node does not know.
+    options: &'static [&'static str],
+    unknown_options: BTreeMap<(usize, Role), usize>,
     /// Nodes that failed.
     failed: BTreeSet<usize>,
     /// Pace of the pages of all sources that [`Source::several`] returned together.
@@ -95,8 +96,13 @@ impl Source {
     /// The node at `addr` does not name the members.
     pub(crate) async fn several(addr: &Addr, count: usize, budget: &Budget) -> anyhow::Result<Vec<Self>> {
         let (cluster, budget) = (Arc::new(Cluster::read(addr).await?), budget.clone());
-        let (clients, without_types, failed) = Default::default();
-        Ok(vec![Self { cluster, clients, without_types, failed, budget }; count])
+        let (clients, unknown_options, failed) = Default::default();
+        Ok(vec![Self { cluster, clients, options: &STORED, unknown_options, failed, budget }; count])
+    }
+
+    /// Returns a source whose pages have each string as one record, however it is stored.
+    pub(crate) fn with_whole_strings(self) -> Self {
+        Self { options: &STORED[1..], ..self }
     }
 
     /// Returns the addresses of the nodes; the last is the given one.
@@ -168,7 +174,7 @@ impl Source {
             match delay::explained(&addr, self.try_node((node, role), command, &read)).await {
                 Err(error) if attempt < ATTEMPTS_MAX && error.may_pass() => {
                     self.clients.remove(&(node, role));
-                    self.without_types.remove(&(node, role));
+                    self.unknown_options.remove(&(node, role));
                     self.failed.insert(node);
                     attempt += 1;
                     tokio::time::sleep(RETRY_PAUSE).await;
@@ -208,21 +214,35 @@ impl Source {
                 place.insert(client)
             }
         };
-        let mut answer = None;
-        if takes_types && !self.without_types.contains(&(node, role)) {
-            match client.ask(command.clone().arg("TYPES")).await {
-                Err(ClientError::Refused { answer, .. }) if answer == "ERR syntax error" => {
-                    self.without_types.insert((node, role));
-                }
-                typed => answer = Some(typed?),
-            }
-        }
-        let answer: Value = match answer {
-            Some(answer) => answer,
-            None => client.ask(command).await?,
-        };
+        let options = if takes_types { self.options } else { &[] };
+        let answer = ask_with_first_known(
+            client,
+            command,
+            options,
+            self.unknown_options.entry((node, role)).or_default(),
+        )
+        .await?;
         read(answer).ok_or_else(|| client.unreadable(&"it has another form than this build knows"))
     }
+}
+
+/// The options by which the releases return records as they are stored, the newest first.
+pub(crate) const STORED: [&str; 2] = ["PAGES", "TYPES"];
+
+/// Sends a command with the first option that the node knows, or without any. `unknown` counts the others.
+pub(crate) async fn ask_with_first_known(
+    client: &mut Client,
+    command: &Cmd,
+    options: &[&str],
+    unknown: &mut usize,
+) -> Result<Value, ClientError> {
+    while let Some(option) = options.get(*unknown) {
+        match client.ask(command.clone().arg(option)).await {
+            Err(ClientError::Refused { answer, .. }) if answer == "ERR syntax error" => *unknown += 1,
+            answer => return answer,
+        }
+    }
+    client.ask(command).await
 }
 
 pub(crate) fn read_page(answer: Value) -> Option<Page> {

@@ -35,6 +35,8 @@ pub enum Flaw {
     EntryIdOfClock,
     HideExpiredField,
     CommitAfterRefusal,
+    StepsInPlace,
+    PagingDropsExpiry,
 }
 
 #[cfg(all(feature = "mutations", debug_assertions))]

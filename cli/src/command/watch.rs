@@ -74,8 +74,11 @@ struct Look {
 
 /// Follows the changes until it is interrupted.
 pub(crate) async fn run(addr: &Addr, args: &WatchArgs, out: &mut Output) -> anyhow::Result<Exit> {
-    let mut source =
-        Source::several(addr, 1, &Budget::default()).await?.pop().context("there is no node to read from")?;
+    let mut source = Source::several(addr, 1, &Budget::default())
+        .await?
+        .pop()
+        .context("there is no node to read from")?
+        .with_whole_strings();
     let cluster_id = status(&mut Client::connect(addr).await?).await?.cluster_id;
     ensure!(!cluster_id.is_empty(), "{addr} belongs to no cluster yet; repeat the command when it serves");
     let databases = Client::connect(addr).await?.databases().await?;
@@ -107,7 +110,7 @@ pub(crate) async fn run(addr: &Addr, args: &WatchArgs, out: &mut Output) -> anyh
                 for (partition, newest) in look.newest {
                     let position = positions.get_mut(usize::from(partition));
                     if let Some(position) = position.filter(|position| position.after < newest) {
-                        print(&mut source, partition, position, &selection, out).await?;
+                        print(&mut source, (partition, newest), position, &selection, out).await?;
                     }
                 }
                 out.flush()?;
@@ -193,7 +196,7 @@ async fn primaries(addr: &Addr, cluster_id: &str, nodes: &mut Vec<Client>) -> an
 /// Prints the records of a partition that are newer than those printed.
 async fn print(
     source: &mut Source,
-    partition: Partition,
+    (partition, newest): (Partition, u64),
     position: &mut Position,
     selection: &Selection<'_>,
     out: &mut Output,
@@ -214,7 +217,8 @@ async fn print(
             }
         }
         *position = next;
-        if page.digest.is_some() {
+        // A partition with a busy string in pages never has a last page.
+        if page.digest.is_some() || position.after >= newest {
             return Ok(());
         }
     }

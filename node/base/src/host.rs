@@ -5,6 +5,7 @@
 //! that the simulation can pause or end at any moment. Timers are tokio's; a simulation runs them on virtual
 //! time.
 
+mod heavy;
 mod readers;
 
 use std::future::Future;
@@ -16,6 +17,8 @@ use futures::future::BoxFuture;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::{AbortHandle, JoinError};
 
+#[doc(hidden)]
+pub use self::heavy::Heavy;
 use crate::clock;
 use crate::supervise::{Part, Supervisor, Task};
 

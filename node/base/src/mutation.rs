@@ -149,6 +149,14 @@ pub enum Mutation {
     ColdReadUnchecked,
     /// Only the primary drops the records of an emptied partition.
     EmptyOnPrimaryOnly,
+    /// R25: the steps of a large change overwrite the pages of the stored tree.
+    StepsInPlace,
+    /// R25: the sweeper removes shadow pages whose key is still locked.
+    SweepShadows,
+    /// R25: shadow pages are written without their reserve.
+    NoReserve,
+    /// A string loses its expiry when it gets pages.
+    PagingDropsExpiry,
     /// R24: a key is evicted although a write has replaced the chosen record.
     EvictRewritten,
     /// R24: a key is evicted although a transaction has locked it.
@@ -217,7 +225,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// Every planted bug.
-    pub const ALL: [Self; 102] = [
+    pub const ALL: [Self; 106] = [
         Self::OldTermAfterRestart,
         Self::Gaps,
         Self::AcknowledgePastFailure,
@@ -288,6 +296,10 @@ impl Mutation {
         Self::UnlockAtPrepare,
         Self::ColdReadUnchecked,
         Self::EmptyOnPrimaryOnly,
+        Self::StepsInPlace,
+        Self::SweepShadows,
+        Self::NoReserve,
+        Self::PagingDropsExpiry,
         Self::EvictRewritten,
         Self::EvictLocked,
         Self::EvictPersistent,
@@ -339,6 +351,8 @@ pub fn plant(mutation: Mutation) {
         Mutation::CallAtOwnTime => Flaw::CallAtOwnTime.plant(),
         Mutation::EntryIdOfClock => Flaw::EntryIdOfClock.plant(),
         Mutation::HideExpiredField => Flaw::HideExpiredField.plant(),
+        Mutation::StepsInPlace => Flaw::StepsInPlace.plant(),
+        Mutation::PagingDropsExpiry => Flaw::PagingDropsExpiry.plant(),
         Mutation::CommitAfterRefusal => Flaw::CommitAfterRefusal.plant(),
         _ => {}
     }

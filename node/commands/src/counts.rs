@@ -34,6 +34,17 @@ pub(crate) fn check_bytes(bytes: u64) -> Result<(), Stop> {
 
 /// Checks that one command may return all items of a tree.
 pub(crate) fn check_whole(tree: &Tree<'_>) -> Result<(), Stop> {
-    check_count(tree.len())?;
-    check_bytes(tree.bytes())
+    check_part(tree, tree.len())
 }
+
+/// Checks that one command may return so many items of a tree, and announces them.
+pub(crate) fn check_part(tree: &Tree<'_>, count: u64) -> Result<(), Stop> {
+    check_count(count)?;
+    if count >= tree.len() && !tree.is_inline() {
+        check_bytes(tree.bytes())?;
+    }
+    tree.announce(count)
+}
+
+/// Number of returned elements that cost as much as one that is sorted.
+pub(crate) const SORT_WEIGHT: u64 = 8;

@@ -16,7 +16,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use caskade_api::dump as payload;
 use caskade_kv::collection::{Collection, Element, Kind as Type};
-use caskade_kv::{Deadline, Event, Reply, Stop, View};
+use caskade_kv::{Deadline, ELEMENTS_MAX, Event, Reply, Stop, View};
 
 pub use self::decode::{Receiver, Remarks, decode, kind_of};
 pub use self::encode::{Encoder, version_for, weight};
@@ -25,10 +25,10 @@ use crate::content;
 use crate::elements::unfitting;
 use crate::row::*;
 
-/// Upper bound of the bytes of the elements that DUMP returns and RESTORE writes.
-const DUMPED_BYTES_MAX: u64 = 8 << 20;
-/// Upper bound of the number of these elements.
-const DUMPED_ELEMENTS_MAX: u64 = 1 << 18;
+/// Upper bound of the bytes of a payload: that of a string.
+const DUMPED_BYTES_MAX: u64 = 64 << 20;
+/// Upper bound of the bytes of its elements. A payload may be compressed, and a stream has its names once.
+const RESTORED_BYTES_MAX: u64 = 8 * DUMPED_BYTES_MAX;
 
 /// The row of DUMP.
 pub const DUMP: Spec = spec("dump", 2, "generic", READONLY)
@@ -63,7 +63,7 @@ impl Size {
     /// Counts an element, and returns whether all still fit.
     fn admits(&mut self, element: &Element) -> bool {
         (self.elements, self.bytes) = (self.elements + 1, self.bytes + weight(element));
-        self.elements <= DUMPED_ELEMENTS_MAX && self.bytes <= DUMPED_BYTES_MAX
+        self.elements <= ELEMENTS_MAX && self.bytes <= RESTORED_BYTES_MAX
     }
 }
 
@@ -71,21 +71,23 @@ fn dump(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
     let key = arg(args, 1);
     let Some(entry) = view.get(key)? else { return Ok(Reply::Null) };
     let Some(kind) = Type::of(entry.user_flags) else {
+        let entry = view.whole_string(key)?.ok_or(Stop::Damaged)?;
         return Ok(Reply::Bulk(payload::encode(&entry.value, entry.user_flags).into()));
     };
-    let (collection, mut size) = (view.open_or_create(key, kind)?, Size::default());
-    if content::len(&collection) > DUMPED_ELEMENTS_MAX {
+    let collection = view.open_or_create(key, kind)?;
+    let len = content::len(&collection);
+    if len > ELEMENTS_MAX || collection.bytes() > RESTORED_BYTES_MAX {
         return Err(too_large());
     }
-    for element in content::elements(&collection) {
-        if !size.admits(&element?) {
-            return Err(too_large());
-        }
-    }
+    view.announce(len + collection.bytes() / 32)?;
     let encoder = Encoder::new(&collection)?;
     let (mut out, version) = (vec![encoder.encoding], encoder.version);
     for part in encoder {
         out.extend(part?);
+        // The version and the checksum follow.
+        if out.len() as u64 + 10 > DUMPED_BYTES_MAX {
+            return Err(too_large());
+        }
     }
     Ok(Reply::Bulk(payload::seal(out, version).into()))
 }
@@ -127,8 +129,7 @@ fn each_element(dump: &[u8], mut take: impl FnMut(Element) -> Result<(), Stop>) 
         stop = take(element).err();
         if stop.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };
-    // The entries of a stream take up to five times their weight in a node.
-    match decode(encoding, &mut input, 8 * DUMPED_BYTES_MAX, &mut receiver) {
+    match decode(encoding, &mut input, RESTORED_BYTES_MAX, &mut receiver) {
         Ok(remarks) if remarks.is_too_long => Err(too_large()),
         Ok(_) if input.byte().is_err() => Ok(kind),
         Err(error) if error.kind() == ErrorKind::FileTooLarge => Err(too_large()),
@@ -143,9 +144,13 @@ fn restore(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
     if !replace && view.get(key)?.is_some() {
         return Err("BUSYKEY Target key name already exists.".into());
     }
-    // Counting is much faster than building, which holds the partition.
+    view.announce(dump.len() as u64 / 8)?;
+    // Counting is much faster than building.
     let mut size = Size::default();
-    let kind = each_element(dump, |element| if size.admits(&element) { Ok(()) } else { Err(too_large()) })?;
+    let kind = each_element(dump, |element| {
+        view.announce(1 + weight(&element) / 64)?;
+        if size.admits(&element) { Ok(()) } else { Err(too_large()) }
+    })?;
     if size.elements == 0 {
         return Err(unfitting());
     }

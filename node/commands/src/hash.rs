@@ -3,6 +3,7 @@
 mod expiry;
 pub(crate) mod fields;
 pub(crate) mod options;
+mod order;
 #[cfg(test)]
 mod tests;
 
@@ -13,8 +14,8 @@ use caskade_kv::{Event, NoSum, Reply, Stop, View, add_decimals, parse_integer};
 use self::expiry::{hexpire, hgetdel, hgetex, hpersist, hsetex, httl};
 use self::fields::{VALUES, open_or_create};
 pub(crate) use self::fields::{field, open};
-use crate::arguments::{Unit, arg, check_count, integer, number, ok, wrong_arity};
-use crate::counts::check_bytes;
+use crate::arguments::{Unit, arg, integer, number, ok, wrong_arity};
+use crate::counts::check_whole;
 use crate::pick::{at_ranks, count_with, random_items, random_ranks};
 use crate::row::*;
 use crate::scan;
@@ -221,9 +222,8 @@ fn hmget(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
 /// Returns a reply for each field.
 fn all<T>(args: &[Bytes], view: &mut View<'_>, reply: fn(Item) -> T) -> Result<Vec<T>, Stop> {
     let hash = open_or_create(view, arg(args, 1))?;
-    check_count(fields::len(&hash))?;
-    check_bytes(hash.trees[VALUES].bytes())?;
-    fields::live(&hash, hash.trees[VALUES].map_iter()).map(|item| item.map(reply)).collect()
+    check_whole(&hash.trees[VALUES])?;
+    fields::live(&hash, order::items(&hash)).map(|item| item.map(reply)).collect()
 }
 
 /// Returns random live fields; `count` as for [`random_ranks`].
@@ -254,7 +254,13 @@ fn hscan(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
     let cursor = scan::cursor(arg(args, 2))?;
     let Some(hash) = open(view, arg(args, 1))? else { return Ok(scan::reply(0, [])) };
     let options = scan::Options::read(args.get(3..).unwrap_or_default(), true)?;
-    let (next, items) = options.page(&hash.trees[VALUES], cursor)?;
+    let (next, items) = if order::is_apart(&hash) {
+        let items =
+            order::items(&hash).filter(|item| item.as_ref().map_or(true, |it| options.selects(&it.key)));
+        (0, items.collect::<Result<_, _>>()?)
+    } else {
+        options.page(&hash.trees[VALUES], cursor)?
+    };
     let items: Vec<Item> = fields::live(&hash, items.into_iter().map(Ok)).collect::<Result<_, _>>()?;
     let texts = |item: Item| std::iter::once(item.key).chain(options.with_values.then_some(item.value));
     Ok(scan::reply(next, items.into_iter().flat_map(texts)))

@@ -4,7 +4,7 @@ mod estimate;
 mod sketch;
 
 use bytes::Bytes;
-use caskade_kv::{Event, NewEntry, Reply, Stop, View};
+use caskade_kv::{Event, NewEntry, Reply, Stop, View, paged};
 
 use self::estimate::{REGISTERS, cardinality, observe};
 use self::sketch::Sketch;
@@ -36,12 +36,13 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 fn open(view: &View<'_>, key: &Bytes) -> Result<Option<Sketch>, Stop> {
-    view.string(key)?.map(|entry| Sketch::of(&entry.value)).transpose()
+    view.whole_string(key)?.map(|entry| Sketch::of(&entry.value)).transpose()
 }
 
 /// Returns the record of a key with a sketch as its value. Expiry and flags stay.
 fn record(view: &View<'_>, key: &Bytes, sketch: Sketch) -> Result<NewEntry, Stop> {
-    let (user_flags, expiry_ms) = view.get(key)?.map_or((0, 0), |entry| (entry.user_flags, entry.expiry_ms));
+    let (user_flags, expiry_ms) =
+        view.get(key)?.map_or((0, 0), |entry| (paged::plain_flags(entry.user_flags), entry.expiry_ms));
     Ok(NewEntry { value: sketch.into_bytes(), user_flags, expiry_ms })
 }
 
@@ -68,6 +69,7 @@ fn pfadd(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
 /// Returns the registers of the union of keys, and whether one of them is dense.
 fn union(view: &View<'_>, keys: &[Bytes]) -> Result<(Vec<u8>, bool), Stop> {
     let (mut registers, mut has_dense) = (vec![0; REGISTERS], false);
+    view.announce(64 * keys.len() as u64)?;
     for key in keys {
         if let Some(sketch) = open(view, key)? {
             sketch.merge_into(&mut registers)?;

@@ -12,8 +12,8 @@ use caskade_kv::collection::{Kind, name_of};
 use caskade_kv::{Event, Reply, Stop, View};
 
 use self::layout::{End, List, range};
-use crate::arguments::{arg, check_count, integer, is, number, ok, ranks, syntax_error, wrong_arity};
-use crate::counts::{NO_KEYS, NOT_POSITIVE, at_least, check_bytes};
+use crate::arguments::{arg, integer, is, number, ok, ranks, syntax_error, wrong_arity};
+use crate::counts::{NO_KEYS, NOT_POSITIVE, at_least, check_part};
 use crate::row::*;
 
 const fn row(name: &'static str, arity: i32, flags: u32, keys: &'static [KeySpec]) -> Spec {
@@ -114,10 +114,7 @@ fn push_if_present(args: &[Bytes], view: &mut View<'_>, end: End) -> Result<Repl
 
 /// Returns the elements of a range of ranks as replies, beginning at an end.
 fn replies(list: &List<'_>, ranks: Range<u64>, from: End) -> Result<Vec<Reply>, Stop> {
-    check_count(ranks.end - ranks.start)?;
-    if ranks == (0..list.len()) && ranks.end > 1 {
-        check_bytes(list.collection.bytes())?;
-    }
+    check_part(&list.collection.trees[layout::BODY], ranks.end - ranks.start)?;
     from.walk(range(&list.collection, ranks)).map(|value| value.map(Reply::Bulk)).collect()
 }
 

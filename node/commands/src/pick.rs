@@ -26,6 +26,7 @@ pub(crate) fn count_with(args: &[Bytes], word: &str) -> Result<Option<(i64, bool
 pub(crate) fn random_ranks(view: &mut View<'_>, len: u64, count: i64) -> Result<Vec<u64>, Stop> {
     let wanted = if count < 0 && len > 0 { count.unsigned_abs() } else { count.unsigned_abs().min(len) };
     check_count(wanted)?;
+    view.announce(4 * wanted)?;
     if count < 0 {
         return Ok((0..wanted).map(|_| view.random_below(len)).collect());
     }

@@ -37,7 +37,7 @@ impl<'a> Options<'a> {
                 [] => return Ok(options),
                 [word, count, rest @ ..] if is(word, "count") => {
                     let count = u64::try_from(integer(count)?).ok().filter(|count| *count > 0);
-                    options.count = count.ok_or_else(syntax_error)?.min(ELEMENTS_MAX / 2);
+                    options.count = count.ok_or_else(syntax_error)?.min(ELEMENTS_MAX / 32);
                     rest
                 }
                 [word, pattern, rest @ ..] if is(word, "match") => {

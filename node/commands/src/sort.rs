@@ -15,7 +15,7 @@ use caskade_kv::{Call, Event, Function, Reply, Stop, View};
 
 pub use self::request::{Lookup, Request, Rights, Values, reply};
 use crate::arguments::{arg, check_count, integer, number, syntax_error};
-use crate::counts::check_bytes;
+use crate::counts::{SORT_WEIGHT, check_bytes};
 use crate::list::layout;
 use crate::{content, hash, sorted_set};
 
@@ -103,10 +103,12 @@ fn begin<'a>(args: &'a [Bytes], view: &View<'_>) -> Result<(Request, Vec<Bytes>,
             check_count(content::len(&collection))?;
             // A sorted set has each member twice.
             check_bytes(collection.bytes() / 2)?;
+            view.announce(SORT_WEIGHT * content::len(&collection))?;
             request.sort_alone(members(&collection).collect::<Result<_, _>>()?)?
         }
     };
     request.check_size(&candidates)?;
+    view.announce((candidates.len() * words.len() / 2) as u64)?;
     Ok((request, candidates, rest))
 }
 
@@ -173,7 +175,7 @@ fn run_whole(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
 fn read(view: &mut View<'_>, key: &Bytes, field: Option<&Bytes>) -> Result<Option<Bytes>, Stop> {
     let Some(entry) = view.get(key)? else { return Ok(None) };
     match (Kind::of(entry.user_flags), field) {
-        (None, None) => Ok(Some(entry.value.clone())),
+        (None, None) => Ok(view.whole_string(key)?.map(|entry| entry.value)),
         (Some(Kind::Hash), Some(field)) => {
             hash::open(view, key)?.map_or(Ok(None), |hash| hash::field(&hash, field, view.now_ms()))
         }
@@ -189,9 +191,9 @@ fn run_store(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
     save(view, arg(args, 1), args.iter().skip(2).cloned())
 }
 
-fn save(view: &mut View<'_>, key: &Bytes, mut elements: impl Iterator<Item = Bytes>) -> Result<Reply, Stop> {
+fn save(view: &mut View<'_>, key: &Bytes, elements: impl Iterator<Item = Bytes>) -> Result<Reply, Stop> {
     let mut list = view.create(key, Kind::List);
-    elements.try_for_each(|element| layout::append(&mut list, &element))?;
+    list.trees[layout::BODY].fill(elements.map(|element| ([0; 0], element)))?;
     let len = content::len(&list);
     if len > 0 {
         view.save(list, &[Event::SortStore])?;

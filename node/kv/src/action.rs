@@ -188,6 +188,9 @@ pub enum Action {
     },
     /// A transaction with a receipt, or the end of a receipt. Protocol 2.
     Once(#[serde(deserialize_with = "crate::nesting::bounded")] Box<Once>),
+    /// Reads as [`Action::ReadRecord`] does, but a string in pages as a plain one. Protocol 3.
+    #[doc(hidden)]
+    ReadWhole,
 }
 
 /// Condition for setting an expiry.
@@ -213,6 +216,7 @@ impl Action {
         match self {
             Self::Read
             | Self::ReadRecord
+            | Self::ReadWhole
             | Self::Inspect
             | Self::Stamp { .. }
             | Self::ReadRange(..)
@@ -236,7 +240,7 @@ impl Action {
             Self::Set { condition, return_old, .. } => {
                 !return_old && !matches!(condition, Condition::Value(_))
             }
-            Self::ReadRecord | Self::Inspect | Self::Stamp { .. } => true,
+            Self::ReadWhole | Self::ReadRecord | Self::Inspect | Self::Stamp { .. } => true,
             Self::Delete | Self::Expire(..) | Self::Persist => true,
             // The inner action is checked when it is evaluated.
             Self::IfVersion(..) => true,

@@ -170,7 +170,7 @@ pub(super) fn places(start: i64, end: i64, len: u64) -> Option<(u64, u64)> {
 
 /// Resolves a range like [`places`], but accepts negative indices in any order: indices before the beginning
 /// mean the beginning.
-fn clamped(start: i64, end: i64, len: u64) -> Option<(u64, u64)> {
+pub(super) fn clamped(start: i64, end: i64, len: u64) -> Option<(u64, u64)> {
     let from_end = |place: i64| match u64::try_from(place) {
         Ok(place) => place,
         Err(_) => len.saturating_sub(place.unsigned_abs()),
@@ -183,8 +183,7 @@ fn clamped(start: i64, end: i64, len: u64) -> Option<(u64, u64)> {
 type Places = fn(i64, i64, u64) -> Option<(u64, u64)>;
 
 /// Returns the first and last bit of a range, or `None` if the range is empty.
-fn bits_of(value: &[u8], range: Option<BitRange>, places: Places) -> Option<(u64, u64)> {
-    let len = value.len() as u64;
+pub(super) fn bits_of(len: u64, range: Option<BitRange>, places: Places) -> Option<(u64, u64)> {
     match range.unwrap_or(BitRange { start: 0, end: -1, unit: BitRangeUnit::Byte }) {
         BitRange { start, end, unit: BitRangeUnit::Bit } => places(start, end, len * 8),
         BitRange { start, end, unit: BitRangeUnit::Byte } => {
@@ -195,10 +194,15 @@ fn bits_of(value: &[u8], range: Option<BitRange>, places: Places) -> Option<(u64
 
 /// Returns the number of set bits of a range.
 pub(super) fn count(value: &[u8], range: Option<BitRange>) -> u64 {
-    let Some((start, end)) = bits_of(value, range, places) else { return 0 };
+    let Some((start, end)) = bits_of(value.len() as u64, range, places) else { return 0 };
     let (first, last) = ((start / 8) as usize, (end / 8) as usize);
     let bytes = value.get(first..=last).unwrap_or_default();
-    let all: u64 = bytes.iter().map(|byte| u64::from(byte.count_ones())).sum();
+    let (words, rest) = bytes.as_chunks();
+    let ones = words
+        .iter()
+        .map(|word| u64::from_ne_bytes(*word).count_ones())
+        .chain(rest.iter().map(|byte| byte.count_ones()));
+    let all = ones.map(u64::from).fold(0, u64::wrapping_add);
     let before = (start / 8 * 8..start).filter(|at| bit(value, *at)).count() as u64;
     let behind = (end + 1..(end / 8 + 1) * 8).filter(|at| bit(value, *at)).count() as u64;
     all - before - behind
@@ -208,7 +212,7 @@ pub(super) fn count(value: &[u8], range: Option<BitRange>) -> u64 {
 /// set, the result is the bit after the range, unless the search is `bounded`.
 pub(super) fn find(value: &[u8], wanted: bool, range: Option<BitRange>, bounded: bool) -> Option<u64> {
     // Unlike the other commands, Redis's BITPOS does not check the order of two negative indices.
-    let (start, end) = bits_of(value, range, clamped)?;
+    let (start, end) = bits_of(value.len() as u64, range, clamped)?;
     let dull = if wanted { 0x00 } else { 0xff };
     let mut at = start;
     while at <= end {
@@ -224,18 +228,26 @@ pub(super) fn find(value: &[u8], wanted: bool, range: Option<BitRange>, bounded:
 /// Combines values. The result is as long as the longest value; shorter ones count as padded with zeros.
 pub(super) fn combine(how: Bitwise, values: &[&[u8]]) -> Vec<u8> {
     let len = values.iter().map(|value| value.len()).max().unwrap_or(0);
-    let byte = |value: &[u8], at: usize| value.get(at).copied().unwrap_or(0);
-    let column = |at: usize| {
-        let mut bytes = values.iter().map(|value| byte(value, at));
-        let first = bytes.next().unwrap_or(0);
+    let Some((first, others)) = values.split_first() else { return Vec::new() };
+    let mut result = first.to_vec();
+    result.resize(len, 0);
+    for other in others {
+        let (common, rest) = result.split_at_mut(other.len());
+        let pairs = common.iter_mut().zip(*other);
         match how {
-            Bitwise::And => bytes.fold(first, |a, b| a & b),
-            Bitwise::Or => bytes.fold(first, |a, b| a | b),
-            Bitwise::Xor => bytes.fold(first, |a, b| a ^ b),
-            Bitwise::Not => !first,
+            Bitwise::And => {
+                pairs.for_each(|(byte, other)| *byte &= other);
+                rest.fill(0);
+            }
+            Bitwise::Or => pairs.for_each(|(byte, other)| *byte |= other),
+            Bitwise::Xor => pairs.for_each(|(byte, other)| *byte ^= other),
+            Bitwise::Not => {}
         }
-    };
-    (0..len).map(column).collect()
+    }
+    if how == Bitwise::Not {
+        result.iter_mut().for_each(|byte| *byte = !*byte);
+    }
+    result
 }
 
 #[cfg(test)]
@@ -258,7 +270,7 @@ mod tests {
             let range = BitRange { start, end, unit };
             let all = naive(&value);
             let within = |places| -> Vec<u64> {
-                bits_of(&value, Some(range), places).map_or(vec![], |(a, b)| (a..=b).collect())
+                bits_of(value.len() as u64, Some(range), places).map_or(vec![], |(a, b)| (a..=b).collect())
             };
             let set = within(places).iter().filter(|at| all[**at as usize]).count() as u64;
             prop_assert_eq!(count(&value, Some(range)), set);

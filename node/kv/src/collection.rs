@@ -3,13 +3,15 @@
 //! Invariants: every change rewrites the head, so that WATCH, locks, expiry and tracking need the head only.
 //! Head and pages of a change are one write. Pages have no expiry. A collection with pages has an [`Anchor`],
 //! so a write that replaces its head need not read it: the sweeper of its primary finds the pages. A *scrap*
-//! names a subtree that a collection has given up; its value is the height of that subtree.
+//! names pages that a collection has given up.
 
 mod copy;
 mod element;
 mod head;
 mod near;
 mod records;
+mod scrap;
+pub(crate) mod string;
 
 use bytes::Bytes;
 use caskade_engine::Flaw;
@@ -22,6 +24,8 @@ pub use self::element::{Element, EntryId};
 pub use self::head::{Anchor, Head, Kind, Paging, Stage};
 pub use self::near::pages_near;
 pub use self::records::{add_content, needs_types};
+#[doc(hidden)]
+pub use self::scrap::Scrap;
 use crate::tree::Pages;
 pub use crate::tree::{Item, Items, Pointer, Source, Tree};
 pub use crate::varint::{pack, unpack};
@@ -158,7 +162,7 @@ impl<'a> Collection<'a> {
     pub fn finish(mut self, new_id: impl FnOnce() -> TreeId) -> Writes {
         let (partition, is_inline, mut writes) = (partition_of(&self.key), self.is_inline(), Writes::new());
         let mut paging = self.paging.take().or_else(|| (!is_inline).then(|| Paging::new(new_id())));
-        let mut pages = Vec::new();
+        let (mut pages, has_ended) = (Vec::new(), self.has_ended());
         if let Some(paging) = &mut paging {
             self.trees.iter_mut().for_each(|tree| give_up(tree, paging, partition, &mut writes));
         }
@@ -176,7 +180,7 @@ impl<'a> Collection<'a> {
                 writes.push((anchor_key(partition, id).into(), (!is_inline).then(|| plain(anchor.encode()))));
             }
         }
-        let has_ended = self.has_ended();
+
         let alarm_ms = if has_ended { 0 } else { self.alarm_ms };
         writes.extend((alarm_ms != self.stored_alarm_ms).then(|| alarm(&self.key, alarm_ms)));
         let head = Head { alarm_ms, numbers: self.numbers, paging: paging.filter(|_| !is_inline), trees };
@@ -197,6 +201,6 @@ fn give_up(tree: &mut Tree<'_>, paging: &mut Paging, partition: u16, writes: &mu
     }
     writes.extend(unused.pages.iter().map(|number| (page_key(partition, id, *number).into(), None)));
     for Pointer { number, height, .. } in unused.subtrees {
-        writes.push((scrap_key(partition, id, number).into(), Some(plain(vec![height].into()))));
+        writes.push((scrap_key(partition, id, number).into(), Some(plain(Scrap::Subtree(height).encode()))));
     }
 }

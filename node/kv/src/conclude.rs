@@ -4,21 +4,28 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use caskade_engine::spaces::space_of;
+use caskade_engine::slots::partition_of;
+use caskade_engine::spaces::{page_key, space_of, tree_of};
+use indexmap::IndexMap;
 
-use crate::collection::{self, Source, Writes};
+use crate::budget::{Budget, EDIT_COST};
+use crate::collection::{self, Head, Pointer, Source, Writes};
 use crate::draft::{Draft, Key};
 use crate::limit::{check_not_refused, shrunk};
+use crate::staging::Originals;
 use crate::view::{Overlay, TreeIds, View};
 use crate::window::Window;
 use crate::{
     Action, ActionError, At, Bitwise, Call, Effect, Entry, Event, Failure, Functions, KeyEvent, NewEntry,
     Operation, Outcome, Reply, Step, Stop, TOO_LARGE_TO_COPY, Transaction, bits, evaluate, events, is_head,
+    paged, sized,
 };
 
 /// Upper bound of the bytes of new values and of answers while a transaction is evaluated. A command of a few
 /// bytes, such as SETRANGE, can create a value of the largest size.
 const CREATED_BYTES_MAX: usize = 192 << 20;
+/// The same for pages, and for the replies of commands on collections.
+const ELEMENT_BYTES_MAX: u64 = 2 << 30;
 
 /// Effects and answer of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,26 +89,38 @@ pub fn conclude_as<E: From<Failure>>(
     functions: Functions,
     transaction: &Transaction,
     at: &At,
-    mut read: impl FnMut(&Bytes) -> Result<Option<Entry>, E>,
+    read: impl FnMut(&Bytes) -> Result<Option<Entry>, E>,
 ) -> Result<Concluded, E> {
-    let (mut draft, mut outcomes) = (Draft::new(origin, functions, *at), None);
-    if draft.has_versions(&transaction.watched, &mut read)? {
-        let outcomes = outcomes.insert(Vec::with_capacity(transaction.steps.len()));
-        for step in &transaction.steps {
-            let outcome = draft.step(step, &mut read)?;
-            outcome.iter().try_for_each(|outcome| draft.keep_answer(outcome))?;
-            // A command by itself has its refusal as its reply.
-            if transaction.steps.len() > 1 {
-                check_not_refused(step, &outcome)?;
-            }
-            outcomes.push(outcome);
-        }
-    }
-    let (effects, events) = draft.into_effects();
-    Ok(Concluded { effects, outcome: Outcome::Transaction(outcomes), events })
+    Draft::new(origin, functions, *at).conclude(transaction, read)
 }
 
 impl Draft {
+    /// Evaluates a whole transaction.
+    ///
+    /// # Errors
+    /// Those of [`conclude_with`], or it is long.
+    pub fn conclude<E: From<Failure>>(
+        self,
+        transaction: &Transaction,
+        mut read: impl FnMut(&Bytes) -> Result<Option<Entry>, E>,
+    ) -> Result<Concluded, E> {
+        let (mut draft, mut outcomes) = (self, None);
+        if draft.has_versions(&transaction.watched, &mut read)? {
+            let outcomes = outcomes.insert(Vec::with_capacity(transaction.steps.len()));
+            for step in &transaction.steps {
+                let outcome = draft.step(step, &mut read)?;
+                outcome.iter().try_for_each(|outcome| draft.keep_answer(outcome).map(drop))?;
+                // A command by itself has its refusal as its reply.
+                if transaction.steps.len() > 1 {
+                    check_not_refused(step, &outcome)?;
+                }
+                outcomes.push(outcome);
+            }
+        }
+        let (effects, events) = draft.into_effects();
+        Ok(Concluded { effects, outcome: Outcome::Transaction(outcomes), events })
+    }
+
     /// Returns whether these keys have these versions; 0 stands for an absent key.
     ///
     /// # Errors
@@ -131,39 +150,68 @@ impl Draft {
         read: impl FnMut(&Bytes) -> Result<Option<Entry>, E>,
     ) -> Result<Result<Outcome, ActionError>, E> {
         let outcome = Run { draft: self, read }.step(step)?;
-        check_created(self.created_bytes)?;
+        self.check_created()?;
         Ok(outcome)
     }
 
-    /// Counts an answer that stays in memory until the commit.
+    /// Counts an answer that stays in memory until the commit, and returns its bytes.
     ///
     /// # Errors
     /// That of [`check_created`].
-    pub fn keep_answer(&mut self, outcome: &Outcome) -> Result<(), Failure> {
-        self.created_bytes += outcome.bytes();
-        check_created(self.created_bytes)
+    pub fn keep_answer(&mut self, outcome: &Outcome) -> Result<usize, Failure> {
+        let bytes = outcome.bytes();
+        *if let Outcome::Reply(_) = outcome {
+            &mut self.created.elements
+        } else {
+            &mut self.created.values
+        } += bytes;
+        self.check_created().map(|()| bytes)
+    }
+
+    fn check_created(&self) -> Result<(), Failure> {
+        if self.created.elements as u64 > shrunk(ELEMENT_BYTES_MAX).max(64 << 10) {
+            return Err(crate::beyond_limit(
+                "the elements that one transaction writes and returns exceed 2 GiB",
+            ));
+        }
+        check_created(self.created.values)
     }
 }
 
 /// The pages as the steps so far have left them.
 struct PagesOfRun<'r, R, E> {
-    keys: &'r BTreeMap<Bytes, Key>,
+    keys: &'r IndexMap<Bytes, Key>,
+    originals: Option<&'r Originals>,
+    budget: &'r Budget,
     read: RefCell<&'r mut R>,
     /// The error of `read`, which a [`Stop`] cannot carry.
     failure: RefCell<Option<E>>,
 }
 
 impl<E, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Source for PagesOfRun<'_, R, E> {
+    fn spend(&self, cost: u64) -> Result<(), Stop> {
+        self.budget.spend(cost)
+    }
+
     fn page(&self, key: &Bytes) -> Result<Option<Bytes>, Stop> {
         if let Some(state) = self.keys.get(key) {
             return Ok(state.entry.as_ref().map(|entry| entry.value.clone()));
         }
-        let entry = self.read.borrow_mut()(key).map_err(|failure| {
+        let original = self.originals.filter(|originals| !originals.is_empty()).and_then(|originals| {
+            let (id, number) = tree_of(key)?;
+            let (owner, id) = originals.get(&(partition_of(key), id))?;
+            Some(Bytes::from(page_key(partition_of(owner), *id, number?)))
+        });
+        let entry = self.read.borrow_mut()(original.as_ref().unwrap_or(key)).map_err(|failure| {
             self.failure.replace(Some(failure));
             Stop::Missing(key.clone())
         })?;
         Ok(entry.map(|entry| entry.value))
     }
+}
+
+fn damage(stop: Stop) -> Failure {
+    Failure::Damaged(stop.to_string())
 }
 
 struct Run<'d, R> {
@@ -175,12 +223,11 @@ impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<'_, R> 
     /// Returns the present state of the key. Removes an expired key at once: only an ordered tombstone
     /// expires a key (rule R13).
     fn live(&mut self, key: &Bytes) -> Result<Option<Entry>, E> {
-        if !self.draft.keys.contains_key(key) {
-            let entry = (self.read)(key)?;
-            self.draft.add_read(key, entry);
-        }
+        let entry = match self.draft.keys.get(key) {
+            Some(known) => known.entry.clone(),
+            None => (self.read)(key).inspect(|entry| self.draft.add_read(key, entry.clone()))?,
+        };
         let now_ms = self.draft.at.now_ms;
-        let entry = self.draft.keys.get(key).and_then(|key| key.entry.clone());
         if entry.as_ref().is_some_and(|entry| entry.expiry_ms != 0 && entry.expiry_ms <= now_ms) {
             self.draft.write(key, Effect::Remove);
             self.draft.note(key, [Event::Expired]);
@@ -203,6 +250,9 @@ impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<'_, R> 
     fn one(&mut self, operation: &Operation) -> Result<Result<Outcome, ActionError>, E> {
         let live = self.live(&operation.key)?;
         let at = At { version: self.draft.version(&operation.key), ..self.draft.at };
+        if paged::needs_pages(&operation.action, live.as_ref(), || self.draft.divides_strings) {
+            return self.in_pages(operation, live.as_ref(), &at);
+        }
         let window = live.as_ref().and_then(|entry| Window::of(&operation.action, entry, &at));
         Ok(match (window, live) {
             (Some(window), Some(entry)) => self.in_place(&operation.key, entry, &window, &at),
@@ -212,6 +262,23 @@ impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<'_, R> 
                 outcome
             }),
         })
+    }
+
+    fn in_pages(
+        &mut self,
+        Operation { key, action }: &Operation,
+        live: Option<&Entry>,
+        at: &At,
+    ) -> Result<Result<Outcome, ActionError>, E> {
+        let evaluated =
+            self.with_pages(|pages, ids| paged::evaluate((key, action), live, at, pages, || ids.draw()))?;
+        let (evaluated, writes) = evaluated.map_err(damage)?;
+        Ok(evaluated.map(|(effect, outcome)| {
+            self.draft.note(key, events(action, live, &effect));
+            self.draft.write(key, effect);
+            self.write_all(writes);
+            outcome
+        }))
     }
 
     fn in_place(
@@ -243,12 +310,11 @@ impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<'_, R> 
         let mut entries = BTreeMap::new();
         for key in call.keys() {
             // Without its version, which differs between a script's copy and the primary.
-            let entry =
-                |Entry { value, user_flags, expiry_ms, .. }| NewEntry { value, user_flags, expiry_ms };
-            entries.insert(key.clone(), self.live(key)?.map(entry));
+            entries.insert(key.clone(), self.live(key)?.map(NewEntry::from));
         }
         let at = self.draft.at;
         let called = self.with_pages(|pages, ids| {
+            pages.spend(call.args.len() as u64 * sized(EDIT_COST, 0))?;
             let pages = Overlay::new(pages);
             let mut view = View::new(call, entries, &at, &pages, ids);
             function(&call.args, &mut view).map(|reply| (reply, view.end()))
@@ -269,20 +335,20 @@ impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<'_, R> 
         function: impl FnOnce(&dyn Source, &mut TreeIds) -> Result<T, Stop>,
     ) -> Result<Result<T, Stop>, E> {
         let (read, failure) = (RefCell::new(&mut self.read), RefCell::new(None));
-        let pages = PagesOfRun { keys: &self.draft.keys, read, failure };
-        let result = function(&pages, &mut self.draft.ids);
+        let Draft { keys, originals, budget, ids, .. } = &mut *self.draft;
+        let pages = PagesOfRun { keys, originals: originals.as_ref(), budget, read, failure };
+        let result = function(&pages, ids);
         match (pages.failure.into_inner(), result) {
             (Some(failure), _) => Err(failure),
-            (None, Err(Stop::Damaged)) => Err(Failure::Damaged(Stop::Damaged.to_string()).into()),
+            _ if budget.is_exceeded() => Err(Failure::long().into()),
+            (None, Err(Stop::Damaged)) => Err(damage(Stop::Damaged).into()),
             (None, result) => Ok(result),
         }
     }
 
     fn write_all(&mut self, writes: Writes) {
         for (key, entry) in writes {
-            let write =
-                |NewEntry { value, user_flags, expiry_ms }| Effect::Write { value, user_flags, expiry_ms };
-            self.draft.write(&key, entry.map_or(Effect::Remove, write));
+            self.draft.write(&key, entry.into());
         }
     }
 
@@ -299,7 +365,8 @@ impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<'_, R> 
             let entry = NewEntry { value, user_flags, expiry_ms };
             let given = self
                 .with_pages(|pages, ids| collection::give((from, &entry), to, remove, pages, ids.draw()))?;
-            self.write_all(given.ok().flatten().ok_or_else(|| Failure::Refused(TOO_LARGE_TO_COPY.into()))?);
+            let writes = given.map_err(damage)?.map_or_else(|| self.copy_lazily((from, &entry), to), Ok)?;
+            self.write_all(writes);
         } else {
             self.draft.write(to, Effect::Write { value, user_flags, expiry_ms });
         }
@@ -314,6 +381,28 @@ impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<'_, R> 
             self.draft.note(to, [Event::CopyTo]);
         }
         Ok(Outcome::Changed(true))
+    }
+
+    /// Returns the records of a large copy. It shares all pages that no step has written with a stored tree.
+    fn copy_lazily(&mut self, (from, entry): (&Bytes, &NewEntry), to: &Bytes) -> Result<Writes, Failure> {
+        let Draft { keys, originals: Some(originals), ids, .. } = &mut *self.draft else {
+            return Err(Failure::Refused(TOO_LARGE_TO_COPY.into()));
+        };
+        let head = Head::decode(&entry.value).ok_or_else(|| damage(Stop::Damaged))?;
+        let (id, new_id) = (head.paging.as_ref().map_or(0, |paging| paging.id), ids.draw());
+        let (here, there) = (partition_of(from), partition_of(to));
+        let original = originals.get(&(here, id)).cloned().unwrap_or_else(|| (from.clone(), id));
+        originals.insert((there, new_id), original);
+        let (mut waiting, mut writes) = (head.pointers().unwrap_or_default(), Writes::new());
+        while let Some(Pointer { number, height, .. }) = waiting.pop() {
+            if let Some(Key { entry: Some(page), .. }) = keys.get(&page_key(here, id, number)[..]) {
+                waiting
+                    .extend((height > 0).then(|| Pointer::all_in(&page.value)).flatten().unwrap_or_default());
+                writes.push((page_key(there, new_id, number).into(), Some(page.clone().into())));
+            }
+        }
+        writes.extend(collection::attach(to, head, entry, new_id));
+        Ok(writes)
     }
 
     fn set_all_if_absent(&mut self, pairs: &[(Bytes, Bytes)]) -> Result<Outcome, E> {
@@ -354,11 +443,15 @@ impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<'_, R> 
     ) -> Result<Result<Outcome, ActionError>, E> {
         let mut values = Vec::with_capacity(from.len());
         for key in from {
-            let entry = self.live(key)?;
-            if entry.as_ref().is_some_and(|entry| is_head(entry.user_flags)) {
-                return Ok(Err(ActionError::WrongType));
-            }
-            values.push(entry.map(|entry| entry.value).unwrap_or_default());
+            let value = match self.live(key)?.map(NewEntry::from) {
+                Some(head) if paged::is_paged(head.user_flags) => {
+                    self.with_pages(|pages, _| paged::whole(key, &head, pages))?.map_err(damage)?.value
+                }
+                Some(head) if is_head(head.user_flags) => return Ok(Err(ActionError::WrongType)),
+                entry => entry.map(|entry| entry.value).unwrap_or_default(),
+            };
+            self.draft.budget.spend(value.len() as u64 / 16).map_err(|_| Failure::long())?;
+            values.push(value);
         }
         let there = self.live(to)?.is_some();
         let slices: Vec<&[u8]> = values.iter().map(|value| &value[..]).collect();

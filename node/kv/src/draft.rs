@@ -3,10 +3,12 @@
 //! Invariants: each written record is listed once, in the order of the first writes. A savepoint keeps one
 //! former state of each record, however often the steps after it write that record.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
+use caskade_engine::spaces::is_internal;
+use indexmap::IndexMap;
 
+use crate::budget::Budget;
+use crate::staging::Originals;
 use crate::view::TreeIds;
 use crate::{At, Effect, Entry, Event, Functions, KeyEvent};
 
@@ -20,12 +22,21 @@ pub(super) struct Key {
     saved_in: u64,
 }
 
+/// Bytes of the written values, and of the answers that are kept until the commit.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Created {
+    /// Those of keys, and of the actions on strings.
+    pub(super) values: usize,
+    /// Those of pages, and of the replies of calls.
+    pub(super) elements: usize,
+}
+
 /// The state to which [`Draft::roll_back`] returns.
 #[derive(Debug)]
 struct Savepoint {
     written: usize,
     events: usize,
-    created_bytes: usize,
+    created: Created,
     /// The records that were written both before and after it. All others can be read again.
     former: Vec<(Bytes, Key)>,
 }
@@ -35,10 +46,14 @@ struct Savepoint {
 pub struct Draft {
     pub(super) at: At,
     pub(super) functions: Functions,
-    pub(super) keys: BTreeMap<Bytes, Key>,
+    pub(super) keys: IndexMap<Bytes, Key>,
     pub(super) events: Vec<KeyEvent>,
-    /// Bytes of the written values, and of the answers that are kept until the commit.
-    pub(super) created_bytes: usize,
+    pub(super) created: Created,
+    pub(super) budget: Budget,
+    /// Whether a plain string may get pages.
+    pub divides_strings: bool,
+    /// The large copies so far, whose pages the caller has to stage. `None`: it cannot, so they are refused.
+    pub originals: Option<Originals>,
     pub(super) ids: TreeIds,
     written: Vec<Bytes>,
     changes: u64,
@@ -52,9 +67,12 @@ impl Draft {
         Self {
             at,
             functions,
-            keys: BTreeMap::new(),
+            keys: IndexMap::new(),
             events: Vec::new(),
-            created_bytes: 0,
+            created: Created::default(),
+            budget: Budget { spent: 0.into(), limit: u64::MAX },
+            divides_strings: false,
+            originals: None,
             ids: TreeIds::new(origin),
             written: Vec::new(),
             changes: 0,
@@ -71,6 +89,16 @@ impl Draft {
     /// Lets the further steps see a later time.
     pub fn advance_to(&mut self, now_ms: u64) {
         self.at.now_ms = self.at.now_ms.max(now_ms);
+    }
+
+    /// Lets the further steps fail as [long](crate::Failure::is_long) beyond this cost.
+    pub fn set_budget(&mut self, limit: u64) {
+        self.budget = Budget { spent: 0.into(), limit };
+    }
+
+    /// Returns the cost of the steps since then.
+    pub fn spent(&self) -> u64 {
+        self.budget.spent.get()
     }
 
     /// Returns a number that grows with each write.
@@ -90,8 +118,8 @@ impl Draft {
 
     /// Sets the savepoint, in the place of an earlier one.
     pub fn save(&mut self) {
-        let (written, events, created_bytes) = (self.written.len(), self.events.len(), self.created_bytes);
-        self.savepoint = Some(Savepoint { written, events, created_bytes, former: Vec::new() });
+        let (written, events, created) = (self.written.len(), self.events.len(), self.created);
+        self.savepoint = Some(Savepoint { written, events, created, former: Vec::new() });
         self.savepoints += 1;
     }
 
@@ -99,9 +127,9 @@ impl Draft {
     pub fn roll_back(&mut self) {
         let Some(savepoint) = &mut self.savepoint else { return };
         self.keys.extend(savepoint.former.drain(..));
-        self.written.drain(savepoint.written..).for_each(|key| drop(self.keys.remove(&key)));
+        self.written.drain(savepoint.written..).for_each(|key| drop(self.keys.swap_remove(&key)));
         self.events.truncate(savepoint.events);
-        self.created_bytes = savepoint.created_bytes;
+        self.created = savepoint.created;
     }
 
     /// Returns the records to write, each key once, and the events of all steps.
@@ -133,9 +161,10 @@ impl Draft {
             Effect::Write { value, user_flags, expiry_ms } => Some((value, user_flags, expiry_ms)),
             Effect::Remove => None,
         };
+        let created = if is_internal(key) { &mut self.created.elements } else { &mut self.created.values };
         let state = self.keys.entry(key.clone()).or_default();
         if let Some(place) = state.place {
-            self.created_bytes -= state.entry.as_ref().map_or(0, |entry| entry.value.len());
+            *created -= state.entry.as_ref().map_or(0, |entry| entry.value.len());
             if let Some(savepoint) = &mut self.savepoint
                 && place < savepoint.written
                 && state.saved_in != self.savepoints
@@ -151,7 +180,7 @@ impl Draft {
         let version = self.at.version + place as u64;
         state.entry =
             written.map(|(value, user_flags, expiry_ms)| Entry { value, user_flags, expiry_ms, version });
-        self.created_bytes += state.entry.as_ref().map_or(0, |entry| entry.value.len());
+        *created += state.entry.as_ref().map_or(0, |entry| entry.value.len());
         self.changes += 1;
     }
 

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::collection::bytes_in_pages;
+use super::collection::string;
 use super::{ActionError, Effect, Entry, ExpiryPolicy, Fresh, Meta, Outcome, is_head};
 
 /// Time, version and limit of an evaluation.
@@ -21,11 +22,15 @@ pub(super) type Evaluated = Result<(Effect, Outcome), ActionError>;
 
 /// Returns the entry without its value.
 pub(super) fn meta(entry: &Entry, now_ms: u64) -> Meta {
-    let in_pages = if is_head(entry.user_flags) { bytes_in_pages(&entry.value) } else { 0 };
+    let value_len = match entry.user_flags {
+        flags if string::is_paged(flags) => string::len(&entry.value),
+        flags if is_head(flags) => entry.value.len() as u64 + bytes_in_pages(&entry.value),
+        _ => entry.value.len() as u64,
+    };
     Meta {
         // Only a collection can exceed the field's limit.
-        value_len: u32::try_from(entry.value.len() as u64 + in_pages).unwrap_or(u32::MAX),
-        user_flags: entry.user_flags,
+        value_len: u32::try_from(value_len).unwrap_or(u32::MAX),
+        user_flags: string::plain_flags(entry.user_flags),
         expiry_ms: entry.expiry_ms,
         now_ms,
         version: entry.version,

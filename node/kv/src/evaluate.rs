@@ -32,7 +32,9 @@ pub fn evaluate(action: &Action, current: Option<&Entry>, at: &At) -> Evaluated 
     }
     let bytes = live.map_or(&[][..], |entry| &entry.value);
     Ok(match action {
-        Action::Read | Action::ReadRecord => (Effect::Nothing, Outcome::Entry(live.cloned())),
+        Action::Read | Action::ReadRecord | Action::ReadWhole => {
+            (Effect::Nothing, Outcome::Entry(live.cloned()))
+        }
         Action::Stamp { with_value } => (Effect::Nothing, Stamped::outcome(live, *with_value)),
         Action::Inspect => (Effect::Nothing, Outcome::Meta(live.map(|entry| meta(entry, now_ms)))),
         Action::Set { value, user_flags, expiry, condition, return_old } => {
@@ -92,9 +94,7 @@ pub fn evaluate(action: &Action, current: Option<&Entry>, at: &At) -> Evaluated 
         | Action::TwoPhase(..)
         | Action::Call(_)
         | Action::Pages(_)
-        | Action::Once(_) => {
-            return Err(ActionError::Impossible);
-        }
+        | Action::Once(_) => return Err(ActionError::Impossible),
     })
 }
 

@@ -10,6 +10,7 @@
 mod action;
 mod alarm;
 mod bits;
+mod budget;
 mod call;
 #[cfg(test)]
 mod call_tests;
@@ -29,7 +30,11 @@ mod nesting;
 mod number;
 mod outcome;
 mod page_request;
+#[doc(hidden)]
+pub mod paged;
 mod results;
+#[doc(hidden)]
+pub mod staging;
 mod stop;
 mod transaction;
 mod tree;
@@ -42,9 +47,12 @@ mod window;
 pub use action::{Action, Comparison, Condition, ExpireCondition, Once, Operation, Purpose, digest};
 pub use alarm::{ALARM_FUNCTION, answer_alarm};
 pub use bits::{BitRange, BitRangeUnit, Bitwise, Field, FieldAction, Overflow};
+pub use budget::{SHORT_COST_MAX, is_long, sized, use_small_sizes};
 pub use call::{Call, Tuning};
 #[doc(hidden)]
 pub use caskade_engine::Flaw;
+#[doc(hidden)]
+pub use collection::string::REDIS_STRING_BYTES;
 pub use conclude::{Concluded, check_created, conclude, conclude_as, conclude_with};
 #[doc(hidden)]
 pub use draft::Draft;
@@ -60,9 +68,9 @@ pub use float::{NoSum, add as add_decimals};
 #[doc(hidden)]
 pub use growth::adds_no_elements;
 pub use increase::{Amount, Increase};
-#[doc(hidden)]
-pub use limit::{REDIS_STRING_BYTES, check_not_refused, shrink_limits, shrunk};
 pub use limit::{TOO_LARGE_TO_COPY, beyond_limit};
+#[doc(hidden)]
+pub use limit::{check_not_refused, shrink_limits, shrunk};
 pub use marks::{CLIENT_FLAGS, Fetch, Recache, STALE, WIN_SENT, WON};
 pub use number::parse_integer;
 pub use outcome::{ActionError, Effect, Entry, Failure, Meta, NewEntry, Outcome, Reply, Stamped, is_head};

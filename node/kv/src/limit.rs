@@ -4,11 +4,9 @@
 
 use std::cell::Cell;
 
+use crate::REDIS_STRING_BYTES;
 use crate::stop::{TOO_LARGE_TO_DUMP, TOO_MANY_ELEMENTS};
 use crate::{Action, ActionError, Failure, Flaw, Operation, Outcome, Reply, Step};
-
-/// Length of the longest string of a Redis with its default settings.
-pub const REDIS_STRING_BYTES: u64 = 512 << 20;
 
 /// Reason of the refusal of a transaction that has to copy a large collection.
 pub const TOO_LARGE_TO_COPY: &str = "the collection is too large to be copied within a transaction or a \

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// Returns whether a record with these flags is the head of a collection, and so no string.
+/// Returns whether a record with these flags is a head: of a collection, or of a string in pages.
 #[inline]
 pub fn is_head(user_flags: u64) -> bool {
     user_flags & caskade_engine::HEAD != 0
@@ -31,6 +31,22 @@ pub struct NewEntry {
     pub user_flags: u64,
     /// Expiry in milliseconds since 1970; 0: none.
     pub expiry_ms: u64,
+}
+
+impl From<Entry> for NewEntry {
+    fn from(Entry { value, user_flags, expiry_ms, .. }: Entry) -> Self {
+        Self { value, user_flags, expiry_ms }
+    }
+}
+
+impl From<Option<NewEntry>> for Effect {
+    fn from(entry: Option<NewEntry>) -> Self {
+        entry.map_or(Self::Remove, |NewEntry { value, user_flags, expiry_ms }| Self::Write {
+            value,
+            user_flags,
+            expiry_ms,
+        })
+    }
 }
 
 /// The live record of a key without its value.
@@ -162,20 +178,42 @@ pub enum Reply {
 impl Reply {
     /// Returns its bytes in memory.
     fn bytes(&self) -> usize {
-        size_of::<Self>()
-            + match self {
-                Self::Status(text) | Self::Error(text) | Self::Bulk(text) => text.len(),
-                Self::Decimal(digits) => digits.len(),
-                Self::Integer(_) | Self::Null | Self::NullArray => 0,
-                Self::Array(replies) | Self::Set(replies) => replies.iter().map(Self::bytes).sum(),
+        let mut room = usize::MAX;
+        self.fits(&mut room);
+        usize::MAX - room
+    }
+
+    /// Takes its bytes from `room`, and returns whether any are left.
+    fn fits(&self, room: &mut usize) -> bool {
+        let own = match self {
+            Self::Status(text) | Self::Error(text) | Self::Bulk(text) => text.len(),
+            Self::Decimal(digits) => digits.len(),
+            _ => 0,
+        };
+        *room = room.saturating_sub(size_of::<Self>() + own);
+        *room > 0
+            && match self {
+                Self::Array(replies) | Self::Set(replies) => replies.iter().all(|reply| reply.fits(room)),
                 Self::Map(pairs) | Self::Pairs(pairs) | Self::Keyed(pairs) => {
-                    pairs.iter().map(|(name, value)| name.bytes() + value.bytes()).sum()
+                    pairs.iter().all(|(name, value)| name.fits(room) && value.fits(room))
                 }
+                _ => true,
             }
     }
 }
 
 impl Outcome {
+    /// Returns whether the replies of its calls take more than so many bytes. Looks no further than that.
+    #[doc(hidden)]
+    pub fn has_replies_above(&self, mut bytes: usize) -> bool {
+        let mut exceeds = |outcome: &Self| matches!(outcome, Self::Reply(reply) if !reply.fits(&mut bytes));
+        if let Self::Transaction(Some(outcomes)) = self {
+            outcomes.iter().flatten().any(exceeds)
+        } else {
+            exceeds(self)
+        }
+    }
+
     /// Returns the bytes of the values it holds.
     #[inline]
     pub fn bytes(&self) -> usize {

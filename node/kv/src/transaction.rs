@@ -14,7 +14,7 @@ use super::{Action, Bitwise, NewEntry, Operation};
 /// Maximum number of steps of one transaction.
 pub const STEPS_MAX: usize = 128 * 1024;
 /// Upper bound of the keys of one transaction. Pages do not count.
-pub const KEYS_MAX: usize = 64 * 1024;
+pub const KEYS_MAX: usize = 1 << 20;
 
 /// Several steps, and the watched keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,6 +121,16 @@ impl Step {
 }
 
 impl Transaction {
+    /// Returns the budget of its evaluation under a partition's lock.
+    #[doc(hidden)]
+    pub fn budget(&self) -> u64 {
+        let arguments = |step: &Step| match step {
+            Step::One(Operation { action: Action::Call(call), .. }) => call.args.len() as u64,
+            _ => 1,
+        };
+        super::budget::for_arguments(self.steps.iter().map(arguments).sum())
+    }
+
     /// Creates a transaction of one step.
     pub fn of(step: Step) -> Self {
         Self { watched: Vec::new(), steps: vec![step] }

@@ -9,7 +9,9 @@
 //! absent or differs is an error, never an empty one (R4). Every method fails as the [`Source`] does, or
 //! with [`Stop::Damaged`]; a tree must be dropped after that.
 
+mod buffer;
 mod edit;
+mod fill;
 mod items;
 mod leaf;
 mod map;
@@ -29,10 +31,12 @@ use self::edit::{Edit, Place};
 pub use self::items::Items;
 pub use self::leaf::Item;
 use self::leaf::Leaf;
-use self::node::{Node, checksum, child_at, child_for};
+use self::node::{Node, checksum};
+pub(crate) use self::outline::relink;
 pub(crate) use self::pages::Pages;
 pub use self::pages::{Pointer, Source};
 use crate::Stop;
+use crate::budget::{EDIT_COST, ITEM_COST};
 
 /// A tree with its unsaved changes.
 #[derive(Debug)]
@@ -79,16 +83,30 @@ impl<'a> Tree<'a> {
         Pointer::of_children(&self.root)
     }
 
-    /// Returns the leaf that may have a key, and the rank of its first item.
-    fn leaf_for(&self, key: &[u8]) -> Result<(u64, &Leaf), Stop> {
-        let (mut node, mut first) = (&self.root, 0);
+    /// Returns the keys of a tree that is in its head; none of any other.
+    #[doc(hidden)]
+    pub fn inline_keys(&self) -> impl Iterator<Item = &[u8]> {
+        let leaf = if let Node::Leaf(leaf) = &self.root { Some(leaf) } else { None };
+        leaf.into_iter().flat_map(|leaf| (0..leaf.len()).map(|index| leaf.key(index)))
+    }
+
+    /// Announces that a command will return so many items, or do as much work.
+    #[doc(hidden)]
+    pub fn announce(&self, items: u64) -> Result<(), Stop> {
+        self.pages.source.spend(items.saturating_mul(ITEM_COST))
+    }
+
+    /// Returns the leaf that may have a key. `passed` gets the children before those on the way.
+    fn leaf_for(&self, key: &[u8], mut passed: impl FnMut(&[node::Slot])) -> Result<&Leaf, Stop> {
+        self.pages.source.spend(EDIT_COST / 2)?;
+        let mut node = &self.root;
         loop {
             match node {
-                Node::Leaf(leaf) => return Ok((first, leaf)),
-                Node::Inner(height, children) => {
-                    let index = child_for(children, key);
-                    first += children[..index].iter().map(|child| child.count).sum::<u64>();
-                    node = self.pages.node(&children[index], *height)?;
+                Node::Leaf(leaf) => return Ok(leaf),
+                Node::Inner(inner) => {
+                    let index = inner.child_for(key);
+                    passed(&inner.slots[..index]);
+                    node = self.pages.child(inner, index)?;
                 }
             }
         }
@@ -99,17 +117,18 @@ impl<'a> Tree<'a> {
     fn leaf_at(&self, rank: u64) -> Result<(u64, Cow<'_, Leaf>), Stop> {
         let (mut node, mut rest) = (&self.root, rank);
         loop {
-            let (height, children) = match node {
+            let inner = match node {
                 Node::Leaf(leaf) => return Ok((rank - rest, Cow::Borrowed(leaf))),
-                Node::Inner(height, children) => (*height, children),
+                Node::Inner(inner) => inner,
             };
-            let (index, within) = child_at(children, rest);
-            let child = &children[index];
-            if height == 1 && child.node.get().is_none() {
-                let Node::Leaf(leaf) = self.pages.read(child, height)? else { return Err(Stop::Damaged) };
+            let (index, within) = inner.child_at(rest);
+            if inner.height() == 1 && inner.slots[index].node.get().is_none() {
+                let Node::Leaf(leaf) = self.pages.read(Some(inner.pointer(index)))? else {
+                    return Err(Stop::Damaged);
+                };
                 return Ok((rank - within, Cow::Owned(leaf)));
             }
-            (node, rest) = (self.pages.node(child, height)?, within);
+            (node, rest) = (self.pages.child(inner, index)?, within);
         }
     }
 
@@ -130,13 +149,14 @@ impl<'a> Tree<'a> {
 
     /// Returns the value of a key.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Stop> {
-        let (_, leaf) = self.leaf_for(key)?;
+        let leaf = self.leaf_for(key, |_| {})?;
         Ok(leaf.search(key).ok().and_then(|index| leaf.item(index)).map(|item| item.value))
     }
 
     /// Returns the number of the items whose keys are lower than this one.
     pub fn rank(&self, key: &[u8]) -> Result<u64, Stop> {
-        let (first, leaf) = self.leaf_for(key)?;
+        let mut first = 0;
+        let leaf = self.leaf_for(key, |before| first += before.iter().map(|slot| slot.count).sum::<u64>())?;
         Ok(first + leaf.search(key).unwrap_or_else(|index| index) as u64)
     }
 
@@ -145,6 +165,7 @@ impl<'a> Tree<'a> {
         place: Place<'_>,
         mut change: impl FnMut(&mut Leaf, Result<usize, usize>) -> Option<usize>,
     ) -> Result<(), Stop> {
+        self.pages.source.spend(EDIT_COST)?;
         Edit { pages: self.pages, unused: &mut self.unused }.at(&mut self.root, place, &mut change)
     }
 
@@ -213,6 +234,7 @@ impl<'a> Tree<'a> {
         if ranks.is_empty() {
             return Ok(());
         }
+        self.pages.source.spend(EDIT_COST)?;
         Edit { pages: self.pages, unused: &mut self.unused }.remove(&mut self.root, ranks)
     }
 
@@ -222,13 +244,13 @@ impl<'a> Tree<'a> {
     }
 
     /// Adds the pages that have changed to `written`, by number, and returns what the head keeps of the tree.
-    /// `allocate` returns the number for a new page.
+    /// `allocate` returns the number for a new page. The tree is empty afterwards.
     pub(crate) fn store(
         &mut self,
         allocate: &mut dyn FnMut() -> u64,
         written: &mut Vec<(u64, Bytes)>,
     ) -> (bool, Bytes) {
-        (self.is_hashed && !self.is_empty(), store(&mut self.root, allocate, written))
+        (self.is_hashed && !self.is_empty(), store(std::mem::take(&mut self.root), allocate, written))
     }
 
     /// Reads all pages, and checks that the keys are in order and are found.
@@ -248,17 +270,23 @@ impl<'a> Tree<'a> {
 }
 
 /// Stores the changed nodes below a node, and returns its bytes.
-fn store(node: &mut Node, allocate: &mut dyn FnMut() -> u64, written: &mut Vec<(u64, Bytes)>) -> Bytes {
-    if let Node::Inner(_, children) = node {
-        for child in children.iter_mut().filter(|child| child.is_changed) {
-            let Some(node) = child.node.get_mut() else { continue };
-            let page = store(node, allocate, written);
-            let stored = (child.page.map_or_else(&mut *allocate, |(number, _)| number), checksum(&page));
-            if child.page != Some(stored) {
-                written.push((stored.0, page));
+fn store(mut node: Node, allocate: &mut dyn FnMut() -> u64, written: &mut Vec<(u64, Bytes)>) -> Bytes {
+    if let Node::Inner(inner) = &mut node {
+        for index in 0..inner.slots.len() {
+            let slot = &mut inner.slots[index];
+            let Some(child) = slot.is_changed.then(|| slot.node.take()).flatten() else { continue };
+            let (page, is_stored, old) =
+                (store(*child, allocate, written), slot.is_stored, inner.pointer(index));
+            let new = Pointer {
+                number: if is_stored { old.number } else { allocate() },
+                checksum: checksum(&page),
+                ..old
+            };
+            if !is_stored || new != old {
+                inner.repoint(index, &old, &new);
+                written.push((new.number, page));
             }
-            (child.page, child.is_changed) = (Some(stored), false);
         }
     }
-    node.encode()
+    node.into_bytes()
 }

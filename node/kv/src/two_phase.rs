@@ -141,6 +141,11 @@ pub enum TwoPhase {
     /// [`Outcome::Absent`] there.
     #[doc(hidden)]
     Abort,
+    /// Writes pages of a locked collection that no head reaches yet. `shrinks`: the commit will free more.
+    /// Answers the earliest time of that commit in the history, or 0, as an [`Outcome::Integer`]; or
+    /// [`Outcome::Unmet`].
+    #[doc(hidden)]
+    Shadow { share: Share, shrinks: bool },
 }
 
 impl TwoPhase {
@@ -187,6 +192,7 @@ impl TwoPhase {
             }
             Self::Prepare { share, .. }
             | Self::Vote { share, .. }
+            | Self::Shadow { share, .. }
             | Self::Commit { share, .. }
             | Self::PrepareAt { share, .. }
             | Self::CommitAt { share, .. } => share.bytes(),

@@ -12,15 +12,30 @@ pub(crate) fn put(out: &mut Vec<u8>, mut number: u64) {
     out.push(number as u8);
 }
 
-/// Returns the bytes that [`put`] appends.
+/// Writes a number at `*at`, where there must be room, and moves behind it.
 #[inline]
-pub(crate) fn len(number: u64) -> usize {
-    (u64::BITS - (number | 1).leading_zeros()).div_ceil(7) as usize
+pub(crate) fn put_at(out: &mut [u8], at: &mut usize, mut number: u64) {
+    while number >= 0x80 {
+        (out[*at], *at, number) = (number as u8 | 0x80, *at + 1, number >> 7);
+    }
+    (out[*at], *at) = (number as u8, *at + 1);
 }
 
 /// Returns the number at `*at`, and moves behind it.
-#[inline]
+#[inline(always)]
 pub(crate) fn take(bytes: &[u8], at: &mut usize) -> Option<u64> {
+    let (number, len) = match *bytes.get(*at..)? {
+        [low @ ..0x80, ..] => (low.into(), 1),
+        [low, high @ ..0x80, ..] => (u64::from(low & 0x7f) | u64::from(high) << 7, 2),
+        _ => return take_long(bytes, at),
+    };
+    *at = at.wrapping_add(len);
+    Some(number)
+}
+
+// Apart, so that the short cases are inlined into the loops over a page.
+#[inline(never)]
+fn take_long(bytes: &[u8], at: &mut usize) -> Option<u64> {
     let mut number = 0;
     for shift in (0..u64::BITS).step_by(7) {
         let byte = *bytes.get(*at)?;

@@ -13,19 +13,19 @@ use caskade_engine::Flaw;
 use caskade_engine::spaces::TreeId;
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
 
+use super::budget::page_cost;
 use super::call::{Call, Tuning};
 use super::collection::{Collection, Kind, Source, Writes};
 use super::event::{Event, KeyEvent};
 use super::limit::shrunk;
 use super::outcome::{ActionError, NewEntry, Reply};
+use super::paged;
 use super::stop::Stop;
 
 /// Upper bound of the elements that one command returns, or stores as its result.
-pub const ELEMENTS_MAX: u64 = 1 << 20;
-/// Upper bound of the bytes of the pages that one command reads.
-pub const PAGES_READ_BYTES_MAX: u64 = 64 << 20;
-/// Upper bound of the bytes of the pages that one command writes.
-const PAGES_WRITTEN_BYTES_MAX: u64 = 32 << 20;
+pub const ELEMENTS_MAX: u64 = 1 << 24;
+/// Upper bound of the bytes of the pages that one command reads, and so may keep in memory.
+pub const PAGES_READ_BYTES_MAX: u64 = 1 << 30;
 
 /// A command. Its arguments begin with its name, and fit its arity.
 pub type Function = fn(&[Bytes], &mut View<'_>) -> Result<Reply, Stop>;
@@ -58,15 +58,21 @@ pub(super) struct Overlay<'a> {
     /// Records that are no keys of clients.
     written: RefCell<BTreeMap<Bytes, Option<NewEntry>>>,
     read_bytes: Cell<u64>,
+    /// Whether the present reads keep nothing, and so do not count.
+    is_searching: Cell<bool>,
 }
 
 impl<'a> Overlay<'a> {
     pub(super) fn new(below: &'a dyn Source) -> Self {
-        Self { below, written: RefCell::default(), read_bytes: Cell::new(0) }
+        Self { below, written: RefCell::default(), read_bytes: Cell::new(0), is_searching: Cell::new(false) }
     }
 }
 
 impl Source for Overlay<'_> {
+    fn spend(&self, cost: u64) -> Result<(), Stop> {
+        self.below.spend(cost)
+    }
+
     fn page(&self, key: &Bytes) -> Result<Option<Bytes>, Stop> {
         if let Some(written) = self.written.borrow().get(key) {
             return Ok(written.as_ref().map(|entry| entry.value.clone()));
@@ -76,7 +82,11 @@ impl Source for Overlay<'_> {
             return Err(Stop::too_large());
         }
         let page = self.below.page(key)?;
-        self.read_bytes.set(self.read_bytes.get() + page.as_ref().map_or(0, |page| page.len() as u64));
+        let bytes = page.as_ref().map_or(0, Bytes::len);
+        self.spend(page_cost(bytes))?;
+        if !self.is_searching.get() {
+            self.read_bytes.set(self.read_bytes.get() + bytes as u64);
+        }
         Ok(page)
     }
 }
@@ -162,6 +172,30 @@ impl<'a> View<'a> {
         }
     }
 
+    /// Returns a string as a plain one, also if it is in pages.
+    #[doc(hidden)]
+    pub fn whole_string(&self, key: &Bytes) -> Result<Option<NewEntry>, Stop> {
+        match self.get(key)? {
+            Some(head) if paged::is_paged(head.user_flags) => paged::whole(key, head, self.pages).map(Some),
+            _ => Ok(self.string(key)?.cloned()),
+        }
+    }
+
+    /// Announces that the command will return so many elements, or do as much work.
+    #[doc(hidden)]
+    pub fn announce(&self, elements: u64) -> Result<(), Stop> {
+        self.pages.spend(elements.saturating_mul(super::budget::ITEM_COST))
+    }
+
+    /// Runs a walk that keeps no element, and so may read any number of pages.
+    #[doc(hidden)]
+    pub fn search<T>(&self, walk: impl FnOnce() -> T) -> T {
+        self.pages.is_searching.set(true);
+        let found = walk();
+        self.pages.is_searching.set(false);
+        found
+    }
+
     /// Opens the collection of a key; `None` if the key is absent. Its changes count once it is saved. Of two
     /// that are open on one key, only the one that was opened after the last save may be used further.
     ///
@@ -192,7 +226,7 @@ impl<'a> View<'a> {
     /// [`Event::Delete`] if it has ended. Does nothing for an empty collection whose key is absent.
     ///
     /// # Errors
-    /// The view lacks the key, the call only reads, or the changes are too large.
+    /// The view lacks the key, or the call only reads.
     pub fn save(&mut self, collection: Collection<'_>, events: &[Event]) -> Result<(), Stop> {
         self.check_may_write()?;
         self.save_expired(collection, events)
@@ -202,7 +236,7 @@ impl<'a> View<'a> {
     /// not reply that they are absent before their removal is published (R13).
     ///
     /// # Errors
-    /// The view lacks the key, or the changes are too large.
+    /// The view lacks the key.
     pub fn save_expired(&mut self, collection: Collection<'_>, events: &[Event]) -> Result<(), Stop> {
         let (key, has_ended) = (collection.key().clone(), collection.has_ended());
         let is_new = self.get(&key)?.is_none();
@@ -212,12 +246,7 @@ impl<'a> View<'a> {
         let of_key = Flaw::TreeIdOfKey.is_planted().then(|| xxh3_128_with_seed(&key, 0));
         let mut writes = collection.finish(|| of_key.unwrap_or_else(|| self.ids.draw()));
         let head = writes.pop().and_then(|(_, head)| head);
-        let bytes = |entry: &Option<NewEntry>| entry.as_ref().map_or(0, |entry| entry.value.len());
-        if writes.iter().map(|(_, entry)| bytes(entry)).sum::<usize>() as u64
-            > shrunk(PAGES_WRITTEN_BYTES_MAX)
-        {
-            return Err(Stop::too_large());
-        }
+
         self.pages.written.borrow_mut().extend(writes);
         let (new, ended) = (is_new.then_some(&Event::New), has_ended.then_some(&Event::Delete));
         new.into_iter().chain(events).chain(ended).for_each(|event| self.notify(&key, *event));

@@ -145,6 +145,7 @@ impl Node {
         });
         plane.set_functions(caskade_commands::function);
         plane.repeat_writes(parts.settings.repeat_writes);
+        plane.limit_replies(parts.settings.client_buffer_bytes);
         plane.notifications().select(parts.settings.notify_keyspace_events);
         plane.look_back().begin_by(from_settings::history_limits(&parts.settings));
         let context = Context {

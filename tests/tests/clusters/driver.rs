@@ -52,35 +52,41 @@ fn joined(count: usize, between: &str, text: impl Fn(usize) -> String) -> String
 #[test]
 fn refusal_that_redis_would_not_make_aborts_the_whole_transaction() {
     with_nodes(2, |wires| {
-        let push = format!("RPUSH k{}", " e".repeat(10_000));
-        (0..110).try_for_each(|_| ask(&mut wires[0], &push).map(drop))?;
+        ask(&mut wires[0], &format!("RPUSH k {}", joined(20_000, " ", |n| n.to_string())))?;
         let large = "m".repeat(1 << 20);
-        (0..17).try_for_each(|n| ask(&mut wires[0], &format!("SADD {{k}}s {n}{large}")).map(drop))?;
+        (0..65).try_for_each(|n| ask(&mut wires[0], &format!("SADD {{k}}s {n}{large}")).map(drop))?;
         let without_memory = eval("redis.call('DEL', 'k') return #string.rep('x', 2e8)");
+        talk(&mut wires[0], &[("SADD {k}one m", "1")])?;
+        let too_many = "SRANDMEMBER {k}one -20000000";
         let refused = [
-            "LRANGE k 0 -1",
-            "DUMP k",
+            too_many,
             "SETRANGE {k}v 67108864 x",
             "SETBIT {k}v 536870912 1",
             &eval("redis.pcall('SETRANGE', 'v', 67108864, 'x')"),
-            "ZUNIONSTORE {k}z 1 {k}s",
-            "SORT k BY none GET w*",
             "MIGRATE 127.0.0.1 0 k 0 10",
             &format!("SELECT 1; SET {} v; SELECT 0", "n".repeat(65_535)),
-            &eval("return redis.pcall('LRANGE', 'k', 0, -1)"),
-            &eval("redis.pcall('DUMP', 'k') return 1"),
+            &eval("return redis.pcall('SRANDMEMBER', '{k}one', -2e7)"),
             &without_memory,
         ];
+        // These take seconds to reach their limits.
+        let sort = format!("SORT k BY none {}", joined(53, " ", |n| format!("GET w{n}:*")));
+        for line in [&sort, "DUMP {k}s", &eval("redis.pcall('DUMP', '{k}s') return 1")] {
+            let reply = exec(&mut wires[0], &format!("{line}; DEL k other"))?;
+            ensure!(
+                reply.starts_with("ERR ") && ask(&mut wires[0], "LLEN k")? == "20000",
+                "{line}: {reply:.200}"
+            );
+        }
         for wire in wires {
             for line in refused {
                 for rest in ["DEL k", "DEL k other", "FLUSHALL", "CLIENT SETNAME ran"] {
                     let reply = exec(wire, &format!("{line}; {rest}"))?;
                     let after = pipeline(wire, ["LLEN k", "CLIENT GETNAME"])?;
-                    let is_aborted = reply.starts_with("ERR ") && after == ["1100000", "null"];
+                    let is_aborted = reply.starts_with("ERR ") && after == ["20000", "null"];
                     ensure!(is_aborted, "{line:.80}; {rest}: {reply:.200}, then {after:?}");
                 }
             }
-            talk(wire, &[(&without_memory, "ERR *"), ("LLEN k", "1100000")])?;
+            talk(wire, &[(&without_memory, "ERR *"), ("LLEN k", "20000")])?;
             talk(
                 wire,
                 &[
@@ -91,10 +97,10 @@ fn refusal_that_redis_would_not_make_aborts_the_whole_transaction() {
             // The errors of Redis stop nothing, and neither does a refusal in a pipeline.
             ensure!(
                 exec(wire, "INCR k; SETRANGE v 536870912 x; EVAL ( 0; EVALSHA 0 0; RPUSH k e")?
-                    .ends_with(" 1100001")
+                    .ends_with(" 20001")
             );
-            let replies = pipeline(wire, ["RPUSH k e", "RPOP k", "LRANGE k 0 -1", "RPOP k", "LLEN k"])?;
-            ensure!(replies[2].starts_with("ERR ") && replies[4] == "1100000", "{replies:?}");
+            let replies = pipeline(wire, ["RPUSH k e", "RPOP k", too_many, "RPOP k", "LLEN k"])?;
+            ensure!(replies[2].starts_with("ERR ") && replies[4] == "20000", "{replies:?}");
         }
         Ok(())
     });
@@ -103,7 +109,7 @@ fn refusal_that_redis_would_not_make_aborts_the_whole_transaction() {
 #[test]
 fn transaction_whose_writes_or_reply_fit_no_message_is_refused_before_its_commit() {
     with_nodes(2, |wires| {
-        let large = eval("for i = 1, 2 do redis.call('SETRANGE', '{x}' .. i, 35e6, 'x') end");
+        let large = eval("for i = 1, 2 do redis.call('SET', '{x}' .. i, string.rep('x', 35e6)) end");
         for (wire, (one, other)) in wires.iter_mut().zip([("a", "b"), ("b", "a")]) {
             talk(wire, &[("SETRANGE {x}0 35000000 x", "35000001")])?;
             let reply = exec(wire, "GET {x}0; GET {x}0; DEL {x}0")?;
@@ -115,8 +121,8 @@ fn transaction_whose_writes_or_reply_fit_no_message_is_refused_before_its_commit
             ensure!(is_whole, "{reply:.200}");
             talk(wire, &[(&large, "ERR *"), ("EXISTS {x}1 {x}2", "0")])?;
             // The value exceeds a journal, whichever partition comes first.
-            let reply = exec(wire, &format!("SET {one} 1; SETRANGE {other} 17000000 x"))?;
-            ensure!(reply == "OK 17000001", "{reply}");
+            let reply = exec(wire, &format!("SET {one} 1; SET {other} {}", "x".repeat(17_000_000)))?;
+            ensure!(reply == "OK OK", "{reply}");
         }
         Ok(())
     });

@@ -148,8 +148,8 @@ async fn large_copies_are_staged(client: &mut Client) -> Result<()> {
     for text in ["MULTI", "COPY i j", "DEL i"] {
         ask::<()>(client, text).await?;
     }
-    let answer = ask::<Value>(client, "EXEC").await;
-    ensure!(answer.as_ref().is_err_and(|error| format!("{error:#}").contains("alone")), "{answer:?}");
+    ensure!(ask::<Vec<u64>>(client, "EXEC").await? == [1, 1]);
+    ensure!(ask::<Vec<String>>(client, "LRANGE j 0 -1").await? == all);
     ensure!(ask::<u64>(client, "DEL {h}a i j").await? == 2);
     space_returns(client, "{h}", 0).await?;
     space_returns(client, "i", 0).await

@@ -9,7 +9,7 @@ use caskade_tests::conformance::wire::{Wire, encoded};
 use caskade_tests::{Builder, eventually, with_cluster};
 
 const LIMIT: Duration = Duration::from_secs(120);
-/// More pattern keys than one transaction may have.
+/// Elements for which 16 patterns name more keys than one transaction may have.
 const MANY: usize = 66_000;
 
 fn shown(reply: &Reply) -> String {
@@ -78,14 +78,18 @@ fn few_keys(wire: &mut Wire) -> Result<()> {
 
 fn many_keys(wire: &mut Wire) -> Result<()> {
     let numbers: Vec<_> = (0..MANY).map(|number| number.to_string()).collect();
+    let absent: Vec<_> = (0..15).map(|number| format!("GET {number}:*")).collect();
     let weights: Vec<_> = (0..MANY).map(|number| format!("n{number} -{number}")).collect();
     check(
         wire,
         &[
             (&format!("SADD many {}; MSET {}", numbers.join(" "), weights.join(" ")), "OK"),
-            ("SORT many BY n* LIMIT 1 2 GET # GET n*", "[65998 -65998 65997 -65997]"),
+            (
+                &format!("SORT many BY n* LIMIT 1 1 GET # GET n* {}", absent.join(" ")),
+                "[65998 -65998 nil nil ",
+            ),
             ("SORT many BY n* STORE out; LRANGE out -2 -1", "[1 0]"),
-            ("MULTI; SORT many BY n*; EXEC", "-ERR the patterns of SORT name more than"),
+            ("MULTI; SORT many BY n*; EXEC", "[[65999 65998 "),
             ("MULTI; SORT many LIMIT 5 1500 GET n*; EXEC", "[[-5 -6 "),
             ("MULTI; SORT many LIMIT 7 1 GET n*; EXEC", "[[-7]]"),
         ],

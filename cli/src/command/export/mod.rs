@@ -326,8 +326,12 @@ fn write(
     add(first)?;
     let (pages, mut lacks_pages) = (StoredPages(&keys.store), false);
     let is_whole = keys.each("write", |database, stored| {
-        let record = Record { key: name_of(&stored.key), ..stored.clone() };
-        if !caskade_kv::is_head(stored.user_flags) {
+        // The head of a string that lacks a page is no collection either.
+        let record = Record {
+            key: name_of(&stored.key),
+            ..collections::whole(stored, &pages).unwrap_or_else(|_| stored.clone())
+        };
+        if !caskade_kv::is_head(record.user_flags) {
             return encoder.string(database, &record, &mut add);
         }
         let collection = collections::open(stored, &pages);

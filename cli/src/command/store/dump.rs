@@ -60,7 +60,9 @@ fn record(dumped: &DumpedRecord) -> Value {
 
 /// Returns what a record is, unless it is a string of stored database 0 or a journal.
 fn meaning(record: &Record) -> Option<Value> {
-    let head = Kind::of(record.user_flags).map(Kind::name);
+    let head = Kind::of(record.user_flags)
+        .map(Kind::name)
+        .or(caskade_kv::paged::is_paged(record.user_flags).then_some("string"));
     if let Some((database, _, name)) = client_key(&record.key) {
         let meaning = || json!({ "stored_database": database, "key": json_bytes(name), "head_of": head });
         return (database != 0 || head.is_some()).then(meaning);

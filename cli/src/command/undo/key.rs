@@ -13,6 +13,7 @@ use caskade_engine::Record;
 use caskade_engine::options::Budget;
 use caskade_engine::slots::{partition_of, slot_of};
 use caskade_kv::collection::{Kind, name_of};
+use caskade_kv::paged;
 use serde_json::json;
 
 use super::collections;
@@ -232,7 +233,10 @@ async fn write_again(
         (_, Some((kind, len))) => {
             format!("restored version {version}: a {} of {} elements", kind.name(), count(len))
         }
-        (Some(value), None) => format!("restored version {version}: {} bytes", count(value.len() as u64)),
+        (Some(value), None) => {
+            let len = if paged::is_paged(record.user_flags) { paged::len(value) } else { value.len() as u64 };
+            format!("restored version {version}: {} bytes", count(len))
+        }
         (None, None) => "deleted: the key was absent".to_owned(),
     };
     let restored = record.value.is_some().then_some(record.version);

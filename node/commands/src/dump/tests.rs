@@ -182,10 +182,8 @@ fn collection_beyond_the_limit_is_refused_with_advice() {
         (0..count).for_each(|_| put_string(&mut value, &vec![b'x'; len]));
         payload::seal(value, 6)
     };
-    for payload in [list(DUMPED_ELEMENTS_MAX + 1, 0), list(9, 1 << 20)] {
-        assert!(restore(&mut store, "k 0", &payload).contains("caskctl import"));
-    }
-    assert_eq!(restore(&mut store, "k 0", &list(7, 1 << 20)), "OK");
+    assert!(restore(&mut store, "k 0", &list(ELEMENTS_MAX + 1, 0)).contains("caskctl import"));
+    assert_eq!(restore(&mut store, "k 0", &list(63, 1 << 20)), "OK");
     store.run(&format!("RPUSH k {}", "x".repeat(1 << 20)));
     assert!(store.show("DUMP k").contains("caskctl export"));
 }

@@ -226,5 +226,5 @@ pub(super) fn search(args: &[Bytes], view: &mut View<'_>, form: Form) -> Result<
     let scored = |found: Found| {
         (found.member, if query.stores_distance { found.distance_m / unit_m } else { found.score })
     };
-    store(view, destination, &found.map(scored).collect::<Vec<_>>(), event)
+    store(view, destination, found.map(scored).collect(), event)
 }

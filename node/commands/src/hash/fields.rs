@@ -4,6 +4,7 @@
 //! tree 0   map of names to values
 //! tree 1   map of names to deadlines      only of the fields that expire
 //! tree 2   deadline 8 | name              sorted
+//! tree 3   the [order](super::order)
 //! ```
 //!
 //! A field never expires by the clock alone (R13). A write raises a time in the head, which makes all fields
@@ -15,6 +16,7 @@ use bytes::Bytes;
 use caskade_kv::collection::{Collection, Element, Item, Kind};
 use caskade_kv::{Event, Flaw, Reply, Stop, View};
 
+use super::order;
 use crate::arguments::{arg, ok};
 use crate::elements::{Elements, unfitting};
 
@@ -86,8 +88,9 @@ pub(super) fn put(hash: &mut Collection<'_>, name: &[u8], value: &[u8]) -> Resul
     let was_dead = is_dead(hash, name)?;
     if was_dead {
         persist(hash, name)?;
+        order::remove(hash, name)?;
     }
-    Ok(hash.trees[VALUES].map_insert(name, value)?.is_none() || was_dead)
+    order::insert(hash, name, value)
 }
 
 /// Removes a live field, and returns its value.
@@ -96,7 +99,7 @@ pub(super) fn remove(hash: &mut Collection<'_>, name: &[u8]) -> Result<Option<By
         return Ok(None);
     }
     persist(hash, name)?;
-    hash.trees[VALUES].map_remove(name)
+    order::remove(hash, name)
 }
 
 /// Removes the deadline of a field, and returns whether it had one.
@@ -162,13 +165,11 @@ fn reap(hash: &mut Collection<'_>, now_ms: u64, removed_max: u64) -> Result<(), 
     }
     end_if_empty(hash)?;
     let count = hash.numbers[DEAD].min(removed_max);
-    let [values, deadlines, by_deadline, ..] = &mut hash.trees;
-    for item in by_deadline.range(0..count) {
-        let key = item?.key;
+    for Item { key, .. } in hash.trees[BY_DEADLINE].range(0..count).collect::<Result<Vec<_>, _>>()? {
         let name = key.get(size_of::<u64>()..).ok_or(Stop::Damaged)?;
-        values.map_remove(name)?.and(deadlines.map_remove(name)?).ok_or(Stop::Damaged)?;
+        order::remove(hash, name)?.and(hash.trees[DEADLINES].map_remove(name)?).ok_or(Stop::Damaged)?;
     }
-    by_deadline.remove_range(0..count)?;
+    hash.trees[BY_DEADLINE].remove_range(0..count)?;
     hash.numbers[DEAD] -= count;
     settle(hash);
     Ok(())
@@ -224,7 +225,7 @@ pub(crate) fn elements<'c>(hash: &'c Collection<'_>) -> Elements<'c> {
     let element = |Item { key: name, value }| {
         Ok(Element::Field { expiry_ms: deadline(hash, &name)?.unwrap_or(0), name, value })
     };
-    Box::new(live(hash, hash.trees[VALUES].map_iter()).map(move |item| item.and_then(element)))
+    Box::new(live(hash, order::items(hash)).map(move |item| item.and_then(element)))
 }
 
 /// Adds a field to a hash that is being built, and rejects one that it has. `expiry_ms`: 0 for none.

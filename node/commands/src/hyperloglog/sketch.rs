@@ -125,10 +125,16 @@ impl Sketch {
     /// Raises each of the registers to the one of this sketch.
     pub(super) fn merge_into(&self, mut registers: &mut [u8]) -> Result<(), Stop> {
         if self.is_dense() {
-            for ([a, b, c], ranks) in self.0[HEADER_LEN..].as_chunks().0.iter().zip(registers.chunks_mut(4)) {
-                let bits = u32::from_le_bytes([*a, *b, *c, 0]);
-                (0..).zip(ranks).for_each(|(n, rank)| *rank = (*rank).max((bits >> (6 * n)) as u8 & 0x3f));
+            // Unpacked apart from the comparison, so that the compiler can use vector instructions for that.
+            let mut own = [0; REGISTERS];
+            for ([a, b, c, d, e, f], ranks) in
+                self.0[HEADER_LEN..].as_chunks().0.iter().zip(own.as_chunks_mut().0)
+            {
+                let bits = u64::from_le_bytes([*a, *b, *c, 0, *d, *e, *f, 0]);
+                let bits = bits & 0x0000_0fff_0000_0fff | bits << 4 & 0x0fff_0000_0fff_0000;
+                *ranks = (bits & 0x003f_003f_003f_003f | bits << 2 & 0x3f00_3f00_3f00_3f00).to_le_bytes();
             }
+            registers.iter_mut().zip(&own).for_each(|(rank, own)| *rank = (*rank).max(*own));
             return Ok(());
         }
         for run in self.runs() {

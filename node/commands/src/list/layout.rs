@@ -11,7 +11,7 @@ use bytes::Bytes;
 use caskade_kv::collection::{Collection, Tree};
 use caskade_kv::{Event, Stop, View};
 
-const BODY: usize = 1;
+pub(crate) const BODY: usize = 1;
 /// Bytes that a tree stores with a short element.
 const OVERHEAD_BYTES: u64 = 2;
 

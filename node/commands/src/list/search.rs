@@ -6,7 +6,7 @@ use caskade_kv::{Event, Reply, Stop, View};
 use super::layout::{End, List, range};
 use super::open;
 use crate::arguments::{arg, check_count, is, number, syntax_error};
-use crate::counts::{at_least, check_bytes, signed};
+use crate::counts::{at_least, signed};
 
 /// A search for the occurrences of an element.
 struct Search {
@@ -23,10 +23,11 @@ impl Search {
     const FIRST: Self = Self { from: End::Left, skipped: 0, count: 1, compared: 0 };
 
     /// Returns the ranks of the occurrences, in the order in which they are met.
-    fn ranks(&self, list: &List<'_>, wanted: &Bytes) -> Result<Vec<u64>, Stop> {
-        if (self.count, self.compared) == (0, 0) {
-            check_bytes(list.collection.bytes())?;
-        }
+    fn ranks(&self, view: &View<'_>, list: &List<'_>, wanted: &Bytes) -> Result<Vec<u64>, Stop> {
+        view.search(|| self.walk(list, wanted))
+    }
+
+    fn walk(&self, list: &List<'_>, wanted: &Bytes) -> Result<Vec<u64>, Stop> {
         let ranks = self.from.ranks(if self.compared == 0 { u64::MAX } else { self.compared }, list.len());
         let (mut found, mut seen) = (Vec::new(), 0);
         for (rank, value) in self.from.walk(ranks.clone()).zip(self.from.walk(range(&list.collection, ranks)))
@@ -73,7 +74,7 @@ pub(super) fn lpos(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
             _ => return Err(syntax_error()),
         }
     }
-    let ranks = open(view, arg(args, 1))?.map(|list| search.ranks(&list, arg(args, 2))).transpose()?;
+    let ranks = open(view, arg(args, 1))?.map(|list| search.ranks(view, &list, arg(args, 2))).transpose()?;
     let mut ranks = ranks.into_iter().flatten().map(number);
     Ok(if has_count { Reply::Array(ranks.collect()) } else { ranks.next().unwrap_or(Reply::Null) })
 }
@@ -82,7 +83,7 @@ pub(super) fn lrem(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
     let count = signed(arg(args, 2))?;
     let Some(mut list) = open(view, arg(args, 1))? else { return Ok(number(0)) };
     let search = Search { from: end_of(count), count: count.unsigned_abs(), ..Search::FIRST };
-    let mut ranks = search.ranks(&list, arg(args, 3))?;
+    let mut ranks = search.ranks(view, &list, arg(args, 3))?;
     ranks.sort_unstable();
     // From the right, so that the other ranks stay valid.
     for run in ranks.chunk_by(|rank, next| rank + 1 == *next).rev() {
@@ -101,7 +102,9 @@ pub(super) fn linsert(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop
         return Err(syntax_error());
     }
     let Some(mut list) = open(view, arg(args, 1))? else { return Ok(number(0)) };
-    let Some(pivot) = Search::FIRST.ranks(&list, arg(args, 3))?.pop() else { return Ok(Reply::Integer(-1)) };
+    let Some(pivot) = Search::FIRST.ranks(view, &list, arg(args, 3))?.pop() else {
+        return Ok(Reply::Integer(-1));
+    };
     list.insert(pivot + u64::from(is_after), arg(args, 4))?;
     let len = list.len();
     list.save(view, &[Event::LInsert])?;

@@ -1,12 +1,11 @@
 //! Intersections, unions and differences of sets.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use caskade_kv::collection::{Collection, Kind};
 use caskade_kv::{Event, Reply, Stop, View};
+use indexmap::IndexSet;
 
-use super::{bulks, has, insert, members, ordered};
+use super::{bulks, has, members, ordered};
 use crate::arguments::{arg, check_count, is, number, syntax_error};
 use crate::counts::{NO_KEYS, at_least, check_bytes, check_whole};
 
@@ -55,7 +54,7 @@ fn evaluate(view: &View<'_>, keys: &[Bytes], operation: Operation) -> Result<Vec
     if operation == Operation::Union {
         sets.iter().try_for_each(|set| check_whole(&set.trees[0]))?;
         check_bytes(sets.iter().map(Collection::bytes).sum())?;
-        let mut seen = BTreeSet::new();
+        let mut seen = IndexSet::new();
         let is_new = |member: &Result<Bytes, Stop>| member.clone().map_or(true, |member| seen.insert(member));
         sets.iter().flat_map(members).filter(is_new).try_for_each(add)?;
         return Ok(ordered(result));
@@ -85,7 +84,8 @@ pub(super) fn store(
 ) -> Result<Reply, Stop> {
     let result = evaluate(view, args.get(2..).unwrap_or_default(), operation)?;
     let mut set = view.create(arg(args, 1), Kind::Set);
-    result.iter().try_for_each(|member| insert(&mut set, member).map(drop))?;
+    let result = Vec::from_iter(result.into_iter().map(|member| (member, [0; 0])));
+    set.trees[0].map_fill(&result)?;
     view.save(set, (!result.is_empty()).then_some(event).as_slice())?;
     Ok(number(result.len() as u64))
 }

@@ -183,20 +183,31 @@ impl Request {
 
     fn sort(&self, elements: Vec<Bytes>, by: &Pattern, values: &Values) -> Result<Vec<Bytes>, Stop> {
         let mut weighted = Vec::with_capacity(elements.len());
-        for element in elements {
-            let weight = by.value(&element, values);
+        for (place, element) in elements.iter().enumerate() {
+            let weight = if let Pattern::Element = by {
+                Some(element)
+            } else {
+                by.lookup(element).and_then(|it| values.get(&it))
+            };
+            let weight = weight.map(|text| &text[..]);
             // Equal numbers are in the order of their elements, and equal texts keep their order.
             weighted.push(match self.is_alphabetic || self.keeps_order {
-                true => (0.0, weight, element),
-                false => (weight.as_deref().map_or(Ok(0.0), number)?, Some(element.clone()), element),
+                true => (0.0, weight, place),
+                false => (weight.map_or(Ok(0.0), number)?, Some(&element[..]), place),
             });
         }
-        weighted.sort_by(|(x, a, _), (y, b, _)| {
+        let compare = |(x, a, first): &(f64, Option<&[u8]>, usize),
+                       (y, b, second): &(f64, Option<&[u8]>, usize)| {
             let order = x.total_cmp(y).then_with(|| a.cmp(b));
-            if self.is_descending { order.reverse() } else { order }
-        });
+            if self.is_descending { order.reverse() } else { order }.then(first.cmp(second))
+        };
         let window = self.window(weighted.len() as u64);
-        Ok(weighted.drain(window.start as usize..window.end as usize).map(|(.., element)| element).collect())
+        if (window.end as usize) < weighted.len() {
+            weighted.select_nth_unstable_by(window.end as usize, compare);
+            weighted.truncate(window.end as usize);
+        }
+        weighted.sort_unstable_by(compare);
+        Ok(weighted[window.start as usize..].iter().map(|(.., place)| elements[*place].clone()).collect())
     }
 
     /// Returns the result for the sorted elements; `None` where GET has found nothing.

@@ -1,15 +1,14 @@
 //! Unions, intersections and differences of sorted sets and sets. The members of a set have the score 1.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use caskade_kv::collection::{Collection, Kind};
 use caskade_kv::{Event, PAGES_READ_BYTES_MAX, Reply, Stop, View};
+use indexmap::IndexMap;
 
 use super::change::store;
-use super::members::{Scored, SortedSet, listed};
+use super::members::{Scored, SortedSet, listed, sort};
 use crate::arguments::{arg, check_count, integer, is, number, syntax_error};
-use crate::counts::at_least;
+use crate::counts::{SORT_WEIGHT, at_least};
 use crate::double;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -156,6 +155,9 @@ pub(super) fn combine(
     if options.limit.is_none() && walked.map(|(input, _)| input.bytes()).sum::<u64>() > PAGES_READ_BYTES_MAX {
         return Err(Stop::too_large());
     }
+    if operation == Operation::Union {
+        view.announce(inputs.iter().map(|(input, _)| input.len()).sum::<u64>().saturating_mul(SORT_WEIGHT))?;
+    }
     let (result, event) = match operation {
         Operation::Union => (union(&inputs, options.aggregate)?, Event::ZUnionStore),
         Operation::Intersection => (intersection(&inputs, options.aggregate), Event::ZInterStore),
@@ -170,16 +172,16 @@ pub(super) fn combine(
         members.push(member?);
         check_count(members.len() as u64)?;
     }
-    members.sort_unstable_by(|(a, x), (b, y)| (x + 0.0).total_cmp(&(y + 0.0)).then_with(|| a.cmp(b)));
+    sort(&mut members);
     match output {
-        Output::Store => store(view, arg(args, 1), &members, event),
+        Output::Store => store(view, arg(args, 1), members, event),
         _ => Ok(listed(members, options.with_scores)),
     }
 }
 
 fn union(inputs: &[Weighted<'_>], aggregate: fn(f64, f64) -> f64) -> Result<Members<'static>, Stop> {
     inputs.iter().try_for_each(|(input, _)| check_count(input.len()))?;
-    let mut scores = BTreeMap::new();
+    let mut scores = IndexMap::with_capacity(inputs.last().map_or(0, |(input, _)| input.len() as usize));
     for (input, weight) in inputs {
         for scored in input.members() {
             let (member, score) = scored?;

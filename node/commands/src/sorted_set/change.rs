@@ -2,15 +2,12 @@
 
 use bytes::Bytes;
 use caskade_kv::collection::name_of;
-use caskade_kv::{Event, PAGES_READ_BYTES_MAX, Reply, Stop, View};
+use caskade_kv::{Event, Reply, Stop, View};
 
 use super::members::{Order, Scored, SortedSet, listed};
 use crate::arguments::{arg, is, number, syntax_error};
 use crate::counts::{NO_KEYS, NOT_POSITIVE, at_least};
 use crate::double;
-
-/// Upper bound of the bytes of the members and scores of a stored result. Each is in two trees.
-const RESULT_BYTES_MAX: u64 = PAGES_READ_BYTES_MAX / 4;
 
 /// The options of ZADD.
 #[derive(Clone, Copy, Debug, Default)]
@@ -109,21 +106,16 @@ pub(crate) fn add_all(
 pub(crate) fn store(
     view: &mut View<'_>,
     key: &Bytes,
-    members: &[Scored],
+    members: Vec<Scored>,
     event: Event,
 ) -> Result<Reply, Stop> {
-    let bytes = members.iter().map(|(member, score)| (member.len() + size_of_val(score)) as u64);
-    if members.len() > 1 && bytes.sum::<u64>() > RESULT_BYTES_MAX {
-        return Err(Stop::too_large());
-    }
-    if !members.is_empty() {
-        let mut set = SortedSet::create(view, key);
-        members.iter().try_for_each(|(member, score)| set.set(member, None, *score))?;
-        set.save(view, event)?;
+    let len = members.len() as u64;
+    if len > 0 {
+        SortedSet::of(view, key, members)?.save(view, event)?;
     } else if view.remove(key)? {
         view.notify(key, Event::Delete);
     }
-    Ok(number(members.len() as u64))
+    Ok(number(len))
 }
 
 pub(super) fn zrem(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use caskade_kv::collection::{Collection, Element, Item, Kind, Tree};
 use caskade_kv::{Event, PAGES_READ_BYTES_MAX, Reply, Stop, View};
 
-use crate::arguments::check_count;
+use crate::counts::check_part;
 use crate::elements::{Elements, unfitting};
 use crate::{double, scan};
 
@@ -61,6 +61,11 @@ fn ordinal(score: f64) -> u64 {
     if bits & SIGN == 0 { bits | SIGN } else { !bits }
 }
 
+/// Puts members into the order of a set.
+pub(super) fn sort(members: &mut [Scored]) {
+    members.sort_unstable_by(|(a, x), (b, y)| ordinal(*x).cmp(&ordinal(*y)).then_with(|| a.cmp(b)));
+}
+
 fn score_in(bytes: &[u8]) -> Result<f64, Stop> {
     let ordinal = u64::from_be_bytes(*bytes.first_chunk().ok_or(Stop::Damaged)?);
     Ok(f64::from_bits(if ordinal & SIGN == 0 { !ordinal } else { ordinal & !SIGN }))
@@ -81,13 +86,7 @@ fn score_of(set: &Collection<'_>, member: &[u8]) -> Result<Option<f64>, Stop> {
     if !set.trees[INDEX].is_empty() {
         return set.trees[INDEX].map_get(member)?.map(|bytes| score_in(&bytes)).transpose();
     }
-    for item in set.trees[ORDER].iter() {
-        let key = item?.key;
-        if key.get(SCORE_LEN..) == Some(member) {
-            return score_in(&key).map(Some);
-        }
-    }
-    Ok(None)
+    set.trees[ORDER].inline_keys().find(|key| key.get(SCORE_LEN..) == Some(member)).map(score_in).transpose()
 }
 
 fn insert(set: &mut Collection<'_>, member: &[u8], score: f64) -> Result<(), Stop> {
@@ -105,11 +104,9 @@ fn fit_index(set: &mut Collection<'_>) -> Result<(), Stop> {
         return index.remove_range(0..u64::MAX);
     }
     if index.is_empty() {
-        for item in order.iter() {
-            let key = item?.key;
-            let (score, member) = key.split_at_checked(SCORE_LEN).ok_or(Stop::Damaged)?;
-            index.map_insert(member, score)?;
-        }
+        let item = |item| scored(item).map(|(member, score)| (member, ordinal(score).to_be_bytes()));
+        order.announce(order.len())?;
+        index.map_fill(&order.iter().map(item).collect::<Result<Vec<_>, _>>()?)?;
     }
     Ok(())
 }
@@ -147,9 +144,16 @@ impl<'a> SortedSet<'a> {
         view.open_or_create(key, Kind::SortedSet).map(Self)
     }
 
-    /// Returns an empty set that replaces whatever the key has.
-    pub(super) fn create(view: &View<'a>, key: &Bytes) -> Self {
-        Self(view.create(key, Kind::SortedSet))
+    /// Returns a set of distinct members that replaces whatever the key has.
+    pub(super) fn of(view: &View<'a>, key: &Bytes, mut members: Vec<Scored>) -> Result<Self, Stop> {
+        let mut set = view.create(key, Kind::SortedSet);
+        sort(&mut members);
+        set.trees[ORDER].fill(members.iter().map(|(member, score)| (order_key(*score, member), [0; 0])))?;
+        if !set.trees[ORDER].is_inline() {
+            let items = members.into_iter().map(|(member, score)| (member, ordinal(score).to_be_bytes()));
+            set.trees[INDEX].map_fill(&Vec::from_iter(items))?;
+        }
+        Ok(Self(set))
     }
 
     pub(super) fn save(self, view: &mut View<'_>, event: Event) -> Result<(), Stop> {
@@ -206,10 +210,7 @@ impl<'a> SortedSet<'a> {
 
     /// Returns the members of a range of existing ranks, unless they are more than one command may return.
     pub(super) fn read(&self, ranks: Range<u64>, order: Order) -> Result<Vec<Scored>, Stop> {
-        check_count(ranks.end - ranks.start)?;
-        if ranks == (0..self.len()) && self.bytes() > PAGES_READ_BYTES_MAX && !self.order().is_inline() {
-            return Err(Stop::too_large());
-        }
+        check_part(self.order(), ranks.end - ranks.start)?;
         match order {
             Order::Ascending => self.range(ranks).collect(),
             Order::Descending => self.range(ranks).rev().collect(),
@@ -259,7 +260,7 @@ impl<'a> SortedSet<'a> {
             [event, Event::Delete].into_iter().for_each(|event| view.notify(&key, event));
             return Ok(());
         }
-        check_count(removed.min(kept))?;
+        check_part(self.order(), removed.min(kept))?;
         let [order, index, ..] = &mut self.0.trees;
         if kept < removed {
             index.remove_range(0..u64::MAX)?;

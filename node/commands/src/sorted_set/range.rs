@@ -166,7 +166,7 @@ pub(super) fn range(args: &[Bytes], view: &mut View<'_>, fixed: Option<(By, Orde
 pub(super) fn range_store(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
     let options = Options::read(args.get(5..).unwrap_or_default(), None, true)?;
     let members = options.select(args.get(2..).unwrap_or_default(), view)?;
-    store(view, arg(args, 1), &members, Event::ZRangeStore)
+    store(view, arg(args, 1), members, Event::ZRangeStore)
 }
 
 pub(super) fn count(args: &[Bytes], view: &mut View<'_>, by: By) -> Result<Reply, Stop> {

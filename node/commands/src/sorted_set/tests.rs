@@ -175,5 +175,5 @@ fn a_change_of_a_large_set_writes_few_pages() {
         assert!((1..32 << 10).contains(&store.written_bytes), "{command}: {}", store.written_bytes);
     }
     assert_eq!(store.show("zrange z 0 -1"), "[member:1 member:2 member:3]");
-    assert!(store.show("zrandmember z -2000000").contains("too many elements"));
+    assert!(store.show("zrandmember z -20000000").contains("too many elements"));
 }

@@ -188,7 +188,9 @@ pub(super) trait Stream<'a> {
 
     /// Returns the replies for the entries of a range of ranks.
     fn entries(&self, ranks: Range<u64>) -> Result<Vec<Reply>, Stop> {
-        check_count(ranks.end.saturating_sub(ranks.start))?;
+        // The reply has at least an id, a name and a value for each.
+        let texts = 3 * ranks.end.saturating_sub(ranks.start);
+        check_count(texts).and_then(|()| self.parts().trees[ENTRIES].announce(texts))?;
         let reply = |item: Item| entry_reply(Id::in_key(&item.key)?, Some(&item.value));
         self.parts().trees[ENTRIES].range(ranks).map(|item| reply(item?)).collect()
     }

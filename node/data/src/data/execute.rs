@@ -100,6 +100,10 @@ impl Surroundings for Here<'_> {
         self.shared.pause.is_announced(now_ms)
     }
 
+    fn uses_protocol_3(&self) -> bool {
+        self.shared.view.load().state.uses_protocol_3()
+    }
+
     #[inline]
     fn gate(&self) -> Option<&dyn partition::Gate> {
         self.shared.allowances.gate()

@@ -132,6 +132,12 @@ impl Plane {
         self.walker.settle(&self.cells.serving()).await
     }
 
+    /// Sets the upper bound of the memory for the replies of one transaction.
+    #[doc(hidden)]
+    pub fn limit_replies(&self, bytes_max: u64) {
+        self.router.reply_bytes_max.store(bytes_max, std::sync::atomic::Ordering::Relaxed);
+    }
+
     /// Sets whether forwarded writes of strings get a receipt, so that they can be repeated.
     #[doc(hidden)]
     pub fn repeat_writes(&self, repeats: bool) {

@@ -19,7 +19,7 @@ use super::transaction::RECORDS_MAX;
 use super::version::{SEQUENCE_MAX, version};
 use crate::kv::{
     Action, At, Condition, Effect, Entry, Event, EventClasses, ExpiryPolicy, Failure, Functions, KeyEvent,
-    Operation, Outcome, Stamped, evaluate, events,
+    Operation, Outcome, Stamped, Step, Transaction, evaluate, events, paged,
 };
 use crate::mutation::{Mutation, planted};
 
@@ -54,6 +54,11 @@ pub(crate) trait Surroundings {
 
     /// Returns whether a moment is about to cut the partition, at this reading of the monotonic clock.
     fn expects_moment(&self, _now_ms: u64) -> bool {
+        false
+    }
+
+    /// Returns whether all nodes take on long work, and know strings in pages.
+    fn uses_protocol_3(&self) -> bool {
         false
     }
 
@@ -362,6 +367,11 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             (current, saw_pending) = (entry(pending.clone()), true);
         }
         let expired = is_expired(&current);
+        if paged::needs_pages(action, current.as_ref().filter(|_| !expired), || node.uses_protocol_3()) {
+            let only = Transaction::of(Step::One(Operation { key: key.clone(), action: action.clone() }));
+            let decided = self.decide_transaction(node, now, partition_of(key), &only)?;
+            return Ok(Decided { result: decided.result.and_then(only_outcome), ..decided });
+        }
         let (mut effect, mut result) = match evaluate(action, current.as_ref(), &at) {
             Ok((effect, outcome)) => (effect, Ok(outcome)),
             Err(error) => (Effect::Nothing, Err(Failure::Action(error))),
@@ -490,6 +500,12 @@ pub(crate) fn is_blind(action: &Action) -> bool {
         action,
         Action::Set { expiry: ExpiryPolicy::Clear, condition: Condition::Always, return_old: false, .. }
     )
+}
+
+/// Returns the answer of the only step of a transaction.
+pub(crate) fn only_outcome(outcome: Outcome) -> Result<Outcome, Failure> {
+    let only = if let Outcome::Transaction(Some(mut outcomes)) = outcome { outcomes.pop() } else { None };
+    Ok(only.unwrap_or(Err(crate::kv::ActionError::Impossible))?)
 }
 
 /// Returns the record's entry; `None` for a tombstone.

@@ -273,6 +273,13 @@ impl Locks {
         true
     }
 
+    /// Leaves a transaction to its entry node until this time, because its commit takes long.
+    pub(super) fn postpone(&mut self, id: TransactionId, until_ms: u64) {
+        if let Some(held) = self.held.iter_mut().find(|held| held.id == id) {
+            (held.since_ms, held.looked_ms) = (until_ms, until_ms);
+        }
+    }
+
     /// Returns the transactions whose writes are prepared, or applied and not published. Resets the growing
     /// pause between the attempts to finish them, because a walk waits.
     pub(super) fn await_shares(&mut self) -> Vec<TransactionId> {

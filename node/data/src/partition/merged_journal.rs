@@ -1,7 +1,8 @@
 //! The journal of transactions in a merge by value. Pure.
 //!
 //! A prepared share has only the pages that it changes. On another state of its collection it would leave a
-//! head whose other pages do not fit. So a merge keeps such a share only if its keys are as they were.
+//! head whose other pages do not fit. So a merge keeps such a share only if its keys are as they were. It
+//! keeps no share whose pages were written before it, because it takes pages only with a stored head.
 //!
 //! A vote may be an acknowledged write, and the journals that would prove that may be replaced or not merged
 //! yet. So a vote without pages is merged key by key, like the records of any write of unknown outcome.
@@ -15,6 +16,7 @@ use caskade_engine::spaces::{is_internal, tree_of};
 use super::execute::record;
 use super::locks::{Held, Locks, Stage, is_journal};
 use crate::kv::collection::Head;
+use crate::kv::staging::ends_steps;
 use crate::kv::{Effect, is_head};
 
 fn locks_in(record: &Record) -> Option<Locks> {
@@ -39,6 +41,14 @@ fn keys_if_paged(held: &Held) -> Vec<Bytes> {
 /// Returns the keys that the shares with pages of a journal write; none for any other record.
 pub(crate) fn keys_of_paged_shares(record: &Record) -> Vec<Bytes> {
     locks_in(record).map_or_else(Vec::new, |locks| locks.held.iter().flat_map(keys_if_paged).collect())
+}
+
+/// Returns those of these keys whose shares have had pages written before them.
+pub(crate) fn keys_of_staged_shares(record: &Record) -> Vec<Bytes> {
+    let is_staged =
+        |held: &&Held| held.stage.share().is_some_and(|share| share.writes.iter().any(ends_steps));
+    locks_in(record)
+        .map_or_else(Vec::new, |locks| locks.held.iter().filter(is_staged).flat_map(keys_if_paged).collect())
 }
 
 /// Returns a journal without the shares with pages that write one of these keys, and the keys of those.

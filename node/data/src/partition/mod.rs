@@ -51,11 +51,15 @@ pub(crate) use assignment::Assignment;
 pub(crate) use capacity::{Denial, Evicted, Gate, Victim};
 pub(crate) use cut::Cut;
 pub(crate) use event::{AppendFailure, Appends, Frame, PrimaryEvent, Rejection, ReplicaEvent};
-pub(crate) use execute::{Conditions, Executed, Surroundings, Unknown, Waiter, entry, is_blind, record};
+pub(crate) use execute::{
+    Conditions, Executed, Surroundings, Unknown, Waiter, entry, is_blind, only_outcome, record,
+};
 pub(crate) use follower::{AssignedFollower, Follower, Place};
 pub(crate) use locks::{journal_key, urgency_of};
 pub(crate) use look::{Look, Looks, Seen};
-pub(crate) use merged_journal::{keys_of_paged_shares, take_voted, without_paged_shares};
+pub(crate) use merged_journal::{
+    keys_of_paged_shares, keys_of_staged_shares, take_voted, without_paged_shares,
+};
 pub(crate) use pending::records_bytes;
 pub(crate) use primary::{Phase, Primary};
 pub(crate) use receipts::popped;

@@ -1,5 +1,5 @@
-//! Decides [`PageRequest`]s at the primary: reads of pages, and the writes that build a stage. Pure: no I/O,
-//! no clock.
+//! Decides [`PageRequest`]s at the primary: reads of pages, and the writes that build a stage. Also decides
+//! the writes of shadow pages. Pure: no I/O, no clock.
 //!
 //! Invariants: pages are added only to a stage of the request's key, so no request changes a collection that
 //! a key has. Each addition rewrites the stage's anchor, whose ceiling stays above all its pages. A stage
@@ -13,11 +13,15 @@ use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{Space, TreeId, anchor_key, is_internal, page_key, space_of, tree_of};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::execute::{Conditions, Decided, Stopped, Surroundings, Waiter, reserved};
+use super::execute::{Conditions, Decided, Stopped, Surroundings, Waiter, record, reserved};
 use super::primary::Primary;
 use super::transaction::{OUTCOME_BYTES_MAX, TOO_MUCH, check_write, refused};
+use crate::id::Partition;
 use crate::kv::collection::{Anchor, Head, Paging, Stage, pages_near};
-use crate::kv::{ActionError, Entry, Failure, NewEntry, Outcome, PageRequest, Step, Transaction, is_head};
+use crate::kv::{
+    ActionError, Entry, Failure, NewEntry, Outcome, PageRequest, Share, Step, Transaction, TransactionId,
+    is_head,
+};
 
 /// Upper bound of the bytes of the neighbours of a page that one request reads.
 const NEAR_BYTES_MAX: u64 = 16 << 20;
@@ -73,6 +77,29 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         };
         check_write(&decided.records, now.value_bytes_max)?;
         Ok(decided)
+    }
+
+    /// Decides a write of shadow pages. Their numbers are unused only while the head stays locked (R25).
+    pub(super) fn shadow<N: Surroundings>(
+        &self,
+        (node, now): (&N, &Conditions),
+        (partition, id): (Partition, TransactionId),
+        share: &Share,
+        shrinks: bool,
+    ) -> Result<Decided, Stopped<N::Damage>> {
+        if !self.locks.is_locked(id) {
+            return Ok(Decided::unmet());
+        }
+        let records = records_of(share);
+        if records
+            .iter()
+            .any(|record| tree_of(&record.key).is_none() || partition_of(&record.key) != partition)
+        {
+            return Err(impossible());
+        }
+        check_write(&records, now.value_bytes_max)?;
+        node.check_room(self, shrinks, true)?;
+        Ok(Decided::of(Outcome::Integer(self.next_time_ms(now).unwrap_or(0).cast_signed()), records))
     }
 
     /// Reads a page of the key `owner`, and about `bytes_max` of its neighbours.
@@ -173,6 +200,10 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         }
         Ok(decided)
     }
+}
+
+pub(super) fn records_of(share: &Share) -> Vec<Record> {
+    share.writes.iter().cloned().map(|(key, effect)| record(key, effect)).collect()
 }
 
 fn head_of(entry: &Entry) -> Option<Head> {

@@ -15,7 +15,7 @@ use super::primary::Primary;
 use super::transaction::{SENT_BYTES_MAX, TOO_MUCH, refused};
 use crate::id::Partition;
 use crate::kv::collection::name_of;
-use crate::kv::{Call, Effect, Once, Outcome, Purpose, RETURN_FUNCTION, Reply, Transaction};
+use crate::kv::{Call, Effect, Once, Outcome, Purpose, RETURN_FUNCTION, Reply, SHORT_COST_MAX, Transaction};
 use crate::mutation::{Mutation, planted};
 
 /// Version of a receipt's layout: this byte, then a [`Receipt`] in bincode.
@@ -137,7 +137,15 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
                 return nothing(Outcome::Unmet);
             }
             Purpose::Execute { transaction, is_repeat, undo } => {
-                let mut decided = self.decide_transaction(node, now, partition, transaction)?;
+                // Only a pop that is decided here can return.
+                let budget = if undo.is_some() { SHORT_COST_MAX } else { transaction.budget() };
+                let mut decided = match self.decide_within(node, now, (partition, transaction), Some(budget))
+                {
+                    Err(Stopped::Failed(failure)) if failure.is_long() => {
+                        Decided { result: Err(failure), ..Decided::unmet() }
+                    }
+                    decided => decided?,
+                };
                 // After a repeat without effects, a delayed first try must have none either.
                 if *is_repeat || !decided.records.is_empty() {
                     let outcome = decided.result.as_ref().ok().cloned();
@@ -158,7 +166,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             ),
         };
         let mut decided = match returning {
-            Some(transaction) => self.decide_transaction(node, now, partition, &transaction)?,
+            Some(transaction) => self.decide_within(node, now, (partition, &transaction), None)?,
             None => Decided::of(Outcome::Changed(true), Vec::new()),
         };
         decided.records.push(receipt);

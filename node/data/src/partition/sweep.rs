@@ -9,19 +9,20 @@
 //! too. A stage keeps them until it ends.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
 use caskade_engine::Record;
-use caskade_engine::spaces::{TreeId, page_key, tree_of};
+use caskade_engine::spaces::{TreeId, anchor_key, page_key, tree_of};
 
-use super::execute::{Conditions, Surroundings, Waiter};
+use super::execute::{Conditions, Surroundings, Waiter, entry};
 use super::pages::plain_record;
 use super::primary::{Phase, Primary};
 use super::transaction::RECORDS_MAX;
 use super::version::SEQUENCE_MAX;
 use crate::id::Partition;
-use crate::kv::collection::{Anchor, Head, Pointer, Stage};
-use crate::kv::{Outcome, is_head};
+use crate::kv::collection::{Anchor, Head, Pointer, Scrap, Stage};
+use crate::kv::{Entry, Outcome, is_head};
 use crate::mutation::{Mutation, planted};
 
 /// Number of records after which a write of the sweeper removes no further page.
@@ -123,12 +124,19 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
 
 impl<N: Surroundings, A, R, D> Sweep<'_, N, A, R, D> {
     fn root(&mut self, key: &Bytes) -> Option<Root> {
-        let (found, false) = self.primary.newest(self.node, key).ok()? else { return None };
-        let Some(value) = found.and_then(|record| record.value) else { return Some(Root::Settled) };
+        let Some(Entry { value, .. }) = self.published(key)? else { return Some(Root::Settled) };
         match tree_of(key)? {
             (id, None) => self.anchor(key, id, &value),
             (id, Some(number)) => {
-                let root = self.subtree(id, number, *value.first()?)?;
+                let root = match Scrap::decode(&value)? {
+                    Scrap::Subtree(height) => self.subtree(id, number, height)?,
+                    Scrap::Pages(_) if self.is_full() => Root::Unfinished,
+                    Scrap::Pages(numbers) => {
+                        numbers.into_iter().for_each(|number| self.remove(id, number));
+                        Root::Settled
+                    }
+                    Scrap::Reserve(first) => self.reserve(key, id, first..number)?,
+                };
                 if root == Root::Settled {
                     self.records.insert(key.clone(), None);
                 }
@@ -161,12 +169,47 @@ impl<N: Surroundings, A, R, D> Sweep<'_, N, A, R, D> {
         }
         while anchor.ceiling > 0 && !self.is_full() {
             anchor.ceiling -= 1;
-            if let Some(page) = self.live_page(id, anchor.ceiling) {
-                self.records.insert(page, None);
-            }
+            self.remove(id, anchor.ceiling);
         }
         self.records.insert(key.clone(), (anchor.ceiling > 0).then(|| anchor.encode()));
         Some(if anchor.ceiling > 0 { Root::Unfinished } else { Root::Settled })
+    }
+
+    /// Removes the shadow pages of a transaction that has ended without its commit (R25).
+    fn reserve(&mut self, key: &Bytes, id: TreeId, numbers: Range<u64>) -> Option<Root> {
+        let mut first = numbers.start;
+        if let Some(anchor) = self.published(&anchor_key(self.partition, id))? {
+            let owner = Anchor::decode(&anchor.value)?.owner;
+            if self.primary.locks.blocks(None, [&owner].into_iter(), true) && !planted(Mutation::SweepShadows)
+            {
+                return None;
+            }
+            if let Some(head) = self.published(&owner)?.filter(|owner| is_head(owner.user_flags)) {
+                // Later writes have overwritten the pages whose numbers they took.
+                let paging = Head::decode(&head.value)?.paging.filter(|paging| paging.id == id);
+                first = first.max(paging.map_or(0, |paging| paging.next));
+            }
+        }
+        for number in first..numbers.end {
+            if self.is_full() {
+                self.records.insert(key.clone(), Some(Scrap::Reserve(number).encode()));
+                return Some(Root::Unfinished);
+            }
+            self.remove(id, number);
+        }
+        Some(Root::Settled)
+    }
+
+    /// Returns the value of a record that has no pending write.
+    fn published(&self, key: &[u8]) -> Option<Option<Entry>> {
+        let (found, is_pending) = self.primary.newest(self.node, key).ok()?;
+        (!is_pending).then(|| found.and_then(entry))
+    }
+
+    fn remove(&mut self, id: TreeId, number: u64) {
+        if let Some(page) = self.live_page(id, number) {
+            self.records.insert(page, None);
+        }
     }
 
     /// Removes a page after its descendants, so an absent page has no descendants left.

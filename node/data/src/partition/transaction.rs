@@ -18,8 +18,8 @@ use super::primary::{Phase, Primary};
 use crate::id::Partition;
 use crate::kv::collection::shrinks;
 use crate::kv::{
-    Action, Concluded, Entry, Failure, KEYS_MAX, NewEntry, Newest, Operation, STEPS_MAX, Step, Transaction,
-    beyond_limit, conclude_with, is_head,
+    Action, Concluded, Draft, Entry, Failure, KEYS_MAX, NewEntry, Newest, Operation, STEPS_MAX, Step,
+    Transaction, beyond_limit, is_head,
 };
 
 /// Upper bound of the bytes of values that one transaction reads: they are in memory at the same time.
@@ -36,6 +36,9 @@ pub(crate) const BATCH_BYTES_MAX: u64 = 48 << 20;
 pub(super) const BATCH_RECORD_OVERHEAD: u64 = 64;
 /// Upper bound of the records of one write.
 pub(super) const RECORDS_MAX: u64 = BATCH_BYTES_MAX / BATCH_RECORD_OVERHEAD;
+/// Budget of work that no entry node can take on: that of the primary itself, and all before protocol 3.
+const UNMOVED_COST_MAX: u64 = 256 << 20;
+
 pub(crate) const TOO_MUCH: &str = "the values that one transaction reads are too large together";
 pub(super) const TOO_LARGE: &str = "the keys and values of one transaction are too large together";
 
@@ -48,7 +51,47 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         partition: Partition,
         transaction: &Transaction,
     ) -> Result<Decided, Stopped<N::Damage>> {
+        let is_own = transaction.keys().next().is_some_and(|key| is_alarm(key));
+        self.decide_within(node, now, (partition, transaction), (!is_own).then(|| transaction.budget()))
+    }
+
+    /// Does the same with this budget, beyond which the transaction is left to its entry node.
+    pub(super) fn decide_within<N: Surroundings>(
+        &self,
+        node: &N,
+        now: &Conditions,
+        (partition, transaction): (Partition, &Transaction),
+        budget: Option<u64>,
+    ) -> Result<Decided, Stopped<N::Damage>> {
         check(partition, transaction)?;
+        let (at, uses_protocol_3) = (self.next_at(now), node.uses_protocol_3());
+        let (mut draft, budget) =
+            (Draft::new(at.version.into(), node.functions(), at), budget.filter(|_| uses_protocol_3));
+        draft.divides_strings = uses_protocol_3;
+        draft.set_budget(budget.unwrap_or(UNMOVED_COST_MAX));
+        self.evaluate_all(node, now, draft, transaction).map_err(|stopped| match (stopped, budget) {
+            (Stopped::Failed(failure), None) if failure.is_long() => {
+                refused("the command has too many elements while not all nodes use peer protocol 3")
+            }
+            // The entry node needs no message for its reply, and writes pages in steps.
+            (Stopped::Failed(failure), Some(_))
+                if failure.is_too_large_to_copy()
+                    || transaction.has_calls()
+                        && [TOO_MUCH, TOO_LARGE].map(beyond_limit).contains(&failure) =>
+            {
+                Failure::long().into()
+            }
+            (stopped, _) => stopped,
+        })
+    }
+
+    fn evaluate_all<N: Surroundings>(
+        &self,
+        node: &N,
+        now: &Conditions,
+        draft: Draft,
+        transaction: &Transaction,
+    ) -> Result<Decided, Stopped<N::Damage>> {
         let (mut saw_pending, mut room) = (false, READ_BYTES_MAX);
         let read = |key: &Bytes| {
             let found = self.newest_entry(node, key, &mut saw_pending)?;
@@ -56,8 +99,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             room = room.checked_sub(bytes).ok_or_else(|| refused(TOO_MUCH))?;
             Ok::<_, Stopped<N::Damage>>(found)
         };
-        let Concluded { effects, outcome, mut events } =
-            conclude_with(node.functions(), transaction, &self.next_at(now), read)?;
+        let Concluded { effects, outcome, mut events } = draft.conclude(transaction, read)?;
         if outcome.bytes() > OUTCOME_BYTES_MAX {
             return Err(refused(TOO_MUCH));
         }
@@ -69,7 +111,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
 
     /// Returns whether a write removes elements from collections, and adds nothing to any key.
     pub(super) fn only_shrinks<N: Surroundings>(&self, node: &N, records: &[Record]) -> bool {
-        let of = |Entry { value, user_flags, expiry_ms, .. }| NewEntry { value, user_flags, expiry_ms };
+        let of = NewEntry::from;
         let is_smaller = |record: &Record| {
             let Some(new) = entry(record.clone()).map(of) else { return true };
             let old = self.newest(node, &record.key).ok().and_then(|(old, _)| entry(old?));

@@ -20,6 +20,7 @@ use smallvec::smallvec;
 
 use super::execute::{Conditions, Decided, Stopped, Surroundings, Unknown, Waiter, record};
 use super::locks::{Held, Stage, UNFINISHED_MS, journal_bytes, journal_key};
+use super::pages::records_of;
 use super::primary::{Phase, Primary};
 use super::transaction::{
     BATCH_BYTES_MAX, BATCH_RECORD_OVERHEAD, RECORDS_MAX, SENT_BYTES_MAX, TOO_LARGE, TOO_MUCH, check_value,
@@ -151,6 +152,9 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
                 Ok(journal.map_or_else(Decided::unmet, |it| Decided::of(Outcome::Changed(true), vec![it])))
             }
             TwoPhase::Fetch { wanted, bytes_max, hold_ms } => {
+                if *hold_ms > LOCK_MS {
+                    self.locks.postpone(id, now.now_ms + LOCK_MS);
+                }
                 if !self.locks.renew(id, now.now_ms + hold_ms.clamp(&LOCK_MS, &RENEWED_MS_MAX)) {
                     return Ok(Decided::of(Outcome::Unmet, Vec::new()));
                 }
@@ -163,7 +167,9 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
                 if !self.locks.is_locked(id) && !planted(Mutation::CommitUnlocked) {
                     return Ok(Decided::of(Outcome::Unmet, Vec::new()));
                 }
-                node.check_room(self, false, true)?;
+                node.check_room(self, false, true).or_else(|full| {
+                    node.check_room(self, self.only_shrinks(node, &records_of(share)), true).or(Err(full))
+                })?;
                 // The journal is a part of the same write.
                 if write_bytes(share) + self.locks.prepared_bytes() > SENT_BYTES_MAX {
                     return Err(refused(TOO_LARGE));
@@ -177,6 +183,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
                 Ok(self.apply(now, partition, share.clone(), (message.time_ms(), Urgency::Now)))
             }
             TwoPhase::Finish { committed: true } => Ok(self.finish_committed(now, partition, id, false)),
+            TwoPhase::Shadow { share, shrinks } => self.shadow((node, now), (partition, id), share, *shrinks),
             TwoPhase::Apply => Ok(self.finish_committed(now, partition, id, true)),
             TwoPhase::Finish { committed: false } => Ok(self.unlock(partition, id)),
             TwoPhase::Poll => Ok(self.poll(partition, id)),
@@ -185,15 +192,16 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             }
             TwoPhase::Resolve { keys } => self.resolve(node, partition, id, keys),
             TwoPhase::Abort => self.resolve(node, partition, id, &self.keys_in_doubt(id)),
-            TwoPhase::Forget => {
-                // A former primary may send it for a note that it has never published. Here that is a vote.
-                let is_note =
-                    matches!(self.locks.stage(id), Some(Stage::Noted { .. } | Stage::Committed { .. }));
-                let known = is_note && self.locks.remove(id).is_some();
-                self.locks.outdated_ms = self.locks.outdated_ms.or(known.then_some(now.now_ms));
-                Ok(Decided::of(Outcome::Changed(known), Vec::new()))
-            }
+            TwoPhase::Forget => Ok(self.forget(id, now.now_ms)),
         }
+    }
+
+    fn forget(&mut self, id: TransactionId, now_ms: u64) -> Decided {
+        // A former primary may send it for a note that it has never published. Here that is a vote.
+        let is_note = matches!(self.locks.stage(id), Some(Stage::Noted { .. } | Stage::Committed { .. }));
+        let known = is_note && self.locks.remove(id).is_some();
+        self.locks.outdated_ms = self.locks.outdated_ms.or(known.then_some(now_ms));
+        Decided::of(Outcome::Changed(known), Vec::new())
     }
 
     /// Answers, as its decider, whether a transaction is committed, and aborts it if it is not.

@@ -221,6 +221,11 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
 
     /// Writes the output, and confirms the popped elements in it unless the client has not taken them.
     async fn deliver(&mut self) -> io::Result<()> {
+        if self.pipeline.has_long_reply() && !self.memory.hold(self.bytes()) {
+            self.pipeline.replace_long_reply(format!("-ERR {NO_MEMORY}"));
+            self.write_output().await?;
+            return Err(io::ErrorKind::OutOfMemory.into());
+        }
         self.write_output().await?;
         if self.departure.is_some() && self.protocol.has_popped() && !planted(Mutation::PopForGoneClient) {
             if self.side() != Side::Reset {

@@ -18,6 +18,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::limits::ClientLimits;
+use super::pipeline::LONG_REPLY_BYTES;
 use super::stats::{Cut, Stats};
 
 /// Error reply to a client whose connection would exceed the memory limit of all connections.
@@ -154,6 +155,10 @@ impl ConnectionMemory {
                 return Err(io::ErrorKind::WriteZero.into());
             }
             IoSlice::advance_slices(&mut left, taken);
+            if left.iter().any(|part| part.len() > LONG_REPLY_BYTES) {
+                // A client that reads quickly would keep the thread.
+                tokio::task::yield_now().await;
+            }
         }
         self.in_time(stream.flush()).await
     }

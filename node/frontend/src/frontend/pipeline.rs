@@ -23,6 +23,8 @@ use crate::kv::Answer;
 pub(super) const OUT_BYTES_MAX: usize = 256 * 1024;
 /// Length from which on a value is not copied to the output.
 pub(super) const LARGE_BYTES: usize = 64 * 1024;
+/// Memory of a reply from which on it is encoded on another thread, and written in pieces.
+pub(super) const LONG_REPLY_BYTES: usize = 2 << 20;
 /// Capacity to which the output buffer shrinks after a write.
 const OUT_BYTES_KEPT: usize = 64 * 1024;
 
@@ -138,6 +140,30 @@ impl<R: PendingReply> Pipeline<R> {
     /// Ends the output with a value that is written from where it is, and with the bytes after it.
     pub(super) fn push_large(&mut self, value: Bytes, after: &'static [u8]) {
         self.large = Some((value, after));
+    }
+
+    /// Adds an encoded reply to the output.
+    pub(super) fn push_encoded(&mut self, reply: Vec<u8>) {
+        if reply.len() < LONG_REPLY_BYTES {
+            self.output.extend_from_slice(&reply)
+        } else {
+            self.push_large(reply.into(), b"")
+        }
+    }
+
+    /// Returns whether the output ends with a long reply.
+    pub(super) fn has_long_reply(&self) -> bool {
+        self.large.as_ref().is_some_and(|(_, after)| after.is_empty())
+    }
+
+    /// Replaces that reply by an error.
+    pub(super) fn replace_long_reply(&mut self, error: String) {
+        self.large = Some((error.into(), b"\r\n"));
+    }
+
+    /// Lets the reply that was removed last wait again.
+    pub(super) fn put_back(&mut self, since: Instant, reply: R) {
+        self.pending.push_front(Pending { since, claims: 0, commands: 0, reply });
     }
 
     /// Returns the bytes that wait to be written.

@@ -86,6 +86,11 @@ pub(crate) trait Commands: Send + 'static {
         Reply::Boolean(true)
     }
 
+    /// Returns a measure of the data that the commands so far have met. Time and memory grow with it.
+    fn size(&self) -> u64 {
+        0
+    }
+
     /// Notes the reply with which the script has ended.
     fn end(&mut self, _reply: &Reply) {}
 

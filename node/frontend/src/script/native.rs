@@ -56,7 +56,9 @@ fn run(lua: &Lua, args: MultiValue) -> (Reply, bool) {
         _ if converted.len() == count => commands.run(&converted, *resp3),
         _ => Reply::error("ERR Lua redis lib command arguments must be strings or integers"),
     };
-    (reply, *resp3)
+    let (size, resp3) = (commands.size(), *resp3);
+    run.iter_mut().for_each(|run| run.allow_for(lua, size));
+    (reply, resp3)
 }
 
 /// `redis.call`: an error ends the script.

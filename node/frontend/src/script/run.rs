@@ -1,5 +1,6 @@
 //! The run of a script, as the functions that it calls see it: its commands, its end, its errors.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -19,6 +20,15 @@ const LEVELS_MAX: usize = 16;
 
 /// Maximum memory of one interpreter, and of a value that a function in Rust builds for it, in bytes.
 pub(super) const MEMORY_MAX: usize = 128 << 20;
+/// Further memory, and further time, for each unit of [`Commands::size`].
+const EARNED_BYTES: u64 = 4;
+const EARNED_NS: u64 = 100;
+/// Upper bound of that memory.
+const EARNED_BYTES_MAX: u64 = 2 << 30;
+/// Upper bound of that time.
+const EARNED_TIME_MAX: Duration = Duration::from_secs(120);
+/// Size from which a run counts as one on large data.
+const LARGE_SIZE: u64 = 1 << 20;
 /// Steps of functions in Rust between two checks of the time.
 const CHECK_STEPS: u32 = 64;
 
@@ -34,6 +44,8 @@ type OnLong = Box<dyn FnOnce(&Watch) -> bool + Send>;
 /// The end of a run: at its latest time, or when it is stopped.
 pub(crate) struct Watch {
     until: Instant,
+    /// The size of its data, if its time grows with that.
+    size: Option<AtomicU64>,
     /// The error with which the run has to end.
     ended: OnceLock<&'static str>,
     /// Time from which the run counts as long, and what happens then.
@@ -44,7 +56,7 @@ pub(crate) struct Watch {
 
 impl Watch {
     pub(crate) fn new(until: Instant) -> Self {
-        Self { until, ended: OnceLock::new(), on_long: Mutex::new(None), counted: None }
+        Self { until, size: None, ended: OnceLock::new(), on_long: Mutex::new(None), counted: None }
     }
 
     /// Counts each check as this time, if there is one.
@@ -56,9 +68,10 @@ impl Watch {
         self.counted.as_ref().map_or_else(instant, |(_, sum)| instant() + *sum.lock())
     }
 
-    /// Calls `on_long` if the run has not ended at the time `from`.
+    /// Calls `on_long` if the run has not ended at the time `from`. Its time then grows with its data.
     pub(crate) fn with(mut self, from: Instant, on_long: OnLong) -> Self {
         self.on_long = Mutex::new(Some((from, on_long)));
+        self.size = Some(AtomicU64::new(0));
         self
     }
 
@@ -69,7 +82,13 @@ impl Watch {
 
     /// Returns whether the run was stopped, or has reached its latest time.
     pub(crate) fn is_over(&self) -> bool {
-        self.ended().is_some() || self.now() >= self.until
+        self.ended().is_some() || self.now() >= self.until + self.earned()
+    }
+
+    /// Returns the further time that the run has for its large data.
+    pub(crate) fn earned(&self) -> Duration {
+        let size = self.size.as_ref().map_or(0, |size| size.load(Ordering::Relaxed));
+        Duration::from_nanos(size.saturating_mul(EARNED_NS)).min(EARNED_TIME_MAX)
     }
 
     /// Returns why the run has to end, if it has to. A run asks at intervals of its work.
@@ -105,6 +124,7 @@ pub(super) struct Run {
     pub(super) random: Option<u64>,
     /// Calls of [`step`].
     steps: u32,
+    memory_max: usize,
 }
 
 impl Run {
@@ -116,6 +136,17 @@ impl Run {
             json: JsonSettings::default(),
             random: None,
             steps: 0,
+            memory_max: MEMORY_MAX,
+        }
+    }
+
+    /// Raises the limits for data of this size.
+    pub(super) fn allow_for(&mut self, lua: &Lua, size: u64) {
+        if let Some(known) = self.watch.size.as_ref().filter(|_| size >= LARGE_SIZE) {
+            known.store(size, Ordering::Relaxed);
+            self.memory_max = MEMORY_MAX + size.saturating_mul(EARNED_BYTES).min(EARNED_BYTES_MAX) as usize;
+            // This fails only for an interpreter without a limit.
+            drop(lua.set_memory_limit(self.memory_max));
         }
     }
 }
@@ -129,9 +160,9 @@ pub(super) fn ended(lua: &Lua) -> Option<&'static str> {
 /// function, and its result can be far larger than its arguments: a table may contain another one many times.
 ///
 /// # Errors
-/// The result exceeds [`MEMORY_MAX`], or the run has to end.
+/// The result exceeds the memory of the run, or the run has to end.
 pub(super) fn step(lua: &Lua, bytes: usize) -> Result<(), &'static str> {
-    if bytes > MEMORY_MAX {
+    if bytes > MEMORY_MAX && lua.app_data_ref::<Run>().is_none_or(|run| bytes > run.memory_max) {
         return Err("not enough memory");
     }
     let Some(mut run) = lua.app_data_mut::<Run>() else { return Ok(()) };

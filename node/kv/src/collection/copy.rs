@@ -6,10 +6,11 @@ use bytes::Bytes;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{TreeId, anchor_key, page_key};
 
+use super::string::{Paged, is_paged};
 use super::{Anchor, Collection, Head, PAGE_BYTES, Pointer, Source, Writes, alarm, plain};
-use crate::{NewEntry, Stop, is_head};
+use crate::{NewEntry, Stop, is_head, sized};
 
-/// Upper bound of the bytes of the elements that one step of a transaction copies.
+/// Upper bound of the bytes of the elements that a copy holds in memory.
 pub const COPY_BYTES_MAX: u64 = 4 << 20;
 /// Upper bound of the pages of one batch of a walk.
 const BATCH_PAGES_MAX: usize = 1024;
@@ -62,7 +63,7 @@ impl PageWalk {
             && let Some(next) = self.waiting.last()
         {
             bytes += if next.height == 0 { next.bytes } else { 0 };
-            if bytes > BATCH_BYTES && !batch.is_empty() {
+            if bytes > sized(BATCH_BYTES, 400) && !batch.is_empty() {
                 break;
             }
             batch.extend(self.waiting.pop());
@@ -92,7 +93,10 @@ impl Source for NoPages {
 /// Checks a head that a client has sent, without its pages. Returns whether it has pages; `None` if no
 /// command could have written it.
 pub fn check_foreign(entry: &NewEntry) -> Option<bool> {
-    let collection = Collection::open(&Bytes::new(), entry, &NoPages, PAGE_BYTES).ok()?;
+    let collection = match is_paged(entry.user_flags) {
+        true => Paged::open(&Bytes::new(), entry, &NoPages).ok()?.chunks,
+        false => Collection::open(&Bytes::new(), entry, &NoPages, PAGE_BYTES).ok()?,
+    };
     let has_pages = !collection.is_inline();
     let are_roots_sound = collection.trees.iter().all(|tree| !tree.is_inline() || tree.check().is_ok());
     (are_roots_sound && !collection.has_ended() && has_pages == collection.paging.is_some())
@@ -147,9 +151,10 @@ pub(crate) fn give(
     }
     let (mut walk, mut writes) = (PageWalk::new(&head)?, Writes::new());
     let bytes: u64 = walk.waiting().map(|pointer| pointer.bytes).sum();
-    if bytes > COPY_BYTES_MAX || caskade_engine::test_stages_copy(bytes) {
+    if bytes > sized(COPY_BYTES_MAX, 200) || caskade_engine::test_stages_copy(bytes) {
         return Ok(None);
     }
+    source.spend(bytes)?;
     while let Some(number) = { walk.waiting().next().map(|pointer| pointer.number) } {
         let page = walk.advance(source.page(&page_key(here, id, number).into())?)?;
         writes.push((page_key(there, new_id, number).into(), Some(plain(page))));

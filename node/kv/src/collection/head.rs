@@ -96,6 +96,13 @@ impl Paging {
         Self { next: stage.anchor.ceiling, ceiling: stage.anchor.ceiling, ..Self::new(id) }
     }
 
+    /// Returns the paging in which all numbers below this one are used up.
+    pub(crate) fn continued_at(&self, next: u64) -> Self {
+        let mut paging = Self { next, free: Vec::new(), ..*self };
+        paging.settle();
+        paging
+    }
+
     /// Returns the lowest free number. So a steady queue overwrites the tombstones of its own pages.
     pub(super) fn allocate(&mut self) -> u64 {
         let Some(number) = self.free.first_mut().and_then(Iterator::next) else {
@@ -151,7 +158,7 @@ pub struct Head {
     /// `None` if all elements are in the head.
     pub paging: Option<Paging>,
     /// For each tree, whether it is hashed, and its root.
-    pub(super) trees: Vec<(bool, Bytes)>,
+    pub(crate) trees: Vec<(bool, Bytes)>,
 }
 
 impl Head {

@@ -13,6 +13,8 @@ const PAGE_OVERHEAD: u64 = 48;
 /// Finding a page by its number reads the inner pages before it, about a hundredth of the tree. That pays
 /// only for a reader who takes at least this part of the tree.
 const SEARCHED_PART: u64 = 256;
+/// Bytes of the elements of a large tree.
+const LARGE_BYTES: u64 = 16 << 20;
 /// Upper bound of the inner pages that one search reads.
 const SEARCHED_PAGES_MAX: usize = 32 * 1024;
 
@@ -25,7 +27,10 @@ pub fn pages_near(
 ) -> Vec<(u64, Bytes)> {
     let bytes_of = |pointers: &[Pointer]| pointers.iter().map(|pointer| pointer.bytes).sum::<u64>();
     let (roots, children) = (head.pointers().unwrap_or_default(), Pointer::all_in(page).unwrap_or_default());
-    let pays = bytes_of(&roots) / SEARCHED_PART <= bytes_max;
+    // A reader that misses an inner page of a large tree has none of the pages below it, but may have those
+    // around it.
+    let is_ahead = !children.is_empty() && bytes_of(&roots) > LARGE_BYTES;
+    let pays = !is_ahead && bytes_of(&roots) / SEARCHED_PART <= bytes_max;
     let (before, mut waiting) = match pays.then(|| search(roots, number, bytes_max / 2, &mut read)).flatten()
     {
         Some(found) => found,

@@ -78,7 +78,8 @@ proptest! {
                 prop_assert_eq!(draft.step(step, stored), model.step(step, stored));
             }
         }
-        prop_assert_eq!(draft.created_bytes, model.created_bytes);
+        prop_assert_eq!(draft.created.values, model.created.values);
+        prop_assert_eq!(draft.created.elements, model.created.elements);
         prop_assert_eq!(draft.into_effects(), model.into_effects());
     }
 }

@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 use super::leaf::Leaf;
-use super::node::{Child, Growth, Node, Separator, child_at, child_for};
+use super::node::{Child, Growth, Inner, Node, Separator};
 use super::pages::{Pages, Pointer};
 use crate::Stop;
 
@@ -58,8 +58,8 @@ impl Edit<'_, '_> {
         (is_first, is_last): (bool, bool),
         change: &mut Change<'_>,
     ) -> Result<Growth, Stop> {
-        let (height, children) = match node {
-            Node::Inner(height, children) => (*height, children),
+        let inner = match node {
+            Node::Inner(inner) => inner,
             Node::Leaf(leaf) => {
                 let found = match place {
                     Place::Key(key) => leaf.search(key),
@@ -74,15 +74,15 @@ impl Edit<'_, '_> {
             }
         };
         let (index, place) = match place {
-            Place::Key(key) => (child_for(children, key), place),
+            Place::Key(key) => (inner.child_for(key), place),
             Place::Rank(rank) => {
-                let (index, rank) = child_at(children, rank);
+                let (index, rank) = inner.child_at(rank);
                 (index, Place::Rank(rank))
             }
         };
-        let ends = (is_first && index == 0, is_last && index + 1 == children.len());
-        let growth = self.descend(self.pages.node_mut(&mut children[index], height)?, place, ends, change)?;
-        self.fit_child(children, height, index, growth)?;
+        let ends = (is_first && index == 0, is_last && index + 1 == inner.slots.len());
+        let growth = self.descend(self.pages.child_mut(inner, index)?, place, ends, change)?;
+        self.recount(inner, index, growth)?;
         Ok(growth)
     }
 
@@ -93,13 +93,23 @@ impl Edit<'_, '_> {
     }
 
     fn cut(&mut self, node: &mut Node, ranks: Range<u64>) -> Result<(), Stop> {
-        let (height, children) = match node {
-            Node::Inner(height, children) => (*height, children),
+        let inner = match node {
+            Node::Inner(inner) => inner,
             Node::Leaf(leaf) => {
                 leaf.splice(ranks.start as usize..ranks.end as usize, None);
                 return Ok(());
             }
         };
+        let (index, start) = inner.child_at(ranks.start);
+        let (within, count) = (start..start + (ranks.end - ranks.start), inner.slots[index].count);
+        if within.end > count || within == (0..count) {
+            return inner.reshape(|children, height| self.cut_children(children, height, ranks));
+        }
+        self.cut(self.pages.child_mut(inner, index)?, within)?;
+        self.recount(inner, index, Growth::Anywhere)
+    }
+
+    fn cut_children(&mut self, children: &mut Vec<Child>, height: u8, ranks: Range<u64>) -> Result<(), Stop> {
         let (mut first, mut index, mut shortened) = (0, 0, Vec::new());
         while first < ranks.end
             && let Some(child) = children.get_mut(index)
@@ -130,8 +140,8 @@ impl Edit<'_, '_> {
                 self.unused.subtrees.extend(child.pointer(height));
                 return Ok(());
             }
-            if let Node::Inner(height, children) = self.pages.take(&mut child, height)? {
-                children.into_iter().try_for_each(|child| self.discard(child, height))?;
+            if let Node::Inner(mut inner) = self.pages.take(&mut child, height)? {
+                inner.take_children().into_iter().try_for_each(|child| self.discard(child, height - 1))?;
             }
         }
         self.free(&child);
@@ -140,6 +150,21 @@ impl Edit<'_, '_> {
 
     fn free(&mut self, child: &Child) {
         self.unused.pages.extend(child.page.map(|(number, _)| number));
+    }
+
+    /// Counts a changed child again. Its parent is taken apart only if the child does not fit its page.
+    fn recount(&mut self, inner: &mut Inner, index: usize, growth: Growth) -> Result<(), Stop> {
+        let (node, old) = (self.pages.child(inner, index)?, inner.pointer(index));
+        let (count, bytes) = node.totals();
+        if count == 0 || node.exceeds(self.pages.page_bytes) || self.has_become_small(node, old.bytes) {
+            return inner.reshape(|children, height| self.fit_child(children, height, index, growth));
+        }
+        inner.repoint(index, &old, &Pointer { count, bytes, ..old });
+        Ok(())
+    }
+
+    fn has_become_small(&self, node: &Node, former_bytes: u64) -> bool {
+        node.totals().1 < former_bytes && node.weight() < self.pages.page_bytes / 4
     }
 
     /// Counts a changed child again, and removes, splits or merges it as its size demands.
@@ -153,7 +178,7 @@ impl Edit<'_, '_> {
         let (page, child) = (self.pages.page_bytes, &mut children[index]);
         let node = self.pages.node(child, height)?;
         let ((count, bytes), is_large) = (node.totals(), node.exceeds(page));
-        let is_small = bytes < child.bytes && node.weight() < page / 4;
+        let is_small = self.has_become_small(node, child.bytes);
         (child.count, child.bytes) = (count, bytes);
         if count == 0 {
             self.free(&children.remove(index));
@@ -198,28 +223,27 @@ impl Edit<'_, '_> {
     }
 
     /// Adds a level above a root that is too large for the head, or removes the levels that are not needed.
-    fn fit_root(&mut self, root: &mut Node, growth: Growth) -> Result<(), Stop> {
+    pub(super) fn fit_root(&mut self, root: &mut Node, growth: Growth) -> Result<(), Stop> {
         let page = self.pages.page_bytes;
         if root.exceeds(Self::root_weight(page, root.height())) {
             while root.exceeds(Self::root_weight(page, root.height())) {
                 let (height, mut pieces) = (root.height(), Vec::new());
                 std::mem::take(root).split(Separator::new(), page, growth, &mut pieces);
-                *root = Node::Inner(height + 1, pieces);
+                *root = Node::Inner(Inner::of(height + 1, pieces));
             }
             return Ok(());
         }
-        while let Node::Inner(height, children) = root {
-            let [only] = &mut children[..] else {
-                if children.is_empty() {
-                    *root = Node::default();
-                }
-                break;
-            };
-            if self.pages.node(only, *height)?.exceeds(Self::root_weight(page, *height - 1) / 2) {
+        while let Node::Inner(inner) = root
+            && inner.slots.len() <= 1
+        {
+            let height = inner.height();
+            if inner.slots.len() == 1
+                && self.pages.child(inner, 0)?.exceeds(Self::root_weight(page, height - 1) / 2)
+            {
                 break;
             }
-            self.free(only);
-            *root = self.pages.take(only, *height)?;
+            let only = inner.take_children().pop().inspect(|only| self.free(only));
+            *root = only.map(|mut only| self.pages.take(&mut only, height)).transpose()?.unwrap_or_default();
         }
         Ok(())
     }

@@ -9,6 +9,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::buffer::Buffer;
 use crate::varint;
 
 /// An entry of a tree.
@@ -26,14 +27,14 @@ const HEADER: [u8; 1] = [0];
 /// A sequence of items.
 #[derive(Clone, Debug)]
 pub(super) struct Leaf {
-    bytes: Bytes,
+    bytes: Buffer,
     /// Offset of each item in `bytes`.
     starts: Vec<u32>,
 }
 
 impl Default for Leaf {
     fn default() -> Self {
-        Self { bytes: Bytes::from_static(&HEADER), starts: Vec::new() }
+        Self { bytes: Buffer::Shared(Bytes::from_static(&HEADER)), starts: Vec::new() }
     }
 }
 
@@ -55,11 +56,11 @@ impl Leaf {
             starts.push(u32::try_from(at).ok()?);
             at = parts_at(&bytes, at)?.1.end;
         }
-        bytes.starts_with(&HEADER).then_some(Self { bytes, starts })
+        bytes.starts_with(&HEADER).then_some(Self { bytes: Buffer::Shared(bytes), starts })
     }
 
-    pub(super) fn encoded(&self) -> &Bytes {
-        &self.bytes
+    pub(super) fn into_bytes(self) -> Bytes {
+        self.bytes.into_bytes()
     }
 
     pub(super) fn len(&self) -> usize {
@@ -104,20 +105,17 @@ impl Leaf {
     /// Replaces the items of a range by one or none.
     pub(super) fn splice(&mut self, range: Range<usize>, item: Option<(&[u8], &[u8])>) {
         let (from, to) = (self.start(range.start), self.start(range.end));
-        let added = item.map_or(0, |(key, value)| key.len() + value.len() + 2 * size_of::<u32>());
-        let mut bytes = Vec::with_capacity(self.bytes.len() - (to - from) + added);
-        bytes.extend_from_slice(&self.bytes[..from]);
-        if let Some((key, value)) = item {
-            varint::put(&mut bytes, key.len() as u64);
-            varint::put(&mut bytes, value.len() as u64);
-            bytes.extend_from_slice(key);
-            bytes.extend_from_slice(value);
+        let ((key, value), mut lengths, mut used) = (item.unwrap_or_default(), [0; 20], 0);
+        if item.is_some() {
+            [key, value].iter().for_each(|part| varint::put_at(&mut lengths, &mut used, part.len() as u64));
         }
-        let moved_to = bytes.len() as u32;
-        bytes.extend_from_slice(&self.bytes[to..]);
-        self.starts[range.end..].iter_mut().for_each(|start| *start = *start - to as u32 + moved_to);
-        self.starts.splice(range, item.map(|_| from as u32));
-        self.bytes = bytes.into();
+        let moved_to = from + self.bytes.splice(from..to, &[&lengths[..used], key, value]);
+        let shift = moved_to.wrapping_sub(to) as u32;
+        self.starts[range.end..].iter_mut().for_each(|start| *start = start.wrapping_add(shift));
+        self.starts.drain(range.clone());
+        if item.is_some() {
+            self.starts.insert(range.start, from as u32);
+        }
     }
 
     /// Returns the index that divides the bytes most evenly. Both parts have an item, if the leaf has two.
@@ -130,8 +128,8 @@ impl Leaf {
     pub(super) fn split_off(&mut self, index: usize) -> Self {
         let from = self.start(index);
         let starts = self.starts.drain(index..).map(|start| start - (from - HEADER.len()) as u32).collect();
-        let bytes = [&HEADER, &self.bytes[from..]].concat().into();
-        self.bytes.truncate(from);
+        let bytes = Buffer::Own([&HEADER, &self.bytes[from..]].concat());
+        self.bytes.splice(from..self.bytes.len(), &[]);
         Self { bytes, starts }
     }
 
@@ -139,6 +137,6 @@ impl Leaf {
     pub(super) fn append(&mut self, other: &Self) {
         let size = self.size() as u32;
         self.starts.extend(other.starts.iter().map(|start| start + size));
-        self.bytes = [&self.bytes, &other.bytes[HEADER.len()..]].concat().into();
+        self.bytes.splice(self.bytes.len()..self.bytes.len(), &[&other.bytes[HEADER.len()..]]);
     }
 }

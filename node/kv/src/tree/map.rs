@@ -7,6 +7,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::edit::Edit;
@@ -26,8 +27,10 @@ fn hash_in(key: &[u8]) -> u64 {
     key.iter().take(HASH_LEN).fold(0, |hash, byte| hash << 8 | u64::from(*byte))
 }
 
-fn hashed(name: &[u8]) -> Vec<u8> {
-    [&hash_bytes(xxh3_64(name) & CURSOR_MAX)[..], name].concat()
+fn hashed(name: &[u8]) -> SmallVec<[u8; 64]> {
+    let mut key = SmallVec::from_slice(&hash_bytes(xxh3_64(name) & CURSOR_MAX));
+    key.extend_from_slice(name);
+    key
 }
 
 impl Tree<'_> {
@@ -39,7 +42,8 @@ impl Tree<'_> {
 
     fn named(&self, mut item: Item) -> Item {
         if self.is_hashed {
-            item.key = item.key.slice(HASH_LEN.min(item.key.len())..);
+            let hash_len = HASH_LEN.min(item.key.len());
+            bytes::Buf::advance(&mut item.key, hash_len);
         }
         item
     }
@@ -62,15 +66,36 @@ impl Tree<'_> {
         let former = found.and_then(|index| leaf.item(index)).map(|item| item.value);
         leaf.splice(found.map_or(leaf.len()..leaf.len(), |index| index..index + 1), Some((name, value)));
         if self.root.exceeds(Edit::root_weight(self.pages.page_bytes, 0)) {
-            let with_hash = |item: Result<Item, Stop>| item.map(|item| (hashed(&item.key), item.value));
-            let mut items = self.iter().map(with_hash).collect::<Result<Vec<_>, _>>()?;
-            items.sort_unstable();
-            (self.root, self.is_hashed) = (Node::default(), true);
-            for (key, value) in items {
-                self.insert(&key, &value)?;
-            }
+            let items = self
+                .iter()
+                .map(|item| item.map(|item| (item.key, item.value)))
+                .collect::<Result<Vec<_>, _>>()?;
+            self.fill_hashed(&items)?;
         }
         Ok(former)
+    }
+
+    /// Returns whether it is in the order of insertion, and would lose that with so many further bytes.
+    #[doc(hidden)]
+    pub fn map_loses_order(&self, added_bytes: usize) -> bool {
+        !self.is_hashed && self.root.weight() + added_bytes > Edit::root_weight(self.pages.page_bytes, 0)
+    }
+
+    /// Gives an empty map these distinct names and their values.
+    #[doc(hidden)]
+    pub fn map_fill(&mut self, items: &[(Bytes, impl AsRef<[u8]>)]) -> Result<(), Stop> {
+        self.is_hashed = false;
+        if self.map_loses_order(items.iter().map(|(name, value)| name.len() + value.as_ref().len()).sum()) {
+            return self.fill_hashed(items);
+        }
+        items.iter().try_for_each(|(name, value)| self.map_insert(name, value.as_ref()).map(drop))
+    }
+
+    fn fill_hashed(&mut self, items: &[(Bytes, impl AsRef<[u8]>)]) -> Result<(), Stop> {
+        let mut sorted = Vec::from_iter(items.iter().map(|item| (xxh3_64(&item.0) & CURSOR_MAX, item)));
+        sorted.sort_unstable_by_key(|(hash, item)| (*hash, &item.0));
+        self.is_hashed = true;
+        self.fill(sorted.into_iter().map(|(_, (name, value))| (hashed(name), value)))
     }
 
     /// Removes a name, and returns its value.

@@ -6,17 +6,20 @@
 //! ```
 //!
 //! Numbers but the checksum are varints. A child holds no version and no tree id, so equal contents have
-//! equal bytes on every copy and under every key.
+//! equal bytes on every copy and under every key. Nodes are searched and edited in these bytes. Only a change
+//! of the tree's shape takes an inner node apart.
 
 use std::cell::OnceCell;
+use std::ops::Range;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::buffer::Buffer;
 use super::leaf::Leaf;
 use super::pages::Pointer;
-use crate::varint::{self, Reader};
+use crate::varint;
 
 /// Upper bound of the levels above the leaves. It bounds the recursion on foreign bytes.
 const HEIGHT_MAX: u8 = 48;
@@ -33,14 +36,36 @@ pub(crate) fn checksum(page: &[u8]) -> u64 {
 /// A copy of a key's prefix. A slice of the page would cost two atomic operations for each child.
 pub(super) type Separator = SmallVec<[u8; 24]>;
 
-/// A leaf, or the children of an inner node with its height.
+/// A node of a tree.
 #[derive(Debug)]
 pub(super) enum Node {
     Leaf(Leaf),
-    Inner(u8, Vec<Child>),
+    Inner(Inner),
 }
 
-/// A subtree, as its parent knows it.
+/// A node with children.
+#[derive(Debug)]
+pub(super) struct Inner {
+    bytes: Buffer,
+    pub(super) slots: Vec<Slot>,
+    /// Number of the items below it, and their bytes.
+    totals: (u64, u64),
+}
+
+/// The place of a child in the bytes of its parent, and its state in memory.
+#[derive(Debug)]
+pub(super) struct Slot {
+    /// The child's bytes end with its separator, and begin where those of the child before it end.
+    separator: Range<u32>,
+    pub(super) count: u64,
+    /// These two are as in a [`Child`].
+    pub(super) node: OnceCell<Box<Node>>,
+    pub(super) is_changed: bool,
+    /// Whether its number and checksum are those of a page.
+    pub(super) is_stored: bool,
+}
+
+/// A subtree that is taken out of its parent.
 #[derive(Debug)]
 pub(super) struct Child {
     /// No key of the subtree is lower, and all keys of the children before it are. Void in a first child.
@@ -76,19 +101,136 @@ impl Child {
         let (number, checksum) = self.page?;
         Some(Pointer { number, checksum, height: height - 1, count: self.count, bytes: self.bytes })
     }
+}
 
-    fn size(&self) -> usize {
-        let (number, separator) = (self.page.map_or(0, |(number, _)| number), self.separator.len());
-        let numbers = [number, self.count, self.bytes, separator as u64];
-        numbers.into_iter().map(varint::len).sum::<usize>() + size_of::<u64>() + separator
+/// Returns the bytes of a child before its separator, and their length.
+fn encode_child(pointer: &Pointer, separator_len: usize) -> ([u8; 48], usize) {
+    let (mut out, mut at) = ([0; 48], 0);
+    [pointer.number, pointer.count, pointer.bytes]
+        .into_iter()
+        .for_each(|it| varint::put_at(&mut out, &mut at, it));
+    out[at..at + size_of::<u64>()].copy_from_slice(&pointer.checksum.to_le_bytes());
+    at += size_of::<u64>();
+    varint::put_at(&mut out, &mut at, separator_len as u64);
+    (out, at)
+}
+
+impl Inner {
+    pub(super) fn of(height: u8, children: Vec<Child>) -> Self {
+        let (mut out, mut totals) = (Vec::with_capacity(1 + 24 * children.len()), (0, 0));
+        out.push(height);
+        let slot = |Child { separator, count, bytes, page, node, is_changed }| {
+            let (number, checksum) = page.unwrap_or_default();
+            let separator = if out.len() == 1 { &[][..] } else { &separator };
+            let (numbers, len) =
+                encode_child(&Pointer { number, checksum, height, count, bytes }, separator.len());
+            out.extend_from_slice(&numbers[..len]);
+            out.extend_from_slice(separator);
+            totals = (totals.0 + count, totals.1 + bytes);
+            let separator = (out.len() - separator.len()) as u32..out.len() as u32;
+            Slot { separator, count, node, is_changed, is_stored: page.is_some() }
+        };
+        let slots = children.into_iter().map(slot).collect();
+        Self { bytes: Buffer::Own(out), slots, totals }
     }
 
-    fn decode(reader: &mut Reader<'_>) -> Option<Self> {
-        let (number, count, bytes) = (reader.number()?, reader.number()?, reader.number()?);
-        let page = Some((number, u64::from_le_bytes(reader.array()?)));
-        let separator = Separator::from_slice(reader.counted_slice()?);
-        let is_valid = count > 0 && number < TOTAL_MAX;
-        is_valid.then(|| Self { separator, count, bytes, page, node: OnceCell::new(), is_changed: false })
+    fn decode(page: Bytes) -> Option<Self> {
+        let (mut slots, mut totals, mut at) =
+            (Vec::with_capacity((page.len() / 13).min(256)), (0_u64, 0_u64), 1);
+        let (all, len) = (&page[..], u32::try_from(page.len()).ok()?);
+        while slots.is_empty() || at < all.len() {
+            let (number, count, bytes) =
+                (varint::take(all, &mut at)?, varint::take(all, &mut at)?, varint::take(all, &mut at)?);
+            at += size_of::<u64>();
+            let end = varint::take(all, &mut at)?.saturating_add(at as u64);
+            if count == 0 || number >= TOTAL_MAX || end > len.into() {
+                return None;
+            }
+            let separator = std::mem::replace(&mut at, end as usize) as u32..end as u32;
+            totals = (totals.0.saturating_add(count), totals.1.saturating_add(bytes));
+            slots.push(Slot { separator, count, node: OnceCell::new(), is_changed: false, is_stored: true });
+        }
+        (totals.0.saturating_add(totals.1) <= TOTAL_MAX).then_some(Self {
+            bytes: Buffer::Shared(page),
+            slots,
+            totals,
+        })
+    }
+
+    pub(super) fn height(&self) -> u8 {
+        self.bytes[0]
+    }
+
+    fn start(&self, index: usize) -> usize {
+        index.checked_sub(1).map_or(1, |before| self.slots[before].separator.end as usize)
+    }
+
+    fn separator(&self, slot: &Slot) -> &[u8] {
+        &self.bytes[slot.separator.start as usize..slot.separator.end as usize]
+    }
+
+    /// Returns the pointer to a child. Its number and checksum are void unless the child is stored.
+    pub(super) fn pointer(&self, index: usize) -> Pointer {
+        let (all, mut at) = (&self.bytes[..], self.start(index));
+        let [number, count, bytes] = std::array::from_fn(|_| varint::take(all, &mut at).unwrap_or_default());
+        let checksum = all[at..].first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
+        Pointer { number, checksum, height: self.height() - 1, count, bytes }
+    }
+
+    /// Replaces the pointer to a child, which is `old`.
+    pub(super) fn repoint(&mut self, index: usize, old: &Pointer, new: &Pointer) {
+        self.totals = (self.totals.0 - old.count + new.count, self.totals.1 - old.bytes + new.bytes);
+        self.slots[index].count = new.count;
+        let range = self.start(index)..self.slots[index].separator.start as usize;
+        let (numbers, len) = encode_child(new, self.slots[index].separator.len());
+        let shift = len.wrapping_sub(range.len()) as u32;
+        self.bytes.splice(range, &[&numbers[..len]]);
+        if shift != 0 {
+            for Slot { separator, .. } in &mut self.slots[index..] {
+                *separator = separator.start.wrapping_add(shift)..separator.end.wrapping_add(shift);
+            }
+        }
+    }
+
+    /// Takes its children. It must be replaced afterwards.
+    pub(super) fn take_children(&mut self) -> Vec<Child> {
+        let len = self.slots.len();
+        let child = |index: usize| {
+            let (Pointer { number, checksum, count, bytes, .. }, separator) =
+                (self.pointer(index), self.separator(&self.slots[index]).into());
+            let Slot { node, is_changed, is_stored, .. } = &mut self.slots[index];
+            let page = is_stored.then_some((number, checksum));
+            Child { separator, count, bytes, page, node: std::mem::take(node), is_changed: *is_changed }
+        };
+        (0..len).map(child).collect()
+    }
+
+    /// Adds, removes or replaces children.
+    pub(super) fn reshape<T>(&mut self, change: impl FnOnce(&mut Vec<Child>, u8) -> T) -> T {
+        let (height, mut children) = (self.height(), self.take_children());
+        let result = change(&mut children, height);
+        *self = Self::of(height, children);
+        result
+    }
+
+    /// Returns the index of the child that has the item of this rank, and the item's rank in that child. A
+    /// rank at the end is in the last child.
+    pub(super) fn child_at(&self, mut rank: u64) -> (usize, u64) {
+        let last = self.slots.len() - 1;
+        if let Some(within) = rank.checked_sub(self.totals.0 - self.slots[last].count) {
+            return (last, within);
+        }
+        let mut index = 0;
+        while rank >= self.slots[index].count {
+            rank -= self.slots[index].count;
+            index += 1;
+        }
+        (index, rank)
+    }
+
+    /// Returns the index of the child that may have this key.
+    pub(super) fn child_for(&self, key: &[u8]) -> usize {
+        self.slots.get(1..).map_or(0, |others| others.partition_point(|slot| self.separator(slot) <= key))
     }
 }
 
@@ -102,50 +244,26 @@ impl Node {
     /// Reads a node; `None` if the bytes are none.
     pub(super) fn decode(bytes: Bytes) -> Option<Self> {
         let height = *bytes.first().filter(|height| **height <= HEIGHT_MAX)?;
-        if height == 0 {
-            return Leaf::decode(bytes).map(Self::Leaf);
-        }
-        let (mut reader, mut total) = (Reader::new(&bytes), 0_u64);
-        let mut children = Vec::with_capacity((bytes.len() / 16).min(256));
-        reader.array::<1>()?;
-        while children.is_empty() || !reader.is_at_end() {
-            let child = Child::decode(&mut reader)?;
-            total = total.saturating_add(child.count).saturating_add(child.bytes);
-            children.push(child);
-        }
-        (total <= TOTAL_MAX).then_some(Self::Inner(height, children))
+        if height == 0 { Leaf::decode(bytes).map(Self::Leaf) } else { Inner::decode(bytes).map(Self::Inner) }
     }
 
     /// Returns its bytes. All its children must be stored.
-    pub(super) fn encode(&self) -> Bytes {
-        let (height, children) = match self {
-            Self::Leaf(leaf) => return leaf.encoded().clone(),
-            Self::Inner(height, children) => (*height, children),
-        };
-        let mut out = Vec::with_capacity(1 + 24 * children.len());
-        out.push(height);
-        for (index, child) in children.iter().enumerate() {
-            let (number, checksum) = child.page.unwrap_or_default();
-            let separator = if index == 0 { &[][..] } else { &child.separator };
-            [number, child.count, child.bytes].into_iter().for_each(|number| varint::put(&mut out, number));
-            out.extend_from_slice(&checksum.to_le_bytes());
-            varint::put(&mut out, separator.len() as u64);
-            out.extend_from_slice(separator);
+    pub(super) fn into_bytes(self) -> Bytes {
+        match self {
+            Self::Leaf(leaf) => leaf.into_bytes(),
+            Self::Inner(inner) => inner.bytes.into_bytes(),
         }
-        out.into()
     }
 
     pub(super) fn height(&self) -> u8 {
-        if let Self::Inner(height, _) = self { *height } else { 0 }
+        if let Self::Inner(inner) = self { inner.height() } else { 0 }
     }
 
     /// Returns the number of the items below it, and their bytes.
     pub(super) fn totals(&self) -> (u64, u64) {
         match self {
             Self::Leaf(leaf) => (leaf.len() as u64, leaf.size() as u64),
-            Self::Inner(_, children) => children
-                .iter()
-                .fold((0, 0), |(count, bytes), child| (count + child.count, bytes + child.bytes)),
+            Self::Inner(inner) => inner.totals,
         }
     }
 
@@ -154,7 +272,7 @@ impl Node {
     pub(super) fn weight(&self) -> usize {
         match self {
             Self::Leaf(leaf) => leaf.size(),
-            Self::Inner(_, children) => 2 * children.iter().map(Child::size).sum::<usize>(),
+            Self::Inner(inner) => 2 * (inner.bytes.len() - 1),
         }
     }
 
@@ -162,7 +280,7 @@ impl Node {
     pub(super) fn exceeds(&self, weight: usize) -> bool {
         let is_divisible = match self {
             Self::Leaf(leaf) => leaf.len() > 1,
-            Self::Inner(_, children) => children.len() >= SPLIT_CHILDREN,
+            Self::Inner(inner) => inner.slots.len() >= SPLIT_CHILDREN,
         };
         is_divisible && self.weight() > weight
     }
@@ -189,10 +307,10 @@ impl Node {
                 let right = leaf.split_off(cut(leaf.len(), leaf.middle()));
                 (shortest_above(leaf.key(leaf.len() - 1), right.key(0)), Self::Leaf(right))
             }
-            Self::Inner(height, children) => {
+            Self::Inner(inner) => inner.reshape(|children, height| {
                 let mut right = children.split_off(cut(children.len(), children.len() / 2));
-                (std::mem::take(&mut right[0].separator), Self::Inner(*height, right))
-            }
+                (std::mem::take(&mut right[0].separator), Self::Inner(Inner::of(height, right)))
+            }),
         };
         self.split(separator, page, Growth::Anywhere, pieces);
         right.split(between, page, Growth::Anywhere, pieces);
@@ -202,11 +320,12 @@ impl Node {
     pub(super) fn append(&mut self, separator: Separator, right: Self) {
         match (self, right) {
             (Self::Leaf(leaf), Self::Leaf(right)) => leaf.append(&right),
-            (Self::Inner(_, children), Self::Inner(_, mut right)) => {
+            (Self::Inner(inner), Self::Inner(mut right)) => {
+                let mut right = right.take_children();
                 if let Some(first) = right.first_mut() {
                     first.separator = separator;
                 }
-                children.append(&mut right);
+                inner.reshape(|children, _| children.append(&mut right));
             }
             // Neighbours have one height: a page of another one is rejected when it is read.
             _ => {}
@@ -215,23 +334,7 @@ impl Node {
 }
 
 /// Returns the shortest prefix of `upper` that is above `lower`.
-fn shortest_above(lower: &[u8], upper: &[u8]) -> Separator {
+pub(super) fn shortest_above(lower: &[u8], upper: &[u8]) -> Separator {
     let common = lower.iter().zip(upper).take_while(|(a, b)| a == b).count();
     Separator::from_slice(upper.get(..=common).unwrap_or(upper))
-}
-
-/// Returns the index of the child that has the item of this rank, and the item's rank in that child. A rank
-/// at the end is in the last child.
-pub(super) fn child_at(children: &[Child], mut rank: u64) -> (usize, u64) {
-    let mut index = 0;
-    while index + 1 < children.len() && rank >= children[index].count {
-        rank -= children[index].count;
-        index += 1;
-    }
-    (index, rank)
-}
-
-/// Returns the index of the child that may have this key.
-pub(super) fn child_for(children: &[Child], key: &[u8]) -> usize {
-    children.get(1..).map_or(0, |others| others.partition_point(|child| &child.separator[..] <= key))
 }

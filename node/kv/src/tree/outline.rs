@@ -20,3 +20,16 @@ impl Pointer {
         checksum(page) == expected
     }
 }
+
+/// Returns a node in which `moved` has given some children another number and content.
+pub(crate) fn relink(node: Bytes, mut moved: impl FnMut(u64) -> Option<(u64, Bytes)>) -> Bytes {
+    let decoded = Some(node.clone()).filter(|node| !node.starts_with(&[0])).and_then(Node::decode);
+    let Some(Node::Inner(mut inner)) = decoded else { return node };
+    for index in 0..inner.slots.len() {
+        let old = inner.pointer(index);
+        if let Some((number, page)) = moved(old.number) {
+            inner.repoint(index, &old, &Pointer { number, checksum: checksum(&page), ..old });
+        }
+    }
+    Node::Inner(inner).into_bytes()
+}

@@ -1,10 +1,13 @@
 //! The reading of a tree's pages. A page is used only if it is exactly what its parent names.
 
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use caskade_engine::slots::Partition;
 use caskade_engine::spaces::{TreeId, page_key};
 
-use super::node::{Child, Node, checksum};
+use super::node::{Child, Inner, Node, checksum};
 use crate::Stop;
 
 /// The records from which trees read their pages.
@@ -14,6 +17,21 @@ pub trait Source {
     /// # Errors
     /// The record is not at hand, or the reader has read too much.
     fn page(&self, key: &Bytes) -> Result<Option<Bytes>, Stop>;
+
+    /// Counts work that is about to be done, in the units of a budget.
+    ///
+    /// # Errors
+    /// The work has to be done on another thread.
+    #[doc(hidden)]
+    fn spend(&self, _cost: u64) -> Result<(), Stop> {
+        Ok(())
+    }
+}
+
+impl Source for BTreeMap<Bytes, Bytes> {
+    fn page(&self, key: &Bytes) -> Result<Option<Bytes>, Stop> {
+        Ok(self.get(key).cloned())
+    }
 }
 
 /// A parent's record of a page.
@@ -48,8 +66,11 @@ impl Pointer {
     }
 
     pub(super) fn of_children(node: &Node) -> Vec<Self> {
-        let Node::Inner(height, children) = node else { return Vec::new() };
-        children.iter().filter_map(|child| child.pointer(*height)).collect()
+        let Node::Inner(inner) = node else { return Vec::new() };
+        (0..inner.slots.len())
+            .filter(|index| inner.slots[*index].is_stored)
+            .map(|index| inner.pointer(index))
+            .collect()
     }
 
     pub(super) fn node_of(&self, page: Bytes) -> Option<Node> {
@@ -75,20 +96,39 @@ impl std::fmt::Debug for Pages<'_> {
 }
 
 impl Pages<'_> {
-    /// Reads the node of a child, whose parent has this height.
-    pub(super) fn read(&self, child: &Child, height: u8) -> Result<Node, Stop> {
-        let pointer = child.pointer(height).ok_or(Stop::Damaged)?;
+    /// Returns the node of a child of an inner node, and keeps it.
+    pub(super) fn child<'n>(&self, inner: &'n Inner, index: usize) -> Result<&'n Node, Stop> {
+        self.kept(&inner.slots[index].node, || Some(inner.pointer(index)))
+    }
+
+    /// Returns that node for a change.
+    pub(super) fn child_mut<'n>(&self, inner: &'n mut Inner, index: usize) -> Result<&'n mut Node, Stop> {
+        self.child(inner, index)?;
+        inner.slots[index].is_changed = true;
+        inner.slots[index].node.get_mut().map(AsMut::as_mut).ok_or(Stop::Damaged)
+    }
+
+    pub(super) fn read(&self, pointer: Option<Pointer>) -> Result<Node, Stop> {
+        let pointer = pointer.ok_or(Stop::Damaged)?;
         let page = self.source.page(&page_key(self.partition, self.id, pointer.number).into())?;
         page.and_then(|page| pointer.node_of(page)).ok_or(Stop::Damaged)
     }
 
     /// Returns the node of a child, and keeps it.
     pub(super) fn node<'c>(&self, child: &'c Child, height: u8) -> Result<&'c Node, Stop> {
-        match child.node.get() {
+        self.kept(&child.node, || child.pointer(height))
+    }
+
+    fn kept<'n>(
+        &self,
+        place: &'n OnceCell<Box<Node>>,
+        pointer: impl FnOnce() -> Option<Pointer>,
+    ) -> Result<&'n Node, Stop> {
+        match place.get() {
             Some(node) => Ok(node),
             None => {
-                let node = self.read(child, height)?;
-                Ok(child.node.get_or_init(|| Box::new(node)))
+                let node = self.read(pointer())?;
+                Ok(place.get_or_init(|| Box::new(node)))
             }
         }
     }
@@ -102,6 +142,6 @@ impl Pages<'_> {
 
     /// Takes the node out of a child.
     pub(super) fn take(&self, child: &mut Child, height: u8) -> Result<Node, Stop> {
-        child.node.take().map_or_else(|| self.read(child, height), |node| Ok(*node))
+        child.node.take().map_or_else(|| self.read(child.pointer(height)), |node| Ok(*node))
     }
 }

@@ -151,7 +151,7 @@ fn collection_too_large_for_dump_is_imported_compared_and_never_in_part() {
     with_node(async |node, folder| {
         let Redis { server, url, .. } = &mut Redis::start("").await?;
         server
-            .run(&format!("RPUSH large {}", words(90, |at| format!("{at}{}", "x".repeat(100_000)))))
+            .run(&format!("RPUSH large {}", words(90, |at| format!("{at}{}", "x".repeat(750_000)))))
             .await?;
         node.import(0, &[url]).await?;
         let refusal = format!("{:?}", node.run("DUMP large").await);

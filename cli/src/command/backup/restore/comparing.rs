@@ -20,7 +20,7 @@ use super::wanted::Wanted;
 use crate::client::{Addr, Client};
 use crate::collections::digest::Digest;
 use crate::collections::present::{self, content};
-use crate::collections::{Routers, fetch, head_of, len, open};
+use crate::collections::{Routers, fetch, head_of, len, open, whole};
 use crate::compare::{self, Compared};
 use crate::partitions::{Role, Source};
 use crate::router::Router;
@@ -184,6 +184,13 @@ async fn by_elements(
 ) -> anyhow::Result<(bool, Option<bool>)> {
     let there = present::read(router, &[name]).await?.pop().flatten();
     let now_ms = clock.now_ms();
+    if caskade_kv::paged::is_paged(head.user_flags) {
+        let ours = block_in_place(|| whole(head, pages))?;
+        return Ok((
+            head.is_present(now_ms),
+            there.map(|there| content(&Record { key: ours.key.clone(), ..there }) == content(&ours)),
+        ));
+    }
     let is_due = head_of(head).is_some_and(|head| (1..=now_ms).contains(&head.alarm_ms));
     let is_alike = |there: &Record| {
         (there.user_flags, there.expiry_ms) == (head.user_flags, head.expiry_ms)

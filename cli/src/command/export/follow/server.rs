@@ -131,8 +131,8 @@ impl Target<LocalCopy> for Server {
                     out(cmd("UNLINK").arg(&name[..]).get_packed_command())?;
                     continue;
                 };
-                let record = Record { key: name.clone(), ..stored.clone() };
-                match caskade_kv::is_head(stored.user_flags) {
+                let record = Record { key: name.clone(), ..collections::whole(stored, origin)? };
+                match caskade_kv::is_head(record.user_flags) {
                     true => encoder.collection((0, &record), &collections::open(stored, origin)?, 0, out)?,
                     false => encoder.string(0, &record, out)?,
                 }

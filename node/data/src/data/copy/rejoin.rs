@@ -21,7 +21,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::replicated::{InventoryEntry, position_of};
-use caskade_engine::spaces::is_part_of_collection;
+use caskade_engine::spaces::{is_internal, is_part_of_collection};
 use parking_lot::Mutex;
 
 use super::listing::{Stretch, scattered};
@@ -37,7 +37,8 @@ use crate::data::tasks::{TaskBoard, Work};
 use crate::id::{NodeId, Partition, Term};
 use crate::mutation::{Mutation, planted};
 use crate::partition::{
-    PrimaryEvent, SEQUENCE_MAX, journal_key, keys_of_paged_shares, take_voted, version, without_paged_shares,
+    PrimaryEvent, SEQUENCE_MAX, journal_key, keys_of_paged_shares, keys_of_staged_shares, take_voted,
+    version, without_paged_shares,
 };
 
 /// Upper bound of the keys in conflict that the event names.
@@ -275,7 +276,7 @@ impl Rejoiner {
         theirs: &Record,
         unmerged: &OlderGeneration,
     ) -> Result<(Record, Vec<Bytes>), CopyError> {
-        let mut changed = Vec::new();
+        let mut changed = keys_of_staged_shares(theirs);
         for key in keys_of_paged_shares(theirs) {
             let current = self.transfers.newest_record(primary, &key)?;
             if current.is_some_and(|mine| mine.version >= version(unmerged.first_term, 0)) {
@@ -295,6 +296,8 @@ impl Rejoiner {
         merged.of_branch |= of_branch;
         match (verdict, has_value) {
             (Verdict::Leave, _) => {}
+            // Operators count the keys of clients, not journals and receipts.
+            (Verdict::Write, _) if is_internal(key) => {}
             (Verdict::Write, true) => merged.written += 1,
             (Verdict::Write, false) => merged.deleted += 1,
             (Verdict::Incomplete, _) => {

@@ -39,10 +39,10 @@ impl LookBack {
         .await
     }
 
-    /// Returns whether this node's copy of a partition has pages, or keys of another database than 0.
+    /// Returns whether this node's copy of a partition has keys of another database than 0.
     #[doc(hidden)]
     pub fn has_types(&self, partition: Partition) -> bool {
         let spaces = self.shared.engine.spaces(partition);
-        spaces.iter().any(|(space, _)| !matches!(space, Space::Keys(0) | Space::Other))
+        spaces.iter().any(|(space, _)| matches!(space, Space::Keys(1..)))
     }
 }

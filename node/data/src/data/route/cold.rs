@@ -8,16 +8,19 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use caskade_engine::cold::Loaded;
+use caskade_engine::spaces::{page_key, tree_of};
 use smallvec::{SmallVec, smallvec};
 
-use super::cold_queue::{Cold, Job, named_keys, transaction_of};
+use super::cold_queue::{Cold, Job, named_keys};
+use super::long::as_transaction;
 use super::own_loads;
 use super::router::Router;
 use crate::data::cells::Reply;
 use crate::data::execute::{Executed, Readable};
 use crate::exchange;
 use crate::id::Partition;
-use crate::kv::{At, Failure, Operation, Transaction, conclude_with};
+use crate::kv::collection::{Head, pages_near};
+use crate::kv::{Action, At, Draft, Failure, Operation, PageRequest, SHORT_COST_MAX};
 use crate::mutation::{Mutation, planted};
 use crate::partition::{READ_BYTES_MAX, entry};
 
@@ -26,6 +29,8 @@ use crate::partition::{READ_BYTES_MAX, entry};
 const LOADS_MAX: u32 = 4;
 /// Bytes of records after which the first load of an operation takes no further key.
 const AHEAD_BYTES_MAX: u64 = 4 << 20;
+/// Upper bound of the keys of one operation that are loaded together.
+const KEYS_MAX: usize = 256;
 /// Bytes of a load above which the next one is the last: large records may not stay in the page cache.
 const REPEATED_BYTES_MAX: u64 = 16 << 10;
 
@@ -60,11 +65,13 @@ impl Router {
         for key in std::iter::once(&key).chain(named_keys(&operation).filter(|other| **other != key)) {
             bytes += self.shared.engine.record_bytes(key);
             keys.push(key.clone());
-            if bytes >= AHEAD_BYTES_MAX {
+            if bytes >= AHEAD_BYTES_MAX || keys.len() > KEYS_MAX {
                 break;
             }
         }
-        self.load(Job { partition, operation, keys, bytes, reply, loads: 0, stale, _waiting: waiting });
+        // A read of neighbours leaves out those that are cold, so it gets no second load.
+        let loads = if let Action::Pages(_) = operation.action { LOADS_MAX } else { 0 };
+        self.load(Job { partition, operation, keys, bytes, reply, loads, stale, _waiting: waiting });
     }
 
     fn load(self: &Arc<Self>, job: Job) {
@@ -85,9 +92,7 @@ impl Router {
             for job in last {
                 loaded = Loaded::default();
                 engine.load(job.keys.iter().map(|key| &key[..]), &mut loaded);
-                if let Some(transaction) = transaction_of(&job.operation) {
-                    self.rehearse(transaction, &mut loaded);
-                }
+                self.rehearse(&job, &mut loaded);
                 self.execute_again(job, Readable::LoadedOrDisk(&loaded));
             }
         }
@@ -105,22 +110,57 @@ impl Router {
         }
     }
 
-    /// Evaluates a transaction on the published records without any lock, only to load the pages it reads.
-    fn rehearse(&self, transaction: &Transaction, loaded: &mut Loaded) {
-        let (now_ms, value_bytes_max) = (self.shared.time.now_ms(), self.shared.limits.value_bytes_max);
-        let mut room = READ_BYTES_MAX;
-        let read = |key: &Bytes| {
-            let engine = &self.shared.engine;
-            let found = engine.read_cached(key).map(|read| read.ok().flatten()).unwrap_or_else(|| {
-                engine.load([&key[..]], loaded);
-                engine.read_loaded(key, loaded)
-            });
-            let found = found.and_then(entry);
-            let bytes = found.as_ref().map_or(0, |entry| entry.value.len());
-            room = room.checked_sub(bytes).ok_or_else(|| Failure::Refused(String::new()))?;
-            Ok::<_, Failure>(found)
+    /// Loads all that an operation reads. Evaluates it for that on the published records, without any lock.
+    fn rehearse(&self, Job { operation, partition, .. }: &Job, loaded: &mut Loaded) {
+        let (engine, mut room) = (&self.shared.engine, READ_BYTES_MAX as u64);
+        let page = |id, number| Bytes::from(page_key(*partition, id, number));
+        let mut named = Vec::from_iter(named_keys(operation).cloned());
+        if let Action::Pages(request) = &operation.action
+            && let PageRequest::Read { id, numbers } = &**request
+        {
+            named.extend(numbers.iter().map(|number| page(*id, *number)));
+        }
+        let mut fits = |key: &[u8]| {
+            room = room.saturating_sub(engine.record_bytes(key));
+            room > 0
         };
-        let at = At { now_ms, version: 0, value_bytes_max };
-        drop(conclude_with(self.shared.functions(), transaction, &at, read));
+        named.retain(|key| engine.is_cold(key) && fits(key));
+        engine.load(named.iter().map(|key| &key[..]), loaded);
+        let mut read = |key: &Bytes| {
+            let cached = engine
+                .read_loaded(key, loaded)
+                .map(Some)
+                .or_else(|| engine.read_cached(key).map(|read| read.ok().flatten()));
+            cached
+                .unwrap_or_else(|| {
+                    engine.load(fits(key).then_some(&key[..]), loaded);
+                    engine.read_loaded(key, loaded)
+                })
+                .and_then(entry)
+        };
+        match &operation.action {
+            Action::Pages(request) => {
+                if let PageRequest::Near { page: key, bytes_max } = &**request
+                    && let Some(((id, Some(number)), found)) = tree_of(key).zip(read(key))
+                    && let Some(head) = read(&operation.key).and_then(|head| Head::decode(&head.value))
+                {
+                    pages_near(&head, (number, &found.value), *bytes_max, |number| {
+                        Some(read(&page(id, number))?.value)
+                    });
+                }
+            }
+            Action::TwoPhase(..) => {}
+            _ => {
+                let (now_ms, value_bytes_max) =
+                    (self.shared.time.now_ms(), self.shared.limits.value_bytes_max);
+                let mut draft =
+                    Draft::new(0, self.shared.functions(), At { now_ms, version: 0, value_bytes_max });
+                let transaction = as_transaction(operation.clone());
+                if self.shared.state().uses_protocol_3() {
+                    draft.set_budget(SHORT_COST_MAX);
+                }
+                drop(draft.conclude(&transaction, |key| Ok::<_, Failure>(read(key))));
+            }
+        }
     }
 }

@@ -22,8 +22,6 @@ const BATCH_MAX: usize = 32;
 const BATCH_BYTES_MAX: u64 = 256 << 10;
 /// Readers that start for less than a full batch: one works while the other waits for the disk.
 const EAGER_READERS: usize = 2;
-/// Upper bound of the keys of one operation that are loaded together.
-const KEYS_MAX: usize = 256;
 
 /// An operation that waits for a reader.
 pub(super) struct Job {
@@ -47,13 +45,13 @@ pub(super) fn transaction_of(operation: &Operation) -> Option<&Transaction> {
     }
 }
 
-/// Returns the first keys that an operation on several names.
+/// Returns the keys that an operation on several names.
 pub(super) fn named_keys(operation: &Operation) -> impl Iterator<Item = &Bytes> {
     let locked = match &operation.action {
-        Action::TwoPhase(_, TwoPhase::Lock { keys, .. }) => &keys[..],
+        Action::TwoPhase(_, TwoPhase::Lock { keys, .. } | TwoPhase::Acquire { keys, .. }) => &keys[..],
         _ => &[],
     };
-    transaction_of(operation).into_iter().flat_map(Transaction::keys).chain(locked).take(KEYS_MAX)
+    transaction_of(operation).into_iter().flat_map(Transaction::keys).chain(locked)
 }
 
 /// The operations that wait for a reader. The limit of waiting requests bounds them.

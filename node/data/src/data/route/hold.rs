@@ -14,10 +14,11 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::rounds::answers;
 use super::router::Router;
-use super::staged::Attempt;
+
 use super::two_phase::{KeysByPartition, Locked, Terms, by_partition};
+use crate::host::Heavy;
 use crate::id::Partition;
-use crate::kv::{Concluded, Failure, Outcome, Transaction, TransactionId, TwoPhase};
+use crate::kv::{Concluded, Failure, Outcome, TransactionId, TwoPhase};
 use crate::mutation::{Mutation, planted};
 
 /// Time after a conflict for which this node's transactions first queue at that partition.
@@ -27,8 +28,9 @@ const CONTENDED_MS: u64 = 1_000;
 ///
 /// The methods that lock return `false` if the hold must be dropped, and fail if a key cannot be read.
 pub(super) struct Hold {
-    router: Arc<Router>,
-    id: TransactionId,
+    pub(super) router: Arc<Router>,
+    pub(super) id: TransactionId,
+    heavy: Heavy,
     keys: KeysByPartition,
     pub(super) locked: Locked,
     /// The keys that the transaction overwrites before it reads them.
@@ -39,9 +41,17 @@ pub(super) struct Hold {
 
 impl Hold {
     /// Returns a hold without keys; `None` while the node starts.
-    pub(super) fn new(router: &Arc<Router>) -> Option<Self> {
+    pub(super) fn new(router: &Arc<Router>, heavy: &Heavy) -> Option<Self> {
         let (id, (keys, locked, blind)) = (router.next_transaction()?, Default::default());
-        Some(Self { router: Arc::clone(router), id, keys, locked, blind, renewed: None })
+        Some(Self {
+            router: Arc::clone(router),
+            id,
+            heavy: heavy.clone(),
+            keys,
+            locked,
+            blind,
+            renewed: None,
+        })
     }
 
     /// Returns the origin of the ids of its new trees. Those of primaries are versions, which have 64 bits.
@@ -53,7 +63,7 @@ impl Hold {
     pub(super) fn keep(&mut self) {
         if self.renewed.is_none() && self.router.shared.state().uses_protocol_2() {
             self.renewed
-                .insert(self.router.keep_locked(self.id))
+                .insert(self.router.keep_locked(self.id, self.heavy.clone()))
                 .send_replace(self.keys.keys().copied().collect());
         }
     }
@@ -100,6 +110,13 @@ impl Hold {
     /// Locks further keys, unless another transaction has one of them.
     pub(super) async fn add(&mut self, keys: &[Bytes]) -> Result<bool, Failure> {
         Ok(self.ask(self.lacking(keys), planted(Mutation::LateLockWaits)).await? == Some(None))
+    }
+
+    /// Asks for all its locks again, and reads these further records with them. A lock that has ended
+    /// meanwhile does no harm if its keys are unchanged.
+    pub(super) async fn lock_again(&mut self, further: &[Bytes]) -> Result<bool, Failure> {
+        let keys = by_partition(self.keys.values().flatten().chain(further));
+        Ok(self.ask(keys, false).await? == Some(None))
     }
 
     /// Moves its time in the history to the present, for work that has begun after its locks.
@@ -172,25 +189,17 @@ impl Hold {
         terms: Terms<'_>,
     ) -> Result<Option<Outcome>, Failure> {
         let keys = std::mem::take(&mut self.keys);
-        let mut places = Vec::new();
+        let (mut places, count) = (Vec::new(), keys.values().map(Vec::len).sum());
         for (partition, version) in self.locked.versions.iter().filter(|_| !terms.messages.is_empty()) {
             places.extend(keys.get(partition).into_iter().flatten().map(|key| (xxh3_64(key), *version)));
         }
         self.router
-            .complete((self.id, &keys), concluded, Terms { time_ms: self.locked.time_ms, places, ..terms })
+            .complete(
+                (self.id, &keys),
+                concluded,
+                Terms { time_ms: self.locked.time_ms, places, keys: count, ..terms },
+            )
             .await
-    }
-
-    /// Commits a transaction that is one copy of a large collection, with the results of [`Hold::commit`].
-    pub(super) async fn copy_by_stage(
-        mut self,
-        transaction: &Transaction,
-    ) -> Result<Option<Outcome>, Failure> {
-        let attempt = Attempt { id: self.id, transaction, keys: &self.keys };
-        let Some(concluded) = self.router.copy_by_stage(attempt, &mut self.locked).await? else {
-            return Ok(None);
-        };
-        self.commit(concluded, Terms::default()).await
     }
 }
 

@@ -1,7 +1,8 @@
 //! Routes requests to the primaries of their partitions: [`router`]. [`forwards`] bounds the wait for their
 //! answers, [`reads`] sends reads together, [`runs`] keeps the order of writes of one key, [`stale`] reads
 //! without a lease. The [`driver`] executes transactions: it locks keys by a [`hold`], and commits by
-//! [`two_phase`] or a [`staged`] copy. [`versions`] keeps from old nodes what they cannot decode. [`parked`]
+//! [`two_phase`], after [`staged`] pages. It also takes on [`long`] work from primaries.
+//! [`versions`] keeps from old nodes what they cannot decode. [`parked`]
 //! keeps the requests that wait for a lock, [`once`] repeats writes with receipts, [`blocking`] has the lines
 //! of blocked clients, and [`stamps`] reads several keys at one moment. [`guesses`] spare round trips.
 //! [`cold`] loads records from the disk. [`writes`] gathers writes for [`shared_calls`].
@@ -17,6 +18,7 @@ mod forwards;
 mod guesses;
 mod hold;
 mod lanes;
+mod long;
 mod looks;
 mod once;
 mod own_loads;

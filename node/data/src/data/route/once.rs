@@ -65,6 +65,7 @@ pub(super) fn conclude(operation: &mut Operation, result: Answer) -> Option<Answ
     };
     match result {
         Err(Failure::Unknown(_)) => *is_repeat = true,
+        Err(failure) if failure.is_long() => return Some(Err(failure)),
         Ok(Outcome::Unmet) | Err(_) if *is_repeat => return Some(Err(in_doubt())),
         // Nothing was done, and perhaps only the receipt was not possible. Without one, a pop could not
         // return.

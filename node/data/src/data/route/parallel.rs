@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::rounds::answers;
+use super::rounds::{WAVE_KEYS, answers};
 use super::router::Router;
 use super::two_phase::{Firsts, Shares, Terms, in_doubt};
 use crate::exchange::Ticket;
@@ -45,7 +45,8 @@ impl Router {
             (!self.is_primary(**partition), share.writes.is_empty())
         };
         let Some((&decider, _)) = shares.iter().min_by_key(rank) else { return Ok(None) };
-        let Some(awaits) = self.collect_votes(id, decider, &shares, terms.time_ms).await? else {
+        let Some(awaits) = self.collect_votes(id, decider, &shares, (terms.time_ms, terms.keys)).await?
+        else {
             return Ok(None);
         };
         if let Some(receivers) = terms.receivers.filter(|_| !planted(Mutation::UnlockBeforeMessages)) {
@@ -55,9 +56,9 @@ impl Router {
         if awaits == Awaits::Decision {
             firsts.extend(self.publish_decision(id, decider).await?.map(|first| (decider, first)));
         }
-        let is_early = awaits == Awaits::Votes && !terms.shows_versions;
+        let is_early = awaits == Awaits::Votes && !terms.shows_versions && terms.keys <= WAVE_KEYS;
         let finish = if is_early { TwoPhase::Apply } else { TwoPhase::Finish { committed: true } };
-        let tickets = self.start_in_each(id, &all, &finish);
+        let tickets = self.start_waves((id, terms.keys), all.iter().map(|it| (*it, finish.clone())));
         let finished = Arc::clone(self).forget_after(id, (all, tickets), terms.remembers.then_some(shares));
         if is_early {
             self.shared.host.spawn_here(async move { drop(finished.await) });
@@ -73,14 +74,14 @@ impl Router {
         id: TransactionId,
         decider: Partition,
         shares: &Shares,
-        time_ms: Option<u64>,
+        (time_ms, keys): (Option<u64>, usize),
     ) -> Result<Option<Awaits>, Failure> {
         let votes = shares.iter().map(|(&partition, share)| {
             let others = || shares.keys().copied().filter(|other| *other != decider).collect();
             let participants = if partition == decider { others() } else { Vec::new() };
             (partition, TwoPhase::Vote { decider, participants, share: share.clone(), time_ms })
         });
-        let (began_ms, tickets) = (self.shared.host.monotonic_ms(), self.start_round(id, votes));
+        let (began_ms, tickets) = (self.shared.host.monotonic_ms(), self.start_waves((id, keys), votes));
         let (mut awaits, mut is_unknown) = (Awaits::Votes, false);
         for answer in answers(tickets).await {
             match answer.map(|outcome| Awaits::of(&outcome)) {

@@ -137,7 +137,7 @@ fn execute_one(cells: &Arc<Cells>, operation: &Operation) -> Option<kv::Answer> 
         return None;
     }
     match cells.execute_once(partition_of(&operation.key), operation, Reply::Nobody) {
-        Executed::Done(result, _) => Some(result),
+        Executed::Done(result, _) => Some(result).filter(|result| !crate::kv::is_long(result)),
         Executed::Cold(..)
         | Executed::Ordered
         | Executed::Damaged(..)

@@ -8,12 +8,16 @@ use super::router::Router;
 use super::runs::Receiver;
 use super::writes::Call;
 use crate::exchange::{self, AnswerSender, Ticket};
+use crate::host::blocking;
 use crate::id::Partition;
 use crate::kv::{Action, Answer, Operation, TransactionId, TwoPhase};
 use crate::partition::journal_key;
 
 /// Upper bound of the bytes of a message that shares a call. One for each partition fits into a frame.
 const SHARED_BYTES_MAX: u64 = 16 << 10;
+
+/// Number of the keys up to which the messages of a round are in flight together.
+pub(super) const WAVE_KEYS: usize = 8 << 10;
 
 fn operation(id: TransactionId, partition: Partition, message: TwoPhase) -> Operation {
     Operation { key: journal_key(partition), action: Action::TwoPhase(id, message) }
@@ -52,6 +56,38 @@ impl Router {
         message: &TwoPhase,
     ) -> Vec<Ticket> {
         self.start_round(id, partitions.iter().map(|partition| (*partition, message.clone())))
+    }
+
+    /// Starts a round of a transaction with so many keys. If they are many, the messages leave in waves, so
+    /// that other requests get in between. The caller must wait for all answers before its next round.
+    pub(super) fn start_waves(
+        self: &Arc<Self>,
+        (id, keys): (TransactionId, usize),
+        messages: impl Iterator<Item = (Partition, TwoPhase)>,
+    ) -> Vec<Ticket> {
+        if keys <= WAVE_KEYS {
+            return self.start_round(id, messages);
+        }
+        let (router, mut messages) = (Arc::clone(self), Vec::from_iter(messages).into_iter());
+        let ticket = |(sender, answer)| (sender, Ticket::Waiting { answer, ordered: false });
+        let (senders, tickets): (Vec<AnswerSender>, _) =
+            (0..messages.len()).map(|_| ticket(AnswerSender::new())).unzip();
+        let (mut wave, mut senders) = ((messages.len() * WAVE_KEYS).div_ceil(keys), senders.into_iter());
+        self.shared.host.spawn(async move {
+            while messages.len() > 0 {
+                let tickets = blocking(|| router.start_round(id, messages.by_ref().take(wave)));
+                for (answer, sender) in answers(tickets).await.into_iter().zip(senders.by_ref()) {
+                    // Time-outs must not add up.
+                    wave = if answer.as_ref().is_err_and(|it| !it.is_beyond_limit()) {
+                        usize::MAX
+                    } else {
+                        wave
+                    };
+                    sender.send(answer);
+                }
+            }
+        });
+        tickets
     }
 
     /// Starts messages to different partitions.

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caskade_engine::slots::partition_of;
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::cold_queue::Cold;
@@ -34,7 +35,7 @@ use crate::data::shared::{Shared, Waiting, full};
 use crate::exchange::{AnswerSender, Ticket};
 use crate::host::blocking;
 use crate::id::{Epoch, Partition};
-use crate::kv::{Action, Failure, Operation, Outcome, Step, Transaction, TwoPhase};
+use crate::kv::{Action, Failure, Operation, Outcome, Transaction, TwoPhase, is_long};
 use crate::mutation::{Mutation, planted};
 use crate::net::{CallError, Class, Responder, wire};
 
@@ -46,6 +47,8 @@ const TRY_PAUSE: Duration = Duration::from_millis(20);
 const PAUSE_MS_MAX: u64 = 20;
 /// Longest pause between progress and the next attempt.
 const REST_MS_MAX: u64 = 5;
+/// Upper bound of the transactions of this node that hold many pages in memory at one time.
+const LARGE_MAX: usize = 2;
 /// Minimum time that an attempt waits for an answer.
 const ANSWER_MIN: Duration = Duration::from_millis(100);
 
@@ -88,6 +91,10 @@ pub(crate) struct Router {
     pub(super) runs: Runs,
     /// Whether each run gets a receipt.
     pub(crate) repeats_writes: AtomicBool,
+    /// Upper bound of the memory for the replies of one transaction.
+    pub(crate) reply_bytes_max: AtomicU64,
+    /// The places of the transactions that hold many pages in memory.
+    pub(super) large: Arc<Semaphore>,
     pub(super) queues: Mutex<Queues>,
     pub(super) contended: Contended,
     lanes: Lanes,
@@ -126,6 +133,8 @@ impl Router {
             healer: Arc::clone(healer),
             runs: Runs::default(),
             repeats_writes: AtomicBool::new(false),
+            reply_bytes_max: AtomicU64::new(u64::MAX),
+            large: Arc::new(Semaphore::new(LARGE_MAX)),
             queues: Mutex::default(),
             contended: Contended::default(),
             lanes: Lanes::default(),
@@ -152,11 +161,10 @@ impl Router {
     /// Starts an operation that waits for no run, unless it is a write of one key.
     pub(super) fn submit_now(self: &Arc<Self>, operation: Operation) -> Ticket {
         match operation {
-            Operation { action: Action::Transaction(transaction), .. } if spans_partitions(&transaction) => {
-                self.begin_over_partitions(transaction)
-            }
-            Operation { key, action: Action::Transaction(transaction) } if may_copy(&transaction) => {
-                self.begin_copy(key, transaction)
+            Operation { action: Action::Transaction(transaction), .. }
+                if spans_partitions(&transaction) || self.is_surely_long(&transaction) =>
+            {
+                self.begin_in_driver(transaction)
             }
             operation => self.submit_to_primary(operation),
         }
@@ -181,7 +189,7 @@ impl Router {
             return Ticket::Waiting { answer, ordered: planted(Mutation::Overtake) };
         }
         match self.parked.execute_in_turn(partition, &operation, Reply::Local(sender)) {
-            Executed::Done(result, reply) => {
+            Executed::Done(result, reply) if !is_long(&result) => {
                 if let Reply::Local(sender) = reply {
                     sender.give_back(answer);
                 }
@@ -282,6 +290,7 @@ impl Router {
             // After the time-out the request is gone from the table, and its client has got an error.
             let Some((receiver, deadline)) = router.forwards.take(waiting) else { return };
             match read_answer(answer, once, router.shared.view.epoch()).of(&mut operation) {
+                Attempt::Final(result) if is_long(&result) => router.start_long(operation, receiver),
                 Attempt::Final(result) => receiver.send(result),
                 Attempt::Again | Attempt::AgainSoon | Attempt::Locked => {
                     router.route_later(operation, receiver, deadline);
@@ -335,6 +344,12 @@ impl Router {
     /// Sends the result of an execution to its receiver, or starts what the operation needs first.
     pub(super) fn pass_on(self: &Arc<Self>, partition: Partition, operation: Operation, executed: Executed) {
         match executed {
+            // A request with a receipt returns to its attempt, which must not repeat it after the driver.
+            Executed::Done(result, Reply::Local(sender))
+                if is_long(&result) && !matches!(operation.action, Action::Once(_)) =>
+            {
+                self.start_long(operation, Receiver::Client(sender))
+            }
             Executed::Done(result, reply) => reply.send(result),
             Executed::NotPrimary(reply) => self.route_elsewhere(operation, reply, &self.shared.not_primary()),
             Executed::Locked(reply) => self.route_elsewhere(operation, reply, &Answer::Locked),
@@ -381,6 +396,7 @@ impl Router {
             // This node's own state advances with `progress`; another node's state advances without it.
             let attempt = self.attempt(&operation, deadline).await.of(&mut operation);
             let (rest_ms, patience_ms) = match attempt {
+                Attempt::Final(result) if is_long(&result) => return self.execute_long(operation).await,
                 Attempt::Final(result) => return result,
                 Attempt::Again => (pause_ms.min(REST_MS_MAX), 10 * pause_ms),
                 Attempt::AgainSoon | Attempt::Locked => (pause_ms, 0),
@@ -448,12 +464,6 @@ pub(super) fn spans_partitions(transaction: &Transaction) -> bool {
     partitions.next().is_some_and(|first| partitions.any(|other| other != first))
 }
 
-/// Returns whether a transaction of one partition is nothing but a copy. A rename there moves no page.
-#[inline]
-pub(super) fn may_copy(transaction: &Transaction) -> bool {
-    matches!(&transaction.steps[..], [Step::Give { remove: false, .. }])
-}
-
 /// Returns whether an operation must not be sent again after a lost answer, because the original may still
 /// arrive. A late lock would renew one that has ended, and its transaction would commit on stale reads.
 pub(super) fn is_sent_once(operation: &Operation) -> bool {
@@ -485,7 +495,7 @@ pub(super) fn read_answer(answer: Result<Bytes, CallError>, once: bool, epoch: E
 
 fn locked(waited_ms: u64) -> Failure {
     Failure::Refused(format!(
-        "a transaction over several slots has locked this key (waited {waited_ms} ms); nothing was done; \
+        "a transaction or a large command has locked this key (waited {waited_ms} ms); nothing was done; \
          retry; if that lasts, `caskctl status` shows which nodes are down"
     ))
 }

@@ -250,7 +250,9 @@ impl Run {
                     router.runs.put_back(&self.key, again);
                 }
             }
-            answer => writes.into_iter().for_each(|write| write.sender.send(answer.clone())),
+            answer => std::iter::repeat_n(answer, writes.len())
+                .zip(writes)
+                .for_each(|(answer, write)| write.sender.send(answer)),
         }
     }
 }

@@ -1,204 +1,148 @@
-//! Copies a collection that is too large for one write: the pages go to a stage of the target, and one
-//! transaction attaches it.
+//! Writes the pages of a large transaction before its commit, in steps of bounded size: see
+//! [`staging`](crate::kv::staging).
 //!
-//! Both keys stay locked meanwhile, so the copy ends however busy the source is: its writers wait, and its
-//! readers do not. Invariants: each copied page has the checksum that the source's head leads to. The
-//! transaction commits only if the source still has that head and the stage all those pages.
-
-use std::sync::Arc;
+//! Its keys stay locked meanwhile: their writers wait, and their readers do not. Invariants (rule R25): each
+//! page of a stage has the checksum that its head leads to, and the commit follows only if the stage still
+//! has them all. Shadow pages and their commit need one lock without a gap.
 
 use bytes::Bytes;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{TreeId, anchor_key};
-use futures::future::join_all;
 
-use super::router::Router;
-use super::two_phase::{KeysByPartition, Locked, UNNUMBERED};
-use crate::data::shared::full;
-use crate::exchange::{AnswerSender, Ticket};
-use crate::kv::collection::{Head, PageWalk, Stage, attach};
-use crate::kv::{
-    Action, At, Concluded, Effect, Entry, Failure, NewEntry, Operation, Outcome, PageRequest, Step, Stop,
-    TOO_LARGE_TO_COPY, Transaction, TransactionId, TwoPhase, conclude,
-};
+use super::hold::Hold;
+use crate::kv::collection::{PageWalk, Stage};
+use crate::kv::staging::{Effects, NewTree, Plan, Shadow};
+use crate::kv::{Answer, Effect, Failure, Outcome, PageRequest, Share, Stop, TwoPhase, sized};
+use crate::mutation::{Mutation, planted};
 
-/// Time for which the keys stay locked while one batch of pages is copied.
-const BATCH_HOLD_MS: u64 = 4_000;
+/// Bytes of shadow pages in one step. The partition's later writes wait for it.
+const STEP_BYTES: u64 = 1 << 20;
 
-/// One attempt to execute a transaction.
-#[derive(Clone, Copy)]
-pub(super) struct Attempt<'a> {
-    pub(super) id: TransactionId,
-    pub(super) transaction: &'a Transaction,
-    pub(super) keys: &'a KeysByPartition,
-}
-
-/// A staged copy.
-struct Copy<'a> {
-    attempt: Attempt<'a>,
-    from: &'a Bytes,
-    to: &'a Bytes,
-    /// The head of the source.
-    source: Bytes,
-    /// The tree id of the stage.
+/// A stage that this attempt has begun.
+struct Begun {
+    owner: Bytes,
     id: TreeId,
+    pages: u64,
 }
 
-impl Router {
-    /// Starts a copy within a partition. Its primary makes it, unless that needs a stage.
-    pub(super) fn begin_copy(self: &Arc<Self>, key: Bytes, copy: Transaction) -> Ticket {
-        let bytes = copy.bytes();
-        let Some(waiting) = self.shared.in_flight.begin_waiting(bytes) else {
-            return Ticket::Ready(Err(full()));
-        };
-        let ticket = self.submit_to_primary(Operation { key, action: Action::Transaction(copy.clone()) });
-        if matches!(ticket, Ticket::Ready(Ok(_)) | Ticket::Waiting { ordered: true, .. }) {
-            return ticket;
+impl Hold {
+    /// Takes the steps of a plan, and completes the effects. Returns `false` if the hold must be dropped.
+    ///
+    /// # Errors
+    /// A page cannot be read or written. No key has changed.
+    pub(super) async fn stage(&mut self, plan: Plan, effects: &mut Effects) -> Result<bool, Failure> {
+        self.keep();
+        let mut begun = Vec::new();
+        let staged = self.take_steps(plan, effects, &mut begun).await;
+        if staged != Ok(true) {
+            // If this fails, a stage ends by its time.
+            begun.into_iter().for_each(|Begun { owner, id, .. }| {
+                drop(self.router.submit(PageRequest::Abandon(id).about(owner)))
+            });
         }
-        let ((sender, answer), router) = (AnswerSender::new(), Arc::clone(self));
-        self.shared.host.spawn(async move {
-            let result = match ticket.wait().await {
-                Err(failure) if failure.is_too_large_to_copy() => {
-                    router.begin_over_partitions(copy).wait().await
-                }
-                result => result,
+        if let Err(Failure::Unknown(_)) = staged { Ok(false) } else { staged }
+    }
+
+    async fn take_steps(
+        &mut self,
+        plan: Plan,
+        effects: &mut Effects,
+        begun: &mut Vec<Begun>,
+    ) -> Result<bool, Failure> {
+        for mut tree in plan.new {
+            let Outcome::Value(Some(id)) = self.request(&tree.owner, PageRequest::Begin).await? else {
+                return Ok(false);
             };
-            drop(waiting);
-            sender.send(result);
-        });
-        Ticket::Waiting { answer, ordered: false }
+            let Ok(id) = id[..].try_into().map(TreeId::from_be_bytes) else { return Ok(false) };
+            let mut stage = Begun { owner: tree.owner.clone(), id, pages: 0 };
+            let is_filled = self.fill(&mut tree, &mut stage).await;
+            begun.push(stage);
+            if !is_filled? {
+                return Ok(false);
+            }
+            tree.attach(id, effects);
+        }
+        if !begun.is_empty() && !self.has_all_pages(begun).await? {
+            return Ok(false);
+        }
+        for shadow in plan.shadows {
+            if !self.write_shadow(shadow).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
-    /// Stages the pages for a transaction that is one large copy, and returns the writes that attach them.
-    /// Returns `None` if that attempt has failed and another may succeed.
-    pub(super) async fn copy_by_stage(
-        self: &Arc<Self>,
-        attempt: Attempt<'_>,
-        locked: &mut Locked,
-    ) -> Result<Option<Concluded>, Failure> {
-        let [Step::Give { from, to, .. }] = &attempt.transaction.steps[..] else {
-            return Err(Failure::Refused(TOO_LARGE_TO_COPY.into()));
-        };
-        let source = locked.entries.get(from).map(|entry| entry.value.clone()).unwrap_or_default();
-        let Some(Outcome::Value(Some(id))) = self.request(to, PageRequest::Begin).await? else {
-            return Ok(None);
-        };
-        let Ok(id) = id[..].try_into().map(TreeId::from_be_bytes) else { return Ok(None) };
-        let concluded = self.fill_and_attach(&Copy { attempt, from, to, source, id }, locked).await;
-        let is_attached =
-            |concluded: &Concluded| concluded.effects.iter().any(|(key, _)| *key == anchor(to, id));
-        if !concluded.as_ref().is_ok_and(|concluded| concluded.as_ref().is_some_and(is_attached)) {
-            // If this fails, the stage ends by its time.
-            drop(self.request(to, PageRequest::Abandon(id)).await);
-        }
-        concluded
-    }
-
-    async fn fill_and_attach(
-        self: &Arc<Self>,
-        copy: &Copy<'_>,
-        locked: &mut Locked,
-    ) -> Result<Option<Concluded>, Failure> {
-        let head = Head::decode(&copy.source).ok_or_else(damaged)?;
-        let Some(pages) = self.fill(copy, &head).await? else { return Ok(None) };
-        // This lock also gives the transaction a time in the history after that of its pages.
-        let Some(again) = self.lock_again(copy).await? else { return Ok(None) };
-        *locked = again;
-        // The sweeper spares a stage whose owner is locked.
-        let stage =
-            locked.entries.get(&anchor(copy.to, copy.id)).and_then(|entry| Stage::decode(&entry.value));
-        if stage.is_none_or(|stage| stage.pages != pages) {
-            return Ok(None);
-        }
-        // With an empty string in the place of the source, the evaluation decides all but the pages.
-        let Some(Entry { value, user_flags, .. }) = locked.entries.get_mut(copy.from) else {
-            return Ok(None);
-        };
-        let (_, user_flags) = (std::mem::take(value), std::mem::take(user_flags));
-        let (now_ms, value_bytes_max) = (self.shared.time.now_ms(), self.shared.limits.value_bytes_max);
-        let at = At { now_ms, version: UNNUMBERED, value_bytes_max };
-        let read = |key: &Bytes| Ok::<_, Failure>(locked.entries.get(key).cloned());
-        let mut concluded = conclude(copy.attempt.transaction, &at, read)?;
-        let target = concluded.effects.iter().enumerate().find_map(|(place, (key, effect))| match effect {
-            Effect::Write { expiry_ms, .. } if key == copy.to => Some((place, *expiry_ms)),
-            _ => None,
-        });
-        if let Some((place, expiry_ms)) = target {
-            let like = NewEntry { value: Bytes::new(), user_flags, expiry_ms };
-            let write =
-                |NewEntry { value, user_flags, expiry_ms }| Effect::Write { value, user_flags, expiry_ms };
-            let writes = attach(copy.to, head, &like, copy.id).into_iter();
-            let effects = writes.map(|(key, entry)| (key, entry.map_or(Effect::Remove, write)));
-            concluded.effects.splice(place..=place, effects);
-        }
-        Ok(Some(concluded))
-    }
-
-    /// Copies all pages of the source to the stage, and returns their number.
-    async fn fill(self: &Arc<Self>, copy: &Copy<'_>, head: &Head) -> Result<Option<u64>, Failure> {
-        let id = head.paging.as_ref().ok_or_else(damaged)?.id;
-        let (mut walk, mut count) = (PageWalk::new(head).map_err(|_| damaged())?, 0);
+    /// Puts all pages that the head of a new tree reaches into a stage.
+    async fn fill(&mut self, tree: &mut NewTree, stage: &mut Begun) -> Result<bool, Failure> {
+        let mut walk = PageWalk::new(&tree.head).map_err(damaged)?;
         loop {
             let batch = walk.next_batch();
             if batch.is_empty() {
-                return Ok(Some(count));
+                return Ok(true);
             }
-            // A lock ends with its primary's term. The copy continues if the source is unchanged.
-            if !self.renew(copy.attempt).await && self.lock_again(copy).await?.is_none() {
-                return Ok(None);
+            let numbers = Vec::from_iter(
+                batch.iter().map(|it| it.number).filter(|number| !tree.pages.contains_key(number)),
+            );
+            if let Some((key, id)) = tree.original.as_ref().filter(|_| !numbers.is_empty())
+                && let Outcome::Pages(found) =
+                    self.request(key, PageRequest::Read { id: *id, numbers: numbers.clone() }).await?
+            {
+                tree.pages.extend(
+                    numbers.into_iter().zip(found).filter_map(|(number, (_, page))| Some((number, page?))),
+                );
             }
-            let read =
-                PageRequest::Read { id, numbers: batch.iter().map(|pointer| pointer.number).collect() };
-            let Some(Outcome::Pages(found)) = self.request(copy.from, read).await? else { return Ok(None) };
-            let mut found = found.into_iter().map(|(_, page)| page);
             let checked =
-                batch.into_iter().map(|at| Ok((at.number, walk.accept(at, found.next().flatten())?)));
-            let Ok(pages) = checked.collect::<Result<Vec<_>, Stop>>() else {
-                return self.lock_again(copy).await?.map_or(Ok(None), |_| Err(damaged()));
+                batch.into_iter().map(|at| Ok((at.number, walk.accept(at, tree.pages.remove(&at.number))?)));
+            let pages = match checked.collect::<Result<Vec<_>, Stop>>() {
+                Ok(pages) => pages,
+                // The original may have changed after a lost lock.
+                Err(stop) => return if self.lock_again(&[]).await? { Err(damaged(stop)) } else { Ok(false) },
             };
-            count += pages.len() as u64;
-            let put = PageRequest::Put { id: copy.id, pages, seals: false };
-            if self.request(copy.to, put).await? != Some(Outcome::Changed(true)) {
-                return Ok(None);
+            stage.pages += pages.len() as u64;
+            if self.request(&tree.owner, PageRequest::Put { id: stage.id, pages, seals: false }).await?
+                != Outcome::Changed(true)
+            {
+                return Ok(false);
             }
         }
     }
 
-    /// Extends all locks of an attempt. Returns whether it still has them.
-    async fn renew(self: &Arc<Self>, attempt: Attempt<'_>) -> bool {
-        let renewal = || TwoPhase::Fetch { wanted: None, bytes_max: 0, hold_ms: BATCH_HOLD_MS };
-        let renewals = attempt.keys.keys().map(|partition| self.send_to(attempt.id, *partition, renewal()));
-        join_all(renewals).await.iter().all(|answer| matches!(answer, Ok(Outcome::Pages(_))))
+    /// Checks the stages under the locks of their keys, from which on the sweeper spares them. That also
+    /// gives the transaction a time in the history after that of their pages.
+    async fn has_all_pages(&mut self, begun: &[Begun]) -> Result<bool, Failure> {
+        let anchors =
+            Vec::from_iter(begun.iter().map(|it| Bytes::from(anchor_key(partition_of(&it.owner), it.id))));
+        let is_locked = self.lock_again(&anchors).await?;
+        let pages = |anchor| Some(Stage::decode(&self.locked.entries.get(anchor)?.value)?.pages);
+        Ok(is_locked && anchors.iter().zip(begun).all(|(anchor, stage)| pages(anchor) == Some(stage.pages)))
     }
 
-    /// Locks the keys again, and reads the stage's anchor with them. Returns `None` if the source has
-    /// changed.
-    async fn lock_again(self: &Arc<Self>, copy: &Copy<'_>) -> Result<Option<Locked>, Failure> {
-        let mut keys = copy.attempt.keys.clone();
-        keys.entry(partition_of(copy.to)).or_default().push(anchor(copy.to, copy.id));
-        let is_same = |entry: &Entry| crate::kv::is_head(entry.user_flags) && entry.value == copy.source;
-        let locked = self.lock(copy.attempt.id, (&keys, &Default::default()), false).await?;
-        Ok(locked
-            .filter(|locked| locked.busy.is_none() && locked.entries.get(copy.from).is_some_and(is_same)))
-    }
-
-    /// Sends a request about the pages of a key. Returns `None` if its answer is lost: no key has changed.
-    async fn request(
-        self: &Arc<Self>,
-        key: &Bytes,
-        request: PageRequest,
-    ) -> Result<Option<Outcome>, Failure> {
-        match self.submit(request.about(key.clone())).wait().await {
-            Err(Failure::Unknown(_)) => Ok(None),
-            answer => answer.map(Some),
+    async fn write_shadow(&mut self, Shadow { partition, writes, shrinks }: Shadow) -> Result<bool, Failure> {
+        let mut writes = writes.into_iter().skip(planted(Mutation::NoReserve).into()).peekable();
+        while writes.peek().is_some() {
+            let (mut share, mut bytes) = (Share::default(), 0);
+            while let Some(write) = writes.next_if(|(key, effect)| {
+                bytes += key.len() + if let Effect::Write { value, .. } = effect { value.len() } else { 0 };
+                share.writes.is_empty() || bytes as u64 <= sized(STEP_BYTES, 400)
+            }) {
+                share.writes.push(write);
+            }
+            let Outcome::Integer(time_ms) =
+                self.router.send_to(self.id, partition, TwoPhase::Shadow { share, shrinks }).await?
+            else {
+                return Ok(false);
+            };
+            self.locked.time_ms = self.locked.time_ms.max((time_ms > 0).then_some(time_ms.cast_unsigned()));
         }
+        Ok(true)
+    }
+
+    async fn request(&self, key: &Bytes, request: PageRequest) -> Answer {
+        self.router.submit(request.about(key.clone())).wait().await
     }
 }
 
-fn anchor(owner: &[u8], id: TreeId) -> Bytes {
-    anchor_key(partition_of(owner), id).into()
-}
-
-fn damaged() -> Failure {
-    Failure::Damaged(Stop::Damaged.to_string())
+fn damaged(stop: Stop) -> Failure {
+    Failure::Damaged(stop.to_string())
 }

@@ -10,11 +10,14 @@ use caskade_engine::slots::partition_of;
 use caskade_engine::{ReadError, Record};
 use tokio::sync::oneshot;
 
+use super::long::as_transaction;
 use super::router::Router;
 use crate::data::ask::damaged;
 use crate::exchange::Ticket;
-use crate::kv::{Action, At, Entry, Failure, Operation, Outcome, Step, Transaction, conclude_with, evaluate};
-use crate::partition::{check_size, entry};
+use crate::kv::{
+    Action, At, Draft, Entry, Failure, Operation, Outcome, SHORT_COST_MAX, Step, Transaction, is_long,
+};
+use crate::partition::{check_size, entry, only_outcome};
 
 type Read<'a> = &'a dyn Fn(&[u8]) -> Result<Option<Record>, ReadError>;
 
@@ -30,13 +33,13 @@ impl Router {
             return self.submit(operation);
         }
         let met_cold = Cell::new(false);
-        let answer = self.answer_stale(&operation, &|key| {
+        let answer = self.answer_stale(&operation, SHORT_COST_MAX, &|key| {
             self.shared.engine.read_cached(key).unwrap_or_else(|| {
                 met_cold.set(true);
                 Ok(None)
             })
         });
-        if met_cold.get() {
+        if met_cold.get() || answer.as_ref().is_some_and(is_long) {
             return self.submit_cold_stale(operation);
         }
         answer.map_or_else(|| self.submit(operation), Ticket::Ready)
@@ -45,14 +48,15 @@ impl Router {
     fn submit_cold_stale(self: &Arc<Self>, operation: Operation) -> Ticket {
         let Some(waiting) = self.begin_waiting(&operation) else {
             // Waiting here slows the clients that cause the load, and refuses none.
-            let answer = self.answer_stale(&operation, &|key| self.read_from_disk(key));
+            let answer = self.answer_stale(&operation, u64::MAX, &|key| self.read_from_disk(key));
             return answer.map_or_else(|| self.submit(operation), Ticket::Ready);
         };
         let (router, (sender, answer)) = (Arc::clone(self), oneshot::channel());
         self.shared.host.spawn(async move {
             let reader = Arc::clone(&router);
-            let read =
-                move || (reader.answer_stale(&operation, &|key| reader.read_from_disk(key)), operation);
+            let read = move || {
+                (reader.answer_stale(&operation, u64::MAX, &|key| reader.read_from_disk(key)), operation)
+            };
             let answer = match router.shared.readers.run(read).await {
                 (Some(answer), _) => answer,
                 (None, operation) => router.submit(operation).wait().await,
@@ -71,33 +75,26 @@ impl Router {
         engine.read_loaded(key, &loaded).map_or_else(|| engine.read(key), |record| Ok(Some(record)))
     }
 
-    /// Returns the answer of this node's own copy; `None` if only the primary can give one.
-    fn answer_stale(&self, operation: &Operation, read: Read<'_>) -> Option<Result<Outcome, Failure>> {
-        match &operation.action {
-            Action::Transaction(transaction) => match self.call_stale(transaction, read) {
-                // The copy may have taken a write between the reads of head and page.
-                Err(Failure::Damaged(_)) => None,
-                answer => Some(answer),
-            },
-            _ => Some(self.read_stale(operation, read)),
-        }
-    }
-
-    /// Answers a call that only reads. Its removal of expired elements is not written.
-    fn call_stale(&self, transaction: &Transaction, read: Read<'_>) -> Result<Outcome, Failure> {
-        check_size(transaction)?;
+    /// Returns the answer of this node's own copy; `None` if only the primary can give one. The removal of
+    /// expired keys and elements is not written.
+    fn answer_stale(
+        &self,
+        operation: &Operation,
+        budget: u64,
+        read: Read<'_>,
+    ) -> Option<Result<Outcome, Failure>> {
         let at = At { now_ms: self.shared.time.now_ms(), version: 0, value_bytes_max: 0 };
-        let read = |key: &Bytes| self.own_entry(key, read);
-        Ok(conclude_with(self.shared.functions(), transaction, &at, read)?.outcome)
-    }
-
-    fn read_stale(&self, operation: &Operation, read: Read<'_>) -> Result<Outcome, Failure> {
-        let now_ms = self.shared.time.now_ms();
-        let is_live = |entry: &Entry| entry.expiry_ms == 0 || entry.expiry_ms > now_ms;
-        let live = self.own_entry(&operation.key, read)?.filter(is_live);
-        let at = At { now_ms, version: 0, value_bytes_max: 0 };
-        let (_, outcome) = evaluate(&operation.action, live.as_ref(), &at).map_err(Failure::Action)?;
-        Ok(outcome)
+        let (transaction, mut draft) =
+            (as_transaction(operation.clone()), Draft::new(0, self.shared.functions(), at));
+        draft.set_budget(budget);
+        let concluded = check_size(&transaction)
+            .and_then(|()| draft.conclude(&transaction, |key: &Bytes| self.own_entry(key, read)));
+        match concluded.map(|concluded| concluded.outcome) {
+            // The copy may have taken a write between the reads of head and page.
+            Err(Failure::Damaged(_)) if self.own_entry(&operation.key, read).is_ok() => None,
+            Ok(outcome) if operation.action.is_of_one_key() => Some(only_outcome(outcome)),
+            answer => Some(answer),
+        }
     }
 
     /// Returns the record of a key in this node's own copy, expired or not.

@@ -14,6 +14,7 @@ use super::reads::{READS_MAX, VALUE_BYTES_MAX};
 use super::router::Router;
 use crate::data::message::Answer;
 use crate::id::NodeId;
+use crate::kv::paged::is_paged;
 use crate::kv::{Action, ActionError, Entry, Failure, Operation, Outcome, Stamped};
 use crate::mutation::{Mutation, planted};
 use crate::partition::{Look, Looks, Seen};
@@ -119,6 +120,12 @@ impl Router {
             }
             for places in all.chunks(READS_MAX).filter(|_| !planted(Mutation::ReadOnce)) {
                 self.look_at(&mut states, places, true).await?;
+            }
+            // A stamp has no pages.
+            if reading.with_value
+                && states.stamps.iter().flat_map(|it| &it.entry).any(|entry| is_paged(entry.user_flags))
+            {
+                break;
             }
             if states.changed.is_empty() {
                 return Ok(Together::Read(states.stamps.into_iter().map(|stamped| stamped.entry).collect()));

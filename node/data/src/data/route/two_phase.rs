@@ -19,8 +19,9 @@ use super::parallel::note_firsts;
 use super::rounds::answers;
 use super::router::Router;
 use crate::channels::Message;
+use crate::host::Heavy;
 use crate::id::{Incarnation, Partition};
-use crate::kv::{Concluded, Entry, Failure, Outcome, Share, TransactionId, TwoPhase};
+use crate::kv::{Concluded, Effect, Entry, Failure, Outcome, Share, TransactionId, TwoPhase};
 use crate::mutation::{Mutation, planted};
 use crate::partition::{BATCH_BYTES_MAX, OUTCOME_BYTES_MAX, READ_BYTES_MAX, check_share};
 
@@ -34,6 +35,8 @@ const DECISION_KNOWN_MS: u64 = 50_000;
 
 /// Pause between two renewals of the locks that are kept for long.
 const RENEWAL_PAUSE: Duration = Duration::from_millis(500);
+/// Time for which such a renewal keeps the keys of a large transaction, whose commit may take seconds.
+const HEAVY_HOLD_MS: u64 = 4_000;
 /// Upper bound of the decider's keys that a participant without writes keeps in its journal.
 const READER_KEYS_MAX: usize = 64;
 
@@ -49,6 +52,8 @@ pub(super) type Firsts = BTreeMap<Partition, u64>;
 pub(super) struct Terms<'a> {
     /// Time of the transaction in the history.
     pub(super) time_ms: Option<u64>,
+    /// Number of its keys.
+    pub(super) keys: usize,
     /// Whether later transactions may guess from its writes.
     pub(super) remembers: bool,
     /// Whether the caller needs the versions of the written records.
@@ -113,7 +118,9 @@ impl Evaluated {
             let partition = partition_of(&key);
             let share = shares.entry(partition).or_default();
             places.push((partition, share.writes.len() as u64));
-            share.writes.push((key, effect));
+            if effect != Effect::Nothing {
+                share.writes.push((key, effect));
+            }
         }
         for event in events {
             shares.entry(partition_of(&event.0)).or_default().events.push(event);
@@ -149,11 +156,16 @@ impl Evaluated {
 impl Router {
     /// Renews the locks of a transaction in the partitions that the returned sender names, until it is
     /// dropped.
-    pub(super) fn keep_locked(self: &Arc<Self>, id: TransactionId) -> watch::Sender<Vec<Partition>> {
+    pub(super) fn keep_locked(
+        self: &Arc<Self>,
+        id: TransactionId,
+        heavy: Heavy,
+    ) -> watch::Sender<Vec<Partition>> {
         let (router, (sender, mut partitions)) = (Arc::clone(self), watch::channel(Vec::new()));
         self.shared.host.spawn(async move {
             while tokio::time::timeout(RENEWAL_PAUSE, partitions.wait_for(|_| false)).await.is_err() {
-                let renewal = TwoPhase::Fetch { wanted: None, bytes_max: 0, hold_ms: 0 };
+                let hold_ms = if heavy.is_set() { HEAVY_HOLD_MS } else { 0 };
+                let renewal = TwoPhase::Fetch { wanted: None, bytes_max: 0, hold_ms };
                 // Nobody waits for the answers: one slow partition must not cost the locks of the others.
                 let partitions = partitions.borrow().clone();
                 router.start_in_each(id, &partitions, &renewal);
@@ -217,6 +229,11 @@ impl Router {
         (keys, blind): (&KeysByPartition, &BTreeSet<Bytes>),
         waits: bool,
     ) -> Result<Option<Locked>, Failure> {
+        if keys.values().any(|keys| keys.iter().map(|key| key.len() as u64).sum::<u64>() > BATCH_BYTES_MAX) {
+            return Err(crate::kv::beyond_limit(
+                "the names of the transaction's keys in one partition are too long together",
+            ));
+        }
         let can_acquire = self.shared.view.load().state.uses_protocol_3();
         let lock = |keys: &[Bytes], bytes_max: u64| {
             let blind = keys.iter().zip(0..).filter(|(key, _)| blind.contains(*key)).map(|(_, place)| place);
@@ -227,8 +244,9 @@ impl Router {
         };
         // All answers of a round fit into one message. A partition that needs more is asked again alone.
         let part = BATCH_BYTES_MAX / keys.len().max(1) as u64;
-        let tickets =
-            self.start_round(id, keys.iter().map(|(partition, keys)| (*partition, lock(keys, part))));
+        let count = keys.values().map(Vec::len).sum();
+        let tickets = self
+            .start_waves((id, count), keys.iter().map(|(partition, keys)| (*partition, lock(keys, part))));
         let (mut locked, mut room) = (Locked::default(), READ_BYTES_MAX);
         for ((partition, keys), mut answer) in keys.iter().zip(answers(tickets).await) {
             if locked.busy.is_none() && answer.as_ref().is_err_and(Failure::is_beyond_limit) {
@@ -272,7 +290,7 @@ impl Router {
         id: TransactionId,
         decider: Partition,
         shares: &BTreeMap<Partition, Share>,
-        time_ms: Option<u64>,
+        (time_ms, count): (Option<u64>, usize),
     ) -> Result<Option<u64>, Failure> {
         let others = || shares.iter().filter(|(partition, _)| **partition != decider);
         let share = shares.get(&decider).cloned().unwrap_or_default();
@@ -285,7 +303,7 @@ impl Router {
             let prepare = TwoPhase::Prepare { decider, decider_keys, share: share.clone() };
             (*partition, prepare.at(time_ms))
         };
-        let tickets = self.start_round(id, others().map(prepare));
+        let tickets = self.start_waves((id, count), others().map(prepare));
         for prepared in answers(tickets).await {
             match prepared {
                 Ok(Outcome::Changed(true)) => {}
@@ -329,13 +347,18 @@ impl Router {
         shares: &Shares,
         terms: Terms<'_>,
     ) -> Result<Option<Firsts>, Failure> {
-        let Some(version) = self.commit(id, decider, shares, terms.time_ms).await? else { return Ok(None) };
+        let Some(version) = self.commit(id, decider, shares, (terms.time_ms, terms.keys)).await? else {
+            return Ok(None);
+        };
         if planted(Mutation::ForgetEarly) {
             drop(self.send_to(id, decider, TwoPhase::Forget).await);
         }
         let others = Vec::from_iter(shares.keys().copied().filter(|partition| *partition != decider));
         let mut firsts = Firsts::from([(decider, version)]);
-        let tickets = self.start_in_each(id, &others, &TwoPhase::Finish { committed: true });
+        let tickets = self.start_waves(
+            (id, terms.keys),
+            others.iter().map(|it| (*it, TwoPhase::Finish { committed: true })),
+        );
         if note_firsts(&mut firsts, &others, tickets).await {
             self.start_in_each(id, &[decider], &TwoPhase::Forget);
         }

@@ -31,6 +31,7 @@ mod state;
 mod tests;
 mod thresholds;
 mod tuned;
+mod waiting;
 mod watched;
 mod written;
 

@@ -20,10 +20,11 @@ use super::encoder::{Encoder, Protocol};
 use super::interrupts::{arrived, overrun, pause_over, sighted};
 use super::operator::{Operator, unproven};
 use super::parser::{Args, Batch, Bounds, Parser};
-use super::reply::{Waiting, What, count_read, encode_many, encode_one, large_value, write_error};
+use super::reply::{count_read, encode_many, encode_one, large_value, write_error};
 use super::sequence::{self, is_ready};
 use super::slice::InFlight;
 use super::state::ServerState;
+use super::waiting::{Waiting, What};
 use super::watched::Watched;
 use super::written::Written;
 use crate::channels::Subscriber;
@@ -338,7 +339,7 @@ impl ClientProtocol for Resp {
                 // As in Redis, a client that publishes to itself gets the message before the reply.
                 self.push_published(pipeline);
                 if !muted {
-                    pipeline.output.extend_from_slice(&bytes);
+                    pipeline.push_encoded(bytes);
                 }
                 pipeline.tally.merge(tally);
                 pipeline.answered += 1;
@@ -364,6 +365,10 @@ impl ClientProtocol for Resp {
     }
 
     fn encode(&mut self, pending: Pending<Waiting>, pipeline: &mut Pipeline) {
+        if pending.reply.what.is_long() {
+            let what = pending.reply.what.encoded_aside(self.server.host.clone(), self.client.protocol);
+            return pipeline.put_back(pending.since, Waiting { what, ..pending.reply });
+        }
         let (begin, errors) = (pipeline.output.len(), pipeline.tally.errors);
         let (mut since, Waiting { mut muted, asked, seen, what, .. }) = (pending.since, pending.reply);
         let blocked = self.client.blocked.take();
@@ -383,14 +388,21 @@ impl ClientProtocol for Resp {
             self.client.end_tracked(seen, false);
             return self.note(pipeline, asked, since, Ended::Done);
         }
-        what.encode(&mut Encoder::new(&mut pipeline.output, self.client.protocol), &mut pipeline.tally);
+        match what {
+            What::Computed(computed) if !muted => {
+                pipeline.tally.merge(computed.1);
+                pipeline.push_encoded(computed.0);
+            }
+            what => what
+                .encode(&mut Encoder::new(&mut pipeline.output, self.client.protocol), &mut pipeline.tally),
+        }
         if let Some((name, _)) = asked.filter(|_| pipeline.tally.errors > errors) {
             self.client.order.note_error(name, &pipeline.output[begin..]);
         }
         self.client.end_tracked(seen, pipeline.tally.errors > errors);
         self.note(pipeline, asked, since, ended(pipeline, errors));
         // The client would take the next reply for the missing one.
-        pipeline.closing |= blocked.is_some() && pipeline.output.len() == begin;
+        pipeline.closing |= blocked.is_some() && pipeline.output_len() == begin;
         if muted {
             pipeline.output.truncate(begin);
         }

@@ -1,4 +1,4 @@
-//! Encoding of outcomes as replies, and the sources of pending replies.
+//! Encoding of outcomes as replies.
 //!
 //! A [`Failure`] becomes an error reply:
 //! - the value does not allow the action: Redis's own `ERR` text; nothing was changed;
@@ -9,21 +9,15 @@
 //! - no room on a disk: `MISCONF` and the reason; in a database: `OOM`, as in Redis; nothing was changed.
 
 use std::borrow::Cow;
-use std::pin::Pin;
-use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use futures::FutureExt as _;
-use futures::future::BoxFuture;
-use tokio::sync::oneshot::{self, error::TryRecvError};
 
-use super::caching::Seen;
 use super::encoder::{Encoder, Protocol};
 use super::lcs::Lcs;
 use crate::api::dump;
-use crate::exchange::{Ticket, abandoned};
+use crate::exchange::abandoned;
 use crate::frontend::order::{of_only_step, of_steps};
-use crate::frontend::pipeline::{LARGE_BYTES, PendingReply, answer_of, poll_settled, settle};
+use crate::frontend::pipeline::LARGE_BYTES;
 use crate::frontend::stats::Tally;
 use crate::kv::collection::{Head, Kind};
 use crate::kv::{
@@ -432,7 +426,9 @@ fn encode_entry(entry: &Entry, shape: Shape, to: &mut Encoder<'_>) {
         Shape::Digest => to.bulk(format!("{:016x}", digest(&entry.value)).as_bytes()),
         Shape::Dump => to.bulk(&dump::encode(&entry.value, entry.user_flags)),
         Shape::Encoding if is_integer.is_some() => to.bulk(b"int"),
-        Shape::Encoding if entry.value.len() <= EMBEDDED_BYTES_MAX => to.bulk(b"embstr"),
+        Shape::Encoding if entry.value.len() <= EMBEDDED_BYTES_MAX && !is_head(entry.user_flags) => {
+            to.bulk(b"embstr")
+        }
         Shape::Encoding => to.bulk(b"raw"),
         Shape::References => to.integer(match is_integer {
             Some(0..SHARED_INTEGERS) => i64::from(i32::MAX),
@@ -572,19 +568,6 @@ fn encode_mismatch(outcome: &Outcome, to: &mut Encoder<'_>, tally: &mut Tally) {
     write_error(text, to, tally);
 }
 
-/// A pending reply.
-pub(super) struct Waiting {
-    /// Whether the reply is encoded but not sent, because the client wants none.
-    pub(super) muted: bool,
-    /// Name and number of arguments of the command; `None` for the replies to several commands.
-    pub(super) asked: Option<(&'static str, usize)>,
-    /// Bytes of the command's arguments, which stay in memory until the reply.
-    pub(super) args_bytes: usize,
-    /// Keys of the command, if the client caches values.
-    pub(super) seen: Option<Box<Seen>>,
-    pub(super) what: What,
-}
-
 /// An encoded reply, and what is to be counted for it.
 pub(super) type Later = (Vec<u8>, Tally);
 
@@ -593,107 +576,6 @@ pub(super) fn abandoned_task() -> Later {
     let (mut out, mut tally) = Later::default();
     encode_one(Err(abandoned()), Shape::Stored, &mut Encoder::new(&mut out, Protocol::Resp2), &mut tally);
     (out, tally)
-}
-
-/// Source of a pending reply.
-pub(super) enum What {
-    One(Ticket, Shape),
-    Many(Vec<Ticket>, Gather),
-    /// An encoded reply that waits behind others.
-    Encoded(Vec<u8>),
-    /// A reply that a task computes, and encodes.
-    Task(oneshot::Receiver<Later>),
-    /// A reply that a future computes while the connection waits for it.
-    Soon(BoxFuture<'static, Later>),
-    /// The result of that task or future. Boxed, because its counts would double the size of every reply.
-    Computed(Box<Later>),
-}
-
-impl Waiting {
-    /// Creates a pending reply that is encoded.
-    pub(super) fn encoded(bytes: Vec<u8>) -> Self {
-        Self { muted: false, asked: None, args_bytes: 0, seen: None, what: What::Encoded(bytes) }
-    }
-
-    /// Returns the bytes of the reply and of its command's arguments in memory.
-    pub(super) fn bytes(&self) -> usize {
-        let reply = match &self.what {
-            What::One(ticket, _) => ticket.bytes(),
-            What::Many(tickets, _) => tickets.iter().map(Ticket::bytes).sum(),
-            What::Encoded(bytes) => bytes.capacity(),
-            What::Computed(computed) => computed.0.capacity(),
-            What::Task(_) | What::Soon(_) => 0,
-        };
-        self.args_bytes + reply
-    }
-}
-
-impl PendingReply for Waiting {
-    fn is_settled(&mut self) -> bool {
-        match &mut self.what {
-            What::One(ticket, _) => settle(ticket),
-            What::Many(tickets, _) => tickets.iter_mut().all(settle),
-            What::Encoded(_) | What::Computed(_) => true,
-            What::Task(task) => match task.try_recv() {
-                Err(TryRecvError::Empty) => false,
-                computed => {
-                    self.what = What::Computed(computed.unwrap_or_else(|_| abandoned_task()).into());
-                    true
-                }
-            },
-            // The connection polls again with its own waker before it sleeps.
-            What::Soon(future) => match future.now_or_never() {
-                Some(computed) => {
-                    self.what = What::Computed(computed.into());
-                    true
-                }
-                None => false,
-            },
-        }
-    }
-
-    fn poll_settled(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.what.poll_settled(cx)
-    }
-}
-
-impl What {
-    /// Polls until every answer that the reply needs has arrived.
-    pub(super) fn poll_settled(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let tickets = match self {
-            Self::One(ticket, _) => std::slice::from_mut(ticket),
-            Self::Many(tickets, _) => tickets.as_mut_slice(),
-            Self::Encoded(_) | Self::Computed(_) => return Poll::Ready(()),
-            Self::Task(task) => {
-                let computed = ready!(Pin::new(task).poll(cx));
-                *self = Self::Computed(computed.unwrap_or_else(|_| abandoned_task()).into());
-                return Poll::Ready(());
-            }
-            Self::Soon(future) => {
-                *self = Self::Computed(ready!(future.poll_unpin(cx)).into());
-                return Poll::Ready(());
-            }
-        };
-        for ticket in tickets {
-            ready!(poll_settled(ticket, cx));
-        }
-        Poll::Ready(())
-    }
-
-    /// Writes the reply. An operation without an answer is reported as unknown.
-    pub(super) fn encode(self, to: &mut Encoder<'_>, tally: &mut Tally) {
-        match self {
-            Self::One(ticket, shape) => encode_one(answer_of(ticket), shape, to, tally),
-            Self::Many(tickets, gather) => encode_many(tickets.into_iter().map(answer_of), gather, to, tally),
-            Self::Encoded(bytes) => to.out.extend_from_slice(&bytes),
-            Self::Computed(computed) => {
-                let (bytes, counted) = *computed;
-                to.out.extend_from_slice(&bytes);
-                tally.merge(counted);
-            }
-            Self::Task(_) | Self::Soon(_) => encode_one(Err(abandoned()), Shape::Stored, to, tally),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! A script first runs on its client's thread. If it takes [`SHORT_RUN`] there, or [`LOCKED_RUN`] while its
 //! keys are locked, the node runs it again on a thread of its own, because a script has no effect before it
 //! has ended. After [`LONG_RUN`] a script waits until no other long script runs. So hostile scripts use one
-//! processor at most.
+//! processor at most, or two beside a script on large data, which may run for longer than others wait.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
@@ -103,6 +103,8 @@ struct Running {
 /// Runs that take longer than [`LONG_RUN`]. Only one of them executes at a time.
 struct LongRuns {
     turn: Arc<Semaphore>,
+    /// A second turn while a run has large data.
+    beside: Arc<Semaphore>,
     waiting: AtomicUsize,
 }
 
@@ -112,10 +114,22 @@ impl LongRuns {
     ///
     /// # Errors
     /// More than [`LONG_MAX`] runs wait.
-    fn wait(&self, watch: &Watch) -> Result<Option<OwnedSemaphorePermit>, TryAcquireError> {
+    fn wait(
+        &self,
+        watch: &Watch,
+        running: &Mutex<Vec<Running>>,
+    ) -> Result<Option<OwnedSemaphorePermit>, TryAcquireError> {
         let others = self.waiting.fetch_add(1, Ordering::Relaxed);
+        let is_large = |run: &Running| run.watch.upgrade().is_some_and(|watch| !watch.earned().is_zero());
+        let beside = |error| {
+            if running.lock().iter().any(is_large) {
+                Arc::clone(&self.beside).try_acquire_owned()
+            } else {
+                Err(error)
+            }
+        };
         let turn = loop {
-            match Arc::clone(&self.turn).try_acquire_owned() {
+            match Arc::clone(&self.turn).try_acquire_owned().or_else(beside) {
                 Err(error) if others >= LONG_MAX => break Err(error),
                 Err(_) if !watch.is_over() => std::thread::sleep(TURN_PAUSE),
                 turn => break Ok(turn.ok()),
@@ -152,7 +166,11 @@ impl Scripts {
             slow: Mutex::default(),
             running: Arc::default(),
             places: Arc::new(Semaphore::new(processors)),
-            long: Arc::new(LongRuns { turn: Arc::new(Semaphore::new(1)), waiting: AtomicUsize::new(0) }),
+            long: Arc::new(LongRuns {
+                turn: Arc::new(Semaphore::new(1)),
+                beside: Arc::new(Semaphore::new(1)),
+                waiting: AtomicUsize::new(0),
+            }),
             turns: std::array::from_fn(|_| Mutex::default()),
         }
     }
@@ -324,10 +342,10 @@ impl Scripts {
         self.on_thread(move |interpreter, place| {
             // A long run releases its place before it waits, so that short scripts can run.
             let held = Arc::new(Mutex::new(Some(place)));
-            let holds = Arc::clone(&held);
+            let (holds, others) = (Arc::clone(&held), Arc::clone(&running));
             let on_long = move |watch: &Watch| {
                 holds.lock().take();
-                let turn = long.wait(watch);
+                let turn = long.wait(watch, &others);
                 let goes_on = turn.is_ok();
                 *holds.lock() = turn.ok().flatten();
                 goes_on

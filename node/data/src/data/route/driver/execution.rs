@@ -21,7 +21,9 @@ use super::store::Driver;
 use super::work::{Body, Done, Output, Part, Work};
 use super::workspace::{Abort, REPLAYED, SharedWorkspace, Workspace};
 use crate::data::route::hold::Hold;
+use crate::data::route::rounds::WAVE_KEYS;
 use crate::data::route::two_phase::Terms;
+use crate::kv::staging::Plan;
 use crate::kv::{
     Action, ActionError, Concluded, Failure, Operation, Outcome, Step, Transaction, beyond_limit,
     check_not_refused,
@@ -29,7 +31,7 @@ use crate::kv::{
 use crate::mutation::{Mutation, planted};
 use crate::partition::{check_key_count, is_blind};
 
-/// Number of the attempts that a transaction with bodies makes in any case, however long each takes.
+/// Number of the attempts that a transaction with bodies or many pages makes, however long each takes.
 const ATTEMPTS_MIN: u32 = 4;
 /// Longest pause between two attempts.
 const PAUSE_MS_MAX: u64 = 20;
@@ -91,7 +93,9 @@ impl Driver {
         let (mut keys, mut attempts, deadline) = (Vec::new(), 0, Instant::now() + self.timeout());
         loop {
             let is_plain = group.members.iter().all(|member| member.work.is_plain());
-            if attempts >= if is_plain { 1 } else { ATTEMPTS_MIN } && Instant::now() >= deadline {
+            if attempts >= if is_plain && !self.heavy.is_set() { 1 } else { ATTEMPTS_MIN }
+                && Instant::now() >= deadline
+            {
                 return Err(Failure::Refused(CONTENDED.to_owned()).into());
             }
             let (hold, workspace) = (self.hold(is_plain)?, Workspace::new(self));
@@ -116,7 +120,7 @@ impl Driver {
     fn hold(&self, is_plain: bool) -> Result<Option<Hold>, Failure> {
         let router =
             self.router.as_ref().filter(|router| is_plain || router.shared.state().uses_protocol_2());
-        match router.map(Hold::new) {
+        match router.map(|router| Hold::new(router, &self.heavy)) {
             Some(None) if is_plain => {
                 Err(Failure::Refused("this node is starting; nothing was done; retry".into()))
             }
@@ -176,10 +180,17 @@ impl Attempt<'_> {
         self.hold.iter_mut().for_each(Hold::keep);
     }
 
+    async fn weigh_keys(&mut self) {
+        if self.keys.len() > WAVE_KEYS {
+            self.driver.heavy.leave_thread().await;
+        }
+    }
+
     /// Locks the known keys. `admits`: also those of the members that arrive during the first wait. Later
     /// attempts admit none, whose undeclared keys could cause ever new conflicts.
     async fn lock_known(&mut self, admits: bool) -> Result<(), Halt> {
         self.note_members(admits)?;
+        self.weigh_keys().await;
         let Some(hold) = &mut self.hold else { return Ok(()) };
         held(hold.take_turn(self.keys).await)?;
         let has_grown =
@@ -253,6 +264,7 @@ impl Attempt<'_> {
             return Ok(true);
         }
         check_key_count(self.keys.len())?;
+        self.weigh_keys().await;
         if let Some(hold) = &mut self.hold {
             held(hold.add(&self.keys[known..]).await)?;
         }
@@ -340,7 +352,10 @@ impl Attempt<'_> {
         let mut workspace = self.workspace.lock();
         self.places.extend(workspace.record(|| step.clone()));
         let result = answer.ok_or_else(void).flatten()?;
-        result.iter().try_for_each(|outcome| workspace.draft.keep_answer(outcome))?;
+        if let Ok(outcome) = &result {
+            let bytes = workspace.draft.keep_answer(outcome)?;
+            workspace.count_sent(bytes)?;
+        }
         // A command by itself has its refusal as its reply.
         if !is_alone {
             check_not_refused(step, &result)?;
@@ -382,14 +397,23 @@ impl Attempt<'_> {
 
     /// Commits the last round, and sends its messages.
     async fn commit(mut self, mut results: Results) -> Result<Results, Halt> {
-        let ((effects, events), remembers) = {
+        let (mut effects, events, plan, remembers) = {
             let mut workspace = self.workspace.lock();
             if let ([Some(done)], false) = (&mut results[..], workspace.flushed.is_empty()) {
                 let has_value = |key: &&Bytes| workspace.state(key).flatten().is_some();
                 done.written = workspace.written().filter(has_value).cloned().collect();
             }
-            (workspace.take_draft().into_effects(), workspace.has_calls)
+            let mut draft = workspace.take_draft();
+            let (originals, (mut effects, events)) =
+                (draft.originals.take().unwrap_or_default(), draft.into_effects());
+            let stored = |key: &Bytes| workspace.inputs.keys.get(key)?.as_ref();
+            let plan = Plan::of(&mut effects, originals, stored, self.driver.uses_protocol_3());
+            (effects, events, plan, workspace.has_calls && !self.driver.heavy.is_set())
         };
+        if let Some(hold) = self.hold.as_mut().filter(|_| !plan.is_empty()) {
+            self.driver.heavy.leave_thread().await;
+            held(hold.stage(plan, &mut effects).await)?;
+        }
         let (mut outcomes, mut counts, mut messages) = (Vec::new(), Vec::new(), Vec::new());
         for done in results.iter_mut().flatten() {
             counts.push(done.outcomes.len());
@@ -430,22 +454,12 @@ impl Attempt<'_> {
 
     /// Ends the attempt of a single member.
     async fn end_aborted(mut self, abort: Abort) -> Result<Results, Halt> {
-        let work = Arc::clone(&self.group.members[0].work);
-        match (&abort, &work.parts[..]) {
-            (Abort::Failed(failure), [Part::Step(copy)]) if failure.is_too_large_to_copy() => {
-                let hold = self.hold.ok_or(Halt::Aborted(abort))?;
-                let copy = Transaction { watched: work.watched.clone(), steps: vec![Step::clone(copy)] };
-                let outcomes = outcomes_of(hold.copy_by_stage(&copy).await?.ok_or(Halt::Conflict)?)?;
-                return Ok(vec![outcomes.map(|outcomes| Done { outcomes, ..Done::default() })]);
-            }
-            // A page also differs from its head if the key has changed after a lost lock. An empty commit
-            // reports that as a conflict.
-            (Abort::Failed(Failure::Damaged(_)), _) => {
-                self.workspace.lock().begin(REPLAYED);
-                self.places.clear();
-                self.commit(Results::new()).await?;
-            }
-            _ => {}
+        // A page also differs from its head if the key has changed after a lost lock. An empty commit
+        // reports that as a conflict.
+        if let Abort::Failed(Failure::Damaged(_)) = abort {
+            self.workspace.lock().begin(REPLAYED);
+            self.places.clear();
+            self.commit(Results::new()).await?;
         }
         Err(Halt::Aborted(abort))
     }

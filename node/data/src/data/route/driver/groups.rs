@@ -14,6 +14,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::store::Driver;
 use super::work::{Ended, Work};
 use crate::data::route::router::Router;
+use crate::host::Heavy;
 
 /// Upper bounds of the parts, and of the bytes of the steps, up to which a group takes further members.
 const GROUP_PARTS_MAX: usize = 2048;
@@ -130,10 +131,16 @@ impl Driver {
 
     // A task, because a client that leaves must not end a commit halfway.
     fn start(&self, router: &Router, mut group: Group) {
-        let driver = self.clone();
+        let (mut driver, host) = (self.clone(), router.shared.host.clone());
         router.shared.host.spawn_here(async move {
             while group.admit() || !group.members.is_empty() {
-                driver.execute_group(&mut group).await;
+                driver.heavy = Heavy::default();
+                let heavy = driver.heavy.clone();
+                let executed = async move {
+                    driver.execute_group(&mut group).await;
+                    (driver, group)
+                };
+                (driver, group) = heavy.run(&host, executed).await;
             }
         });
     }

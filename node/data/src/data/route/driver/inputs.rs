@@ -15,7 +15,8 @@ use bytes::Bytes;
 use caskade_engine::spaces::{Space, space_of};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
-use tokio::sync::oneshot;
+use indexmap::IndexMap;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 
 use super::pages::{Pages, Wanted};
@@ -24,10 +25,12 @@ use crate::exchange::abandoned;
 use crate::kv::{Action, Entry, Failure, Operation, Outcome, beyond_limit};
 use crate::partition::{READ_BYTES_MAX, TOO_MUCH, check_key_count};
 
-/// Bytes that one step may read on a thread that it shares with other tasks.
-const LONG_BYTES: usize = 128 << 10;
+/// Bytes of pages that one attempt reads before it needs one of the places of large transactions.
+const SMALL_BYTES_MAX: usize = 64 << 20;
 /// Upper bound of the time for which one attempt fetches inputs, and so keeps writers waiting.
 const FETCHING_MAX: Duration = Duration::from_secs(30);
+/// The same for an attempt with many pages or keys.
+const HEAVY_FETCHING_MAX: Duration = Duration::from_secs(600);
 /// Longest wait for the read of an unlocked key. The read of an expired key needs a tombstone, and so may
 /// wait for a transaction that waits for this one.
 const GUESS_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -46,6 +49,7 @@ pub(super) enum Fetched {
         answer: Kept,
         bytes: usize,
     },
+    Place(Option<OwnedSemaphorePermit>),
     /// The run only has to be repeated.
     Nothing,
 }
@@ -67,7 +71,7 @@ pub(super) enum Mode {
 pub(super) struct Inputs {
     pub(super) driver: Driver,
     /// The stored record of each known key, which may have expired.
-    pub(super) keys: BTreeMap<Bytes, Option<Entry>>,
+    pub(super) keys: IndexMap<Bytes, Option<Entry>>,
     /// The known keys that are not locked.
     pub(super) guessed: Vec<Bytes>,
     pub(super) answers: BTreeMap<Vec<u8>, Kept>,
@@ -85,7 +89,10 @@ pub(super) struct Inputs {
     has_guessed_page: bool,
     /// Whether a guessed page may have been wrong, so that all further ones are fetched.
     distrusts_copies: bool,
-    step_bytes: usize,
+    page_bytes: usize,
+    /// Whether the run waits for such a place. A script must not: it has the turn of the long scripts.
+    pub(super) needs_place: bool,
+    place: Option<OwnedSemaphorePermit>,
     first_fetch: Option<Instant>,
 }
 
@@ -108,7 +115,7 @@ impl Inputs {
     pub(super) fn new(driver: Driver) -> Self {
         Self {
             driver,
-            keys: BTreeMap::new(),
+            keys: IndexMap::new(),
             guessed: Vec::new(),
             answers: BTreeMap::new(),
             bytes: 0,
@@ -120,7 +127,9 @@ impl Inputs {
             pages: Pages::default(),
             has_guessed_page: false,
             distrusts_copies: false,
-            step_bytes: 0,
+            page_bytes: 0,
+            needs_place: false,
+            place: None,
             first_fetch: None,
         }
     }
@@ -167,12 +176,7 @@ impl Inputs {
                 None => self.guess(key, router.and_then(|router| router.recently_written(key)))?,
             }
         }
-        unread.chunks(READS_MAX).try_for_each(|keys| self.obtain(|inputs| inputs.read_unlocked(keys)))?;
-        // The work of a step on one string seldom follows its length.
-        let several = keys.iter().filter(|_| keys.len() > 1);
-        let bytes = several.filter_map(|key| Some(self.keys.get(*key)?.as_ref()?.value.len())).sum();
-        self.step_bytes = 0;
-        self.count(bytes)
+        unread.chunks(READS_MAX).try_for_each(|keys| self.obtain(|inputs| inputs.read_unlocked(keys)))
     }
 
     /// Returns the stored record of a key of the present step, or of a page.
@@ -205,8 +209,9 @@ impl Inputs {
         if self.mode == Mode::AtOnce {
             return Err(self.repeat());
         }
-        if self.first_fetch.get_or_insert_with(Instant::now).elapsed() > FETCHING_MAX {
-            let seconds = FETCHING_MAX.as_secs();
+        let time_max = if self.driver.heavy.is_set() { HEAVY_FETCHING_MAX } else { FETCHING_MAX };
+        if self.first_fetch.get_or_insert_with(Instant::now).elapsed() > time_max {
+            let seconds = time_max.as_secs();
             return Err(beyond_limit(&format!(
                 "the transaction has read from nodes and disks for {seconds} s"
             )));
@@ -239,6 +244,7 @@ impl Inputs {
                 self.bytes += question.len() + bytes;
                 self.answers.insert(question, answer);
             }
+            Fetched::Place(place) => self.place = place,
             Fetched::Nothing => {}
         }
         self.check_size()
@@ -267,10 +273,15 @@ impl Inputs {
     }
 
     fn count(&mut self, bytes: usize) -> Result<(), Failure> {
-        self.step_bytes += bytes;
-        if self.step_bytes > LONG_BYTES && self.mode != Mode::Thread && self.driver.has_threads() {
-            self.wants_thread = true;
-            return Err(self.repeat());
+        self.page_bytes += bytes;
+        if self.page_bytes > SMALL_BYTES_MAX && self.mode == Mode::Thread {
+            self.driver.heavy.set();
+            if let Some(router) =
+                self.driver.router.as_ref().filter(|_| self.needs_place && self.place.is_none())
+            {
+                let place = Arc::clone(&router.large).acquire_owned();
+                self.obtain(|_| place.map(|place| Ok(Fetched::Place(place.ok()))).boxed())?;
+            }
         }
         Ok(())
     }
@@ -285,7 +296,8 @@ impl Inputs {
             return Ok(page);
         }
         let copies = self.driver.router.as_ref().filter(|_| !self.distrusts_copies);
-        if let Some(page) = copies.and_then(|router| router.guess_page(key)) {
+        let loaded = || copies.filter(|_| self.mode == Mode::Thread)?.load_page(key);
+        if let Some(page) = copies.and_then(|router| router.guess_page(key)).or_else(loaded) {
             self.has_guessed_page = true;
             return Ok(Some(page));
         }

@@ -14,6 +14,7 @@ use super::store::PageList;
 use crate::id::Partition;
 use crate::kv::collection::Head;
 use crate::kv::{Entry, is_head};
+use indexmap::IndexMap;
 
 /// Bytes of neighbours that every fetch may bring.
 const NEAR_BYTES: u64 = 8 << 10;
@@ -21,6 +22,9 @@ const NEAR_BYTES: u64 = 8 << 10;
 const NEAR_BYTES_MAX: u64 = 4 << 20;
 /// Fetched bytes of a tree for each used one.
 const AHEAD_FACTOR: u64 = 3;
+/// A reader counts as one of the whole tree after so many misses, and one for each so many bytes of it.
+const SCATTERED_MISSES: u64 = 64;
+const SCATTERED_BYTES: u64 = 128 << 10;
 /// Number of the trees with a miss from which on the other small trees of the transaction are fetched, too.
 const MISSED_TREES: usize = 4;
 /// Bytes of the elements of a small tree.
@@ -29,7 +33,7 @@ const SMALL_TREE_BYTES: u64 = 64 << 10;
 const TREES_MAX: usize = 256;
 /// Bytes of fetched pages above which they are dropped. An evaluation that has read so much waits for its
 /// fetches, and is not repeated after each.
-const CACHED_BYTES_MAX: u64 = 128 << 20;
+const CACHED_BYTES_MAX: u64 = 256 << 20;
 
 /// A request for a page of the collection of `owner`, and for its neighbours.
 pub(super) struct Wanted {
@@ -44,9 +48,12 @@ type TreeName = (Partition, TreeId);
 struct Tree {
     owner: Bytes,
     /// The fetched pages, and whether each was used.
-    pages: BTreeMap<Bytes, (Option<Bytes>, bool)>,
+    pages: IndexMap<Bytes, (Option<Bytes>, bool)>,
     fetched_bytes: u64,
     used_bytes: u64,
+    misses: u64,
+    /// Bytes of its elements.
+    bytes: u64,
 }
 
 /// The page cache of one attempt.
@@ -99,10 +106,13 @@ impl Pages {
     /// Returns the request for a missing page; `None` if no key of the transaction has its tree.
     pub(super) fn wanted(&mut self, page: &Bytes) -> Option<Wanted> {
         self.decode_heads();
-        let tree = self.trees.get(&tree_name(page)?)?;
+        let tree = self.trees.get_mut(&tree_name(page)?)?;
+        tree.misses += 1;
         self.missed_trees += usize::from(tree.fetched_bytes == 0);
         let ahead_bytes = (AHEAD_FACTOR * tree.used_bytes).saturating_sub(tree.fetched_bytes);
-        let bytes_max = ahead_bytes.clamp(NEAR_BYTES, NEAR_BYTES_MAX);
+        let reads_all = tree.misses > SCATTERED_MISSES.max(tree.bytes / SCATTERED_BYTES);
+        let bytes_max =
+            ahead_bytes.clamp(if reads_all { NEAR_BYTES_MAX / 2 } else { NEAR_BYTES }, NEAR_BYTES_MAX);
         Some(Wanted { owner: tree.owner.clone(), page: page.clone(), bytes_max })
     }
 
@@ -143,9 +153,10 @@ impl Pages {
         let Some(head) = Head::decode(head) else { return };
         let Some(paging) = &head.paging else { return };
         let (name, roots) = ((partition_of(&owner), paging.id), head.pointers().unwrap_or_default());
-        self.trees.entry(name).or_default().owner = owner.clone();
+        let tree = self.trees.entry(name).or_default();
+        (tree.owner, tree.bytes) = (owner.clone(), roots.iter().map(|root| root.bytes).sum());
         if let Some(first) = roots.first()
-            && roots.iter().map(|root| root.bytes).sum::<u64>() <= SMALL_TREE_BYTES
+            && tree.bytes <= SMALL_TREE_BYTES
         {
             let page = page_key(name.0, name.1, first.number).into();
             self.small.push_back((name, Wanted { owner, page, bytes_max: 2 * SMALL_TREE_BYTES }));

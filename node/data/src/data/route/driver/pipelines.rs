@@ -10,14 +10,19 @@ use caskade_engine::slots::partition_of;
 use super::store::Driver;
 use crate::data::cells::Reply;
 use crate::data::execute::Executed;
-use crate::data::route::router::{Router, may_copy, spans_partitions};
+use crate::data::route::router::{Router, spans_partitions};
 use crate::exchange::{AnswerSender, Ticket};
-use crate::kv::{Action, Operation, Outcome};
+use crate::kv::{Action, Operation, Outcome, is_long};
 
 impl Driver {
     /// Returns whether this store can order the commands of a pipeline.
     pub fn orders_pipelines(&self) -> bool {
         self.router.as_ref().is_some_and(|router| router.shared.view.load().state.uses_protocol_2())
+    }
+
+    /// Returns whether strings may be in pages.
+    pub fn has_paged_strings(&self) -> bool {
+        self.uses_protocol_3()
     }
 
     /// Returns whether this node holds the only copy of every partition.
@@ -49,8 +54,7 @@ impl Driver {
     #[inline]
     pub fn try_here(&self, operation: &Operation, is_guarded: bool) -> Option<Ticket> {
         let (router, writes) = (self.router.as_ref()?, operation.action.writes());
-        let is_simple =
-            !matches!(&operation.action, Action::Transaction(it) if spans_partitions(it) || may_copy(it));
+        let is_simple = !matches!(&operation.action, Action::Transaction(it) if spans_partitions(it) );
         if !is_simple || writes && (!self.is_sole() || router.gains_by_sharing(operation)) {
             return None;
         }
@@ -69,7 +73,7 @@ impl Driver {
         match executed {
             Executed::Done(result, Reply::Local(sender)) => {
                 sender.give_back(answer);
-                (!result.as_ref().is_ok_and(is_unmet)).then_some(Ticket::Ready(result))
+                (!result.as_ref().is_ok_and(is_unmet) && !is_long(&result)).then_some(Ticket::Ready(result))
             }
             Executed::Ordered => {
                 // An overloaded log rejects an append at once, and takes it later, behind others.

@@ -67,11 +67,8 @@ pub(super) fn outcomes_of(outcome: Outcome) -> Result<Option<Outcomes>, Failure>
 }
 
 impl Router {
-    /// Starts a transaction over several partitions.
-    pub(in crate::data::route) fn begin_over_partitions(
-        self: &Arc<Self>,
-        transaction: Transaction,
-    ) -> Ticket {
+    /// Starts a transaction that no primary executes: it has several partitions, or is long.
+    pub(in crate::data::route) fn begin_in_driver(self: &Arc<Self>, transaction: Transaction) -> Ticket {
         let Some(waiting) = self.shared.in_flight.begin_waiting(transaction.bytes()) else {
             return Ticket::Ready(Err(full()));
         };

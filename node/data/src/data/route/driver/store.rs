@@ -9,6 +9,7 @@ use futures::future::BoxFuture;
 use crate::channels::Message;
 use crate::data::route::router::Router;
 use crate::exchange::Ticket;
+use crate::host::Heavy;
 use crate::kv::{ActionError, Failure, Functions, Operation, Outcome, PageRequest};
 
 /// Time for which a transaction is repeated on a store that has no request time-out.
@@ -77,6 +78,8 @@ pub struct Driver {
     pub(super) router: Option<Arc<Router>>,
     pub(super) functions: Functions,
     pub(super) value_bytes_max: u64,
+    /// The mark of the group that this handle executes.
+    pub(super) heavy: Heavy,
 }
 
 impl Driver {
@@ -87,12 +90,17 @@ impl Driver {
             router: Some(Arc::clone(router)),
             functions,
             value_bytes_max,
+            heavy: Heavy::default(),
         }
     }
 
     /// Creates a driver that locks nothing: a commit is void if a key has changed since it was read.
     pub fn without_locks(store: Arc<dyn Store>, functions: Functions, value_bytes_max: u64) -> Self {
-        Self { store, router: None, functions, value_bytes_max }
+        Self { store, router: None, functions, value_bytes_max, heavy: Heavy::default() }
+    }
+
+    pub(super) fn uses_protocol_3(&self) -> bool {
+        self.router.as_ref().is_some_and(|router| router.shared.view.load().state.uses_protocol_3())
     }
 
     /// Returns whether an evaluation can have a thread to wait on. A simulated one is repeated instead.

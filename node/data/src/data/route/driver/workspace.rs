@@ -5,6 +5,7 @@
 
 use std::any::Any;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use caskade_engine::spaces::{Space, is_internal, space_of};
@@ -18,13 +19,18 @@ use crate::channels::Message;
 use crate::data::route::two_phase::UNNUMBERED;
 use crate::exchange::abandoned;
 use crate::kv::{
-    Action, ActionError, Answer, At, Draft, Entry, Failure, Newest, Operation, Outcome, Step, check_created,
-    check_not_refused,
+    Action, ActionError, Answer, At, Draft, Entry, Failure, Newest, Operation, Outcome, SHORT_COST_MAX, Step,
+    beyond_limit, check_created, check_not_refused,
 };
 use crate::mutation::{Mutation, planted};
+use crate::partition::OUTCOME_BYTES_MAX;
 
 /// Origin of the tree ids of a draft whose records are not written, because a primary repeats its steps.
 pub(super) const REPLAYED: u128 = u128::MAX;
+/// Budget of one step on a thread that it shares with other tasks: about half a millisecond.
+const TASK_COST: u64 = 256 << 10;
+/// The cost that each key and each write adds to [`Workspace::size`].
+const KEY_COST: u64 = 256;
 
 /// Reason why a transaction, or a member of a group, has no result.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,6 +69,10 @@ pub struct Workspace {
     random: u64,
     /// Bytes of the replies that the bodies have encoded.
     reply_bytes: usize,
+    /// Bytes of all replies that clients will get.
+    sent_bytes: usize,
+    /// Cost of those steps of the present run that exceed [`TASK_COST`].
+    long_cost: u64,
 }
 
 impl Workspace {
@@ -80,6 +90,8 @@ impl Workspace {
             effects: 0,
             random: 0,
             reply_bytes: 0,
+            sent_bytes: 0,
+            long_cost: 0,
         }))
     }
 
@@ -88,6 +100,9 @@ impl Workspace {
         let driver = &self.inputs.driver;
         self.draft = new_draft(driver, origin, driver.store.cluster_ms());
         self.replay = (origin == REPLAYED).then(Vec::new);
+        self.draft.divides_strings = driver.uses_protocol_3();
+        self.draft.originals = (origin != REPLAYED).then(Default::default);
+        self.sent_bytes = 0;
         self.messages.clear();
         self.flushed.clear();
         (self.aborted, self.inputs.lack, self.reply_bytes) = (None, None, 0);
@@ -134,6 +149,7 @@ impl Workspace {
         self.replay.iter_mut().for_each(|steps| steps.truncate(self.saved));
         self.messages.clear();
         (self.effects, self.aborted, self.inputs.has_waited) = (0, None, false);
+        self.long_cost = 0;
     }
 
     /// Executes a step of a body. A record of this transaction has no version yet, and shows 0.
@@ -164,13 +180,53 @@ impl Workspace {
         loop {
             match self.apply(step) {
                 Err(Failure::Damaged(_)) if self.inputs.distrust_copies() => {}
+                Err(failure) if failure.is_long() => {
+                    self.inputs.wants_thread = true;
+                    return Err(self.inputs.repeat());
+                }
                 result => return result.map_err(|failure| self.fail(failure)),
             }
         }
     }
 
     fn apply(&mut self, step: &Step) -> Result<Result<Outcome, ActionError>, Failure> {
-        self.draft.step(step, |key| self.inputs.read(key))
+        let shares_thread = self.inputs.mode != Mode::Thread && self.inputs.driver.has_threads();
+        self.draft.set_budget(if shares_thread { TASK_COST } else { u64::MAX });
+        let result = self.draft.step(step, |key| self.inputs.read(key));
+        if !shares_thread && self.draft.spent() > TASK_COST {
+            self.long_cost = self.long_cost.saturating_add(self.draft.spent());
+        }
+        if self.size() > SHORT_COST_MAX / 2 && !self.inputs.driver.heavy.is_set() {
+            self.inputs.driver.heavy.set();
+        }
+        result
+    }
+
+    /// Returns a measure of the data that the present run has met: its long steps, keys and writes, in the
+    /// units of a budget.
+    pub fn size(&self) -> u64 {
+        self.long_cost.saturating_add(KEY_COST * (self.inputs.keys.len() + self.effects) as u64)
+    }
+
+    /// Counts a reply for a client.
+    ///
+    /// # Errors
+    /// The replies do not fit into the buffers of the clients.
+    pub fn count_sent(&mut self, bytes: usize) -> Result<(), Failure> {
+        self.sent_bytes += bytes;
+        let bytes_max = self
+            .inputs
+            .driver
+            .router
+            .as_ref()
+            .map_or(u64::MAX, |it| it.reply_bytes_max.load(Ordering::Relaxed));
+        // The reply of one primary may always have that size.
+        if self.sent_bytes > OUTCOME_BYTES_MAX && self.sent_bytes as u64 > bytes_max {
+            return Err(beyond_limit(
+                "the reply needs more memory than the setting client_buffer_bytes allows",
+            ));
+        }
+        Ok(())
     }
 
     /// Keeps a step for the primary, if that has to repeat it. Returns its place among the kept ones.
@@ -333,7 +389,7 @@ impl Workspace {
     /// Notes that the run has a thread of its own, on which it may wait for inputs.
     pub fn enter_thread(&mut self) {
         if self.inputs.driver.has_threads() {
-            self.inputs.mode = Mode::Thread;
+            (self.inputs.mode, self.inputs.needs_place) = (Mode::Thread, false);
         }
     }
 
@@ -347,6 +403,7 @@ impl Workspace {
             return Some(run(&mut shared.lock()));
         }
         shared.lock().enter_thread();
+        shared.lock().inputs.needs_place = true;
         let workspace = Arc::clone(shared);
         let result = tokio::task::spawn_blocking(move || run(&mut workspace.lock())).await;
         result.map_err(|_| shared.lock().fail(of_read(abandoned()))).ok()

@@ -26,14 +26,17 @@ use crate::frontend::monitor::ScriptLines;
 use crate::frontend::resp::client::Client;
 use crate::frontend::resp::encoder::{Encoder, Protocol};
 use crate::frontend::resp::parser::{Args, OwnedArgs};
-use crate::frontend::resp::reply::{Refusal, Shape, What, count_read};
+use crate::frontend::resp::reply::{Refusal, Shape, count_read};
 use crate::frontend::resp::reply_tree;
 use crate::frontend::resp::state::ServerState;
+use crate::frontend::resp::waiting::What;
 use crate::frontend::stats::Tally;
-use crate::kv::{Outcome, STEPS_MAX};
+use crate::kv::Outcome;
 use crate::rows::unserved;
 use crate::script::{Argument, Commands, Reply};
 
+/// Upper bound of the writes and messages of one script.
+const WRITES_MAX: usize = 2 << 20;
 const BARRED: &str = "ERR This Redis command is not allowed from script";
 /// Commands whose replies come from other nodes, and do not depend on the keys of the script.
 const QUESTIONS: [&str; 5] = ["cluster", "info", "publish", "pubsub", "spublish"];
@@ -253,6 +256,10 @@ fn error(refusal: &Refusal) -> Reply {
 }
 
 impl Commands for Arc<Mutex<Calls>> {
+    fn size(&self) -> u64 {
+        self.lock().workspace.lock().size()
+    }
+
     fn seed(&self) -> u64 {
         self.lock().seed
     }
@@ -262,7 +269,7 @@ impl Commands for Arc<Mutex<Calls>> {
         // Before the arguments are copied: a script can pass one long string thousands of times.
         calls.bytes += args.clone().map(<[u8]>::len).sum::<usize>();
         let bytes_max = calls.server.front_end.limits.message_bytes_max();
-        if calls.bytes > bytes_max || calls.workspace.lock().effects() >= STEPS_MAX {
+        if calls.bytes > bytes_max || calls.workspace.lock().effects() >= WRITES_MAX {
             let text = "ERR the commands of the script are too many or too long for one transaction; \
                         nothing was changed";
             return error(&calls.refuse(text));

@@ -1,5 +1,5 @@
-//! `CASK.CHANGES partition FROM version [COUNT n] [BLOCK ms] [SUM] [TYPES]`: the records of a partition that
-//! are newer than a version. `$` stands for the newest version.
+//! `CASK.CHANGES partition FROM version [COUNT n] [BLOCK ms] [SUM] [TYPES|PAGES]`: the records of a partition
+//! that are newer than a version. `$` stands for the newest version.
 //!
 //! The reply has the version up to which these are all new records, the digest of the partition at that
 //! version (null: there are newer records), the horizon (see [`crate::api::feed`]), and the records in the
@@ -15,11 +15,13 @@
 //!
 //! With TYPES, a reader states that it knows collections and databases. It receives their records as they are
 //! stored: heads, pages, anchors, and keys with the prefix of their database. Any other reader is rejected
-//! where there are such records.
+//! where there are such records. A string in pages is one plain record, except with PAGES, which includes
+//! TYPES.
 
 use std::num::NonZeroU32;
 
 use caskade_engine::slots::all_partitions;
+use caskade_engine::spaces::tree_of;
 use caskade_engine::{ContentSum, Record};
 
 use super::context::{Context, Handled, later};
@@ -44,6 +46,7 @@ pub(super) const NEEDS_TYPES: &str = "ERR the cluster has collections or several
 struct Reader {
     wants_sums: bool,
     knows_types: bool,
+    knows_pages: bool,
 }
 
 fn parse(args: Args<'_>) -> Result<(ChangesQuery, Reader), Refusal> {
@@ -62,6 +65,7 @@ fn parse(args: Args<'_>) -> Result<(ChangesQuery, Reader), Refusal> {
         match &option.to_ascii_lowercase()[..] {
             b"sum" => reader.wants_sums = true,
             b"types" => reader.knows_types = true,
+            b"pages" => (reader.knows_types, reader.knows_pages) = (true, true),
             b"count" => {
                 let count = integer(value()?)?.clamp(0, u32::MAX.into()) as u32;
                 query.count = NonZeroU32::new(count).ok_or("ERR COUNT must be > 0")?;
@@ -76,9 +80,9 @@ fn parse(args: Args<'_>) -> Result<(ChangesQuery, Reader), Refusal> {
     Ok((query, reader))
 }
 
-/// `CASK.CHANGES partition FROM version [COUNT n] [BLOCK ms] [SUM] [TYPES]`
+/// `CASK.CHANGES partition FROM version [COUNT n] [BLOCK ms] [SUM] [TYPES|PAGES]`
 pub(super) fn changes(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    let (mut query, Reader { wants_sums, knows_types }) = parse(args)?;
+    let (mut query, Reader { wants_sums, knows_types, knows_pages }) = parse(args)?;
     if !knows_types {
         check_strings_only(context, query.partition)?;
     }
@@ -89,7 +93,12 @@ pub(super) fn changes(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let readonly = context.client.readonly && query.wait_ms == 0;
     let (keyspace, mut room) = (context.server.keyspace.clone(), context.room());
     let found = async move {
-        let found = keyspace.changes(query, readonly).await.map_err(Refusal::from)?;
+        let mut found = keyspace.changes(query, readonly).await.map_err(Refusal::from)?;
+        if !knows_pages {
+            super::whole::of_feed(keyspace.as_ref(), &mut found).await?;
+        }
+        // They may be those of a string. A collection shows by its head.
+        found.records.retain(|record| knows_types || tree_of(&record.key).is_none());
         if !knows_types && found.records.iter().any(needs_types) {
             return Err(NEEDS_TYPES.into());
         }

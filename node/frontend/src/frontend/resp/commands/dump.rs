@@ -8,9 +8,13 @@ use caskade_engine::USER_FLAGS_MAX;
 
 use super::context::{Context, Handled, Reply};
 use crate::api::dump as payload;
+use crate::frontend::pipeline::LARGE_BYTES;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Shape;
 use crate::kv::{Action, Condition, ExpiryPolicy};
+
+/// The first bytes of the payloads of collections.
+const COLLECTIONS: std::ops::Range<u8> = 1..32;
 
 fn words(args: Args<'_>) -> Vec<Bytes> {
     (0..args.len()).map(|index| args.bytes(index)).collect()
@@ -31,6 +35,10 @@ pub(super) fn restore(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let (words, dump) = (words(args), args.bytes(3));
     let options = restore_options(&words, context.server.keyspace.cluster_ms());
     let (replace, deadline) = options.map_err(|stop| stop.to_string())?;
+    // The checksum of a large collection is left to the command, which does not run on this thread.
+    if dump.len() > LARGE_BYTES && COLLECTIONS.contains(&dump[0]) {
+        return Ok(context.call(RESTORE.call(words)));
+    }
     let (value, user_flags) = match payload::decode(&dump) {
         Some((_, user_flags)) if user_flags > USER_FLAGS_MAX => return Err(DAMAGED.into()),
         Some((Cow::Borrowed(value), user_flags)) => (dump.slice_ref(value), user_flags),

@@ -27,7 +27,7 @@ use caskade_engine::{HEAD, Record};
 
 use super::changes::{NEEDS_TYPES, check_strings_only, partition, write_record};
 use super::context::{Context, Handled, later};
-use super::databases;
+use super::{databases, whole};
 use crate::data::LookBack;
 use crate::frontend::resp::encoder::Encoder;
 use crate::frontend::resp::parser::Args;
@@ -79,7 +79,10 @@ fn get(context: &Context<'_>, look_back: Arc<LookBack>, args: Args<'_>) -> Handl
     let [knows_types] = options(args, 4, ["types"])?;
     let (key, version, mut room) = (stored_key(context, args.get(2))?, number(args.get(3))?, context.room());
     let found = async move {
-        let found = look_back.record(key, version).await.map_err(Refusal::from)?;
+        let mut found = Arc::clone(&look_back).record(key, version).await?;
+        if let Some(record) = &mut found {
+            whole::of_former(&look_back, record).await?;
+        }
         if !knows_types && found.as_ref().is_some_and(|record| is_head(record) || is_reserved(&record.key)) {
             return Err(NEEDS_TYPES.into());
         }
@@ -105,7 +108,9 @@ fn changed(context: &Context<'_>, look_back: Arc<LookBack>, args: Args<'_>) -> H
         from: number(args.get(6))?,
     };
     let found = async move {
-        let (since_ms, page, later) = look_back.changed_and_later(partition, question).await?;
+        let (since_ms, mut page, mut later) =
+            Arc::clone(&look_back).changed_and_later(partition, question).await?;
+        whole::of_history(&look_back, &mut page, &mut later).await?;
         let needs_types = |key: &ChangedKey| is_reserved(&key.key) || key.then.as_ref().is_some_and(is_head);
         if !knows_types && page.keys.iter().any(needs_types) {
             return Err(NEEDS_TYPES.into());

@@ -64,6 +64,7 @@ mod values;
 mod wait;
 mod walk;
 mod watch;
+mod whole;
 
 pub(super) use self::admit::{handle, reject};
 pub(super) use self::command::Command;

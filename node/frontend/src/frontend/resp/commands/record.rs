@@ -11,6 +11,12 @@ use crate::kv::Action;
 pub(super) fn record(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     // Moments need protocol 2, as collections and this action do.
     let has_types = context.server.keyspace.moments().is_some_and(|moments| moments.are_offered());
-    let action = if has_types { Action::ReadRecord } else { Action::Read };
+    let action = if context.server.driver.has_paged_strings() {
+        Action::ReadWhole
+    } else if has_types {
+        Action::ReadRecord
+    } else {
+        Action::Read
+    };
     Ok(Reply::One(context.submit(args.bytes(1), action), Shape::Record))
 }

@@ -291,10 +291,14 @@ impl Body for Deferred {
                 false => abort(&mut workspace.lock(), void.into()),
             });
             let mut calls = job.calls.lock();
-            output((
-                encode(reply.map(|reply| (reply, calls.tally)), job.protocol),
-                std::mem::take(&mut calls.client.called),
-            ))
+            let (reply, mut workspace) =
+                (encode(reply.map(|reply| (reply, calls.tally)), job.protocol), workspace.lock());
+            if workspace.is_certain()
+                && let Err(failure) = workspace.count_sent(reply.0.len())
+            {
+                workspace.abort(failure.into());
+            }
+            output((reply, std::mem::take(&mut calls.client.called)))
         })
     }
 }

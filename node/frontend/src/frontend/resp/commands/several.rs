@@ -20,9 +20,10 @@ use crate::frontend::resp::encoder::Encoder;
 use crate::frontend::resp::reply::{Gather, Refusal, Room, encode_many, write_error};
 use crate::frontend::resp::slice::{InFlight, Slice, is_stopping_reply, stops_pipeline};
 use crate::frontend::resp::state::ServerState;
-use crate::kv::{
-    Action, Answer, Entry, Failure, KEYS_MAX, Meta, Operation, Outcome, Step, Transaction, is_head,
-};
+use crate::kv::{Action, Answer, Entry, Failure, Meta, Operation, Outcome, Step, Transaction, is_head};
+
+/// Upper bound of the keys of a command that is atomic.
+const KEYS_MAX: usize = 64 << 10;
 
 type Answers = BoxFuture<'static, Result<Vec<Answer>, Refusal>>;
 

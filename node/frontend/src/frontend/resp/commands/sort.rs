@@ -24,6 +24,7 @@ use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::{Refusal, Room, Shape, encode_one};
 use crate::frontend::resp::slice::run_body;
 use crate::frontend::resp::state::ServerState;
+use crate::host::Heavy;
 use crate::kv::{
     self, Action, Answer, Call, Failure, KEYS_MAX, Operation, Outcome, Transaction, beyond_limit,
 };
@@ -47,7 +48,11 @@ pub(super) fn sort(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let sorting = Arc::new(Sorting { server, namespace, request });
     match context.within {
         Some(within) => within.compute(context, keys, sorting.atomic(is_of_script)),
-        None => Ok(Reply::Later(Box::pin(sorting.alone(keys, context.to.protocol)))),
+        None => {
+            let (host, heavy) = (context.server.host.clone(), Heavy::default());
+            let sorted = sorting.alone(keys, context.to.protocol, heavy.clone());
+            Ok(Reply::Later(Box::pin(async move { heavy.run(&host, sorted).await })))
+        }
     }
 }
 
@@ -141,11 +146,14 @@ impl Sorting {
         }
     }
 
-    async fn alone(self: Arc<Self>, keys: Vec<Bytes>, protocol: Protocol) -> Later {
+    async fn alone(self: Arc<Self>, keys: Vec<Bytes>, protocol: Protocol, heavy: Heavy) -> Later {
         let body = Computed { keys, protocol, compute: Arc::new(Arc::clone(&self).atomic(false)) };
         let answer = match run_body(&self.server, Arc::new(body)).await {
             Ok(output) => return ran(Ok(output)).0,
-            Err(Abort::Failed(failure)) if failure.is_beyond_limit() => self.in_steps().await,
+            Err(Abort::Failed(failure)) if failure.is_beyond_limit() => {
+                heavy.leave_thread().await;
+                self.in_steps().await
+            }
             Err(Abort::Failed(failure)) => Ok(Err(failure)),
             Err(abort) => Err(abort.into()),
         };
@@ -184,8 +192,6 @@ impl Sorting {
                     values.insert(lookup, value);
                 }
             }
-            // Answers from this node are ready at once, and other connections need the thread, too.
-            tokio::task::yield_now().await;
         }
         Ok(values)
     }

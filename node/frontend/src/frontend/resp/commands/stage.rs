@@ -20,12 +20,12 @@ use crate::frontend::keyspace::Keyspace;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
 use crate::kv::collection::{Head, Kind, PageWalk, Pointer, check_foreign};
-use crate::kv::{Action, Failure, NewEntry, Operation, Outcome, PageRequest, is_head};
+use crate::kv::{Action, Failure, NewEntry, Operation, Outcome, PageRequest, is_head, paged};
 
 /// Upper bound of the bytes of the pages of one command, unless it has only one.
 const STAGED_BYTES_MAX: usize = 4 << 20;
 /// Upper bound of a staged page's number. The sweeper has to look up every lower one.
-const STAGED_NUMBER_MAX: u64 = 1 << 30;
+const STAGED_NUMBER_MAX: u64 = 1 << 40;
 /// Batches of pages that are checked between two renewals of their stage.
 const RENEWAL_BATCHES: u64 = 8;
 
@@ -37,9 +37,31 @@ const NO_HEAD: &str = "ERR the value is not the head of a collection of this typ
 const OTHER_PAGES: &str = "ERR the stage does not have exactly the pages that this head names; the key was \
                            not changed; begin a new stage";
 
+/// Returns whether a head may have these flags.
+pub(super) fn are_of_head(flags: u64) -> bool {
+    Kind::of(flags).is_some()
+        || paged::is_paged(flags) && paged::plain_flags(flags) <= caskade_engine::USER_FLAGS_MAX
+}
+
+/// Checks a head, and returns whether it has pages.
+fn has_pages(context: &Context<'_>, head: &NewEntry) -> Result<bool, Refusal> {
+    let has_pages = check_foreign(head).filter(|_| are_of_head(head.user_flags)).ok_or(NO_HEAD)?;
+    if paged::is_paged(head.user_flags) {
+        if !context.server.driver.has_paged_strings() {
+            return Err(
+                "ERR a string in pages needs peer protocol 3; nothing was written; upgrade all nodes".into(),
+            );
+        }
+        if paged::len(&head.value) > context.server.front_end.limits.value_bytes_max as u64 {
+            return Err("ERR the string is longer than max_value_bytes; nothing was written".into());
+        }
+    }
+    Ok(has_pages)
+}
+
 /// Checks a value of CASK.LOAD: a head must be whole without pages.
-pub(super) fn check_loaded(entry: &NewEntry) -> Result<(), Refusal> {
-    if is_head(entry.user_flags) && check_foreign(entry).ok_or(NO_HEAD)? {
+pub(super) fn check_loaded(context: &Context<'_>, entry: &NewEntry) -> Result<(), Refusal> {
+    if is_head(entry.user_flags) && has_pages(context, entry)? {
         return Err("ERR the collection has pages; nothing was written; load it with CASK.STAGE".into());
     }
     Ok(())
@@ -71,7 +93,7 @@ pub(super) fn stage(context: &mut Context<'_>, args: Args<'_>) -> Handled {
             }
             let (id, expiry_ms, user_flags) = (id()?, number(args.get(5))?, number(args.get(6))?);
             let entry = NewEntry { value: args.bytes(7), user_flags, expiry_ms };
-            if !Kind::of(user_flags).and_then(|_| check_foreign(&entry)).ok_or(NO_HEAD)? {
+            if !has_pages(context, &entry)? {
                 return Err("ERR the collection has no pages; nothing was written; use CASK.LOAD".into());
             }
             context.client.written.note(&stages.key);

@@ -21,12 +21,15 @@ use super::errors::cross_slot;
 use super::{all_keys, audit, auth, monitor};
 use crate::access::Session;
 use crate::frontend::databases::Selected;
+use crate::frontend::pipeline::LONG_REPLY_BYTES;
 use crate::frontend::resp::client::{Executed, Queue};
 use crate::frontend::resp::encoder::{Encoder, Protocol};
 use crate::frontend::resp::parser::{Args, OwnedArgs};
-use crate::frontend::resp::reply::{Refusal, What, write_error};
+use crate::frontend::resp::reply::{Refusal, write_error};
+use crate::frontend::resp::waiting::What;
 use crate::frontend::resp::watched::{Watched, Watches};
 use crate::frontend::stats::Tally;
+use crate::host::Heavy;
 use crate::kv::STEPS_MAX;
 
 /// Maximum commands of one transaction.
@@ -343,14 +346,17 @@ fn complete(context: &mut Context<'_>, begun: Vec<Begun>) -> Reply {
     let parts: Vec<(&'static str, Protocol, Part)> = begun.into_iter().map(complete).collect();
     now.take_on(context);
     let (executed, protocol) = (context.client.executed.clone(), context.to.protocol);
-    Reply::Later(Box::pin(async move {
+    let (host, heavy) = (context.server.host.clone(), Heavy::default());
+    let mark = heavy.clone();
+    let encoded = async move {
         let (mut out, mut tally) = Later::default();
         let mut to = Encoder::new(&mut out, protocol);
         to.array(parts.len());
         tally.commands += parts.len() as u64;
-        write_parts(parts, &mut to, &mut tally, &executed).await;
+        write_parts(parts, &mut to, &mut tally, &executed, &mark).await;
         (out, tally)
-    }))
+    };
+    Reply::Later(Box::pin(async move { heavy.run(&host, encoded).await }))
 }
 
 /// Checks that the keys of all queued commands are of one slot, as Redis Cluster does.
@@ -420,6 +426,7 @@ async fn write_parts(
     to: &mut Encoder<'_>,
     tally: &mut Tally,
     executed: &Executed,
+    heavy: &Heavy,
 ) {
     for (name, protocol, part) in parts {
         let errors = tally.errors;
@@ -434,10 +441,16 @@ async fn write_parts(
             }
             Part::Waits(mut what) => {
                 std::future::poll_fn(|cx| what.poll_settled(cx)).await;
+                if what.is_long() || to.out.len() > LONG_REPLY_BYTES {
+                    heavy.leave_thread().await;
+                }
                 what.encode(to, tally);
             }
             Part::Works(future) => {
                 let (bytes, counted) = future.await;
+                if bytes.len() > LONG_REPLY_BYTES {
+                    heavy.leave_thread().await;
+                }
                 to.out.extend_from_slice(&bytes);
                 tally.merge(counted);
             }

@@ -75,11 +75,10 @@ pub(super) fn load(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let entry = |at: usize| {
         let number = |at| integer(args.get(at)).map(u64::try_from);
         let expiry_ms = number(at + 1)?.map_err(|_| "ERR an expiry must not be negative")?;
-        let is_known =
-            |flags: &u64| *flags <= USER_FLAGS_MAX || crate::kv::collection::Kind::of(*flags).is_some();
+        let is_known = |flags: &u64| *flags <= USER_FLAGS_MAX || super::stage::are_of_head(*flags);
         let user_flags = number(at + 2)?.ok().filter(is_known).ok_or("ERR flags are a number of 38 bits")?;
         let entry = NewEntry { value: args.bytes(at + 3), user_flags, expiry_ms };
-        super::stage::check_loaded(&entry)?;
+        super::stage::check_loaded(context, &entry)?;
         Ok((args.bytes(at), entry))
     };
     let entries = (2..args.len()).step_by(4).map(entry).collect::<Result<_, Refusal>>()?;

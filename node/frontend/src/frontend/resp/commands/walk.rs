@@ -13,7 +13,8 @@ use crate::databases::{Namespace, name_of};
 use crate::frontend::keyspace::Keyspace;
 use crate::frontend::resp::reply::{Refusal, Room};
 use crate::glob;
-use crate::kv::{CURSOR_MAX, Entry, Failure, ScanPage, is_head};
+use crate::kv::collection::Kind;
+use crate::kv::{CURSOR_MAX, Entry, Failure, ScanPage};
 
 /// Maximum keys in a reply of KEYS.
 const KEYS_MAX: usize = 1_000_000;
@@ -159,7 +160,7 @@ impl Walk {
 
     fn is_listed(&self, entry: Option<&Entry>, now_ms: u64) -> bool {
         entry.filter(|entry| entry.expiry_ms == 0 || entry.expiry_ms > now_ms).is_some_and(|entry| {
-            let flags = if is_head(entry.user_flags) { entry.user_flags } else { 0 };
+            let flags = Kind::of(entry.user_flags).map_or(0, Kind::flags);
             self.listing.type_flags.is_none_or(|wanted| wanted == flags)
         })
     }

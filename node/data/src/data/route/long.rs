@@ -1,0 +1,44 @@
+//! Takes on the work that a primary has refused as long. The driver of the entry node executes it, so that it
+//! holds only its keys.
+//!
+//! Invariant: it is executed once. The refusal has done nothing, and has barred any earlier try (rule R7).
+
+use std::sync::Arc;
+
+use super::forwards::Receive;
+use super::router::Router;
+use super::runs::Receiver;
+use crate::kv::{Action, Answer, Operation, Step, Transaction};
+use crate::partition::only_outcome;
+
+/// Bytes of commands on collections above which no primary is asked first.
+const ASKED_BYTES_MAX: u64 = 16 << 20;
+
+/// Returns the steps of an operation as a transaction.
+pub(super) fn as_transaction(operation: Operation) -> Transaction {
+    match operation.action {
+        Action::Transaction(transaction) => transaction,
+        Action::Once(ref once) if let Some(transaction) = once.transaction() => transaction.clone(),
+        _ => Transaction::of(Step::One(operation)),
+    }
+}
+
+impl Router {
+    /// Returns whether the arguments of a transaction alone show that it is long.
+    pub(super) fn is_surely_long(&self, transaction: &Transaction) -> bool {
+        transaction.has_calls()
+            && transaction.bytes() > ASKED_BYTES_MAX
+            && self.shared.view.load().state.uses_protocol_3()
+    }
+
+    pub(super) async fn execute_long(self: &Arc<Self>, operation: Operation) -> Answer {
+        let is_step = operation.action.is_of_one_key();
+        let outcome = self.begin_in_driver(as_transaction(operation)).wait().await?;
+        if is_step { only_outcome(outcome) } else { Ok(outcome) }
+    }
+
+    pub(super) fn start_long(self: &Arc<Self>, operation: Operation, receiver: Receiver) {
+        let router = Arc::clone(self);
+        self.shared.host.spawn(async move { receiver.send(router.execute_long(operation).await) });
+    }
+}
