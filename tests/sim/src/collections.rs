@@ -25,7 +25,7 @@ use rand::seq::IndexedRandom;
 use tokio::task::JoinHandle;
 
 use self::client::{Client, Group, Route};
-use self::command::{Chooser, Command, KEYS, Seen};
+use self::command::{Chooser, KEYS, Seen};
 use crate::faults::{Attack, Profile};
 use crate::invariants::check_trees_at_rest;
 use crate::resp::RespClients;
@@ -81,11 +81,17 @@ impl Collections {
             caskade_engine::mutation::stage_copies_above(STAGED_ABOVE_BYTES);
         }
         let is_resp = asked == Profile::Scripts;
-        let kinds = Kind::ALL.into_iter().filter(|_| !is_resp);
-        let clients = Vec::from_iter(kinds.map(|kind| Client::new(world, kind, tags(), may_lose)));
+        let mut kinds = Vec::from_iter(Kind::ALL.map(|kind| (kind, false)).into_iter().filter(|_| !is_resp));
+        if asked == Profile::Large {
+            caskade_node::kv::use_small_sizes(true);
+            // The model of a string is a list of its words.
+            kinds = vec![kinds[seed as usize % kinds.len()], (Kind::List, true)];
+        }
+        let clients =
+            Vec::from_iter(kinds.into_iter().map(|kind| Client::new(world, kind, tags(), may_lose)));
         let work = |client: &Arc<Client>| {
             let (kind, rng) = (client.kind, StdRng::seed_from_u64(seed ^ client.kind as u64));
-            tokio::spawn(client.clone().work(Chooser { rng, kind, named: 0 }))
+            tokio::spawn(client.clone().work(Chooser { rng, kind, is_string: client.is_string, named: 0 }))
         };
         let resp = is_resp.then(|| RespClients::start(world, seed, tags()[1..].to_vec(), may_lose));
         Self { world: world.clone(), tasks: clients.iter().map(work).collect(), clients, resp }
@@ -152,7 +158,7 @@ impl Collections {
         key: usize,
     ) -> Result<Vec<Seen>, String> {
         for _ in 0..FINAL_TRIES {
-            if let Some(seen) = client.ask(group, vec![Command::Read(key)], self.route(rng)).await? {
+            if let Some(seen) = client.ask(group, vec![client.read(key)], self.route(rng)).await? {
                 return Ok(seen);
             }
             tokio::time::sleep(FINAL_PAUSE).await;
@@ -177,9 +183,9 @@ impl Collections {
         let number = world.nodes.iter().position(|node| node.id == primary)?;
         let engine = &world.nodes[number].process.as_ref()?.engine;
         let record = engine.read(key.as_bytes()).ok()?.filter(|record| record.expiry_ms == 0)?;
-        let kind = Kind::of(record.user_flags)?;
-        let head =
-            Head::decode(&record.value?).filter(|head| head.alarm_ms == 0 && kind != Kind::SortedSet)?;
+        let kind = caskade_node::kv::is_head(record.user_flags).then(|| Kind::of(record.user_flags))?;
+        let head = Head::decode(&record.value?)
+            .filter(|head| head.alarm_ms == 0 && kind != Some(Kind::SortedSet))?;
         let page = page_key(partition, head.paging.as_ref()?.id, head.pointers()?.first()?.number);
         Some((number, engine.read(&page).ok()??))
     }
@@ -202,7 +208,7 @@ impl Collections {
             process.machine.step(|| process.engine.append(vec![lost], publish));
         }
         tokio::time::sleep(STORED_WITHIN).await;
-        let (read, route) = ([Command::Read(key)], self.route(rng));
+        let (read, route) = ([client.read(key)], self.route(rng));
         match client.send(group, &read, route).await {
             Err(Failure::Damaged(_) | Failure::Refused(_) | Failure::Unknown(_)) => Ok(()),
             Ok(outcome) if client.replies(&read, outcome.clone(), route)? == before => Ok(()),

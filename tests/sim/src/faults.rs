@@ -40,6 +40,9 @@ pub enum Profile {
     /// Clients of collections, under one of the other kinds of faults, by seed. Some seeds begin with an
     /// upgrade from peer protocol 1.
     Collections,
+    /// The same, and a client of strings, while small keys count as large: commands take steps, and strings
+    /// get pages.
+    Large,
     /// Redis clients of the real front end, under one of the other kinds of faults, by seed: transactions,
     /// scripts, blocking commands, subscriptions.
     #[value(name = "resp", alias = "scripts")]
@@ -54,6 +57,8 @@ pub enum Profile {
     Order,
     /// One transaction, and faults at the steps of its parallel commit.
     Votes,
+    /// One large command, and faults between its steps.
+    Steps,
     /// No faults, and fixed delays: counts the syncs and round trips of transactions.
     Counts,
 }
@@ -61,7 +66,7 @@ pub enum Profile {
 impl Profile {
     /// Returns whether it names clients of collections, and leaves the faults to the seed.
     pub(crate) fn has_collections(self) -> bool {
-        matches!(self, Self::Collections | Self::Scripts)
+        matches!(self, Self::Collections | Self::Scripts | Self::Large)
     }
 }
 

@@ -104,6 +104,14 @@ fn faults_that_show(planted: Option<&str>) -> Profile {
             | "PublishedPages" | "LostPageIsEmpty" | "CallAtOwnTime" | "EntryIdOfClock" | "HideExpiredField"
             | "HeadUnderProtocol1" | "PointerToVersion" | "HeadBeforePages" | "IgnoreReceipt",
         ) => Profile::Collections,
+        Some("StepsInPlace" | "SweepShadows" | "NoReserve") => Profile::Steps,
+        Some("PagingDropsExpiry") => Profile::Large,
+        _ => faults_for_transactions(planted),
+    }
+}
+
+fn faults_for_transactions(planted: Option<&str>) -> Profile {
+    match planted {
         Some(
             "PopWithoutReceipt"
             | "ConfirmEarly"

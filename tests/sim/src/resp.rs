@@ -16,6 +16,7 @@ mod reply;
 mod request;
 mod rest;
 mod serial;
+pub(crate) mod steps;
 mod sweep;
 mod transactions;
 pub(crate) mod votes;
@@ -25,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caskade_node::config::Settings;
-use caskade_node::kv::shrink_limits;
+use caskade_node::kv::{shrink_limits, use_small_sizes};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -39,7 +40,7 @@ use crate::pace::{self, Pace};
 use crate::world::World;
 
 /// Divisors of the limits of commands. They leave all, 32 and 16 elements.
-const DIVISORS: [u64; 3] = [1, 1 << 15, 1 << 16];
+const DIVISORS: [u64; 3] = [1, 1 << 19, 1 << 20];
 /// Pause between two evictions from the page caches, in the seeds that have cold records.
 const EVICTION_PAUSE: Duration = Duration::from_millis(290);
 
@@ -69,6 +70,7 @@ impl RespClients {
         let mut rng = || StdRng::seed_from_u64(seeds.random());
         pace::seed(rng().random());
         shrink_limits(any(&mut rng(), &DIVISORS));
+        use_small_sizes(seed.is_multiple_of(3));
         let site = Arc::new(Site::new(world, tags));
         let transactions = Transactions::new(&site);
         let work = |only_reads| tokio::spawn(transactions.clone().work(rng(), only_reads));
@@ -100,6 +102,7 @@ impl RespClients {
     pub(crate) async fn stop(&mut self) -> Result<(), String> {
         self.site.stop();
         shrink_limits(1);
+        use_small_sizes(false);
         #[cfg(debug_assertions)]
         caskade_engine::mutation::stage_copies_above(u64::MAX);
         pace::set(Pace::Fast);

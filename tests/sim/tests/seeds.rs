@@ -15,6 +15,8 @@ const RESTORED: u64 = 30;
 const DISK: u64 = 40;
 const HALF: u64 = 40;
 const COLLECTIONS: u64 = 11;
+const LARGE: u64 = 11;
+const STEPS: u64 = 200;
 const RESP: u64 = 44;
 const FLUSH: u64 = 30;
 const CACHES: u64 = 14;
@@ -40,7 +42,7 @@ const BUGS_OF_COLLECTIONS: [(&str, u64); 15] = [
     ("OnlyDeleteFrees", 2),
     ("SweepStage", 2),
     ("ExpiringPages", 2),
-    ("MergePages", 10),
+    ("MergePages", 21),
     ("PublishedPages", 2),
     ("LostPageIsEmpty", 2),
     ("CallAtOwnTime", 2),
@@ -49,7 +51,7 @@ const BUGS_OF_COLLECTIONS: [(&str, u64); 15] = [
     ("HeadUnderProtocol1", 15),
     ("PointerToVersion", 10),
     ("HeadBeforePages", 90),
-    ("IgnoreReceipt", 11),
+    ("IgnoreReceipt", 52),
 ];
 
 fn simulate(args: &[&str]) -> (bool, String) {
@@ -124,6 +126,12 @@ fn every_key_takes_writes_despite_hung_and_slow_disks_and_silent_connections() {
 #[test]
 fn collections_follow_their_model_and_their_trees_are_whole_and_leave_no_garbage() {
     must_be_clean("collections", COLLECTIONS);
+}
+
+#[test]
+fn commands_in_steps_and_strings_in_pages_take_effect_whole_or_not_at_all() {
+    must_be_clean("large", LARGE);
+    must_be_clean("steps", STEPS);
 }
 
 #[test]

@@ -63,6 +63,8 @@ pub(super) struct Route {
 pub(super) struct Client {
     pub(super) world: Arc<Mutex<World>>,
     pub(super) kind: Kind,
+    /// Whether its keys are strings.
+    pub(super) is_string: bool,
     /// Hash tags of the keys of each group.
     tags: [String; KEYS],
     /// Cluster time at the begin of virtual time, in milliseconds.
@@ -80,14 +82,19 @@ pub(super) struct Client {
 impl Client {
     pub(super) fn new(
         world: &Arc<Mutex<World>>,
-        kind: Kind,
+        (kind, is_string): (Kind, bool),
         tags: [String; KEYS],
         may_lose: bool,
     ) -> Arc<Self> {
         let (at_us, cluster_ms) = world.lock().moments.last().copied().unwrap_or_default();
         let origin_ms = cluster_ms - at_us / 1000;
         let (world, (groups, ids, places, is_stopped)) = (world.clone(), Default::default());
-        Arc::new(Self { world, kind, tags, origin_ms, may_lose, groups, ids, places, is_stopped })
+        Arc::new(Self { world, kind, is_string, tags, origin_ms, may_lose, groups, ids, places, is_stopped })
+    }
+
+    /// Returns the command that reads all of a key.
+    pub(super) fn read(&self, key: usize) -> Command {
+        if self.is_string { Command::Get(key, None) } else { Command::Read(key) }
     }
 
     fn now_ms(&self) -> u64 {
@@ -161,8 +168,8 @@ impl Client {
 
     fn new_group(&self) -> Arc<Group> {
         let mut groups = self.groups.lock();
-        let key =
-            |index: usize| format!("{{{}}}{}-{}-{index}", self.tags[index], self.kind.name(), groups.len());
+        let name = if self.is_string { "string" } else { self.kind.name() };
+        let key = |index: usize| format!("{{{}}}{}-{}-{index}", self.tags[index], name, groups.len());
         let group = Arc::new(Group { keys: std::array::from_fn(key), events: Mutex::default() });
         self.world.lock().collections.extend(group.keys.iter().cloned().map(Bytes::from));
         groups.push(group.clone());
@@ -185,7 +192,9 @@ impl Client {
         let wrong = |why: String| format!("{commands:?} on {:?} at {} us: {why}", group.keys, virtual_us());
         let replies = match answer {
             Ok(outcome) => Some(self.replies(&commands, outcome, route).map_err(wrong)?),
-            Err(Failure::Unknown(_)) if !matches!(commands[..], [Command::Read(_)]) => None,
+            Err(Failure::Unknown(_)) if !matches!(commands[..], [Command::Read(_) | Command::Get(..)]) => {
+                None
+            }
             Err(Failure::Damaged(why)) if self.world.lock().flipping.is_none() => return Err(wrong(why)),
             Err(Failure::Action(error)) => return Err(wrong(error.to_string())),
             Err(_) => return Ok(None),

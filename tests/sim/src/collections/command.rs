@@ -4,7 +4,8 @@
 use bytes::Bytes;
 use caskade_node::kv::collection::Kind;
 use caskade_node::kv::{
-    Action, Condition, Deadline, ExpireCondition, ExpiryPolicy, Operation, Outcome, Reply, Step, Tuning,
+    Action, Condition, Deadline, Entry, ExpireCondition, ExpiryPolicy, Fresh, Operation, Outcome, Reply,
+    Step, Tuning,
 };
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -19,6 +20,9 @@ const EXPIRING_NAMES: u64 = 12;
 const VALUES: u64 = 1_000;
 /// Longest lifetime of a key or a field, in milliseconds.
 const LIFE_MS_MAX: u64 = 2_500;
+
+/// Bytes of a word of a string.
+pub(super) const WORD_LEN: usize = 8;
 
 /// The numbers in a reply; `None`: the key has another type.
 pub(super) type Seen = Option<Vec<u64>>;
@@ -66,12 +70,19 @@ pub(super) enum Command {
     /// Sets the deadline of the key, in milliseconds of cluster time.
     Expire(usize, u64),
     Persist(usize),
+    /// Adds words at the end of a string.
+    Append(usize, Vec<Element>),
+    /// Overwrites words from this place on. A gap has words of zeros.
+    Overwrite(usize, usize, Vec<Element>),
+    /// Reads all words, or those from a first to a last place.
+    Get(usize, Option<(usize, usize)>),
 }
 
 /// Draws the commands of one client.
 pub(super) struct Chooser {
     pub(super) rng: StdRng,
     pub(super) kind: Kind,
+    pub(super) is_string: bool,
     /// Number of the elements of lists and streams so far: each has a name of its own.
     pub(super) named: u64,
 }
@@ -94,7 +105,7 @@ impl Chooser {
     pub(super) fn transaction(&mut self, key: usize, now_ms: u64) -> Vec<Command> {
         let at_ms = now_ms + self.rng.random_range(0..LIFE_MS_MAX);
         match self.rng.random_range(0..40) {
-            0 => vec![Command::Load(key, self.elements(40))],
+            0 if !self.is_string => vec![Command::Load(key, self.elements(40))],
             1 | 2 => vec![Command::Expire(key, at_ms)],
             3..6 => vec![Command::Persist(key)],
             6..9 => self.add(key, 40),
@@ -109,13 +120,24 @@ impl Chooser {
     /// Returns the commands that add so many elements.
     pub(super) fn add(&mut self, key: usize, count: u64) -> Vec<Command> {
         let elements = self.elements(count);
-        adding(self.kind, key, &elements)
+        if self.is_string { vec![Command::Append(key, elements)] } else { adding(self.kind, key, &elements) }
     }
 
     fn command(&mut self, key: usize, at_ms: u64) -> Command {
         let (from, to) = (key, (key + self.rng.random_range(1..KEYS)) % KEYS);
         let (name, count) = (self.rng.random_range(0..NAMES), self.rng.random_range(1..6));
         match (self.rng.random_range(0..40), self.kind) {
+            (choice @ (0 | 7..), _) if self.is_string => {
+                let place = name as usize / 2;
+                match choice {
+                    ..10 => Command::Delete(key),
+                    10..13 => Command::Expire(key, at_ms),
+                    13..20 => Command::Get(key, None),
+                    20..24 => Command::Get(key, Some((place, place + count as usize))),
+                    24..32 => Command::Overwrite(key, place, self.elements(count * count)),
+                    _ => Command::Append(key, self.elements(count)),
+                }
+            }
             (0, _) => Command::Set(key),
             (1 | 2, _) => Command::Delete(key),
             (3..7, _) => Command::Give { from, to, remove: self.rng.random() },
@@ -148,6 +170,10 @@ fn text(name: u64) -> String {
     format!("{name:06}{}", ".".repeat(if name.is_multiple_of(16) { 100 } else { 0 }))
 }
 
+fn string_of(words: &[Element]) -> Bytes {
+    words.iter().flat_map(|(name, _)| name.to_le_bytes()).collect()
+}
+
 fn words_of(kind: Kind, elements: &[Element]) -> String {
     let words = |&(name, value): &Element| match kind {
         Kind::List | Kind::Set => text(name),
@@ -174,6 +200,9 @@ impl Command {
             | Self::Delete(key)
             | Self::Set(key)
             | Self::Expire(key, _)
+            | Self::Append(key, _)
+            | Self::Overwrite(key, ..)
+            | Self::Get(key, _)
             | Self::Persist(key) => vec![key],
         }
     }
@@ -220,6 +249,18 @@ impl Command {
                 return Some(Step::Give { from: key(from), to: key(to), remove, replace: true });
             }
             Self::Delete(_) => Action::Delete,
+            Self::Append(_, ref words) => Action::Extend {
+                value: string_of(words),
+                before: false,
+                fresh: Some(Fresh { user_flags: 0, expiry: ExpiryPolicy::Clear }),
+            },
+            Self::Overwrite(_, place, ref words) => {
+                Action::SetRange { offset: (place * WORD_LEN) as u64, value: string_of(words) }
+            }
+            Self::Get(_, None) => Action::Read,
+            Self::Get(_, Some((first, last))) => {
+                Action::ReadRange((first * WORD_LEN) as i64, ((last + 1) * WORD_LEN - 1) as i64)
+            }
             Self::Persist(_) => Action::Persist,
             Self::Expire(_, at_ms) => Action::Expire(Deadline::At(at_ms), ExpireCondition::Always),
             Self::Set(_) => Action::Set {
@@ -253,7 +294,13 @@ impl Command {
             Outcome::Changed(changed) => numbers.push((*changed).into()),
             Outcome::Integer(number) => numbers.push(number.cast_unsigned()),
             Outcome::Absent => numbers.push(0),
-            Outcome::Set { .. } => {}
+            Outcome::Set { .. } | Outcome::Entry(None) | Outcome::Value(None) => {}
+            Outcome::Wrote { len, .. } => numbers.push(*len),
+            Outcome::Entry(Some(Entry { value, .. })) | Outcome::Value(Some(value))
+                if let (words, []) = value.as_chunks() =>
+            {
+                numbers.extend(words.iter().copied().map(u64::from_le_bytes))
+            }
             _ => return Err(format!("{outcome:?}")),
         }
         match (self, kind) {

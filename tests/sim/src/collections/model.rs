@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use caskade_node::kv::collection::Kind;
 
-use super::command::{Command, Element, KEYS, Seen};
+use super::command::{Command, Element, KEYS, Seen, WORD_LEN};
 
 /// The deadline of what does not expire.
 const NEVER: u64 = u64::MAX;
@@ -52,6 +52,16 @@ impl Key {
             Kind::List | Kind::Stream => {}
         }
         self.items.len() - before
+    }
+
+    /// Writes words of a string, and returns its length.
+    fn overwrite(&mut self, place: usize, words: &[Element]) -> usize {
+        self.items.resize(
+            self.items.len().max(place + words.len()),
+            Item { name: 0, value: 0, deadline_ms: NEVER },
+        );
+        self.items[place..].iter_mut().zip(words).for_each(|(item, (name, _))| item.name = *name);
+        self.items.len() * WORD_LEN
     }
 
     fn find(&self, name: u64) -> Option<usize> {
@@ -194,6 +204,11 @@ impl Model {
                 let Some(index) = old.find(name) else { return number(0) };
                 self.key(key).items[index].deadline_ms = at_ms;
                 number(1)
+            }
+            (Command::Append(key, words), _) => number(self.key(*key).overwrite(len, words)),
+            (Command::Overwrite(key, place, words), _) => number(self.key(*key).overwrite(*place, words)),
+            (&Command::Get(_, Some((first, last))), _) => {
+                old.items.iter().take(last + 1).skip(first).map(|item| item.name).collect()
             }
             (_, Kind::Hash | Kind::SortedSet) => {
                 old.items.iter().flat_map(|it| [it.name, it.value]).collect()

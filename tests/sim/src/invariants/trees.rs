@@ -10,7 +10,7 @@ use caskade_engine::spaces::{anchor_key, page_key, tree_of};
 use caskade_engine::{Record, Version};
 use caskade_node::cluster::state::ClusterState;
 use caskade_node::kv::collection::{Anchor, Collection, Head, PAGE_BYTES, PageWalk, Source, Stage};
-use caskade_node::kv::{NewEntry, Stop, is_head};
+use caskade_node::kv::{NewEntry, Stop, is_head, paged};
 
 use super::Watch;
 use crate::world::{Process, World};
@@ -133,6 +133,9 @@ fn reached(engine: &Store, record: &Record) -> Result<Vec<Bytes>, String> {
         keys.push(key);
     }
     let entry = NewEntry { value, user_flags: record.user_flags, expiry_ms: record.expiry_ms };
-    let checked = Collection::open(&record.key, &entry, &pages, PAGE_BYTES).and_then(|it| it.check());
+    let checked = match paged::is_paged(entry.user_flags) {
+        true => paged::whole(&record.key, &entry, &pages).map(drop),
+        false => Collection::open(&record.key, &entry, &pages, PAGE_BYTES).and_then(|it| it.check()),
+    };
     checked.map(|()| keys).map_err(|_| "has elements out of order".to_owned())
 }

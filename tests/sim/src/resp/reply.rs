@@ -28,7 +28,7 @@ pub(super) fn encoded(commands: &[Words]) -> Vec<u8> {
 
 /// A reply. Maps and pushes are lists, statuses and doubles are texts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Reply {
+pub(crate) enum Reply {
     /// The null of RESP2, and of the model.
     Nil,
     /// The null of RESP3.

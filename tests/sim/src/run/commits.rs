@@ -1,9 +1,11 @@
-//! The clusters and the faults of [`Profile::Order`], [`Profile::Votes`] and [`Profile::Counts`].
+//! The clusters and the faults of [`Profile::Order`], [`Profile::Votes`], [`Profile::Steps`] and
+//! [`Profile::Counts`].
 
 use std::sync::Arc;
 
 use caskade_engine::SyncPolicy;
 use caskade_node::config::Settings;
+use caskade_node::kv::use_small_sizes;
 use futures::future::try_join;
 use parking_lot::Mutex;
 use rand::RngExt;
@@ -15,6 +17,7 @@ use crate::invariants;
 use crate::pace::{self, Pace};
 use crate::resp::counts;
 use crate::resp::pipelines::Pipelines;
+use crate::resp::steps::Stepped;
 use crate::resp::votes::Ambush;
 use crate::schedule::{Schedule, draw};
 use crate::world::{Shape, World};
@@ -28,6 +31,7 @@ const UPGRADE_EVERY: u64 = 12;
 pub(super) async fn simulate(seed: u64, mut rng: StdRng, profile: Profile) -> Result<Report, Failed> {
     let nodes = match profile {
         Profile::Votes => 5,
+        Profile::Steps => 3,
         _ if seed % 3 == 1 => 1,
         _ => 3,
     };
@@ -47,7 +51,12 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng, profile: Profile) -> Re
     let (mut settings, upgrades) =
         (Settings::default(), profile == Profile::Order && seed.is_multiple_of(UPGRADE_EVERY));
     settings.protocol_max = if upgrades { 2 } else { 0 };
+    if profile == Profile::Steps {
+        settings.page_bytes = 64;
+    }
+    use_small_sizes(profile == Profile::Steps);
     let has_history = match profile {
+        Profile::Steps => rng.random_ratio(1, 4),
         Profile::Votes => Ambush::needs_history(seed),
         _ => profile == Profile::Order && rng.random_ratio(1, 4),
     };
@@ -60,6 +69,7 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng, profile: Profile) -> Re
         let (operations, faults) = match profile {
             Profile::Counts => (counts::check(&world, seed).await?, 0),
             Profile::Votes => ambush(&world, seed, &mut rng).await?,
+            Profile::Steps => steps(&world, &mut rng).await?,
             _ => order(&world, &mut rng, upgrades).await?,
         };
         wait_equal(&world).await?;
@@ -87,6 +97,13 @@ async fn ambush(world: &Arc<Mutex<World>>, seed: u64, rng: &mut StdRng) -> Resul
     let schedule = ambush.schedule(rng);
     let ((), replies) = try_join(attack(world, &schedule, || {}), ambush.play()).await?;
     ambush.check(rng, &replies).await?;
+    Ok((1, schedule.len() as u64))
+}
+
+async fn steps(world: &Arc<Mutex<World>>, rng: &mut StdRng) -> Result<(u64, u64), String> {
+    let (stepped, schedule) = (Stepped::new(world, rng).await?, Stepped::schedule(rng));
+    let ((), reply) = try_join(attack(world, &schedule, || {}), async { Ok(stepped.play().await) }).await?;
+    stepped.check(rng, reply).await?;
     Ok((1, schedule.len() as u64))
 }
 
