@@ -3,7 +3,8 @@
 
 `peers` loads one node, Valkey and Kvrocks in turn with redis-benchmark (50 connections); all sync each write.
 It needs valkey-server and kvrocks in PATH. `large` takes a list and a sorted set through kill -9, a join, a backup
-and a restore, and fails unless they stay equal. Servers are on loopback.
+and a restore, and fails unless they stay equal. `busy` sends pipelines to single large keys, beside Valkey.
+Servers are on loopback.
 Example: tests/speed_of_types.py --caskd target/release/caskd peers
 """
 
@@ -12,6 +13,7 @@ import contextlib
 import hashlib
 import os
 import random
+import shlex
 import socket
 import statistics
 import tempfile
@@ -132,6 +134,46 @@ def peers(stack: contextlib.ExitStack) -> None:
             print(f"| {size} | {command} | {own:,.0f}/s | {to_valkey:.2f} | {to_kvrocks:.2f} |", flush=True)
 
 
+def written_bytes(server: speed.Servers) -> int:
+    return int(Path(f"/proc/{server.pids[0]}/io").read_text().split("wchar:")[1].split()[0])
+
+
+def busy(stack: contextlib.ExitStack) -> None:
+    """Compares pipelines on single large keys with Valkey, or with the caskd of `--before`."""
+    servers = [speed.caskade(stack, 1), speed.peer(stack, 1, "valkey-server")]
+    sketches = [f"sketch{number}" for number in range(30)]
+    for connection in (Connection(server.ports[0]) for server in servers):
+        connection.ask("SET", "bitmap", "U" * 12_500_000)
+        connection.ask("SETBIT", "bitmap", 0, 1)
+        fill(connection, "list", "list", speed.KEYS)
+        for key in sketches:
+            connection.ask("PFADD", key, *(f"{key}{number}" for number in range(5000)))
+    piped = f"-P 4 -r {speed.KEYS}"
+    cases = [
+        (piped, speed.KEYS // ARGS.rounds, words)
+        for words in (
+            *(f"HSET hash {RAND} {RAND}", f"SADD set {RAND}", f"ZADD zset {RAND} {RAND}"),
+            *(f"HGET hash {RAND}", f"SISMEMBER set {RAND}", f"ZRANK zset {RAND}", "LRANGE list 1000 1099"),
+        )
+    ]
+    cases += [("-c 1", 1000, f"PFCOUNT {' '.join(sketches)}")]
+    if not ARGS.before:
+        flip = "EVAL 'redis.call(\"setbit\", KEYS[1], ARGV[1] * 2, 1)' 1 bitmap"
+        cases += [("-c 1 -r 50000000", 1000, f"{flip} {RAND}"), ("-c 1", 1000, f"APPEND log {'x' * 2000}")]
+    print("| command | caskd | bytes written | CPU | throughput |\n|---|--:|--:|--:|--:|")
+    for flags, count, words in cases:
+        rounds = []
+        for _ in range(ARGS.rounds):
+            before = written_bytes(servers[0])
+            ours, theirs = (speed.measure(server, count, shlex.split(f"{flags} {words}")) for server in servers)
+            written = (written_bytes(servers[0]) - before) / count
+            rounds.append([ours[1], written, ours[0] / max(theirs[0], 0.1), ours[1] / theirs[1]])
+        rate, written, cpu, ratio = speed.medians(rounds)
+        command = words.split()[0].replace("EVAL", "SETBIT in a script")
+        print(f"| {command} | {rate:,.0f}/s | {written:,.0f} | {cpu:.2f} | {ratio:.2f} |", flush=True)
+        speed.wait_until_idle(servers[0])
+
+
 def digest(port: int) -> str:
     """Returns a hash of the elements of both collections."""
     connection, content = Connection(port), hashlib.sha256()
@@ -217,7 +259,8 @@ def large(stack: contextlib.ExitStack) -> None:
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("case", choices=["peers", "large"])
+    parser.add_argument("case", choices=["peers", "busy", "large"])
+    parser.add_argument("--before", type=Path, help="for busy: a caskd in the place of Valkey")
     parser.add_argument("--caskd", type=Path, default=Path("target/release/caskd"), help="caskctl must be beside it")
     parser.add_argument("--elements", type=int, help="default: a million for peers, ten million for large")
     parser.add_argument("--requests", type=int, default=20_000, help="of one command in one round")
@@ -225,4 +268,4 @@ if __name__ == "__main__":
     ARGS = speed.ARGS = parser.parse_args()
     ARGS.elements = ARGS.elements or (1_000_000 if ARGS.case == "peers" else 10_000_000)
     with contextlib.ExitStack() as servers_and_folders:
-        {"peers": peers, "large": large}[ARGS.case](servers_and_folders)
+        {"peers": peers, "busy": busy, "large": large}[ARGS.case](servers_and_folders)

@@ -45,6 +45,7 @@ mod hung_disk;
 mod imports;
 mod kill_one;
 mod large_flush;
+mod large_keys;
 mod large_partition;
 mod live_settings;
 mod locks;
