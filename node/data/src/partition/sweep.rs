@@ -200,7 +200,7 @@ impl<N: Surroundings, A, R, D> Sweep<'_, N, A, R, D> {
         Some(Root::Settled)
     }
 
-    /// Returns the value of a record that has no pending write.
+    /// Returns the record of a key; `None` if it has a pending write, or cannot be read.
     fn published(&self, key: &[u8]) -> Option<Option<Entry>> {
         let (found, is_pending) = self.primary.newest(self.node, key).ok()?;
         (!is_pending).then(|| found.and_then(entry))

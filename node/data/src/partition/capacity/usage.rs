@@ -1,4 +1,4 @@
-//! What a primary keeps about its limited databases: the bytes of their pages, and their use bits.
+//! The state of a primary for each limited database: the bytes of its pages, and its recently used keys.
 //!
 //! The store counts the pages of all databases together, and a write may replace a head without reading it.
 //! So the primary notes the pages of each head. Invariant: after one walk through the anchors, these notes
