@@ -106,9 +106,9 @@ impl Directory {
     ) -> anyhow::Result<ControlFlow<Exit, Self>> {
         let (name, Job { command, server, finishes, accepts_loss }) = (path.display(), job);
         ensure!(
-            !finishes || path.exists(),
-            "{name} does not exist, so there is nothing to finish; nothing was written; name the directory \
-             of the {command} that follows"
+            !finishes || marker_path(path, command).try_exists().unwrap_or(true),
+            "no {command} has followed with {name}, so there is nothing to finish; nothing was written; name \
+             the directory of the {command} that follows"
         );
         let lock =
             marker(path, command).with_context(|| format!("cannot use {name}; nothing was written"))?;
@@ -234,7 +234,7 @@ fn marker(path: &Path, command: &str) -> anyhow::Result<File> {
     // The follower could not read the private request of another user.
     let is_own = path.metadata()?.uid() == rustix::process::geteuid().as_raw();
     ensure!(is_own, "it belongs to another user; run the command as that user");
-    let marker = path.join(format!("caskade-{command}.lock"));
+    let marker = marker_path(path, command);
     let is_empty =
         fs::read_dir(path)?.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found"));
     ensure!(
@@ -242,4 +242,8 @@ fn marker(path: &Path, command: &str) -> anyhow::Result<File> {
         "it has files that are of no `{command} --follow`; name a new directory"
     );
     Ok(private::options().create(true).truncate(false).open(marker)?)
+}
+
+fn marker_path(path: &Path, command: &str) -> PathBuf {
+    path.join(format!("caskade-{command}.lock"))
 }

@@ -30,6 +30,14 @@ impl Follower {
         Ok(Self { args, ca: None, folder, program: None })
     }
 
+    /// Prepares a command with the directory of a follower that was killed before it had copied anything.
+    pub(super) fn killed_at_start(addr: &str, words: &str) -> Result<Self> {
+        let (follower, command) = (Self::new(addr, words)?, words.split(' ').next().unwrap_or_default());
+        std::fs::create_dir(follower.folder.path("follow"))?;
+        std::fs::write(follower.folder.path(&format!("follow/caskade-{command}.lock")), "")?;
+        Ok(follower)
+    }
+
     /// Starts a command with a new directory, and waits until it has pushed all keys.
     pub(super) async fn following(addr: &str, words: &str) -> Result<Self> {
         let mut follower = Self::new(addr, words)?;

@@ -101,7 +101,7 @@ fn finish_fails_for_a_late_write_and_following_continues() {
     with_node(async |node, _| {
         let Redis { server, url, .. } = &mut Redis::start(PROMPT).await?;
         server.run("SET a 1").await?;
-        let mut follower = Follower::new(&node.addr, &format!("import {url}"))?;
+        let mut follower = Follower::killed_at_start(&node.addr, &format!("import {url}"))?;
         // The last push waits for the end of this pause, so the next write surely follows its offset.
         node.run("CLIENT PAUSE 600000 WRITE").await?;
         let write = async {
@@ -140,7 +140,10 @@ fn source_that_restarts_empty_never_empties_the_cluster() {
             follower.run(flags, 2, "does not continue the data").await?;
         }
         node.has("a=1").await?;
-        Follower::new(&node.addr, &command)?.run("--finish", 2, "nothing to finish").await?;
+        let mistyped = Follower::new(&node.addr, &command)?;
+        mistyped.run("--finish", 2, "nothing to finish").await?;
+        std::fs::create_dir(mistyped.folder.path("follow"))?;
+        mistyped.run("--finish", 2, "nothing to finish").await?;
         node.has("a=1").await?;
         Follower::following(&node.addr, &command).await?.finish("").await?;
         node.has("b=2").await

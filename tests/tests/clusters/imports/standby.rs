@@ -177,7 +177,7 @@ fn finish_fails_for_a_late_write_and_a_promoted_target_is_never_overwritten() {
     with_node(async |node, _| {
         let Redis { server, .. } = &mut Redis::start("").await?;
         node.run("SET a 1").await?;
-        let mut follower = Follower::new(&node.addr, &export(server))?;
+        let mut follower = Follower::killed_at_start(&node.addr, &export(server))?;
         // The first push waits for the end of this pause, so the next write surely follows its moment.
         server.run("CLIENT PAUSE 600000 WRITE").await?;
         let write = async {
