@@ -15,8 +15,8 @@ use crate::log::{random_salt, too_many_files};
 
 /// Bytes buffered before they are written.
 const BUFFER_BYTES: usize = 1 << 20;
-/// Buffers of cold records that are synced and dropped from the page cache together.
-const COLD_BUFFERS: usize = 8;
+/// Bytes that are synced together. The syncs of clients wait behind them.
+const SYNCED_BYTES: u64 = 4 << 20;
 
 pub(super) struct Output {
     header: FileHeader,
@@ -78,7 +78,7 @@ impl Output {
         }
         self.written += len;
         self.buffer.clear();
-        if self.cold.len() >= COLD_BUFFERS {
+        if self.written % SYNCED_BYTES < len {
             self.handle.sync_data().map_err(failed)?;
             self.evict_cold();
         }

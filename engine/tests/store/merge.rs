@@ -7,7 +7,7 @@ use caskade_engine::options::{Budget, MergeWindow};
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::partition_of;
 use caskade_engine::task::TaskState;
-use caskade_engine::testing::FaultyFileSystem;
+use caskade_engine::testing::{Fault, FaultyFileSystem, FileCall};
 use caskade_engine::{Engine, Options, Record, SyncPolicy};
 
 use crate::support;
@@ -57,6 +57,19 @@ fn overwritten_records_are_freed_and_the_rest_is_kept() {
     assert_eq!(contents(&engine), before);
     assert_eq!((recovery.is_damaged(), recovery.scanned_files), (false, 1), "{recovery:?}");
     assert_eq!(recovery.records, stats.records_total);
+}
+
+#[test]
+fn large_output_is_synced_in_parts_and_the_failure_of_one_loses_nothing() {
+    let (file_system, options) =
+        (FaultyFileSystem::new(), Options { max_file_size: 64 << 20, ..quiet(SyncPolicy::Never) });
+    let (engine, _) = open_on(&file_system, &options).unwrap();
+    (0..21).for_each(|number| engine.put(&key(number % 20), &vec![7; 1 << 20]).unwrap());
+    let before = contents(&engine);
+    file_system.inject(Fault::io_error(FileCall::Sync, 4).on(".data.tmp"));
+    assert!(engine.merge().is_err(), "20 MiB had fewer than five syncs");
+    assert_eq!(engine.merge().unwrap().records_copied, 20);
+    assert!(contents(&engine) == before);
 }
 
 #[test]
