@@ -11,7 +11,7 @@ mod steps;
 mod tables;
 
 use std::borrow::Cow;
-use std::collections::HashMap;
+
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -366,16 +366,20 @@ impl Keydir {
         candidates: &[Candidate<'_>],
         known: &mut [Vec<(Entry, Relation)>],
     ) -> Vec<Published> {
-        let mut at_position: HashMap<(Partition, u64), SmallVec<[usize; 1]>> =
-            HashMap::with_capacity(candidates.len());
-        let mut published = Vec::with_capacity(candidates.len());
-        for (index, (candidate, known)) in candidates.iter().zip(known).enumerate() {
-            let before = at_position.entry((candidate.partition, candidate.entry.position)).or_default();
-            for other in before.iter().filter_map(|&other| candidates.get(other)) {
-                let relation = if other.key == candidate.key { Relation::Same } else { Relation::Other };
-                known.push((other.entry, relation));
+        let mut by_position = Vec::from_iter(candidates.iter().map(|it| it.entry.position).zip(0_usize..));
+        by_position.sort_unstable();
+        for same in by_position.chunk_by(|a, b| a.0 == b.0).filter(|same| same.len() > 1) {
+            for (count, &(_, index)) in same.iter().enumerate() {
+                let (candidate, before) =
+                    (&candidates[index], same[..count].iter().map(|it| &candidates[it.1]));
+                for other in before.filter(|other| other.partition == candidate.partition) {
+                    let relation = if other.key == candidate.key { Relation::Same } else { Relation::Other };
+                    known[index].push((other.entry, relation));
+                }
             }
-            before.push(index);
+        }
+        let mut published = Vec::with_capacity(candidates.len());
+        for (candidate, known) in candidates.iter().zip(known) {
             let slice = place(candidate).and_then(|at| slices.get_mut(at));
             let done = slice.and_then(|slice| self.try_publish(slice, candidate, known).ok());
             debug_assert!(done.is_some(), "the relation to every entry of the position is known");

@@ -58,15 +58,23 @@ fn split(key: &[u8]) -> Option<(u8, &[u8])> {
     Some((*letter, rest.get(close + 1..)?))
 }
 
+/// Returns the beginning of a key, with exactly this room behind it: such a key becomes `Bytes` without a
+/// further allocation.
 fn prefix(letter: u8, partition: Partition, room: usize) -> Vec<u8> {
-    let mut key = Vec::with_capacity(DATABASE_PREFIX_BYTES_MAX + room);
-    key.extend_from_slice(RESERVED);
-    key.extend_from_slice(&[letter, b'{']);
-    let (tag, digits_at) = (tag_of(partition), key.len());
-    let digits = std::iter::successors(Some(tag), |rest| Some(rest / 10).filter(|rest| *rest > 0));
-    key.extend(digits.map(|rest| b'0' + (rest % 10) as u8));
-    key[digits_at..].reverse();
-    key.push(b'}');
+    let (mut tag, mut text, mut at) =
+        (tag_of(partition), [b'}'; DATABASE_PREFIX_BYTES_MAX], DATABASE_PREFIX_BYTES_MAX - 1);
+    loop {
+        at -= 1;
+        (text[at], tag) = (b'0' + (tag % 10) as u8, tag / 10);
+        if tag == 0 {
+            break;
+        }
+    }
+    let first = at - 2 - RESERVED.len();
+    text[first..at - 2].copy_from_slice(RESERVED);
+    (text[at - 2], text[at - 1]) = (letter, b'{');
+    let mut key = Vec::with_capacity(text.len() - first + room);
+    key.extend_from_slice(&text[first..]);
     key
 }
 
@@ -106,7 +114,8 @@ pub(crate) fn is_of_second_format(key: &[u8]) -> bool {
 
 /// Returns the bytes before the clients' keys of a database other than 0, in one partition.
 pub(crate) fn database_prefix(database: Database, placement: Placement, partition: Partition) -> Vec<u8> {
-    let mut key = prefix(if placement == Placement::Spread { b'd' } else { b'k' }, partition, 0);
+    let mut key =
+        prefix(if placement == Placement::Spread { b'd' } else { b'k' }, partition, size_of::<Database>());
     key.extend_from_slice(&database.to_be_bytes());
     key
 }
@@ -121,8 +130,8 @@ pub fn home_of(database: Database) -> Partition {
 pub fn stored_key(database: Database, placement: Placement, name: &[u8]) -> Vec<u8> {
     let mut key = match placement {
         _ if database == 0 => return name.to_vec(),
-        Placement::Spread => prefix(b'd', partition_of(name), name.len()),
-        Placement::Together => prefix(b'k', home_of(database), name.len()),
+        Placement::Spread => prefix(b'd', partition_of(name), size_of::<Database>() + name.len()),
+        Placement::Together => prefix(b'k', home_of(database), size_of::<Database>() + name.len()),
     };
     key.extend_from_slice(&database.to_be_bytes());
     key.extend_from_slice(name);
@@ -141,12 +150,11 @@ pub fn client_key(key: &[u8]) -> Option<(Database, Placement, &[u8])> {
 }
 
 fn of_tree(letter: u8, partition: Partition, id: TreeId, number: Option<u64>) -> Vec<u8> {
-    let mut key = prefix(letter, partition, size_of::<TreeId>());
+    let zeros = number.map_or(u64::BITS, |number| (number | 1).leading_zeros()) / u8::BITS;
+    let number = &number.unwrap_or(0).to_be_bytes()[zeros as usize..];
+    let mut key = prefix(letter, partition, size_of::<TreeId>() + number.len());
     key.extend_from_slice(&id.to_be_bytes());
-    if let Some(number) = number {
-        let zeros = (number | 1).leading_zeros() / u8::BITS;
-        key.extend(number.to_be_bytes().into_iter().skip(zeros as usize));
-    }
+    key.extend_from_slice(number);
     key
 }
 
