@@ -23,6 +23,8 @@ pub mod keys;
 mod list;
 mod pick;
 pub mod scan;
+#[cfg(test)]
+mod series_tests;
 mod set;
 pub mod sort;
 mod sorted_set;

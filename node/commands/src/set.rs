@@ -179,7 +179,7 @@ fn spop(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
         tree.remove_range(0..tree.len())?;
         taken = ordered(taken);
     } else {
-        taken.iter().try_for_each(|member| tree.map_remove(member).map(drop))?;
+        tree.map_remove_all(taken.clone())?;
     }
     if !taken.is_empty() {
         view.save(set, &[Event::SPop])?;

@@ -38,21 +38,22 @@ impl Store {
 
     /// Runs a command with these arguments, as [`Store::run`] does.
     pub fn run_args(&mut self, args: Vec<Bytes>) -> Option<Reply> {
-        let name = args.first()?.to_ascii_lowercase();
-        let of_subcommand = args.get(1).map(|word| [&name[..], b"|", &word.to_ascii_lowercase()].concat());
-        let names = [Some(&name[..]), of_subcommand.as_deref()];
-        let command = callable().find(|command| names.contains(&Some(command.spec.name.as_bytes())))?;
-        let call = command.spec.takes(args.len()).then(|| command.spec.call(args))?;
-        self.run_call(call)
+        self.run_call(call_of(args)?)
     }
 
     /// Runs a call, as [`Store::run`] does.
     pub fn run_call(&mut self, call: Call) -> Option<Reply> {
-        (self.calls, self.written_bytes) = (self.calls + 1, 0);
-        let call = Call { seed: self.calls, tuning: self.tuning, ..call };
+        self.run_calls(vec![call])?.pop()
+    }
+
+    /// Runs calls as one transaction.
+    pub(crate) fn run_calls(&mut self, calls: Vec<Call>) -> Option<Vec<Reply>> {
+        let step = |(call, seed)| Call { seed, tuning: self.tuning, ..call }.into();
+        let steps = Vec::from_iter(calls.into_iter().zip(self.calls + 1..).map(step));
+        (self.calls, self.written_bytes) = (self.calls + steps.len() as u64, 0);
         let at = At { now_ms: self.now_ms, version: self.calls, value_bytes_max: 1 << 20 };
         let read = |key: &Bytes| Ok::<_, Failure>(self.entries.get(key).cloned());
-        let done = conclude_with(function, &Transaction::of(call.into()), &at, read).ok()?;
+        let done = conclude_with(function, &Transaction { watched: Vec::new(), steps }, &at, read).ok()?;
         for (key, effect) in done.effects {
             match effect {
                 Effect::Write { value, user_flags, expiry_ms } => {
@@ -64,15 +65,26 @@ impl Store {
         }
         let shown = done.events.iter().map(|(key, event)| format!("{} {}", event.name(), key.escape_ascii()));
         self.events = shown.collect();
-        let Outcome::Transaction(Some(mut outcomes)) = done.outcome else { return None };
-        let Some(Ok(Outcome::Reply(reply))) = outcomes.pop() else { return None };
-        Some(reply)
+        let Outcome::Transaction(Some(outcomes)) = done.outcome else { return None };
+        outcomes
+            .into_iter()
+            .map(|it| if let Ok(Outcome::Reply(reply)) = it { Some(reply) } else { None })
+            .collect()
     }
 
     /// Returns the value and the expiry of a key.
     pub fn get(&self, key: &str) -> Option<(&[u8], u64)> {
         self.entries.get(key.as_bytes()).map(|entry| (&entry.value[..], entry.expiry_ms))
     }
+}
+
+/// Returns the call with these arguments; `None` if the command is unknown, or its arity does not fit.
+pub(crate) fn call_of(args: Vec<Bytes>) -> Option<Call> {
+    let name = args.first()?.to_ascii_lowercase();
+    let of_subcommand = args.get(1).map(|word| [&name[..], b"|", &word.to_ascii_lowercase()].concat());
+    let names = [Some(&name[..]), of_subcommand.as_deref()];
+    let command = callable().find(|command| names.contains(&Some(command.spec.name.as_bytes())))?;
+    command.spec.takes(args.len()).then(|| command.spec.call(args))
 }
 
 /// Returns a reply in one line: `[a 1 nil]` for arrays and sets, `{a: 1}` for pairs, `-` before an error.

@@ -48,6 +48,11 @@ impl Call {
         self.key_places.iter().filter_map(|place| self.args.get(*place as usize))
     }
 
+    /// Returns the cluster time that it sees in an evaluation at this time.
+    pub(super) fn time_ms(&self, now_ms: u64) -> u64 {
+        self.now_ms.filter(|_| !crate::Flaw::CallAtOwnTime.is_planted()).unwrap_or(now_ms)
+    }
+
     /// Returns the bytes of its arguments.
     pub(super) fn bytes(&self) -> u64 {
         self.args.iter().map(|arg| arg.len() as u64).sum()

@@ -12,6 +12,7 @@ mod near;
 mod records;
 mod scrap;
 pub(crate) mod string;
+mod unsaved;
 
 use bytes::Bytes;
 use caskade_engine::Flaw;
@@ -26,6 +27,7 @@ pub use self::near::pages_near;
 pub use self::records::{add_content, needs_types};
 #[doc(hidden)]
 pub use self::scrap::Scrap;
+pub(crate) use self::unsaved::Unsaved;
 use crate::tree::Pages;
 pub use crate::tree::{Item, Items, Pointer, Source, Tree};
 pub use crate::varint::{pack, unpack};
@@ -80,6 +82,8 @@ pub struct Collection<'a> {
     /// The alarm in its stored head.
     stored_alarm_ms: u64,
     paging: Option<Paging>,
+    /// Whether it continues an [`Unsaved`].
+    pub(crate) is_lent: bool,
 }
 
 impl<'a> Collection<'a> {
@@ -99,7 +103,17 @@ impl<'a> Collection<'a> {
 
     fn of(key: &Bytes, kind: Kind, pages: Pages<'a>) -> Self {
         let (trees, numbers, key) = (std::array::from_fn(|_| Tree::empty(pages)), [0; NUMBERS], key.clone());
-        Self { trees, numbers, expiry_ms: 0, alarm_ms: 0, key, kind, stored_alarm_ms: 0, paging: None }
+        Self {
+            trees,
+            numbers,
+            expiry_ms: 0,
+            alarm_ms: 0,
+            key,
+            kind,
+            stored_alarm_ms: 0,
+            paging: None,
+            is_lent: false,
+        }
     }
 
     /// Opens the collection whose head is this record.

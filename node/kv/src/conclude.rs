@@ -8,17 +8,18 @@ use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{page_key, space_of, tree_of};
 use indexmap::IndexMap;
 
-use crate::budget::{Budget, EDIT_COST};
+use crate::budget::Budget;
 use crate::collection::{self, Head, Pointer, Source, Writes};
 use crate::draft::{Draft, Key};
 use crate::limit::{check_not_refused, shrunk};
 use crate::staging::Originals;
+use crate::view::series::{Evaluated, SERIES_CALL_BYTES_MAX, SERIES_CALLS_MAX};
 use crate::view::{Overlay, TreeIds, View};
 use crate::window::Window;
 use crate::{
     Action, ActionError, At, Bitwise, Call, Effect, Entry, Event, Failure, Functions, KeyEvent, NewEntry,
     Operation, Outcome, Reply, Step, Stop, TOO_LARGE_TO_COPY, Transaction, bits, evaluate, events, is_head,
-    paged, sized,
+    paged,
 };
 
 /// Upper bound of the bytes of new values and of answers while a transaction is evaluated. A command of a few
@@ -107,8 +108,14 @@ impl Draft {
         let (mut draft, mut outcomes) = (self, None);
         if draft.has_versions(&transaction.watched, &mut read)? {
             let outcomes = outcomes.insert(Vec::with_capacity(transaction.steps.len()));
-            for step in &transaction.steps {
-                let outcome = draft.step(step, &mut read)?;
+            let mut ahead = Vec::new().into_iter();
+            for (place, step) in transaction.steps.iter().enumerate() {
+                if ahead.len() == 0 && place + 1 < transaction.steps.len() {
+                    ahead = Run { draft: &mut draft, read: &mut read }
+                        .series(&transaction.steps[place..])?
+                        .into_iter();
+                }
+                let outcome = ahead.next().map_or_else(|| draft.step(step, &mut read), |it| Ok(Ok(it)))?;
                 outcome.iter().try_for_each(|outcome| draft.keep_answer(outcome).map(drop))?;
                 // A command by itself has its refusal as its reply.
                 if transaction.steps.len() > 1 {
@@ -314,10 +321,9 @@ impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<'_, R> 
         }
         let at = self.draft.at;
         let called = self.with_pages(|pages, ids| {
-            pages.spend(call.args.len() as u64 * sized(EDIT_COST, 0))?;
             let pages = Overlay::new(pages);
             let mut view = View::new(call, entries, &at, &pages, ids);
-            function(&call.args, &mut view).map(|reply| (reply, view.end()))
+            view.run(function).map(|reply| (reply, view.end()))
         })?;
         Ok(Outcome::Reply(match called {
             Ok((reply, (writes, events))) => {
@@ -327,6 +333,47 @@ impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<'_, R> 
             }
             Err(stop) => Reply::Error(stop.to_string().into()),
         }))
+    }
+
+    /// Executes the first steps as a [series](crate::view::series), and returns their outcomes. There are
+    /// none if the first step has to be executed by itself.
+    fn series(&mut self, steps: &[Step]) -> Result<Vec<Outcome>, E> {
+        let Some(Step::One(Operation { key, action: Action::Call(first) })) = steps.first() else {
+            return Ok(Vec::new());
+        };
+        let calls = steps.iter().map_while(|step| match step {
+            Step::One(Operation { action: Action::Call(call), .. })
+                if call.keys().eq([key]) && call.bytes() <= SERIES_CALL_BYTES_MAX =>
+            {
+                Some(&**call)
+            }
+            _ => None,
+        });
+        if !first.writes || calls.clone().nth(1).is_none() {
+            return Ok(Vec::new());
+        }
+        let is_small_head =
+            |it: &Entry| is_head(it.user_flags) && it.value.len() as u64 <= SERIES_CALL_BYTES_MAX;
+        let Some(head) = self.live(key)?.filter(is_small_head).map(NewEntry::from) else {
+            return Ok(Vec::new());
+        };
+        let (at, functions, mut count) = (self.draft.at, self.draft.functions, SERIES_CALLS_MAX);
+        loop {
+            let evaluated = self.with_pages(|pages, ids| {
+                let (pages, entries) =
+                    (Overlay::new(pages), BTreeMap::from([(key.clone(), Some(head.clone()))]));
+                let calls = calls.clone().take(count).map(|call| -> &Call { call });
+                Ok(View::new(first, entries, &at, &pages, ids).run_series(calls, (functions, at.now_ms)))
+            })?;
+            match evaluated.map_err(damage)? {
+                Ok(Evaluated { outcomes, writes, events }) => {
+                    self.write_all(writes);
+                    self.draft.events.extend(events);
+                    return Ok(outcomes);
+                }
+                Err(fitting) => count = fitting,
+            }
+        }
     }
 
     /// Runs a function that reads pages. A page that cannot be read, or is wrong, ends the transaction.
@@ -347,6 +394,7 @@ impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<'_, R> 
     }
 
     fn write_all(&mut self, writes: Writes) {
+        self.draft.keys.reserve(writes.len());
         for (key, entry) in writes {
             self.draft.write(&key, entry.into());
         }

@@ -133,14 +133,14 @@ impl Draft {
     }
 
     /// Returns the records to write, each key once, and the events of all steps.
-    pub fn into_effects(mut self) -> (Vec<(Bytes, Effect)>, Vec<KeyEvent>) {
-        let effect = |key: Bytes| match self.keys.get_mut(&key).and_then(|state| state.entry.take()) {
-            None => (key, Effect::Remove),
-            Some(Entry { value, user_flags, expiry_ms, .. }) => {
-                (key, Effect::Write { value, user_flags, expiry_ms })
+    pub fn into_effects(self) -> (Vec<(Bytes, Effect)>, Vec<KeyEvent>) {
+        let mut effects = Vec::from_iter(self.written.into_iter().map(|key| (key, Effect::Remove)));
+        for key in self.keys.into_values() {
+            if let (Some(place), Some(Entry { value, user_flags, expiry_ms, .. })) = (key.place, key.entry) {
+                effects[place].1 = Effect::Write { value, user_flags, expiry_ms };
             }
-        };
-        (self.written.into_iter().map(effect).collect(), self.events)
+        }
+        (effects, self.events)
     }
 
     /// Notes the stored state of a key.

@@ -7,6 +7,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use smallvec::{SmallVec, smallvec};
 
 use super::call::Call;
 use super::{Action, Bitwise, NewEntry, Operation};
@@ -76,10 +77,17 @@ impl From<Call> for Step {
 impl Step {
     /// Returns the keys that the step reads or writes.
     pub fn keys(&self) -> Vec<&Bytes> {
+        self.few_keys().into_vec()
+    }
+
+    /// Returns the same, mostly without an allocation.
+    #[doc(hidden)]
+    #[inline]
+    pub fn few_keys(&self) -> SmallVec<[&Bytes; 2]> {
         match self {
             Self::One(Operation { action: Action::Call(call), .. }) => call.keys().collect(),
-            Self::One(operation) => vec![&operation.key],
-            Self::Give { from, to, .. } => vec![from, to],
+            Self::One(operation) => smallvec![&operation.key],
+            Self::Give { from, to, .. } => smallvec![from, to],
             Self::SetAllIfAbsent(pairs) => pairs.iter().map(|(key, _)| key).collect(),
             Self::Load { entries, .. } => entries.iter().map(|(key, _)| key).collect(),
             Self::Combine { from, to, .. } => from.iter().chain([to]).collect(),
@@ -110,7 +118,7 @@ impl Step {
     /// Returns the bytes of its keys and values.
     #[doc(hidden)]
     pub fn bytes(&self) -> u64 {
-        let keys = self.keys().iter().map(|key| key.len() as u64).sum::<u64>();
+        let keys = self.few_keys().iter().map(|key| key.len() as u64).sum::<u64>();
         keys + match self {
             Self::One(operation) => operation.action.bytes(),
             Self::SetAllIfAbsent(pairs) => pairs.iter().map(|(_, value)| value.len() as u64).sum(),
@@ -139,7 +147,7 @@ impl Transaction {
     /// Returns all keys that it watches, reads or writes.
     pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
         let watched = self.watched.iter().map(|(key, _)| key);
-        watched.chain(self.steps.iter().flat_map(Step::keys))
+        watched.chain(self.steps.iter().flat_map(Step::few_keys))
     }
 
     /// Returns whether it has a call, and so needs version 2 of the peer protocol.

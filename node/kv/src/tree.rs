@@ -18,6 +18,7 @@ mod map;
 mod node;
 mod outline;
 mod pages;
+mod root;
 #[cfg(test)]
 mod tests;
 
@@ -35,14 +36,16 @@ use self::node::{Node, checksum};
 pub(crate) use self::outline::relink;
 pub(crate) use self::pages::Pages;
 pub use self::pages::{Pointer, Source};
+use self::root::Root;
+pub(crate) use self::root::Shelf;
 use crate::Stop;
-use crate::budget::{EDIT_COST, ITEM_COST};
+use crate::budget::{EDIT_COST, ITEM_COST, page_cost};
 
 /// A tree with its unsaved changes.
 #[derive(Debug)]
 pub struct Tree<'a> {
     pages: Pages<'a>,
-    root: Node,
+    root: Root,
     /// Of a map: whether its keys begin with a hash.
     is_hashed: bool,
     unused: Unused,
@@ -50,12 +53,12 @@ pub struct Tree<'a> {
 
 impl<'a> Tree<'a> {
     pub(crate) fn empty(pages: Pages<'a>) -> Self {
-        Self { pages, root: Node::default(), is_hashed: false, unused: Unused::default() }
+        Self { pages, root: Root::default(), is_hashed: false, unused: Unused::default() }
     }
 
     /// Opens a tree by what [`Tree::store`] returned; `None` if the bytes are no node.
     pub(crate) fn open(pages: Pages<'a>, (is_hashed, root): (bool, Bytes)) -> Option<Self> {
-        Some(Self { root: Node::decode(root)?, is_hashed, ..Self::empty(pages) })
+        Some(Self { pages, root: Node::decode(root)?.into(), is_hashed, unused: Unused::default() })
     }
 
     /// Returns the number of its items.
@@ -65,7 +68,7 @@ impl<'a> Tree<'a> {
 
     /// Returns whether it has no item.
     pub fn is_empty(&self) -> bool {
-        matches!(&self.root, Node::Leaf(leaf) if leaf.len() == 0)
+        matches!(&*self.root, Node::Leaf(leaf) if leaf.len() == 0)
     }
 
     /// Returns the stored bytes of its items: their keys and values, and about 2 more for each.
@@ -86,7 +89,7 @@ impl<'a> Tree<'a> {
     /// Returns the keys of a tree that is in its head; none of any other.
     #[doc(hidden)]
     pub fn inline_keys(&self) -> impl Iterator<Item = &[u8]> {
-        let leaf = if let Node::Leaf(leaf) = &self.root { Some(leaf) } else { None };
+        let leaf = if let Node::Leaf(leaf) = &*self.root { Some(leaf) } else { None };
         leaf.into_iter().flat_map(|leaf| (0..leaf.len()).map(|index| leaf.key(index)))
     }
 
@@ -99,7 +102,7 @@ impl<'a> Tree<'a> {
     /// Returns the leaf that may have a key. `passed` gets the children before those on the way.
     fn leaf_for(&self, key: &[u8], mut passed: impl FnMut(&[node::Slot])) -> Result<&Leaf, Stop> {
         self.pages.source.spend(EDIT_COST / 2)?;
-        let mut node = &self.root;
+        let mut node = &*self.root;
         loop {
             match node {
                 Node::Leaf(leaf) => return Ok(leaf),
@@ -115,7 +118,7 @@ impl<'a> Tree<'a> {
     /// Returns the leaf of a rank, and the rank of its first item. Does not keep the leaf: a walk through all
     /// items must not hold them all.
     fn leaf_at(&self, rank: u64) -> Result<(u64, Cow<'_, Leaf>), Stop> {
-        let (mut node, mut rest) = (&self.root, rank);
+        let (mut node, mut rest) = (&*self.root, rank);
         loop {
             let inner = match node {
                 Node::Leaf(leaf) => return Ok((rank - rest, Cow::Borrowed(leaf))),
@@ -129,6 +132,10 @@ impl<'a> Tree<'a> {
                 return Ok((rank - within, Cow::Owned(leaf)));
             }
             (node, rest) = (self.pages.child(inner, index)?, within);
+            if let Node::Leaf(leaf) = node {
+                // A walk through changed leaves is work, although it reads no page.
+                self.pages.source.spend(page_cost(leaf.size()))?;
+            }
         }
     }
 
@@ -150,7 +157,7 @@ impl<'a> Tree<'a> {
     /// Returns the value of a key.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Stop> {
         let leaf = self.leaf_for(key, |_| {})?;
-        Ok(leaf.search(key).ok().and_then(|index| leaf.item(index)).map(|item| item.value))
+        Ok(leaf.search(key).ok().and_then(|index| leaf.value(index)))
     }
 
     /// Returns the number of the items whose keys are lower than this one.
@@ -171,15 +178,18 @@ impl<'a> Tree<'a> {
 
     /// Sets the value of a key, and returns the former one.
     pub fn insert(&mut self, key: &[u8], value: &[u8]) -> Result<Option<Bytes>, Stop> {
-        let mut former = None;
+        let (mut former, home) = (None, self.root.home.take());
         self.edit(Place::Key(key), |leaf, found| {
-            former = found.ok().and_then(|index| leaf.item(index)).map(|item| item.value);
-            leaf.splice(
-                found.map_or_else(|index| index..index, |index| index..index + 1),
-                Some((key, value)),
-            );
+            former = found.ok().and_then(|index| leaf.former_value(index));
+            if former.as_deref() != Some(value) {
+                leaf.splice(
+                    found.map_or_else(|index| index..index, |index| index..index + 1),
+                    Some((key, value)),
+                );
+            }
             found.err()
         })?;
+        self.root.home = home.filter(|_| former.as_deref() == Some(value) && self.unused.is_empty());
         Ok(former)
     }
 
@@ -194,14 +204,12 @@ impl<'a> Tree<'a> {
     }
 
     fn take(&mut self, place: Place<'_>) -> Result<Option<Item>, Stop> {
-        let mut taken = None;
+        let (mut taken, home) = (None, self.root.home.take());
         self.edit(place, |leaf, found| {
-            if let Ok(index) = found {
-                taken = leaf.item(index);
-                leaf.splice(index..index + 1, None);
-            }
+            taken = found.ok().and_then(|index| leaf.remove(index));
             None
         })?;
+        self.root.home = home.filter(|_| taken.is_none() && self.unused.is_empty());
         Ok(taken)
     }
 
@@ -250,7 +258,7 @@ impl<'a> Tree<'a> {
         allocate: &mut dyn FnMut() -> u64,
         written: &mut Vec<(u64, Bytes)>,
     ) -> (bool, Bytes) {
-        (self.is_hashed && !self.is_empty(), store(std::mem::take(&mut self.root), allocate, written))
+        (self.is_hashed && !self.is_empty(), store(std::mem::take(&mut *self.root), allocate, written))
     }
 
     /// Reads all pages, and checks that the keys are in order and are found.
@@ -282,8 +290,8 @@ fn store(mut node: Node, allocate: &mut dyn FnMut() -> u64, written: &mut Vec<(u
                 checksum: checksum(&page),
                 ..old
             };
+            inner.repoint(index, &new);
             if !is_stored || new != old {
-                inner.repoint(index, &old, &new);
                 written.push((new.number, page));
             }
         }

@@ -27,7 +27,10 @@ pub(crate) fn take(bytes: &[u8], at: &mut usize) -> Option<u64> {
     let (number, len) = match *bytes.get(*at..)? {
         [low @ ..0x80, ..] => (low.into(), 1),
         [low, high @ ..0x80, ..] => (u64::from(low & 0x7f) | u64::from(high) << 7, 2),
-        _ => return take_long(bytes, at),
+        [low, middle, high @ ..0x80, ..] => {
+            (u64::from(low & 0x7f) | u64::from(middle & 0x7f) << 7 | u64::from(high) << 14, 3)
+        }
+        ref long => take_long(long)?,
     };
     *at = at.wrapping_add(len);
     Some(number)
@@ -35,14 +38,12 @@ pub(crate) fn take(bytes: &[u8], at: &mut usize) -> Option<u64> {
 
 // Apart, so that the short cases are inlined into the loops over a page.
 #[inline(never)]
-fn take_long(bytes: &[u8], at: &mut usize) -> Option<u64> {
+fn take_long(bytes: &[u8]) -> Option<(u64, usize)> {
     let mut number = 0;
-    for shift in (0..u64::BITS).step_by(7) {
-        let byte = *bytes.get(*at)?;
-        *at += 1;
-        number |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Some(number);
+    for (place, byte) in bytes.iter().take(u64::BITS.div_ceil(7) as usize).enumerate() {
+        number |= u64::from(byte & 0x7f) << (7 * place);
+        if *byte < 0x80 {
+            return Some((number, place + 1));
         }
     }
     None

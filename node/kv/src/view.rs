@@ -4,6 +4,7 @@
 //! call does not name, writes of a call that only reads, and work beyond the limits of one command.
 
 mod equivalent;
+pub(crate) mod series;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -13,7 +14,8 @@ use caskade_engine::Flaw;
 use caskade_engine::spaces::TreeId;
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
 
-use super::budget::page_cost;
+use self::series::Series;
+use super::budget::{EDIT_COST, page_cost, sized};
 use super::call::{Call, Tuning};
 use super::collection::{Collection, Kind, Source, Writes};
 use super::event::{Event, KeyEvent};
@@ -104,6 +106,7 @@ pub struct View<'a> {
     events: Vec<KeyEvent>,
     /// Number of the random numbers so far.
     draws: u64,
+    series: Option<Box<Series<'a>>>,
 }
 
 impl std::fmt::Debug for View<'_> {
@@ -121,10 +124,15 @@ impl<'a> View<'a> {
         pages: &'a Overlay<'a>,
         ids: &'a mut TreeIds,
     ) -> Self {
-        let given_ms = call.now_ms.filter(|_| !Flaw::CallAtOwnTime.is_planted());
-        let (now_ms, value_bytes_max) = (given_ms.unwrap_or(at.now_ms), at.value_bytes_max);
+        let (now_ms, value_bytes_max) = (call.time_ms(at.now_ms), at.value_bytes_max);
         let (written, events) = Default::default();
-        Self { call, now_ms, value_bytes_max, pages, ids, entries, written, events, draws: 0 }
+        Self { call, now_ms, value_bytes_max, pages, ids, entries, written, events, draws: 0, series: None }
+    }
+
+    /// Runs the function of its call.
+    pub(super) fn run(&mut self, function: Function) -> Result<Reply, Stop> {
+        self.pages.spend(self.call.args.len() as u64 * sized(EDIT_COST, 0))?;
+        function(&self.call.args, self)
     }
 
     /// Returns the final states of the changed records, keys of clients first, and the events.
@@ -158,6 +166,12 @@ impl<'a> View<'a> {
     /// # Errors
     /// The view lacks the key.
     pub fn get(&self, key: &Bytes) -> Result<Option<&NewEntry>, Stop> {
+        self.check_all_stored()?;
+        self.stored(key)
+    }
+
+    /// Returns the record of a key. In a series, the value of a head may be outdated.
+    fn stored(&self, key: &Bytes) -> Result<Option<&NewEntry>, Stop> {
         self.entries.get(key).map(Option::as_ref).ok_or_else(|| Stop::Missing(key.clone()))
     }
 
@@ -202,9 +216,10 @@ impl<'a> View<'a> {
     /// # Errors
     /// The view lacks the key, or it has another type.
     pub fn open(&self, key: &Bytes, kind: Kind) -> Result<Option<Collection<'a>>, Stop> {
-        match self.get(key)? {
+        match self.stored(key)? {
             None => Ok(None),
             Some(entry) if entry.user_flags != kind.flags() => Err(Stop::wrong_type()),
+            Some(_) if let Some(unsaved) = self.open_unsaved() => unsaved.map(Some),
             Some(entry) => Collection::open(key, entry, self.pages, self.tuning().page_bytes).map(Some),
         }
     }
@@ -239,19 +254,30 @@ impl<'a> View<'a> {
     /// The view lacks the key.
     pub fn save_expired(&mut self, collection: Collection<'_>, events: &[Event]) -> Result<(), Stop> {
         let (key, has_ended) = (collection.key().clone(), collection.has_ended());
-        let is_new = self.get(&key)?.is_none();
+        let stored = self.stored(&key)?.map(|entry| (entry.user_flags, entry.expiry_ms));
+        let is_new = stored.is_none();
         if is_new && has_ended {
             return Ok(());
         }
-        let of_key = Flaw::TreeIdOfKey.is_planted().then(|| xxh3_128_with_seed(&key, 0));
-        let mut writes = collection.finish(|| of_key.unwrap_or_else(|| self.ids.draw()));
-        let head = writes.pop().and_then(|(_, head)| head);
-
-        self.pages.written.borrow_mut().extend(writes);
         let (new, ended) = (is_new.then_some(&Event::New), has_ended.then_some(&Event::Delete));
         new.into_iter().chain(events).chain(ended).for_each(|event| self.notify(&key, *event));
-        self.write(&key, head);
-        Ok(())
+        let may_wait = !has_ended && stored == Some((collection.kind().flags(), collection.expiry_ms));
+        self.keep_or_write(collection, may_wait)
+    }
+
+    fn write_collection(&mut self, collection: Collection<'_>) {
+        let pages = self.write_head(collection);
+        self.pages.written.borrow_mut().extend(pages);
+    }
+
+    /// Writes the head of a collection, and returns its other records.
+    fn write_head(&mut self, collection: Collection<'_>) -> Writes {
+        let of_key = Flaw::TreeIdOfKey.is_planted().then(|| xxh3_128_with_seed(collection.key(), 0));
+        let mut writes = collection.finish(|| of_key.unwrap_or_else(|| self.ids.draw()));
+        if let Some((key, head)) = writes.pop() {
+            self.write(&key, head);
+        }
+        writes
     }
 
     /// Writes a string, and notes [`Event::New`] if its key was absent.

@@ -268,9 +268,9 @@ impl<'a> SortedSet<'a> {
         {
             return Err(Stop::too_large());
         } else if !index.is_empty() {
-            for item in order.range(ranks.clone()) {
-                index.map_remove(&scored(item)?.0)?;
-            }
+            index.map_remove_all(
+                order.range(ranks.clone()).map(|item| Ok(scored(item)?.0)).collect::<Result<_, Stop>>()?,
+            )?;
         }
         order.remove_range(ranks)?;
         fit_index(&mut self.0)?;

@@ -45,7 +45,11 @@ pub fn pages_near(
             break;
         }
         bytes += PAGE_OVERHEAD;
-        let Some(page) = read(next.number) else { continue };
+        let Some(page) = read(next.number) else {
+            // So a reader that notes its misses, and loads them together, loads only what it needs.
+            bytes += next.bytes;
+            continue;
+        };
         bytes += page.len() as u64;
         if next.height > 0 {
             waiting.extend(next.children_in(&page).into_iter().flatten().rev());
@@ -77,8 +81,9 @@ fn search(
             return Some((before, waiting));
         }
         let mut bytes = PAGE_OVERHEAD + leaf_bytes(&next);
-        if next.height > 0 {
-            let page = reads.next().and_then(|_| read(next.number))?;
+        if next.height > 0
+            && let Some(page) = reads.next().map(|_| read(next.number))?
+        {
             waiting.extend(next.children_in(&page)?.into_iter().rev());
             bytes += page.len() as u64;
         }

@@ -32,6 +32,20 @@ pub(crate) struct Unused {
     pub(crate) subtrees: Vec<Pointer>,
 }
 
+impl Unused {
+    pub(super) fn is_empty(&self) -> bool {
+        self.pages.is_empty() && self.subtrees.is_empty()
+    }
+
+    #[inline]
+    pub(super) fn append(&mut self, other: &mut Self) {
+        if !other.is_empty() {
+            self.pages.append(&mut other.pages);
+            self.subtrees.append(&mut other.subtrees);
+        }
+    }
+}
+
 /// One change of a tree.
 pub(super) struct Edit<'e, 'a> {
     pub(super) pages: Pages<'a>,
@@ -154,12 +168,15 @@ impl Edit<'_, '_> {
 
     /// Counts a changed child again. Its parent is taken apart only if the child does not fit its page.
     fn recount(&mut self, inner: &mut Inner, index: usize, growth: Growth) -> Result<(), Stop> {
-        let (node, old) = (self.pages.child(inner, index)?, inner.pointer(index));
+        let node = self.pages.child(inner, index)?;
         let (count, bytes) = node.totals();
-        if count == 0 || node.exceeds(self.pages.page_bytes) || self.has_become_small(node, old.bytes) {
+        if count == 0
+            || node.exceeds(self.pages.page_bytes)
+            || self.has_become_small(node, inner.slots[index].bytes)
+        {
             return inner.reshape(|children, height| self.fit_child(children, height, index, growth));
         }
-        inner.repoint(index, &old, &Pointer { count, bytes, ..old });
+        inner.set_totals(index, count, bytes);
         Ok(())
     }
 

@@ -28,7 +28,7 @@ impl Tree<'_> {
         }
         leaves.push((separator, leaf));
         let bytes: usize = leaves.iter().map(|(_, leaf)| leaf.size()).sum();
-        self.root = if leaves.len() == 1 || bytes <= Edit::root_weight(page, 0) {
+        *self.root = if leaves.len() == 1 || bytes <= Edit::root_weight(page, 0) {
             let mut all = Leaf::default();
             leaves.iter().for_each(|(_, leaf)| all.append(leaf));
             Node::Leaf(all)

@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::buffer::Buffer;
+use super::buffer::{Buffer, Sought};
 use crate::varint;
 
 /// An entry of a tree.
@@ -39,7 +39,7 @@ impl Default for Leaf {
 }
 
 /// Returns the places of key and value of the item at this offset.
-#[inline]
+#[inline(always)]
 fn parts_at(bytes: &[u8], mut at: usize) -> Option<(Range<usize>, Range<usize>)> {
     let key_len = usize::try_from(varint::take(bytes, &mut at)?).ok()?;
     let value_len = usize::try_from(varint::take(bytes, &mut at)?).ok()?;
@@ -52,11 +52,15 @@ impl Leaf {
     /// Reads a leaf; `None` if the bytes are none.
     pub(super) fn decode(bytes: Bytes) -> Option<Self> {
         let (mut starts, mut at) = (Vec::with_capacity((bytes.len() / 16).min(256)), HEADER.len());
-        while at < bytes.len() {
-            starts.push(u32::try_from(at).ok()?);
-            at = parts_at(&bytes, at)?.1.end;
+        let (all, _) = (&bytes[..], u32::try_from(bytes.len()).ok()?);
+        while at < all.len() {
+            starts.push(at as u32);
+            at = match all[at..] {
+                [key_len @ ..0x80, value_len @ ..0x80, ..] => at + 2 + usize::from(key_len + value_len),
+                _ => parts_at(all, at)?.1.end,
+            };
         }
-        bytes.starts_with(&HEADER).then_some(Self { bytes: Buffer::Shared(bytes), starts })
+        (at == all.len() && all.starts_with(&HEADER)).then_some(Self { bytes: Buffer::Shared(bytes), starts })
     }
 
     pub(super) fn into_bytes(self) -> Bytes {
@@ -92,9 +96,29 @@ impl Leaf {
         Some(Item { key: self.bytes.slice(key), value: self.bytes.slice(value) })
     }
 
+    pub(super) fn value(&self, index: usize) -> Option<Bytes> {
+        parts_at(&self.bytes, self.start(index)).map(|(_, value)| self.bytes.slice(value))
+    }
+
+    /// Returns the value of an item that is about to change.
+    pub(super) fn former_value(&self, index: usize) -> Option<Bytes> {
+        parts_at(&self.bytes, self.start(index)).map(|(_, value)| self.bytes.detached(value))
+    }
+
+    /// Removes an item, and returns it.
+    pub(super) fn remove(&mut self, index: usize) -> Option<Item> {
+        let (key, value) = parts_at(&self.bytes, self.start(index))?;
+        let item = Item { key: self.bytes.detached(key), value: self.bytes.detached(value) };
+        self.splice(index..index + 1, None);
+        Some(item)
+    }
+
     /// Searches items that are sorted by key, as `slice::binary_search` does.
     pub(super) fn search(&self, key: &[u8]) -> Result<usize, usize> {
-        self.starts.binary_search_by(|start| self.key_at(*start as usize).cmp(key))
+        let (page, sought) = (&self.bytes[..], Sought::of(key));
+        self.starts.binary_search_by(|start| {
+            sought.order_of(page, parts_at(page, *start as usize).unwrap_or_default().0)
+        })
     }
 
     /// Searches items in any order.

@@ -36,7 +36,7 @@ fn hashed(name: &[u8]) -> SmallVec<[u8; 64]> {
 impl Tree<'_> {
     /// Returns the rank of a name in a tree that is still in the order of insertion.
     fn rank_in_head(&self, name: &[u8]) -> Option<u64> {
-        let Node::Leaf(leaf) = &self.root else { return None };
+        let Node::Leaf(leaf) = &*self.root else { return None };
         leaf.find(name).map(|index| index as u64)
     }
 
@@ -61,9 +61,13 @@ impl Tree<'_> {
         if self.is_hashed {
             return self.insert(&hashed(name), value);
         }
-        let Node::Leaf(leaf) = &mut self.root else { return Err(Stop::Damaged) };
+        let Node::Leaf(leaf) = &*self.root else { return Err(Stop::Damaged) };
         let found = leaf.find(name);
-        let former = found.and_then(|index| leaf.item(index)).map(|item| item.value);
+        let former = found.and_then(|index| leaf.value(index));
+        if former.as_deref() == Some(value) {
+            return Ok(former);
+        }
+        let Node::Leaf(leaf) = &mut *self.root else { return Err(Stop::Damaged) };
         leaf.splice(found.map_or(leaf.len()..leaf.len(), |index| index..index + 1), Some((name, value)));
         if self.root.exceeds(Edit::root_weight(self.pages.page_bytes, 0)) {
             let items = self
@@ -105,6 +109,13 @@ impl Tree<'_> {
         }
         let removed = self.rank_in_head(name).map(|rank| self.remove_at(rank));
         Ok(removed.transpose()?.flatten().map(|item| item.value))
+    }
+
+    /// Removes names in the order of their pages, so that a reader on another node can fetch ahead.
+    #[doc(hidden)]
+    pub fn map_remove_all(&mut self, mut names: Vec<Bytes>) -> Result<(), Stop> {
+        names.sort_by_cached_key(|name| xxh3_64(name) & CURSOR_MAX);
+        names.iter().try_for_each(|name| self.map_remove(name).map(drop))
     }
 
     /// Returns name and value at a rank. The ranks of a map are in no particular order.

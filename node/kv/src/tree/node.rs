@@ -16,7 +16,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::buffer::Buffer;
+use super::buffer::{Buffer, Sought};
 use super::leaf::Leaf;
 use super::pages::Pointer;
 use crate::varint;
@@ -57,8 +57,9 @@ pub(super) struct Inner {
 pub(super) struct Slot {
     /// The child's bytes end with its separator, and begin where those of the child before it end.
     separator: Range<u32>,
+    /// These four are as in a [`Child`]. The parent's bytes get new totals only when the child is stored.
     pub(super) count: u64,
-    /// These two are as in a [`Child`].
+    pub(super) bytes: u64,
     pub(super) node: OnceCell<Box<Node>>,
     pub(super) is_changed: bool,
     /// Whether its number and checksum are those of a page.
@@ -115,6 +116,30 @@ fn encode_child(pointer: &Pointer, separator_len: usize) -> ([u8; 48], usize) {
     (out, at)
 }
 
+/// Returns the items, bytes and separator length of the child at `*at`, and moves to its separator.
+#[inline(always)]
+fn take_child(page: &[u8], at: &mut usize) -> Option<(u64, u64, u64)> {
+    varint::take(page, at).filter(|number| *number < TOTAL_MAX)?;
+    let (count, bytes) = (varint::take(page, at)?, varint::take(page, at)?);
+    *at += size_of::<u64>();
+    Some((count, bytes, varint::take(page, at)?))
+}
+
+/// Does the same for the usual pointer to a leaf, without a branch on the length of its number.
+#[inline(always)]
+fn take_short_child(page: &[u8], at: &mut usize) -> Option<(u64, u64, u64)> {
+    let child: &[u8; 16] = page.get(*at..)?.first_chunk()?;
+    let number_len =
+        (!u32::from_le_bytes(*child.first_chunk()?) & 0x0080_8080).trailing_zeros() as usize / 8 + 1;
+    let [count @ ..0x80, low @ 0x80..=0xff, high @ ..0x80, .., separator_len @ ..0x80] =
+        *child.get(number_len..)?.first_chunk::<12>()?
+    else {
+        return None;
+    };
+    *at += number_len + 12;
+    Some((count.into(), u64::from(low & 0x7f) | u64::from(high) << 7, separator_len.into()))
+}
+
 impl Inner {
     pub(super) fn of(height: u8, children: Vec<Child>) -> Self {
         let (mut out, mut totals) = (Vec::with_capacity(1 + 24 * children.len()), (0, 0));
@@ -128,7 +153,7 @@ impl Inner {
             out.extend_from_slice(separator);
             totals = (totals.0 + count, totals.1 + bytes);
             let separator = (out.len() - separator.len()) as u32..out.len() as u32;
-            Slot { separator, count, node, is_changed, is_stored: page.is_some() }
+            Slot { separator, count, bytes, node, is_changed, is_stored: page.is_some() }
         };
         let slots = children.into_iter().map(slot).collect();
         Self { bytes: Buffer::Own(out), slots, totals }
@@ -139,16 +164,22 @@ impl Inner {
             (Vec::with_capacity((page.len() / 13).min(256)), (0_u64, 0_u64), 1);
         let (all, len) = (&page[..], u32::try_from(page.len()).ok()?);
         while slots.is_empty() || at < all.len() {
-            let (number, count, bytes) =
-                (varint::take(all, &mut at)?, varint::take(all, &mut at)?, varint::take(all, &mut at)?);
-            at += size_of::<u64>();
-            let end = varint::take(all, &mut at)?.saturating_add(at as u64);
-            if count == 0 || number >= TOTAL_MAX || end > len.into() {
+            let (count, bytes, separator_len) =
+                take_short_child(all, &mut at).or_else(|| take_child(all, &mut at))?;
+            let end = separator_len.saturating_add(at as u64);
+            if count == 0 || end > len.into() {
                 return None;
             }
             let separator = std::mem::replace(&mut at, end as usize) as u32..end as u32;
             totals = (totals.0.saturating_add(count), totals.1.saturating_add(bytes));
-            slots.push(Slot { separator, count, node: OnceCell::new(), is_changed: false, is_stored: true });
+            slots.push(Slot {
+                separator,
+                count,
+                bytes,
+                node: OnceCell::new(),
+                is_changed: false,
+                is_stored: true,
+            });
         }
         (totals.0.saturating_add(totals.1) <= TOTAL_MAX).then_some(Self {
             bytes: Buffer::Shared(page),
@@ -172,15 +203,21 @@ impl Inner {
     /// Returns the pointer to a child. Its number and checksum are void unless the child is stored.
     pub(super) fn pointer(&self, index: usize) -> Pointer {
         let (all, mut at) = (&self.bytes[..], self.start(index));
-        let [number, count, bytes] = std::array::from_fn(|_| varint::take(all, &mut at).unwrap_or_default());
+        let [number, _, _] = std::array::from_fn(|_| varint::take(all, &mut at).unwrap_or_default());
+        let Slot { count, bytes, .. } = self.slots[index];
         let checksum = all[at..].first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
         Pointer { number, checksum, height: self.height() - 1, count, bytes }
     }
 
-    /// Replaces the pointer to a child, which is `old`.
-    pub(super) fn repoint(&mut self, index: usize, old: &Pointer, new: &Pointer) {
-        self.totals = (self.totals.0 - old.count + new.count, self.totals.1 - old.bytes + new.bytes);
-        self.slots[index].count = new.count;
+    /// Notes the items and bytes of a changed child.
+    pub(super) fn set_totals(&mut self, index: usize, count: u64, bytes: u64) {
+        let slot = &mut self.slots[index];
+        self.totals = (self.totals.0 - slot.count + count, self.totals.1 - slot.bytes + bytes);
+        (slot.count, slot.bytes) = (count, bytes);
+    }
+
+    /// Writes the pointer to a child, whose totals it has already.
+    pub(super) fn repoint(&mut self, index: usize, new: &Pointer) {
         let range = self.start(index)..self.slots[index].separator.start as usize;
         let (numbers, len) = encode_child(new, self.slots[index].separator.len());
         let shift = len.wrapping_sub(range.len()) as u32;
@@ -230,7 +267,11 @@ impl Inner {
 
     /// Returns the index of the child that may have this key.
     pub(super) fn child_for(&self, key: &[u8]) -> usize {
-        self.slots.get(1..).map_or(0, |others| others.partition_point(|slot| self.separator(slot) <= key))
+        let (page, sought) = (&self.bytes[..], Sought::of(key));
+        let is_below = |Slot { separator, .. }: &Slot| {
+            sought.order_of(page, separator.start as usize..separator.end as usize).is_le()
+        };
+        self.slots.get(1..).map_or(0, |others| others.partition_point(is_below))
     }
 }
 

@@ -28,7 +28,7 @@ pub(crate) fn relink(node: Bytes, mut moved: impl FnMut(u64) -> Option<(u64, Byt
     for index in 0..inner.slots.len() {
         let old = inner.pointer(index);
         if let Some((number, page)) = moved(old.number) {
-            inner.repoint(index, &old, &Pointer { number, checksum: checksum(&page), ..old });
+            inner.repoint(index, &Pointer { number, checksum: checksum(&page), ..old });
         }
     }
     Node::Inner(inner).into_bytes()
