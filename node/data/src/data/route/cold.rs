@@ -4,10 +4,13 @@
 //! new execution checks role and lease itself, and uses a loaded record only if the keydir still points to
 //! it. So nothing that has changed meanwhile goes unnoticed.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use caskade_engine::Record;
 use caskade_engine::cold::Loaded;
+use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{page_key, tree_of};
 use smallvec::{SmallVec, smallvec};
 
@@ -110,6 +113,39 @@ impl Router {
         }
     }
 
+    /// Returns the published record of a key; `None` if it has to be loaded.
+    fn at_hand(&self, key: &[u8], loaded: &Loaded) -> Option<Option<Record>> {
+        let engine = &self.shared.engine;
+        engine
+            .read_loaded(key, loaded)
+            .map(Some)
+            .or_else(|| engine.read_cached(key).map(|read| read.ok().flatten()))
+    }
+
+    /// Loads a page of the key `owner` and its neighbours, with one wait for the disk for each level of the
+    /// tree.
+    fn load_near(&self, owner: &[u8], page: &[u8], bytes_max: u64, loaded: &mut Loaded) {
+        let Some((id, Some(number))) = tree_of(page) else { return };
+        let mut tried = BTreeSet::new();
+        loop {
+            let mut missed = Vec::new();
+            let mut read = |key: &[u8]| {
+                let found = self.at_hand(key, loaded);
+                missed.extend((found.is_none() && tried.insert(key.to_vec())).then(|| key.to_vec()));
+                found??.value
+            };
+            if let Some((head, page)) = read(owner).as_ref().and_then(Head::decode).zip(read(page)) {
+                pages_near(&head, (number, &page), bytes_max, |number| {
+                    read(&page_key(partition_of(owner), id, number))
+                });
+            }
+            if missed.is_empty() {
+                return;
+            }
+            self.shared.engine.load(missed.iter().map(Vec::as_slice), loaded);
+        }
+    }
+
     /// Loads all that an operation reads. Evaluates it for that on the published records, without any lock.
     fn rehearse(&self, Job { operation, partition, .. }: &Job, loaded: &mut Loaded) {
         let (engine, mut room) = (&self.shared.engine, READ_BYTES_MAX as u64);
@@ -126,12 +162,13 @@ impl Router {
         };
         named.retain(|key| engine.is_cold(key) && fits(key));
         engine.load(named.iter().map(|key| &key[..]), loaded);
+        if let Action::Pages(request) = &operation.action
+            && let PageRequest::Near { page, bytes_max } = &**request
+        {
+            self.load_near(&operation.key, page, *bytes_max, loaded);
+        }
         let mut read = |key: &Bytes| {
-            let cached = engine
-                .read_loaded(key, loaded)
-                .map(Some)
-                .or_else(|| engine.read_cached(key).map(|read| read.ok().flatten()));
-            cached
+            self.at_hand(key, loaded)
                 .unwrap_or_else(|| {
                     engine.load(fits(key).then_some(&key[..]), loaded);
                     engine.read_loaded(key, loaded)
@@ -139,17 +176,7 @@ impl Router {
                 .and_then(entry)
         };
         match &operation.action {
-            Action::Pages(request) => {
-                if let PageRequest::Near { page: key, bytes_max } = &**request
-                    && let Some(((id, Some(number)), found)) = tree_of(key).zip(read(key))
-                    && let Some(head) = read(&operation.key).and_then(|head| Head::decode(&head.value))
-                {
-                    pages_near(&head, (number, &found.value), *bytes_max, |number| {
-                        Some(read(&page(id, number))?.value)
-                    });
-                }
-            }
-            Action::TwoPhase(..) => {}
+            Action::Pages(_) | Action::TwoPhase(..) => {}
             _ => {
                 let (now_ms, value_bytes_max) =
                     (self.shared.time.now_ms(), self.shared.limits.value_bytes_max);

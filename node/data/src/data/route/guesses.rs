@@ -39,11 +39,6 @@ impl Router {
         Some(self.in_copy(key).unwrap_or_else(|| self.recently_written(key))?.value)
     }
 
-    /// Returns a page of this node's copy, and waits for the disk if necessary.
-    pub(super) fn load_page(&self, key: &[u8]) -> Option<Bytes> {
-        self.has_copy(partition_of(key)).then(|| self.shared.engine.read(key))?.ok()??.value
-    }
-
     /// Remembers the writes of a committed transaction. `first`: the version of each share's first record.
     pub(super) fn remember(&self, shares: &BTreeMap<Partition, Share>, first: &BTreeMap<Partition, u64>) {
         for (partition, share) in shares.iter().filter(|(partition, _)| !self.has_copy(**partition)) {

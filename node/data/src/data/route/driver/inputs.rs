@@ -31,6 +31,8 @@ const SMALL_BYTES_MAX: usize = 64 << 20;
 const FETCHING_MAX: Duration = Duration::from_secs(30);
 /// The same for an attempt with many pages or keys.
 const HEAVY_FETCHING_MAX: Duration = Duration::from_secs(600);
+/// Bytes of fetched pages from which on an attempt has many.
+const HEAVY_BYTES: u64 = 1 << 20;
 /// Longest wait for the read of an unlocked key. The read of an expired key needs a tombstone, and so may
 /// wait for a transaction that waits for this one.
 const GUESS_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -236,7 +238,13 @@ impl Inputs {
 
     pub(super) fn add(&mut self, fetched: Result<Fetched, Failure>) -> Result<(), Failure> {
         match fetched.map_err(of_read)? {
-            Fetched::Pages(pages) => self.pages.add(pages),
+            Fetched::Pages(pages) => {
+                self.pages.add(pages);
+                // Already during a step, which may fetch from a slow disk for long.
+                if self.pages.bytes > HEAVY_BYTES {
+                    self.driver.heavy.set();
+                }
+            }
             Fetched::Guesses(guesses) => {
                 guesses.into_iter().try_for_each(|(key, it)| self.guess(&key, it))?
             }
@@ -296,8 +304,8 @@ impl Inputs {
             return Ok(page);
         }
         let copies = self.driver.router.as_ref().filter(|_| !self.distrusts_copies);
-        let loaded = || copies.filter(|_| self.mode == Mode::Thread)?.load_page(key);
-        if let Some(page) = copies.and_then(|router| router.guess_page(key)).or_else(loaded) {
+
+        if let Some(page) = copies.and_then(|router| router.guess_page(key)) {
             self.has_guessed_page = true;
             return Ok(Some(page));
         }

@@ -13,6 +13,8 @@ mod pages;
 mod pipelines;
 mod plain;
 mod store;
+#[cfg(test)]
+mod tests;
 mod work;
 mod workspace;
 

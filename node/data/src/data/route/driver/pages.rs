@@ -65,7 +65,7 @@ pub(super) struct Pages {
     /// Requests for all pages of each small tree.
     small: VecDeque<(TreeName, Wanted)>,
     missed_trees: usize,
-    bytes: u64,
+    pub(super) bytes: u64,
 }
 
 fn tree_name(page: &[u8]) -> Option<TreeName> {

@@ -169,7 +169,7 @@ impl Workspace {
     /// Executes a step. After a failure the run is void or aborted.
     pub(super) fn evaluate(&mut self, step: &Step) -> Result<Result<Outcome, ActionError>, Failure> {
         self.check_running()?;
-        let keys = step.keys();
+        let keys = step.few_keys();
         self.inputs.begin_step(&keys).map_err(|failure| self.fail(failure))?;
         for key in keys {
             if self.is_in_flushed(key) && !self.has_written(key) {
