@@ -104,7 +104,7 @@ pub(super) fn to_lua(lua: &Lua, reply: &Reply, resp3: bool) -> mlua::Result<Valu
 /// The reply needs more memory or time than the run has.
 pub(super) fn from_lua(lua: &Lua, value: &Value) -> Result<Reply, Void> {
     let resp3 = lua.app_data_ref::<Run>().is_some_and(|run| run.resp3);
-    let converted = Conversion { lua, resp3, bytes: 0 }.reply(value, 0);
+    let converted = Conversion { lua, resp3, bytes: 0, names: Vec::new() }.reply(value, 0);
     converted
         .map_err(|why| Void(format!("ERR Error running script: {why} for its reply; nothing was changed")))
 }
@@ -117,6 +117,8 @@ struct Conversion<'a> {
     resp3: bool,
     /// Memory of the reply so far.
     bytes: usize,
+    /// The names of fields as Lua's strings. Creating them for each table would keep the collector busy.
+    names: Vec<(&'static str, mlua::LuaString)>,
 }
 
 impl Conversion<'_> {
@@ -152,32 +154,32 @@ impl Conversion<'_> {
 
     /// Converts a table with one of the fields that name a type without elements.
     fn named(&mut self, table: &Table) -> Option<Reply> {
-        if let Value::String(error) = field(table, "err") {
+        if let Value::String(error) = self.field(table, "err") {
             return Some(Reply::Error(self.copy(&error)));
         }
-        if let Value::String(status) = field(table, "ok") {
+        if let Value::String(status) = self.field(table, "ok") {
             return Some(Reply::Status(self.copy(&status)));
         }
-        match field(table, "double") {
+        match self.field(table, "double") {
             Value::Number(number) => return Some(Reply::Double(number)),
             // The library presents a whole number so.
             Value::Integer(number) => return Some(Reply::Double(number as f64)),
             _ => {}
         }
-        if let Value::String(digits) = field(table, "big_number") {
+        if let Value::String(digits) = self.field(table, "big_number") {
             return Some(Reply::BigNumber(self.copy(&digits)));
         }
-        let Value::Table(verbatim) = field(table, "verbatim_string") else { return None };
+        let Value::Table(verbatim) = self.field(table, "verbatim_string") else { return None };
         let (format, text) = (verbatim.raw_get("format").ok()?, verbatim.raw_get("string").ok()?);
         Some(Reply::Verbatim(self.copy(&format), self.copy(&text)))
     }
 
     /// Converts a map, a set, or the elements of an array up to the first that is missing.
     fn collection(&mut self, table: &Table, depth: usize) -> Converted<Reply> {
-        if let Value::Table(map) = field(table, "map") {
+        if let Value::Table(map) = self.field(table, "map") {
             return self.pairs(&map, depth).map(Reply::Map);
         }
-        if let Value::Table(set) = field(table, "set") {
+        if let Value::Table(set) = self.field(table, "set") {
             return Ok(Reply::Set(self.pairs(&set, depth)?.into_iter().map(|(name, _)| name).collect()));
         }
         let mut elements = Vec::new();
@@ -194,8 +196,13 @@ impl Conversion<'_> {
         }
         Ok(pairs)
     }
-}
 
-fn field(table: &Table, name: &str) -> Value {
-    table.raw_get(name).unwrap_or_default()
+    fn field(&mut self, table: &Table, name: &'static str) -> Value {
+        if let Some((_, text)) = self.names.iter().find(|(known, _)| *known == name) {
+            return table.raw_get(text).unwrap_or_default();
+        }
+        let Ok(text) = self.lua.create_string(name) else { return Value::Nil };
+        self.names.push((name, text));
+        self.field(table, name)
+    }
 }
