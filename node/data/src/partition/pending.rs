@@ -5,6 +5,7 @@ use std::cell::OnceCell;
 use bytes::Bytes;
 use caskade_engine::Record;
 use smallvec::SmallVec;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::action::Writes;
 
@@ -19,8 +20,9 @@ const SEARCHED_MAX: usize = 16;
 pub(super) struct Pending<A, W> {
     /// The records, at least one, with consecutive versions.
     pub(super) records: Records,
-    /// Places of the records in the order of their keys, once a large write was searched.
-    pub(super) by_key: OnceCell<Box<[usize]>>,
+    /// Hashes of the keys in their order, and the places of the records, once a large write was searched.
+    /// The keys of pages have long common prefixes.
+    pub(super) by_key: OnceCell<Box<[(u64, usize)]>>,
     /// Bytes of the keys and values.
     pub(super) bytes: u64,
     /// Sequence of the last record; identifies the write.
@@ -55,12 +57,14 @@ impl<A, W> Pending<A, W> {
             return records.iter().rev().find(|record| record.key == key);
         }
         let by_key = self.by_key.get_or_init(|| {
-            let mut places: Box<[usize]> = (0..records.len()).collect();
-            places.sort_unstable_by_key(|place| &records[*place].key);
+            let mut places: Box<[_]> = records.iter().map(|record| xxh3_64(&record.key)).zip(0..).collect();
+            places.sort_unstable_by_key(|(hash, place)| (*hash, &records[*place].key));
             places
         });
-        let found = by_key.binary_search_by_key(&key, |place| &records[*place].key).ok()?;
-        records.get(by_key[found])
+        let hash = xxh3_64(key);
+        let order =
+            |(other, place): &(u64, usize)| other.cmp(&hash).then_with(|| records[*place].key[..].cmp(key));
+        records.get(by_key[by_key.binary_search_by(order).ok()?].1)
     }
 }
 

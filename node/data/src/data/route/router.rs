@@ -308,14 +308,19 @@ impl Router {
     }
 
     /// Starts a task that retries the operation until a primary serves it or the deadline passes.
-    pub(super) fn route_later(self: &Arc<Self>, operation: Operation, receiver: Receiver, deadline: Instant) {
+    pub(super) fn route_later(
+        self: &Arc<Self>,
+        operation: Operation,
+        mut receiver: Receiver,
+        deadline: Instant,
+    ) {
         let waiting = if receiver.is_run() { None } else { self.begin_waiting(&operation) };
         if waiting.is_none() && !receiver.is_run() {
             return receiver.send(Err(once::after_refusal(&operation, full())));
         }
         let router = Arc::clone(self);
         self.shared.host.spawn(async move {
-            let result = router.route_until_answered(operation, deadline).await;
+            let result = router.route_until_answered(operation, &mut receiver, deadline).await;
             drop(waiting);
             receiver.send(result);
         });
@@ -384,6 +389,7 @@ impl Router {
     async fn route_until_answered(
         self: &Arc<Self>,
         mut operation: Operation,
+        receiver: &mut Receiver,
         deadline: Instant,
     ) -> Result<Outcome, Failure> {
         let mut progress = self.shared.progress.watch();
@@ -394,7 +400,7 @@ impl Router {
                 return Err(once::after_refusal(&operation, failure));
             }
             // This node's own state advances with `progress`; another node's state advances without it.
-            let attempt = self.attempt(&operation, deadline).await.of(&mut operation);
+            let attempt = self.attempt(&operation, receiver, deadline).await.of(&mut operation);
             let (rest_ms, patience_ms) = match attempt {
                 Attempt::Final(result) if is_long(&result) => return self.execute_long(operation).await,
                 Attempt::Final(result) => return result,
@@ -416,7 +422,12 @@ impl Router {
         }
     }
 
-    async fn attempt(self: &Arc<Self>, operation: &Operation, deadline: Instant) -> Attempt {
+    async fn attempt(
+        self: &Arc<Self>,
+        operation: &Operation,
+        receiver: &mut Receiver,
+        deadline: Instant,
+    ) -> Attempt {
         let partition = partition_of(&operation.key);
         let primary = self.shared.view.load().primaries[usize::from(partition)];
         match primary {
@@ -433,7 +444,10 @@ impl Router {
                         self.pass_on(partition, operation.clone(), unread);
                         Attempt::Final(answer.await.unwrap_or_else(|_| Err(stopped())))
                     }
-                    Executed::Ordered => Attempt::Final(answer.await.unwrap_or_else(|_| Err(stopped()))),
+                    Executed::Ordered => {
+                        receiver.note_ordered_here();
+                        Attempt::Final(answer.await.unwrap_or_else(|_| Err(stopped())))
+                    }
                     Executed::NotPrimary(_) => Attempt::Again,
                     Executed::Locked(_) => Attempt::Locked,
                 }

@@ -4,10 +4,11 @@
 //! transaction. So no write overtakes an earlier one of its connection that may still have to be repeated,
 //! and a key that many clients write costs its primary one record a run, not one a write. A transaction that
 //! only reads the key joins a run like a write, so that it does not divide the writes around it. Invariant:
-//! the end of a run, whatever its result, starts the next one. Refuses writes that waited for the request
-//! time-out.
+//! the end of a run, whatever its result, starts the next one unless that has started. Refuses writes that
+//! waited for the request time-out.
 //!
-//! Writes of a collection form runs on its primary's node, too, so that a run writes each page once.
+//! Writes of a collection form runs on its primary's node, too, so that a run writes each page once. There
+//! a long run starts as soon as the one before it is ordered, and is evaluated during the sync of that one.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -25,8 +26,8 @@ use super::forwards::Receive;
 use super::lanes::Lane;
 use super::router::Router;
 use crate::data::shared::{Waiting, full};
-use crate::exchange::{AnswerSender, Ticket};
-use crate::kv::{Action, ActionError, Answer, Failure, Newest, Operation, Outcome, Step, Transaction};
+use crate::exchange::{self, AnswerSender, Ticket};
+use crate::kv::{Action, ActionError, Answer, Failure, Newest, Operation, Outcome, Step, Transaction, sized};
 
 /// Maximum number of writes of one run.
 const RUN_WRITES_MAX: usize = 1024;
@@ -34,6 +35,8 @@ const RUN_WRITES_MAX: usize = 1024;
 pub(crate) const RUN_BYTES_MAX: u64 = 1 << 20;
 /// Number of pending writes from which on a collection counts as busy.
 const BUSY_WRITES: usize = 4;
+/// Number of waiting writes from which on a run counts as long.
+const LONG_RUN_WRITES: u64 = 64;
 /// Parts of the table of runs, each under a lock of its own.
 const SHARDS: usize = 16;
 
@@ -51,7 +54,8 @@ impl Receive for Receiver {
     fn send(self, result: Answer) {
         match self {
             Self::Client(sender) => sender.send(result),
-            Self::Run(run) => run.end(result),
+            // A thread of clients would otherwise be woken for each answer.
+            Self::Run(run) => exchange::batch(|| run.end(result)),
             Self::InLane(in_lane) => {
                 let (receiver, lane) = *in_lane;
                 drop(lane);
@@ -62,6 +66,22 @@ impl Receive for Receiver {
 }
 
 impl Receiver {
+    /// Notes that its operation has a place in the order of a primary on this node, and is never sent again.
+    pub(super) fn note_ordered_here(&mut self) {
+        if let Self::Run(run) = self
+            && let Some(router) = run.router.upgrade()
+        {
+            let (mut queues, key) = router.runs.lock(&run.key);
+            let Some(queue) = queues.get_mut(&key) else { return };
+            if queue.is_long() {
+                drop(queues);
+                run.start_next();
+            } else {
+                run.offer = Some(Arc::downgrade(queue.offer.insert(Arc::default())));
+            }
+        }
+    }
+
     /// Returns whether it stands for the clients of a run, whose writes are counted as waiting.
     pub(super) fn is_run(&self) -> bool {
         match self {
@@ -121,7 +141,24 @@ enum Queued {
 type Hashed = (u64, Bytes);
 
 /// Keys that have a run in flight, each with the operations that wait for its end.
-type Queues = BTreeMap<Hashed, VecDeque<Queued>>;
+type Queues = BTreeMap<Hashed, Queue>;
+
+#[derive(Default)]
+struct Queue {
+    waiting: VecDeque<Queued>,
+    /// Set while the next run may start before the end of the present one.
+    offer: Option<Arc<()>>,
+}
+
+impl Queue {
+    /// Returns whether the next run has enough writes that waiting for more would save few pages.
+    fn is_long(&self) -> bool {
+        let long = sized(LONG_RUN_WRITES, 1) as usize;
+        let count =
+            |queued: &Queued| if let Queued::Write(write) = queued { Some(write.count()) } else { None };
+        self.waiting.iter().take(long).map_while(count).sum::<usize>() >= long
+    }
+}
 
 /// All keys that have a run in flight.
 #[derive(Default)]
@@ -157,7 +194,7 @@ impl Runs {
         let queue = |key: &Bytes| {
             let (starts, started) = oneshot::channel();
             let (mut queues, key) = self.lock(key);
-            queues.get_mut(&key)?.push_back(Queued::Several { _starts: starts });
+            queues.get_mut(&key)?.waiting.push_back(Queued::Several { _starts: starts });
             Some(started)
         };
         keys.filter_map(queue).collect()
@@ -168,7 +205,7 @@ impl Runs {
     fn take_next(&self, key: &Bytes) -> (Vec<Write>, Vec<Write>) {
         let (now, (mut runs, key)) = (Instant::now(), self.lock(key));
         let (mut next, mut late, mut steps, mut bytes) = (Vec::new(), Vec::new(), 0, 0);
-        let Some(queue) = runs.get_mut(&key) else { return (next, late) };
+        let Some(Queue { waiting: queue, .. }) = runs.get_mut(&key) else { return (next, late) };
         while let Some(queued) = queue.pop_front() {
             match queued {
                 Queued::Write(write) if write.deadline <= now => late.push(write),
@@ -196,7 +233,7 @@ impl Runs {
         let (mut queues, key) = self.lock(key);
         if let Some(queue) = queues.get_mut(&key) {
             for write in writes.into_iter().rev() {
-                queue.push_front(Queued::Write(Write { alone: true, is_retry: true, ..write }));
+                queue.waiting.push_front(Queued::Write(Write { alone: true, is_retry: true, ..write }));
             }
         }
     }
@@ -204,17 +241,21 @@ impl Runs {
 
 /// A run in flight.
 pub(super) struct Run {
-    /// Not a strong reference: the router has the table of runs in flight.
+    /// Not a strong reference: the router has the table of runs in flight. Empty once the next run has
+    /// started.
     router: Weak<Router>,
     key: Bytes,
     writes: Vec<Write>,
     /// Whether its writes are the steps of a new transaction.
     is_joined: bool,
+    /// The offer that it has made to its queue. If that is gone, a write has started the next run.
+    offer: Option<Weak<()>>,
 }
 
 impl Run {
     /// Gives each write its answer.
     fn end(mut self, answer: Answer) {
+        self.withdraw_offer();
         let writes = std::mem::take(&mut self.writes);
         match answer {
             Ok(Outcome::Transaction(Some(outcomes))) if self.is_joined => {
@@ -246,8 +287,9 @@ impl Run {
                 let now = Instant::now();
                 let (late, again) = writes.into_iter().partition(|write| write.deadline <= now);
                 refuse(late, &failure);
-                if let Some(router) = self.router.upgrade() {
-                    router.runs.put_back(&self.key, again);
+                match self.router.upgrade() {
+                    Some(router) => router.runs.put_back(&self.key, again),
+                    None => refuse(again, &failure),
                 }
             }
             answer => std::iter::repeat_n(answer, writes.len())
@@ -255,16 +297,28 @@ impl Run {
                 .for_each(|(answer, write)| write.sender.send(answer)),
         }
     }
+
+    /// Takes back the duty to start the next run, unless that has started.
+    fn withdraw_offer(&mut self) {
+        let Some((offer, router)) = self.offer.take().zip(self.router.upgrade()) else { return };
+        let (mut queues, key) = router.runs.lock(&self.key);
+        match queues.get_mut(&key).filter(|_| offer.strong_count() > 0) {
+            Some(queue) => queue.offer = None,
+            None => self.router = Weak::new(),
+        }
+    }
+
+    fn start_next(&mut self) {
+        self.withdraw_offer();
+        if let Some(router) = std::mem::take(&mut self.router).upgrade() {
+            router.start_next_run(&self.key);
+        }
+    }
 }
 
 impl Drop for Run {
     fn drop(&mut self) {
-        let Some(router) = self.router.upgrade() else { return };
-        let (next, late) = router.runs.take_next(&self.key);
-        refuse(late, &waited(router.shared.live.request_timeout_ms()));
-        if !next.is_empty() {
-            router.start_run(next);
-        }
+        self.start_next();
     }
 }
 
@@ -298,9 +352,18 @@ impl Router {
         let write = Write { operation, sender, deadline, alone, is_retry: false, _waiting: waiting };
         let (mut queues, key) = self.runs.lock(&write.operation.key);
         match queues.entry(key) {
-            Entry::Occupied(mut queue) => queue.get_mut().push_back(Queued::Write(write)),
+            Entry::Occupied(mut entry) => {
+                let queue = entry.get_mut();
+                queue.waiting.push_back(Queued::Write(write));
+                if queue.offer.is_some() && queue.is_long() {
+                    queue.offer = None;
+                    let key = entry.key().1.clone();
+                    drop(queues);
+                    self.start_next_run(&key);
+                }
+            }
             Entry::Vacant(place) => {
-                place.insert(VecDeque::new());
+                place.insert(Queue::default());
                 self.runs.count.fetch_add(1, Ordering::Release);
                 drop(queues);
                 self.start_run(vec![write]);
@@ -315,6 +378,14 @@ impl Router {
         if self.runs.has_any(keys.iter()) { None } else { self.cells.newest(keys) }
     }
 
+    fn start_next_run(self: &Arc<Self>, key: &Bytes) {
+        let (next, late) = self.runs.take_next(key);
+        refuse(late, &waited(self.shared.live.request_timeout_ms()));
+        if !next.is_empty() {
+            self.start_run(next);
+        }
+    }
+
     /// Sends a run, which has at least one write, to the primary of its key.
     fn start_run(self: &Arc<Self>, writes: Vec<Write>) {
         // Only a transaction can have a receipt.
@@ -325,7 +396,8 @@ impl Router {
             [write] if !needs_receipt(write) => (write.operation.clone(), false),
             _ => (as_one(&writes), true),
         };
-        let run = Run { router: Arc::downgrade(self), key: operation.key.clone(), writes, is_joined };
+        let run =
+            Run { router: Arc::downgrade(self), key: operation.key.clone(), writes, is_joined, offer: None };
         self.send_on(operation, Receiver::Run(run));
     }
 

@@ -391,8 +391,8 @@ pub(super) async fn run_body(server: &ServerState, body: Arc<dyn Body>) -> Resul
 }
 
 /// Executes parts in the cheapest way that keeps their order.
-async fn execute(server: &ServerState, work: Work) -> Result<Done, Abort> {
-    let Some(ticket) = start_in_run(server, &work.parts) else {
+async fn execute(server: &ServerState, mut work: Work) -> Result<Done, Abort> {
+    let Some(ticket) = start_in_run(server, &mut work.parts) else {
         return server.driver.execute(work).await?.ok_or_else(impossible);
     };
     let Outcome::Transaction(Some(outcomes)) = ticket.wait().await? else { return Err(impossible()) };
@@ -402,14 +402,18 @@ async fn execute(server: &ServerState, work: Work) -> Result<Done, Abort> {
 }
 
 /// Starts parts that write one key and use no other. They share a record with those of other connections.
-fn start_in_run(server: &ServerState, parts: &[Part]) -> Option<Ticket> {
-    let key = *parts.first()?.keys().first()?;
-    let step = |part: &Part| match part {
-        Part::Step(step @ Step::One(_)) if step.keys() == [key] => Some(step.clone()),
-        _ => None,
-    };
-    let transaction =
-        Transaction { watched: Vec::new(), steps: parts.iter().map(step).collect::<Option<_>>()? };
-    let operation = Operation { key: key.clone(), action: Action::Transaction(transaction) };
-    operation.action.writes().then(|| server.driver.submit_in_run(operation))
+fn start_in_run(server: &ServerState, parts: &mut Vec<Part>) -> Option<Ticket> {
+    let Part::Step(Step::One(Operation { key, .. })) = parts.first()? else { return None };
+    let is_of_key =
+        |part: &Part| matches!(part, Part::Step(step @ Step::One(_)) if *step.few_keys() == [key]);
+    if !parts.iter().all(is_of_key)
+        || !parts.iter().any(|part| matches!(part, Part::Step(step) if step.writes()))
+    {
+        return None;
+    }
+    let key = key.clone();
+    let steps =
+        parts.drain(..).filter_map(|part| if let Part::Step(step) = part { Some(step) } else { None });
+    let action = Action::Transaction(Transaction { watched: Vec::new(), steps: steps.collect() });
+    Some(server.driver.submit_in_run(Operation { key, action }))
 }

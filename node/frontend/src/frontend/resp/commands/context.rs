@@ -119,7 +119,7 @@ impl Context<'_> {
         if let Some(within) = self.within {
             return within.add(step);
         }
-        let key = step.keys().first().map(|key| Bytes::clone(key)).unwrap_or_default();
+        let key = step.few_keys().first().map(|key| Bytes::clone(key)).unwrap_or_default();
         let operation = Operation { key, action: Action::Transaction(Transaction::of(step)) };
         self.start(operation)
     }
