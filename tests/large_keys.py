@@ -15,6 +15,7 @@ import itertools
 import multiprocessing
 import os
 import re
+import tempfile
 import time
 from pathlib import Path
 
@@ -89,6 +90,18 @@ def stand_by(ports, key, longest_s, errors):
             return
 
 
+def probe_disk(longest_s):
+    """Times syncs of a file beside those of the nodes. No durable write can be faster than these."""
+    parent = os.getppid()
+    with tempfile.TemporaryFile(buffering=0) as file:
+        while os.getppid() == parent:
+            began = time.monotonic()
+            file.write(b"x")
+            os.fsync(file.fileno())
+            longest_s.value = max(longest_s.value, time.monotonic() - began)
+            time.sleep(0.01)
+
+
 def memory_mib(pids, field):
     return [int(re.search(rf"{field}:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[1]) >> 10 for pid in pids]
 
@@ -109,8 +122,10 @@ class Table:
         self.longest_s, self.errors = multiprocessing.Value("d", 0), multiprocessing.SimpleQueue()
         arguments = (self.cluster.ports, "{from}other", self.longest_s, self.errors)
         self.bystander = multiprocessing.Process(target=stand_by, args=arguments, daemon=True)
-        self.bystander.start()
-        stack.callback(self.bystander.kill)
+        self.sync_s = multiprocessing.Value("d", 0)
+        for process in (self.bystander, multiprocessing.Process(target=probe_disk, args=[self.sync_s], daemon=True)):
+            process.start()
+            stack.callback(process.kill)
 
     def check_cases(self, lines):
         docs = self.sides[0][0].ask("COMMAND", "DOCS")
@@ -174,13 +189,13 @@ class Table:
         for pid in servers.pids:
             Path(f"/proc/{pid}/clear_refs").write_text("5")
         before_mib, before_s, self.longest_s.value = memory_mib(servers.pids, "VmRSS"), servers.cpu_s(), 0
-        began = time.monotonic()
+        began, self.sync_s.value = time.monotonic(), 0
         reply = exchange(connection, request)
         took_s, cpu_s = time.monotonic() - began, servers.cpu_s() - before_s
         grown_mib = max(map(int.__sub__, memory_mib(servers.pids, "VmHWM"), before_mib))
         # The bystander may be waiting still.
         time.sleep(0.05 if took_s > 0.05 else 0)
-        return reply, (took_s, cpu_s, grown_mib, self.longest_s.value)
+        return reply, (took_s, cpu_s, grown_mib, self.longest_s.value, self.sync_s.value)
 
     def run(self, line):
         text, *afterwards = line[2:].split(" && ")
@@ -188,8 +203,8 @@ class Table:
             words, keys = self.words(text, way)
             (ours, figures), (theirs, of_redis) = (self.measure(*side, words, keys, way) for side in self.sides)
             self.compare(f"{text}, {name}", line[0], ours, theirs)
-            took_s, cpu_s, grown_mib, waited_s = self.rows[text, name] = figures
-            cells = [f"{1000 * seconds:.0f}" for seconds in (of_redis[0], took_s, cpu_s, waited_s)]
+            took_s, cpu_s, grown_mib, *waits_s = self.rows[text, name] = figures
+            cells = [f"{1000 * seconds:.0f}" for seconds in (of_redis[0], took_s, cpu_s, *waits_s)]
             print("|", " | ".join([str(self.n), text, name, *cells, str(grown_mib)]), "|", flush=True)
             for command in afterwards:
                 self.ask_both("=", command, way)
@@ -214,7 +229,7 @@ class Table:
 
 def summarize(tables):
     for table in tables:
-        late = [row for row, (took_s, _, _, waited_s) in table.rows.items() if waited_s > max(0.1, took_s / 10)]
+        late = [row for row, (took_s, _, _, waited_s, _) in table.rows.items() if waited_s > max(0.1, took_s / 10)]
         print(f"{table.n}: the bystander waited over 100 ms and a tenth in {len(late)} of {len(table.rows)}: {late}")
     for small, large in itertools.pairwise(tables):
         # Smaller figures are noise of the background work.
@@ -235,8 +250,8 @@ if __name__ == "__main__":
     parser.add_argument("--only", default="", help="run the cases that match this regular expression")
     ARGS = speed.ARGS = parser.parse_args()
     multiprocessing.set_start_method("fork")
-    print("| elements | command | way | Redis, ms | Caskade, ms | CPU, ms | bystander, ms | memory, MiB |")
-    print("|--:|---|---|--:|--:|--:|--:|--:|")
+    print("| elements | command | way | Redis, ms | Caskade, ms | CPU, ms | bystander, ms | sync, ms | memory, MiB |")
+    print("|--:|---|---|--:|--:|--:|--:|--:|--:|")
     finished = []
     for size in ARGS.elements:
         with contextlib.ExitStack() as servers_and_folders:

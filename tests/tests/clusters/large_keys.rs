@@ -51,6 +51,30 @@ fn backlog_is_searched_renamed_and_removed() {
 }
 
 #[test]
+fn full_database_refuses_a_large_copy_and_takes_a_large_removal() {
+    with_cluster(Builder::new(1).sync("never"), LIMIT, async |cluster| {
+        let addr = cluster.node(0)?.addr();
+        until_protocol_3(&addr).await?;
+        let (mut client, mut wire) = (Client::connect(&addr).await?, Wire::connect(&addr)?);
+        for _ in 0..20 {
+            client.ask::<()>(cmd("RPUSH").arg("q").arg(vec![("done", "x".repeat(500)); 1000])).await?;
+        }
+        run(caskctl(&addr, "database limit 0 4M --policy noeviction")?).await?.success()?;
+        eventually("the limit", LIMIT / 10, async || {
+            let reply = ask(&mut wire, "APPEND probe x")?;
+            ensure!(reply.contains("OOM"), "{reply}");
+            Ok(())
+        })
+        .await?;
+        for copy in ["COPY q copy", "SORT q ALPHA STORE copy"] {
+            let reply = ask(&mut wire, copy)?;
+            ensure!(reply.contains("OOM"), "{copy}: {reply}");
+        }
+        talk(&mut wire, &[("EXISTS copy", "0"), ("LREM q 0 done", "20000"), ("LLEN q", "20000")])
+    });
+}
+
+#[test]
 fn hash_keeps_the_order_of_512_short_fields() {
     with_cluster(Builder::new(1).sync("never"), LIMIT, async |cluster| {
         until_protocol_3(&cluster.node(0)?.addr()).await?;
