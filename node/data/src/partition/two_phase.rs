@@ -422,7 +422,9 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             };
             // The pause doubles, because another partition may be unavailable for long.
             let pause_ms = UNFINISHED_MS.max(held.looked_ms - held.since_ms);
-            held.is_in_journal() && holds && held.looked_ms + pause_ms <= now.now_ms
+            // That must not double the time for which a decision is kept.
+            let has_ended = (held.looked_ms + 1..=now.now_ms).contains(&(held.since_ms + DECISION_KEPT_MS));
+            held.is_in_journal() && holds && (has_ended || held.looked_ms + pause_ms <= now.now_ms)
         };
         let due = self.locks.held.iter_mut().filter(is_due);
         let unfinished = due.filter_map(|held| {
