@@ -15,6 +15,7 @@ use caskade_engine::spaces::{is_internal, tree_of};
 
 use super::execute::record;
 use super::locks::{Held, Locks, Stage, is_journal};
+use super::pages::records_of;
 use crate::kv::collection::Head;
 use crate::kv::staging::ends_steps;
 use crate::kv::{Effect, is_head};
@@ -74,6 +75,28 @@ pub(crate) fn take_voted(journal: &mut Record) -> Vec<Record> {
         journal.value = locks.journal(partition_of(&journal.key), Urgency::Now).value;
     }
     voted
+}
+
+/// Takes the writes out of a journal's shares with pages. Their transactions stay in it.
+pub(crate) fn take_paged(journal: &mut Record) -> Vec<Record> {
+    let (Some(mut locks), mut paged) = (locks_in(journal), Vec::new()) else { return Vec::new() };
+    for held in locks.held.iter_mut().filter(|held| !keys_if_paged(held).is_empty()) {
+        if let Stage::Prepared { share, .. } | Stage::Voted { share, .. } | Stage::Deciding { share, .. } =
+            &mut held.stage
+        {
+            paged.extend(records_of(&std::mem::take(share)));
+        }
+    }
+    journal.value = locks.journal(partition_of(&journal.key), Urgency::Now).value;
+    paged
+}
+
+/// Returns a journal with one vote for these writes.
+#[cfg(test)]
+pub(crate) fn journal_with_vote(partition: crate::id::Partition, writes: Vec<(Bytes, Effect)>) -> Record {
+    let (mut locks, share) = (Locks::default(), crate::kv::Share { writes, events: Vec::new() });
+    locks.hold(crate::kv::TransactionId(1), Vec::new(), Stage::Voted { decider: 0, share }, 0);
+    locks.journal(partition, Urgency::Now)
 }
 
 #[cfg(test)]

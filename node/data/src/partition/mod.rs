@@ -57,8 +57,10 @@ pub(crate) use execute::{
 pub(crate) use follower::{AssignedFollower, Follower, Place};
 pub(crate) use locks::{journal_key, urgency_of};
 pub(crate) use look::{Look, Looks, Seen};
+#[cfg(test)]
+pub(crate) use merged_journal::journal_with_vote;
 pub(crate) use merged_journal::{
-    keys_of_paged_shares, keys_of_staged_shares, take_voted, without_paged_shares,
+    keys_of_paged_shares, keys_of_staged_shares, take_paged, take_voted, without_paged_shares,
 };
 pub(crate) use pending::records_bytes;
 pub(crate) use primary::{Phase, Primary};

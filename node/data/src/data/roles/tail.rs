@@ -3,23 +3,27 @@
 //! The source is a syncing replica, so it may lack pages, and it may fail at any moment. Invariant: a newer
 //! head is stored only if every page that it reaches is here or at the source, and no record of its tree is
 //! stored without it. Otherwise the collection keeps its older state, as a string whose write is lost.
+//! The same holds for the heads in the journal, which prepared transactions are going to write.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use caskade_engine::Record;
-use caskade_engine::spaces::{TreeId, anchor_key, page_key, tree_of};
+use caskade_engine::spaces::{Space, TreeId, anchor_key, page_key, space_of, tree_of};
 
 use crate::data::copy::head_of;
 use crate::id::Partition;
-use crate::kv::collection::{Anchor, PageWalk};
-use crate::partition::{BATCH_BYTES_MAX, batch_bytes};
+use crate::kv::collection::{Anchor, PageWalk, Scrap};
+use crate::partition::{BATCH_BYTES_MAX, batch_bytes, keys_of_paged_shares, take_paged};
 
 /// Pages that are read between two pauses for other tasks.
 const PAGES_PER_TURN: u32 = 256;
 
 /// Position and version of a record.
 pub(super) type Place = (u64, u64);
+
+/// The records that prepared transactions are going to write, by key.
+type Prepared = BTreeMap<Bytes, Record>;
 
 /// The two copies of a partition.
 pub(super) trait Copies {
@@ -41,12 +45,18 @@ pub(super) trait Copies {
 pub(super) struct TailOfCollections {
     /// The heads with pages.
     heads: Vec<Place>,
+    /// The journal, if it has a share with pages.
+    journal: Option<Record>,
     /// Pages, anchors and scraps, by tree and key.
     parts: BTreeMap<TreeId, BTreeMap<Bytes, Place>>,
 }
 
 fn tree_id(record: &Record) -> Option<TreeId> {
     Some(head_of(record)?.paging?.id)
+}
+
+fn owner_in(anchor: Option<Bytes>) -> Option<Bytes> {
+    Some(Anchor::decode(&anchor?)?.owner)
 }
 
 impl TailOfCollections {
@@ -57,6 +67,8 @@ impl TailOfCollections {
             self.parts.entry(id).or_default().insert(Bytes::copy_from_slice(&record.key), place);
         } else if tree_id(record).is_some() {
             self.heads.push(place);
+        } else if !keys_of_paged_shares(record).is_empty() {
+            self.journal = Some(record.clone());
         } else {
             return false;
         }
@@ -64,17 +76,57 @@ impl TailOfCollections {
     }
 
     /// Stores the collections that are whole, after all other records; returns the number of stored records.
-    pub(super) async fn take<C: Copies>(self, copies: &C, partition: Partition) -> Result<usize, C::Error> {
-        let (mut taken, mut left, none) = (0, self.heads, BTreeMap::new());
+    pub(super) async fn take<C: Copies>(
+        mut self,
+        copies: &C,
+        partition: Partition,
+    ) -> Result<usize, C::Error> {
+        let Some(journal) = self.journal.take() else { return self.take_heads(copies, partition).await };
+        // The former journal may have shares that would overwrite the newer heads. Its substitute has a lower
+        // version, so that the whole journal can replace it, or else a reconcile finds the difference.
+        let mut substitute = Record { version: journal.version - 1, ..journal.clone() };
+        let prepared =
+            Prepared::from_iter(take_paged(&mut substitute).into_iter().map(|it| (it.key.clone(), it)));
+        if copies.own(&journal.key)?.is_none_or(|own| own.version < substitute.version) {
+            copies.store(vec![substitute]).await?;
+        }
+        let mut taken = self.take_heads(copies, partition).await?;
+        for (head, id) in prepared.values().filter_map(|record| Some((record, tree_id(record)?))) {
+            let parts = self.parts.remove(&id).unwrap_or_default();
+            let tree = Tree { copies, partition, id, parts: &parts, prepared: &prepared };
+            let steps = Tree { parts: &tree.parts_of_steps().await?, ..tree };
+            if !steps.is_whole(head).await? {
+                tracing::warn!(
+                    partition,
+                    "this store lost pages that a prepared transaction needs, and the other \
+                    copy lacks them; its keys in this partition keep their former state"
+                );
+                return Ok(taken);
+            }
+            taken += steps.store(None).await?;
+        }
+        copies.store(vec![journal]).await?;
+        Ok(taken + 1)
+    }
+
+    async fn take_heads<C: Copies>(&mut self, copies: &C, partition: Partition) -> Result<usize, C::Error> {
+        let (mut taken, mut left, none) = (0, std::mem::take(&mut self.heads), BTreeMap::new());
         // A renamed collection must wait until its former key has another head.
         loop {
             let before = left.len();
             for place in std::mem::take(&mut left) {
                 let head = copies.fetch(place).await?;
                 let Some(id) = tree_id(&head) else { continue };
-                let tree = Tree { copies, partition, id, parts: self.parts.get(&id).unwrap_or(&none) };
+                let tree = Tree {
+                    copies,
+                    partition,
+                    id,
+                    parts: self.parts.get(&id).unwrap_or(&none),
+                    prepared: &Prepared::new(),
+                };
                 if tree.is_whole(&head).await? {
-                    taken += tree.store(head).await?;
+                    taken += tree.store(Some(head)).await?;
+                    self.parts.remove(&id);
                 } else {
                     left.push(place);
                 }
@@ -102,26 +154,53 @@ struct Tree<'a, C> {
     id: TreeId,
     /// Those that are newer at the source.
     parts: &'a BTreeMap<Bytes, Place>,
+    prepared: &'a Prepared,
 }
 
 impl<C: Copies> Tree<'_, C> {
     /// Returns the value that a key will have after the newer records are stored.
     async fn newest(&self, key: &[u8]) -> Result<Option<Bytes>, C::Error> {
+        if let Some(record) = self.prepared.get(key) {
+            return Ok(record.value.clone());
+        }
         match self.parts.get(key) {
             Some(place) => Ok(self.copies.fetch(*place).await?.value),
             None => Ok(self.copies.own(key)?.and_then(|record| record.value)),
         }
     }
 
+    /// Returns the key that has the tree in this store, and the lowest page number that it has not used.
+    fn holder(&self) -> Result<Option<(Bytes, u64)>, C::Error> {
+        let anchor = self.copies.own(&anchor_key(self.partition, self.id))?;
+        let Some(owner) = owner_in(anchor.and_then(|record| record.value)) else { return Ok(None) };
+        let paging = self.copies.own(&owner)?.and_then(|record| head_of(&record)?.paging);
+        Ok(paging.filter(|paging| paging.id == self.id).map(|paging| (owner, paging.next)))
+    }
+
+    /// Returns the newer records that change no collection of this store: a stage, or shadow pages (R25).
+    async fn parts_of_steps(&self) -> Result<BTreeMap<Bytes, Place>, C::Error> {
+        let (Some((_, next)), mut steps) = (self.holder()?, BTreeMap::new()) else {
+            return Ok(self.parts.clone());
+        };
+        let is_reserve =
+            |record: Record| matches!(record.value.as_ref().and_then(Scrap::decode), Some(Scrap::Reserve(_)));
+        for (key, place) in self.parts {
+            if tree_of(key).is_some_and(|(_, number)| number >= Some(next))
+                && (space_of(key) == Space::Pages || is_reserve(self.copies.fetch(*place).await?))
+            {
+                steps.insert(key.clone(), *place);
+            }
+        }
+        Ok(steps)
+    }
+
     /// Returns whether the head will have its anchor and all its pages, and share them with no other key.
     async fn is_whole(&self, head: &Record) -> Result<bool, C::Error> {
         let anchor = anchor_key(self.partition, self.id);
-        let owner_in = |value: Option<Bytes>| Some(Anchor::decode(&value?)?.owner);
-        let holder = owner_in(self.copies.own(&anchor)?.and_then(|record| record.value));
-        let held = holder.as_ref().map(|owner| self.copies.own(owner)).transpose()?.flatten();
-        let holder = holder.filter(|_| held.as_ref().and_then(tree_id) == Some(self.id));
+        let (holder, next) = self.holder()?.unzip();
+        let gives_way = |holder: Bytes| holder == head.key || self.prepared.contains_key(&holder);
         let walk = head_of(head).and_then(|head| PageWalk::new(&head).ok());
-        let Some(mut walk) = walk.filter(|_| holder.as_ref().is_none_or(|holder| *holder == head.key)) else {
+        let Some(mut walk) = walk.filter(|_| holder.is_none_or(gives_way)) else {
             return Ok(false);
         };
         if owner_in(self.newest(&anchor).await?).as_ref() != Some(&head.key) {
@@ -131,7 +210,9 @@ impl<C: Copies> Tree<'_, C> {
             let Some(pointer) = walk.waiting().next().copied() else { break };
             let key = page_key(self.partition, self.id, pointer.number);
             let page = self.newest(&key).await?;
-            let is_unchanged = !self.parts.contains_key(&key[..]) && holder.is_some();
+            let is_unchanged = !self.parts.contains_key(&key[..])
+                && !self.prepared.contains_key(&key[..])
+                && Some(pointer.number) < next;
             if is_unchanged && page.as_ref().is_some_and(|page| pointer.fits(page)) {
                 // Its checksum covers the pages below it, which the former head reaches too.
                 walk.skip();
@@ -147,7 +228,7 @@ impl<C: Copies> Tree<'_, C> {
 
     /// Stores the newer records and the head as one batch; returns their number. If they exceed a batch,
     /// those that replace no value go first.
-    async fn store(&self, head: Record) -> Result<usize, C::Error> {
+    async fn store(&self, head: Option<Record>) -> Result<usize, C::Error> {
         let (mut replacing, mut new) = (Vec::new(), Vec::new());
         for (key, place) in self.parts {
             match self.copies.own(key)?.and_then(|record| record.value) {
@@ -155,7 +236,8 @@ impl<C: Copies> Tree<'_, C> {
                 None => new.push(place),
             }
         }
-        let (mut batch, mut bytes, mut first_replacing) = (Vec::new(), batch_bytes(&head), new.len());
+        let (mut batch, mut bytes, mut first_replacing) =
+            (Vec::new(), head.as_ref().map_or(0, batch_bytes), new.len());
         for place in new.into_iter().chain(replacing) {
             let record = self.copies.fetch(*place).await?;
             if bytes + batch_bytes(&record) > BATCH_BYTES_MAX && !batch.is_empty() {
@@ -168,9 +250,12 @@ impl<C: Copies> Tree<'_, C> {
             bytes += batch_bytes(&record);
             batch.push(record);
         }
-        batch.push(head);
-        self.copies.store(batch).await?;
-        Ok(self.parts.len() + 1)
+        let count = self.parts.len() + usize::from(head.is_some());
+        batch.extend(head);
+        if !batch.is_empty() {
+            self.copies.store(batch).await?;
+        }
+        Ok(count)
     }
 }
 

@@ -7,8 +7,10 @@ use caskade_engine::slots::partition_of;
 use futures::executor::block_on;
 
 use super::*;
-use crate::kv::collection::{Collection, Head, Kind, PAGE_BYTES_MIN, Source, Writes, attach};
-use crate::kv::{NewEntry, Stop};
+use crate::kv::collection::{Collection, Head, Kind, PAGE_BYTES_MIN, Source, Writes, attach, plain};
+use crate::kv::staging::Plan;
+use crate::kv::{Effect, NewEntry, Stop, use_small_sizes};
+use crate::partition::{entry, journal_key, journal_with_vote, record};
 
 const FIRST: Bytes = Bytes::from_static(b"{tag}first");
 const SECOND: Bytes = Bytes::from_static(b"{tag}second");
@@ -49,12 +51,51 @@ impl Disk {
     }
 
     fn add(&mut self, key: &Bytes, numbers: Range<u32>) {
+        self.write(self.adding(key, numbers));
+    }
+
+    /// Writes the steps and the vote of such an addition.
+    fn prepare(&mut self, key: &Bytes, numbers: Range<u32>, takes_steps: bool) {
+        let mut effects =
+            Vec::from_iter(self.adding(key, numbers).into_iter().map(|(key, it)| (key, it.into())));
+        let (partition, stored) = (partition_of(key), self.0.get(key).cloned().and_then(entry));
+        use_small_sizes(takes_steps);
+        let plan = Plan::of(&mut effects, BTreeMap::new(), |_| stored.as_ref(), true);
+        use_small_sizes(false);
+        assert_eq!(plan.is_empty(), !takes_steps);
+        for mut tree in plan.new {
+            let pages = std::mem::take(&mut tree.pages).into_iter();
+            self.write(
+                pages
+                    .map(|(number, page)| (page_key(partition, 7, number).into(), Some(plain(page))))
+                    .collect(),
+            );
+            tree.attach(7, &mut effects);
+        }
+        self.write_records(
+            plan.shadows.into_iter().flat_map(|it| it.writes).map(|(key, it)| record(key, it)),
+        );
+        effects.retain(|(_, effect)| *effect != Effect::Nothing);
+        self.write_records([journal_with_vote(partition, effects)]);
+    }
+
+    fn write_records(&mut self, records: impl IntoIterator<Item = Record>) {
+        self.write(records.into_iter().map(|it| (it.key.clone(), entry(it).map(Into::into))).collect());
+    }
+
+    /// Returns the number of a collection's elements after an abort of the vote, and after its commit.
+    fn outcomes(mut self, key: &Bytes) -> (u64, u64) {
+        let (aborted, journal) = (self.len(key), self.0.remove(&journal_key(partition_of(key))));
+        self.write_records(journal.into_iter().flat_map(|mut journal| take_paged(&mut journal)));
+        (aborted, self.len(key))
+    }
+
+    fn adding(&self, key: &Bytes, numbers: Range<u32>) -> Writes {
         let mut collection = self.open(key);
         for number in numbers {
             collection.trees[0].insert(&(number * 37 % 211).to_be_bytes(), b"value").unwrap();
         }
-        let writes = collection.finish(|| self.highest_version().into());
-        self.write(writes);
+        collection.finish(|| self.highest_version().into())
     }
 
     /// Returns the number of a collection's elements, after a check of all its pages.
@@ -130,6 +171,29 @@ fn collection_is_taken_whole_or_keeps_its_former_state() {
                 assert_eq!(disk.0, source.0);
                 break;
             }
+        }
+    }
+}
+
+#[test]
+fn prepared_write_is_taken_with_all_its_pages_or_not_at_all() {
+    for (kept, lost, takes_steps) in
+        [(0, 0, true), (100, 100, true), (90, 100, true), (70, 129, false), (0, 129, false)]
+    {
+        let mut own = Disk::default();
+        own.add(&FIRST, 0..kept);
+        let mut source = own.clone();
+        if lost > kept {
+            source.add(&FIRST, kept..lost);
+        }
+        source.prepare(&FIRST, lost..130, takes_steps);
+        let all = newer(&own, &source);
+        assert_eq!(taken(&own, all.clone(), usize::MAX).0.outcomes(&FIRST), (lost.into(), 130));
+        let without = |lacking| ([&all[..lacking], &all[lacking + 1..]].concat(), usize::MAX);
+        let failing = (0..3 * all.len()).map(|fetches| (all.clone(), fetches));
+        for (some, fetches) in (0..all.len()).map(without).chain(failing) {
+            let (aborted, committed) = taken(&own, some, fetches).0.outcomes(&FIRST);
+            assert!([kept, lost].map(u64::from).contains(&aborted) && [aborted, 130].contains(&committed));
         }
     }
 }
