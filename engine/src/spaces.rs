@@ -150,12 +150,35 @@ pub fn client_key(key: &[u8]) -> Option<(Database, Placement, &[u8])> {
 }
 
 fn of_tree(letter: u8, partition: Partition, id: TreeId, number: Option<u64>) -> Vec<u8> {
-    let zeros = number.map_or(u64::BITS, |number| (number | 1).leading_zeros()) / u8::BITS;
-    let number = &number.unwrap_or(0).to_be_bytes()[zeros as usize..];
+    let number = &number.unwrap_or(0).to_be_bytes()[number.map_or(size_of::<u64>(), leading_zero_bytes)..];
     let mut key = prefix(letter, partition, size_of::<TreeId>() + number.len());
     key.extend_from_slice(&id.to_be_bytes());
     key.extend_from_slice(number);
     key
+}
+
+fn leading_zero_bytes(number: u64) -> usize {
+    ((number | 1).leading_zeros() / u8::BITS) as usize
+}
+
+/// Returns the keys of pages of one tree. Several of them share one allocation.
+#[doc(hidden)]
+pub fn page_keys(
+    partition: Partition,
+    id: TreeId,
+    mut numbers: impl ExactSizeIterator<Item = u64>,
+) -> Vec<bytes::Bytes> {
+    const SHARING_MAX: usize = 32;
+    let (tree, mut keys) = (of_tree(b'p', partition, id, None), Vec::with_capacity(numbers.len()));
+    while let count @ 1.. = numbers.len().min(SHARING_MAX) {
+        let mut shared = bytes::BytesMut::with_capacity(count * (tree.len() + size_of::<u64>()));
+        for number in numbers.by_ref().take(count) {
+            shared.extend_from_slice(&tree);
+            shared.extend_from_slice(&number.to_be_bytes()[leading_zero_bytes(number)..]);
+            keys.push(shared.split().freeze());
+        }
+    }
+    keys
 }
 
 /// Returns the key of a page.

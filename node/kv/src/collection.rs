@@ -17,7 +17,7 @@ mod unsaved;
 use bytes::Bytes;
 use caskade_engine::Flaw;
 use caskade_engine::slots::partition_of;
-use caskade_engine::spaces::{TreeId, alarm_key, anchor_key, client_key, page_key, scrap_key};
+use caskade_engine::spaces::{TreeId, alarm_key, anchor_key, client_key, page_key, page_keys, scrap_key};
 
 pub use self::copy::{COPY_BYTES_MAX, PageWalk, attach, check_foreign, shrinks};
 pub(crate) use self::copy::{NoPages, give, load};
@@ -187,8 +187,9 @@ impl<'a> Collection<'a> {
             let id = paging.id;
             let expiry_ms = if Flaw::ExpiringPages.is_planted() { self.expiry_ms } else { 0 };
             let entry = |page| NewEntry { expiry_ms, ..plain(page) };
-            let record = |(number, page)| (page_key(partition, id, number).into(), Some(entry(page)));
-            writes.extend(pages.into_iter().map(record));
+            let keys = page_keys(partition, id, pages.iter().map(|(number, _)| *number));
+            writes.reserve(pages.len() + 1);
+            writes.extend(keys.into_iter().zip(pages).map(|(key, (_, page))| (key, Some(entry(page)))));
             if paging.settle() || is_inline {
                 let anchor = Anchor { ceiling: paging.ceiling, owner: self.key.clone() };
                 writes.push((anchor_key(partition, id).into(), (!is_inline).then(|| plain(anchor.encode()))));

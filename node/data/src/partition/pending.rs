@@ -62,6 +62,8 @@ impl<A, W> Pending<A, W> {
             places
         });
         let hash = xxh3_64(key);
+        // Most searches find nothing, which this one does without a branch.
+        by_key.binary_search_by_key(&hash, |(hash, _)| *hash).ok()?;
         let order =
             |(other, place): &(u64, usize)| other.cmp(&hash).then_with(|| records[*place].key[..].cmp(key));
         records.get(by_key[by_key.binary_search_by(order).ok()?].1)

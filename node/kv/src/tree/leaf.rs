@@ -53,6 +53,17 @@ impl Leaf {
     pub(super) fn decode(bytes: Bytes) -> Option<Self> {
         let (mut starts, mut at) = (Vec::with_capacity((bytes.len() / 16).min(256)), HEADER.len());
         let (all, _) = (&bytes[..], u32::try_from(bytes.len()).ok()?);
+        // Items often have equal lengths. The processor can then check many at once.
+        if let [_, key_len @ ..0x80, value_len @ ..0x80, ..] = *all {
+            let size = 2 + usize::from(key_len + value_len);
+            let count =
+                all[at..].chunks_exact(size).take_while(|item| item[..2] == [key_len, value_len]).count();
+            starts.extend(
+                (0..count as u32)
+                    .map(|index| index.wrapping_mul(size as u32).wrapping_add(HEADER.len() as u32)),
+            );
+            at += count * size;
+        }
         while at < all.len() {
             starts.push(at as u32);
             at = match all[at..] {

@@ -14,7 +14,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use xxhash_rust::xxh3::xxh3_64;
+use twox_hash::XxHash3_64;
 
 use super::buffer::{Buffer, Sought};
 use super::leaf::Leaf;
@@ -30,7 +30,8 @@ const SPLIT_CHILDREN: usize = 4;
 
 /// Returns the checksum by which a parent knows the content of a page.
 pub(crate) fn checksum(page: &[u8]) -> u64 {
-    xxh3_64(page)
+    // Unlike xxhash-rust, this crate uses AVX2 where the processor has it.
+    XxHash3_64::oneshot(page)
 }
 
 /// A copy of a key's prefix. A slice of the page would cost two atomic operations for each child.

@@ -277,3 +277,11 @@ fn steady_queue_uses_its_page_numbers_again() {
     let paging = Head::decode(&disk.records[&KEY].value).unwrap().paging.unwrap();
     assert!(paging.next < 2 * disk.records.len() as u64, "{paging:?}");
 }
+
+#[test]
+fn checksums_are_those_of_the_released_format() {
+    let page = Vec::from_iter((0..5000_u32).map(|at| (at * at / 7) as u8));
+    for len in 0..page.len() {
+        assert_eq!(super::checksum(&page[..len]), xxhash_rust::xxh3::xxh3_64(&page[..len]));
+    }
+}

@@ -177,7 +177,7 @@ impl Router {
         let primary = self.shared.view.load().primaries[usize::from(partition)];
         let elsewhere = primary.filter(|node| *node != self.shared.node);
         if self.needs_run(&operation, elsewhere.is_some()) && !planted(Mutation::Overtake) {
-            return self.submit_in_run(operation);
+            return self.submit_in_run(operation.into());
         }
         let (sender, answer) = AnswerSender::new();
         if let Some(primary) = elsewhere {

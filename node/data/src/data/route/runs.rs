@@ -36,7 +36,7 @@ pub(crate) const RUN_BYTES_MAX: u64 = 1 << 20;
 /// Number of pending writes from which on a collection counts as busy.
 const BUSY_WRITES: usize = 4;
 /// Number of waiting writes from which on a run counts as long.
-const LONG_RUN_WRITES: u64 = 64;
+const LONG_RUN_WRITES: u64 = 48;
 /// Parts of the table of runs, each under a lock of its own.
 const SHARDS: usize = 16;
 
@@ -94,7 +94,8 @@ impl Receiver {
 
 /// A write of one key, or a transaction on that key alone.
 struct Write {
-    operation: Operation,
+    /// Shared, so that a client's thread can keep it without a copy, and frees it itself.
+    operation: Arc<Operation>,
     sender: AnswerSender,
     /// Time after which the write is refused if it was not sent.
     deadline: Instant,
@@ -107,11 +108,9 @@ struct Write {
 }
 
 impl Write {
-    /// Returns whether it can be in one run with `writes` earlier ones that have `bytes`.
-    fn joins(&self, writes: usize, bytes: u64) -> bool {
-        !self.alone
-            && writes + self.count() <= RUN_WRITES_MAX
-            && bytes + bytes_of(&self.operation) <= RUN_BYTES_MAX
+    /// Returns whether it can be in one run that has room for so many writes, and has `bytes`.
+    fn joins(&self, room: usize, bytes: u64) -> bool {
+        !self.alone && self.count() <= room && bytes + bytes_of(&self.operation) <= RUN_BYTES_MAX
     }
 
     /// Returns its steps if it is a transaction.
@@ -129,7 +128,6 @@ impl Write {
 }
 
 /// An operation that waits for the end of a run.
-#[expect(clippy::large_enum_variant, reason = "nearly all are writes, and a box for each would cost more")]
 enum Queued {
     /// A write of the next run.
     Write(Write),
@@ -150,13 +148,28 @@ struct Queue {
     offer: Option<Arc<()>>,
 }
 
+fn long_run() -> usize {
+    sized(LONG_RUN_WRITES, 1) as usize
+}
+
 impl Queue {
     /// Returns whether the next run has enough writes that waiting for more would save few pages.
     fn is_long(&self) -> bool {
-        let long = sized(LONG_RUN_WRITES, 1) as usize;
+        self.writes_among(long_run()) >= long_run()
+    }
+
+    /// Returns the most writes of a run on its primary's node. Two halves keep both the disk and the
+    /// processor busy, whereas a single run would use them in turns.
+    fn overlapping_size(&self) -> usize {
+        let half = self.writes_among(2 * RUN_WRITES_MAX) / 2;
+        if half >= long_run() { half.min(RUN_WRITES_MAX) } else { RUN_WRITES_MAX }
+    }
+
+    /// Counts the writes of so many first operations.
+    fn writes_among(&self, first: usize) -> usize {
         let count =
             |queued: &Queued| if let Queued::Write(write) = queued { Some(write.count()) } else { None };
-        self.waiting.iter().take(long).map_while(count).sum::<usize>() >= long
+        self.waiting.iter().take(first).map_while(count).sum()
     }
 }
 
@@ -202,14 +215,16 @@ impl Runs {
 
     /// Removes the writes of the next run from the queue of a key whose run has ended, and, apart from them,
     /// writes whose deadline has passed. If no write is left, the key has no run.
-    fn take_next(&self, key: &Bytes) -> (Vec<Write>, Vec<Write>) {
+    fn take_next(&self, key: &Bytes, is_primary: bool) -> (Vec<Write>, Vec<Write>) {
         let (now, (mut runs, key)) = (Instant::now(), self.lock(key));
         let (mut next, mut late, mut steps, mut bytes) = (Vec::new(), Vec::new(), 0, 0);
-        let Some(Queue { waiting: queue, .. }) = runs.get_mut(&key) else { return (next, late) };
+        let Some(queue) = runs.get_mut(&key) else { return (next, late) };
+        let (size, queue) =
+            (if is_primary { queue.overlapping_size() } else { RUN_WRITES_MAX }, &mut queue.waiting);
         while let Some(queued) = queue.pop_front() {
             match queued {
                 Queued::Write(write) if write.deadline <= now => late.push(write),
-                Queued::Write(write) if next.is_empty() || write.joins(steps, bytes) => {
+                Queued::Write(write) if next.is_empty() || write.joins(size.saturating_sub(steps), bytes) => {
                     steps += write.count();
                     bytes += if write.alone { RUN_BYTES_MAX } else { bytes_of(&write.operation) };
                     next.push(write);
@@ -342,7 +357,7 @@ impl Router {
     }
 
     /// Starts a write of one key in its present or next run.
-    pub(super) fn submit_in_run(self: &Arc<Self>, operation: Operation) -> Ticket {
+    pub(super) fn submit_in_run(self: &Arc<Self>, operation: Arc<Operation>) -> Ticket {
         let Some(waiting) = self.begin_waiting(&operation) else {
             return Ticket::Ready(Err(full()));
         };
@@ -357,9 +372,10 @@ impl Router {
                 queue.waiting.push_back(Queued::Write(write));
                 if queue.offer.is_some() && queue.is_long() {
                     queue.offer = None;
-                    let key = entry.key().1.clone();
+                    let (router, key) = (Arc::clone(self), entry.key().1.clone());
                     drop(queues);
-                    self.start_next_run(&key);
+                    // The thread that evaluates the run copies its steps, too.
+                    self.shared.host.spawn(async move { router.start_next_run(&key) });
                 }
             }
             Entry::Vacant(place) => {
@@ -379,7 +395,8 @@ impl Router {
     }
 
     fn start_next_run(self: &Arc<Self>, key: &Bytes) {
-        let (next, late) = self.runs.take_next(key);
+        let primary = self.shared.view.load().primaries[usize::from(partition_of(key))];
+        let (next, late) = self.runs.take_next(key, primary == Some(self.shared.node));
         refuse(late, &waited(self.shared.live.request_timeout_ms()));
         if !next.is_empty() {
             self.start_run(next);
@@ -393,7 +410,7 @@ impl Router {
             self.repeats_writes.load(Ordering::Relaxed) && write.steps().is_none() && !write.is_retry
         };
         let (operation, is_joined) = match &writes[..] {
-            [write] if !needs_receipt(write) => (write.operation.clone(), false),
+            [write] if !needs_receipt(write) => (Operation::clone(&write.operation), false),
             _ => (as_one(&writes), true),
         };
         let run =
@@ -409,7 +426,7 @@ impl Router {
             return None;
         }
         if only_step(operation).is_some() {
-            return Some(self.submit_in_run(operation.clone()));
+            return Some(self.submit_in_run(operation.clone().into()));
         }
         let Some(waiting) = self.begin_waiting(operation) else {
             return Some(Ticket::Ready(Err(full())));
@@ -437,11 +454,11 @@ fn refuse(writes: Vec<Write>, failure: &Failure) {
 /// Returns writes of one key as one operation.
 fn as_one(writes: &[Write]) -> Operation {
     let key = writes.first().map(|write| write.operation.key.clone()).unwrap_or_default();
-    let mut steps = Vec::with_capacity(writes.len());
+    let mut steps = Vec::with_capacity(writes.iter().map(Write::count).sum());
     for write in writes {
         match write.steps() {
             Some(own) => steps.extend_from_slice(own),
-            None => steps.push(Step::One(write.operation.clone())),
+            None => steps.push(Step::One(Operation::clone(&write.operation))),
         }
     }
     Operation { key, action: Action::Transaction(Transaction { watched: Vec::new(), steps }) }

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 
 use super::state::ServerState;
 use crate::data::{Abort, Body, Done, Output, Part, Reading, Together, Work};
-use crate::exchange::Ticket;
+
 use crate::kv::{
     Action, ActionError, Answer, At, Entry, Failure, Operation, Outcome, Step, Transaction, evaluate, is_head,
 };
@@ -82,6 +82,40 @@ impl Item {
             }
             Self::Operation(operation, ..) => parts.push(Part::Step(Step::One(operation.clone()))),
             Self::Script(body, _) => parts.push(Part::Body(Arc::clone(body))),
+        }
+    }
+
+    fn uses_only(&self, key: &Bytes) -> bool {
+        match self {
+            Self::Operation(Operation { action: Action::Transaction(transaction), .. }, ..) => {
+                transaction.steps.iter().all(|step| operation_of(step).is_some() && *step.few_keys() == [key])
+            }
+            Self::Operation(operation, ..) => {
+                operation.key == key && !matches!(operation.action, Action::Call(_))
+            }
+            Self::Script(..) => false,
+        }
+    }
+
+    /// Moves its steps out. A transaction keeps as many empty ones.
+    fn lend_steps(&mut self, steps: &mut Vec<Step>) {
+        match self {
+            Self::Operation(Operation { action: Action::Transaction(transaction), .. }, ..) => {
+                let lend = |step| std::mem::replace(step, Step::SetAllIfAbsent(Vec::new()));
+                steps.extend(transaction.steps.iter_mut().map(lend));
+            }
+            Self::Operation(operation, ..) => steps.push(Step::One(operation.clone())),
+            Self::Script(..) => {}
+        }
+    }
+
+    fn take_back_steps(&mut self, steps: &mut impl Iterator<Item = Step>) {
+        match self {
+            Self::Operation(Operation { action: Action::Transaction(transaction), .. }, ..) => {
+                transaction.steps = steps.take(transaction.steps.len()).collect()
+            }
+            Self::Operation(..) => drop(steps.next()),
+            Self::Script(..) => {}
         }
     }
 
@@ -207,8 +241,14 @@ impl Running {
             let writes = self.items.iter().take(count).any(Item::writes);
             let takes_tail = self.tail.is_some() && count == self.items.len() && size > count;
             let is_alone = count == 1 && !takes_tail;
-            let result =
-                if is_alone { self.alone().await } else { self.together(&mut count, takes_tail).await };
+            // Boxed, so that the task of a slice is small.
+            let result = if is_alone {
+                Box::pin(self.alone()).await
+            } else if let Some(key) = self.only_written_key(count) {
+                self.in_run(key, count).await
+            } else {
+                Box::pin(self.together(&mut count, takes_tail)).await
+            };
             size = size.saturating_mul(2);
             match result {
                 Ok(()) => {}
@@ -309,7 +349,7 @@ impl Running {
                 tail.taken = tail.items.len();
             }));
         }
-        let done = execute(&self.server, work).await;
+        let done = self.server.driver.execute(work).await.and_then(|done| done.ok_or_else(impossible));
         *count += self.tail.as_ref().map_or(0, |tail| std::mem::take(&mut tail.lock().taken));
         self.has_more();
         let Done { outcomes, bodies, .. } = done.inspect_err(|abort| {
@@ -317,6 +357,39 @@ impl Running {
                 drop(sender.send(Err(abort.clone())));
             }
         })?;
+        self.answer(outcomes, bodies);
+        Ok(())
+    }
+
+    /// Returns the key of the first `count` commands, if they write it and use no other.
+    fn only_written_key(&self, count: usize) -> Option<Bytes> {
+        let Item::Operation(Operation { key, .. }, ..) = self.items.front()? else { return None };
+        let mut items = self.items.iter().take(count);
+        (items.clone().all(|item| item.uses_only(key)) && items.any(Item::writes)).then(|| key.clone())
+    }
+
+    /// Executes such commands. They share a record with those of other connections.
+    async fn in_run(&mut self, key: Bytes, count: usize) -> Result<(), Abort> {
+        let mut steps = Vec::with_capacity(count);
+        self.items.iter_mut().take(count).for_each(|item| item.lend_steps(&mut steps));
+        let lent = Arc::new(Operation {
+            key,
+            action: Action::Transaction(Transaction { watched: Vec::new(), steps }),
+        });
+        let answer = self.server.driver.submit_in_run(Arc::clone(&lent)).wait().await;
+        if let Ok(Outcome::Transaction(Some(outcomes))) = answer {
+            self.answer(outcomes, Vec::new());
+            return Ok(());
+        }
+        if let Action::Transaction(transaction) = Arc::unwrap_or_clone(lent).action {
+            let mut steps = transaction.steps.into_iter();
+            self.items.iter_mut().take(count).for_each(|item| item.take_back_steps(&mut steps));
+        }
+        Err(answer.err().map_or_else(impossible, Abort::Failed))
+    }
+
+    /// Answers the commands that these results belong to.
+    fn answer(&mut self, outcomes: Vec<Result<Outcome, ActionError>>, bodies: Vec<Output>) {
         let (mut outcomes, mut bodies) = (outcomes.into_iter(), bodies.into_iter());
         while outcomes.len() + bodies.len() > 0
             && let Some(item) = self.items.pop_front()
@@ -332,7 +405,6 @@ impl Running {
                 Item::Script(_, sender) => drop(bodies.next().map(|ran| sender.send(Ok(ran)))),
             }
         }
-        Ok(())
     }
 
     /// Executes the first `count` commands at one moment and without locks, if they are plain reads. Returns
@@ -388,32 +460,4 @@ fn impossible() -> Abort {
 pub(super) async fn run_body(server: &ServerState, body: Arc<dyn Body>) -> Result<Output, Abort> {
     let done = server.driver.execute(Work::of(vec![Part::Body(body)])).await?;
     done.and_then(|mut done| done.bodies.pop()).ok_or_else(impossible)
-}
-
-/// Executes parts in the cheapest way that keeps their order.
-async fn execute(server: &ServerState, mut work: Work) -> Result<Done, Abort> {
-    let Some(ticket) = start_in_run(server, &mut work.parts) else {
-        return server.driver.execute(work).await?.ok_or_else(impossible);
-    };
-    let Outcome::Transaction(Some(outcomes)) = ticket.wait().await? else { return Err(impossible()) };
-    let mut done = Done::default();
-    done.outcomes = outcomes;
-    Ok(done)
-}
-
-/// Starts parts that write one key and use no other. They share a record with those of other connections.
-fn start_in_run(server: &ServerState, parts: &mut Vec<Part>) -> Option<Ticket> {
-    let Part::Step(Step::One(Operation { key, .. })) = parts.first()? else { return None };
-    let is_of_key =
-        |part: &Part| matches!(part, Part::Step(step @ Step::One(_)) if *step.few_keys() == [key]);
-    if !parts.iter().all(is_of_key)
-        || !parts.iter().any(|part| matches!(part, Part::Step(step) if step.writes()))
-    {
-        return None;
-    }
-    let key = key.clone();
-    let steps =
-        parts.drain(..).filter_map(|part| if let Part::Step(step) = part { Some(step) } else { None });
-    let action = Action::Transaction(Transaction { watched: Vec::new(), steps: steps.collect() });
-    Some(server.driver.submit_in_run(Operation { key, action }))
 }

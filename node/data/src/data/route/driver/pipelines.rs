@@ -3,6 +3,7 @@
 //!
 //! Invariant: such a node publishes the writes of all partitions in the order of its log.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use caskade_engine::slots::partition_of;
@@ -102,10 +103,10 @@ impl Driver {
 
     /// Starts a transaction whose steps concern only the key of its operation, and whose caller uses no
     /// version. It shares its record with the other writes of that key on this node.
-    pub fn submit_in_run(&self, operation: Operation) -> Ticket {
+    pub fn submit_in_run(&self, operation: Arc<Operation>) -> Ticket {
         match &self.router {
             Some(router) => router.submit_in_run(operation),
-            None => self.store.submit(operation),
+            None => self.store.submit(Arc::unwrap_or_clone(operation)),
         }
     }
 }
