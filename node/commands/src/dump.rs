@@ -67,6 +67,20 @@ impl Size {
     }
 }
 
+/// Returns a lower bound of the bytes of a payload, without reading a page.
+fn fewest_bytes(collection: &Collection<'_>) -> u64 {
+    let (len, first) = (content::len(collection), &collection.trees[0]);
+    // A tree has two lengths for each item, and 7 bytes of a hash or 8 of a score. A payload saves up to 6
+    // bytes of each integer.
+    let (stored, saved) = match collection.kind() {
+        Type::List => (collection.bytes(), 8),
+        Type::Set | Type::SortedSet => (first.bytes(), 16),
+        Type::Hash if len == first.len() => (first.bytes(), 21),
+        Type::Hash | Type::Stream => (0, 0),
+    };
+    stored.saturating_sub(saved * len)
+}
+
 fn dump(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
     let key = arg(args, 1);
     let Some(entry) = view.get(key)? else { return Ok(Reply::Null) };
@@ -76,7 +90,10 @@ fn dump(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
     };
     let collection = view.open_or_create(key, kind)?;
     let len = content::len(&collection);
-    if len > ELEMENTS_MAX || collection.bytes() > RESTORED_BYTES_MAX {
+    if len > ELEMENTS_MAX
+        || collection.bytes() > RESTORED_BYTES_MAX
+        || fewest_bytes(&collection) > DUMPED_BYTES_MAX
+    {
         return Err(too_large());
     }
     view.announce(len + collection.bytes() / 32)?;

@@ -26,10 +26,16 @@ pub const OTHER_ELEMENTS: &str =
 /// No command has such a name, so clients cannot send these calls.
 const WHOLE: &str = "sort whole";
 const CANDIDATES: &str = "sort candidates";
+const FEWEST_KEYS: &str = "sort fewest keys";
 const VALUE: &str = "sort value";
 const STORE: &str = "sort store";
-pub(crate) const FUNCTIONS: [(&str, Function); 4] =
-    [(WHOLE, run_whole), (CANDIDATES, run_candidates), (VALUE, run_value), (STORE, run_store)];
+pub(crate) const FUNCTIONS: [(&str, Function); 5] = [
+    (FEWEST_KEYS, run_fewest_keys),
+    (WHOLE, run_whole),
+    (CANDIDATES, run_candidates),
+    (VALUE, run_value),
+    (STORE, run_store),
+];
 
 /// The arguments of a call before the words of its request: its name, whether it is of a script, and the
 /// numbers of the words and of the names without a key.
@@ -59,6 +65,12 @@ fn call_with(name: &'static str, request: &Request, is_of_script: bool, named: N
 /// Returns the call that replies the elements for which the patterns can be needed.
 pub fn candidates(request: &Request, is_of_script: bool) -> Call {
     call_with(CANDIDATES, request, is_of_script, Named::default())
+}
+
+/// Returns the call that replies a lower bound of the keys that the patterns name. It reads no page.
+#[doc(hidden)]
+pub fn fewest_keys(request: &Request) -> Call {
+    call_with(FEWEST_KEYS, request, false, Named::default())
 }
 
 /// Returns the call that does all of a SORT, given the keys of all lookups of its candidates.
@@ -137,6 +149,19 @@ fn in_own_order(request: &Request, collection: &Collection<'_>) -> Result<Vec<By
         elements.reverse();
     }
     Ok(elements)
+}
+
+fn run_fewest_keys(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
+    let words = args.get(HEADER_LEN..).unwrap_or_default();
+    let (request, key) =
+        (Request::read(words.to_vec(), Rights { stores: true, reads_any_key: true })?, arg(words, 0));
+    // The elements of a list may all be equal.
+    Ok(number(match view.get(key)?.and_then(|entry| Kind::of(entry.user_flags)) {
+        Some(kind @ (Kind::Set | Kind::SortedSet)) => {
+            request.candidate_count(content::len(&view.open_or_create(key, kind)?))
+        }
+        _ => 0,
+    }))
 }
 
 fn run_candidates(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {

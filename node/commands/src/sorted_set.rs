@@ -155,6 +155,7 @@ fn zscore(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
 
 fn zmscore(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
     let set = SortedSet::open(view, arg(args, 1))?;
+    set.index().map_preload(args.iter().skip(2))?;
     let scores = args.iter().skip(2).map(|member| Ok(set.score(member)?.map_or(Reply::Null, double::reply)));
     scores.collect::<Result<_, _>>().map(Reply::Array)
 }

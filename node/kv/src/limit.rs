@@ -43,7 +43,8 @@ pub fn check_not_refused(step: &Step, result: &Result<Outcome, ActionError>) -> 
             "would read, return or store too many elements"
         }
         Ok(Outcome::Reply(Reply::Error(text))) if text == TOO_LARGE_TO_DUMP => {
-            "has a collection that is too large for DUMP and RESTORE"
+            "has a collection that is too large for DUMP and RESTORE (move it with `caskctl export` and \
+             `caskctl import`)"
         }
         Err(ActionError::TooLong) if fits_redis(step) => "would make a string longer than max_value_bytes",
         _ => return Ok(()),

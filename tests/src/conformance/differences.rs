@@ -280,7 +280,7 @@ pub const DIFFERENCES: &[Difference] = &[
     },
     Difference {
         commands: &["SORT", "SORT_RO"],
-        what: "patterns may name keys of any slot; more than 65,536 such keys are read one by one, and in \
+        what: "patterns may name keys of any slot; more than 1,048,576 such keys are read one by one, and in \
                transactions and scripts they are rejected",
         why: "one transaction has a limited number of keys",
         fits: |exchange| {

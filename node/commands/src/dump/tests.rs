@@ -232,3 +232,20 @@ proptest! {
         prop_assert_eq!(store.show("XINFO STREAM l FULL COUNT 0"), store.show("XINFO STREAM k FULL COUNT 0"));
     }
 }
+
+#[test]
+fn no_payload_is_shorter_than_its_lower_bound() {
+    for (line, width) in ["rpush k #", "sadd k #", "zadd k inf #", "hset k # #"]
+        .into_iter()
+        .flat_map(|line| [11, 200, 20_000].map(|width| (line, width)))
+    {
+        let mut store = Store::default();
+        for number in i32::MIN..i32::MIN + 600 {
+            store.run(&line.replace('#', &format!("{number:0width$}")));
+        }
+        let (key, no_pages) = (Bytes::from("k"), BTreeMap::new());
+        let collection = Collection::open(&key, &store.entries[&key].clone().into(), &no_pages, 0).unwrap();
+        let (fewest, real) = (fewest_bytes(&collection), dump(&mut store, "k").len() as u64);
+        assert!((fewest..fewest + 600 * 24).contains(&real), "{line}, {width}: {fewest} and {real}");
+    }
+}

@@ -143,6 +143,16 @@ impl Request {
         start..u64::try_from(self.limit.1).map_or(len, |count| start.saturating_add(count).min(len))
     }
 
+    /// Returns for how many of so many elements the patterns are needed.
+    pub(super) fn candidate_count(&self, len: u64) -> u64 {
+        let window = self.window(len);
+        if matches!(self.by, Some(Pattern::Key(..))) && !self.keeps_order {
+            len
+        } else {
+            window.end - window.start
+        }
+    }
+
     /// Checks that the lookups and the result for these elements are within the limits of one command.
     pub(super) fn check_size(&self, elements: &[Bytes]) -> Result<(), Stop> {
         let (count, bytes) = (elements.len() as u64, elements.iter().map(Bytes::len).sum::<usize>() as u64);

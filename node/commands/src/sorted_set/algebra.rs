@@ -1,7 +1,7 @@
 //! Unions, intersections and differences of sorted sets and sets. The members of a set have the score 1.
 
 use bytes::Bytes;
-use caskade_kv::collection::{Collection, Kind};
+use caskade_kv::collection::{Collection, Kind, Tree};
 use caskade_kv::{Event, PAGES_READ_BYTES_MAX, Reply, Stop, View};
 use indexmap::IndexMap;
 
@@ -10,6 +10,7 @@ use super::members::{Scored, SortedSet, listed, sort};
 use crate::arguments::{arg, check_count, integer, is, number, syntax_error};
 use crate::counts::{SORT_WEIGHT, at_least};
 use crate::double;
+use crate::lookups::preloading;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Operation {
@@ -59,6 +60,13 @@ impl<'a> Input<'a> {
         match self {
             Self::Sorted(set) => Box::new(set.range(0..set.len())),
             Self::Plain(set) => Box::new(set.trees[0].map_iter().map(|item| Ok((item?.key, 1.0)))),
+        }
+    }
+
+    fn map(&self) -> &Tree<'a> {
+        match self {
+            Self::Sorted(set) => set.index(),
+            Self::Plain(set) => &set.trees[0],
         }
     }
 
@@ -203,7 +211,8 @@ fn filtered<'i>(
         let (member, own) = scored?;
         Ok(score(&member, or_zero(own * weight), others)?.map(|score| (member, score)))
     };
-    Box::new(first.members().map(judge).filter_map(Result::transpose))
+    let map = others.first().map(|(input, _)| input.map());
+    Box::new(preloading(first.members(), |(member, _)| member, map).map(judge).filter_map(Result::transpose))
 }
 
 fn intersection<'i>(inputs: &'i [Weighted<'_>], aggregate: fn(f64, f64) -> f64) -> Members<'i> {

@@ -85,6 +85,7 @@ pub(crate) fn add_all(
 ) -> Result<Reply, Stop> {
     let mut set = SortedSet::open(view, key)?;
     let (mut added, mut changed, mut last) = (0, 0, None);
+    set.preload_for_change(members.iter().map(|(member, score)| (*member, Some(*score))))?;
     for (member, given) in members {
         let present = set.score(member)?;
         last = options.score(present, *given)?;
@@ -120,6 +121,7 @@ pub(crate) fn store(
 
 pub(super) fn zrem(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
     let (mut set, mut removed) = (SortedSet::open(view, arg(args, 1))?, 0);
+    set.preload_for_change(args.iter().skip(2).map(|member| (member, None)))?;
     for member in args.iter().skip(2) {
         removed += u64::from(set.remove(member)?);
     }

@@ -177,6 +177,25 @@ impl<'a> SortedSet<'a> {
         score_of(&self.0, member)
     }
 
+    /// Returns the map from members to scores.
+    pub(crate) fn index(&self) -> &Tree<'a> {
+        &self.0.trees[INDEX]
+    }
+
+    /// Preloads the pages of members that will get these scores, or be removed.
+    pub(super) fn preload_for_change<'m>(
+        &self,
+        changes: impl ExactSizeIterator<Item = (&'m Bytes, Option<f64>)> + Clone,
+    ) -> Result<(), Stop> {
+        if changes.len() < 2 {
+            return Ok(());
+        }
+        self.index().map_preload(changes.clone().map(|(member, _)| member))?;
+        self.order().preload(changes.flat_map(|(member, new)| {
+            self.score(member).ok().flatten().into_iter().chain(new).map(|score| order_key(score, member))
+        }))
+    }
+
     /// Returns the number of the members before this place in the order.
     pub(crate) fn rank(&self, score: f64, member: &[u8]) -> Result<u64, Stop> {
         self.order().rank(&order_key(score, member))
@@ -196,6 +215,7 @@ impl<'a> SortedSet<'a> {
         let mut sorted = ranks.to_vec();
         sorted.sort_unstable();
         sorted.dedup();
+        self.order().preload_ranks(&sorted)?;
         let (mut items, mut next, mut members) = (self.order().iter(), 0, Vec::with_capacity(sorted.len()));
         for rank in &sorted {
             members.extend(items.nth((rank - next) as usize).map(scored).transpose()?);

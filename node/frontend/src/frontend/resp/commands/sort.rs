@@ -87,6 +87,15 @@ fn reply_of(answer: Answer) -> Result<kv::Reply, Refusal> {
     }
 }
 
+fn check_named(keys: usize) -> Result<(), Failure> {
+    if keys > KEYS_MAX {
+        return Err(beyond_limit(&format!(
+            "the patterns of SORT name more than {KEYS_MAX} keys, which works only outside MULTI and scripts"
+        )));
+    }
+    Ok(())
+}
+
 fn text_of(reply: kv::Reply) -> Option<Bytes> {
     if let kv::Reply::Bulk(text) = reply { Some(text) } else { None }
 }
@@ -116,9 +125,7 @@ impl Sorting {
         for some in elements.chunks(IN_FLIGHT_MAX) {
             let lookups = self.request.weights(some).into_iter().chain(self.request.gets(some));
             names.extend(lookups.map(|lookup| lookup.name));
-            if names.len() > KEYS_MAX {
-                return Err(beyond_limit(&format!("the patterns of SORT name more than {KEYS_MAX} keys")));
-            }
+            check_named(names.len())?;
         }
         let mut named = Named::default();
         for name in names {
@@ -137,6 +144,11 @@ impl Sorting {
     /// Returns the command as a part of a transaction.
     fn atomic(self: Arc<Self>, is_of_script: bool) -> impl Compute {
         move |workspace, to, tally| {
+            if let kv::Reply::Integer(keys) =
+                reply_of(workspace.execute(sort::fewest_keys(&self.request).into()))?
+            {
+                check_named(keys as usize).inspect_err(|it| workspace.abort(it.clone().into()))?;
+            }
             let candidates = workspace.execute(sort::candidates(&self.request, is_of_script).into());
             let named =
                 self.named(&elements_of(candidates)?).inspect_err(|it| workspace.abort(it.clone().into()))?;
