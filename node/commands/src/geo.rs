@@ -127,6 +127,7 @@ fn geodist(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
 /// Returns one reply for the position of each member among the arguments.
 fn for_each(args: &[Bytes], view: &View<'_>, reply: fn(Option<Position>) -> Reply) -> Result<Reply, Stop> {
     let set = SortedSet::open(view, arg(args, 1))?;
+    set.index().map_preload(args.iter().skip(2))?;
     let replies = args.iter().skip(2).map(|member| position_of(&set, member).map(reply));
     replies.collect::<Result<_, _>>().map(Reply::Array)
 }

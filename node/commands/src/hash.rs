@@ -150,6 +150,7 @@ fn pair(item: Item) -> (Reply, Reply) {
 fn write(args: &[Bytes], view: &mut View<'_>, command: &str) -> Result<u64, Stop> {
     let (pairs, []) = args.get(2..).unwrap_or_default().as_chunks() else { return Err(wrong_arity(command)) };
     let (mut hash, mut added) = (open_or_create(view, arg(args, 1))?, 0);
+    fields::preload_for_change(&hash, pairs.iter().map(|[name, _]| name))?;
     for [name, value] in pairs {
         added += u64::from(fields::put(&mut hash, name, value)?);
         fields::persist(&mut hash, name)?;
@@ -199,6 +200,7 @@ fn hincrbyfloat(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
 
 fn hdel(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
     let (mut hash, mut removed) = (open_or_create(view, arg(args, 1))?, 0);
+    fields::preload_for_change(&hash, args.iter().skip(2))?;
     for name in args.iter().skip(2) {
         removed += u64::from(fields::remove(&mut hash, name)?.is_some());
     }
@@ -215,6 +217,7 @@ fn read(args: &[Bytes], view: &mut View<'_>) -> Result<Option<Bytes>, Stop> {
 
 fn hmget(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
     let (hash, now_ms) = (open_or_create(view, arg(args, 1))?, view.now_ms());
+    fields::preload(&hash, args.iter().skip(2))?;
     let replies = args.iter().skip(2).map(|name| field(&hash, name, now_ms).map(value_reply));
     replies.collect::<Result<_, _>>().map(Reply::Array)
 }

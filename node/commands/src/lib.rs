@@ -21,7 +21,10 @@ mod hash;
 pub mod hyperloglog;
 pub mod keys;
 mod list;
+mod lookups;
 mod pick;
+#[cfg(test)]
+mod read_tests;
 pub mod scan;
 #[cfg(test)]
 mod series_tests;

@@ -53,6 +53,7 @@ pub(crate) fn random_items(view: &mut View<'_>, map: &Tree<'_>, count: i64) -> R
         let all: Vec<Item> = map.map_iter().collect::<Result<_, _>>()?;
         return Ok(at_ranks(&all, &ranks));
     }
+    map.preload_ranks(&ranks)?;
     ranks.into_iter().map(|rank| map.map_at(rank)?.ok_or(Stop::Damaged)).collect()
 }
 

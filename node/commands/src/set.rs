@@ -132,6 +132,7 @@ fn has(set: &Collection<'_>, member: &[u8]) -> Result<bool, Stop> {
 
 fn sadd(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
     let (mut set, mut added) = (view.open_or_create(arg(args, 1), Kind::Set)?, 0);
+    set.trees[0].map_preload(args.iter().skip(2))?;
     for member in args.iter().skip(2) {
         added += u64::from(insert(&mut set, member)?);
     }
@@ -143,6 +144,7 @@ fn sadd(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
 
 fn srem(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
     let (mut set, mut removed) = (view.open_or_create(arg(args, 1), Kind::Set)?, 0);
+    set.trees[0].map_preload(args.iter().skip(2))?;
     for member in args.iter().skip(2) {
         removed += u64::from(set.trees[0].map_remove(member)?.is_some());
     }
@@ -208,6 +210,7 @@ fn sismember(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
 
 fn smismember(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
     let set = view.open_or_create(arg(args, 1), Kind::Set)?;
+    set.trees[0].map_preload(args.iter().skip(2))?;
     let replies = args.iter().skip(2).map(|member| Ok(number(has(&set, member)?.into())));
     replies.collect::<Result<_, _>>().map(Reply::Array)
 }

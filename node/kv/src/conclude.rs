@@ -10,7 +10,7 @@ use indexmap::IndexMap;
 
 use crate::budget::Budget;
 use crate::collection::{self, Head, Pointer, Source, Writes};
-use crate::draft::{Draft, Key};
+use crate::draft::{Draft, Expected, Key};
 use crate::limit::{check_not_refused, shrunk};
 use crate::staging::Originals;
 use crate::view::series::{Evaluated, SERIES_CALL_BYTES_MAX, SERIES_CALLS_MAX};
@@ -190,12 +190,34 @@ struct PagesOfRun<'r, R, E> {
     keys: &'r IndexMap<Bytes, Key>,
     originals: Option<&'r Originals>,
     budget: &'r Budget,
+    expected: Option<&'r Expected>,
     read: RefCell<&'r mut R>,
     /// The error of `read`, which a [`Stop`] cannot carry.
     failure: RefCell<Option<E>>,
 }
 
+impl<R, E> PagesOfRun<'_, R, E> {
+    /// Returns the stored page for an unwritten page of a large copy.
+    fn original(&self, key: &[u8]) -> Option<Bytes> {
+        let originals = self.originals.filter(|originals| !originals.is_empty())?;
+        let (id, number) = tree_of(key)?;
+        let (owner, id) = originals.get(&(partition_of(key), id))?;
+        Some(page_key(partition_of(owner), *id, number?).into())
+    }
+}
+
 impl<E, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Source for PagesOfRun<'_, R, E> {
+    fn reads_batches(&self) -> bool {
+        self.expected.is_some()
+    }
+
+    fn expect(&self, pages: Vec<Bytes>) {
+        if let Some(expected) = self.expected {
+            let stored = pages.into_iter().filter(|key| !self.keys.contains_key(key));
+            expected.set(stored.map(|key| self.original(&key).unwrap_or(key)).collect());
+        }
+    }
+
     fn spend(&self, cost: u64) -> Result<(), Stop> {
         self.budget.spend(cost)
     }
@@ -204,11 +226,7 @@ impl<E, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Source for PagesOfRun<'_, 
         if let Some(state) = self.keys.get(key) {
             return Ok(state.entry.as_ref().map(|entry| entry.value.clone()));
         }
-        let original = self.originals.filter(|originals| !originals.is_empty()).and_then(|originals| {
-            let (id, number) = tree_of(key)?;
-            let (owner, id) = originals.get(&(partition_of(key), id))?;
-            Some(Bytes::from(page_key(partition_of(owner), *id, number?)))
-        });
+        let original = self.original(key);
         let entry = self.read.borrow_mut()(original.as_ref().unwrap_or(key)).map_err(|failure| {
             self.failure.replace(Some(failure));
             Stop::Missing(key.clone())
@@ -382,8 +400,15 @@ impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<'_, R> 
         function: impl FnOnce(&dyn Source, &mut TreeIds) -> Result<T, Stop>,
     ) -> Result<Result<T, Stop>, E> {
         let (read, failure) = (RefCell::new(&mut self.read), RefCell::new(None));
-        let Draft { keys, originals, budget, ids, .. } = &mut *self.draft;
-        let pages = PagesOfRun { keys, originals: originals.as_ref(), budget, read, failure };
+        let Draft { keys, originals, budget, ids, expected, .. } = &mut *self.draft;
+        let pages = PagesOfRun {
+            keys,
+            originals: originals.as_ref(),
+            budget,
+            expected: expected.as_ref(),
+            read,
+            failure,
+        };
         let result = function(&pages, ids);
         match (pages.failure.into_inner(), result) {
             (Some(failure), _) => Err(failure),

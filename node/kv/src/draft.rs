@@ -3,6 +3,8 @@
 //! Invariants: each written record is listed once, in the order of the first writes. A savepoint keeps one
 //! former state of each record, however often the steps after it write that record.
 
+use std::sync::{Arc, Mutex, PoisonError};
+
 use bytes::Bytes;
 use caskade_engine::spaces::is_internal;
 use indexmap::IndexMap;
@@ -41,6 +43,22 @@ struct Savepoint {
     former: Vec<(Bytes, Key)>,
 }
 
+/// The pages of one tree that an evaluation is about to read. It shares them with the reader of its pages.
+#[derive(Clone, Debug, Default)]
+pub struct Expected(Arc<Mutex<Vec<Bytes>>>);
+
+impl Expected {
+    pub(super) fn set(&self, pages: Vec<Bytes>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = pages;
+    }
+
+    /// Takes the keys of those that follow this page; none if it is not expected.
+    pub fn take_after(&self, page: &Bytes) -> Vec<Bytes> {
+        let mut pages = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        pages.iter().position(|key| key == page).map_or_else(Vec::new, |at| pages.split_off(at + 1))
+    }
+}
+
 /// The uncommitted effects of a transaction, to which [`Draft::step`] adds one step at a time.
 #[derive(Debug)]
 pub struct Draft {
@@ -54,6 +72,8 @@ pub struct Draft {
     pub divides_strings: bool,
     /// The large copies so far, whose pages the caller has to stage. `None`: it cannot, so they are refused.
     pub originals: Option<Originals>,
+    /// Set if the caller reads many pages together faster than one by one.
+    pub expected: Option<Expected>,
     pub(super) ids: TreeIds,
     written: Vec<Bytes>,
     changes: u64,
@@ -73,6 +93,7 @@ impl Draft {
             budget: Budget { spent: 0.into(), limit: u64::MAX },
             divides_strings: false,
             originals: None,
+            expected: None,
             ids: TreeIds::new(origin),
             written: Vec::new(),
             changes: 0,

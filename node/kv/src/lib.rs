@@ -55,7 +55,7 @@ pub use caskade_engine::Flaw;
 pub use collection::string::REDIS_STRING_BYTES;
 pub use conclude::{Concluded, check_created, conclude, conclude_as, conclude_with};
 #[doc(hidden)]
-pub use draft::Draft;
+pub use draft::{Draft, Expected};
 pub use effects::At;
 pub use evaluate::evaluate;
 #[doc(hidden)]

@@ -18,6 +18,7 @@ mod map;
 mod node;
 mod outline;
 mod pages;
+mod preload;
 mod root;
 #[cfg(test)]
 mod tests;

@@ -71,6 +71,14 @@ impl<'a> Overlay<'a> {
 }
 
 impl Source for Overlay<'_> {
+    fn reads_batches(&self) -> bool {
+        self.below.reads_batches()
+    }
+
+    fn expect(&self, pages: Vec<Bytes>) {
+        self.below.expect(pages);
+    }
+
     fn spend(&self, cost: u64) -> Result<(), Stop> {
         self.below.spend(cost)
     }

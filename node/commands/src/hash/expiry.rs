@@ -34,6 +34,7 @@ fn for_each(
     mut step: impl FnMut(&mut Collection<'_>, &Bytes) -> Result<(Reply, Option<Event>), Stop>,
 ) -> Result<Reply, Stop> {
     let (mut replies, mut event) = (Vec::with_capacity(names.len()), None);
+    fields::preload_for_change(&hash, names.iter())?;
     for name in names {
         let (reply, of_field) = step(&mut hash, name)?;
         replies.push(reply);
@@ -111,6 +112,7 @@ pub(super) fn hsetex(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop>
     let now_ms = view.now_ms();
     let options = Options::read(args, true, now_ms)?;
     let (mut hash, (pairs, _)) = (fields::open_or_create(view, arg(args, 1))?, options.fields.as_chunks());
+    fields::preload_for_change(&hash, pairs.iter().map(|[name, _]| name))?;
     if let Some(present) = options.present {
         for [name, _] in pairs {
             if fields::get(&hash, name)?.is_some() != present {

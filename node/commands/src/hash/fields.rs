@@ -63,6 +63,25 @@ fn is_dead(hash: &Collection<'_>, name: &[u8]) -> Result<bool, Stop> {
     Ok(hash.numbers[DEAD] > 0 && deadline(hash, name)?.is_some_and(|at_ms| is_past(hash, at_ms, 0)))
 }
 
+/// Preloads the pages of these fields.
+pub(super) fn preload<'n>(
+    hash: &Collection<'_>,
+    names: impl Iterator<Item = &'n Bytes> + Clone,
+) -> Result<(), Stop> {
+    hash.trees[VALUES].map_preload(names.clone())?;
+    hash.trees[DEADLINES].map_preload(names)
+}
+
+/// Does the same for a command that may change their deadlines.
+pub(super) fn preload_for_change<'n>(
+    hash: &Collection<'_>,
+    names: impl Iterator<Item = &'n Bytes> + Clone,
+) -> Result<(), Stop> {
+    preload(hash, names.clone())?;
+    hash.trees[BY_DEADLINE]
+        .preload(names.filter_map(|name| Some(index_key(deadline(hash, name).ok()??, name))))
+}
+
 /// Returns the value of a live field.
 pub(super) fn get(hash: &Collection<'_>, name: &[u8]) -> Result<Option<Bytes>, Stop> {
     if is_dead(hash, name)? { Ok(None) } else { hash.trees[VALUES].map_get(name) }

@@ -8,6 +8,7 @@ use indexmap::IndexSet;
 use super::{bulks, has, members, ordered};
 use crate::arguments::{arg, check_count, is, number, syntax_error};
 use crate::counts::{NO_KEYS, at_least, check_bytes, check_whole};
+use crate::lookups::preloading;
 
 /// A way to combine sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +37,8 @@ fn select<'c>(
         }
         Ok(Some(member))
     };
-    members(set).filter_map(move |member| member.and_then(keep).transpose())
+    preloading(members(set), |member| member, others.first().map(|other| &other.trees[0]))
+        .filter_map(move |member| member.and_then(keep).transpose())
 }
 
 /// Puts the smallest set first. Only its members are candidates for an intersection.

@@ -20,6 +20,20 @@ pub(super) enum Place<'k> {
     Key(&'k [u8]),
 }
 
+impl Place<'_> {
+    /// Returns the index of the child that has it, and the place within that child.
+    #[inline]
+    pub(super) fn below(self, inner: &Inner) -> (usize, Self) {
+        match self {
+            Self::Key(key) => (inner.child_for(key), self),
+            Self::Rank(rank) => {
+                let (index, rank) = inner.child_at(rank);
+                (index, Self::Rank(rank))
+            }
+        }
+    }
+}
+
 /// Changes a leaf, given the result of a search in it. Returns where it has added an item, if it did.
 type Change<'c> = dyn FnMut(&mut Leaf, Result<usize, usize>) -> Option<usize> + 'c;
 
@@ -87,13 +101,7 @@ impl Edit<'_, '_> {
                 });
             }
         };
-        let (index, place) = match place {
-            Place::Key(key) => (inner.child_for(key), place),
-            Place::Rank(rank) => {
-                let (index, rank) = inner.child_at(rank);
-                (index, Place::Rank(rank))
-            }
-        };
+        let (index, place) = place.below(inner);
         let ends = (is_first && index == 0, is_last && index + 1 == inner.slots.len());
         let growth = self.descend(self.pages.child_mut(inner, index)?, place, ends, change)?;
         self.recount(inner, index, growth)?;

@@ -27,8 +27,12 @@ fn hash_in(key: &[u8]) -> u64 {
     key.iter().take(HASH_LEN).fold(0, |hash, byte| hash << 8 | u64::from(*byte))
 }
 
-fn hashed(name: &[u8]) -> SmallVec<[u8; 64]> {
-    let mut key = SmallVec::from_slice(&hash_bytes(xxh3_64(name) & CURSOR_MAX));
+fn hash_of(name: &[u8]) -> u64 {
+    xxh3_64(name) & CURSOR_MAX
+}
+
+pub(super) fn hashed(name: &[u8]) -> SmallVec<[u8; 64]> {
+    let mut key = SmallVec::from_slice(&hash_bytes(hash_of(name)));
     key.extend_from_slice(name);
     key
 }
@@ -96,7 +100,7 @@ impl Tree<'_> {
     }
 
     fn fill_hashed(&mut self, items: &[(Bytes, impl AsRef<[u8]>)]) -> Result<(), Stop> {
-        let mut sorted = Vec::from_iter(items.iter().map(|item| (xxh3_64(&item.0) & CURSOR_MAX, item)));
+        let mut sorted = Vec::from_iter(items.iter().map(|item| (hash_of(&item.0), item)));
         sorted.sort_unstable_by_key(|(hash, item)| (*hash, &item.0));
         self.is_hashed = true;
         self.fill(sorted.into_iter().map(|(_, (name, value))| (hashed(name), value)))
@@ -111,10 +115,11 @@ impl Tree<'_> {
         Ok(removed.transpose()?.flatten().map(|item| item.value))
     }
 
-    /// Removes names in the order of their pages, so that a reader on another node can fetch ahead.
+    /// Removes names in the order of their pages, which spares cache misses.
     #[doc(hidden)]
     pub fn map_remove_all(&mut self, mut names: Vec<Bytes>) -> Result<(), Stop> {
-        names.sort_by_cached_key(|name| xxh3_64(name) & CURSOR_MAX);
+        names.sort_by_cached_key(|name| hash_of(name));
+        self.map_preload(&names)?;
         names.iter().try_for_each(|name| self.map_remove(name).map(drop))
     }
 

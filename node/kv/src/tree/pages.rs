@@ -26,6 +26,16 @@ pub trait Source {
     fn spend(&self, _cost: u64) -> Result<(), Stop> {
         Ok(())
     }
+
+    /// Returns whether it reads many pages together faster than one by one.
+    #[doc(hidden)]
+    fn reads_batches(&self) -> bool {
+        false
+    }
+
+    /// Notes the keys of the pages that will be read next.
+    #[doc(hidden)]
+    fn expect(&self, _pages: Vec<Bytes>) {}
 }
 
 impl Source for BTreeMap<Bytes, Bytes> {

@@ -23,7 +23,7 @@ use crate::data::execute::{Executed, Readable};
 use crate::exchange;
 use crate::id::Partition;
 use crate::kv::collection::{Head, pages_near};
-use crate::kv::{Action, At, Draft, Failure, Operation, PageRequest, SHORT_COST_MAX};
+use crate::kv::{Action, At, Draft, Expected, Failure, Operation, PageRequest, SHORT_COST_MAX};
 use crate::mutation::{Mutation, planted};
 use crate::partition::{READ_BYTES_MAX, entry};
 
@@ -167,10 +167,13 @@ impl Router {
         {
             self.load_near(&operation.key, page, *bytes_max, loaded);
         }
+        let expected = Expected::default();
         let mut read = |key: &Bytes| {
             self.at_hand(key, loaded)
                 .unwrap_or_else(|| {
-                    engine.load(fits(key).then_some(&key[..]), loaded);
+                    let batch = expected.take_after(key);
+                    let cold = std::iter::once(key).chain(batch.iter().filter(|page| engine.is_cold(page)));
+                    engine.load(cold.map(|key| &key[..]).filter(|key| fits(key)), loaded);
                     engine.read_loaded(key, loaded)
                 })
                 .and_then(entry)
@@ -182,6 +185,7 @@ impl Router {
                     (self.shared.time.now_ms(), self.shared.limits.value_bytes_max);
                 let mut draft =
                     Draft::new(0, self.shared.functions(), At { now_ms, version: 0, value_bytes_max });
+                draft.expected = Some(expected.clone());
                 let transaction = as_transaction(operation.clone());
                 if self.shared.state().uses_protocol_3() {
                     draft.set_budget(SHORT_COST_MAX);

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caskade_engine::spaces::{Space, space_of};
+use caskade_engine::spaces::{Space, space_of, tree_of};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 use indexmap::IndexMap;
@@ -21,8 +21,8 @@ use tokio::time::Instant;
 
 use super::pages::{Pages, Wanted};
 use super::store::{Driver, PageList};
-use crate::exchange::abandoned;
-use crate::kv::{Action, Entry, Failure, Operation, Outcome, beyond_limit};
+use crate::exchange::{Ticket, abandoned};
+use crate::kv::{Action, Entry, Expected, Failure, Operation, Outcome, PageRequest, beyond_limit};
 use crate::partition::{READ_BYTES_MAX, TOO_MUCH, check_key_count};
 
 /// Bytes of pages that one attempt reads before it needs one of the places of large transactions.
@@ -87,6 +87,7 @@ pub(super) struct Inputs {
     pub(super) wants_thread: bool,
     /// Whether the present run has spent time on waiting for fetches.
     pub(super) has_waited: bool,
+    pub(super) expected: Expected,
     pages: Pages,
     has_guessed_page: bool,
     /// Whether a guessed page may have been wrong, so that all further ones are fetched.
@@ -126,6 +127,7 @@ impl Inputs {
             lack: None,
             wants_thread: false,
             has_waited: false,
+            expected: Expected::default(),
             pages: Pages::default(),
             has_guessed_page: false,
             distrusts_copies: false,
@@ -304,17 +306,26 @@ impl Inputs {
             return Ok(page);
         }
         let copies = self.driver.router.as_ref().filter(|_| !self.distrusts_copies);
-
         if let Some(page) = copies.and_then(|router| router.guess_page(key)) {
             self.has_guessed_page = true;
             return Ok(Some(page));
         }
-        let Some(wanted) = self.pages.wanted(key) else { return Ok(None) };
-        self.obtain(|inputs| inputs.fetch_pages(wanted))?;
+        let batch = self.expected.take_after(key);
+        let Some(wanted) = self.pages.wanted(key, !batch.is_empty()) else { return Ok(None) };
+        self.obtain(|inputs| inputs.fetch_pages(wanted, &batch))?;
         Ok(self.pages.get(key).flatten())
     }
 
-    fn fetch_pages(&mut self, wanted: Wanted) -> Fetch {
+    /// Starts to read those of these pages of one tree that were not fetched yet.
+    fn read_batch(&self, owner: &Bytes, batch: &[Bytes]) -> Option<Ticket> {
+        let lacking = batch.iter().filter(|page| !self.pages.has(page));
+        let (id, _) = tree_of(lacking.clone().next()?)?;
+        let numbers = lacking.filter_map(|page| tree_of(page)?.1).collect();
+        Some(self.driver.store.submit(PageRequest::Read { id, numbers }.about(owner.clone())))
+    }
+
+    fn fetch_pages(&mut self, wanted: Wanted, batch: &[Bytes]) -> Fetch {
+        let batch = self.read_batch(&wanted.owner, batch);
         let start = |Wanted { owner, page, bytes_max }| self.driver.store.pages(owner, page, bytes_max);
         let copies = self.driver.router.as_ref().filter(|_| !self.distrusts_copies);
         let ahead = self.pages.ahead(|page| copies.is_some_and(|router| router.guess_page(page).is_some()));
@@ -325,6 +336,12 @@ impl Inputs {
             // Absent, unless the answer has it: every fetch must bring the run further.
             pages.push((key, None));
             pages.extend(ahead.await.into_iter().flatten().flatten());
+            // After a failure each page is fetched by itself.
+            if let Some(batch) = batch
+                && let Ok(Outcome::Pages(found)) = batch.wait().await
+            {
+                pages.extend(found);
+            }
             Ok(Fetched::Pages(pages))
         })
     }

@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{TreeId, page_key, tree_of};
+use indexmap::IndexMap;
 
 use super::store::PageList;
 use crate::id::Partition;
 use crate::kv::collection::Head;
 use crate::kv::{Entry, is_head};
-use indexmap::IndexMap;
 
 /// Bytes of neighbours that every fetch may bring.
 const NEAR_BYTES: u64 = 8 << 10;
@@ -93,6 +93,10 @@ impl Pages {
         }
     }
 
+    pub(super) fn has(&self, key: &Bytes) -> bool {
+        tree_name(key).and_then(|name| self.trees.get(&name)).is_some_and(|tree| tree.pages.contains_key(key))
+    }
+
     /// Returns a page if it was fetched.
     pub(super) fn get(&mut self, key: &Bytes) -> Option<Option<Bytes>> {
         let tree = self.trees.get_mut(&tree_name(key)?)?;
@@ -104,11 +108,15 @@ impl Pages {
     }
 
     /// Returns the request for a missing page; `None` if no key of the transaction has its tree.
-    pub(super) fn wanted(&mut self, page: &Bytes) -> Option<Wanted> {
+    /// A page of a batch needs no neighbours.
+    pub(super) fn wanted(&mut self, page: &Bytes, is_in_batch: bool) -> Option<Wanted> {
         self.decode_heads();
         let tree = self.trees.get_mut(&tree_name(page)?)?;
-        tree.misses += 1;
         self.missed_trees += usize::from(tree.fetched_bytes == 0);
+        if is_in_batch {
+            return Some(Wanted { owner: tree.owner.clone(), page: page.clone(), bytes_max: 0 });
+        }
+        tree.misses += 1;
         let ahead_bytes = (AHEAD_FACTOR * tree.used_bytes).saturating_sub(tree.fetched_bytes);
         let reads_all = tree.misses > SCATTERED_MISSES.max(tree.bytes / SCATTERED_BYTES);
         let bytes_max =

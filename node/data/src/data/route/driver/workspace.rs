@@ -102,6 +102,7 @@ impl Workspace {
         self.replay = (origin == REPLAYED).then(Vec::new);
         self.draft.divides_strings = driver.uses_protocol_3();
         self.draft.originals = (origin != REPLAYED).then(Default::default);
+        self.draft.expected = Some(self.inputs.expected.clone());
         self.sent_bytes = 0;
         self.messages.clear();
         self.flushed.clear();
@@ -116,7 +117,7 @@ impl Workspace {
     /// Begins the run of a body without locks, on keys that this node has at hand.
     pub fn begin_at_once(&mut self, newest: &Newest) {
         self.begin(REPLAYED);
-        self.inputs.mode = Mode::AtOnce;
+        (self.inputs.mode, self.draft.expected) = (Mode::AtOnce, None);
         for (key, entry) in &newest.entries {
             self.inputs.set(key, entry.clone());
         }
