@@ -113,3 +113,17 @@ tests:
             exp_annotations:
               summary: The standby of ended gets no new snapshots
               action: The output of `caskctl export --follow` has the reason. If it has ended, start it again.
+  - name: a full database fires once for all nodes
+    interval: 1m
+    input_series:
+      - {series: 'caskade_database_full{instance="one", database="1"}', values: "0x10"}
+      - {series: 'caskade_database_full{instance="one", database="2"}', values: "1x10"}
+      - {series: 'caskade_database_full{instance="two", database="2"}', values: "1x10"}
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: CaskadeDatabaseFull
+        exp_alerts:
+          - exp_labels: {severity: critical, database: "2"}
+            exp_annotations:
+              summary: Database 2 is full, and rejects the writes that add data
+              action: Delete keys, or raise the limit with `caskctl database limit`. Start or remove nodes that are down.

@@ -105,6 +105,13 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} ends within two weeks, or has ended"
           action: Replace the files of tls_cert and tls_key. The node uses new ones within seconds.
+      - alert: CaskadeDatabaseFull
+        expr: max by (database) (caskade_database_full) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Database {{ $labels.database }} is full, and rejects the writes that add data"
+          action: Delete keys, or raise the limit with `caskctl database limit`. Start or remove nodes that are down.
       - alert: CaskadeBackupOld
         # Two days: for daily backups. Raise it if yours are less frequent. A cluster without any backup does not fire.
         expr: time() - max(caskade_last_backup_timestamp_seconds > 0) > 2 * 86400
