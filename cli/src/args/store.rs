@@ -39,7 +39,7 @@ pub(crate) enum StoreCommand {
         #[arg(value_name = "FILE_ID")]
         file_id: u64,
     },
-    /// Copy a snapshot into a new store that can be opened, and check the copy.
+    /// Copy a snapshot into a new store for the embedded engine, and check the copy.
     ///
     /// Exit codes: 0 the copy is whole, 1 it has damaged records.
     #[command(after_help = examples!(

@@ -182,7 +182,7 @@ impl Store {
         let mut lines = owner.lines();
         let owner = match (lines.next(), lines.next(), lines.next()) {
             (Some(OWNER_FORMAT), Some(node), Some(cluster)) => format!("{node} of {cluster}"),
-            (None, ..) => format!("no node: it has records, but no file `{OWNER_FILE}`"),
+            (None, ..) => format!("no node (it has records without a file `{OWNER_FILE}`)"),
             _ => format!("an unknown node: its file `{OWNER_FILE}` is damaged or of another version"),
         };
         StoreError::Foreign { store: self.dir.clone(), owner, node: self.node, cluster }
