@@ -25,7 +25,13 @@ fn locks_in(record: &Record) -> Option<Locks> {
     (is_journal(&record.key) && locks.take_journal(record.value.as_deref(), 0).is_ok()).then_some(locks)
 }
 
-/// Returns the keys of clients that a prepared share writes, if it has pages or a head with pages.
+/// Returns the keys of clients that a prepared share writes.
+fn written_keys(held: &Held) -> impl Iterator<Item = Bytes> {
+    let writes = held.stage.share().into_iter().flat_map(|share| &share.writes);
+    writes.map(|(key, _)| key).filter(|key| !is_internal(key)).cloned()
+}
+
+/// Returns these keys if the share has pages or a head with pages.
 fn keys_if_paged(held: &Held) -> Vec<Bytes> {
     let Some(share) = held.stage.share() else { return Vec::new() };
     let is_paged = |(key, effect): &(Bytes, Effect)| match effect {
@@ -35,8 +41,12 @@ fn keys_if_paged(held: &Held) -> Vec<Bytes> {
         // Also a removal: another key may have the tree by now.
         _ => tree_of(key).is_some(),
     };
-    let keys = share.writes.iter().map(|(key, _)| key).filter(|key| !is_internal(key));
-    if share.writes.iter().any(is_paged) { keys.cloned().collect() } else { Vec::new() }
+    if share.writes.iter().any(is_paged) { written_keys(held).collect() } else { Vec::new() }
+}
+
+/// Returns the keys that the shares of a journal write; none for any other record.
+pub(crate) fn keys_of_shares(record: &Record) -> Vec<Bytes> {
+    locks_in(record).map_or_else(Vec::new, |locks| locks.held.iter().flat_map(written_keys).collect())
 }
 
 /// Returns the keys that the shares with pages of a journal write; none for any other record.
@@ -119,6 +129,7 @@ mod tests {
             locks.hold(TransactionId(id), vec![key.into()], stage, 0);
         }
         let journal = locks.journal(7, Urgency::Now);
+        assert_eq!(keys_of_shares(&journal), ["changed", "unchanged", "inline"]);
         assert_eq!(keys_of_paged_shares(&journal), ["changed", "unchanged"]);
         assert!(keys_of_paged_shares(&Record { key: "a key".into(), ..journal.clone() }).is_empty());
         let (rest, dropped) = without_paged_shares(&journal, &["changed".into(), "inline".into()]);

@@ -60,7 +60,7 @@ pub(crate) use look::{Look, Looks, Seen};
 #[cfg(test)]
 pub(crate) use merged_journal::journal_with_vote;
 pub(crate) use merged_journal::{
-    keys_of_paged_shares, keys_of_staged_shares, take_paged, take_voted, without_paged_shares,
+    keys_of_paged_shares, keys_of_shares, keys_of_staged_shares, take_paged, take_voted, without_paged_shares,
 };
 pub(crate) use pending::records_bytes;
 pub(crate) use primary::{Phase, Primary};

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::replicated::{InventoryEntry, position_of};
+use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{is_internal, is_part_of_collection};
 use parking_lot::Mutex;
 
@@ -37,8 +38,8 @@ use crate::data::tasks::{TaskBoard, Work};
 use crate::id::{NodeId, Partition, Term};
 use crate::mutation::{Mutation, planted};
 use crate::partition::{
-    PrimaryEvent, SEQUENCE_MAX, journal_key, keys_of_paged_shares, keys_of_staged_shares, take_voted,
-    version, without_paged_shares,
+    PrimaryEvent, SEQUENCE_MAX, journal_key, keys_of_paged_shares, keys_of_shares, keys_of_staged_shares,
+    take_voted, version, without_paged_shares,
 };
 
 /// Upper bound of the keys in conflict that the event names.
@@ -59,6 +60,44 @@ struct Rejoined {
     incomplete: u64,
     /// The node returns from another branch of the log. Versions of two branches do not show every conflict.
     of_branch: bool,
+}
+
+impl Rejoined {
+    /// Counts the verdict on a record of this node, and logs a key whose change is not taken.
+    fn count(&mut self, node: NodeId, verdict: Verdict, key: &[u8], has_value: bool) {
+        match (verdict, has_value) {
+            (Verdict::Leave, _) => {}
+            // It may have a decision, whose keys only other partitions know.
+            (Verdict::Conflict, true) if key == journal_key(partition_of(key)) => {
+                tracing::warn!(%node, partition = partition_of(key), "both sides of a takeover ran \
+                    transactions in this partition; those that the returned node had not finished may be \
+                    merged only in part");
+            }
+            // Operators count the keys of clients, not journals and receipts.
+            _ if is_internal(key) => {}
+            (Verdict::Write, true) => self.written += 1,
+            (Verdict::Write, false) => self.deleted += 1,
+            (Verdict::Incomplete, _) => {
+                self.incomplete += 1;
+                if self.incomplete <= LOGGED_MAX {
+                    let key = shown(key).escape_ascii().to_string();
+                    tracing::warn!(%node, key, "a returned node has only parts of a collection that it had \
+                        changed; the key keeps the value of the present generation");
+                }
+            }
+            (Verdict::Conflict, _) => {
+                self.conflicts += 1;
+                let key = shown(key).escape_ascii().to_string();
+                if self.conflicts <= LOGGED_MAX {
+                    tracing::warn!(%node, key, "a key was changed on both sides of a takeover; it keeps the \
+                        value of the present generation");
+                }
+                if self.named.len() < NAMED_MAX {
+                    self.named.push(key);
+                }
+            }
+        }
+    }
 }
 
 /// Decision on a record of an older generation.
@@ -254,7 +293,7 @@ impl Rejoiner {
             let verdict = decide(primary)?;
             match verdict {
                 Verdict::Write => {}
-                Verdict::Conflict => return Ok((verdict, keys_of_paged_shares(&theirs))),
+                Verdict::Conflict => return Ok((verdict, keys_of_shares(&theirs))),
                 Verdict::Leave | Verdict::Incomplete => return Ok((verdict, Vec::new())),
             }
             staged.iter().try_for_each(|staged| self.transfers.check_stage(primary, staged))?;
@@ -294,32 +333,7 @@ impl Rejoiner {
         let mut merging = self.merged.lock();
         let merged = merging.entry(node).or_default();
         merged.of_branch |= of_branch;
-        match (verdict, has_value) {
-            (Verdict::Leave, _) => {}
-            // Operators count the keys of clients, not journals and receipts.
-            (Verdict::Write, _) if is_internal(key) => {}
-            (Verdict::Write, true) => merged.written += 1,
-            (Verdict::Write, false) => merged.deleted += 1,
-            (Verdict::Incomplete, _) => {
-                merged.incomplete += 1;
-                if merged.incomplete <= LOGGED_MAX {
-                    let key = shown(key).escape_ascii().to_string();
-                    tracing::warn!(%node, key, "a returned node has only parts of a collection that it had \
-                        changed; the key keeps the value of the present generation");
-                }
-            }
-            (Verdict::Conflict, _) => {
-                merged.conflicts += 1;
-                let key = shown(key).escape_ascii().to_string();
-                if merged.conflicts <= LOGGED_MAX {
-                    tracing::warn!(%node, key, "a key was changed on both sides of a takeover; it keeps the \
-                        value of the present generation");
-                }
-                if merged.named.len() < NAMED_MAX {
-                    merged.named.push(key);
-                }
-            }
-        }
+        merged.count(node, verdict, key, has_value);
     }
 
     /// Reports returned nodes whose copies are merged in all partitions that this node is primary of.
@@ -366,6 +380,8 @@ fn unmerged(state: &ClusterState, partition: Partition, node: NodeId) -> Option<
 
 #[cfg(test)]
 mod tests {
+    use caskade_engine::spaces::receipt_key;
+
     use super::*;
 
     const SEEN: OlderGeneration = OlderGeneration { first_term: 100, seen: Some(0x0500_0000_0009) };
@@ -427,6 +443,20 @@ mod tests {
             "deleted stays deleted"
         );
         assert_eq!(verdict(Some(&record(100, 1, Some("theirs"))), &theirs, &SEEN), Verdict::Leave);
+    }
+
+    #[test]
+    fn only_keys_of_clients_are_counted_and_named() {
+        let mut merged = Rejoined::default();
+        for key in [&receipt_key(7, b"lane")[..], &journal_key(7), b"key"] {
+            for verdict in [Verdict::Write, Verdict::Leave, Verdict::Conflict, Verdict::Incomplete] {
+                for has_value in [true, false] {
+                    merged.count(NodeId::from_bytes([1; 32]), verdict, key, has_value);
+                }
+            }
+        }
+        assert_eq!((merged.written, merged.deleted, merged.conflicts, merged.incomplete), (1, 1, 2, 2));
+        assert_eq!(merged.named, ["key", "key"]);
     }
 
     #[test]
