@@ -17,6 +17,7 @@ from pathlib import Path
 CASKD = Path(sys.argv[1]).resolve()
 RUN_S_MAX = 300
 KEY = "k:__rand_int__"
+MEMBER = "member:__rand_int__"
 # Commands beside SET and GET, each with its number of requests.
 COMMANDS = {
     "INCR counter": 100_000,
@@ -30,7 +31,34 @@ COMMANDS = {
     f"DEL {KEY}": 50_000,
     "SCAN 0 COUNT 100": 2_000,
     "PUBLISH channel message": 10_000,
+    f"PFADD visitors {MEMBER}": 20_000,
+    "PFCOUNT visitors absent": 2_000,
+    f"APPEND journal {MEMBER}": 20_000,
+    "GETRANGE journal 70000 70100": 10_000,
 }
+# Each runs on many small collections, and on one that has pages. Removals come last, so that reads find elements.
+COLLECTION_COMMANDS = {
+    f"HSET h{{}} {MEMBER} value:__rand_int__": 40_000,
+    "HINCRBY h{} counter 1": 10_000,
+    f"HGET h{{}} {MEMBER}": 30_000,
+    "HSCAN h{} 0": 5_000,
+    f"HDEL h{{}} {MEMBER}": 10_000,
+    f"SADD s{{}} {MEMBER}": 40_000,
+    f"SISMEMBER s{{}} {MEMBER}": 30_000,
+    f"SREM s{{}} {MEMBER}": 10_000,
+    f"ZADD z{{}} __rand_int__ {MEMBER}": 40_000,
+    f"ZINCRBY z{{}} 1.5 {MEMBER}": 10_000,
+    f"ZRANK z{{}} {MEMBER}": 20_000,
+    "ZRANGE z{} __rand_int__ +inf BYSCORE LIMIT 0 20 WITHSCORES": 10_000,
+    "ZPOPMIN z{}": 5_000,
+    f"LPUSH l{{}} {MEMBER}": 40_000,
+    "LRANGE l{} 0 49": 10_000,
+    "RPOP l{}": 20_000,
+    f"XADD x{{}} * field {MEMBER}": 20_000,
+    "XRANGE x{} - + COUNT 20": 5_000,
+}
+# Commands that walk through those large collections.
+LARGE_COMMANDS = ["HGETALL h", "SMEMBERS s", "ZUNIONSTORE union 2 z s", "LREM l 1 absent", "SORT l ALPHA LIMIT 0 9"]
 
 
 @dataclass(frozen=True)
@@ -69,15 +97,28 @@ def start(stack, folder, node, founder=None):
         raise SystemExit(f"{CASKD} ended before it served")
 
 
+def repeat(node: Node, command: str, requests: int) -> None:
+    """Sends a command one by one, and in pipelines."""
+    for pipeline, count in {1: requests // 5, 10: requests}.items():
+        flags = f"-p {node.redis} -q -c 20 -r 20000 -P {pipeline} -n {count}"
+        run("redis-benchmark", *flags.split(), *command.split())
+
+
 def load_redis(node):
     for pipeline, requests in {1: 60_000, 10: 400_000}.items():
         caskctl(node, f"bench -t RW -s 200 -c 40 -P {pipeline} -n {requests} --keyspace 50000 --cluster")
         caskctl(node, f"bench -t R -s 200 -c 40 -P {pipeline} -n {requests} --keyspace 50000")
     caskctl(node, "bench -t RW -s 512K -c 4 -n 600 --keyspace 20")
     for command, requests in COMMANDS.items():
-        for pipeline, count in {1: requests // 5, 10: requests}.items():
-            flags = f"-p {node.redis} -q -c 20 -r 20000 -P {pipeline} -n {count}"
-            run("redis-benchmark", *flags.split(), *command.split())
+        repeat(node, command, requests)
+
+
+def load_collections(node: Node) -> None:
+    for suffix in (":__rand_int__", ""):
+        for command, requests in COLLECTION_COMMANDS.items():
+            repeat(node, command.format(suffix), requests)
+    for command in LARGE_COMMANDS:
+        run("redis-benchmark", "-p", node.redis, "-q", "-c", 1, "-n", 10, *command.split())
 
 
 def load_memcached(node):
@@ -99,6 +140,7 @@ def load_transactions(node):
 
 def load(node):
     load_redis(node)
+    load_collections(node)
     load_memcached(node)
     load_transactions(node)
 
