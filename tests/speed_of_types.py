@@ -99,6 +99,15 @@ def loads(key: str, member: str, score: str) -> Iterator[tuple[str, list[str]]]:
     yield "XADD", [f"stream{key}", "*", "field", "value"]
 
 
+def draws(numbers: int) -> list[list[object]]:
+    """Returns the flags for RAND in each round.
+
+    The seed of redis-benchmark is the time XOR its process id, which is often that of an earlier round. With the
+    same range, it would then repeat that round's commands, and these would change nothing.
+    """
+    return [["-r", numbers - turn] for turn in range(ARGS.rounds)]
+
+
 def start_peers(stack: contextlib.ExitStack) -> list[Any]:
     ports = [speed.free_port(), speed.free_port()]
     valkey = f"valkey-server --bind 127.0.0.1 --port {ports[0]} --appendonly yes --appendfsync always --save"
@@ -128,8 +137,8 @@ def peers(stack: contextlib.ExitStack) -> None:
             words = [words[0], RAND] if (size, command) == ("small", "SADD") else words
             # Kvrocks scans for a rank.
             counts = [ARGS.requests] * 2 + [100 if (size, command) == ("large", "ZRANK") else ARGS.requests]
-            load, sides = ["-r", keys, command, *words], list(zip(servers, counts, strict=True))
-            rates = [[speed.measure(server, count, load)[1] for server, count in sides] for _ in range(ARGS.rounds)]
+            load, sides = [command, *words], list(zip(servers, counts, strict=True))
+            rates = [[speed.measure(*side, [*draw, *load])[1] for side in sides] for draw in draws(keys)]
             own, to_valkey, to_kvrocks = speed.medians([[a, a / b, a / c] for a, b, c in rates])
             print(f"| {size} | {command} | {own:,.0f}/s | {to_valkey:.2f} | {to_kvrocks:.2f} |", flush=True)
 
@@ -148,24 +157,23 @@ def busy(stack: contextlib.ExitStack) -> None:
         fill(connection, "list", "list", speed.KEYS)
         for key in sketches:
             connection.ask("PFADD", key, *(f"{key}{number}" for number in range(5000)))
-    piped = f"-P 4 -r {speed.KEYS}"
     cases = [
-        (piped, speed.KEYS // ARGS.rounds, words)
+        ("-P 4", speed.KEYS, speed.KEYS // ARGS.rounds, words)
         for words in (
             *(f"HSET hash {RAND} {RAND}", f"SADD set {RAND}", f"ZADD zset {RAND} {RAND}"),
             *(f"HGET hash {RAND}", f"SISMEMBER set {RAND}", f"ZRANK zset {RAND}", "LRANGE list 1000 1099"),
         )
     ]
-    cases += [("-c 1", 1000, f"PFCOUNT {' '.join(sketches)}")]
+    cases += [("-c 1", speed.KEYS, 1000, f"PFCOUNT {' '.join(sketches)}")]
     if not ARGS.before:
         flip = "EVAL 'redis.call(\"setbit\", KEYS[1], ARGV[1] * 2, 1)' 1 bitmap"
-        cases += [("-c 1 -r 50000000", 1000, f"{flip} {RAND}"), ("-c 1", 1000, f"APPEND log {'x' * 2000}")]
+        cases += [("-c 1", 50_000_000, 1000, f"{flip} {RAND}"), ("-c 1", speed.KEYS, 1000, f"APPEND log {'x' * 2000}")]
     print("| command | caskd | bytes written | CPU | throughput |\n|---|--:|--:|--:|--:|")
-    for flags, count, words in cases:
+    for flags, numbers, count, words in cases:
         rounds = []
-        for _ in range(ARGS.rounds):
-            before = written_bytes(servers[0])
-            ours, theirs = (speed.measure(server, count, shlex.split(f"{flags} {words}")) for server in servers)
+        for draw in draws(numbers):
+            before, load = written_bytes(servers[0]), [*draw, *shlex.split(f"{flags} {words}")]
+            ours, theirs = (speed.measure(server, count, load) for server in servers)
             written = (written_bytes(servers[0]) - before) / count
             rounds.append([ours[1], written, ours[0] / max(theirs[0], 0.1), ours[1] / theirs[1]])
         rate, written, cpu, ratio = speed.medians(rounds)
