@@ -56,7 +56,7 @@ pub(crate) fn urgency_of(records: &[Record]) -> Urgency {
 }
 
 /// Returns whether a key is that of a journal.
-pub(super) fn is_journal(key: &[u8]) -> bool {
+pub(crate) fn is_journal(key: &[u8]) -> bool {
     let before_tag = || key.split(|byte| b"{".contains(byte)).next().unwrap_or_default();
     is_reserved(key) && before_tag().ends_with(JOURNAL_NAME.as_bytes())
 }

@@ -55,7 +55,7 @@ pub(crate) use execute::{
     Conditions, Executed, Surroundings, Unknown, Waiter, entry, is_blind, only_outcome, record,
 };
 pub(crate) use follower::{AssignedFollower, Follower, Place};
-pub(crate) use locks::{journal_key, urgency_of};
+pub(crate) use locks::{is_journal, journal_key, urgency_of};
 pub(crate) use look::{Look, Looks, Seen};
 #[cfg(test)]
 pub(crate) use merged_journal::journal_with_vote;

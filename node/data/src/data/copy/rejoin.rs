@@ -38,8 +38,8 @@ use crate::data::tasks::{TaskBoard, Work};
 use crate::id::{NodeId, Partition, Term};
 use crate::mutation::{Mutation, planted};
 use crate::partition::{
-    PrimaryEvent, SEQUENCE_MAX, journal_key, keys_of_paged_shares, keys_of_shares, keys_of_staged_shares,
-    take_voted, version, without_paged_shares,
+    PrimaryEvent, SEQUENCE_MAX, is_journal, journal_key, keys_of_paged_shares, keys_of_shares,
+    keys_of_staged_shares, take_voted, version, without_paged_shares,
 };
 
 /// Upper bound of the keys in conflict that the event names.
@@ -68,7 +68,7 @@ impl Rejoined {
         match (verdict, has_value) {
             (Verdict::Leave, _) => {}
             // It may have a decision, whose keys only other partitions know.
-            (Verdict::Conflict, true) if key == journal_key(partition_of(key)) => {
+            (Verdict::Conflict, true) if is_journal(key) => {
                 tracing::warn!(%node, partition = partition_of(key), "both sides of a takeover ran \
                     transactions in this partition; those that the returned node had not finished may be \
                     merged only in part");
