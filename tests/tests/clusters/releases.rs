@@ -4,8 +4,10 @@
 //! `bash tests/releases/run` builds those, and runs the tests.
 
 mod collections;
+mod databases;
 mod keys;
 mod remake;
+mod standby;
 mod types;
 mod versions;
 
@@ -20,7 +22,7 @@ use anyhow::{Context, Result, ensure};
 use caskade_api::{PROTOCOL_MAX, Status};
 use caskade_tests::tools::Tool;
 use caskade_tests::{
-    Builder, Cluster, Load, Workload, binary, eventually, run_for, with_cluster, with_own_nodes,
+    Builder, Cluster, Load, Node, Workload, binary, eventually, run_for, with_cluster, with_own_nodes,
     with_prepared,
 };
 use serde_json::{Value, json};
@@ -28,6 +30,9 @@ use serde_json::{Value, json};
 const FIRST: &str = "13ac6ed";
 const SECOND: &str = "8164da6";
 const THIRD: &str = "9eda546e";
+const FOURTH: &str = "4eb06182";
+/// All releases, the oldest first.
+const RELEASES: [&str; 4] = [FIRST, SECOND, THIRD, FOURTH];
 const LIMIT: Duration = Duration::from_secs(120);
 /// Time limit of a test with the programs of a release, which are not optimized.
 const UPGRADE_LIMIT: Duration = Duration::from_secs(600);
@@ -37,6 +42,23 @@ const STORED_HOST: [u8; 4] = [127, 82, 0, 1];
 
 fn stored(release: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("releases/stored").join(release)
+}
+
+/// Returns whether a release is `first` or a later one.
+fn is_since(release: &str, first: &str) -> bool {
+    RELEASES.into_iter().skip_while(|it| *it != first).any(|it| it == release)
+}
+
+/// Checks all keys that a release writes, through this node.
+async fn check_keys(release: &str, node: &Node) -> Result<()> {
+    keys::check(node).await?;
+    if is_since(release, THIRD) {
+        collections::check(node).await?;
+    }
+    if is_since(release, FOURTH) {
+        databases::check_keys(node).await?;
+    }
+    Ok(())
 }
 
 /// Returns a program of a release.
@@ -128,21 +150,35 @@ fn stored_cluster_of_9eda546e_comes_up_whole_with_its_history_and_finishes_its_t
     stored_cluster_comes_up_whole(THIRD);
 }
 
+#[test]
+fn stored_cluster_of_4eb06182_comes_up_whole_with_its_databases_and_commits_its_open_votes() {
+    stored_cluster_comes_up_whole(FOURTH);
+}
+
 /// Returns the settings of the stored cluster of a release.
 fn stored_settings(release: &str) -> Builder {
     // The longest history: ten years after their making, the files must be made again.
-    if release == THIRD { Builder::new(2).arg("--history-keep-s", "315360000") } else { Builder::new(2) }
+    match is_since(release, THIRD) {
+        true => Builder::new(2).arg("--history-keep-s", "315360000"),
+        false => Builder::new(2),
+    }
+}
+
+/// Returns the stored cluster of a release; starts nothing.
+fn stored_cluster(release: &str) -> Result<Cluster> {
+    let mut cluster = stored_settings(release).prepare()?;
+    cluster.nodes_mut().iter_mut().for_each(|node| node.set_host(STORED_HOST.into()));
+    let peers: Vec<String> = cluster.nodes().iter().map(|node| node.peer_addr()).collect();
+    for (index, node) in cluster.nodes_mut().iter_mut().enumerate() {
+        copy_folder(&stored(release).join(format!("node-{index}")), &node.data_dir(), &|_| true)?;
+        node.set_bootstrap(Some(peers.join(",")));
+    }
+    Ok(cluster)
 }
 
 fn stored_cluster_comes_up_whole(release: &str) {
     with_own_nodes(LIMIT, async || {
-        let mut cluster = stored_settings(release).prepare()?;
-        cluster.nodes_mut().iter_mut().for_each(|node| node.set_host(STORED_HOST.into()));
-        let peers: Vec<String> = cluster.nodes().iter().map(|node| node.peer_addr()).collect();
-        for (index, node) in cluster.nodes_mut().iter_mut().enumerate() {
-            copy_folder(&stored(release).join(format!("node-{index}")), &node.data_dir(), &|_| true)?;
-            node.set_bootstrap(Some(peers.join(",")));
-        }
+        let mut cluster = stored_cluster(release)?;
         let outcome = start_twice(&mut cluster, release).await;
         outcome.inspect_err(|_| cluster.print_logs())
     });
@@ -152,9 +188,13 @@ async fn start_twice(cluster: &mut Cluster, release: &str) -> Result<()> {
     let before: Value = serde_json::from_slice(&fs::read(stored(release).join("cluster.json"))?)?;
     cluster.restart_all().await?;
     ensure_whole(cluster, &before).await?;
-    if release == THIRD {
+    for node in cluster.nodes().iter().filter(|_| is_since(release, FOURTH)) {
+        databases::check_limit(node).await?;
+        databases::check_placement(node).await?;
+    }
+    if is_since(release, THIRD) {
         for node in cluster.nodes() {
-            collections::check(node).await?;
+            check_keys(release, node).await?;
             collections::check_transaction(node).await?;
         }
         let moment = fs::read_to_string(stored(release).join("moment"))?;
@@ -184,14 +224,18 @@ fn stored_backup_snapshot_and_dumps_of_the_releases_are_restored() {
         run(&["store", "restore", "snapshot", "restored"]).await?;
         run(&["store", "inspect", "restored", "--verify"]).await?;
 
-        node.client().await?.ask::<()>(&redis::cmd("FLUSHALL")).await?;
-        copy_folder(&stored(THIRD).join("backup"), &folder.path().join("third"), &|_| true)?;
-        run(&["backup", "verify", "third"]).await?;
-        run(&["backup", "restore", "third"]).await?;
-        keys::check(node).await.context("the backup with collections")?;
-        collections::check(node).await?;
+        for release in RELEASES.into_iter().filter(|release| is_since(release, THIRD)) {
+            node.client().await?.ask::<()>(&redis::cmd("FLUSHALL")).await?;
+            copy_folder(&stored(release).join("backup"), &folder.path().join(release), &|_| true)?;
+            run(&["backup", "verify", release]).await?;
+            run(&["backup", "restore", release]).await?;
+            check_keys(release, node).await.with_context(|| format!("the backup of {release}"))?;
+        }
 
-        for release in [FIRST, SECOND, THIRD] {
+        run(&["backup", "restore", FOURTH, "--settings", "--prefix", "none:"]).await?;
+        databases::check_limit(node).await?;
+
+        for release in RELEASES {
             keys::check_dumps(node, &stored(release)).await.with_context(|| format!("dumps of {release}"))?;
         }
         Ok(())
@@ -245,12 +289,21 @@ fn upgrade_of_9eda546e_node_by_node_and_back_under_load_fails_no_request() {
     upgrade_node_by_node_and_back(THIRD, 2);
 }
 
+#[test]
+#[ignore = "needs the programs of a release: bash tests/releases/run"]
+fn upgrade_of_4eb06182_node_by_node_and_back_under_load_fails_no_request() {
+    upgrade_node_by_node_and_back(FOURTH, 3);
+}
+
 fn upgrade_node_by_node_and_back(old: &str, protocol: u16) {
     let prepare = |cluster: &mut Cluster| use_release(cluster, Some(old));
     with_prepared(Builder::new(3), UPGRADE_LIMIT, prepare, async |cluster| {
         keys::write(cluster.node(0)?, async || Ok(())).await?;
-        if old == THIRD {
+        if is_since(old, THIRD) {
             collections::write(cluster.node(0)?).await?;
+        }
+        if is_since(old, FOURTH) {
+            databases::write(cluster.node(0)?).await?;
         }
         let before = identity(cluster).await?;
         let steps = [(0, None), (1, None), (0, Some(old)), (0, None), (2, None)];
@@ -270,12 +323,12 @@ fn upgrade_node_by_node_and_back(old: &str, protocol: u16) {
             let history = load.stop().await?;
             ensure!(history.errors().is_empty(), "step {seed}: requests failed: {:#?}", history.errors());
             keys::check(cluster.node(index)?).await?;
-            for node in cluster.nodes().iter().filter(|_| old == THIRD) {
-                collections::check(node).await?;
+            for node in cluster.nodes().iter().filter(|_| is_since(old, THIRD)) {
+                check_keys(old, node).await?;
                 collections::use_and_flush(node).await?;
             }
             if seed == 1 {
-                versions::ensure_only_first_node_is_new(cluster).await?;
+                versions::ensure_only_first_node_is_new(cluster, old).await?;
             }
             histories.push(history);
         }

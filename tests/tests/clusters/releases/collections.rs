@@ -20,7 +20,7 @@ const SIZES: [(u16, usize); 4] = [(0, 2), (0, 60), (3, 3), (3, 61)];
 pub(super) const OPEN: [(&str, &str); 2] = [("open:a", "one-share"), ("open:b", "other-share")];
 
 /// Returns the words of a pattern for each of `count` elements: `#` stands for its number, `@` for its text.
-fn each(count: usize, pattern: &str) -> String {
+pub(super) fn each(count: usize, pattern: &str) -> String {
     let words =
         |number: usize| pattern.replace('#', &number.to_string()).replace('@', &format!("e{number:069}"));
     Vec::from_iter((1..=count).map(words)).join(" ")
@@ -33,7 +33,7 @@ fn words(value: Value) -> Result<String> {
     }
 }
 
-async fn expect(client: &mut Client, line: &str, expected: &str) -> Result<()> {
+pub(super) async fn expect(client: &mut Client, line: &str, expected: &str) -> Result<()> {
     let found = words(ask(client, line).await?)?;
     ensure!(found == expected, "{line}: {found} instead of {expected}");
     Ok(())

@@ -1,7 +1,8 @@
 //! Makes the files of `tests/releases/stored` with the programs of the releases.
 //!
 //! Each release leaves the directories of two nodes, the identity of their cluster, payloads of DUMP, and a
-//! backup, or a snapshot if it has no backups. Fails if a file contains a path of the machine.
+//! backup, or a snapshot if it has no backups. From 4eb06182 on it also leaves a standby. Fails if a file
+//! contains a path of the machine.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,8 +16,8 @@ use caskade_tests::{Cluster, SlowDisks, eventually, with_own_nodes};
 use redis::cmd;
 
 use super::{
-    FIRST, SECOND, STEP_MAX, STORED_HOST, THIRD, UPGRADE_LIMIT, caskctl, collections, copy_folder, identity,
-    keys, program_of, stored, stored_settings, use_release,
+    FIRST, FOURTH, RELEASES, STEP_MAX, STORED_HOST, THIRD, UPGRADE_LIMIT, caskctl, collections, copy_folder,
+    databases, identity, is_since, keys, program_of, standby, stored, stored_settings, use_release,
 };
 
 /// Entries after which a node has a snapshot of its topology log.
@@ -25,7 +26,7 @@ const ENTRIES: u64 = 505;
 #[test]
 #[ignore = "writes into the repository: bash tests/releases/run fixtures"]
 fn stored_files_are_made_by_the_releases() {
-    for release in [FIRST, SECOND, THIRD].into_iter().filter(|release| !stored(release).exists()) {
+    for release in RELEASES.into_iter().filter(|release| !stored(release).exists()) {
         with_own_nodes(UPGRADE_LIMIT, async || {
             let disks = SlowDisks::new().await?;
             let mut cluster = disks.under(stored_settings(release)).prepare()?;
@@ -41,7 +42,10 @@ async fn remake(cluster: &mut Cluster, release: &str, disks: &SlowDisks) -> Resu
     let mut client = node.client().await?;
     let mut snapshot =
         async |to: &Path| anyhow::Ok(client.ask::<()>(cmd("CASK.SNAPSHOT").arg(to.to_str())).await?);
-    if release == THIRD {
+    if is_since(release, FOURTH) {
+        databases::write(node).await?;
+    }
+    if is_since(release, THIRD) {
         fs::write(made.path().join("moment"), collections::write(node).await?)?;
     }
     // A snapshot seals the active file: so a store has several files, and hints.
@@ -62,8 +66,11 @@ async fn remake(cluster: &mut Cluster, release: &str, disks: &SlowDisks) -> Resu
     }
     keys::store_dumps(node, made.path()).await?;
     fs::write(made.path().join("cluster.json"), format!("{:#}\n", identity(cluster).await?))?;
-    if release == THIRD {
-        kill_within_transaction(cluster, disks).await?;
+    if is_since(release, FOURTH) {
+        standby::make(release, node, made.path()).await?;
+    }
+    if is_since(release, THIRD) {
+        kill_within_transaction(cluster, release, disks).await?;
     }
     for index in [1, 0] {
         let node = cluster.node_mut(index)?;
@@ -88,8 +95,9 @@ fn sealed_again(description: String) -> String {
     }
 }
 
-/// Kills both nodes when they have the decision of a transaction, and its other share is only prepared.
-async fn kill_within_transaction(cluster: &mut Cluster, disks: &SlowDisks) -> Result<()> {
+/// Kills both nodes when a transaction is committed and not applied. In 9eda546e the decider has written its
+/// key then, and the other share is prepared. In later releases both shares are votes.
+async fn kill_within_transaction(cluster: &mut Cluster, release: &str, disks: &SlowDisks) -> Result<()> {
     let stores = Vec::from_iter(cluster.nodes().iter().map(|node| node.data_dir().join("store")));
     let files = stores.iter().map(|store| active_file(store)).collect::<Result<Vec<_>>>()?;
     (0..2).try_for_each(|node| disks.delay(node, Duration::from_millis(700), Duration::ZERO))?;
@@ -113,7 +121,10 @@ async fn kill_within_transaction(cluster: &mut Cluster, disks: &SlowDisks) -> Re
         copy_folder(store, copy.path(), &|_| true)?;
         let (store, _) = Store::open(Options::new(copy.path()))?;
         let written = collections::OPEN.iter().filter(|(key, _)| store.is_live(key.as_bytes())).count();
-        ensure!(written == 1, "the kill has missed the open transaction; run this again");
+        ensure!(
+            written == usize::from(release == THIRD),
+            "the kill has missed the open transaction; run this again"
+        );
     }
     Ok(())
 }

@@ -7,11 +7,14 @@ use anyhow::{Context, Result, ensure};
 use caskade_tests::{Cluster, binary, run, tools, with_own_nodes};
 use serde_json::Value;
 
-use super::LIMIT;
+use super::{FOURTH, LIMIT};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// The version that 13ac6ed, 8164da6 and 9eda546e report.
-const OLD_VERSION: &str = "0.1.0";
+
+/// Returns the version that a release reports.
+fn version_of(release: &str) -> &str {
+    if release == FOURTH { "0.2.0" } else { "0.1.0" }
+}
 
 async fn output(program: &str, args: &[&str]) -> Result<String> {
     let mut command = Command::new(binary(program)?);
@@ -20,14 +23,15 @@ async fn output(program: &str, args: &[&str]) -> Result<String> {
 }
 
 /// Checks that `doctor` and `upgrade check` find the two old nodes of three, whichever node they ask.
-pub(super) async fn ensure_only_first_node_is_new(cluster: &Cluster) -> Result<()> {
+pub(super) async fn ensure_only_first_node_is_new(cluster: &Cluster, release: &str) -> Result<()> {
+    let old = version_of(release);
     for addr in cluster.addrs() {
         let found = output("caskctl", &["--addr", &addr, "doctor"]).await?;
-        ensure!(found.contains(&format!("different versions: {OLD_VERSION}, {VERSION}")), "{found}");
+        ensure!(found.contains(&format!("different versions: {old}, {VERSION}")), "{found}");
         let check = output("caskctl", &["--addr", &addr, "--json", "upgrade", "check"]).await?;
         let check: Value = serde_json::from_str(&check)?;
         let order = check["order"].as_array().context("the answer has no order")?;
-        ensure!(order.len() == 2 && order.iter().all(|node| node["build"] == OLD_VERSION), "{check}");
+        ensure!(order.len() == 2 && order.iter().all(|node| node["build"] == old), "{check}");
     }
     Ok(())
 }
