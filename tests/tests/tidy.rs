@@ -60,6 +60,12 @@ fn links_between_documents_lead_somewhere() -> Result<()> {
 }
 
 #[test]
+fn links_of_the_packaged_manual_lead_somewhere() -> Result<()> {
+    let meaning = "a link of a page in packaging/manual.txt names a file that is listed there too";
+    check("packaged", meaning, links::broken_in_packages()?)
+}
+
+#[test]
 fn the_readme_links_every_page() -> Result<()> {
     check("index", "README.md, or the index of its folder, links every document", links::not_in_readme()?)
 }

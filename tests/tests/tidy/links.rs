@@ -1,23 +1,52 @@
-//! Checks the links between documents: the file exists, and so does the heading that an anchor names.
+//! Checks the links between documents: the file exists, and so does the heading that an anchor names. This
+//! holds in the repository, and among the files that the packages carry.
 //!
 //! Skips blocks of code, and links to other places than files of the repository.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use super::exceptions::Found;
 use super::source::{FILES, read};
 
 const README: &str = "README.md";
+/// Lists the files and folders that `packaging/release` copies into the packages.
+const MANUAL: &str = "packaging/manual.txt";
+/// The asset of the Debian package that installs these copies. The package compresses none of their pages.
+const MANUAL_ASSET: &str = r#"["../target/package/manual/**/*", "usr/share/doc/caskade/", "644"]"#;
 
 /// Returns the links that lead nowhere.
 ///
 /// # Errors
 /// A document cannot be read.
 pub(crate) fn broken() -> Result<Vec<Found>> {
+    broken_among(&FILES)
+}
+
+/// Returns the links of the packaged manual that lead to no packaged file or heading.
+///
+/// # Errors
+/// The list of the manual names something that does not exist, or the Debian package does not use it.
+pub(crate) fn broken_in_packages() -> Result<Vec<Found>> {
+    ensure!(
+        read("node/Cargo.toml")?.contains(MANUAL_ASSET),
+        "node/Cargo.toml lacks the asset {MANUAL_ASSET}"
+    );
+    let mut packaged = Vec::new();
+    for entry in read(MANUAL)?.lines().filter(|line| !line.starts_with('#')) {
+        let before = packaged.len();
+        packaged.extend(FILES.iter().filter(|file| is_within(file, entry)).cloned());
+        ensure!(packaged.len() > before, "{MANUAL} names {entry}, which does not exist");
+    }
+    ensure!(packaged.iter().any(|file| file == README), "{MANUAL} lacks {README}, which the unit names");
+    broken_among(&packaged)
+}
+
+/// Returns the links of the documents among `files` that lead to none of `files`, or to no heading there.
+fn broken_among(files: &[String]) -> Result<Vec<Found>> {
     let mut found = Vec::new();
-    for path in FILES.iter().filter(|path| path.ends_with(".md")) {
+    for path in files.iter().filter(|path| path.ends_with(".md")) {
         for (line, link) in links(&read(path)?) {
-            if !leads_somewhere(path, &link)? {
+            if !leads_somewhere(files, path, &link)? {
                 found.push(Found { path: path.clone(), line, what: format!("{link} does not exist") });
             }
         }
@@ -61,11 +90,15 @@ fn links(document: &str) -> Vec<(usize, String)> {
     lines(document).flat_map(of).collect()
 }
 
-fn leads_somewhere(from: &str, link: &str) -> Result<bool> {
+/// Returns whether a file is `path` itself, or lies in the folder `path`.
+fn is_within(file: &str, path: &str) -> bool {
+    file.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+fn leads_somewhere(files: &[String], from: &str, link: &str) -> Result<bool> {
     let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
     let path = if file.is_empty() { from.to_owned() } else { resolve(from, file) };
-    let folder = format!("{path}/");
-    if !FILES.iter().any(|known| *known == path || known.starts_with(&folder)) {
+    if !files.iter().any(|known| is_within(known, &path)) {
         return Ok(false);
     }
     Ok(anchor.is_empty() || lines(&read(&path)?).filter_map(|(_, line)| heading(line)).any(|id| id == anchor))
@@ -103,5 +136,12 @@ mod tests {
         assert_eq!(resolve("docs/decisions/x.md", "../a.md"), "docs/a.md");
         assert_eq!(heading("## `CASK.X`, and more").as_deref(), Some("caskx-and-more"));
         assert_eq!(heading("#no heading"), None);
+    }
+
+    #[test]
+    fn link_to_a_file_that_is_left_out_is_broken() -> Result<()> {
+        let without: Vec<String> = FILES.iter().filter(|file| *file != "CONTRIBUTING.md").cloned().collect();
+        assert!(broken_among(&without)?.iter().any(|found| found.what.contains("CONTRIBUTING.md")));
+        Ok(())
     }
 }
