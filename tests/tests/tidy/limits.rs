@@ -1,5 +1,5 @@
 //! Compares each row of `docs/bounds.md` with the constant, setting or option that it names, and renders
-//! `docs/limits.md` from its tables, for users: without constants and files.
+//! `docs/limits.md` from its tables, for users: without constants and files, and in the largest units.
 //!
 //! A row is `` | `NAME`: meaning | value and unit | `file` | at the limit | ``. Internal bounds, whose
 //! meaning their doc comments state, have a line for each file:
@@ -16,6 +16,15 @@ const USERS_PAGE: &str = "docs/limits.md";
 /// Precedes the rendered part of [`USERS_PAGE`].
 const RENDERED: &str =
     "<!-- The rest is rendered from bounds.md: CASKADE_BLESS=1 cargo test --workspace --test tidy -->\n";
+/// Each unit with the next larger one and their ratio, from the smallest on.
+const LARGER_UNITS: [(&str, &str, u64); 6] = [
+    ("bytes", "KiB", 1024),
+    ("KiB", "MiB", 1024),
+    ("MiB", "GiB", 1024),
+    ("ms", "s", 1000),
+    ("s", "min", 60),
+    ("min", "h", 60),
+];
 
 /// Compares all rows. With `CASKADE_BLESS` set, writes the values that differ, and the users' page.
 ///
@@ -52,14 +61,13 @@ pub(crate) fn check_rows() -> Result<()> {
     Ok(())
 }
 
-/// Returns the tables of a page with their headings, without the names of constants and files.
+/// Returns the sections of a page that have a table, without the names of constants and files.
 fn tables_for_users(page: &str) -> String {
     let mut text = String::new();
     for section in page.split("\n## ").skip(1) {
-        let rows: String = section.lines().filter_map(row_for_users).collect();
-        if !rows.is_empty() {
-            let heading = section.lines().next().unwrap_or_default();
-            text.push_str(&format!("\n## {heading}\n\n| limit | value | beyond it |\n|---|---|---|\n{rows}"));
+        if let Some((head, table)) = section.split_once("\n| limit |") {
+            let rows: String = table.lines().filter_map(row_for_users).collect();
+            text.push_str(&format!("\n## {head}\n| limit | value | beyond it |\n|---|---|---|\n{rows}"));
         }
     }
     text
@@ -70,7 +78,28 @@ fn row_for_users(line: &str) -> Option<String> {
     let cells: Vec<&str> = rest.split(" | ").collect();
     let [meaning, value, _, effect] = cells[..] else { return None };
     let setting = if name.starts_with(char::is_lowercase) { format!(" (`{name}`)") } else { String::new() };
-    Some(format!("| {meaning} | {value}{setting} | {effect}\n"))
+    Some(format!("| {meaning} | {}{setting} | {effect}\n", value_for_users(value)))
+}
+
+/// Returns a value with grouped digits, in the largest unit that states it exactly with one decimal.
+fn value_for_users(value: &str) -> String {
+    let (number, mut unit) = value.split_once(' ').unwrap_or((value, ""));
+    let Ok(mut tenths) = number.parse::<u64>().map(|number| number * 10) else { return value.to_owned() };
+    for (smaller, larger, ratio) in LARGER_UNITS {
+        if unit == smaller && tenths >= ratio * 10 && tenths.is_multiple_of(ratio) {
+            tenths /= ratio;
+            unit = larger;
+        }
+    }
+    let decimal = if tenths.is_multiple_of(10) { String::new() } else { format!(".{}", tenths % 10) };
+    format!("{}{decimal} {unit}", grouped(tenths / 10)).trim_end().to_owned()
+}
+
+fn grouped(number: u64) -> String {
+    match number / 1000 {
+        0 => number.to_string(),
+        thousands => format!("{},{:03}", grouped(thousands), number % 1000),
+    }
 }
 
 /// Returns the constants with MAX in their names, outside of tests and fuzzing, that no row names.
@@ -144,6 +173,7 @@ fn scale(name: &str, is_time: bool, unit: &str) -> Result<i128> {
         ("ms", true) => 1,
         ("s", true) => 1000,
         (_, true) => bail!("a time is in ms or s"),
+        ("KiB", _) if name.contains("_KIB") => 1,
         ("KiB", _) => 1 << 10,
         ("MiB", _) => 1 << 20,
         ("GiB", _) => 1 << 30,
@@ -255,4 +285,24 @@ fn named(name: &str, source: &Source) -> Option<Value> {
     let defined = |source: &&Source| source.text.contains(&format!("const {name}:"));
     let source = Some(source).filter(defined).or_else(|| SOURCES.iter().find(defined))?;
     find(source, name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn users_read_exact_values_in_the_largest_unit() {
+        for (value, shown) in [
+            ("66048 KiB", "64.5 MiB"),
+            ("1048576 KiB", "1 GiB"),
+            ("65535 bytes", "65,535 bytes"),
+            ("512 MiB", "512 MiB"),
+            ("600000 ms", "10 min"),
+            ("1048576", "1,048,576"),
+            ("1000 levels", "1,000 levels"),
+        ] {
+            assert_eq!(value_for_users(value), shown);
+        }
+    }
 }
