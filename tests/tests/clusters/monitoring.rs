@@ -1,11 +1,12 @@
 //! The HTTP port of real nodes: health checks, metrics, and the alert rules and panels of monitoring/, which
 //! name only metrics that a node has.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use caskade_tests::conformance::reply::Reply;
 use caskade_tests::conformance::wire::Wire;
 use caskade_tests::prometheus::{Prometheus, fetch};
 use caskade_tests::{Builder, Cluster, Node, with_cluster};
@@ -24,6 +25,18 @@ read them, and the alert rules and the dashboard.
 | metric | type | meaning |
 |---|---|---|
 ";
+const LABELS_HEAD: &str = "
+## Labels
+
+| metric | label | values |
+|---|---|---|
+";
+/// Labels whose values depend on the build or on the use of a node, with their descriptions.
+const OPEN_LABELS: [(&str, &str); 3] = [
+    ("version", "the node's version"),
+    ("command", "the command's name"),
+    ("database", "the number of a database that has a [limit](caches.md)"),
+];
 /// Limit of one answer, whatever the size of the cluster.
 const METRICS_BYTES_MAX: usize = 64 << 10;
 
@@ -56,7 +69,8 @@ fn rules_and_panels_name_only_metrics_that_a_node_has() {
 #[test]
 fn the_list_of_metrics_is_what_a_node_has() {
     with_cluster(Builder::new(1), LIMIT, async |cluster: &mut Cluster| {
-        let page = page(&fetch(&cluster.node(0)?.http_addr(), "/metrics")?);
+        let metrics = metrics_with_all_labels(cluster.node(0)?).await?;
+        let page = page(&metrics) + &labels(&metrics)?;
         let path = folder().join("../docs/metrics.md");
         if std::env::var_os("CASKADE_BLESS").is_some() {
             std::fs::write(&path, &page)?;
@@ -67,6 +81,58 @@ fn the_list_of_metrics_is_what_a_node_has() {
         );
         Ok(())
     });
+}
+
+/// Returns the metrics of a node after it has had each policy of a database and each result of a command,
+/// because these labels have no sample before.
+async fn metrics_with_all_labels(node: &Node) -> Result<String> {
+    let mut client = Wire::connect(&node.addr())?;
+    for (database, policy) in [("1", "allkeys-lru"), ("2", "volatile-lru"), ("3", "noeviction")] {
+        let limit = ["CASK.DATABASES", "LIMIT", database, "1G", policy];
+        // A new cluster rejects limits until it has committed its version of the peer protocol.
+        until(|| Ok(!matches!(client.ask(&limit)?, Reply::Error(_))))
+            .await
+            .context("no limit is accepted")?;
+    }
+    for command in [&["SET", "word", "a"][..], &["INCR", "word"], &["GET"]] {
+        client.ask(command)?;
+    }
+    let mut metrics = String::new();
+    let is_counted = || {
+        metrics = fetch(&node.http_addr(), "/metrics")?;
+        let has_sizes = metrics.matches("\ncaskade_database_used_bytes{").count() == 3;
+        Ok(has_sizes && metrics.contains("result=\"rejected\""))
+    };
+    until(is_counted).await.context("the databases or the commands were not counted")?;
+    Ok(metrics)
+}
+
+/// Returns the table of all labels, from the samples of each metric.
+///
+/// # Errors
+/// A metric has no sample, so that its labels are unknown.
+fn labels(metrics: &str) -> Result<String> {
+    let mut table = LABELS_HEAD.to_owned();
+    for block in metrics.split("# TYPE ").skip(1) {
+        let name = block.split(' ').next().unwrap_or_default();
+        let samples: Vec<&str> = block.lines().skip(1).filter(|line| !line.starts_with('#')).collect();
+        ensure!(!samples.is_empty(), "{name} has no sample: cause one in metrics_with_all_labels");
+        let lists = samples.iter().filter_map(|sample| Some(sample.split_once('{')?.1.split_once('}')?.0));
+        let mut values: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+        for (label, value) in lists.flat_map(|list| list.split(',')).filter_map(|pair| pair.split_once('=')) {
+            values.entry(label).or_default().insert(value.replace('"', "`"));
+        }
+        // Every histogram has the bounds of its buckets in this label.
+        values.remove("le");
+        for (label, values) in values {
+            let shown = match OPEN_LABELS.iter().find(|(open, _)| *open == label) {
+                Some((_, description)) => (*description).to_owned(),
+                None => Vec::from_iter(values).join(", "),
+            };
+            table.push_str(&format!("| `{name}` | `{label}` | {shown} |\n"));
+        }
+    }
+    Ok(table)
 }
 
 /// Returns the list of metrics as a page: from the comments that precede each metric.
