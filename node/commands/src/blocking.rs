@@ -33,10 +33,10 @@ const fn of_sorted_sets(name: &'static str, arity: i32, flags: u32, keys: &'stat
 
 pub(crate) const COMMANDS: &[Command] = &[
     of_lists("blpop", -3, NOSCRIPT, POPS)
-        .docs("key... timeout", "Pops the first element of a list, blocking while all lists are empty.")
+        .docs("key... timeout", "Pops from a list's head, blocking while all lists are empty.")
         .runs(|args, view| pop_first(args, view, "lpop")),
     of_lists("brpop", -3, NOSCRIPT, POPS)
-        .docs("key... timeout", "Pops the last element of a list, blocking while all lists are empty.")
+        .docs("key... timeout", "Pops from a list's tail, blocking while all lists are empty.")
         .runs(|args, view| pop_first(args, view, "rpop")),
     of_lists("blmove", 6, DENYOOM | NOSCRIPT, MOVES)
         .docs(
@@ -57,10 +57,10 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .runs(|args, view| pop_several(args, view, "lmpop")),
     of_sorted_sets("bzpopmin", -3, NOSCRIPT | FAST, POPS)
-        .docs("key... timeout", "Pops the member with the lowest score, blocking while all sets are empty.")
+        .docs("key... timeout", "Pops the lowest-scored member, blocking while all sets are empty.")
         .runs(|args, view| pop_first(args, view, "zpopmin")),
     of_sorted_sets("bzpopmax", -3, NOSCRIPT | FAST, POPS)
-        .docs("key... timeout", "Pops the member with the highest score, blocking while all sets are empty.")
+        .docs("key... timeout", "Pops the highest-scored member, blocking while all sets are empty.")
         .runs(|args, view| pop_first(args, view, "zpopmax")),
     of_sorted_sets("bzmpop", -5, MOVABLEKEYS, POPS_SEVERAL)
         .docs(

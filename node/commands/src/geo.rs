@@ -30,13 +30,13 @@ pub(crate) const COMMANDS: &[Command] = &[
         .docs("key [NX|XX] [CH] (longitude latitude member)...", "Sets the positions of members.")
         .runs(geoadd),
     row("geodist", -4, READONLY, READ)
-        .docs("key member member [M|KM|FT|MI]", "Returns the distance between two members.")
+        .docs("key member member [M|KM|FT|MI]", "Measures how far apart two members are.")
         .runs(geodist),
     row("geohash", -2, READONLY, READ)
         .docs("key [member...]", "Returns the geohashes of members.")
         .runs(geohash),
     row("geopos", -2, READONLY, READ)
-        .docs("key [member...]", "Returns the longitudes and latitudes of members.")
+        .docs("key [member...]", "Returns each member's longitude and latitude.")
         .runs(geopos),
     row("georadius", -6, WRITE | DENYOOM | MOVABLEKEYS, &with_store(6))
         .docs(

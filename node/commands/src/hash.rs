@@ -63,7 +63,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .runs(hincrbyfloat),
     row("hdel", -3, WRITE | FAST, &[one(1, RW | DELETE)]).docs("key field...", "Removes fields.").runs(hdel),
     row("hget", 3, READONLY | FAST, READS)
-        .docs("key field", "Returns the value of a field.")
+        .docs("key field", "Reads one field.")
         .runs(|args, view| read(args, view).map(value_reply)),
     row("hexists", 3, READONLY | FAST, MEASURES)
         .docs("key field", "Returns whether a hash has a field.")
@@ -121,7 +121,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         "hgetex",
         -5,
         WRITE | FAST,
-        &[one(1, RW | ACCESS | UPDATE).note("RW and UPDATE because it changes the TTL")],
+        &[one(1, RW | ACCESS | UPDATE).note("Counts as a write, since its options set or remove an expiry")],
     )
     .since("8.0")
     .docs(

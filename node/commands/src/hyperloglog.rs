@@ -11,8 +11,7 @@ use self::sketch::Sketch;
 use crate::arguments::{arg, number, ok};
 use crate::row::*;
 
-const CACHE: &str =
-    "RW because it may change the internal representation of the key, and propagate to replicas";
+const CACHE: &str = "It may store the count that it has computed in the value";
 /// Elements that [`self_test`] counts.
 const TESTED_ELEMENTS: u64 = 100_000;
 

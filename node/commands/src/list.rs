@@ -40,10 +40,10 @@ pub(crate) const COMMANDS: &[Command] = &[
         .docs("key element...", "Appends to an existing list.")
         .runs(|args, view| push_if_present(args, view, End::Right)),
     row("lpop", -2, WRITE | FAST, POPS)
-        .docs("key [count]", "Removes and returns the first elements.")
+        .docs("key [count]", "Pops elements from the head.")
         .runs(|args, view| pop(args, view, End::Left)),
     row("rpop", -2, WRITE | FAST, POPS)
-        .docs("key [count]", "Removes and returns the last elements.")
+        .docs("key [count]", "Pops elements from the tail.")
         .runs(|args, view| pop(args, view, End::Right)),
     row("lmpop", -4, WRITE | MOVABLEKEYS, &[counted(1, 1, RW | ACCESS | DELETE)])
         .docs("numkeys key... LEFT|RIGHT [COUNT count]", "Pops from the first existing list.")
@@ -52,7 +52,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .docs("source destination LEFT|RIGHT LEFT|RIGHT", "Moves an element between lists.")
         .runs(|args, view| transfer(args, view, end(arg(args, 3))?, end(arg(args, 4))?)),
     row("rpoplpush", 3, WRITE | DENYOOM, MOVES)
-        .docs("source destination", "Moves the last element of a list to the head of another.")
+        .docs("source destination", "Pops from one list's tail, and pushes to another's head.")
         .runs(|args, view| transfer(args, view, End::Right, End::Left)),
     row("llen", 2, READONLY | FAST, &[one(1, RO)]).docs("key", "Counts the elements.").runs(llen),
     row("lindex", 3, READONLY, READS).docs("key index", "Returns the element at an index.").runs(lindex),
@@ -75,7 +75,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .docs("key count element", "Removes elements that equal the given one.")
         .runs(search::lrem),
     row("linsert", 5, WRITE | DENYOOM, ADDS)
-        .docs("key BEFORE|AFTER pivot element", "Inserts an element before or after another one.")
+        .docs("key BEFORE|AFTER pivot element", "Adds an element next to the pivot.")
         .runs(search::linsert),
 ];
 

@@ -71,10 +71,10 @@ pub(crate) const COMMANDS: &[Command] = &[
         .docs("key member...", "Returns the scores of members.")
         .runs(zmscore),
     row("zpopmax", -2, WRITE | FAST, POP)
-        .docs("key [count]", "Pops the members with the highest scores.")
+        .docs("key [count]", "Pops the highest-scored members.")
         .runs(|args, view| change::zpop(args, view, Order::Descending)),
     row("zpopmin", -2, WRITE | FAST, POP)
-        .docs("key [count]", "Pops the members with the lowest scores.")
+        .docs("key [count]", "Pops the lowest-scored members.")
         .runs(|args, view| change::zpop(args, view, Order::Ascending)),
     row("zrandmember", -2, READONLY, READ)
         .tips(&[VARYING])
@@ -130,7 +130,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .tips(&[VARYING])
         .docs("key cursor [MATCH pattern] [COUNT n]", "Returns members, a page at a time.")
         .runs(zscan),
-    row("zscore", 3, READONLY | FAST, READ).docs("key member", "Returns the score of a member.").runs(zscore),
+    row("zscore", 3, READONLY | FAST, READ).docs("key member", "Reads one member's score.").runs(zscore),
     row("zunion", -3, READONLY | MOVABLEKEYS, COMBINE)
         .docs(
             "numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",

@@ -40,7 +40,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         "xadd",
         -5,
         WRITE | DENYOOM | FAST,
-        &[one(1, RW | UPDATE).note("UPDATE instead of INSERT because of the optional trimming feature")],
+        &[one(1, RW | UPDATE).note("With MAXLEN or MINID, it also removes entries")],
     )
     .tips(&[VARYING])
     .docs(
@@ -72,27 +72,32 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .runs(references::xdelex),
     row("xgroup|create", -5, WRITE | DENYOOM, &[one(2, RW | INSERT)])
-        .docs("<key> <group> <id|$> [MKSTREAM] [ENTRIESREAD <n>]", "Create a group.")
+        .docs(
+            "<key> <group> <id|$> [MKSTREAM] [ENTRIESREAD <n>]",
+            "Adds a group that reads a stream after this id.",
+        )
         .runs(groups::create),
     row("xgroup|createconsumer", 5, WRITE | DENYOOM, &[one(2, RW | INSERT)])
-        .docs("<key> <group> <consumer>", "Create a consumer.")
+        .docs("<key> <group> <consumer>", "Adds a consumer to a group.")
         .runs(groups::create_consumer),
     row("xgroup|delconsumer", 5, WRITE, &[one(2, RW | DELETE)])
-        .docs("<key> <group> <consumer>", "Remove a consumer.")
+        .docs("<key> <group> <consumer>", "Removes a consumer with its pending entries.")
         .runs(groups::delete_consumer),
     row("xgroup|destroy", 4, WRITE, &[one(2, RW | DELETE)])
-        .docs("<key> <group>", "Remove a group.")
+        .docs("<key> <group>", "Removes a group.")
         .runs(groups::destroy),
     row("xgroup|setid", -5, WRITE, &[one(2, RW | UPDATE)])
-        .docs("<key> <group> <id|$> [ENTRIESREAD <n>]", "Set the position of a group.")
+        .docs("<key> <group> <id|$> [ENTRIESREAD <n>]", "Sets the id after which a group reads.")
         .runs(groups::set_id),
     row("xinfo|consumers", 4, READONLY, DESCRIBED)
         .tips(&[VARYING])
-        .docs("<key> <group>", "Show the consumers of a group.")
+        .docs("<key> <group>", "Describes each consumer of a group.")
         .runs(info::consumers),
-    row("xinfo|groups", 3, READONLY, DESCRIBED).docs("<key>", "Show the groups.").runs(info::groups),
+    row("xinfo|groups", 3, READONLY, DESCRIBED)
+        .docs("<key>", "Describes each group of a stream.")
+        .runs(info::groups),
     row("xinfo|stream", -3, READONLY, DESCRIBED)
-        .docs("<key> [FULL [COUNT <n>]]", "Describe a stream.")
+        .docs("<key> [FULL [COUNT <n>]]", "Describes a stream; with FULL, also its entries and groups.")
         .runs(info::stream),
     row("xlen", 2, READONLY | FAST, &[one(1, RO)]).docs("key", "Counts the entries.").runs(read::xlen),
     row("xnack", -7, WRITE | FAST, UPDATED)

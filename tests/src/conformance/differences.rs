@@ -139,8 +139,8 @@ pub const DIFFERENCES: &[Difference] = &[
     },
     Difference {
         commands: &["EVAL", "EVALSHA", "FCALL"],
-        what: "KEYS, SCAN and DBSIZE in a script are not atomic with it; FLUSHALL, FLUSHDB and, as in \
-               Redis 7.0, BLPOP are rejected",
+        what: "KEYS, SCAN and DBSIZE in a script are not atomic with it; FLUSHALL and FLUSHDB are \
+               rejected",
         why: "a script locks only the keys that it names",
         fits: |_| false,
     },

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use caskade_tests::conformance::described::{self, descriptions};
+use caskade_tests::conformance::described::{self, Descriptions, descriptions};
 use caskade_tests::conformance::differences::DIFFERENCES;
 use caskade_tests::conformance::families;
 use caskade_tests::conformance::page::{commands_of, render};
@@ -172,8 +172,8 @@ fn typed_and_broken_input_is_answered_as_by_redis() {
 #[test]
 fn command_info_is_that_of_redis() {
     beside_redis(LIMIT, async |cluster, redis| {
-        let ours = descriptions(&cluster.node(0)?.addr())?;
-        let mut theirs = descriptions(redis.addr())?;
+        let ours = without_wording(descriptions(&cluster.node(0)?.addr())?);
+        let mut theirs = without_wording(descriptions(redis.addr())?);
         // Redis 7.2 has this arity; Debian's 7.0 requires one argument more.
         for name in ["command|getkeys", "command|getkeysandflags"] {
             let entry = theirs.get_mut(name).with_context(|| format!("redis-server has no {name}"))?;
@@ -182,7 +182,7 @@ fn command_info_is_that_of_redis() {
         let (common, mut different) = described::compare(&theirs, &ours);
         ensure!(common > 240, "{common} commands and subcommands in common");
         // Redis 8 describes the commands that 7.0 lacks, and those whose description was corrected since.
-        let mut newer = descriptions(Reference::start_newer().await?.addr())?;
+        let mut newer = without_wording(descriptions(Reference::start_newer().await?.addr())?);
         newer.retain(|name, _| families::all().any(|form| form.name.eq_ignore_ascii_case(name)));
         for (name, entry) in &mut newer {
             for (field, value) in theirs.get(name).into_iter().flatten() {
@@ -196,6 +196,22 @@ fn command_info_is_that_of_redis() {
         ensure!(different.is_empty(), "{} fields differ:\n{}", different.len(), different.join("\n"));
         Ok(())
     });
+}
+
+/// Empties the notes of key specifications, which are prose for people. That a note exists still counts.
+fn without_wording(mut described: Descriptions) -> Descriptions {
+    for entry in described.values_mut() {
+        let Some(Reply::Many(_, specifications)) = entry.get_mut("key specifications") else { continue };
+        for specification in specifications {
+            if let Reply::Many(_, fields) = specification
+                && let [Reply::Bulk(name), Reply::Bulk(note), ..] = &mut fields[..]
+                && name == b"notes"
+            {
+                note.clear();
+            }
+        }
+    }
+    described
 }
 
 /// Rules for ACL SETUSER: each list is one call for a new user.

@@ -66,6 +66,7 @@ mod operators;
 mod ordered_pipelines;
 mod other_node;
 mod our_way;
+mod own_words;
 mod pages;
 mod passwords;
 mod paused_subscriber;

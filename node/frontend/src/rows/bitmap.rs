@@ -3,7 +3,7 @@
 use caskade_commands::row::*;
 
 const GROUP: &str = "bitmap";
-const BOTH: &str = "This command allows both access and modification of the key";
+const BOTH: &str = "GET only reads the key; SET and INCRBY also write it";
 
 rows! {
     bits::bitcount => spec("bitcount", -2, GROUP, READONLY).on(&[one(1, RO | ACCESS)]).acl(acl::BITMAP)

@@ -40,7 +40,7 @@ rows! {
         .docs("", "Returns size and live bytes of the data files of this node, as JSON."),
     values::getv => spec("cask.getv", 2, GROUP, READONLY | FAST | SHOWS_VERSION).on(&[one(1, RO | ACCESS)])
         .acl(acl::STRING)
-        .docs("key", "Returns the value of a key and its version."),
+        .docs("key", "Returns a value together with its version."),
     cask::giveup => spec("cask.giveup", -2, GROUP, OF_ADMIN)
         .docs("partitions [CONFIRM word...]",
               "Previews the loss from giving up last copies, or gives them up."),

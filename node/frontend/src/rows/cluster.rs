@@ -10,27 +10,27 @@ rows! {
     cluster::for_clients => spec("cluster", -2, GROUP, INTRODUCES | SUBCOMMANDS)
         .docs("subcommand", "Returns the nodes and their slots."),
     cluster::count_keys_in_slot => spec("cluster|countkeysinslot", 3, GROUP, STALE)
-        .docs("<slot>", "Return the number of keys in <slot>."),
+        .docs("<slot>", "Counts a slot's keys, without the expired ones."),
     cluster::keys_in_slot => spec("cluster|getkeysinslot", 4, GROUP, STALE).tips(&[VARYING])
-        .docs("<slot> <count>", "Return key names in <slot>."),
+        .docs("<slot> <count>", "Lists a slot's keys, up to the count."),
     describe::help => spec("cluster|help", 2, GROUP, LOADING | STALE)
-        .docs("", "Print this help."),
+        .docs("", "Lists the subcommands."),
     cluster::cluster => spec("cluster|info", 2, GROUP, STALE).tips(&[VARYING])
-        .docs("", "Return information about the cluster."),
+        .docs("", "Reports whether the cluster serves its slots, its size and its epoch."),
     cluster::cluster => spec("cluster|keyslot", 3, GROUP, STALE)
-        .docs("<key>", "Return the hash slot for <key>."),
+        .docs("<key>", "Computes the slot that a key belongs to."),
     cluster::cluster => spec("cluster|links", 2, GROUP, STALE).tips(&[VARYING])
-        .docs("", "Return information about all network links between this node and its peers."),
+        .docs("", "Lists two links, one in each direction, for each other node that is up."),
     cluster::cluster => spec("cluster|myid", 2, GROUP, STALE)
-        .docs("", "Return the node id."),
+        .docs("", "Returns the 40 hexadecimal digits that name this node in CLUSTER NODES."),
     cluster::cluster => spec("cluster|myshardid", 2, GROUP, STALE).tips(&[VARYING])
-        .docs("", "Return the shard id: that of the node."),
+        .docs("", "Returns the same as MYID, because each node is a shard."),
     cluster::cluster => spec("cluster|nodes", 2, GROUP, STALE).tips(&[VARYING])
-        .docs("", "Return cluster configuration seen by node."),
+        .docs("", "Lists each node as the master of the slots whose primary it is."),
     cluster::cluster => spec("cluster|shards", 2, GROUP, STALE).tips(&[VARYING])
-        .docs("", "Return information about slot range mappings and the nodes associated with them."),
+        .docs("", "Lists each node as a shard, with the slots whose primary it is."),
     cluster::cluster => spec("cluster|slots", 2, GROUP, STALE).tips(&[VARYING])
-        .docs("", "Return information about slots range mappings."),
+        .docs("", "Lists the ranges of slots, each with the address of its primary."),
     client::readonly => spec("readonly", 1, GROUP, LOADING | STALE | FAST).acl(acl::CONNECTION)
         .docs("", "Allows stale reads while the node has no lease."),
     client::readwrite => spec("readwrite", 1, GROUP, LOADING | STALE | FAST).acl(acl::CONNECTION)
@@ -38,17 +38,17 @@ rows! {
     command::run_subcommand => spec("sentinel", -2, GROUP, SUBCOMMANDS)
         .docs("subcommand", "Names this node as the master."),
     describe::help => spec("sentinel|help", 2, GROUP, LOADING | STALE)
-        .docs("", "Print this help."),
+        .docs("", "Lists the subcommands."),
     sentinel::sentinel => spec("sentinel|get-master-addr-by-name", 3, GROUP, NOSCRIPT | LOADING | STALE)
-        .docs("<name>", "Return the address of this node, or null while it has no majority."),
+        .docs("<name>", "Returns this node's address, or null while it has no majority."),
     sentinel::sentinel => spec("sentinel|master", 3, GROUP, NOSCRIPT | LOADING | STALE)
-        .docs("<name>", "Describe this node as the master."),
+        .docs("<name>", "Describes this node as the master."),
     sentinel::sentinel => spec("sentinel|masters", 2, GROUP, NOSCRIPT | LOADING | STALE)
-        .docs("", "List this node as the only master."),
+        .docs("", "Lists this node as the only master."),
     sentinel::sentinel => spec("sentinel|replicas", 3, GROUP, NOSCRIPT | LOADING | STALE)
-        .docs("<name>", "Return an empty list: no node is only a replica."),
+        .docs("<name>", "Returns an empty list: no node is only a replica."),
     sentinel::sentinel => spec("sentinel|sentinels", 3, GROUP, NOSCRIPT | LOADING | STALE)
-        .docs("<name>", "List the other nodes that are up."),
+        .docs("<name>", "Lists the other nodes that are up."),
     sentinel::sentinel => spec("sentinel|slaves", 3, GROUP, NOSCRIPT | LOADING | STALE)
-        .docs("<name>", "Return an empty list, as REPLICAS does."),
+        .docs("<name>", "Returns an empty list, as REPLICAS does."),
 }

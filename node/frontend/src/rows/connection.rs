@@ -7,51 +7,54 @@ const GROUP: &str = "connection";
 rows! {
     auth::auth => spec("auth", -2, GROUP, NOSCRIPT | LOADING | STALE | FAST | NO_AUTH | ALLOW_BUSY | LOGS_IN)
         .acl(acl::CONNECTION)
-        .docs("[username] password", "Authenticates the connection."),
+        .docs("[username] password", "Logs in as a user; without a name, as the default user."),
     command::run_subcommand => spec("client", -2, GROUP, KEEPS_CACHING | INTRODUCES | SUBCOMMANDS)
         .docs("subcommand", "Lists, names, ends and configures connections."),
     tracking::caching => spec("client|caching", 3, GROUP, NOSCRIPT | LOADING | STALE).acl(acl::CONNECTION)
-        .docs("<YES|NO>", "Enable/disable tracking of the keys for the next command."),
+        .docs("<YES|NO>",
+              "Includes the next command's keys in tracking (OPTIN), or leaves them out (OPTOUT)."),
     client_list::getname => spec("client|getname", 2, GROUP, NOSCRIPT | LOADING | STALE).acl(acl::CONNECTION)
-        .docs("", "Return the name of the current connection."),
+        .docs("", "Returns the name from SETNAME, or null."),
     tracking::getredir => spec("client|getredir", 2, GROUP, NOSCRIPT | LOADING | STALE).acl(acl::CONNECTION)
-        .docs("", "Return the client ID we are redirecting to when tracking is enabled."),
+        .docs("",
+              "Returns the id that receives this connection's invalidations; 0: itself; -1: no tracking."),
     describe::help => spec("client|help", 2, GROUP, LOADING | STALE).acl(acl::CONNECTION)
-        .docs("", "Print this help."),
+        .docs("", "Lists the subcommands."),
     client_list::id => spec("client|id", 2, GROUP, NOSCRIPT | LOADING | STALE).acl(acl::CONNECTION)
-        .docs("", "Return the ID of the current connection."),
+        .docs("", "Returns the number by which this node knows the connection."),
     client_list::info => spec("client|info", 2, GROUP, NOSCRIPT | LOADING | STALE).acl(acl::CONNECTION)
         .tips(&[VARYING])
-        .docs("", "Return information about the current client connection."),
+        .docs("", "Returns this connection's line of CLIENT LIST."),
     client_list::kill => spec("client|kill", -3, GROUP, OF_ADMIN).acl(acl::CONNECTION)
         .docs("<option> <value> [<option> <value> [...]]",
-              "Kill connections, by ADDR, LADDR, TYPE, USER, ID, MAXAGE; SKIPME yes keeps this one."),
+              "Closes connections by ADDR, LADDR, TYPE, USER, ID or MAXAGE; SKIPME yes spares this one."),
     client_list::list => spec("client|list", -2, GROUP, OF_ADMIN).acl(acl::CONNECTION).tips(&[VARYING])
-        .docs("[TYPE <type>|ID <id> [<id> ...]]", "Return information about client connections."),
+        .docs("[TYPE <type>|ID <id> [<id> ...]]", "Describes each connection in one line."),
     client_list::no_evict => spec("client|no-evict", 3, GROUP, OF_ADMIN).acl(acl::CONNECTION)
-        .docs("<ON|OFF>", "Protect current client connection from eviction."),
+        .docs("<ON|OFF>", "Sets the flag `e` in CLIENT LIST, and has no other effect."),
     client_list::no_touch => spec("client|no-touch", 3, GROUP, NOSCRIPT | LOADING | STALE)
         .acl(acl::CONNECTION)
-        .docs("<ON|OFF>", "Will not touch LRU/LFU stats when this mode is on."),
+        .docs("<ON|OFF>", "Sets the flag `T` in CLIENT LIST, and has no other effect."),
     client_list::pause => spec("client|pause", -3, GROUP, OF_ADMIN).acl(acl::CONNECTION)
-        .docs("<timeout> [WRITE|ALL]", "Suspend all, or just write, clients for <timeout> milliseconds."),
+        .docs("<timeout> [WRITE|ALL]",
+              "Makes the commands of this node's clients, or only their writes, wait for some milliseconds."),
     client_list::reply => spec("client|reply", 3, GROUP, NOSCRIPT | LOADING | STALE).acl(acl::CONNECTION)
-        .docs("<ON|OFF|SKIP>", "Control the replies sent to the current connection."),
+        .docs("<ON|OFF|SKIP>", "Switches replies off or on, or omits the next command's reply."),
     client_list::setinfo => spec("client|setinfo", 4, GROUP, NOSCRIPT | LOADING | STALE).acl(acl::CONNECTION)
-        .docs("<LIB-NAME|LIB-VER> <value>", "Set client meta attr."),
+        .docs("<LIB-NAME|LIB-VER> <value>",
+              "Records the name or version of the client's library for CLIENT LIST."),
     client_list::setname => spec("client|setname", 3, GROUP, NOSCRIPT | LOADING | STALE).acl(acl::CONNECTION)
-        .docs("<name>", "Assign the name <name> to the current connection."),
+        .docs("<name>", "Labels this connection in CLIENT LIST and SLOWLOG."),
     tracking::tracking => spec("client|tracking", -3, GROUP, NOSCRIPT | LOADING | STALE).acl(acl::CONNECTION)
         .docs("<ON|OFF> [REDIRECT <id>] [BCAST] [PREFIX <prefix> [...]] [OPTIN] [OPTOUT] [NOLOOP]",
-              "Control server assisted client side caching."),
+              "Starts or ends the messages that invalidate the keys in a client's cache."),
     tracking::trackinginfo => spec("client|trackinginfo", 2, GROUP, NOSCRIPT | LOADING | STALE)
         .acl(acl::CONNECTION)
-        .docs("", "Report tracking status for the current connection."),
+        .docs("", "Returns the flags, the receiver and the prefixes that TRACKING has set."),
     client_list::unblock => spec("client|unblock", -3, GROUP, OF_ADMIN).acl(acl::CONNECTION)
-        .docs("<clientid> [TIMEOUT|ERROR]",
-              "End the wait of a blocked client."),
+        .docs("<clientid> [TIMEOUT|ERROR]", "Ends the wait of a blocked client."),
     client_list::unpause => spec("client|unpause", 2, GROUP, OF_ADMIN).acl(acl::CONNECTION)
-        .docs("", "Stop the current client pause, resuming traffic."),
+        .docs("", "Ends CLIENT PAUSE early."),
     client::echo => spec("echo", 2, GROUP, LOADING | STALE | FAST).acl(acl::CONNECTION).kind(Kind::Other)
         .docs("message", "Returns its argument."),
     auth::hello =>
@@ -66,7 +69,7 @@ rows! {
         spec("quit", -1, GROUP, NOSCRIPT | LOADING | STALE | FAST | NO_AUTH | ALLOW_BUSY
             | IMMEDIATE | WHILE_SUBSCRIBED)
         .acl(acl::CONNECTION).kind(Kind::Other)
-        .docs("", "Closes the connection."),
+        .docs("", "Replies OK after all earlier replies, and disconnects."),
     client::reset =>
         spec("reset", 1, GROUP, NOSCRIPT | LOADING | STALE | FAST | NO_AUTH | ALLOW_BUSY
             | IMMEDIATE | WHILE_SUBSCRIBED)

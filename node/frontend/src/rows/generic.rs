@@ -3,10 +3,8 @@
 use caskade_commands::row::*;
 
 const GROUP: &str = "generic";
-const BY_GET: &str = "For the optional BY/GET keyword. It is marked 'unknown' because the key names \
-    derive from the content of the key we sort";
-const STORE: &str = "For the optional STORE keyword. It is marked 'unknown' because the keyword can \
-    appear anywhere in the argument array";
+const BY_GET: &str = "The keys that BY and GET read depend on the sorted elements";
+const STORE: &str = "The destination follows STORE, which has no fixed position";
 
 rows! {
     databases::copy => spec("copy", -3, GROUP, WRITE | DENYOOM)
@@ -39,23 +37,23 @@ rows! {
               "Moves keys to another server."),
     databases::move_key => spec("move", 3, GROUP, WRITE | FAST).on(&[one(1, RW | ACCESS | UPDATE)])
         .acl(acl::KEYSPACE)
-        .docs("key db", "Moves a key to another database."),
+        .docs("key db", "Transfers a key to a database that has no key of this name."),
     command::run_subcommand => spec("object", -2, GROUP, SUBCOMMANDS).kind(Kind::Read).key_at(2)
         .docs("subcommand", "Returns the encoding that Redis would use for a value."),
     values::object => spec("object|encoding", 3, GROUP, READONLY).on(&[one(2, RO)]).acl(acl::KEYSPACE)
         .tips(&[VARYING])
-        .docs("<key>", "Return the kind of internal representation used in order to store the value."),
+        .docs("<key>", "Names the encoding that Redis would choose for this value."),
     values::object => spec("object|freq", 3, GROUP, READONLY).on(&[one(2, RO)]).acl(acl::KEYSPACE)
         .tips(&[VARYING])
-        .docs("<key>", "Rejected: the use of keys is not tracked."),
+        .docs("<key>", "Fails if the key exists: caches keep one bit of use for a key, and no count."),
     describe::help => spec("object|help", 2, GROUP, LOADING | STALE).acl(acl::KEYSPACE)
-        .docs("", "Print this help."),
+        .docs("", "Lists the subcommands."),
     values::object => spec("object|idletime", 3, GROUP, READONLY).on(&[one(2, RO)]).acl(acl::KEYSPACE)
         .tips(&[VARYING])
-        .docs("<key>", "Rejected: the use of keys is not tracked."),
+        .docs("<key>", "Fails if the key exists: caches keep one bit of use for a key, and no time."),
     values::object => spec("object|refcount", 3, GROUP, READONLY).on(&[one(2, RO)]).acl(acl::KEYSPACE)
         .tips(&[VARYING])
-        .docs("<key>", "Return the number of references of the value."),
+        .docs("<key>", "Returns 1, or 2147483647 for a small integer that Redis would share."),
     expiry::persist => spec("persist", 2, GROUP, WRITE | FAST).on(&[one(1, RW | UPDATE)]).acl(acl::KEYSPACE)
         .docs("key", "Removes the expiry of a key."),
     expiry::pexpire => spec("pexpire", -3, GROUP, WRITE | FAST).on(&[one(1, RW | UPDATE)]).acl(acl::KEYSPACE)
@@ -74,7 +72,7 @@ rows! {
         .docs("", "Returns a random key."),
     values::rename => spec("rename", 3, GROUP, WRITE).on(&[one(1, RW | ACCESS | DELETE), one(2, OW | UPDATE)])
         .acl(acl::KEYSPACE)
-        .docs("key newkey", "Renames a key."),
+        .docs("key newkey", "Gives a key a new name, and replaces any key that has it."),
     values::renamenx => spec("renamenx", 3, GROUP, WRITE | FAST)
         .on(&[one(1, RW | ACCESS | DELETE), one(2, OW | INSERT)]).acl(acl::KEYSPACE)
         .docs("key newkey", "Renames a key if no key has the new name."),
@@ -87,12 +85,12 @@ rows! {
         .on(&[one(1, RO | ACCESS), unknown(RO | ACCESS).note(BY_GET), sorted_into(OW | UPDATE).note(STORE)])
         .acl(acl::SET | acl::SORTEDSET | acl::LIST | acl::DANGEROUS)
         .docs("key [BY pattern] [LIMIT offset count] [GET pattern]... [ASC|DESC] [ALPHA] [STORE destination]",
-              "Sorts the elements of a list, a set or a sorted set, and returns or stores them."),
+              "Puts the elements of a list or of either kind of set in order, and returns or stores them."),
     sort::sort => spec("sort_ro", -2, GROUP, READONLY | MOVABLEKEYS)
         .on(&[one(1, RO | ACCESS), unknown(RO | ACCESS).note(BY_GET)])
         .acl(acl::SET | acl::SORTEDSET | acl::LIST | acl::DANGEROUS)
         .docs("key [BY pattern] [LIMIT offset count] [GET pattern]... [ASC|DESC] [ALPHA]",
-              "Returns the elements of a list, a set or a sorted set, sorted."),
+              "Sorts as SORT does, but cannot store the result."),
     keys::exists => spec("touch", -2, GROUP, READONLY | FAST).on(&[many(1, -1, 1, RO)]).acl(acl::KEYSPACE)
         .tips(&[MULTI_SHARD, AGG_SUM])
         .docs("key...", "Counts the keys that exist."),

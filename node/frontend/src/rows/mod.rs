@@ -1,7 +1,8 @@
 //! One row for each command that has a handler in the front end, in one file for each group of Redis.
 //!
 //! A row names its handler, in `frontend::resp::commands`, and describes the command. Flags, categories, key
-//! specifications and tips are those of `redis-server` 7.0; a test in `tests/` compares them with one. The
+//! specifications and tips are those of `redis-server` 7.0; a test in `tests/` compares them with one.
+//! Summaries and notes state in our own words what a node does; another test rejects Redis's sentences. The
 //! rows of pure commands are in `caskade_commands`.
 
 use caskade_commands::Spec;

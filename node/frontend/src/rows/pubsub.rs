@@ -12,17 +12,18 @@ rows! {
     command::run_subcommand => spec("pubsub", -2, GROUP, SUBCOMMANDS)
         .docs("subcommand", "Returns the channels with subscribers."),
     pubsub::channels => spec("pubsub|channels", -2, GROUP, PUBSUB | LOADING | STALE)
-        .docs("[<pattern>]", "Return the currently active channels matching a <pattern> (default: '*')."),
+        .docs("[<pattern>]",
+              "Lists the channels that have subscribers, or those of them that fit the pattern."),
     describe::help => spec("pubsub|help", 2, GROUP, LOADING | STALE)
-        .docs("", "Print this help."),
+        .docs("", "Lists the subcommands."),
     pubsub::numpat => spec("pubsub|numpat", 2, GROUP, PUBSUB | LOADING | STALE)
-        .docs("", "Return number of subscriptions to patterns."),
+        .docs("", "Counts the different patterns that have subscribers."),
     pubsub::numsub => spec("pubsub|numsub", -2, GROUP, PUBSUB | LOADING | STALE)
-        .docs("[<channel> ...]", "Return the number of subscribers of channels, without patterns."),
+        .docs("[<channel> ...]", "Counts each channel's subscribers, without those of patterns."),
     pubsub::shardchannels => spec("pubsub|shardchannels", -2, GROUP, PUBSUB | LOADING | STALE)
-        .docs("[<pattern>]", "Return the sharded channels with subscribers that match a <pattern>."),
+        .docs("[<pattern>]", "Lists as CHANNELS does, for sharded channels."),
     pubsub::shardnumsub => spec("pubsub|shardnumsub", -2, GROUP, PUBSUB | LOADING | STALE)
-        .docs("[<channel> ...]", "Return the number of subscribers of sharded channels."),
+        .docs("[<channel> ...]", "Counts as NUMSUB does, for sharded channels."),
     pubsub::punsubscribe => spec("punsubscribe", -1, GROUP, LISTENS)
         .docs("[pattern...]", "Ends subscriptions to patterns."),
     pubsub::spublish => spec("spublish", 3, GROUP, PUBSUB | LOADING | STALE | FAST).on(&[one(1, NOT_KEY)])

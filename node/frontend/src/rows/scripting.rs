@@ -3,8 +3,8 @@
 use caskade_commands::row::*;
 
 const GROUP: &str = "scripting";
-const ANY_KEY: &str = "We cannot tell how the keys will be used so we assume the worst, RW and UPDATE";
-const ANY_READ: &str = "We cannot tell how the keys will be used so we assume the worst, RO and ACCESS";
+const ANY_KEY: &str = "The Lua code may read and write each of these keys";
+const ANY_READ: &str = "The Lua code may read each of these keys";
 
 rows! {
     scripting::eval => spec("eval", -3, GROUP, RUNS_SCRIPT)
@@ -29,44 +29,44 @@ rows! {
         .docs("subcommand", "Loads, lists and removes functions."),
     functions::delete => spec("function|delete", 3, GROUP, WRITE | NOSCRIPT).acl(acl::SCRIPTING)
         .tips(&[ALL_SHARDS, ALL_SUCCEEDED])
-        .docs("<LIBRARY NAME>", "Delete the given library."),
+        .docs("<LIBRARY NAME>", "Removes a library with its functions, on all nodes."),
     functions::dump => spec("function|dump", 2, GROUP, NOSCRIPT).acl(acl::SCRIPTING)
-        .docs("", "Return the libraries in the form that RESTORE reads."),
+        .docs("", "Returns the libraries in the form that RESTORE reads."),
     functions::flush => spec("function|flush", -2, GROUP, WRITE | NOSCRIPT).acl(acl::SCRIPTING)
         .tips(&[ALL_SHARDS, ALL_SUCCEEDED])
-        .docs("[ASYNC|SYNC]", "Delete all the libraries."),
+        .docs("[ASYNC|SYNC]", "Removes every library, on all nodes."),
     describe::help => spec("function|help", 2, GROUP, LOADING | STALE).acl(acl::SCRIPTING)
-        .docs("", "Print this help."),
+        .docs("", "Lists the subcommands."),
     scripting::kill => spec("function|kill", 2, GROUP, NOSCRIPT | ALLOW_BUSY).acl(acl::SCRIPTING)
         .tips(&[ALL_SHARDS, ONE_SUCCEEDED])
-        .docs("", "End all running functions and scripts."),
+        .docs("", "Ends all running functions and scripts."),
     functions::list => spec("function|list", -2, GROUP, NOSCRIPT).acl(acl::SCRIPTING).tips(&[UNORDERED])
-        .docs("[LIBRARYNAME PATTERN] [WITHCODE]", "Return the libraries and their functions."),
+        .docs("[LIBRARYNAME PATTERN] [WITHCODE]", "Lists the libraries and their functions."),
     functions::load => spec("function|load", -3, GROUP, WRITE | DENYOOM | NOSCRIPT).acl(acl::SCRIPTING)
         .tips(&[ALL_SHARDS, ALL_SUCCEEDED])
-        .docs("[REPLACE] <FUNCTION CODE>", "Create a library, on all nodes."),
+        .docs("[REPLACE] <FUNCTION CODE>", "Creates a library, on all nodes."),
     functions::restore => spec("function|restore", -3, GROUP, WRITE | DENYOOM | NOSCRIPT).acl(acl::SCRIPTING)
         .tips(&[ALL_SHARDS, ALL_SUCCEEDED])
-        .docs("<PAYLOAD> [FLUSH|APPEND|REPLACE]", "Add the libraries that DUMP returned."),
+        .docs("<PAYLOAD> [FLUSH|APPEND|REPLACE]", "Adds the libraries that DUMP returned."),
     functions::stats => spec("function|stats", 2, GROUP, NOSCRIPT | ALLOW_BUSY).acl(acl::SCRIPTING)
         .tips(&[VARYING, ALL_SHARDS, SPECIAL])
-        .docs("", "Return the running function, and the number of functions."),
+        .docs("", "Returns the running function, and the number of functions."),
     command::run_subcommand => spec("script", -2, GROUP, SUBCOMMANDS)
         .docs("subcommand", "Loads, lists and ends scripts."),
     scripting::debug => spec("script|debug", 3, GROUP, NOSCRIPT).acl(acl::SCRIPTING)
-        .docs("<NO>", "Accept the only debug mode, NO."),
+        .docs("<NO>", "Accepts NO, and rejects the other modes: a node has no debugger."),
     scripting::exists => spec("script|exists", -3, GROUP, NOSCRIPT).acl(acl::SCRIPTING)
         .tips(&[ALL_SHARDS, AGG_AND])
-        .docs("<sha1> [<sha1> ...]", "Return which scripts are cached."),
+        .docs("<sha1> [<sha1> ...]", "Returns 1 for each script that is cached, and 0 for each other."),
     scripting::flush => spec("script|flush", -2, GROUP, NOSCRIPT).acl(acl::SCRIPTING)
         .tips(&[ALL_NODES, ALL_SUCCEEDED])
-        .docs("[ASYNC|SYNC]", "Forget all cached scripts."),
+        .docs("[ASYNC|SYNC]", "Forgets all cached scripts."),
     describe::help => spec("script|help", 2, GROUP, LOADING | STALE).acl(acl::SCRIPTING)
-        .docs("", "Print this help."),
+        .docs("", "Lists the subcommands."),
     scripting::kill => spec("script|kill", 2, GROUP, NOSCRIPT | ALLOW_BUSY).acl(acl::SCRIPTING)
         .tips(&[ALL_SHARDS, ONE_SUCCEEDED])
-        .docs("", "End all running Lua scripts."),
+        .docs("", "Ends all running Lua scripts."),
     scripting::load => spec("script|load", 3, GROUP, NOSCRIPT | STALE).acl(acl::SCRIPTING)
         .tips(&[ALL_NODES, ALL_SUCCEEDED])
-        .docs("<script>", "Cache a script without executing it."),
+        .docs("<script>", "Caches a script for EVALSHA, and returns its SHA-1."),
 }

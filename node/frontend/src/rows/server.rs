@@ -8,64 +8,66 @@ rows! {
     command::run_subcommand => spec("acl", -2, GROUP, SUBCOMMANDS)
         .docs("subcommand", "Lists and changes users and their permissions."),
     acl::cat => spec("acl|cat", -2, GROUP, NOSCRIPT | LOADING | STALE)
-        .docs("[<category>]", "List all commands that belong to <category>, or all command categories."),
+        .docs("[<category>]", "Names the categories that rules can use, or the commands in one of them."),
     acl::deluser => spec("acl|deluser", -3, GROUP, OF_ADMIN)
-        .docs("<username> [<username> ...]", "Delete a list of users."),
+        .docs("<username> [<username> ...]", "Removes users, and closes their connections."),
     acl::dryrun => spec("acl|dryrun", -4, GROUP, OF_ADMIN)
-        .docs("<username> <command> [<arg> ...]",
-              "Returns whether the user can execute the given command without executing the command."),
+        .docs("<username> <command> [<arg> ...]", "Checks a command against a user's rules; nothing runs."),
     acl::genpass => spec("acl|genpass", -2, GROUP, NOSCRIPT | LOADING | STALE)
-        .docs("[<bits>]", "Generate a secure 256-bit user password, or one of another size."),
+        .docs("[<bits>]", "Returns random hexadecimal digits for a password: 256 bits by default."),
     acl::getuser => spec("acl|getuser", 3, GROUP, OF_ADMIN)
-        .docs("<username>", "Get the user's details."),
+        .docs("<username>", "Returns a user's flags, password hashes and permissions."),
     describe::help => spec("acl|help", 2, GROUP, LOADING | STALE)
-        .docs("", "Print this help."),
+        .docs("", "Lists the subcommands."),
     acl::list => spec("acl|list", 2, GROUP, OF_ADMIN)
-        .docs("", "Show users details in config file format."),
+        .docs("", "Returns each user as one line of rules, as `aclfile` has them."),
     acl::load => spec("acl|load", 2, GROUP, OF_ADMIN)
-        .docs("", "Reload users from the ACL file."),
+        .docs("", "Replaces this node's users with those in its `aclfile`."),
     acl::log => spec("acl|log", -2, GROUP, OF_ADMIN)
-        .docs("[<count> | RESET]", "Show the ACL log entries."),
+        .docs("[<count> | RESET]",
+              "Lists the commands and log-ins that this node has denied, or forgets them."),
     acl::save => spec("acl|save", 2, GROUP, OF_ADMIN)
-        .docs("", "Save the current config to the ACL file."),
+        .docs("", "Writes this node's users to its `aclfile`."),
     acl::setuser => spec("acl|setuser", -3, GROUP, OF_ADMIN)
         .docs("<username> <attribute> [<attribute> ...]",
-              "Create or modify a user with the specified attributes."),
+              "Applies rules to a user, who is added if necessary; without `aclfile`, on all nodes."),
     acl::users => spec("acl|users", 2, GROUP, OF_ADMIN)
-        .docs("", "List all the registered usernames."),
+        .docs("", "Names every user."),
     acl::whoami => spec("acl|whoami", 2, GROUP, NOSCRIPT | LOADING | STALE)
-        .docs("", "Return the current connection username."),
+        .docs("", "Names the user that this connection acts as."),
     describe::command => spec("command", -1, GROUP, LOADING | STALE | INTRODUCES | SUBCOMMANDS)
         .acl(acl::CONNECTION).tips(&[UNORDERED])
         .docs("[subcommand]", "Returns descriptions of the commands."),
     describe::count => spec("command|count", 2, GROUP, LOADING | STALE).acl(acl::CONNECTION)
-        .docs("", "Return the total number of commands in this server."),
+        .docs("", "Counts the commands that a node serves."),
     describe::docs => spec("command|docs", -2, GROUP, LOADING | STALE).acl(acl::CONNECTION).tips(&[UNORDERED])
-        .docs("[<command-name> ...]", "Return documentation details about multiple commands."),
+        .docs("[<command-name> ...]", "Returns the summary, group and syntax of these commands, or of all."),
     describe::get_keys => spec("command|getkeys", -3, GROUP, LOADING | STALE).acl(acl::CONNECTION)
-        .docs("<full-command>", "Return the keys from a full command."),
+        .docs("<full-command>", "Picks out the arguments of a command line that are keys."),
     describe::get_keys_and_flags => spec("command|getkeysandflags", -3, GROUP, LOADING | STALE)
         .acl(acl::CONNECTION)
-        .docs("<full-command>", "Return the keys and the access flags from a full command."),
+        .docs("<full-command>", "Picks out keys as GETKEYS does, each with the way in which it is used."),
     describe::help => spec("command|help", 2, GROUP, LOADING | STALE).acl(acl::CONNECTION)
-        .docs("", "Print this help."),
+        .docs("", "Lists the subcommands."),
     describe::info => spec("command|info", -2, GROUP, LOADING | STALE).acl(acl::CONNECTION).tips(&[UNORDERED])
-        .docs("[<command-name> ...]", "Return details about multiple commands."),
+        .docs("[<command-name> ...]",
+              "Returns arity, flags, key positions and categories of these commands, or of all."),
     describe::list => spec("command|list", -2, GROUP, LOADING | STALE).acl(acl::CONNECTION).tips(&[UNORDERED])
         .docs("[FILTERBY (MODULE <module-name>|ACLCAT <cat>|PATTERN <pattern>)]",
-              "Return a list of all commands in this server."),
+              "Names the commands and subcommands, or those that pass a filter."),
     command::run_subcommand => spec("config", -2, GROUP, SUBCOMMANDS)
         .docs("subcommand", "Returns and changes settings."),
     config::get => spec("config|get", -3, GROUP, OF_ADMIN)
-        .docs("<pattern>", "Return parameters matching the glob-like <pattern> and their values."),
+        .docs("<pattern>", "Looks up this node's settings, and some of Redis's parameters, by pattern."),
     describe::help => spec("config|help", 2, GROUP, LOADING | STALE)
-        .docs("", "Print this help."),
+        .docs("", "Lists the subcommands."),
     config::reset_stat => spec("config|resetstat", 2, GROUP, OF_ADMIN)
-        .docs("", "Reset statistics reported by the INFO command."),
+        .docs("", "Restarts this node's counters in INFO from zero."),
     tuning::rewrite => spec("config|rewrite", 2, GROUP, OF_ADMIN)
         .docs("", "Keeps the values of CONFIG SET, for all nodes."),
     config::set => spec("config|set", -4, GROUP, OF_ADMIN).tips(&[ALL_NODES, ALL_SUCCEEDED])
-        .docs("<directive> <value>", "Set the configuration <directive> to <value>."),
+        .docs("<directive> <value>",
+              "Changes settings of this node until it stops; CONFIG REWRITE keeps them."),
     all_keys::dbsize => spec("dbsize", 1, GROUP, READONLY | FAST | ALL_KEYS).acl(acl::KEYSPACE)
         .tips(&[ALL_SHARDS, AGG_SUM])
         .docs("", "Counts the keys of the database."),
@@ -86,40 +88,43 @@ rows! {
     command::run_subcommand => spec("latency", -2, GROUP, SUBCOMMANDS)
         .docs("subcommand", "Returns the seconds in which a command was slow."),
     latency::doctor => spec("latency|doctor", 2, GROUP, OF_ADMIN).tips(&[VARYING, ALL_NODES, SPECIAL])
-        .docs("", "Return a human readable latency analysis report."),
+        .docs("", "Sums up this node's recent latency and slow commands in a few sentences."),
     describe::help => spec("latency|help", 2, GROUP, LOADING | STALE)
-        .docs("", "Print this help."),
+        .docs("", "Lists the subcommands."),
     latency::histogram => spec("latency|histogram", -2, GROUP, OF_ADMIN).tips(&[VARYING, ALL_NODES, SPECIAL])
         .docs("[<command> ...]",
-              "Return a cumulative distribution of command latencies in histogram format."),
+              "Counts each command's calls that took up to 1, 2, 4 and more microseconds."),
     latency::history => spec("latency|history", 3, GROUP, OF_ADMIN).tips(&[VARYING, ALL_NODES, SPECIAL])
-        .docs("<event>", "Return time-latency samples for the <event> class."),
+        .docs("<event>",
+              "Lists the seconds with a slow command, each with its longest time; the only event is \
+               `command`."),
     latency::latest => spec("latency|latest", 2, GROUP, OF_ADMIN).tips(&[VARYING, ALL_NODES, SPECIAL])
-        .docs("", "Return the latest latency samples for all events."),
+        .docs("", "Returns the last second with a slow command, its longest time, and the longest of all."),
     latency::reset => spec("latency|reset", -2, GROUP, OF_ADMIN).tips(&[ALL_NODES, ALL_SUCCEEDED])
-        .docs("[<event> ...]", "Reset latency data of one or more <event> classes."),
+        .docs("[<event> ...]", "Forgets the seconds that HISTORY lists."),
     memory::lolwut => spec("lolwut", -1, GROUP, READONLY | FAST).kind(Kind::Other)
         .docs("[VERSION version]", "Shows a cask and the version."),
     command::run_subcommand => spec("memory", -2, GROUP, SUBCOMMANDS).key_at(2)
         .docs("subcommand", "Returns the memory use of keys and of the node."),
     memory::doctor => spec("memory|doctor", 2, GROUP, 0).tips(&[VARYING, ALL_SHARDS, SPECIAL])
-        .docs("", "Return memory problems reports."),
+        .docs("", "States how much memory this node uses, and for what."),
     describe::help => spec("memory|help", 2, GROUP, LOADING | STALE)
-        .docs("", "Print this help."),
+        .docs("", "Lists the subcommands."),
     memory::malloc_stats => spec("memory|malloc-stats", 2, GROUP, 0).tips(&[VARYING, ALL_SHARDS, SPECIAL])
-        .docs("", "Report that the allocator has no statistics, like Redis without jemalloc."),
+        .docs("", "Replies that the allocator has no statistics."),
     memory::purge => spec("memory|purge", 2, GROUP, 0).tips(&[ALL_SHARDS, ALL_SUCCEEDED])
-        .docs("", "Do nothing, like Redis without jemalloc."),
+        .docs("", "Replies OK, and has no effect."),
     memory::stats => spec("memory|stats", 2, GROUP, 0).tips(&[VARYING, ALL_SHARDS, SPECIAL])
-        .docs("", "Return information about the memory usage of the server."),
+        .docs("", "Returns this node's memory, client buffers, keys and bytes of data as figures."),
     memory::usage => spec("memory|usage", -3, GROUP, READONLY).on(&[one(2, RO)])
-        .docs("<key> [SAMPLES <count>]", "Return memory in bytes used by <key> and its value."),
+        .docs("<key> [SAMPLES <count>]",
+              "Estimates the bytes that one copy of a key takes on disk and in the index."),
     command::run_subcommand => spec("module", -2, GROUP, SUBCOMMANDS)
         .docs("subcommand", "Returns the loaded modules: none."),
     describe::help => spec("module|help", 2, GROUP, LOADING | STALE)
-        .docs("", "Print this help."),
+        .docs("", "Lists the subcommands."),
     memory::modules => spec("module|list", 2, GROUP, ADMIN | NOSCRIPT).tips(&[UNORDERED])
-        .docs("", "Return a list of loaded modules: none."),
+        .docs("", "Returns an empty list: a node loads no modules."),
     monitor::monitor => spec("monitor", 1, GROUP, OF_ADMIN | RETURNS_ANY_KEY)
         .docs("", "Streams the commands that clients send to all nodes."),
     memory::role => spec("role", 1, GROUP, NOSCRIPT | LOADING | STALE | FAST).acl(acl::ADMIN | acl::DANGEROUS)
@@ -129,15 +134,15 @@ rows! {
         .docs("subcommand", "Returns the slow commands."),
     latency::slowlog_get => spec("slowlog|get", -2, GROUP, ADMIN | LOADING | STALE)
         .tips(&[ALL_NODES, VARYING])
-        .docs("[<count>]", "Return top <count> entries from the slowlog (default: 10, -1 mean all)."),
+        .docs("[<count>]", "Lists this node's slow commands, newest first: 10 by default, all with -1."),
     describe::help => spec("slowlog|help", 2, GROUP, LOADING | STALE)
-        .docs("", "Print this help."),
+        .docs("", "Lists the subcommands."),
     latency::slowlog_len => spec("slowlog|len", 2, GROUP, ADMIN | LOADING | STALE)
         .tips(&[ALL_NODES, AGG_SUM, VARYING])
-        .docs("", "Return the length of the slowlog."),
+        .docs("", "Counts the slow commands that this node remembers."),
     latency::slowlog_reset => spec("slowlog|reset", 2, GROUP, ADMIN | LOADING | STALE)
         .tips(&[ALL_NODES, ALL_SUCCEEDED])
-        .docs("", "Reset the slowlog."),
+        .docs("", "Forgets this node's slow commands."),
     databases::swap => spec("swapdb", 3, GROUP, WRITE | FAST | NO_MULTI).acl(acl::KEYSPACE | acl::DANGEROUS)
         .docs("db db", "Exchanges two databases. All nodes must be up."),
     memory::time => spec("time", 1, GROUP, LOADING | STALE | FAST).kind(Kind::Other).tips(&[VARYING])

@@ -3,8 +3,8 @@
 use caskade_commands::row::*;
 
 const GROUP: &str = "string";
-const TTL: &str = "RW and UPDATE because it changes the TTL";
-const SET_GET: &str = "RW and ACCESS due to the optional `GET` argument";
+const TTL: &str = "Counts as a write, since its options set or remove an expiry";
+const SET_GET: &str = "With GET, it also reads the former value";
 
 rows! {
     strings::append => spec("append", 3, GROUP, WRITE | DENYOOM | FAST).on(&[one(1, RW | INSERT)])
@@ -30,10 +30,11 @@ rows! {
         .docs("key", "Returns the value of a key."),
     strings::getdel => spec("getdel", 2, GROUP, WRITE | FAST).on(&[one(1, RW | ACCESS | DELETE)])
         .acl(acl::STRING)
-        .docs("key", "Returns the value of a key and removes the key."),
+        .docs("key", "Removes a key, and returns the value that it had."),
     strings::getex => spec("getex", -2, GROUP, WRITE | FAST).on(&[one(1, RW | ACCESS | UPDATE).note(TTL)])
         .acl(acl::STRING)
-        .docs("key [EX s|PX ms|EXAT s|PXAT ms|PERSIST]", "Returns the value of a key and sets its expiry."),
+        .docs("key [EX s|PX ms|EXAT s|PXAT ms|PERSIST]",
+              "Reads a value as GET does, and sets or removes its expiry."),
     strings::getrange => spec("getrange", 4, GROUP, READONLY).on(&[one(1, RO | ACCESS)]).acl(acl::STRING)
         .docs("key start end", "Returns a part of a value."),
     strings::getset => spec("getset", 3, GROUP, WRITE | DENYOOM | FAST).on(&[one(1, RW | ACCESS | UPDATE)])
@@ -64,7 +65,7 @@ rows! {
         .docs("(key value)...", "Writes the values of keys."),
     strings::msetnx => spec("msetnx", -3, GROUP, WRITE | DENYOOM).on(&[many(1, -1, 2, OW | INSERT)])
         .acl(acl::STRING).tips(&[MULTI_SHARD, AGG_MIN])
-        .docs("(key value)...", "Writes the values of keys if none of the keys exists."),
+        .docs("(key value)...", "Writes several values, but only if all their keys are absent."),
     strings::psetex => spec("psetex", 4, GROUP, WRITE | DENYOOM).on(&[one(1, OW | UPDATE)]).acl(acl::STRING)
         .docs("key ms value", "Writes a value with a time to live in milliseconds."),
     strings::set => spec("set", -3, GROUP, WRITE | DENYOOM | READS_BY_OPTION)

@@ -408,7 +408,7 @@ fn encode_numbers(numbers: &[Option<i64>], to: &mut Encoder<'_>) {
     }
 }
 
-/// Writes the reply to OBJECT FREQ or IDLETIME: an error, because the use of keys is not tracked.
+/// Writes the reply to OBJECT FREQ or IDLETIME: an error, because no count or time of use is kept.
 fn encode_use(found: bool, shape: Shape, to: &mut Encoder<'_>, tally: &mut Tally) {
     count_read(found, tally);
     match shape {
