@@ -19,6 +19,7 @@ pub mod flags;
 mod geo;
 mod hash;
 pub mod hyperloglog;
+pub mod inline;
 pub mod keys;
 mod list;
 mod lookups;

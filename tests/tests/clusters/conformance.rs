@@ -112,6 +112,7 @@ const CONVERSATIONS: &[(&str, &[u8])] = &[
         "inline commands",
         b"PING\r\nset {a}1 'a b'\r\nGET {a}1\n\r\n  ECHO \"x\\x41\\n\"\r\nDEL {a}1\r\nQUIT\r\n",
     ),
+    ("form feeds and vertical tabs", b"ECHO \x0ca\x0cb\x0bc\r\nECHO 'a'\x0c\r\nQUIT\r\n"),
     ("an inline command whose quotes do not end", b"PING\r\nSET k \"abc\r\n"),
     ("a length that is not a number", b"PING\r\n*1\r\n$abc\r\n"),
     ("a length over the limit", b"*2\r\n$3\r\nGET\r\n$536870913\r\n"),

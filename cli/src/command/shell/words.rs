@@ -2,6 +2,7 @@
 //!
 //! Rejects a quote that is not closed, or that is closed in the middle of a word.
 
+use caskade_commands::inline;
 use redis::Cmd;
 
 /// A command and its arguments.
@@ -9,22 +10,9 @@ use redis::Cmd;
 pub(super) struct Words(pub(super) Vec<Vec<u8>>);
 
 impl Words {
-    /// Splits a line at blanks. In double quotes, `\n`, `\r`, `\t`, `\b`, `\a` and `\xNN` are bytes, and a
-    /// backslash keeps any other character. In single quotes, only `\'` is special.
+    /// Splits a line as a node splits an inline command.
     pub(super) fn of(line: &[u8]) -> Result<Self, &'static str> {
-        let (mut words, mut rest) = (Vec::new(), line.trim_ascii_start());
-        while !rest.is_empty() {
-            let is_plain = |byte: &&u8| !b" \t\r\n\"'".contains(byte);
-            let (plain, after) = rest.split_at(rest.iter().take_while(is_plain).count());
-            let mut word = plain.to_vec();
-            rest = match after {
-                [quote @ (b'"' | b'\''), inside @ ..] => unquote(*quote, inside, &mut word)?,
-                _ => after,
-            }
-            .trim_ascii_start();
-            words.push(word);
-        }
-        Ok(Self(words))
+        inline::words(line).map(Self)
     }
 
     /// Returns a word in lower case, to compare it with names; empty if the line is shorter.
@@ -43,39 +31,6 @@ impl Words {
             command.arg(word.as_slice());
         }
         command
-    }
-}
-
-/// Appends the bytes up to the closing quote to `word`, and returns what follows that quote.
-fn unquote<'a>(quote: u8, mut rest: &'a [u8], word: &mut Vec<u8>) -> Result<&'a [u8], &'static str> {
-    let mut decoded = [0];
-    loop {
-        let byte;
-        (byte, rest) = match (quote, rest) {
-            (_, []) => return Err("a quote is not closed"),
-            (b'"', [b'\\', b'x', high, low, after @ ..])
-                if hex::decode_to_slice([*high, *low], &mut decoded).is_ok() =>
-            {
-                (decoded[0], after)
-            }
-            (b'"', [b'\\', letter, after @ ..]) => (escaped(*letter), after),
-            (b'\'', [b'\\', b'\'', after @ ..]) => (b'\'', after),
-            (_, [byte, after @ ..]) if *byte != quote => (*byte, after),
-            (_, [_, after @ ..]) if after.first().is_none_or(u8::is_ascii_whitespace) => return Ok(after),
-            _ => return Err("a blank must follow a closing quote"),
-        };
-        word.push(byte);
-    }
-}
-
-fn escaped(letter: u8) -> u8 {
-    match letter {
-        b'n' => b'\n',
-        b'r' => b'\r',
-        b't' => b'\t',
-        b'b' => 8,
-        b'a' => 7,
-        other => other,
     }
 }
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caskade_api::dump;
+use caskade_commands::inline;
 use parking_lot::Mutex;
 
-use super::inline;
 use super::reply::Refusal;
 use super::state::ServerState;
 use crate::documents::{Document, DocumentName};
@@ -142,7 +142,8 @@ fn name_of(code: &[u8]) -> Result<String, Refusal> {
     }
     let end = code.iter().position(|byte| *byte == b'\n').ok_or("ERR Invalid library metadata")?;
     let line = code.get(..end).unwrap_or_default();
-    let words = inline::words(line).ok_or("ERR Invalid library metadata")?;
+    let (text, _) = line.split_at(inline::text_len(line));
+    let words = inline::words(text).map_err(|_| "ERR Invalid library metadata")?;
     let mut words = words.iter().map(|word| str::from_utf8(word).unwrap_or("\u{fffd}")).peekable();
     let mut engine = words.next().and_then(|first| first.get(2..)).unwrap_or_default();
     // Release 8164da6 has stored libraries with a blank before the engine.

@@ -12,7 +12,6 @@ mod encoder;
 #[doc(hidden)]
 pub mod fuzz;
 
-mod inline;
 mod interrupts;
 mod lcs;
 mod libraries;

@@ -6,10 +6,12 @@
 //!
 //! Rejects, with Redis's texts, lengths that are not numbers or exceed their limit, and lines without an end.
 
+use std::ops::Range;
+
 use bytes::{Bytes, BytesMut};
+use caskade_commands::inline;
 use caskade_commands::keys::Arguments;
 
-use super::inline;
 use crate::frontend::limits::ClientLimits;
 use crate::kv::parse_integer;
 
@@ -439,8 +441,11 @@ impl Parser {
             return self.unfinished(buffer, "too big inline request");
         };
         let line = buffer.get_mut(self.at..from + offset).unwrap_or_default();
+        let (text, _) = line.split_at_mut(inline::text_len(line));
         let before = self.spans.len();
-        if !inline::split(line, self.at, &mut self.spans) {
+        let found =
+            |place: Range<usize>| self.spans.push(Span::new(self.at + place.start, self.at + place.end));
+        if inline::split(text, found).is_err() {
             self.spans.truncate(before);
             return Err(ProtocolError::new("unbalanced quotes in request"));
         }

@@ -1,37 +1,48 @@
-//! Splitting of inline commands into arguments: blanks separate them, quotes group, backslashes escape
-//! (Redis's `sdssplitargs`).
+//! Splits a line into arguments, for inline commands and for the shell of `caskctl`: blanks separate them,
+//! quotes group, backslashes escape (Redis's `sdssplitargs`).
 //!
-//! A resolved argument is never longer than its text, so escapes are resolved in place.
+//! In double quotes, `\n`, `\r`, `\t`, `\b`, `\a` and `\xNN` are bytes, and a backslash keeps any other
+//! character. In single quotes, only `\'` is special. A resolved argument is never longer than its text, so
+//! escapes are resolved in place. Rejects a quote that is not closed, or that is closed within a word.
 
-use super::parser::Span;
+use std::ops::Range;
 
-/// Splits `line`, which begins at `offset` of the read buffer, and appends its arguments to `spans`. Returns
-/// whether every quote is closed and followed by a blank or the end.
-pub(super) fn split(line: &mut [u8], offset: usize, spans: &mut Vec<Span>) -> bool {
+const NOT_CLOSED: &str = "a quote is not closed";
+
+/// Splits `line`, and passes the place of each resolved argument in it to `found`.
+///
+/// # Errors
+/// A quote is misplaced; the text states how. The line may have changed.
+pub fn split(line: &mut [u8], mut found: impl FnMut(Range<usize>)) -> Result<(), &'static str> {
     let mut cursor = Cursor { line, read: 0, write: 0 };
     loop {
         while cursor.peek().is_some_and(is_blank) {
             cursor.read += 1;
         }
-        if cursor.peek().is_none_or(|byte| byte == 0) {
-            return true;
+        if cursor.peek().is_none() {
+            return Ok(());
         }
         cursor.write = cursor.read;
         let start = cursor.read;
-        if cursor.argument().is_none() {
-            return false;
-        }
-        spans.push(Span::new(offset + start, offset + cursor.write));
+        cursor.argument()?;
+        found(start..cursor.write);
     }
 }
 
-/// Returns the arguments of a line; `None` if a quote is not closed.
-pub(super) fn words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let (mut line, mut spans) = (line.to_vec(), Vec::new());
-    let word = |line: &[u8], span: &Span| {
-        line.get(span.start as usize..span.end as usize).unwrap_or_default().to_vec()
-    };
-    split(&mut line, 0, &mut spans).then(|| spans.iter().map(|span| word(&line, span)).collect())
+/// Returns the arguments of a line.
+///
+/// # Errors
+/// Those of [`split`].
+pub fn words(line: &[u8]) -> Result<Vec<Vec<u8>>, &'static str> {
+    let mut line = line.to_vec();
+    let mut places = Vec::new();
+    split(&mut line, |place| places.push(place))?;
+    Ok(places.into_iter().map(|place| line.get(place).unwrap_or_default().to_vec()).collect())
+}
+
+/// Returns the number of bytes before the first zero byte, at which a line ends for a server.
+pub fn text_len(line: &[u8]) -> usize {
+    line.iter().position(|byte| *byte == 0).unwrap_or(line.len())
 }
 
 /// Returns whether a byte is a blank, as C's `isspace` does.
@@ -64,21 +75,17 @@ impl Cursor<'_> {
         self.write += 1;
     }
 
-    /// Reads one argument. `None` if a quote is not closed, or if the argument continues after a closed
-    /// quote.
-    fn argument(&mut self) -> Option<()> {
+    /// Reads one argument.
+    fn argument(&mut self) -> Result<(), &'static str> {
         loop {
             match self.peek() {
-                None | Some(0) => return Some(()),
-                Some(byte) if is_blank(byte) => return Some(()),
+                // As in Redis, a vertical tab or form feed within a word belongs to it.
+                None | Some(b' ' | b'\t' | b'\r' | b'\n') => return Ok(()),
                 Some(quote @ (b'"' | b'\'')) => {
                     self.read += 1;
-                    self.quoted(quote)?;
-                    return match self.peek() {
-                        None | Some(0) => Some(()),
-                        Some(byte) if is_blank(byte) => Some(()),
-                        Some(_) => None,
-                    };
+                    self.quoted(quote).ok_or(NOT_CLOSED)?;
+                    let has_ended = self.peek().is_none_or(is_blank);
+                    return has_ended.then_some(()).ok_or("a blank must follow a closing quote");
                 }
                 Some(byte) => {
                     self.read += 1;
@@ -91,7 +98,6 @@ impl Cursor<'_> {
     fn quoted(&mut self, quote: u8) -> Option<()> {
         loop {
             match self.take()? {
-                0 => return None,
                 byte if byte == quote => return Some(()),
                 b'\\' if quote == b'"' => {
                     let byte = self.escape()?;
@@ -133,11 +139,8 @@ mod tests {
     use super::*;
 
     fn args(line: &str) -> Option<Vec<String>> {
-        let (mut line, mut spans) = (line.as_bytes().to_vec(), Vec::new());
-        let whole = split(&mut line, 0, &mut spans);
-        let text =
-            |span: &Span| String::from_utf8_lossy(&line[span.start as usize..span.end as usize]).into();
-        whole.then(|| spans.iter().map(text).collect())
+        let words = words(line.as_bytes()).ok()?;
+        Some(words.iter().map(|word| String::from_utf8_lossy(word).into()).collect())
     }
 
     #[test]
@@ -153,6 +156,11 @@ mod tests {
         assert_eq!(args(r#"echo "\x41\n\t\\\"\q""#).unwrap(), ["echo", "A\n\t\\\"q"]);
         assert_eq!(args(r#"echo "\xZZ" 'it\'s' '\n'"#).unwrap(), ["echo", "xZZ", "it's", "\\n"]);
         assert_eq!(args(r#"a"b" c"#).unwrap(), ["ab", "c"]);
+    }
+
+    #[test]
+    fn control_characters_within_a_word_belong_to_it() {
+        assert_eq!(args("a\0b '\0' \x0cc\x0bd\x0c").unwrap(), ["a\0b", "\0", "c\x0bd\x0c"]);
     }
 
     #[test]
