@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use caskade_kv::{Deadline, ELEMENTS_MAX, Reply, Stop, parse_integer, shrunk};
+use caskade_kv::{Deadline, ELEMENTS_MAX, ExpireCondition, Reply, Stop, parse_integer, shrunk};
 
 /// Returns Redis's error for options that do not fit.
 pub fn syntax_error() -> Stop {
@@ -64,6 +64,36 @@ pub fn ok() -> Reply {
 /// Returns Redis's error for a time that is out of range.
 pub fn invalid_expiry(command: &str) -> Stop {
     format!("ERR invalid expire time in '{command}' command").into()
+}
+
+/// Parses the options NX, XX, GT and LT of EXPIRE and its relatives.
+///
+/// # Errors
+/// An option is unknown, or two exclude each other.
+pub fn expire_condition<'a>(options: impl Iterator<Item = &'a [u8]>) -> Result<ExpireCondition, Stop> {
+    let (mut nx, mut xx, mut gt, mut lt) = (false, false, false, false);
+    for option in options {
+        let flags = [("nx", &mut nx), ("xx", &mut xx), ("gt", &mut gt), ("lt", &mut lt)];
+        let named = flags.into_iter().find(|(name, _)| option.eq_ignore_ascii_case(name.as_bytes()));
+        let Some((_, flag)) = named else {
+            return Err(format!("ERR Unsupported option {}", String::from_utf8_lossy(option)).into());
+        };
+        *flag = true;
+    }
+    if nx && (xx || gt || lt) {
+        return Err("ERR NX and XX, GT or LT options at the same time are not compatible".into());
+    }
+    if gt && lt {
+        return Err("ERR GT and LT options at the same time are not compatible".into());
+    }
+    Ok(match (nx, xx, gt, lt) {
+        (true, ..) => ExpireCondition::None,
+        (_, _, true, _) => ExpireCondition::Later,
+        (_, true, _, true) => ExpireCondition::SoonerThanSome,
+        (_, _, _, true) => ExpireCondition::Sooner,
+        (_, true, ..) => ExpireCondition::Some,
+        _ => ExpireCondition::Always,
+    })
 }
 
 /// Unit and origin of an expiry.

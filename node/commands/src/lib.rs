@@ -8,6 +8,7 @@
 
 pub mod acl;
 pub mod arguments;
+pub mod bits;
 pub mod blocking;
 pub mod content;
 mod counts;

@@ -60,6 +60,20 @@ pub enum Condition {
     Value(Comparison),
 }
 
+impl Condition {
+    /// Returns whether a write may replace this value; `None`: the key is absent.
+    #[doc(hidden)]
+    #[inline]
+    pub fn holds(&self, value: Option<&Bytes>) -> bool {
+        match self {
+            Self::Always => true,
+            Self::Absent => value.is_none(),
+            Self::Present => value.is_some(),
+            Self::Value(comparison) => comparison.holds(value),
+        }
+    }
+}
+
 /// A command on one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Action {

@@ -226,7 +226,7 @@ pub(super) fn find(value: &[u8], wanted: bool, range: Option<BitRange>, bounded:
 }
 
 /// Combines values. The result is as long as the longest value; shorter ones count as padded with zeros.
-pub(super) fn combine(how: Bitwise, values: &[&[u8]]) -> Vec<u8> {
+pub fn combine(how: Bitwise, values: &[&[u8]]) -> Vec<u8> {
     let len = values.iter().map(|value| value.len()).max().unwrap_or(0);
     let Some((first, others)) = values.split_first() else { return Vec::new() };
     let mut result = first.to_vec();

@@ -15,8 +15,8 @@ use super::float::{self, NoSum};
 use super::marks;
 use super::number::{parse_count, parse_integer};
 use super::{
-    Action, ActionError, At, CLIENT_FLAGS, Condition, Effect, Entry, ExpireCondition, ExpiryPolicy, Fetch,
-    Field, Fresh, Outcome, Stamped, is_head,
+    Action, ActionError, At, CLIENT_FLAGS, Effect, Entry, ExpireCondition, ExpiryPolicy, Fetch, Field, Fresh,
+    Outcome, Stamped, is_head,
 };
 
 /// Returns the effect and the answer of `action`. `current` is the newest record of the key, published or
@@ -39,7 +39,7 @@ pub fn evaluate(action: &Action, current: Option<&Entry>, at: &At) -> Evaluated 
         Action::Inspect => (Effect::Nothing, Outcome::Meta(live.map(|entry| meta(entry, now_ms)))),
         Action::Set { value, user_flags, expiry, condition, return_old } => {
             let old = live.filter(|_| *return_old).cloned();
-            if !holds(condition, live) {
+            if !condition.holds(live.map(|entry| &entry.value)) {
                 return Ok((Effect::Nothing, Outcome::Set { version: None, old }));
             }
             let effect = write(value, *user_flags, *expiry, current, live, now_ms);
@@ -106,15 +106,6 @@ fn answer(number: i64) -> (Effect, Outcome) {
 /// Converts a count of bits or bytes to the type of answers. Values are far too short for it to overflow.
 fn place(count: u64) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
-}
-
-fn holds(condition: &Condition, live: Option<&Entry>) -> bool {
-    match condition {
-        Condition::Always => true,
-        Condition::Absent => live.is_none(),
-        Condition::Present => live.is_some(),
-        Condition::Value(comparison) => comparison.holds(live.map(|entry| &entry.value)),
-    }
 }
 
 /// Returns a write of the same value and flags with another expiry.

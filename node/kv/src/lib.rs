@@ -46,6 +46,8 @@ mod window;
 
 pub use action::{Action, Comparison, Condition, ExpireCondition, Once, Operation, Purpose, digest};
 pub use alarm::{ALARM_FUNCTION, answer_alarm};
+#[doc(hidden)]
+pub use bits::combine as combine_bits;
 pub use bits::{BitRange, BitRangeUnit, Bitwise, Field, FieldAction, Overflow};
 pub use budget::{SHORT_COST_MAX, is_long, sized, use_small_sizes};
 pub use call::{Call, Tuning};

@@ -1,5 +1,5 @@
 //! The actions on a string in pages. Each is evaluated on the bytes that it touches, as if they were a plain
-//! string, so that there is one definition of its meaning.
+//! string, so that there is one definition of its meaning. [`edit`] does the same for a string in memory.
 
 #[cfg(test)]
 mod tests;
@@ -88,6 +88,56 @@ pub(crate) fn evaluate(
     Ok((Ok((writes.remove(0).1.into(), outcome)), writes))
 }
 
+/// Applies SETBIT, SETRANGE, APPEND or BITFIELD to a string in memory, without a copy of its other bytes.
+/// Returns whether the action is one of these and has succeeded; if not, a part of it may be applied.
+pub fn edit(action: &Action, string: &mut Vec<u8>, at: &At) -> bool {
+    let like = Entry { value: Bytes::new(), user_flags: 0, expiry_ms: 0, version: 0 };
+    matches!(Parts { string, like, at, is_changed: false }.evaluate(action), Ok(Some(_)))
+}
+
+/// A string whose parts are read and written without the rest.
+trait Text {
+    fn len(&self) -> u64;
+
+    /// Returns those bytes of a range that the string has.
+    fn read(&self, range: Range<u64>) -> Result<Bytes, Stop>;
+
+    /// Overwrites bytes. The string grows with zeros as needed.
+    fn write(&mut self, offset: u64, part: &[u8]) -> Result<(), Stop>;
+}
+
+impl Text for Paged<'_> {
+    fn len(&self) -> u64 {
+        Paged::len(self)
+    }
+
+    fn read(&self, range: Range<u64>) -> Result<Bytes, Stop> {
+        Paged::read(self, range)
+    }
+
+    fn write(&mut self, offset: u64, part: &[u8]) -> Result<(), Stop> {
+        Paged::write(self, offset, part)
+    }
+}
+
+impl Text for &mut Vec<u8> {
+    fn len(&self) -> u64 {
+        Vec::len(self) as u64
+    }
+
+    fn read(&self, range: Range<u64>) -> Result<Bytes, Stop> {
+        let end = range.end.min(Text::len(self));
+        Ok(Bytes::copy_from_slice(&self[range.start.min(end) as usize..end as usize]))
+    }
+
+    fn write(&mut self, offset: u64, part: &[u8]) -> Result<(), Stop> {
+        let end = offset as usize + part.len();
+        self.resize(Vec::len(self).max(end), 0);
+        self[offset as usize..end].copy_from_slice(part);
+        Ok(())
+    }
+}
+
 #[derive(Debug, thiserror::Error)]
 enum Error {
     #[error(transparent)]
@@ -97,15 +147,15 @@ enum Error {
 }
 
 /// The evaluation of one action.
-struct Parts<'a> {
-    string: Paged<'a>,
+struct Parts<'a, T> {
+    string: T,
     /// The key's record, with the flags that clients see.
     like: Entry,
     at: &'a At,
     is_changed: bool,
 }
 
-impl Parts<'_> {
+impl<T: Text> Parts<'_, T> {
     /// Returns `None` if the action has to see the whole string.
     fn evaluate(&mut self, action: &Action) -> Result<Option<Outcome>, Error> {
         let len = self.string.len();

@@ -6,7 +6,7 @@
 
 mod account;
 mod aof;
-mod bits;
+mod bitop;
 mod build;
 mod cluster;
 mod elements;

@@ -3,14 +3,19 @@
 //! No key expires meanwhile: the server has logged each expiry as a deletion. The file has only commands that
 //! succeeded, so a string command on a value that is not computed shows that this value was emptied before.
 //! An unknown command is counted, and the keys that it names are left out instead of imported stale.
+//!
+//! The nodes' own code computes values, conditions and expiries.
 
 use std::str::FromStr;
 
 use bytes::Bytes;
 use caskade_api::dump;
+use caskade_commands::arguments::{expire_condition, integer};
+use caskade_commands::bits;
+use caskade_kv::{Action, At, Comparison, Condition, Deadline, Effect, ExpiryPolicy, Stop, evaluate, paged};
 
 use super::account::{Account, Why};
-use super::bits::{self, Bitop};
+use super::bitop::Sources;
 use super::build::{self, Decoded};
 use super::cluster::Clock;
 use super::execute::Machine;
@@ -19,6 +24,8 @@ use super::stage::{AFTER_UNKNOWN, Content, Entry, Stage};
 
 /// Longest string of Redis in bytes.
 pub(super) const STRING_BYTES_MAX: usize = 512 << 20;
+/// Nothing has expired at time 0. A field of BITFIELD may end 8 bytes after the longest string.
+const AT: At = At { now_ms: 0, version: 1, value_bytes_max: STRING_BYTES_MAX as u64 + 8 };
 const NOT_COMPUTED: &str = "only Redis can compute the key from its commands; run BGREWRITEAOF there";
 
 /// Reason for which a command is not applied.
@@ -34,6 +41,12 @@ impl From<anyhow::Error> for Fault {
     }
 }
 
+impl From<Stop> for Fault {
+    fn from(_: Stop) -> Self {
+        Self::Unknown
+    }
+}
+
 type Applied<T = ()> = Result<T, Fault>;
 
 pub(super) fn number<T: FromStr>(word: &[u8]) -> Applied<T> {
@@ -45,15 +58,12 @@ fn lower(word: &[u8]) -> String {
 }
 
 /// The options of SET and its relatives.
-#[derive(Default)]
-struct SetOptions<'a> {
-    /// Whether the key must exist, or must not.
-    exists: Option<bool>,
-    /// A value, and whether the key must have it, or must not.
-    equals: Option<(&'a [u8], bool)>,
-    keeps_expiry: bool,
-    expiry_ms: u64,
+struct SetOptions {
+    condition: Condition,
+    expiry: ExpiryPolicy,
 }
+
+const PLAIN: SetOptions = SetOptions { condition: Condition::Always, expiry: ExpiryPolicy::Clear };
 
 /// The keys of a file, and the state of the client that loads it.
 pub(super) struct Replay {
@@ -97,34 +107,41 @@ impl Replay {
     }
 
     fn on_strings(&mut self, name: &str, args: &[Vec<u8>]) -> Applied {
-        let if_absent = SetOptions { exists: Some(false), ..SetOptions::default() };
+        let if_absent = SetOptions { condition: Condition::Absent, ..PLAIN };
         match (name, args) {
             ("set", [key, value, options @ ..]) => self.set(&[(key, value)], &self.options(options)?),
-            ("getset", [key, value]) => self.set(&[(key, value)], &SetOptions::default()),
+            ("getset", [key, value]) => self.set(&[(key, value)], &PLAIN),
             ("setnx", [key, value]) => self.set(&[(key, value)], &if_absent),
             ("setex" | "psetex", [key, time, value]) => {
                 let expiry_ms = self.expiry_ms(if name == "setex" { "ex" } else { "px" }, time)?;
-                self.set(&[(key, value)], &SetOptions { expiry_ms, ..SetOptions::default() })
+                self.set(&[(key, value)], &SetOptions { expiry: until(expiry_ms), ..PLAIN })
             }
-            ("mset", _) => self.set(&pairs(args)?, &SetOptions::default()),
+            ("mset", _) => self.set(&pairs(args)?, &PLAIN),
             ("msetnx", _) => self.set(&pairs(args)?, &if_absent),
             ("msetex", [count, rest @ ..]) => {
                 let words = number::<usize>(count)?.saturating_mul(2);
                 let (keys, options) = rest.split_at_checked(words).ok_or(Fault::Unknown)?;
                 self.set(&pairs(keys)?, &self.options(options)?)
             }
-            ("append", [key, more]) => self.edit(key, |value| write_at(value, value.len(), more)),
+            ("append", [key, more]) => {
+                self.edit(key, &Action::Extend { value: more.clone().into(), before: false, fresh: None })
+            }
             ("setrange", [_, _, part]) if part.is_empty() => Ok(()),
             ("setrange", [key, offset, part]) => {
-                let offset = number(offset)?;
-                self.edit(key, |value| write_at(value, offset, part))
+                self.edit(key, &Action::SetRange { offset: number(offset)?, value: part.clone().into() })
             }
             ("incr", [key]) => self.add(key, 1),
             ("decr", [key]) => self.add(key, -1),
-            ("incrby", [key, step]) => self.add(key, number::<i64>(step)?.into()),
-            ("decrby", [key, step]) => self.add(key, -i128::from(number::<i64>(step)?)),
-            ("setbit", [key, offset, bit]) => self.edit(key, |value| bits::setbit(value, offset, bit)),
-            ("bitfield", [key, operations @ ..]) => self.edit(key, |value| bits::bitfield(value, operations)),
+            ("incrby", [key, step]) => self.add(key, integer(step)?),
+            ("decrby", [key, step]) => self.add(key, integer(step)?.checked_neg().ok_or(Fault::Unknown)?),
+            ("setbit", [key, offset, bit]) => {
+                self.edit(key, &Action::SetBit(bits::offset(offset, None, check_byte)?, bits::bit(bit)?))
+            }
+            ("bitfield", [key, operations @ ..]) => {
+                // Unlike a node, the source may accept a type in upper case.
+                let operations: Vec<String> = operations.iter().map(|word| lower(word)).collect();
+                self.edit(key, &Action::Fields(bits::fields(&operations[..], check_byte)?))
+            }
             ("bitop", [operation, key, sources @ ..]) => self.bitop(operation, key, sources),
             _ => self.on_keys(name, args),
         }
@@ -148,7 +165,7 @@ impl Replay {
             ("pexpire", [key, time, rule @ ..]) => self.expire(key, self.expiry_ms("px", time)?, rule)?,
             ("expireat", [key, time, rule @ ..]) => self.expire(key, self.expiry_ms("exat", time)?, rule)?,
             ("pexpireat", [key, time, rule @ ..]) => self.expire(key, self.expiry_ms("pxat", time)?, rule)?,
-            ("persist", [key]) => self.expire(key, 0, &[])?,
+            ("persist", [key]) => self.change_expiry(key, &Action::Persist)?,
             ("rename" | "renamenx", [from, to]) => {
                 self.transfer(from, (here, to), name == "rename", false)?
             }
@@ -211,17 +228,23 @@ impl Replay {
         Ok(expiry_ms.max(1).unsigned_abs())
     }
 
-    fn options<'a>(&self, words: &'a [Vec<u8>]) -> Applied<SetOptions<'a>> {
-        let (mut options, mut words) = (SetOptions::default(), words.iter());
+    /// Parses the options of SET and MSETEX. The source has checked that they fit together.
+    fn options(&self, words: &[Vec<u8>]) -> Applied<SetOptions> {
+        let mut options = PLAIN;
+        let mut words = words.iter();
         while let Some(word) = words.next().map(|word| lower(word)) {
             let mut argument = || words.next().ok_or(Fault::Unknown);
             match word.as_str() {
-                "nx" | "xx" => options.exists = Some(word == "xx"),
-                "ifeq" | "ifne" => options.equals = Some((argument()?, word == "ifeq")),
+                "nx" => options.condition = Condition::Absent,
+                "xx" => options.condition = Condition::Present,
+                "ifeq" => options.condition = Condition::Value(Comparison::Equal(argument()?.clone().into())),
+                "ifne" => {
+                    options.condition = Condition::Value(Comparison::NotEqual(argument()?.clone().into()));
+                }
                 // The digest has matched, because the command is in the file.
                 "ifdeq" | "ifdne" => drop(argument()?),
-                "keepttl" => options.keeps_expiry = true,
-                "ex" | "px" | "exat" | "pxat" => options.expiry_ms = self.expiry_ms(&word, argument()?)?,
+                "keepttl" => options.expiry = ExpiryPolicy::Keep,
+                "ex" | "px" | "exat" | "pxat" => options.expiry = until(self.expiry_ms(&word, argument()?)?),
                 "get" => {}
                 _ => return Err(Fault::Unknown),
             }
@@ -237,16 +260,17 @@ impl Replay {
         Ok(result)
     }
 
-    fn set(&mut self, pairs: &[(&Vec<u8>, &Vec<u8>)], options: &SetOptions<'_>) -> Applied {
-        for (key, _) in pairs.iter().filter(|_| options.exists.is_some() || options.equals.is_some()) {
-            if !self.look(self.database, key, |entry| options.allow(entry))? {
+    fn set(&mut self, pairs: &[(&Vec<u8>, &Vec<u8>)], options: &SetOptions) -> Applied {
+        for (key, _) in pairs.iter().filter(|_| options.condition != Condition::Always) {
+            if !self.look(self.database, key, |entry| may_hold(&options.condition, entry))? {
                 return Ok(());
             }
         }
         for (key, value) in pairs {
             let mut entry = Entry::new(key, Content::String(value.to_vec()));
-            entry.expiry_ms = options.expiry_ms;
-            if options.keeps_expiry
+            if let ExpiryPolicy::Until(deadline) = options.expiry {
+                entry.expiry_ms = deadline.at_ms(AT.now_ms);
+            } else if options.expiry == ExpiryPolicy::Keep
                 && let Some(former) = self.stage.take(self.database, key)?
             {
                 entry.expiry_ms = former.expiry_ms;
@@ -267,55 +291,54 @@ impl Replay {
         Ok(string.unwrap_or_else(|| Entry::new(key, Content::String(Vec::new()))))
     }
 
-    fn edit(&mut self, key: &[u8], change: impl FnOnce(&mut Vec<u8>) -> Option<()>) -> Applied {
+    /// Changes the string of a key, unless its content is unknown. `change` returns whether it has succeeded.
+    fn change_string(&mut self, key: &[u8], change: impl FnOnce(&mut Vec<u8>) -> bool) -> Applied {
         let mut entry = self.take_string(key)?;
-        let changed = if let Content::String(value) = &mut entry.content { change(value) } else { Some(()) };
+        let is_done = if let Content::String(value) = &mut entry.content { change(value) } else { true };
         self.put_back(entry)?;
-        changed.ok_or(Fault::Unknown)
+        is_done.then_some(()).ok_or(Fault::Unknown)
     }
 
-    fn add(&mut self, key: &[u8], step: i128) -> Applied {
-        self.edit(key, |value| {
-            let former: i64 = if value.is_empty() { 0 } else { number(value).ok()? };
-            *value = i64::try_from(i128::from(former) + step).ok()?.to_string().into_bytes();
-            Some(())
+    /// Changes a part of a string in place: otherwise each SETBIT would copy a whole bitmap.
+    fn edit(&mut self, key: &[u8], action: &Action) -> Applied {
+        self.change_string(key, |value| paged::edit(action, value, &AT))
+    }
+
+    fn add(&mut self, key: &[u8], step: i64) -> Applied {
+        self.change_string(key, |value| {
+            let former = (!value.is_empty()).then(|| record(Bytes::copy_from_slice(value), 0));
+            let Ok((Effect::Write { value: sum, .. }, _)) =
+                evaluate(&Action::Add(step), former.as_ref(), &AT)
+            else {
+                return false;
+            };
+            *value = sum.into();
+            true
         })
     }
 
     fn bitop(&mut self, operation: &[u8], key: &[u8], sources: &[Vec<u8>]) -> Applied {
-        let (mut bitop, mut unknown) = (Bitop::default(), None);
-        for source in sources {
-            self.look(self.database, source, |entry| match entry.map(|entry| &entry.content) {
-                Some(Content::String(value)) => bitop.add(value),
-                Some(content @ Content::Unknown(_)) => unknown = Some(content.clone()),
-                _ => bitop.add(&[]),
-            })?;
-        }
-        let result = bitop.result(operation).ok_or(Fault::Unknown)?;
+        let mut strings = Sources { stage: &self.stage, database: self.database, unknown: None };
+        let result = strings.combine(&lower(operation), sources)?.ok_or(Fault::Unknown)?;
+        let content = strings.unknown.or((!result.is_empty()).then_some(Content::String(result)));
         self.stage.remove(self.database, key);
-        match unknown.or((!result.is_empty()).then_some(Content::String(result))) {
-            Some(content) => self.put_back(Entry::new(key, content)),
-            None => Ok(()),
-        }
+        content.map_or(Ok(()), |content| self.put_back(Entry::new(key, content)))
     }
 
-    /// Sets or, with 0, removes an expiry, if the rules NX, XX, GT and LT allow it.
+    /// Sets an expiry, if the rules NX, XX, GT and LT allow it.
     fn expire(&mut self, key: &[u8], expiry_ms: u64, rules: &[Vec<u8>]) -> Applied {
+        let condition = expire_condition(rules.iter().map(Vec::as_slice))?;
+        self.change_expiry(key, &Action::Expire(Deadline::At(expiry_ms), condition))
+    }
+
+    /// Applies an action that concerns only the expiry, and so suits any content.
+    fn change_expiry(&mut self, key: &[u8], action: &Action) -> Applied {
         let Some(mut entry) = self.stage.take(self.database, key)? else { return Ok(()) };
-        let former_ms = entry.expiry_ms;
-        let allows = |rule: &Vec<u8>| match lower(rule).as_str() {
-            "nx" => Some(former_ms == 0),
-            "xx" => Some(former_ms != 0),
-            "gt" => Some(former_ms != 0 && expiry_ms > former_ms),
-            "lt" => Some(former_ms == 0 || expiry_ms < former_ms),
-            _ => None,
-        };
-        let allowed = rules.iter().try_fold(true, |all, rule| Some(all & allows(rule)?));
-        if allowed == Some(true) {
+        let former = record(Bytes::new(), entry.expiry_ms);
+        if let Ok((Effect::Write { expiry_ms, .. }, _)) = evaluate(action, Some(&former), &AT) {
             entry.expiry_ms = expiry_ms;
         }
-        self.put_back(entry)?;
-        allowed.map(drop).ok_or(Fault::Unknown)
+        self.put_back(entry)
     }
 
     /// Moves or copies a key to a name in a database.
@@ -368,17 +391,27 @@ impl Replay {
     }
 }
 
-impl SetOptions<'_> {
-    /// Returns whether the conditions hold for the present entry of a key.
-    fn allow(&self, entry: Option<&Entry>) -> bool {
-        let exists =
-            self.exists.is_none_or(|must| if must { entry.is_some() } else { !surely_exists(entry) });
-        let equals = self.equals.is_none_or(|(other, must)| match entry.map(|entry| &entry.content) {
-            Some(Content::String(value)) => (value == other) == must,
-            Some(_) => true,
-            None => !must,
-        });
-        exists && equals
+fn until(expiry_ms: u64) -> ExpiryPolicy {
+    ExpiryPolicy::Until(Deadline::At(expiry_ms))
+}
+
+fn record(value: Bytes, expiry_ms: u64) -> caskade_kv::Entry {
+    caskade_kv::Entry { value, user_flags: 0, expiry_ms, version: 0 }
+}
+
+/// Checks that a string of Redis can have the byte with this index.
+fn check_byte(byte: u64) -> Applied {
+    (byte < STRING_BYTES_MAX as u64).then_some(()).ok_or(Fault::Unknown)
+}
+
+/// Returns whether a condition holds for an entry. Where the content cannot decide, it has held, because the
+/// command is in the file.
+fn may_hold(condition: &Condition, entry: Option<&Entry>) -> bool {
+    match (condition, entry.map(|entry| &entry.content)) {
+        (Condition::Value(_), Some(Content::String(value))) => condition.holds(Some(&value.clone().into())),
+        (Condition::Value(_), Some(_)) => true,
+        (Condition::Absent, _) => !surely_exists(entry),
+        _ => condition.holds(entry.map(|_| Bytes::new()).as_ref()),
     }
 }
 
@@ -391,17 +424,49 @@ fn pairs(words: &[Vec<u8>]) -> Applied<Vec<(&Vec<u8>, &Vec<u8>)>> {
     Ok(pairs.iter().map(|[key, value]| (key, value)).collect())
 }
 
-/// Overwrites a part of a string, which grows by zeros as needed.
-fn write_at(value: &mut Vec<u8>, offset: usize, part: &[u8]) -> Option<()> {
-    let end = offset.checked_add(part.len()).filter(|end| *end <= STRING_BYTES_MAX)?;
-    value.resize(value.len().max(end), 0);
-    value.get_mut(offset..end)?.copy_from_slice(part);
-    Some(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Returns the string of the key `k` after these commands.
+    fn string_after(lines: &str) -> Option<Content> {
+        let mut replay = Replay::new(Stage::new(Default::default()), Clock::starting_at(1));
+        for line in lines.split("; ") {
+            let words: Vec<Vec<u8>> = line.split(' ').map(Into::into).collect();
+            replay.apply(&words, &mut Account::default()).unwrap();
+        }
+        replay.stage.get(0, b"k").unwrap().map(|entry| entry.content)
+    }
+
+    #[test]
+    fn bitop_combines_sources_of_different_lengths() {
+        // As bytes: 31 33, 32, 34 36 38.
+        for (operation, expected) in [
+            ("AND", [0x30, 0, 0]),
+            ("OR", [0x37, 0x37, 0x38]),
+            ("XOR", [0x37, 0x05, 0x38]),
+            ("DIFF", [0x01, 0x01, 0]),
+            ("DIFF1", [0x06, 0x04, 0x38]),
+            ("ANDOR", [0x30, 0x32, 0]),
+            ("ONE", [0x07, 0x05, 0x38]),
+        ] {
+            let result = string_after(&format!("MSET a 13 b 2 c 468; BITOP {operation} k a b c"));
+            assert_eq!(result, Some(Content::String(expected.into())), "{operation}");
+        }
+        assert_eq!(string_after("SET k 1; BITOP ONE k a b"), None);
+    }
+
+    #[test]
+    fn string_that_cannot_be_computed_is_unknown_until_it_is_set() {
+        for command in
+            ["SETBIT k 4294967296 1", "SETRANGE k 18446744073709551615 x", "INCR k", "BITOP NAND k k"]
+        {
+            let lines = format!("SET k x; {command}; APPEND k y; BITOP NOT k k");
+            assert_eq!(string_after(&lines), Some(Content::Unknown(AFTER_UNKNOWN)), "{command}");
+            let lines = format!("{lines}; SET k a IFEQ b; BITFIELD k SET U8 #2 99");
+            assert_eq!(string_after(&lines), Some(Content::String(b"a\0c".into())), "{command}");
+        }
+    }
 
     #[test]
     fn pages_are_freed_however_their_collection_shrinks_or_ends() {

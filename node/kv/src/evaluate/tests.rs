@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::{Comparison, Deadline, Meta, digest};
+use crate::{Comparison, Condition, Deadline, Meta, digest};
 
 const NOW: u64 = 1_000;
 const AT: At = At { now_ms: NOW, version: 77, value_bytes_max: 100 };
