@@ -14,7 +14,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use twox_hash::XxHash3_64;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::buffer::{Buffer, Sought};
 use super::leaf::Leaf;
@@ -30,8 +30,7 @@ const SPLIT_CHILDREN: usize = 4;
 
 /// Returns the checksum by which a parent knows the content of a page.
 pub(crate) fn checksum(page: &[u8]) -> u64 {
-    // Unlike xxhash-rust, this crate uses AVX2 where the processor has it.
-    XxHash3_64::oneshot(page)
+    xxh3_64(page)
 }
 
 /// A copy of a key's prefix. A slice of the page would cost two atomic operations for each child.

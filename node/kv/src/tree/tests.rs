@@ -281,7 +281,19 @@ fn steady_queue_uses_its_page_numbers_again() {
 #[test]
 fn checksums_are_those_of_the_released_format() {
     let page = Vec::from_iter((0..5000_u32).map(|at| (at * at / 7) as u8));
-    for len in 0..page.len() {
-        assert_eq!(super::checksum(&page[..len]), xxhash_rust::xxh3::xxh3_64(&page[..len]));
+    // The sums that release 0.2.0 computes: one for each of XXH3's methods, and the total of all lengths.
+    for (len, sum) in [
+        (0, 0x2d06_8005_38d3_94c2),
+        (3, 0xeb5d_658b_b22f_286b),
+        (8, 0xda24_b822_9690_ec42),
+        (16, 0x8a24_977e_3040_f076),
+        (128, 0x1dc6_6100_6603_c736),
+        (240, 0xebf8_59d4_9876_1d93),
+        (241, 0x6459_ae2d_93de_88be),
+        (2048, 0x5966_3588_bde9_dc89),
+    ] {
+        assert_eq!(super::checksum(&page[..len]), sum, "{len} bytes");
     }
+    let total = (0..=page.len()).map(|len| super::checksum(&page[..len])).fold(0, u64::wrapping_add);
+    assert_eq!(total, 0x2836_6a5a_2d74_3474);
 }
