@@ -1,14 +1,18 @@
 //! Serves the age of a standby to Prometheus. The source cannot report it: the source may be the part that
 //! is lost.
 
-use std::io;
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
@@ -17,7 +21,7 @@ use crate::clock::now_ms;
 /// Maximum number of requests that are served at one time.
 const REQUESTS_MAX: usize = 16;
 /// Longest request in bytes.
-const REQUEST_BYTES_MAX: u64 = 16 << 10;
+const REQUEST_BYTES_MAX: usize = 16 << 10;
 /// Time limit of a request.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
 /// Pause after a connection could not be accepted.
@@ -38,7 +42,7 @@ pub(super) async fn serve(addr: SocketAddr, snapshot_ms: Arc<AtomicU64>) -> anyh
             let page = page(snapshot_ms.load(Ordering::Relaxed), started_ms);
             tokio::spawn(async move {
                 // The client notices a failure by itself.
-                drop((tokio::time::timeout(REQUEST_TIME_MAX, answer(stream, &page)).await, permit));
+                drop((tokio::time::timeout(REQUEST_TIME_MAX, converse(stream, &page)).await, permit));
             });
         }
     });
@@ -56,14 +60,49 @@ fn page(snapshot_ms: u64, started_ms: u64) -> String {
         + &gauge("caskctl_standby_snapshot_timestamp_seconds", time, snapshot_ms)
 }
 
-async fn answer(mut stream: TcpStream, page: &str) -> io::Result<()> {
-    let mut lines = BufReader::new((&mut stream).take(REQUEST_BYTES_MAX)).lines();
-    let request = lines.next_line().await?.unwrap_or_default();
-    // Unread headers would reset the connection before the client has the answer.
-    while lines.next_line().await?.is_some_and(|line| !line.is_empty()) {}
-    let is_known = request.split([' ', '?']).take(2).eq(["GET", "/metrics"]);
-    let (status, body) = if is_known { ("200 OK", page) } else { ("404 Not Found", "use GET /metrics\n") };
-    let headers = "Content-Type: text/plain; version=0.0.4\r\nConnection: close";
-    let answer = format!("HTTP/1.1 {status}\r\n{headers}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-    stream.write_all(answer.as_bytes()).await
+/// Answers one request. An idle connection must not keep one of the few permits.
+async fn converse(stream: TcpStream, page: &str) -> hyper::Result<()> {
+    let service = service_fn(|request| std::future::ready(Ok::<_, Infallible>(answer(&request, page))));
+    http1::Builder::new()
+        .keep_alive(false)
+        // A client such as `nc` closes its half of the connection after the request.
+        .half_close(true)
+        .max_buf_size(REQUEST_BYTES_MAX)
+        .serve_connection(TokioIo::new(stream), service)
+        .await
+}
+
+fn answer<B>(request: &Request<B>, page: &str) -> Response<String> {
+    let is_known = request.method() == Method::GET && request.uri().path() == "/metrics";
+    let (status, body) =
+        if is_known { (StatusCode::OK, page) } else { (StatusCode::NOT_FOUND, "use GET /metrics\n") };
+    let mut response = Response::new(body.to_owned());
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; version=0.0.4"));
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_get_of_metrics_returns_the_page() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        for (request, status, body) in [
+            ("GET /metrics?a=b", "200", "the page"),
+            ("GET /", "404", "use GET /metrics\n"),
+            ("POST /metrics", "404", "use GET /metrics\n"),
+        ] {
+            let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            client.write_all(format!("{request} HTTP/1.1\r\nHost: a\r\n\r\n").as_bytes()).await.unwrap();
+            client.shutdown().await.unwrap();
+            converse(listener.accept().await.unwrap().0, "the page").await.unwrap();
+            let mut answer = String::new();
+            client.read_to_string(&mut answer).await.unwrap();
+            assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")) && answer.ends_with(body), "{answer}");
+        }
+    }
 }
