@@ -13,28 +13,18 @@ import contextlib
 import json
 import signal
 import sys
-import time
-from collections.abc import Callable
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-import speed
-from speed_cluster import Cluster
-from speed_of_jobs import SCRIPTS, Jobs
-from speed_of_types import Connection
+from benchmarks.client import Connection
+from benchmarks.load import CLIENTS, Jobs
+from benchmarks.processes import RUN_S_MAX, wait_until
+from benchmarks.servers import Cluster
 
 
 def protocols(cluster: Cluster) -> list[int]:
     return [json.loads(Connection(port).ask("CASK.STATUS"))["protocol"] for port in cluster.ports]
-
-
-def wait_until(goal: str, holds: Callable[[], bool]) -> None:
-    end = time.monotonic() + speed.START_S_MAX
-    while not holds():
-        if time.monotonic() > end:
-            raise SystemExit(f"not reached within {speed.START_S_MAX} s: {goal}")
-        time.sleep(0.2)
 
 
 def work(cluster: Cluster, jobs: Jobs, stage: str) -> None:
@@ -48,7 +38,7 @@ def upgrade(stack: contextlib.ExitStack) -> int:
     [newest] = protocols(Cluster(stack, ARGS.new / "caskd", 1))
     stack.close()
     cluster = Cluster(stack, ARGS.old / "caskd", 3)
-    jobs = Jobs(stack, "node", SCRIPTS / "bullmq_ledger.js", *cluster.ports)
+    jobs = Jobs(stack, "node", CLIENTS / "load/bullmq_ledger.js", *cluster.ports)
     work(cluster, jobs, "all nodes are old")
     cluster.caskd = ARGS.new / "caskd"
     # The founder coordinates, and so is last, as `caskctl upgrade check` advises.
@@ -61,7 +51,7 @@ def upgrade(stack: contextlib.ExitStack) -> int:
         work(cluster, jobs, f"node {node} is new")
     wait_until(f"all nodes use protocol {newest}", lambda: set(protocols(cluster)) == {newest})
     work(cluster, jobs, "the upgrade is complete")
-    print(jobs.process.communicate(timeout=speed.RUN_S_MAX)[0].decode(), end="")
+    print(jobs.process.communicate(timeout=RUN_S_MAX)[0].decode(), end="")
     return jobs.process.returncode
 
 

@@ -24,7 +24,8 @@ async fn until_protocol_3(addr: &str) -> Result<()> {
 fn every_command_of_a_collection_replies_as_redis_does() {
     with_own_nodes(LIMIT, async || {
         let (mut table, redis) = (tools::command("python3")?, tools::Tool::find("redis-server-8")?);
-        table.args(["-B", concat!(env!("CARGO_MANIFEST_DIR"), "/large_keys.py"), "--elements", "20000"]);
+        table.args(["-B", concat!(env!("CARGO_MANIFEST_DIR"), "/speed.py"), "large_keys"]);
+        table.args(["--elements", "20000"]);
         table.arg("--caskd").arg(binary("caskd")?).arg("--redis").arg(redis.path());
         ensure!(run_for(table, LIMIT).await?.success()?.contains("all replies are equal"));
         Ok(())

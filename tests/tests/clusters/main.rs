@@ -9,6 +9,7 @@ mod backup;
 mod backup_model;
 mod backup_safety;
 mod backup_types;
+mod benchmarks;
 mod big_join;
 mod blocking;
 mod bootstrap;

@@ -1,6 +1,6 @@
 //! Counts the syncs and round trips of requests. With a fixed time for one of them, a duration is a count.
 //!
-//! The requests are those of `tests/speed_of_commits.py`. Their keys have different primaries.
+//! The requests are those of `tests/speed.py commits`. Their keys have different primaries.
 
 use std::sync::Arc;
 use std::time::Duration;

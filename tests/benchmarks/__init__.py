@@ -1,0 +1,1 @@
+"""The parts and cases of tests/speed.py."""
