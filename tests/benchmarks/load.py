@@ -6,13 +6,12 @@ import random
 import select
 import statistics
 import subprocess
-import tempfile
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from .client import Command, encode
+from .client import Command, encode, error_in
 from .processes import START_S_MAX, Failure, output, spawn
 from .servers import Servers
 
@@ -20,6 +19,8 @@ CLIENTS = Path(__file__).resolve().parents[1] / "clients"
 # redis-benchmark replaces this word with a random number of 12 digits.
 RAND = "__rand_int__"
 VALUE = "x" * 64
+# A fill sends this much before it reads the replies, so that no command waits long enough to time out.
+CHUNK_BYTES = 256 << 10
 TURNS: Counter[tuple[object, ...]] = Counter()
 
 
@@ -70,20 +71,29 @@ def rate_in(report: str) -> float:
     return float(report.splitlines()[-1].rsplit('","', 7)[1])
 
 
+def chunks(commands: Iterable[Command]) -> Iterator[list[bytes]]:
+    chunk: list[bytes] = []
+    size = 0
+    for request in map(encode, commands):
+        chunk.append(request)
+        size += len(request)
+        if size >= CHUNK_BYTES:
+            yield chunk
+            chunk, size = [], 0
+    yield chunk
+
+
 def pipe(sides: Sequence[Servers], commands: Iterable[Command]) -> None:
     """Sends the same commands to all sides at once, and waits until these are idle. Fails if a command does."""
-    with contextlib.ExitStack() as stack:
-        errors = stack.enter_context(tempfile.TemporaryFile())
-        options = {"stdin": subprocess.PIPE, "stdout": subprocess.DEVNULL, "stderr": errors}
-        clients = [spawn(stack, "redis-cli", "-p", side.ports[0], "--pipe", **options) for side in sides]
-        for request, client in ((request, client) for request in map(encode, commands) for client in clients):
-            assert client.stdin
-            client.stdin.write(request)
-        for client in clients:
-            client.communicate()
-        if any(client.returncode for client in clients):
-            errors.seek(0)
-            raise Failure(f"a server has refused its data: {errors.read(300)!r}")
+    connections = [side.connect() for side in sides]
+    unanswered = 0
+    # Each chunk is encoded while the servers work on the former one. The empty one collects the last replies.
+    for chunk in itertools.chain(chunks(commands), [[]]):
+        for side, connection in zip(sides, connections, strict=True):
+            if error := error_in([connection.read() for _ in range(unanswered)]):
+                raise Failure(f"{side.name} has refused its data: {error}")
+            connection.socket.sendall(b"".join(chunk))
+        unanswered = len(chunk)
     Servers([], [pid for side in sides for pid in side.pids]).wait_until_idle()
 
 

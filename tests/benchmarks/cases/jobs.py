@@ -48,7 +48,7 @@ def jobs(
     *,
     rounds: int = 3,
     seconds: float = 2.0,
-    warm_up: float = 1.0,
+    warm_up: float = 1.5,
     delay_ms: int = 2,
     libraries: tuple[str, ...] = tuple(LIBRARIES),
 ) -> None:
