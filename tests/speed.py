@@ -62,7 +62,8 @@ def parse(words: list[str]) -> argparse.Namespace:
     return args
 
 
-def open_pages(args: argparse.Namespace, build: Build) -> Pages:
+def open_pages(args: argparse.Namespace) -> Pages:
+    build = Build.of(args.caskd)
     if args.smoke:
         pages = Pages(ROOT, args.results / "smoke", args.results / "smoke", build, machine())
     else:
@@ -91,14 +92,14 @@ def plan(args: argparse.Namespace, pages: Pages | None) -> list[tuple[Case, dict
     return chosen
 
 
-def run_case(args: argparse.Namespace, case: Case, options: dict[str, Any], build: Build, pages: Pages | None) -> None:
+def run_case(args: argparse.Namespace, case: Case, options: dict[str, Any], pages: Pages | None) -> None:
     command = command_line(case, options) + (f" --scale {args.scale}" if args.scale != 1 else "")
     print(f"\n## {command}\n\n{case.summary}", flush=True)
     with contextlib.ExitStack() as stack:
         run = Run(stack, args.caskd, args.before, args.flags, args.scale)
         case.function(run, **options)
     if pages:
-        if Build.of(args.caskd) != build:
+        if Build.of(args.caskd) != pages.build:
             raise Failure("the programs were replaced during this run; the result is not saved")
         peers = f", beside {' and '.join(sorted(run.peers))}" if run.peers else ""
         caption = f"Measured by `tests/speed.py {command}`:\n{pages.origin}{peers}."
@@ -112,14 +113,13 @@ def run_all(args: argparse.Namespace) -> bool:
     args.caskd = args.caskd.resolve()
     if not args.caskd.with_name("caskctl").is_file() or not args.caskd.is_file():
         raise Failure(f"{args.caskd} or the caskctl beside it is missing; run `cargo build --release`, or give --caskd")
-    build = Build.of(args.caskd)
     writes = args.write or (args.smoke and not args.cases)
-    pages = open_pages(args, build) if writes else None
+    pages = open_pages(args) if writes else None
     summary, failed, first = [], [], time.monotonic()
     for case, options in plan(args, pages):
         began = time.monotonic()
         try:
-            run_case(args, case, options, build, pages)
+            run_case(args, case, options, pages)
         except Exception as error:  # noqa: BLE001 - no failure of a case may cost the others their run
             print(error if isinstance(error, Failure) else traceback.format_exc(), file=sys.stderr)
             failed.append(case.name)

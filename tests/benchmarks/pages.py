@@ -80,7 +80,7 @@ class Pages:
     """The pages under `source`, which are written under `target`. Each build and machine has its own results."""
 
     def __init__(self, source: Path, target: Path, results: Path, build: Build, machine: str) -> None:
-        self.source, self.target = source, target
+        self.source, self.target, self.build = source, target, build
         self.origin = f"Caskade {build.version} on {machine}"
         self.folder = results / hashlib.sha256(f"{build.digest} {machine}".encode()).hexdigest()[:16]
         self.cases = re.findall(r"<!-- (\w+): begin -->", (source / PERFORMANCE).read_text(encoding="utf-8"))
