@@ -81,7 +81,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: caskade}
       containers:
         - name: caskd
-          image: caskade:0.2.0
+          image: caskade:0.3.0
           command: [bash, -ec]
           args:
             - |
