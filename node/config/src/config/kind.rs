@@ -1,6 +1,5 @@
 //! The kinds of setting values: parsing from text, allowed values, display.
 
-use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
@@ -196,55 +195,6 @@ impl Kind<Mark> for FreeSpace {
             Mark::Auto => "auto".to_owned(),
             Mark::Bytes(bytes) => show_size(*bytes),
         }))
-    }
-}
-
-/// An address to listen on; port 0 lets the system choose.
-pub(super) struct Listen;
-
-impl Describe for Listen {
-    fn value_name(&self) -> &'static str {
-        "IP:PORT"
-    }
-
-    fn allowed(&self) -> String {
-        "IP:PORT, such as 127.0.0.1:7900 or [::1]:7900".into()
-    }
-}
-
-impl Kind<SocketAddr> for Listen {
-    fn read(&self, text: &str) -> Option<SocketAddr> {
-        text.trim().parse().ok()
-    }
-
-    fn show(&self, value: &SocketAddr) -> Option<Value> {
-        Some(Value::String(value.to_string()))
-    }
-}
-
-/// An address to listen on. An empty text: do not listen.
-pub(super) struct OptionalListen;
-
-impl Describe for OptionalListen {
-    fn value_name(&self) -> &'static str {
-        "IP:PORT"
-    }
-
-    fn allowed(&self) -> String {
-        "IP:PORT, such as 127.0.0.1:11211, or empty".into()
-    }
-}
-
-impl Kind<Option<SocketAddr>> for OptionalListen {
-    fn read(&self, text: &str) -> Option<Option<SocketAddr>> {
-        if text.trim().is_empty() {
-            return Some(None);
-        }
-        text.trim().parse().ok().map(Some)
-    }
-
-    fn show(&self, value: &Option<SocketAddr>) -> Option<Value> {
-        value.map(|address| Value::String(address.to_string()))
     }
 }
 

@@ -10,6 +10,7 @@ mod args;
 mod check;
 mod given;
 mod kind;
+mod listen;
 mod reached;
 mod render;
 mod saved;

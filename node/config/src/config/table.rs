@@ -1,7 +1,7 @@
 //! The table of settings: the only place that states name, type, allowed values, default and help of each,
 //! and whether a running node can change it.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -11,9 +11,10 @@ use caskade_engine::options::{Index, MergeWindow};
 use super::given::Given;
 use super::kind::{
     ByItself, Certificates, ClientCertificates, Describe, Durability, Elsewhere, Events, Filter, Folder,
-    Format, FreeSpace, Hidden, Int, Keys, Kind, Listen, LogFormat, Name, OptionalFile, OptionalListen,
-    PairTakeover, Password, Peers, Redirect, STANDALONE, Shape, Size, Switch, Window,
+    Format, FreeSpace, Hidden, Int, Keys, Kind, LogFormat, Name, OptionalFile, PairTakeover, Password, Peers,
+    Redirect, STANDALONE, Shape, Size, Switch, Window,
 };
+use super::listen::{Listen, OptionalListen, loopback};
 use super::reached::{Reachable, ReachedAt};
 use super::source::Source;
 use crate::disk::Mark;
@@ -219,11 +220,6 @@ const REDIRECT: &str = "redirect";
 pub const HISTORY_KEEP_S_MAX: u64 = 315_360_000;
 /// Limit of `history_bytes`.
 pub const HISTORY_BYTES_MAX: u64 = 1 << 50;
-
-/// Returns port `port` of the loopback address: only this machine can reach it.
-fn loopback(port: u16) -> SocketAddr {
-    (Ipv4Addr::LOCALHOST, port).into()
-}
 
 settings! {
     /// Folder for everything this node stores: its key, its data files and its topology log.

@@ -75,6 +75,25 @@ fn all_problems_are_reported_at_once_with_range_and_source() {
 }
 
 #[test]
+fn every_source_gives_every_port_as_a_number_or_with_localhost() {
+    let keys = ["listen", "peer_listen", "http_listen", "memcached_listen"];
+    for setting in keys.map(|key| Setting::named(key).unwrap()) {
+        for (text, in_file) in [("7910", "7910"), ("7910", "'7910'"), ("localhost:7910", "'localhost:7910'")]
+        {
+            let file = file(&format!("{} = {in_file}\n", setting.key));
+            for loaded in [
+                load_with(&[&setting.flag(), text], &[]),
+                load_with(&[], &[(&setting.variable(), text)]),
+                load_with(&["--config", file.path().to_str().unwrap()], &[]),
+            ] {
+                let shown = render(&loaded.unwrap().settings);
+                assert!(shown.contains(&format!("\n{} = \"127.0.0.1:7910\"", setting.key)), "{shown}");
+            }
+        }
+    }
+}
+
+#[test]
 fn broken_toml_names_the_line() {
     let file = file("zone = \"a\"\nweight = = 1\n");
     let problems = texts(load_with(&["--config", file.path().to_str().unwrap()], &[]).unwrap_err());
