@@ -28,7 +28,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::config::{self, Loaded, LogFormat, ServerArgs, Settings};
+use crate::config::{self, CommandLine, Loaded, LogFormat, Problem, ServerArgs, Settings};
 use crate::frontend::http;
 use crate::frontend::security::Security;
 use crate::frontend::threads::ClientThreads;
@@ -36,6 +36,7 @@ use crate::lifecycle::Refusal;
 use crate::logging::{self, Level, Log};
 use crate::machine;
 use crate::runtime::check::examine;
+use crate::runtime::preflight::{self, NotStarted, Preflight};
 use crate::runtime::reload::Reload;
 use crate::runtime::{Node, note_last_words, service_manager};
 use crate::supervise::{EXIT_PART_ENDED, Part, PartEnded, Supervisor, contained};
@@ -115,15 +116,14 @@ pub fn main_with_version(version: &'static str) -> ExitCode {
     if let Some(done) = args.command.as_ref().and_then(manual_of) {
         return done;
     }
-    let Loaded { settings, warnings } = match config::load(&args.server, std::env::vars()) {
-        Ok(loaded) => loaded,
-        Err(problems) => {
-            let mut text = String::from("caskd does not start; nothing was changed:\n");
-            for problem in problems {
-                text.push_str(&format!("  - {problem}\n"));
-            }
-            return fail(&text, 1);
+    let program = std::env::args_os().next().unwrap_or_else(|| "caskd".into());
+    let command_line = CommandLine::new(&program, &args.server, std::env::vars());
+    let Loaded { settings, warnings } = match config::load_with_conflicts(&args.server, std::env::vars()) {
+        Ok((loaded, conflicts)) if conflicts.is_empty() => loaded,
+        Ok((loaded, conflicts)) if args.command.is_none() => {
+            return fail(&format!("{}\n", with_obstacles(&loaded.settings, conflicts, command_line)), 1);
         }
+        Ok((_, problems)) | Err(problems) => return fail(&format!("{}\n", NotStarted::from(problems)), 1),
     };
     if let Some(Command::Config { json }) = args.command {
         return show_settings(&settings, &warnings, json);
@@ -140,7 +140,7 @@ pub fn main_with_version(version: &'static str) -> ExitCode {
     force_end(&supervisor);
     let logs_to_file = settings.log_file.is_some();
     let reload = Reload::new(args.server, settings.clone(), log.clone(), level);
-    let ended = run(within_open_files(settings), &supervisor, reload);
+    let ended = run(within_open_files(settings), command_line, &supervisor, reload);
     if let Err(error) = &ended
         && logs_to_file
     {
@@ -160,6 +160,7 @@ pub fn main_with_version(version: &'static str) -> ExitCode {
                 1,
             )
         }
+        Err(error) if error.is::<NotStarted>() => fail(&format!("{error}\n"), 1),
         Err(error) => {
             let code = match error.downcast_ref() {
                 Some(Refusal::Removed(_)) => EXIT_NO_MEMBER,
@@ -169,6 +170,12 @@ pub fn main_with_version(version: &'static str) -> ExitCode {
             fail(&format!("caskd stops: {error:#}\n"), code)
         }
     }
+}
+
+/// Returns the report of a start whose settings conflict, with the other obstacles that it would meet.
+fn with_obstacles(settings: &Settings, conflicts: Vec<Problem>, command_line: CommandLine) -> NotStarted {
+    let Ok(runtime) = tokio::runtime::Runtime::new() else { return conflicts.into() };
+    runtime.block_on(preflight::reject(Preflight::begin(settings), settings, &conflicts, command_line))
 }
 
 /// Ends the process at most [`FORCED_END`] after a part of the node has ended, even if other parts hang.
@@ -292,14 +299,19 @@ fn start_log(settings: &Settings) -> (Log, Option<Level>) {
     }
 }
 
-fn run(settings: Settings, supervisor: &Supervisor, reload: Arc<Reload>) -> anyhow::Result<End> {
+fn run(
+    settings: Settings,
+    command_line: CommandLine,
+    supervisor: &Supervisor,
+    reload: Arc<Reload>,
+) -> anyhow::Result<End> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     if settings.worker_threads > 0 {
         builder.worker_threads(settings.worker_threads as usize);
     }
     let runtime = builder.enable_all().build().context("cannot start the threads of the node")?;
     let data_dir = settings.data_dir.clone();
-    let ended = runtime.block_on(serve(settings, supervisor, reload));
+    let ended = runtime.block_on(serve(settings, command_line, supervisor, reload));
     if let Err(error) = &ended
         && let Some(part) = error.downcast_ref()
     {
@@ -346,16 +358,28 @@ impl StopSignals {
     }
 }
 
-async fn serve(settings: Settings, supervisor: &Supervisor, reload: Arc<Reload>) -> anyhow::Result<End> {
+async fn serve(
+    settings: Settings,
+    command_line: CommandLine,
+    supervisor: &Supervisor,
+    reload: Arc<Reload>,
+) -> anyhow::Result<End> {
     let mut stop_signals = StopSignals::new()?;
     let hangup = signal(SignalKind::hangup()).context("cannot wait for SIGHUP")?;
     tokio::spawn(supervisor.essential(Part::Reload, reload_at(hangup, Arc::clone(&reload))));
-    let security = Security::from_settings(&settings)?;
+    let checks = Preflight::begin(&settings);
+    let Some(security) = checks.security() else {
+        return Err(preflight::reject(checks, &settings, &[], command_line).await.into());
+    };
     reload.set_security(security.clone());
     let ports = Ports::open(&settings, supervisor).await?;
     let has_started = ports.show_signs_of_life(&security)?;
+    let starting = async {
+        let secret = preflight::finish(checks, &settings, command_line).await?;
+        Node::start_with_secret(settings, secret, &ports.redis, supervisor).await
+    };
     let node = tokio::select! {
-        started = Node::start(settings, &ports.redis, supervisor) => match started {
+        started = starting => match started {
             Err(error) if matches!(error.downcast_ref(), Some(Refusal::Restart(_))) => {
                 tracing::warn!(target: LOG, "{error:#}");
                 return Ok(stop_signals.restart_unless_received());

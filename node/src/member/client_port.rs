@@ -15,25 +15,51 @@ use crate::net::socket_addrs;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum length of that answer, in bytes.
 const PROBE_BYTES_MAX: u64 = 1 << 20;
+/// First line of a dial of libp2p.
+const DIAL_LINE: &[u8] = b"\x13/multistream/1.0.0\n";
 /// First bytes of an alert of TLS.
 const TLS_ALERT: &[u8] = b"\x15\x03";
 
-/// Returns the mistake and its remedy, if the address answers as a port for clients.
-pub(super) async fn explain(addr: &str) -> Option<String> {
-    let answer = tokio::time::timeout(PROBE_TIMEOUT, probe(addr)).await.ok()??;
-    let clients = clients_of(&answer)?;
-    let remedy = match peer_addr(&answer) {
-        Some(peer) => format!("give --bootstrap {peer}, the peer address of that node"),
-        None => "give --bootstrap the peer address of that node: its --peer-listen, by default port 7901"
-            .to_owned(),
-    };
-    Some(format!("{addr} is a port for {clients} clients, not for peers: {remedy}"))
+/// A port for clients that was given as a bootstrap peer.
+pub(crate) struct ClientPort {
+    addr: String,
+    /// The protocol of its clients.
+    clients: &'static str,
+    /// The peer address of its node, if that node reveals it without a password.
+    pub(crate) peer_addr: Option<String>,
 }
 
-/// Returns the first line of the answer to `CASK.STATUS`, or its value if it is a bulk string.
-async fn probe(addr: &str) -> Option<Vec<u8>> {
+impl ClientPort {
+    pub(crate) fn cause(&self) -> String {
+        format!("{} is a port for {} clients, not for peers", self.addr, self.clients)
+    }
+
+    pub(crate) fn remedy(&self) -> String {
+        match &self.peer_addr {
+            Some(peer) => format!("give --bootstrap {peer}, the peer address of that node"),
+            None => "give --bootstrap the peer address of that node: its --peer-listen, by default port 7901"
+                .to_owned(),
+        }
+    }
+}
+
+/// Returns the port, if the address answers as a port for clients.
+pub(crate) async fn recognize(addr: &str) -> Option<ClientPort> {
+    let answer = tokio::time::timeout(PROBE_TIMEOUT, probe(addr, b"CASK.STATUS\r\n")).await.ok()??;
+    Some(ClientPort { addr: addr.to_owned(), clients: clients_of(&answer)?, peer_addr: peer_addr(&answer) })
+}
+
+/// Returns whether the address answers the first line of a dial as a port for clients. A port for peers
+/// takes that line for a dial that ended early, so this is safe while a dial is still in progress.
+pub(crate) async fn rejects_dial(addr: &str) -> bool {
+    let answer = tokio::time::timeout(PROBE_TIMEOUT, probe(addr, DIAL_LINE)).await;
+    answer.ok().flatten().is_some_and(|answer| clients_of(&answer).is_some())
+}
+
+/// Returns the first line of the answer to `request`, or its value if it is a bulk string.
+async fn probe(addr: &str, request: &[u8]) -> Option<Vec<u8>> {
     let mut stream = TcpStream::connect(&socket_addrs(addr).await[..]).await.ok()?;
-    stream.write_all(b"CASK.STATUS\r\n").await.ok()?;
+    stream.write_all(request).await.ok()?;
     let (mut stream, mut line) = (BufReader::new(stream.take(PROBE_BYTES_MAX)), Vec::new());
     stream.read_until(b'\n', &mut line).await.ok()?;
     if line.starts_with(b"$") {

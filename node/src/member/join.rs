@@ -117,8 +117,9 @@ pub(crate) async fn find_cluster(
 /// Returns a text for each address that is a port for clients; fails if all of them are.
 async fn client_ports(bootstrap: &[String], peers: &[Peer]) -> anyhow::Result<Vec<String>> {
     let failed = bootstrap.iter().zip(peers).filter(|(_, peer)| matches!(peer, Peer::Silent | Peer::Absent));
-    let explained = futures::future::join_all(failed.map(|(addr, _)| client_port::explain(addr))).await;
-    let mistakes: Vec<String> = explained.into_iter().flatten().collect();
+    let ports = futures::future::join_all(failed.map(|(addr, _)| client_port::recognize(addr))).await;
+    let mistakes: Vec<String> =
+        ports.iter().flatten().map(|port| format!("{}: {}", port.cause(), port.remedy())).collect();
     anyhow::ensure!(
         mistakes.len() < bootstrap.len(),
         "{}. This node did not join, and no data changed",
@@ -200,6 +201,23 @@ async fn ask_round(network: &Network, bootstrap: &[String]) -> Result<Round, Joi
         }
     }
     Ok(Round::Nobody(peers))
+}
+
+/// Result of [`greet`].
+pub(crate) enum Greeted {
+    /// A node admitted the connection; with its cluster, if it has one.
+    Node(Option<ClusterId>),
+    /// No node answered at the address.
+    Nobody,
+}
+
+/// Dials one address, and asks the node there for its cluster.
+pub(crate) async fn greet(network: &Network, addr: &str) -> Result<Greeted, JoinError> {
+    Ok(match ask_one(network, addr).await? {
+        Asked::Found(introduction) => Greeted::Node(Some(introduction.cluster_id)),
+        Asked::Nobody(Peer::Absent | Peer::Silent) => Greeted::Nobody,
+        Asked::Nobody(Peer::Itself | Peer::Claims(_) | Peer::Waits) => Greeted::Node(None),
+    })
 }
 
 async fn ask_one(network: &Network, addr: &str) -> Result<Asked, JoinError> {

@@ -12,7 +12,7 @@ mod address_book;
 mod addresses;
 mod announcement;
 mod bootstrap;
-mod client_port;
+pub(crate) mod client_port;
 mod clocks;
 mod event_file;
 mod events;

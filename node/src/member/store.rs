@@ -193,6 +193,12 @@ fn owner_text(node: NodeId, cluster: ClusterId) -> String {
     format!("{OWNER_FORMAT}\nnode {node}\ncluster {cluster}\n")
 }
 
+/// Returns the cluster that the owner file of a data directory names, without opening the store.
+pub(crate) fn cluster_of(data_dir: &Path) -> Option<String> {
+    let owner = read_owner(&data_dir.join(caskade_api::STORE_FOLDER)).ok()??;
+    owner.lines().find_map(|line| line.strip_prefix("cluster ")).map(str::to_owned)
+}
+
 /// Returns the contents of the owner file, if it exists.
 fn read_owner(dir: &Path) -> Result<Option<String>, StoreError> {
     let path = dir.join(OWNER_FILE);

@@ -1,40 +1,20 @@
 //! `caskd check`: finds what would prevent or hinder a start with the present settings. Changes nothing.
 
-use std::io::ErrorKind;
-use std::net::{SocketAddr, TcpListener};
-
 use caskade_api::doctor::{self, Finding, Severity};
 use caskade_api::machine;
-use rustix::fs::{Access, access};
 
+use super::preflight;
 use crate::config::{Settings, Source};
 use crate::disk::Marks;
-use crate::frontend::security::Security;
-use crate::identity::ClusterSecret;
 use crate::machine::OpenFiles;
 
 /// Returns the findings, the most urgent first. `warnings` are those of the settings.
 pub(crate) fn examine(settings: &Settings, warnings: Vec<String>) -> Vec<Finding> {
-    let mut found = Vec::new();
+    let mut found = preflight::local_findings(settings);
+    let has_directory = found.iter().all(|finding| finding.check != "data-dir");
     let mut add = |check, severity, cause: String, remedy: &str| {
         found.push(Finding { check, severity, cause, remedy: remedy.to_owned() });
     };
-    for (key, address, severity) in ports(settings) {
-        if let Err(error) = TcpListener::bind(address) {
-            let remedy = match error.kind() {
-                ErrorKind::AddrInUse => "stop the program that uses it, or choose another address",
-                _ => "choose an address of this machine, and a port that its user may open",
-            };
-            add("port", severity, format!("cannot listen on {address} ({key}): {error}"), remedy);
-        }
-    }
-    let secret = settings.cluster_secret_file.as_deref().map(ClusterSecret::load).transpose();
-    if let Err(error) = secret {
-        add("cluster-secret", Severity::Error, error.to_string(), "correct the file, or cluster_secret_file");
-    }
-    if let Err(error) = Security::from_settings(settings) {
-        add("security", Severity::Error, error.to_string(), "correct the file, or the setting that names it");
-    }
     for (key, path) in readable_secrets(settings) {
         let remedy = "run `chmod o= FILE`; if others may have read it, change the secret";
         add("secret-readable", Severity::Warning, format!("every user can read {key} in {path}"), remedy);
@@ -42,7 +22,15 @@ pub(crate) fn examine(settings: &Settings, warnings: Vec<String>) -> Vec<Finding
     for warning in warnings {
         add("settings", Severity::Warning, warning, "change the setting, unless it is as you want it");
     }
-    found.extend(examine_machine(settings));
+    match examine_machine(settings) {
+        Ok(of_machine) => found.extend(of_machine),
+        Err(error) if has_directory => {
+            let cause = format!("cannot use the data directory {}: {error}", settings.data_dir.display());
+            add("data-dir", Severity::Error, cause, "choose another --data-dir");
+        }
+        // The finding about the directory has the cause.
+        Err(_) => {}
+    }
     found.sort_by_key(|finding| finding.severity);
     found
 }
@@ -57,47 +45,19 @@ fn readable_secrets(settings: &Settings) -> impl Iterator<Item = (&'static str, 
     })
 }
 
-/// Returns the addresses that a start must be able to open, and those that it can do without.
-fn ports(settings: &Settings) -> impl Iterator<Item = (&'static str, SocketAddr, Severity)> {
-    let http = if settings.is_explicit("http_listen") { Severity::Error } else { Severity::Warning };
-    [
-        Some(("listen", settings.listen, Severity::Error)),
-        Some(("peer_listen", settings.peer_listen, Severity::Error)),
-        settings.memcached_listen.map(|address| ("memcached_listen", address, Severity::Error)),
-        Some(("http_listen", settings.http_listen, http)),
-    ]
-    .into_iter()
-    .flatten()
-}
-
-fn examine_machine(settings: &Settings) -> Vec<Finding> {
-    let data_dir = &settings.data_dir;
-    let unusable = |error: &dyn std::fmt::Display| Finding {
-        check: "data-dir",
-        severity: Severity::Error,
-        cause: format!("cannot use the data directory {}: {error}", data_dir.display()),
-        remedy: "give it to the user of the node (chown), or choose another data_dir".to_owned(),
-    };
-    let mut machine = match machine::read("/proc/self".as_ref(), data_dir) {
-        Ok(machine) => machine,
-        Err(error) => return vec![unusable(&error)],
-    };
+fn examine_machine(settings: &Settings) -> std::io::Result<Vec<Finding>> {
+    let mut machine = machine::read("/proc/self".as_ref(), &settings.data_dir)?;
     let marks = Marks::of(settings.disk_low, settings.disk_minimum, machine.disk.total_bytes);
     (machine.disk.low_bytes, machine.disk.minimum_bytes) = (marks.low, marks.minimum);
     machine.open_files_wanted = OpenFiles::wanted(settings.max_clients.into(), settings.max_open_files);
     machine.private_files = machine::private_files(settings.tls_key.clone());
-    let mut found = doctor::examine_machine(&machine);
-    // The node makes a directory that does not exist.
-    let existing = data_dir.ancestors().find(|folder| folder.exists()).unwrap_or("/".as_ref());
-    if let Err(error) = access(existing, Access::WRITE_OK | Access::EXEC_OK) {
-        found.push(unusable(&error));
-    }
-    found
+    Ok(doctor::examine_machine(&machine))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::net::{SocketAddr, TcpListener};
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
@@ -129,6 +89,8 @@ mod tests {
         assert_eq!(errors(&|_| ()), [""; 0]);
         let listener = TcpListener::bind(any).unwrap();
         assert_eq!(errors(&|settings| settings.listen = listener.local_addr().unwrap()), ["port"]);
+        // No source gave this address, so it counts as the default, without which a node starts.
+        assert_eq!(errors(&|settings| settings.http_listen = listener.local_addr().unwrap()), [""; 0]);
         let secret = folder.path().join("secret");
         std::fs::write(&secret, "0123456789abcdef").unwrap();
         std::fs::set_permissions(&secret, PermissionsExt::from_mode(0o644)).unwrap();

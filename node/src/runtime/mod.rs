@@ -11,6 +11,7 @@ mod last_words;
 mod live_settings;
 mod maintenance;
 mod passwords;
+pub(crate) mod preflight;
 mod private;
 pub mod reload;
 pub(crate) mod service_manager;

@@ -46,17 +46,28 @@ impl Node {
         listener: &TcpListener,
         supervisor: &Supervisor,
     ) -> anyhow::Result<Arc<Self>> {
+        let secret = settings.cluster_secret_file.as_deref().map(ClusterSecret::load).transpose()?;
+        Self::start_with_secret(settings, secret, listener, supervisor).await
+    }
+
+    /// Starts a node as [`Node::start`] does, with the content of its `cluster_secret_file`.
+    pub(crate) async fn start_with_secret(
+        settings: Settings,
+        secret: Option<ClusterSecret>,
+        listener: &TcpListener,
+        supervisor: &Supervisor,
+    ) -> anyhow::Result<Arc<Self>> {
         if !settings.join_afresh {
-            return Self::start_once(settings, listener, supervisor).await;
+            return Self::start_once(settings, secret, listener, supervisor).await;
         }
         let (data_dir, bootstrap) = (settings.data_dir.clone(), settings.bootstrap.clone());
         rejoin_as_new::move_aside(&data_dir, &bootstrap)?;
-        match Self::start_once(settings.clone(), listener, supervisor).await {
+        match Self::start_once(settings.clone(), secret.clone(), listener, supervisor).await {
             // The coordinator has only just reported the removal.
             Err(_) if rejoin_as_new::was_removed(&data_dir) => {
                 rejoin_as_new::move_aside(&data_dir, &bootstrap)?;
                 supervisor.watch_again();
-                Self::start_once(settings, listener, supervisor).await
+                Self::start_once(settings, secret, listener, supervisor).await
             }
             started => started,
         }
@@ -64,13 +75,13 @@ impl Node {
 
     async fn start_once(
         settings: Settings,
+        secret: Option<ClusterSecret>,
         listener: &TcpListener,
         supervisor: &Supervisor,
     ) -> anyhow::Result<Arc<Self>> {
         let data_dir = settings.data_dir.clone();
         let returning = prepare_data_dir(&data_dir)?;
         let generation_floor = returning.as_ref().map_or(0, |returning| returning.generation);
-        let secret = settings.cluster_secret_file.as_deref().map(ClusterSecret::load).transpose()?;
         let options = engine_options(&settings, supervisor);
         let (engine, damage) = store::open(options.clone(), &data_dir)?;
         let mut identity = Identity::load_or_create(&data_dir)?;

@@ -1,6 +1,8 @@
 //! Nodes find each other through a bootstrap peer and agree. A node that must not start exits with the reason
 //! and the remedy.
 
+mod obstacles;
+
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

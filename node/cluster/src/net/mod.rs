@@ -65,6 +65,7 @@ pub use self::shared::Handler;
 use self::shared::{Command, Shared};
 pub use self::silence::Silence;
 pub use self::stats::NetStats;
+pub use self::swarm::try_bind;
 use crate::id::NodeId;
 
 /// Stops the network's tasks when the last [`Network`] is dropped.

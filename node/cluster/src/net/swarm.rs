@@ -208,21 +208,26 @@ fn probe(addr: SocketAddr) -> Result<(), NetError> {
         return Ok(());
     }
     match try_bind(addr) {
-        Ok(()) => Ok(()),
+        Ok(_) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => Err(NetError::AddressInUse(addr)),
         Err(error) => Err(NetError::Listen { address: addr, reason: error.to_string() }),
     }
 }
 
-/// Listens briefly with the options of libp2p (IPv6 only on an IPv6 address), but without sharing the port.
-fn try_bind(addr: SocketAddr) -> io::Result<()> {
+/// Listens with the options of libp2p (IPv6 only on an IPv6 address), but without sharing the port.
+///
+/// # Errors
+/// The address is in use, or this process may not listen on it.
+#[doc(hidden)]
+pub fn try_bind(addr: SocketAddr) -> io::Result<std::net::TcpListener> {
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM, None)?;
     if addr.is_ipv6() {
         socket.set_only_v6(true)?;
     }
     socket.set_reuse_address(true)?;
     socket.bind(&addr.into())?;
-    socket.listen(1)
+    socket.listen(1)?;
+    Ok(socket.into())
 }
 
 fn listen_error(address: SocketAddr, error: TransportError<io::Error>) -> NetError {

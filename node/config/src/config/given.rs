@@ -7,12 +7,11 @@ use caskade_api::saved;
 use toml::de::{DeTable, DeValue};
 
 use super::args::ServerArgs;
-use super::kind::{Describe as _, Password};
 use super::source::{Problem, Source};
 use super::table::{SETTINGS, Setting};
 
 /// The variable that names the settings file.
-const CONFIG_VARIABLE: &str = "CASKADE_CONFIG";
+pub(super) const CONFIG_VARIABLE: &str = "CASKADE_CONFIG";
 /// Variables that belong to the other programs.
 const FOREIGN_VARIABLES: [&str; 3] = ["CASKADE_ADDR", CONFIG_VARIABLE, "CASKADE_TEST_PROTOCOL_MAX"];
 
@@ -61,8 +60,7 @@ impl Given {
         };
         let value = read(&texts);
         if value.is_none() {
-            let is_secret = row.value_name() == Password.value_name();
-            let shown = if is_secret { "***".to_owned() } else { texts.join(",") };
+            let shown = if row.is_secret() { "***".to_owned() } else { texts.join(",") };
             let what = format!("{}: '{shown}' must be {}", row.key, row.allowed());
             self.problems.push(Problem::new(&source, what));
         }

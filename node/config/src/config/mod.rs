@@ -8,6 +8,7 @@
 
 mod args;
 mod check;
+mod command_line;
 mod given;
 mod kind;
 mod listen;
@@ -20,6 +21,7 @@ mod table;
 mod tests;
 
 pub use args::ServerArgs;
+pub use command_line::CommandLine;
 pub use kind::{ClientCertificates, Hidden, LogFormat, PairTakeover, Redirect};
 pub use reached::{HostName, ReachedAt};
 pub use render::{changed, pairs, render, render_json};
@@ -44,12 +46,28 @@ pub struct Loaded {
 /// # Errors
 /// Returns every problem, ordered by source and then as in the table. Nothing was started or written.
 pub fn load(args: &ServerArgs, env: impl Iterator<Item = (String, String)>) -> Result<Loaded, Vec<Problem>> {
+    let (loaded, conflicts) = load_with_conflicts(args, env)?;
+    if conflicts.is_empty() { Ok(loaded) } else { Err(conflicts) }
+}
+
+/// Loads as [`load`] does, but returns settings that conflict with each other too, with these conflicts. A
+/// start can then report its other obstacles together with them.
+///
+/// # Errors
+/// A source or a value cannot be read; returns every problem.
+#[doc(hidden)]
+pub fn load_with_conflicts(
+    args: &ServerArgs,
+    env: impl Iterator<Item = (String, String)>,
+) -> Result<(Loaded, Vec<Problem>), Vec<Problem>> {
     let mut given = given::gather(args, env);
     let settings = Settings::merge(&mut given);
-    let (mut problems, mut warnings) = (given.problems, given.warnings);
+    let mut problems = given.problems;
+    let mut warnings = given.warnings;
     let settings = saved::load_over(settings, &mut problems, &mut warnings);
+    let has_all_values = problems.is_empty();
     check::relations(&settings, &mut problems, &mut warnings);
-    if problems.is_empty() { Ok(Loaded { settings, warnings }) } else { Err(problems) }
+    if has_all_values { Ok((Loaded { settings, warnings }, problems)) } else { Err(problems) }
 }
 
 /// Checks a change of running settings as [`load`] checks a start. Returns the warnings that it adds.

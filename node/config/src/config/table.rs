@@ -98,6 +98,10 @@ impl Setting {
         self.kind.value_name()
     }
 
+    pub(super) fn is_secret(&self) -> bool {
+        self.value_name() == Password.value_name()
+    }
+
     pub(super) fn shape(&self) -> Shape {
         self.kind.shape()
     }

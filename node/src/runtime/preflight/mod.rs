@@ -1,0 +1,105 @@
+//! The checks before a start. They report every obstacle at once, with a command line that avoids them.
+//!
+//! Invariants: they create and change nothing. They reject only a start that could never succeed, so a
+//! bootstrap peer that does not run yet is no obstacle. They reserve nothing, so the start can still fail.
+
+mod bootstrap;
+mod directory;
+mod local;
+mod obstacle;
+mod ports;
+mod proposal;
+
+use std::fmt;
+
+use caskade_api::doctor::Finding;
+
+use self::bootstrap::Survey;
+use self::local::Local;
+pub(crate) use self::local::Preflight;
+use self::obstacle::{Fix, Obstacle};
+use self::proposal::Proposal;
+use crate::config::{CommandLine, Problem, Settings};
+use crate::identity::ClusterSecret;
+
+/// Returns the obstacles that this machine shows, without a connection to any node.
+pub(super) fn local_findings(settings: &Settings) -> Vec<Finding> {
+    let local = Preflight::begin(settings).examine_files(settings);
+    local.obstacles.into_iter().map(|obstacle| obstacle.finding).collect()
+}
+
+/// Makes the remaining checks. Returns the cluster secret, which the start must not read again: its file may
+/// be a pipe. `command` is the command line of this process.
+///
+/// # Errors
+/// The node cannot start; nothing was changed.
+pub(crate) async fn finish(
+    begun: Preflight,
+    settings: &Settings,
+    command: CommandLine,
+) -> Result<Option<ClusterSecret>, NotStarted> {
+    let local = begun.examine_files(settings);
+    let fails = local.obstacles.iter().any(Obstacle::prevents_start);
+    let survey = bootstrap::survey(settings, &local, fails).await;
+    let can_start = !fails && !survey.obstacles.iter().any(Obstacle::prevents_start);
+    let Some(secret) = local.secret.clone().ok().filter(|_| can_start) else {
+        return Err(report(settings, &[], local, survey, command));
+    };
+    for obstacle in survey.obstacles.iter().filter(|obstacle| matches!(obstacle.fix, Fix::Bootstrap)) {
+        tracing::warn!("{obstacle}");
+    }
+    Ok(secret)
+}
+
+/// Makes the remaining checks for a start that fails already, by its first checks or by `conflicts` among its
+/// settings. Returns the report of all obstacles.
+pub(crate) async fn reject(
+    begun: Preflight,
+    settings: &Settings,
+    conflicts: &[Problem],
+    command: CommandLine,
+) -> NotStarted {
+    let local = begun.examine_files(settings);
+    let survey = bootstrap::survey(settings, &local, true).await;
+    report(settings, conflicts, local, survey, command)
+}
+
+fn report(
+    settings: &Settings,
+    conflicts: &[Problem],
+    local: Local,
+    survey: Survey,
+    command: CommandLine,
+) -> NotStarted {
+    let mut obstacles = local.obstacles;
+    obstacles.extend(survey.obstacles);
+    let proposal = Proposal::new(settings, &obstacles, &survey.peers, command, !conflicts.is_empty());
+    let mut reasons: Vec<String> = conflicts.iter().map(Problem::to_string).collect();
+    reasons.extend(obstacles.iter().map(Obstacle::to_string));
+    NotStarted { reasons, proposal: proposal.map(|proposal| proposal.to_string()) }
+}
+
+/// The report of a start that was rejected: one line for each reason, and then the proposed command line.
+#[derive(Debug)]
+pub(crate) struct NotStarted {
+    reasons: Vec<String>,
+    proposal: Option<String>,
+}
+
+impl From<Vec<Problem>> for NotStarted {
+    fn from(problems: Vec<Problem>) -> Self {
+        Self { reasons: problems.iter().map(Problem::to_string).collect(), proposal: None }
+    }
+}
+
+impl fmt::Display for NotStarted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("caskd does not start; nothing was changed:")?;
+        for reason in &self.reasons {
+            write!(f, "\n  - {reason}")?;
+        }
+        self.proposal.iter().try_for_each(|proposal| write!(f, "\n{proposal}"))
+    }
+}
+
+impl std::error::Error for NotStarted {}

@@ -1,0 +1,133 @@
+//! The command line that avoids the obstacles of a start, and the sentences that state what it does.
+//!
+//! Invariant: it changes only ports, the data directory and bootstrap addresses. It never opens a port to
+//! more machines, and never drops a secret.
+
+use std::fmt;
+use std::net::SocketAddr;
+
+use super::bootstrap::{self, Meant};
+use super::directory;
+use super::obstacle::{Fix, Obstacle};
+use super::ports::{self, Port};
+use crate::config::{CommandLine, ReachedAt, Settings};
+
+/// Stands for a peer address that only the user knows. The settings reject it.
+const UNKNOWN_PEER: &str = "HOST:PEER_PORT";
+
+/// A changed command line.
+pub(super) struct Proposal {
+    command: CommandLine,
+    /// Whether an obstacle remains that the user has to remove.
+    is_partial: bool,
+    /// Whether the node would have an empty data directory.
+    is_new: bool,
+    /// Whether no other node is among its bootstrap peers.
+    is_alone: bool,
+}
+
+impl Proposal {
+    /// Creates the proposal; `None` if no change of `command` removes an obstacle that prevents the start.
+    pub(super) fn new(
+        settings: &Settings,
+        obstacles: &[Obstacle],
+        peers: &[Meant],
+        mut command: CommandLine,
+        has_conflicts: bool,
+    ) -> Option<Self> {
+        let is_by_hand = |obstacle: &Obstacle| matches!(obstacle.fix, Fix::ByHand);
+        if obstacles.iter().filter(|obstacle| obstacle.prevents_start()).all(is_by_hand) {
+            return None;
+        }
+        let mut is_partial = has_conflicts || obstacles.iter().any(is_by_hand);
+        if obstacles.iter().any(|obstacle| matches!(obstacle.fix, Fix::DataDir)) {
+            command.set("data_dir", directory::unused_instead_of(&settings.data_dir)?.to_str()?.to_owned());
+        }
+        let mut own_peer_addr = settings.peer_listen;
+        for port in free_ports(settings, obstacles, peers)? {
+            command.set(port.key, port.address.to_string());
+            is_partial |= !move_advertised(settings, port, &mut command);
+            if port.is_for_peers() {
+                own_peer_addr = port.address;
+            }
+        }
+        let addrs: Vec<String> = peers.iter().map(|peer| address_of(peer, settings, own_peer_addr)).collect();
+        if addrs != settings.bootstrap {
+            command.set("bootstrap", addrs.join(","));
+        }
+        Some(Self {
+            command,
+            is_partial,
+            is_new: bootstrap::cluster_of(settings, obstacles).is_none(),
+            is_alone: peers.iter().all(|peer| matches!(peer, Meant::Itself(_) | Meant::OwnClientPort)),
+        })
+    }
+}
+
+/// Returns free ports in the place of those that are taken.
+fn free_ports(settings: &Settings, obstacles: &[Obstacle], peers: &[Meant]) -> Option<Vec<Port>> {
+    let taken = obstacles.iter().filter_map(|obstacle| match obstacle.fix {
+        Fix::Port(port) => Some(port),
+        _ => None,
+    });
+    let mut reserved: Vec<u16> = Port::all(settings).iter().map(|port| port.address.port()).collect();
+    // The port of a peer that does not run yet is free. A node that took it would found a second cluster.
+    for peer in peers {
+        if let Meant::Other(addr) = peer {
+            reserved.extend(addr.split([':', '/']).filter_map(|part| part.parse::<u16>().ok()));
+        }
+    }
+    ports::free_instead_of(&taken.collect::<Vec<_>>(), &reserved)
+}
+
+/// Lets the advertised address follow a port that moved, because it would lead to the program that has the
+/// old port. Returns `false` if it names a port mapping, which only the user can change.
+fn move_advertised(settings: &Settings, moved: Port, command: &mut CommandLine) -> bool {
+    let (key, advertised, old) = match moved.key {
+        "listen" => ("advertise_clients", &settings.advertise_clients, settings.listen),
+        "peer_listen" => ("advertise", &settings.advertise, settings.peer_listen),
+        _ => return true,
+    };
+    let Some(ReachedAt { host, port: Some(port) }) = advertised else { return true };
+    let is_direct = *port == old.port();
+    let port = if is_direct { moved.address.port().to_string() } else { "MAPPED_PORT".to_owned() };
+    command.set(key, format!("{host}:{port}"));
+    is_direct
+}
+
+/// Returns the bootstrap address for a peer, once this node listens for peers on `own`.
+fn address_of(peer: &Meant, settings: &Settings, mut own: SocketAddr) -> String {
+    match peer {
+        Meant::Other(addr) => addr.clone(),
+        Meant::Itself(addr) if own == settings.peer_listen => addr.clone(),
+        Meant::Itself(_) | Meant::OwnClientPort => {
+            match own {
+                _ if !own.ip().is_unspecified() => {}
+                SocketAddr::V4(_) => own.set_ip(std::net::Ipv4Addr::LOCALHOST.into()),
+                SocketAddr::V6(_) => own.set_ip(std::net::Ipv6Addr::LOCALHOST.into()),
+            }
+            own.to_string()
+        }
+        Meant::Unknown => UNKNOWN_PEER.to_owned(),
+    }
+}
+
+impl fmt::Display for Proposal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for variable in self.command.secret_variables() {
+            writeln!(f, "Secrets are not printed: set the variable {variable} in your shell first.")?;
+        }
+        if self.is_partial {
+            writeln!(f, "The next command line solves only a part: correct the rest by hand.")?;
+        }
+        let effect = match (self.is_new, self.is_alone) {
+            (false, _) => "To start this node at other addresses, run:",
+            (true, false) => "To join the cluster as a new node, run:",
+            (true, true) => {
+                "To found a separate cluster, run this (to join one, give --bootstrap the peer address of \
+                 a member):"
+            }
+        };
+        write!(f, "{effect}\n  {}", self.command)
+    }
+}
