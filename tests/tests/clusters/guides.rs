@@ -5,6 +5,8 @@
 //! that the commands print, in this order, among others. A word with letters and digits stands for any word:
 //! ids and sizes differ. A block `python` is a file, whose name is the comment in its first line.
 
+mod readme;
+
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::os::unix::process::CommandExt as _;
