@@ -8,6 +8,8 @@
 //!
 //! [`saved`] decodes the text files of users, and [`escape`] prepares their text for terminals and logs.
 
+#[doc(hidden)]
+pub mod advice;
 mod answers;
 pub mod capacity;
 mod condition;

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use caskade_api::STORE_FOLDER;
+use caskade_api::advice::NO_SECRET_WARNING;
 use caskade_engine::slots::all_partitions;
 
 use super::Admin;
@@ -52,9 +53,7 @@ impl Admin {
         status.fork = self.control.fork_text();
         status.warnings.splice(..0, status.fork.clone());
         if self.settings.cluster_secret_file.is_none() {
-            status
-                .warnings
-                .push("this node has no cluster secret: everyone who reaches its peer port is a peer".into());
+            status.warnings.push(NO_SECRET_WARNING.into());
         }
         status.warnings.extend(self.damage_warnings(&state));
         for (node, offset_ms) in self.wrong_clocks() {

@@ -200,6 +200,25 @@ async fn doctor(arguments: &[&str]) -> Result<Vec<String>> {
     Ok(names)
 }
 
+/// Checks that each command of `caskctl` that the doctor advises has all its arguments, and no placeholder.
+async fn check_advised_commands(file: &str) -> Result<()> {
+    let ask = async |words: &str| {
+        let mut command = Command::new(binary("caskctl")?);
+        command.args(["--from", file]).args(words.split(' '));
+        run(command).await
+    };
+    let report = ask("doctor").await?.stdout;
+    for words in report.split('`').filter_map(|command| command.strip_prefix("caskctl ")) {
+        let is_placeholder = |word: &str| word.bytes().all(|byte| byte.is_ascii_uppercase());
+        // An id has six characters, which may all be capitals.
+        ensure!(!words.split(' ').any(|word| word.len() != 6 && is_placeholder(word)), "{words}");
+        // A file executes nothing, but the command line is parsed first.
+        let done = ask(words).await?;
+        ensure!(!done.stderr.contains("try '--help'"), "{words}: {done:?}");
+    }
+    Ok(())
+}
+
 async fn ctl(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
     let mut command = Command::new(binary("caskctl")?);
     command.args(["--addr", &cluster.node(0)?.addr()]).args(arguments);
@@ -241,6 +260,7 @@ fn nothing_is_found_in_a_healthy_cluster_and_each_fault_in_its_answers() {
             std::fs::write(&file, answers.0.to_string())?;
             let found = doctor(&["--from", path]).await?;
             ensure!(found == [*name], "{found:?} are found, and not {name}");
+            check_advised_commands(path).await.with_context(|| format!("the remedy of {name}"))?;
         }
         std::fs::write(&file, healthy)?;
         let mut command = Command::new(binary("caskctl")?);

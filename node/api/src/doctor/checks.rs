@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Severity::{Error, Warning};
 use super::capacity::{cache_enlarges_backups, cache_shortens_history, database_full, database_near_limit};
+use super::members::{drained, node_down, node_unreachable, one_voter, too_few_nodes, under_replicated};
 use super::{Check, Examined, Member};
+use crate::advice::{FREE_SPACE, REGAIN_MAJORITY, REGAIN_PRIMARIES, REGAIN_RECORDS, SET_CLOCK};
 use crate::text::seconds;
 use crate::{CLOCK_OFFSET_MS_MAX, DISK_OVERDUE, DISK_SLOW, NodeCondition};
 
@@ -30,60 +32,48 @@ const USED_PERCENT: u64 = 90;
 
 /// All checks.
 pub(super) const CHECKS: &[Check<Examined>] = checks! {
-    "keys-unavailable" Error unavailable:
-        "start the nodes that are down; if one is lost for good, see `caskctl partition give-up all`";
+    "keys-unavailable" Error unavailable: REGAIN_PRIMARIES;
     "no-coordinator" Error no_coordinator:
         "start the voters that are down; if they are lost for good, see docs/loss-of-majority.md";
-    "no-lease" Error no_lease:
-        "start the voters that are down, and check the network between the nodes; if a majority of the \
-         voters is lost for good, see docs/loss-of-majority.md";
-    "disk-minimum" Error disk_minimum: "delete keys, enlarge the file system, or add a node";
-    "database-full" Error database_full:
-        "delete keys, or raise the limit with `caskctl database limit`; start or remove nodes that are down";
+    "no-lease" Error no_lease: REGAIN_MAJORITY;
+    "disk-minimum" Error disk_minimum: FREE_SPACE;
+    "database-full" Error database_full;
     "disk-overdue" Error disk_overdue:
         "check the device and the kernel's log; the node returns by itself when its disk is quick again";
-    "damaged-partitions" Error damaged_partitions:
-        "start the nodes that have other copies, or accept the loss with `caskctl partition give-up all`";
-    "damaged-records" Error damaged_records:
-        "start the nodes that have other copies, or accept the loss with `caskctl partition give-up all`";
+    "damaged-partitions" Error damaged_partitions: REGAIN_RECORDS;
+    "damaged-records" Error damaged_records: REGAIN_RECORDS;
     "value-limits-differ" Error value_limits_differ:
         "set max_value_bytes to the same value on all nodes: a copy rejects what is above its own limit";
     "two-generations" Error other_generation:
         "see docs/loss-of-majority.md: the nodes that do not belong to this generation return when they \
          restart";
 
-    "node-down" Warning node_down: "start it; if it is lost for good, use `caskctl plan remove NODE`";
+    "node-down" Warning node_down;
     "node-silent" Warning node_silent: "check its machine and its network to the other nodes";
-    "node-unreachable" Warning node_unreachable:
-        "check that this machine can reach its client port, and that all nodes have the same users and \
-         passwords; set advertise_clients if the address is wrong";
+    "node-unreachable" Warning node_unreachable;
     "node-behind" Warning node_behind:
         "check its load and its disk: it follows the cluster's changes too slowly";
-    "under-replicated" Warning under_replicated:
-        "wait for the copies: `caskctl tasks` shows them";
-    "too-few-nodes" Warning too_few_nodes: "add a node, or lower the number with `caskctl plan replicas N`";
-    "one-voter" Warning one_voter:
-        "add a third node, so that the cluster survives the loss of any one; a witness without data \
-         (--weight 0) is enough";
-    "one-zone" Warning one_zone: "add nodes in other zones, or correct their zones with `caskctl plan zone`";
-    "unbalanced" Warning unbalanced: "run `caskctl plan rebalance`";
-    "drained" Warning drained: "end it with `caskctl node undrain NODE` when the maintenance is over";
-    "waiting-for-data" Warning waiting: "run `caskctl plan rebalance` to give it data";
+    "under-replicated" Warning under_replicated;
+    "too-few-nodes" Warning too_few_nodes;
+    "one-voter" Warning one_voter;
+    "one-zone" Warning one_zone:
+        "add nodes in other zones, or correct the zones; see `caskctl plan zone --help`";
+    "unbalanced" Warning unbalanced: "run `caskctl plan rebalance --commit`";
+    "drained" Warning drained;
+    "waiting-for-data" Warning waiting: "run `caskctl plan rebalance --commit` to give it data";
     "plan-paused" Warning plan_paused:
         "continue it with `caskctl plan resume`, or end it with `caskctl plan abort`";
     "versions-differ" Warning versions_differ:
         "finish the upgrade: restart the other nodes with the newest version";
-    "clock-wrong" Warning clock_wrong:
-        "correct the clock (NTP); expiry does not depend on it, but logs and certificates do";
+    "clock-wrong" Warning clock_wrong: SET_CLOCK;
 
-    "disk-low" Warning disk_low: "delete keys, enlarge the file system, or add a node";
+    "disk-low" Warning disk_low: FREE_SPACE;
     "disk-slow" Warning disk_slow: "look for other programs that use the disk, and check the device";
     "disk-full-soon" Warning disk_full_soon: "enlarge the file system or add a node";
     "merges-behind" Warning merges_behind:
         "widen merge_window, or raise merge_bytes_per_s and background_bytes_per_s";
 
-    "database-near-limit" Warning database_near_limit:
-        "delete keys, or raise the limit with `caskctl database limit`";
+    "database-near-limit" Warning database_near_limit;
     "cache-shortens-history" Warning cache_shortens_history:
         "raise history_bytes, or move the cache to a cluster of its own; see docs/caches.md";
     "cache-enlarges-backups" Warning cache_enlarges_backups:
@@ -107,7 +97,7 @@ pub(super) const CHECKS: &[Check<Examined>] = checks! {
     "certificate-ends" Warning certificate_ends:
         "replace the files of tls_cert and tls_key; the node uses new ones within seconds";
     "backup-old" Warning backup_old:
-        "run `caskctl backup create DIRECTORY`, and look for the reason why it no longer runs by itself";
+        "make a backup (see `caskctl backup create --help`), and find out why it no longer runs by itself";
     "no-secret" Warning no_secret:
         "set cluster_secret_file: without it everyone who reaches the peer port is a peer";
     "insecure" Warning insecure: "set a cluster secret and a password, then remove insecure";
@@ -122,25 +112,6 @@ pub(super) const CHECKS: &[Check<Examined>] = checks! {
     "debug-commands" Warning debug_commands:
         "set debug_commands to false: DEBUG SLEEP stops a connection for as long as a client wants";
 };
-
-/// Returns the remedy for missing copies if waiting does not bring them.
-pub(super) fn remedy_without_copying(of: &Examined) -> Option<String> {
-    let status = &of.status;
-    let copies = |task: &crate::Task| ["migration", "return", "rebuild"].contains(&task.kind.as_str());
-    let down = status.members.iter().find(|member| member.state == "down").map(crate::MemberStatus::label);
-    let remedy = match (down, &status.plan) {
-        _ if status.lacks_lease() => "start the voters that are down".to_owned(),
-        (None, Some(plan)) if plan.paused => "continue the plan with `caskctl plan resume`".to_owned(),
-        _ if status.tasks.iter().any(copies) => return None,
-        (Some(node), _) if status.partitions_with_stand_in > 0 => format!(
-            "start node {node}, or rebuild its copies on the other nodes now with `caskctl node rebuild \
-             {node}`; that begins by itself after rebuild_delay_ms"
-        ),
-        (Some(node), _) => format!("start node {node}, or add a node that can take its copies"),
-        (None, _) => "if that lasts, `caskctl events` names the node that is slow or has no space".to_owned(),
-    };
-    Some(format!("no copy is being made: {remedy}"))
-}
 
 fn sentence(found: Option<String>) -> Vec<String> {
     Vec::from_iter(found)
@@ -251,32 +222,11 @@ fn clock_wrong(of: &Examined) -> Vec<String> {
     wrong.map(cause).collect()
 }
 
-/// Returns a sentence for each member that `fits`, which ends with `what`.
-fn members(of: &Examined, what: &str, fits: impl Fn(&crate::MemberStatus) -> bool) -> Vec<String> {
-    let such = of.status.members.iter().filter(|member| fits(member));
-    such.map(|member| format!("node {} {what}", member.label())).collect()
-}
-
-/// Leaves out a node whose disk is overdue: it runs, and `disk-overdue` has the advice for it.
-fn node_down(of: &Examined) -> Vec<String> {
-    let overdue = |id: &str| of.nodes.nodes.iter().any(|row| row.id == id && row.disk_state == DISK_OVERDUE);
-    members(of, "is down", |member| member.state == "down" && !overdue(&member.id))
-}
-
-fn drained(of: &Examined) -> Vec<String> {
-    members(of, "is drained: it is primary of no partition", |member| member.draining)
-}
-
 fn waiting(of: &Examined) -> Vec<String> {
-    members(of, "has no data: automatic rebalancing is off", |member| member.waiting)
-}
-
-fn node_unreachable(of: &Examined) -> Vec<String> {
-    let cause = |(id, member): (&String, &Member)| {
-        let reason = member.unreachable.as_ref()?;
-        Some(format!("node {} does not answer this machine: {reason}", of.status.name_of(id)))
-    };
-    of.members.iter().filter_map(cause).collect()
+    let waiting = of.status.members.iter().filter(|member| member.waiting);
+    waiting
+        .map(|member| format!("node {} has no data: automatic rebalancing is off", member.label()))
+        .collect()
 }
 
 fn other_generation(of: &Examined) -> Vec<String> {
@@ -284,26 +234,6 @@ fn other_generation(of: &Examined) -> Vec<String> {
     let generation = |epoch: u64| epoch >> 32;
     let other = |row: &crate::NodeRow| row.epoch > 0 && generation(row.epoch) != generation(of.status.epoch);
     rows(of, "follows another generation of the cluster", other)
-}
-
-fn under_replicated(of: &Examined) -> Vec<String> {
-    let count = of.status.partitions_under_replicated;
-    sentence(
-        (count > 0)
-            .then(|| format!("{} with fewer complete copies than they should have", partitions(count))),
-    )
-}
-
-fn too_few_nodes(of: &Examined) -> Vec<String> {
-    let (now, wanted) = (of.status.copies_now, of.status.replication_factor);
-    let nodes = of.status.members.iter().filter(|member| member.weight > 0).count();
-    let too_few = now < wanted && nodes < usize::from(wanted);
-    sentence(too_few.then(|| format!("each key should have {wanted} copies, but can have only {nodes}")))
-}
-
-fn one_voter(of: &Examined) -> Vec<String> {
-    let two = of.status.members.len() == 2;
-    sentence(two.then(|| "of two nodes only one votes: if it fails, the other one does not serve".to_owned()))
 }
 
 fn one_zone(of: &Examined) -> Vec<String> {
@@ -483,7 +413,7 @@ fn few_open_files(of: &Examined) -> Vec<String> {
 
 /// Returns a sentence for each member whose counter has risen within [`RECENT_S`], or at an unknown time.
 fn counted(of: &Examined, name: &str, what: &str) -> Vec<String> {
-    let age_name = super::age_name(name);
+    let age_name = super::examined::age_name(name);
     let ages_s: BTreeMap<&str, u64> = of.figure(&age_name).collect();
     let cause = |(id, count): (&str, u64)| {
         let when = match ages_s.get(id) {

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::capacity::{DatabaseLimit, Policy};
-use crate::{MemberStatus, PartitionView, PlanStatus, RingShare, Task};
+use crate::{MemberStatus, NodeRow, Nodes, PartitionView, PlanStatus, RingShare, RingView, Status, Task};
 
 const IDS: [&str; 3] = ["node-one", "node-two", "node-three"];
 
@@ -209,15 +209,38 @@ fn waiting_for_copies_is_advised_only_while_some_are_made() {
     cluster.status.members[1].state = "down".into();
     cluster.status.members[1].name = "db2".into();
     let remedy = |of: &Examined| examine(of).remove(1).remedy;
-    assert_eq!(
-        remedy(&cluster),
-        "no copy is being made: start node db2, or add a node that can take its copies"
-    );
+    assert_eq!(remedy(&cluster), "no copy is being made: start or replace node db2");
     cluster.status.partitions_with_stand_in = 9;
     cluster.status.tasks = vec![Task { kind: "scrub".into(), ..Task::default() }];
     assert!(remedy(&cluster).contains("`caskctl node rebuild db2`"), "{}", remedy(&cluster));
     cluster.status.tasks[0].kind = "rebuild".into();
     assert!(remedy(&cluster).starts_with("wait for the copies"), "{}", remedy(&cluster));
+}
+
+#[test]
+fn passwords_are_blamed_only_if_a_node_rejects_the_login() {
+    for (reason, advice) in [
+        ("Connection refused (os error 111)", "has probably just ended"),
+        ("connection lost", "has probably just ended"),
+        ("WRONGPASS invalid username-password pair", "passwords"),
+        ("NOAUTH Authentication required.", "passwords"),
+        ("no answer in time", "can reach"),
+    ] {
+        let mut cluster = healthy();
+        member(&mut cluster).unreachable = Some(reason.into());
+        let remedy = examine(&cluster).remove(0).remedy;
+        assert!(remedy.contains(advice), "{reason}: {remedy}");
+        assert_eq!(remedy.contains("passwords"), advice == "passwords", "{reason}: {remedy}");
+    }
+}
+
+#[test]
+fn node_that_was_stopped_is_down_and_not_drained() {
+    let mut cluster = healthy();
+    cluster.status.members[1].draining = true;
+    cluster.status.members[1].state = "down".into();
+    let found: Vec<&str> = examine(&cluster).iter().map(|finding| finding.check).collect();
+    assert_eq!(found, ["node-down"]);
 }
 
 #[test]

@@ -62,6 +62,13 @@ fn named(state: &ClusterState, nodes: &BTreeSet<NodeId>) -> String {
     words::named(nodes, |node| state.name_of(node))
 }
 
+/// Returns a command of `caskctl node` for the first of these nodes, as the pattern for the others.
+fn command_for_each(state: &ClusterState, verb: &str, nodes: &BTreeSet<NodeId>) -> String {
+    let first = nodes.first().map(|node| api::advice::quoted(&state.name_of(*node))).unwrap_or_default();
+    let others = if nodes.len() > 1 { " and the same for the others" } else { "" };
+    format!("`caskctl node {verb} {first}`{others}")
+}
+
 fn ring_hash(state: &ClusterState) -> String {
     format!("{:016x}", state.ring_hash())
 }
@@ -231,9 +238,10 @@ fn stood_in_for(state: &ClusterState) -> Option<String> {
         format!(
             "{} with one copy of the older records; new writes also have a copy on a stand-in. The older \
              records are copied to it when their node has been down for {} s, or at once by \
-             `caskctl node rebuild`: each waits for {}",
+             {}: each waits for {}",
             counted(count, "partition"),
             state.rebuild_delay_ms / 1000,
+            command_for_each(state, "rebuild", &waited_for),
             named(state, &waited_for),
         )
     })
@@ -271,8 +279,8 @@ fn is_copied(state: &ClusterState, partition: Partition) -> bool {
 fn down(state: &ClusterState) -> Option<String> {
     let down: BTreeSet<NodeId> = state.members.keys().copied().filter(|node| !state.is_up(*node)).collect();
     let is = if down.len() == 1 { "is" } else { "are" };
-    (!down.is_empty())
-        .then(|| format!("{} {is} down: start it again, and it catches up by itself", named(state, &down)))
+    let remedy = "start it again, and it catches up by itself; `caskctl doctor` shows how to replace it";
+    (!down.is_empty()).then(|| format!("{} {is} down: {remedy}", named(state, &down)))
 }
 
 /// Returns the warning for a cluster without a known coordinator, given the nodes that vote for one.
@@ -295,8 +303,13 @@ fn drained(state: &ClusterState) -> Option<String> {
     let up = state.members.keys().copied().filter(|node| state.is_up(*node));
     let drained: BTreeSet<NodeId> = up.filter(|node| state.is_draining(*node)).collect();
     let is = if drained.len() == 1 { "is" } else { "are" };
-    let text = "drained: other nodes are primary of the partitions; `caskctl node undrain` ends this";
-    (!drained.is_empty()).then(|| format!("{} {is} {text}", named(state, &drained)))
+    (!drained.is_empty()).then(|| {
+        format!(
+            "{} {is} drained: other nodes are primary of the partitions; {} ends this",
+            named(state, &drained),
+            command_for_each(state, "undrain", &drained)
+        )
+    })
 }
 
 /// Returns the reasons why a key has fewer copies than it should have, or why they are not in distinct zones.

@@ -24,7 +24,7 @@ use crate::partition::{Denial, Gate};
 const NO_ALLOWANCE: &str = "the limit of this database leaves no room at present; nothing was written; \
     retry; if that lasts, `caskctl status` shows which nodes are down";
 const PAUSED: &str = "this database is at its limit, and evicts no further keys while a node is missing; \
-    nothing was written; start that node, or remove it with `caskctl plan remove`";
+    nothing was written; start or replace that node, as `caskctl doctor` describes";
 
 /// The limit of one database, as the committed state has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

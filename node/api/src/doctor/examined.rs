@@ -1,0 +1,69 @@
+//! The input and the output of a check.
+
+use std::collections::BTreeMap;
+
+use crate::{NodeRow, Nodes, RingView, Status};
+
+/// The answers that a doctor examines.
+#[derive(Clone, Debug, Default)]
+pub struct Examined {
+    /// `CASK.STATUS` of one node.
+    pub status: Status,
+    /// `CASK.NODES` of the same node.
+    pub nodes: Nodes,
+    /// `CASK.RING` of the same node.
+    pub ring: RingView,
+    /// The answers of each member that is up, by id.
+    pub members: BTreeMap<String, Member>,
+}
+
+/// The answers of one member.
+#[derive(Clone, Debug, Default)]
+pub struct Member {
+    /// The reason why it did not answer.
+    pub unreachable: Option<String>,
+    /// `CONFIG GET *`.
+    pub settings: BTreeMap<String, String>,
+    /// `INFO everything`.
+    pub info: BTreeMap<String, String>,
+    /// Whether the default user has no password.
+    pub needs_no_password: bool,
+}
+
+impl Member {
+    /// Adds the ages of the counters of trouble from this member's own `CASK.STATUS` to its figures, so that
+    /// trouble that has ended is no finding.
+    pub fn note_ages(&mut self, own: &Status) {
+        self.info.extend(own.counter_ages_s.iter().map(|(name, age_s)| (age_name(name), age_s.to_string())));
+    }
+}
+
+/// Returns the name of the figure that has the age of a counter.
+pub(super) fn age_name(counter: &str) -> String {
+    format!("{counter}_age_s")
+}
+
+impl Examined {
+    /// Returns the rows of the members that are up.
+    pub(super) fn up(&self) -> impl Iterator<Item = &NodeRow> {
+        self.nodes.nodes.iter().filter(|row| row.state == "up")
+    }
+
+    /// Returns a setting of each member that answered, with the member's id.
+    pub(super) fn setting<'a>(&'a self, name: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
+        let values = self.members.iter();
+        values.filter_map(move |(id, member)| Some((id.as_str(), member.settings.get(name)?.as_str())))
+    }
+
+    /// Returns a number of INFO of each member that answered, with the member's id.
+    pub(super) fn figure<'a>(&'a self, name: &'a str) -> impl Iterator<Item = (&'a str, u64)> {
+        let values = self.members.iter();
+        values.filter_map(move |(id, member)| Some((id.as_str(), member.info.get(name)?.parse().ok()?)))
+    }
+}
+
+/// The cause and the remedy of a finding.
+pub(super) struct Advised {
+    pub(super) cause: String,
+    pub(super) remedy: String,
+}
