@@ -93,10 +93,14 @@ impl Coordinator {
         let up = up.map(|member| (member.announcement.node, member.announcement.incarnation));
         let overdue =
             self.with_leases(|leases| leases.overdue(up, self.host.monotonic_ms())).unwrap_or_default();
-        let changes: Vec<_> = overdue
-            .into_iter()
-            .map(|(node, incarnation)| Change::DeclareDown { node, incarnation })
-            .collect();
+        let mut changes = Vec::new();
+        for (node, incarnation) in overdue {
+            // The events take a drained node that goes down for one that stopped as planned.
+            if state.is_draining(node) {
+                changes.push(Change::Undrain { node, incarnation });
+            }
+            changes.push(Change::DeclareDown { node, incarnation });
+        }
         if changes.is_empty() {
             return;
         }

@@ -57,6 +57,8 @@ fn a_drain_and_a_rebuild_are_waited_for() {
         drained.success()?;
         cluster.node_mut(2)?.kill9()?;
         ctl(cluster, 0, &["wait", "node", &names[2], "down", "--timeout", "30s"]).await?.success()?;
+        // A drained node that dies must not pass for one that was stopped.
+        cluster.wait_event(0, "without a planned stop", Duration::from_secs(30)).await?;
         let rebuilt = ctl(cluster, 0, &["node", "rebuild", &names[2], "--wait"]).await?;
         ensure!(rebuilt.stderr.contains("all partitions have their copies"), "{rebuilt:?}");
         rebuilt.success()?;

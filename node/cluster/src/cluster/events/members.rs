@@ -58,22 +58,17 @@ impl Differences<'_> {
 
     fn declared_down(&mut self) {
         let down = self.known(|old, new| is_up(old) && !is_up(new));
-        // A node that is stopped on request hands over first, and no request waits for it.
-        let led = |node: &NodeId| self.old.partitions.iter().any(|old| old.primary() == Some(*node));
-        let is_lost = |node: &NodeId| led(node) || !self.new.is_draining(*node);
-        let (lost, stopped): (BTreeSet<_>, BTreeSet<_>) = down.into_iter().partition(is_lost);
+        // A planned stop begins with a drain. The coordinator ends the drain of a node whose lease expires.
+        let (stopped, lost): (BTreeSet<_>, BTreeSet<_>) =
+            down.into_iter().partition(|node| self.new.is_draining(*node));
         for (severity, nodes, many, one) in [
-            (
-                Severity::Info,
-                stopped,
-                "are down after they handed over their partitions",
-                "is down after it handed over its partitions",
-            ),
+            (Severity::Info, stopped, "stopped as planned", "stopped as planned"),
             (
                 Severity::Warning,
                 lost,
-                "were declared down",
-                "was declared down: its lease expired, or it announced its stop",
+                "were declared down without a planned stop",
+                "was declared down: its lease expired or was given up without a planned stop, so it \
+                 crashed, hangs or is cut off",
             ),
         ] {
             self.each(severity, nodes, many, |news, node| {

@@ -142,7 +142,7 @@ fn a_node_that_handed_over_before_it_went_down_is_no_warning() {
     let drain = Change::Drain { node: node(2), incarnation: incarnation_of(&leading, node(2)) };
     let before = handed_over(&after(&leading, [drain]));
     let events = reported(&before, &without(&before, 2));
-    let message = format!("node {} is down after it handed over its partitions", name(2));
+    let message = format!("node {} stopped as planned", name(2));
     assert_reported(&events, "info", "member", &[&message]);
     assert!(events.iter().all(|(severity, ..)| severity == "info"), "{events:?}");
 }
