@@ -4,6 +4,7 @@ use std::future::Future;
 
 use anyhow::bail;
 use caskade_api::{MemberStatus, PartitionView, RingView, Status};
+use caskade_client::ring::role_name;
 use redis::{Cmd, FromRedisValue, cmd};
 use tokio::task::JoinSet;
 
@@ -23,15 +24,18 @@ pub(crate) struct Place {
     pub(crate) node: String,
     pub(crate) addr: String,
     pub(crate) role: String,
+    /// The role for people, which tells stand-ins from other copies.
+    pub(crate) role_name: String,
 }
 
 /// Returns the copies of a partition, the primary first.
 pub(crate) fn copies_of(partition: &PartitionView, ring: &RingView, status: &Status) -> Vec<Place> {
-    let place = |(at, (share, role)): (usize, &(usize, String))| {
-        let node = ring.shares.get(*share)?.id.clone();
+    let place = |(at, replica): (usize, &(usize, String))| {
+        let node = ring.shares.get(replica.0)?.id.clone();
         let member = status.members.iter().find(|member| member.id == node);
         let addr = member.map(|member| member.client_addr.clone()).unwrap_or_default();
-        Some(Place { node, addr, role: if at == 0 { "primary".to_owned() } else { role.clone() } })
+        let named = |role: &str| if at == 0 { "primary" } else { role }.to_owned();
+        Some(Place { node, addr, role: named(&replica.1), role_name: named(role_name(partition, replica)) })
     };
     partition.replicas.iter().enumerate().filter_map(place).collect()
 }

@@ -6,6 +6,9 @@ use caskade_api::doctor::{self, Examined, Finding};
 use caskade_api::{KeyHistory, LoadHistory, PartitionLoads, StoreFile};
 use serde::{Deserialize, Serialize};
 
+/// Maximum number of members that are asked for details: the first ones that are up.
+pub(crate) const MEMBERS_MAX: usize = 64;
+
 /// Maximum number of bytes of a value that is shown.
 pub const VALUE_BYTES_MAX: usize = 64 * 1024;
 
@@ -209,7 +212,7 @@ pub struct KeyCopy {
     pub node: String,
     /// Its address for clients.
     pub addr: String,
-    /// `primary`, `in-sync`, `syncing` or `away`.
+    /// `primary`, `in-sync`, `syncing`, `away`, `stand-in` or `in-sync stand-in`.
     pub role: String,
 }
 

@@ -6,7 +6,7 @@ use caskade_api::{
     DiskStatus, MemberStatus, NodeCondition, Nodes, PartitionView, PeerStats, RingShare, RingView, Status,
     TakeoverAnswer, Task,
 };
-use caskade_client::ring::is_in_place;
+use caskade_client::ring::{Receiving, is_in_place, receiving, role_name};
 use caskade_client::units;
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -150,7 +150,7 @@ fn status(status: &Status) -> String {
             "epoch",
             format!("{}, ring {}, generation {}", status.epoch, status.ring_hash, status.generation),
         ),
-        row("copies", format!("{} of {}", status.copies_now, status.replication_factor)),
+        row("copies", format!("{} of {} for new writes", status.copies_now, status.replication_factor)),
         row(
             "partitions",
             format!(
@@ -230,7 +230,7 @@ fn disk(disk: &DiskStatus) -> String {
 const MARKS: &str = "\n(* coordinator, < asked)";
 
 fn ring(view: &RingView, status: &Status, with_partitions: bool) -> String {
-    let row = |share: &RingShare| {
+    let row = |(share, receiving): (&RingShare, Receiving)| {
         let condition = condition_of(status, &share.id);
         vec![
             status.name_of(&share.id).to_owned(),
@@ -242,11 +242,22 @@ fn ring(view: &RingView, status: &Status, with_partitions: bool) -> String {
             // The last complete copy stays the primary of its partition, but serves nothing while it is down.
             if condition == NodeCondition::Down.word() { 0 } else { share.primaries }.to_string(),
             share.in_sync.to_string(),
-            share.syncing.to_string(),
+            receiving.syncing.to_string(),
+            receiving.stand_ins.to_string(),
         ]
     };
-    let header =
-        ["NODE", "STATE", "ZONE", ">WEIGHT", ">COPIES", ">IDEAL", ">PRIMARIES", ">IN-SYNC", ">SYNCING"];
+    let header = [
+        "NODE",
+        "STATE",
+        "ZONE",
+        ">WEIGHT",
+        ">COPIES",
+        ">IDEAL",
+        ">PRIMARIES",
+        ">IN-SYNC",
+        ">SYNCING",
+        ">STAND-IN",
+    ];
     let moving = view.partitions.iter().filter(|partition| !is_in_place(partition)).count();
     let mut text = format!(
         "epoch {}, ring {}, {} copies of {} partitions, {moving} not in place\n\n{}",
@@ -254,7 +265,7 @@ fn ring(view: &RingView, status: &Status, with_partitions: bool) -> String {
         view.ring_hash,
         view.replication_factor,
         view.partitions.len(),
-        table(&header, view.shares.iter().map(row)),
+        table(&header, view.shares.iter().zip(receiving(view)).map(row)),
     );
     if with_partitions {
         let rows = view.partitions.iter().map(|partition| partition_row(view, status, partition));
@@ -267,9 +278,9 @@ fn ring(view: &RingView, status: &Status, with_partitions: bool) -> String {
 fn partition_row(view: &RingView, status: &Status, partition: &PartitionView) -> Vec<String> {
     let name =
         |share: &usize| view.shares.get(*share).map_or("?", |share| status.name_of(&share.id)).to_owned();
-    let replica = |(share, role): &(usize, String)| match role.as_str() {
-        "in-sync" => name(share),
-        other => format!("{}({other})", name(share)),
+    let replica = |replica: &(usize, String)| match role_name(partition, replica) {
+        "in-sync" => name(&replica.0),
+        other => format!("{}({})", name(&replica.0), other.replace(' ', ",")),
     };
     vec![
         partition.partition.to_string(),

@@ -61,7 +61,9 @@ pub(crate) async fn key(addr: &Addr, key: &OsStr, out: &mut Output) -> anyhow::R
         out.raw(row("slot", slot).as_bytes())?;
         out.raw(row("partition", format!("{}, term {}", partition.partition, partition.term)).as_bytes())?;
         for copy in copies {
-            out.raw(row(&copy.role, format!("{}  {}", status.name_of(&copy.node), copy.addr)).as_bytes())?;
+            out.raw(
+                row(&copy.role_name, format!("{}  {}", status.name_of(&copy.node), copy.addr)).as_bytes(),
+            )?;
         }
         out.raw(row("value", found.as_ref().map_or("absent", |(text, _)| text)).as_bytes())?;
     }

@@ -50,11 +50,15 @@ pub(super) async fn read(
     let slot = slot.map_err(|error| words(&error))?;
     let place = usize::from(slot) * ring.partitions.len() / usize::from(SLOTS);
     let partition = ring.partitions.get(place).ok_or("the node named no partitions yet")?;
-    let copy = |(at, (share, role)): (usize, &(usize, String))| {
-        let node = ring.shares.get(*share)?.id.clone();
+    let copy = |(at, replica): (usize, &(usize, String))| {
+        let node = ring.shares.get(replica.0)?.id.clone();
         let member = status.members.iter().find(|member| member.id == node);
         let addr = member.map(|member| member.client_addr.clone()).unwrap_or_default();
-        let role = if at == 0 && role == "in-sync" { "primary" } else { role };
+        let role = if at == 0 && replica.1 == "in-sync" {
+            "primary"
+        } else {
+            caskade_client::ring::role_name(partition, replica)
+        };
         Some(KeyCopy { node, addr, role: role.to_owned() })
     };
     let copies: Vec<KeyCopy> = partition.replicas.iter().enumerate().filter_map(copy).collect();

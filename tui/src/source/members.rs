@@ -9,11 +9,9 @@ use redis::{FromRedisValue, RedisResult, cmd};
 use tokio::task::JoinSet;
 
 use super::{ANSWER_MS, connect, words};
-use crate::details::{ClientRow, PartitionStats, SlowRow, by_partition};
+use crate::details::{ClientRow, MEMBERS_MAX, PartitionStats, SlowRow, by_partition};
 use crate::login::Login;
 
-/// Maximum number of members that are asked: the first ones that are up.
-const MEMBERS_MAX: usize = 64;
 /// Number of slow commands requested from each node.
 const SLOW_MAX: u32 = 64;
 

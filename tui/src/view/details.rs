@@ -6,7 +6,7 @@ use ratatui::text::{Line, Span};
 
 use super::table::{self, Words, plain};
 use super::widgets::{lines, panel, title, wrap};
-use crate::details::{Alert, ClientRow, SlowRow};
+use crate::details::{Alert, ClientRow, MEMBERS_MAX, SlowRow};
 use crate::keymap::Hits;
 use crate::model::Model;
 use crate::table::{Column, selected};
@@ -23,19 +23,28 @@ fn paint_alert(_: &Model, alert: &Alert, column: &Column<Alert>, text: String) -
 
 /// Draws the alerts, and cause and remedy of the selected one.
 pub(super) fn alerts(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
-    let [top, bottom] = area.layout(&Layout::vertical([Constraint::Min(3), Constraint::Length(7)]));
-    let count = caskade_api::doctor::checks();
-    let words = Words { name: "Alerts", figures: format!("of {count} checks"), none: "nothing is wrong" };
-    let hits = table::draw(model, words, paint_alert, top, buf);
     let alert = selected::<Alert>(model);
-    let inner = panel(title("Remedy", alert.map_or("", |alert| &alert.check)), bottom, buf);
-    let width = usize::from(inner.width);
-    if let Some(alert) = alert {
-        let line = |style| move |text: String| Line::from(Span::styled(text, style));
-        let cause = wrap(&alert.cause, width).into_iter().map(line(theme::muted()));
-        lines(cause.chain(wrap(&alert.remedy, width).into_iter().map(line(theme::text()))), inner, buf);
-    }
+    let width = usize::from(area.width.saturating_sub(4));
+    let paragraph =
+        |text: &str, style| wrap(text, width).into_iter().map(move |row| Line::styled(row, style));
+    let texts =
+        alert.map(|it| paragraph(&it.cause, theme::muted()).chain(paragraph(&it.remedy, theme::text())));
+    let texts: Vec<Line<'_>> = texts.into_iter().flatten().collect();
+    // The commands of a remedy are of use only if they are complete, so it may leave the table one row.
+    let height = u16::try_from(texts.len() + 2).unwrap_or(u16::MAX).max(7);
+    let [top, bottom] = area.layout(&Layout::vertical([Constraint::Min(4), Constraint::Length(height)]));
+    let figures = format!("of {} checks{}", caskade_api::doctor::checks(), of_asked_nodes(model));
+    let words = Words { name: "Alerts", figures, none: "nothing is wrong" };
+    let hits = table::draw(model, words, paint_alert, top, buf);
+    lines(texts, panel(title("Remedy", alert.map_or("", |alert| &alert.check)), bottom, buf), buf);
     hits
+}
+
+/// Returns the end of a title whose details come from only some of the nodes that are up, or nothing.
+pub(super) fn of_asked_nodes(model: &Model) -> String {
+    let members = model.snapshot.iter().flat_map(|snapshot| &snapshot.status.members);
+    let up = members.filter(|member| member.state == "up").count();
+    if up > MEMBERS_MAX { format!(", from {MEMBERS_MAX} of {up} nodes") } else { String::new() }
 }
 
 /// Returns the text of an empty table: the answers are not there yet, or they are empty.
@@ -46,7 +55,7 @@ fn none(is_known: bool, empty: &'static str) -> &'static str {
 /// Draws the clients of all nodes.
 pub(super) fn clients(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
     let all = model.snapshot.as_ref().and_then(|snapshot| snapshot.details.clients.as_ref());
-    let figures = all.map_or(String::new(), |all| all.len().to_string());
+    let figures = all.map_or(String::new(), |all| format!("{}{}", all.len(), of_asked_nodes(model)));
     let words = Words { name: "Clients", figures, none: none(all.is_some(), "no clients") };
     let paint = |_: &Model, _: &ClientRow, column: &Column<ClientRow>, text| {
         plain(text, if matches!(column.title, "NODE" | "USER") { theme::muted() } else { theme::text() })
@@ -57,7 +66,7 @@ pub(super) fn clients(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
 /// Draws the slow commands of all nodes.
 pub(super) fn slow(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
     let all = model.snapshot.as_ref().and_then(|snapshot| snapshot.details.slow.as_ref());
-    let figures = all.map_or(String::new(), |all| format!("{}, UTC", all.len()));
+    let figures = all.map_or(String::new(), |all| format!("{}, UTC{}", all.len(), of_asked_nodes(model)));
     let words = Words { name: "Slow commands", figures, none: none(all.is_some(), "no command was slow") };
     let paint = |_: &Model, _: &SlowRow, column: &Column<SlowRow>, text| {
         plain(text, if matches!(column.title, "TOOK" | "COMMAND") { theme::text() } else { theme::muted() })

@@ -79,8 +79,9 @@ fn list(model: &Model, title: Line<'_>, of: impl Fn(&Event) -> bool, area: Rect,
     let inner = panel(title, area, buf);
     let (now_ms, width) = (model.server_ms(), usize::from(inner.width));
     let newest = events(model).iter().rev().filter(|event| of(event));
+    // One more than fits, so that the panel shows that there are older events.
     let mut shown: Vec<Line<'_>> =
-        newest.take(usize::from(inner.height)).map(|event| line(event, now_ms, width)).collect();
+        newest.take(usize::from(inner.height) + 1).map(|event| line(event, now_ms, width)).collect();
     if shown.is_empty() {
         shown.push(none(model));
     }

@@ -74,7 +74,7 @@ fn place(model: &Model, key: &KeyView) -> Vec<Line<'static>> {
     let slot = format!("slot {}, partition {}, term {}", key.slot, key.partition, key.term);
     let copy = |copy: &KeyCopy| {
         let color = match copy.role.as_str() {
-            "primary" | "in-sync" => theme::GOOD,
+            "primary" | "in-sync" | "in-sync stand-in" => theme::GOOD,
             "away" => theme::BAD,
             _ => theme::BUSY,
         };

@@ -8,7 +8,7 @@ use ratatui::style::Modifier;
 use ratatui::text::{Line, Span};
 
 use super::table::{self, Words, plain};
-use super::widgets::{cut, cut_name, lines, more, panel, title};
+use super::widgets::{cut, cut_name, lines, mark_cut, more, panel, title};
 use crate::keymap::Hits;
 use crate::model::Model;
 use crate::table::{Column, state_of_node};
@@ -160,6 +160,9 @@ fn draw_zones(zones: &[(&str, Zone)], area: Rect, buf: &mut Buffer) {
         ])
     });
     lines(std::iter::once(header).chain(rows), inner, buf);
+    if columns.len() < ZONE_COLUMNS.len() {
+        mark_cut(inner, buf);
+    }
     more(zones.len(), 0, usize::from(inner.height).saturating_sub(1), area, buf);
 }
 

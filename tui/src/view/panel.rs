@@ -59,7 +59,10 @@ fn addresses(panel: &Panel, width: usize) -> Vec<Line<'static>> {
             line.spans.extend(spans);
         }
         all.push(line);
-        all.truncate(ADDRESS_LINES_MAX);
+        if all.len() > ADDRESS_LINES_MAX {
+            all.truncate(ADDRESS_LINES_MAX);
+            all[ADDRESS_LINES_MAX - 1].push_span("…");
+        }
         all
     };
     Some(in_lines(true)).filter(|all| all.len() == 1).unwrap_or_else(|| in_lines(false))

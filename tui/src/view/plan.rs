@@ -7,7 +7,7 @@ use ratatui::style::{Modifier, Style};
 use ratatui::text::{Line, Span};
 
 use super::dialog;
-use super::widgets::{bar, cut, cut_name, lines, mark_selected, more, panel, title, window, wrap};
+use super::widgets::{bar, cut, cut_name, lines, mark_cut, mark_selected, more, panel, title, window, wrap};
 use crate::keymap::{Action, Hits};
 use crate::lookup::Dated;
 use crate::model::Model;
@@ -50,7 +50,7 @@ pub(super) fn draw(screen: &PlanScreen, model: &Model, area: Rect, buf: &mut Buf
             ("", paragraph(&text, width, theme::WARN.into()), present_shares(model))
         }
         None => {
-            let text = "Stage changes with `caskctl plan ... --stage`.";
+            let text = "Stage changes by adding --stage to a command of `caskctl plan --help`.";
             ("none", paragraph(text, width, theme::muted()), present_shares(model))
         }
     };
@@ -198,6 +198,9 @@ fn draw_table(table: &[Vec<String>], row: usize, (area, panel): (Rect, Rect), bu
         cells.iter().zip(&widths).map(cell).collect::<Vec<_>>().join("  ")
     };
     lines([Line::styled(text(header), theme::muted().add_modifier(Modifier::BOLD))], area, buf);
+    if widths.len() < header.len() {
+        mark_cut(area, buf);
+    }
     let (selected, height) = (row.min(rows.len().saturating_sub(1)), area.height.saturating_sub(1));
     let first = window(selected, usize::from(height));
     let mut hits = Hits::new();

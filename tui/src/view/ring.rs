@@ -15,6 +15,7 @@ use crate::model::Model;
 use crate::table;
 use crate::theme;
 use caskade_api::{NodeRow, PartitionView, RingShare};
+use caskade_client::ring::{Receiving, receiving, role_name};
 
 pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
     let ring = &model.ring;
@@ -64,7 +65,8 @@ fn draw_unsettled(model: &Model, area: Rect, buf: &mut Buffer) {
     for partition in unsettled.iter().take(height) {
         let mut row = Line::from(format!("{:>9}{:>7}  ", partition.partition, partition.term));
         let before = row.width();
-        for (at, role) in &partition.replicas {
+        for replica @ (at, _) in &partition.replicas {
+            let role = role_name(partition, replica);
             row.push_span(Span::styled(format!("{} ", node(*at)), theme::node(*at)));
             if role != "in-sync" {
                 let color = if role == "away" { theme::BAD } else { theme::BUSY };
@@ -91,9 +93,17 @@ pub(super) fn draw_balance(model: &Model, area: Rect, buf: &mut Buffer) -> Hits 
     let inner = panel(title("Balance", figures), area, buf);
     let width = usize::from(inner.width);
     let wide = width >= 110;
-    let rest = width.saturating_sub(if wide { TAIL_WIDE } else { TAIL } + HEAD);
+    let receiving = receiving(ring);
+    let has_stand_ins = receiving.iter().any(|of_node| of_node.stand_ins > 0);
+    let tail = match (wide, has_stand_ins) {
+        (true, true) => TAIL_WIDE + STAND_INS,
+        (true, false) => TAIL_WIDE,
+        (false, true) => TAIL + STAND_INS - IDEAL,
+        (false, false) => TAIL,
+    };
+    let rest = width.saturating_sub(tail + HEAD);
     let name = model.name_width(rest * 2 / 3);
-    let widths = Widths { name, bar: rest.saturating_sub(name), wide };
+    let widths = Widths { name, bar: rest.saturating_sub(name), wide, has_stand_ins };
     let rows = table::rows::<NodeRow>(model);
     let places: BTreeMap<&str, usize> =
         ring.shares.iter().enumerate().map(|(at, share)| (share.id.as_str(), at)).collect();
@@ -104,7 +114,7 @@ pub(super) fn draw_balance(model: &Model, area: Rect, buf: &mut Buffer) -> Hits 
     let mut hits = Hits::new();
     for ((at, row), line) in rows.iter().enumerate().skip(first).zip(inner.rows().skip(1)) {
         if let Some(at) = places.get(row.id.as_str()) {
-            buf.set_line(line.x, line.y, &share_line(model, *at, row, widths), line.width);
+            lines([share_line(model, *at, row, receiving[*at], widths)], line, buf);
         }
         if at == place {
             mark_selected(line, buf);
@@ -121,25 +131,54 @@ struct Widths {
     name: usize,
     bar: usize,
     wide: bool,
+    has_stand_ins: bool,
+}
+
+impl Widths {
+    /// Returns the cells of the columns that are shown. In a narrow terminal the stand-ins take the room of
+    /// the ideal share, which follows from the two columns around it.
+    fn shown<T>(self, cells: [T; 7]) -> impl Iterator<Item = T> {
+        let has_ideal = self.wide || !self.has_stand_ins;
+        let is_shown = [true, has_ideal, true, true, true, self.has_stand_ins, true];
+        cells.into_iter().zip(is_shown).filter_map(|(cell, is_shown)| is_shown.then_some(cell))
+    }
 }
 
 /// Columns around the name before the bar, and after the bar in narrow and wide terminals.
 const HEAD: usize = 3;
-const TAIL: usize = 47;
-const TAIL_WIDE: usize = 65;
+const TAIL: usize = 46;
+const TAIL_WIDE: usize = 64;
+/// Widths of the two columns that are not always shown.
+const IDEAL: usize = 8;
+const STAND_INS: usize = 9;
 
-fn header(Widths { name, bar, wide }: Widths) -> Line<'static> {
-    let mut text = format!(
-        "  {:<name$} {:<bar$}{:>7}{:>8}{:>7}{:>8}{:>8}{:>9}",
-        "NODE", "HELD", "COPIES", "IDEAL", "OFF", "IN-SYNC", "SYNCING", "PRIMARY"
-    );
+fn header(widths: Widths) -> Line<'static> {
+    let Widths { name, bar, wide, .. } = widths;
+    let mut text = format!("  {:<name$} {:<bar$}", "NODE", if bar < 4 { "" } else { "HELD" });
+    let titles = [
+        ("COPIES", 7),
+        ("IDEAL", IDEAL),
+        ("OFF", 7),
+        ("IN-SYNC", 8),
+        ("SYNCING", 8),
+        ("STAND-IN", STAND_INS),
+        ("PRIMARY", 8),
+    ];
+    text.extend(widths.shown(titles).map(|(title, width)| format!("{title:>width$}")));
     if wide {
         text.push_str(&format!("{:>8}  {:<8}", "WEIGHT", "ZONE"));
     }
     Line::from(Span::styled(text, theme::muted().add_modifier(Modifier::BOLD)))
 }
 
-fn share_line(model: &Model, at: usize, row: &NodeRow, Widths { name, bar, wide }: Widths) -> Line<'static> {
+fn share_line(
+    model: &Model,
+    at: usize,
+    row: &NodeRow,
+    receiving: Receiving,
+    widths: Widths,
+) -> Line<'static> {
+    let Widths { name, bar, wide, .. } = widths;
     let (ring, share) = (&model.ring, &model.ring.shares[at]);
     let primaries = model.served(row, share.primaries).map_or("-".to_owned(), |count| count.to_string());
     let color = Style::new().fg(theme::node(at));
@@ -157,13 +196,15 @@ fn share_line(model: &Model, at: usize, row: &NodeRow, Widths { name, bar, wide 
     let parts = [f64::from(share.in_sync), held(share), share.copies_ideal].map(|copies| copies / scale);
     line.spans.extend(balance_bar(parts, bar, color));
     let figures = [
-        (format!("{:>7}{:>8.1}", share.copies, share.copies_ideal), theme::text()),
+        (format!("{:>7}", share.copies), theme::text()),
+        (format!("{:>IDEAL$.1}", share.copies_ideal), theme::text()),
         (format!("{off:>+7.1}"), warn_if(off.abs() > 1.0, theme::WARN)),
         (format!("{:>8}", share.in_sync), theme::text()),
-        (format!("{:>8}", share.syncing), warn_if(share.syncing > 0, theme::BUSY)),
-        (format!("{primaries:>9}"), theme::text()),
+        (format!("{:>8}", receiving.syncing), warn_if(receiving.syncing > 0, theme::BUSY)),
+        (format!("{:>STAND_INS$}", receiving.stand_ins), warn_if(receiving.stand_ins > 0, theme::WARN)),
+        (format!("{primaries:>8}"), theme::text()),
     ];
-    line.spans.extend(figures.map(|(text, style)| Span::styled(text, style)));
+    line.spans.extend(widths.shown(figures).map(|(text, style)| Span::styled(text, style)));
     if wide {
         let zone = if share.zone.is_empty() { "-" } else { &share.zone };
         let text = format!("{:>8}  {:<8}", share.weight, cut(zone, 8));
@@ -172,7 +213,7 @@ fn share_line(model: &Model, at: usize, row: &NodeRow, Widths { name, bar, wide 
     line
 }
 
-/// Returns a bar of the in-sync copies, then the syncing copies, with a mark at the ideal.
+/// Returns a bar of the in-sync copies, then the syncing copies and stand-ins, with a mark at the ideal.
 fn balance_bar([in_sync, held, ideal]: [f64; 3], width: usize, style: Style) -> Vec<Span<'static>> {
     let at = |part: f64| ((part * width as f64).round() as usize).min(width);
     let (in_sync, held, mark) = (at(in_sync), at(held), at(ideal).saturating_sub(1));

@@ -8,12 +8,14 @@ use ratatui::layout::Rect;
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
 
-use super::widgets::{cut_name, panel, title};
+use super::details::of_asked_nodes;
+use super::widgets::{cut, cut_name, panel, title, window};
 use crate::details::PartitionStats;
 use crate::keymap::{Action, Hits};
 use crate::model::{Model, RingFigure};
 use crate::{theme, units};
 use caskade_api::{PartitionView, RingView};
+use caskade_client::ring::{is_stand_in, role_name};
 
 /// Width of a row's label in columns.
 const LABEL: u16 = 5;
@@ -75,7 +77,8 @@ fn cell(partition: &PartitionView, wanted: u8) -> (char, Style) {
     }
 }
 
-/// Returns the letters of all copies, primary first: capital: in-sync, small: syncing, `!`: away.
+/// Returns the letters of all copies, primary first: capital: in-sync, small: syncing or a stand-in,
+/// `!`: away.
 fn letters(partition: &PartitionView, wanted: u8, room: u16) -> impl Iterator<Item = (char, Style)> {
     let letter = |(node, role): &(usize, String)| {
         let style = Style::new().fg(theme::node(*node));
@@ -141,23 +144,33 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
     let details = model.snapshot.as_ref().and_then(|snapshot| snapshot.details.partitions.as_deref());
     let all = details.unwrap_or_default();
     let (heading, scale) = match figure(model.ring_figure) {
-        None if model.lacks_lease() => (format!("{}, as last known", ring.partitions.len()), None),
+        None if model.lacks_lease() => ("as last known".to_owned(), None),
         None => (states(ring), None),
         Some((words, value, shown)) => {
             let most = all.iter().map(value).fold(0.0, f64::max);
             let place = all.iter().position(|figures| value(figures) == most).unwrap_or(0);
             let text = match details {
                 None => format!("{words}: asking the nodes"),
-                Some(_) => format!("{words}: at most {}, in partition {place}", shown(most)),
+                Some(_) => {
+                    format!("{words}: at most {}, in partition {place}{}", shown(most), of_asked_nodes(model))
+                }
             };
             (text, Some((value, most)))
         }
     };
-    let inner = panel(title("Partitions", heading), area, buf);
-    let rows = Rows::fitting(inner.width, inner.height, ring);
+    // A border and a blank on each side.
+    let height = area.height.saturating_sub(2);
+    let rows = Rows::fitting(area.width.saturating_sub(4), height, ring);
     let length = usize::from(rows.length);
+    let first = window(model.partition.map_or(0, usize::from) / length, height.into());
+    let count = ring.partitions.len();
+    let shown = match count.saturating_sub(first * length).min(length * usize::from(height)) {
+        shown if shown < count => format!("{shown} of {count} shown"),
+        _ => count.to_string(),
+    };
+    let inner = panel(title("Partitions", format!("{shown}: {heading}")), area, buf);
     let mut hits = Hits::new();
-    for ((at, row), place) in ring.partitions.chunks(length).enumerate().zip(inner.rows()) {
+    for ((at, row), place) in ring.partitions.chunks(length).enumerate().skip(first).zip(inner.rows()) {
         if rows.label > 0 {
             let label = format!("{:>4} ", at * length);
             buf.set_stringn(place.x, place.y, label, usize::from(place.width), theme::muted());
@@ -220,8 +233,9 @@ fn bar(value: f64, most: f64) -> (char, Style) {
 /// Describes the marked partition in the lower border.
 fn describe(model: &Model, partition: &PartitionView, all: &[PartitionStats], area: Rect, buf: &mut Buffer) {
     let PartitionView { partition: number, replicas, .. } = partition;
-    let copy = |(node, role): &(usize, String)| {
-        let name = model.ring.shares.get(*node).map_or("?", |share| model.name_of(&share.id));
+    let copy = |replica: &(usize, String)| {
+        let role = role_name(partition, replica);
+        let name = model.ring.shares.get(replica.0).map_or("?", |share| model.name_of(&share.id));
         let name = cut_name(name, usize::from(area.width / 5));
         if role == "in-sync" { name } else { format!("{name} ({role})") }
     };
@@ -237,17 +251,28 @@ fn describe(model: &Model, partition: &PartitionView, all: &[PartitionStats], ar
         text.push_str(&format!("; {keys} keys, {bytes}, {} ops/s ", units::rate(*ops_per_s)));
     }
     if area.height > 1 && area.width > 4 {
-        buf.set_stringn(area.x + 2, area.bottom() - 1, text, usize::from(area.width) - 4, theme::text());
+        buf.set_string(area.x + 2, area.bottom() - 1, cut(&text, usize::from(area.width) - 4), theme::text());
     }
 }
 
-/// Returns the number of partitions by the state of their copies.
+/// Returns the number of partitions in each state that occurs, the worst first.
 fn states(ring: &RingView) -> String {
-    let wanted = ring.replication_factor;
-    let count =
-        |what: Copies| ring.partitions.iter().filter(|partition| copies(partition, wanted) == what).count();
-    let (syncing, away, none) = (count(Copies::Syncing), count(Copies::Away), count(Copies::None));
-    format!("{}: {syncing} syncing, {away} with a copy away, {none} without primary", ring.partitions.len())
+    type Has = fn(&PartitionView, &(usize, String)) -> bool;
+    let with = |has: Has| {
+        let partitions = ring.partitions.iter();
+        partitions
+            .filter(|partition| partition.replicas.iter().any(|replica| has(partition, replica)))
+            .count()
+    };
+    let counts = [
+        (ring.partitions.iter().filter(|partition| primary(partition).is_none()).count(), "without primary"),
+        (with(|_, (_, role)| role == "away"), "with a copy away"),
+        (with(is_stand_in), "with a stand-in"),
+        (with(|partition, replica| role_name(partition, replica) == "syncing"), "syncing"),
+    ];
+    let occurring = counts.iter().filter(|(count, _)| *count > 0);
+    let texts: Vec<String> = occurring.map(|(count, state)| format!("{count} {state}")).collect();
+    if texts.is_empty() { "all copies in-sync".to_owned() } else { texts.join(", ") }
 }
 
 fn put(buf: &mut Buffer, x: u16, row: Rect, (symbol, style): (char, Style)) {
@@ -259,11 +284,11 @@ fn put(buf: &mut Buffer, x: u16, row: Rect, (symbol, style): (char, Style)) {
 fn legend(area: Rect, buf: &mut Buffer) {
     let line = Line::from(vec![
         Span::styled(" A ", theme::node(0)),
-        Span::styled("all copies in-sync  ", theme::muted()),
+        Span::styled("whole  ", theme::muted()),
         Span::styled("a ", Style::new().fg(theme::node(0)).bg(theme::SELECTED)),
-        Span::styled("one is syncing  ", theme::muted()),
+        Span::styled("syncing or stand-in  ", theme::muted()),
         Span::styled("! ", theme::BAD),
-        Span::styled("one is away  ", theme::muted()),
+        Span::styled("away  ", theme::muted()),
         Span::styled("✖ ", theme::BAD),
         Span::styled("no primary ", theme::muted()),
     ]);

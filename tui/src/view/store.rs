@@ -34,7 +34,8 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
 
     let inner = panel(title("Work on this store", ""), bottom, buf);
     if running.is_empty() {
-        let text = "no merge and no scrub run; `caskctl node merge NODE --now` begins one";
+        let name = caskade_api::advice::quoted(model.name_of(node));
+        let text = format!("no merge and no scrub run; `caskctl node merge {name} --now` begins one");
         lines([Line::from(Span::styled(text, theme::muted()))], inner, buf);
     } else {
         lines(running.iter().map(|task| short_line(model, task, usize::from(inner.width))), inner, buf);

@@ -1,6 +1,7 @@
 //! The cluster in two lines: its health in a sentence, and its main values. Each limited database adds one.
 
 use caskade_api::capacity::DatabaseLimit;
+use caskade_api::{PartitionView, Status};
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::style::{Modifier, Style};
@@ -79,6 +80,24 @@ fn warning(model: &Model) -> Option<String> {
     })
 }
 
+/// Returns the fewest complete copies of any key, out of those that it should have.
+fn copies(model: &Model, status: &Status) -> String {
+    let wanted = status.replication_factor;
+    if status.lacks_lease() {
+        return format!("?/{wanted}");
+    }
+    if status.partitions_under_replicated == 0 {
+        return format!("{}/{wanted}", status.copies_now);
+    }
+    // `copies_now` also counts the copies that have only the new writes.
+    let in_sync =
+        |partition: &PartitionView| partition.replicas.iter().filter(|it| it.1 == "in-sync").count();
+    let fewest = model.ring.partitions.iter().map(in_sync).min();
+    let complete = fewest.map_or_else(|| "?".to_owned(), |fewest| fewest.to_string());
+    let stand_in = if status.partitions_with_stand_in > 0 { " + stand-in" } else { "" };
+    format!("{complete}/{wanted}{stand_in}")
+}
+
 /// Returns values with their labels, the most important first; omits those that do not fit.
 fn facts(model: &Model, snapshot: &Snapshot, width: usize) -> Line<'static> {
     let status = &snapshot.status;
@@ -88,7 +107,6 @@ fn facts(model: &Model, snapshot: &Snapshot, width: usize) -> Line<'static> {
     let name = |id: &str| cut_name(model.name_of(id), model.name_width(width / 4));
     let is_silent = |id: &str| model.node_rows().iter().any(|row| row.id == id && !model.is_up(row));
     let coordinator = status.coordinator.as_deref().filter(|id| !is_silent(id));
-    let copies = if status.lacks_lease() { "?".to_owned() } else { status.copies_now.to_string() };
     let start = |text: &str, count: usize| text.chars().take(count).collect::<String>();
     let id_length = if width >= 150 { 32 } else { 8 };
     let facts = [
@@ -97,7 +115,7 @@ fn facts(model: &Model, snapshot: &Snapshot, width: usize) -> Line<'static> {
         ("coordinator", coordinator.map_or("none".to_owned(), |id| format!("★ {}", name(id)))),
         ("epoch", status.epoch.to_string()),
         ("ring", start(&status.ring_hash, 8)),
-        ("copies", format!("{copies}/{}", status.replication_factor)),
+        ("copies", copies(model, status)),
         ("cluster", start(&status.cluster_id, id_length)),
         ("voters", status.voters.len().to_string()),
         ("asked", format!("{} {}", name(&status.node_id), status.state)),
@@ -108,6 +126,7 @@ fn facts(model: &Model, snapshot: &Snapshot, width: usize) -> Line<'static> {
     for (label, value) in facts.into_iter().filter(|(_, value)| !value.trim().is_empty()) {
         let gap = if line.spans.is_empty() { "" } else { gap };
         if line.width() + gap.len() + label.len() + 1 + value.chars().count() > width {
+            line.push_span(Span::styled(" …", theme::muted()));
             break;
         }
         line.push_span(Span::styled(format!("{gap}{label} "), theme::muted()));

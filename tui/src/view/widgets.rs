@@ -10,6 +10,8 @@ use crate::theme;
 
 /// Draws the border of a panel and returns the area inside it.
 pub(super) fn panel(title: Line<'_>, area: Rect, buf: &mut Buffer) -> Rect {
+    // The corners take two columns, and a title ends with a blank.
+    let is_cut = title.width() > usize::from(area.width).saturating_sub(1);
     let block = Block::bordered()
         .border_type(BorderType::Rounded)
         .border_style(theme::faint())
@@ -17,6 +19,9 @@ pub(super) fn panel(title: Line<'_>, area: Rect, buf: &mut Buffer) -> Rect {
         .title(title);
     let inner = block.inner(area);
     block.render(area, buf);
+    if is_cut {
+        mark_cut(Rect { width: area.width.saturating_sub(2), ..area }, buf);
+    }
     inner
 }
 
@@ -30,10 +35,32 @@ pub(super) fn title<'a>(name: &'a str, figures: impl Into<String>) -> Line<'a> {
     Line::from(spans)
 }
 
-/// Draws lines from the top down; omits lines that do not fit.
+/// Draws lines from the top down. A sign beside them shows that a line is cut, or that lines are omitted.
 pub(super) fn lines<'a>(lines: impl IntoIterator<Item = Line<'a>>, area: Rect, buf: &mut Buffer) {
-    for (row, line) in area.rows().zip(lines) {
+    let mut lines = lines.into_iter();
+    for (row, line) in area.rows().zip(&mut lines) {
         buf.set_line(row.x, row.y, &line, row.width);
+        if line.width() > usize::from(row.width)
+            && line.to_string().trim_end().chars().count() > row.width.into()
+        {
+            mark_cut(row, buf);
+        }
+    }
+    if let Some(last) = area.rows().next_back().filter(|_| lines.any(|line| line.width() > 0)) {
+        sign_after("↓", last, buf);
+    }
+}
+
+/// Shows that the end of a row is missing.
+pub(super) fn mark_cut(row: Rect, buf: &mut Buffer) {
+    sign_after("…", row, buf);
+}
+
+/// Draws a sign into the padding of a panel, or into the last column of the screen.
+fn sign_after(sign: &str, row: Rect, buf: &mut Buffer) {
+    let x = row.right().min(buf.area.right().saturating_sub(1));
+    if let Some(cell) = buf.cell_mut((x, row.y)).filter(|_| !row.is_empty()) {
+        cell.set_symbol(sign).set_style(theme::muted());
     }
 }
 
@@ -152,6 +179,14 @@ mod tests {
         assert_eq!(wrap("the node is down", 8), ["the node", "is down"]);
         assert_eq!(wrap("a 12D3KooW\n\nb", 4), ["a", "12D3", "KooW", "", "b"]);
         assert_eq!(wrap("ab", 0), ["a", "b"]);
+    }
+
+    #[test]
+    fn panel_shows_what_it_cuts() {
+        let mut buf = Buffer::empty(Rect::new(0, 0, 10, 4));
+        let inner = panel(title("Long title", ""), buf.area, &mut buf);
+        lines(["too long", "second", "third"].map(Line::from), inner, &mut buf);
+        assert_eq!(crate::view::text(&buf), "╭ Long t…╮\n│ too lo…│\n│ second↓│\n╰────────╯\n");
     }
 
     #[test]

@@ -250,6 +250,25 @@ pub fn joining(addrs: &[String]) -> Snapshot {
     snapshot
 }
 
+/// Returns the answers of a cluster whose last node is down, and for which the others stand in.
+pub fn stood_in_for(addrs: &[String]) -> Snapshot {
+    let mut snapshot = healthy(addrs);
+    let down = addrs.len() - 1;
+    snapshot.status.members[down].state = "down".into();
+    snapshot.nodes.nodes[down].state = "down".into();
+    let ring = snapshot.ring.as_mut().unwrap();
+    for partition in ring.partitions.iter_mut().filter(|partition| partition.target.contains(&down)) {
+        let other = partition.target.iter().copied().find(|node| *node != down).unwrap();
+        let stand_in = (other + 1) % down;
+        partition.replicas =
+            vec![(other, "in-sync".into()), (down, "away".into()), (stand_in, "syncing".into())];
+        snapshot.status.partitions_under_replicated += 1;
+        snapshot.status.partitions_with_stand_in += 1;
+    }
+    count_shares(ring, addrs.len());
+    snapshot
+}
+
 /// Returns the answers of a cluster whose second node is down, and whose third node has a stale report and
 /// epoch.
 pub fn degraded(addrs: &[String]) -> Snapshot {

@@ -2,6 +2,8 @@
 //! those of the oldest release: the last report of a dead node keeps its load.
 
 use caskade_api::Event;
+use caskade_api::doctor::Examined;
+use caskade_tui::details::alerts;
 use caskade_tui::model::{Screen, Snapshot};
 
 use super::{common, expect, poll, shown, watched};
@@ -50,6 +52,52 @@ fn node_that_is_down_has_no_load_and_no_primaries() {
     let primaries = text.split_whitespace().skip_while(|word| *word != "primaries").nth(1);
     assert_eq!(primaries, Some("0"), "{text}");
     expect("overview-down", &watched(&snapshot, Screen::Overview));
+}
+
+#[test]
+fn stand_ins_are_called_so_and_count_as_no_complete_copy() {
+    let snapshot = common::stood_in_for(&common::addrs(4));
+    let count = snapshot.status.partitions_with_stand_in;
+    let ring = watched(&snapshot, Screen::Ring);
+    let text = shown(&ring, 80, 24);
+    assert!(text.contains(&format!("1024: {count} with a copy away, {count} with a stand-in ─")), "{text}");
+    assert!(text.contains("SYNCING STAND-IN"), "{text}");
+    expect("ring-stand-ins", &ring);
+    let text = shown(&watched(&snapshot, Screen::Overview), 120, 24);
+    assert!(text.contains("under-replicated") && text.contains("copies 1/2 + stand-in"), "{text}");
+}
+
+#[test]
+fn map_that_does_not_fit_says_so_and_follows_the_marked_partition() {
+    let mut model = watched(&common::healthy(&common::addrs(3)), Screen::Ring);
+    // The rows that the playground's panel leaves of 24.
+    assert!(shown(&model, 80, 20).contains("Partitions 760 of 1024 shown"));
+    assert!(!shown(&model, 80, 24).contains("shown"));
+    model.partition = Some(1023);
+    assert!(shown(&model, 80, 20).contains("Partitions 720 of 1024 shown"));
+}
+
+#[test]
+fn remedy_for_a_dead_node_is_shown_to_its_last_command() {
+    let mut snapshot = common::stood_in_for(&common::addrs(4));
+    let examined =
+        Examined { status: snapshot.status.clone(), nodes: snapshot.nodes.clone(), ..Examined::default() };
+    snapshot.details.alerts = alerts(&examined);
+    let model = watched(&snapshot, Screen::Alerts);
+    let text = shown(&model, 60, 20).replace('│', " ").split_whitespace().collect::<Vec<_>>().join(" ");
+    for command in
+        ["`caskd --bootstrap 10.0.0.1:7901", "plan replace hB6vNd db4 --commit`", "remove hB6vNd --commit`"]
+    {
+        assert!(text.contains(command), "{command}: {text}");
+    }
+}
+
+#[test]
+fn details_of_only_some_nodes_say_so() {
+    let mut snapshot = common::healthy(&common::addrs(3));
+    snapshot.status.members = vec![snapshot.status.members[0].clone(); 100];
+    snapshot.details.clients = Some(Vec::new());
+    assert!(shown(&watched(&snapshot, Screen::Clients), 80, 24).contains("from 64 of 100 nodes"));
 }
 
 #[test]
