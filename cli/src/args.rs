@@ -18,6 +18,7 @@ mod local;
 mod moment;
 mod node;
 mod plan;
+mod redis_names;
 mod spelling;
 mod store;
 mod transfer;
@@ -51,7 +52,7 @@ use crate::output::note;
 
 /// Command line client of a Caskade cluster.
 ///
-/// A command in capitals that is not listed here, such as STRLEN KEY, is sent to a node as in Redis.
+/// A Redis command that is not listed here, such as hset KEY FIELD VALUE, is sent to a node.
 ///
 /// Exit codes: 0 done, 1 the answer is no (absent key, condition not met, damaged store), 2 failed.
 #[derive(Debug, Parser)]
@@ -140,6 +141,8 @@ pub(crate) enum AskingCommand {
     #[command(flatten)]
     Keys(KeysCommand),
     /// Print the condition of the cluster in one sentence.
+    ///
+    /// The remedy follows; into a pipe, on standard error.
     ///
     /// Exit codes: 0 whole, 1 degraded (every key is served, but an operator should look), 3 unavailable
     /// (some requests fail), 69 the node does not answer.
@@ -252,6 +255,8 @@ pub(crate) enum AskingCommand {
     #[command(after_help = examples!("snapshot ../snapshots/monday", "--addr db1:7900 snapshot /backup/db1"))]
     Snapshot(SnapshotArgs),
     /// Measure throughput and latency, and check every value that is read.
+    ///
+    /// It overwrites keys named bench:SEED:NUMBER, and leaves them in the database; --clean deletes them.
     #[command(after_help = examples!(
         "bench -t RW -s 1K -n 100000 -c 50 -P 16",
         "bench -t SW -n 10000 --json"

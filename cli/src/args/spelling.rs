@@ -1,15 +1,17 @@
-//! Command lines in the spelling of Redis: `caskctl GET k`, `caskctl SET k v EX 10`, `caskctl STRLEN k`.
+//! Command lines in the spelling of Redis: `caskctl GET k`, `caskctl SET k v EX 10`, `caskctl hset h a 1`.
 //!
-//! The names of caskctl's commands are case-insensitive. Any other command is sent to the node if its name
-//! has a capital letter. In lower case it stays an error, so that a typo reaches no node.
+//! The names of caskctl's commands are case-insensitive. Any other command is sent to the node if Redis has
+//! it, or if its name has a capital letter. Other words stay errors, so that a typo gets its suggestion.
 
 use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
 
+use caskade_api::{advice, escape};
 use caskade_client::target::TargetArgs;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Args as ClapArgs, FromArgMatches as _, Parser};
 
-use super::{Args, Command, LocalCommand};
+use super::{Args, Command, LocalCommand, redis_names};
 
 /// The commands of caskctl whose names are also those of commands of a node.
 pub(crate) const SHARED_NAMES: [&str; 18] = [
@@ -43,21 +45,50 @@ struct ForNode {
     words: Vec<OsString>,
 }
 
+impl ForNode {
+    /// Parses a line in which words such as `-inf` are arguments, and no groups of short flags.
+    fn of(line: &[OsString]) -> Result<Self, clap::Error> {
+        // No argument of a process contains this byte.
+        const MASK: u8 = 0;
+        let masked = |word: &OsString| match word.as_encoded_bytes() {
+            bytes @ [b'-', second, _, ..] if !b"-n".contains(second) => {
+                OsString::from_vec([&[MASK], bytes].concat())
+            }
+            _ => word.clone(),
+        };
+        let mut parsed = Self::try_parse_from(line.iter().map(masked))?;
+        for word in &mut parsed.words {
+            if let [MASK, bytes @ ..] = word.as_encoded_bytes() {
+                *word = OsString::from_vec(bytes.to_vec());
+            }
+        }
+        Ok(parsed)
+    }
+}
+
 /// Parses a command line.
 pub(super) fn parse(program: &clap::Command, line: &[OsString]) -> Result<Args, clap::Error> {
     let mut error = match parse_in_any_case(program, line.to_vec()) {
         Err(error) if error.use_stderr() => error,
         parsed => return parsed,
     };
-    let Ok(ForNode { target, json, words }) = ForNode::try_parse_from(line) else { return Err(error) };
+    let ForNode { target, json, words } = match ForNode::of(line) {
+        Ok(parsed) => parsed,
+        Err(of_flags) => return Err(if is_for_node(program, line, &error) { of_flags } else { error }),
+    };
     let name = words.first().and_then(|name| name.to_str()).unwrap_or_default().to_owned();
     let lower = name.to_ascii_lowercase();
     let is_name = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
     let is_own = program.find_subcommand(&lower).is_some();
-    if !is_name || (is_own && !SHARED_NAMES.contains(&lower.as_str())) {
+    if !is_name || name.starts_with('-') || (is_own && !SHARED_NAMES.contains(&lower.as_str())) {
         return Err(error);
     }
-    if name != lower {
+    if let Some(tip) = other_way(program, &lower, words.get(1..).unwrap_or_default()) {
+        error.remove(ContextKind::SuggestedSubcommand);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+        return Err(error);
+    }
+    if name != lower || (!is_own && redis_names::is_command(&name)) {
         let shell = ShellArgs { only: words, ..ShellArgs::default() };
         return Ok(Args {
             target,
@@ -66,14 +97,47 @@ pub(super) fn parse(program: &clap::Command, line: &[OsString]) -> Result<Args, 
             command: Command::Local(LocalCommand::Shell(shell)),
         });
     }
-    let is_typo = error.get(ContextKind::SuggestedSubcommand).is_some()
-        && program.get_subcommands().any(|own| strsim::damerau_levenshtein(own.get_name(), &name) == 1);
-    if !is_typo && matches!(error.kind(), ErrorKind::InvalidSubcommand | ErrorKind::UnknownArgument) {
+    if is_own && matches!(error.kind(), ErrorKind::InvalidSubcommand | ErrorKind::UnknownArgument) {
         let upper = name.to_ascii_uppercase();
         let tip = format!("to send the words to a node as in Redis, use capitals: 'caskctl {upper} ...'");
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
     Err(error)
+}
+
+/// Returns whether an error rejects a Redis command that stands in the place of a command of caskctl.
+fn is_for_node(program: &clap::Command, line: &[OsString], error: &clap::Error) -> bool {
+    let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) else { return false };
+    let mut before = line.iter().skip(1).take_while(|other| *other != word.as_str());
+    redis_names::is_command(word) && !before.any(|other| program.find_subcommand(other).is_some())
+}
+
+/// Returns the tip for a word that names a task which another command does.
+fn other_way(program: &clap::Command, name: &str, arguments: &[OsString]) -> Option<String> {
+    let shown =
+        |word: &OsString| advice::quoted(&escape::line(&escape::without_logins(&word.to_string_lossy())));
+    match (name, arguments) {
+        ("join", _) => {
+            let peer = arguments.first().map_or_else(|| "HOST:PEER_PORT".to_owned(), shown);
+            Some(format!(
+                "a node joins when it starts with the peer address of a member, which `caskctl status` \
+                 shows: `caskd --bootstrap {peer}`"
+            ))
+        }
+        // The RESTORE of Redis has three arguments or more.
+        ("restore", [place]) => {
+            Some(format!("to restore a backup, run `caskctl backup restore {}`", shown(place)))
+        }
+        _ if redis_names::is_command(name) => None,
+        _ => {
+            let has_it = |family: &&str| {
+                program.find_subcommand(family).is_some_and(|it| it.find_subcommand(name).is_some())
+            };
+            let family = ["plan", "node", "cluster"].into_iter().find(has_it)?;
+            let words: String = arguments.iter().flat_map(|word| [" ".to_owned(), shown(word)]).collect();
+            Some(format!("run `caskctl {family} {name}{words}`"))
+        }
+    }
 }
 
 /// Parses a command line, with those words in lower case that stand in the place of a command.
@@ -130,12 +194,16 @@ mod tests {
     }
 
     #[test]
-    fn other_lines_in_capitals_go_to_the_node_without_the_flags_of_the_connection() {
+    fn other_commands_of_redis_go_to_the_node_without_the_flags_of_the_connection() {
         for (typed, sent) in [
             ("SET k v EX 10", "SET k v EX 10"),
             ("UNLINK k --addr db1:1", "UNLINK k"),
             ("--json GetRange k 0 -1", "GetRange k 0 -1"),
             ("CLUSTER INFO", "CLUSTER INFO"),
+            ("hset h a 1", "hset h a 1"),
+            ("-n 2 keys *", "keys *"),
+            ("zrangebyscore z -inf +inf --json", "zrangebyscore z -inf +inf"),
+            ("cask.status", "cask.status"),
             ("APPEND k -- --addr", "APPEND k --addr"),
         ] {
             let Command::Local(LocalCommand::Shell(shell)) = parsed(typed).unwrap().command else {
@@ -148,11 +216,31 @@ mod tests {
     #[test]
     fn mistakes_reach_no_node() {
         let error = |line: &str| parsed(line).unwrap_err().to_string();
-        assert!(error("strlen k").contains("'caskctl STRLEN ...'"));
+        assert!(error("hset h a 1 --adr db1:1").contains("'--addr'"));
+        assert!(error("plan move").contains("'remove'"));
         assert!(error("set k v EX 10").contains("'caskctl SET ...'"));
         assert!(error("statsu").contains("'status'") && !error("statsu").contains("capitals"));
-        for line in ["PLAN nonsense", "UNLINK k --adr db1:1", "Redis://a:b@db1 status"] {
+        for line in ["PLAN nonsense", "UNLINK k --adr db1:1", "Redis://a:b@db1 status", "-xy k"] {
             assert!(parsed(line).is_err(), "{line}");
+        }
+    }
+
+    #[test]
+    fn task_of_another_command_is_answered_with_that_command() {
+        for (line, command) in [
+            ("join 127.0.0.1:7901", "`caskd --bootstrap 127.0.0.1:7901`"),
+            ("JOIN db1:7901", "`caskd --bootstrap db1:7901`"),
+            ("restore /backup/shop", "`caskctl backup restore /backup/shop`"),
+            ("replace db3 db5", "`caskctl plan replace db3 db5`"),
+            ("drain db2", "`caskctl node drain db2`"),
+        ] {
+            let error = parsed(line).unwrap_err();
+            let text = error.to_string();
+            assert!(
+                text.contains(command) && !text.contains("capitals") && !text.contains("similar"),
+                "{text}"
+            );
+            assert_eq!(error.exit_code(), 2);
         }
     }
 }

@@ -190,7 +190,11 @@ fn piped_lines_and_command_lines_decide_the_exit_code() {
             ("SET k other NX", 1, "\n"),
             ("EXPIRE k 2000 GT --json", 0, "1\n"),
             ("INCRBY k 1", 2, "not an integer"),
-            ("strlen k", 2, "'caskctl STRLEN ...'"),
+            ("strlen k", 0, "5\n"),
+            ("hset h a 1", 0, "1\n"),
+            ("statsu", 2, "'status'"),
+            ("join 127.0.0.1:7901", 2, "`caskd --bootstrap 127.0.0.1:7901`"),
+            ("restore monday", 2, "`caskctl backup restore monday`"),
         ] {
             let done = run(caskctl(&addr, &line.split(' ').collect::<Vec<_>>())?).await?;
             let is_right = if code == 2 { done.stderr.contains(text) } else { done.stdout == text };
