@@ -297,10 +297,10 @@ fn remedy(addr: &Addr, cause: &str) -> String {
         "give --addr the node's `listen` address, not that for peers or HTTP; add --tls if it uses TLS"
             .to_owned()
     } else {
-        format!(
-            "start a node there with `caskd --data-dir DIR --listen {addr}`, start a local cluster with \
-             `caskctl playground`, or name another node with --addr"
-        )
+        // A new node without --bootstrap would found a second cluster at the address of a lost member.
+        "if a node ran there, start it again as before, or name another node of its cluster with --addr; for \
+         a first cluster, run `caskctl playground`"
+            .to_owned()
     }
 }
 

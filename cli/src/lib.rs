@@ -6,6 +6,7 @@
 //! redirections (`router`). `caskctl store` reads files instead. Only the history of
 //! `shell` is kept between runs.
 
+mod advice;
 mod args;
 mod client;
 mod clock;

@@ -8,6 +8,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
+use crate::advice;
 use crate::client::ClientError;
 use crate::exit::{Exit, is_broken_pipe};
 use crate::output::Output;
@@ -30,8 +31,12 @@ pub(crate) struct Present {
     pub(crate) text: String,
     /// Copies, partitions or bytes that are left to do; 0: unknown, or none.
     pub(crate) left: u64,
-    /// Whether only an operator can bring the condition about; `text` has the remedy then.
+    /// The steps that bring the condition about, one in each line; or empty.
+    pub(crate) remedy: String,
+    /// Whether only an operator can bring the condition about.
     pub(crate) is_stuck: bool,
+    /// Time for which the wait must be stuck before it ends, if that is longer than [`STUCK_MAX`].
+    pub(crate) patience: Duration,
 }
 
 /// Repeats a question until the condition holds, the wait is stuck or the time is over, and returns the last
@@ -42,23 +47,26 @@ pub(crate) async fn until(
     mut show: impl FnMut(&Present) -> io::Result<()>,
 ) -> anyhow::Result<Present> {
     let deadline = limit.map(|limit| Instant::now() + limit);
-    let (mut shown, mut stuck_since) = (String::new(), None);
+    let mut shown = Present::default();
+    let mut stuck_since = None;
     loop {
         let present = match ask().await {
             Ok(present) => present,
             // A node that restarts does not answer for a while.
             Err(ClientError::NoConnection { addr, cause } | ClientError::NoAnswer { addr, cause }) => {
-                Present { text: format!("{addr} does not answer: {cause}"), ..Present::default() }
+                let remedy = "if it is not starting, start it, or name another node with --addr".to_owned();
+                Present { text: format!("{addr} does not answer: {cause}"), remedy, ..Present::default() }
             }
             Err(error) => return Err(error.into()),
         };
-        if present.text != shown {
+        if present.text != shown.text || present.remedy != shown.remedy {
             show(&present)?;
-            shown.clone_from(&present.text);
+            shown.clone_from(&present);
         }
         stuck_since = present.is_stuck.then(|| stuck_since.unwrap_or_else(Instant::now));
         let is_over = deadline.is_some_and(|deadline| Instant::now() + PAUSE > deadline);
-        if present.holds || is_over || stuck_since.is_some_and(|since| since.elapsed() >= STUCK_MAX) {
+        let patience = present.patience.max(STUCK_MAX);
+        if present.holds || is_over || stuck_since.is_some_and(|since| since.elapsed() >= patience) {
             return Ok(present);
         }
         sleep(PAUSE).await;
@@ -75,7 +83,12 @@ pub(crate) async fn with_progress(
     let mut line = ProgressLine::new();
     let last = until(None, ask, |present| line.show(present)).await?;
     line.bar.finish_and_clear();
-    anyhow::ensure!(last.holds, "{}", last.text);
+    anyhow::ensure!(
+        last.holds,
+        "{}\n{}",
+        last.text,
+        advice::indented(&advice::for_this_cluster(&last.remedy))
+    );
     Ok(())
 }
 
@@ -96,7 +109,7 @@ impl ProgressLine {
         Self { bar, next: Instant::now() }
     }
 
-    fn show(&mut self, Present { holds, text, left, is_stuck }: &Present) -> io::Result<()> {
+    fn show(&mut self, Present { holds, text, left, is_stuck, .. }: &Present) -> io::Result<()> {
         if *holds {
             self.bar.finish_and_clear();
         } else if !self.bar.is_hidden() {
@@ -162,11 +175,19 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn wait_ends_if_it_stays_stuck_and_not_if_that_passes() {
-        for (stuck_answers, holds) in [(3, true), (100, false)] {
+        for (stuck_answers, patience_s, holds) in
+            [(3, 0, true), (10, 0, false), (10, 10, true), (40, 10, false)]
+        {
+            let patience = Duration::from_secs(patience_s);
             let mut asked = 0;
             let ask = async || {
                 asked += 1;
-                Ok(Present { holds: asked == 50, is_stuck: asked <= stuck_answers, ..Present::default() })
+                Ok(Present {
+                    holds: asked == 50,
+                    is_stuck: asked <= stuck_answers,
+                    patience,
+                    ..Present::default()
+                })
             };
             assert_eq!(until(None, ask, |_| Ok(())).await.unwrap().holds, holds);
         }

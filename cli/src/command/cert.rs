@@ -86,8 +86,9 @@ fn make_signed(
     let path = dir.join("ca.key");
     let ca_key = std::fs::read(&path).and_then(caskade_api::saved::decode_text).with_context(|| {
         format!(
-            "cannot read {}; nothing was written; create a CA with: caskctl cert ca --dir DIR",
-            path.display()
+            "cannot read {}; nothing was written; create a CA with: caskctl cert ca --dir {}",
+            path.display(),
+            caskade_api::advice::quoted(&dir.to_string_lossy())
         )
     })?;
     // The parser takes all lines before an empty one for headers.

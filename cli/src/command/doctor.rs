@@ -8,6 +8,7 @@ use caskade_api::doctor::{self, Examined, Finding, Member, Severity};
 use caskade_api::{MemberStatus, Status, machine};
 use redis::cmd;
 
+use crate::advice;
 use crate::client::{Addr, Client, ClientError};
 use crate::exit::Exit;
 use crate::members::{self, Answer};
@@ -22,7 +23,7 @@ pub(crate) async fn cluster(addr: &Addr, out: &mut Output) -> anyhow::Result<Exi
     let status: Status = client.read(&status)?;
     let members = ask_members(addr, &status.members).await;
     let (nodes, ring) = (client.read(&nodes)?, client.read(&ring)?);
-    report(&doctor::examine(&Examined { status, nodes, ring, members }), doctor::checks(), out)
+    report(doctor::examine(&Examined { status, nodes, ring, members }), doctor::checks(), out)
 }
 
 /// Runs `caskctl doctor --local`: examines this machine, on which the asked node runs.
@@ -51,7 +52,7 @@ pub(crate) async fn local(addr: &Addr, out: &mut Output) -> anyhow::Result<Exit>
     found.private_files = machine::private_files(
         [path("cluster_secret_file"), path("tls_key"), Some(data_dir.join("node.key"))].into_iter().flatten(),
     );
-    report(&doctor::examine_machine(&found), doctor::machine_checks(), out)
+    report(doctor::examine_machine(&found), doctor::machine_checks(), out)
 }
 
 /// Returns the exit code for findings, the most urgent first.
@@ -68,18 +69,21 @@ pub(crate) fn list(found: &[Finding]) -> String {
     found.iter().map(|finding| format!("{finding}\n")).collect()
 }
 
-fn report(found: &[Finding], checks: usize, out: &mut Output) -> anyhow::Result<Exit> {
+fn report(mut found: Vec<Finding>, checks: usize, out: &mut Output) -> anyhow::Result<Exit> {
+    for finding in &mut found {
+        finding.remedy = advice::for_this_cluster(&finding.remedy);
+    }
     let findings = match found.len() {
         0 => " found nothing".to_owned(),
         1 => ", 1 finding".to_owned(),
         more => format!(", {more} findings"),
     };
     match out.json {
-        true => out.line(&serde_json::to_string(found)?)?,
-        false => out.report(&format!("{}{checks} checks{findings}", list(found)))?,
+        true => out.line(&serde_json::to_string(&found)?)?,
+        false => out.report(&format!("{}{checks} checks{findings}", list(&found)))?,
     }
     out.flush()?;
-    Ok(exit_of(found))
+    Ok(exit_of(&found))
 }
 
 /// Asks each member that is up for its settings and statistics.

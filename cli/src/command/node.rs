@@ -1,7 +1,7 @@
 //! `node` and `logs`: operations on one node, and its log.
 
 use anyhow::bail;
-use caskade_api::{Accepted, MemberStatus, PartitionView, RingView, Task, WorkAnswer, escape};
+use caskade_api::{Accepted, MemberStatus, PartitionView, RingView, Task, WorkAnswer, advice, escape};
 use caskade_client::units;
 use redis::cmd;
 
@@ -54,16 +54,21 @@ async fn rebuilt(addr: &Addr) -> Result<Present, ClientError> {
     let left = u64::from(status.partitions_under_replicated);
     let with_data = || status.members.iter().filter(|member| member.weight > 0 && !member.waiting);
     let wanted = with_data().count().min(status.replication_factor.into());
-    let is_stuck = left > 0 && with_data().filter(|member| member.state == "up").count() < wanted;
+    let lacks_node = with_data().filter(|member| member.state == "up").count() < wanted;
+    let remedy = match left {
+        0 => "",
+        _ if lacks_node => {
+            "no node is left to take it; start or replace the node, as `caskctl doctor` describes"
+        }
+        _ if status.partitions_unavailable > 0 => advice::REGAIN_PRIMARIES,
+        _ => "",
+    };
     let text = match left {
         0 => "all partitions have their copies".to_owned(),
-        _ if is_stuck => format!(
-            "{} partitions lack a copy, and no node is left to take it; start the node again, or add one",
-            count(left)
-        ),
         _ => format!("{} partitions lack a copy", count(left)),
     };
-    Ok(Present { holds: left == 0, text, left, is_stuck })
+    let is_stuck = !remedy.is_empty();
+    Ok(Present { holds: left == 0, text, left, remedy: remedy.to_owned(), is_stuck, ..Present::default() })
 }
 
 /// Returns whether a node is primary of nothing.
@@ -87,13 +92,13 @@ async fn drained(addr: &Addr, node: &str) -> Result<Present, ClientError> {
     let mut own = ring.partitions.iter().filter(is_own);
     let left = u64::from(share.primaries);
     let is_stuck = left > 0 && !own.any(|partition| partition.target.iter().any(can_succeed));
-    let mut text = format!("node {} is primary of {} partitions", status.name_of(&share.id), count(left));
-    if is_stuck {
-        text.push_str(
-            ", and no other node can take them; add a node, or end this with `caskctl node undrain`",
-        );
-    }
-    Ok(Present { holds: left == 0, text, left, is_stuck })
+    let name = status.name_of(&share.id);
+    let text = format!("node {name} is primary of {} partitions", count(left));
+    let remedy = format!(
+        "no other node can take them; add a node, or end this with `caskctl node undrain {}`",
+        advice::quoted(name)
+    );
+    Ok(Present { holds: left == 0, text, left, remedy, is_stuck, ..Present::default() })
 }
 
 /// Asks a node about background work, and begins it with `--now`.

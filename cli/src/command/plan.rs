@@ -27,8 +27,11 @@ pub(crate) async fn run(addr: &Addr, args: &PlanArgs, out: &mut Output) -> anyho
     let mut client = Client::connect(addr).await?;
     let names =
         if is_operation(&args.command) { members::names(&mut client).await } else { Status::default() };
+    let mut unnamed = names.clone();
     for node in nodes_in(&mut words) {
-        members::replace_by_id(&names, node)?;
+        members::replace_by_id(&unnamed, node)?;
+        // The new node of a replacement may have the name and the address of the old one.
+        unnamed.members.retain(|member| member.id != *node);
     }
     if args.stage {
         ensure!(can_be_staged(&args.command), "only changes of the nodes that hold the data can be staged");
@@ -291,7 +294,8 @@ fn answer(answer: &PlanAnswer) -> String {
     }
     let pace = answer.throttle_bytes_per_s.map(|rate| units::bytes_per_s(rate as f64));
     text.push_str(&row("rate limit", pace.as_deref().unwrap_or("the setting of each node")));
-    let joins = if answer.auto_rebalance { "receive data at once" } else { "wait for `plan rebalance`" };
+    let joins =
+        if answer.auto_rebalance { "receive data at once" } else { "wait for `caskctl plan rebalance`" };
     text.push_str(&row("new nodes", joins));
     text
 }

@@ -91,7 +91,9 @@ fn node_is_shown_as_drained_as_down_and_without_a_majority_as_silent() {
         ensure_idle(cluster, NAMES[2]).await?;
         eventually("the doctor names the command that makes the copies", SOON, async || {
             let found = ctl(cluster, &["doctor"]).await?.stdout;
-            ensure!(found.contains("`caskctl node rebuild ash.shop.example`"), "{found}");
+            let command =
+                format!("`caskctl --addr {} node rebuild ash.shop.example`", cluster.node(0)?.addr());
+            ensure!(found.contains(&command), "{found}");
             ensure!(!found.contains("wait for the copies"), "{found}");
             Ok(())
         })

@@ -5,6 +5,7 @@
 
 mod access;
 mod addresses;
+mod advice;
 mod backup;
 mod backup_model;
 mod backup_safety;

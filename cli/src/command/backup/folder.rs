@@ -19,6 +19,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
+use caskade_api::advice::quoted;
 use caskade_engine::inspect::Sample;
 use caskade_engine::listed::snapshot_files;
 
@@ -195,7 +196,11 @@ impl Folder {
         let number = number.map_or_else(|| self.newest(), Ok)?;
         let _lock = self.hold(number)?;
         let description = self.describe(number)?.with_context(|| {
-            format!("{} has no backup {number}; `caskctl backup list` shows its backups", self.path.display())
+            let place = quoted(&self.path.to_string_lossy());
+            format!(
+                "{} has no backup {number}; `caskctl backup list {place}` shows its backups",
+                self.path.display()
+            )
         })?;
         Ok(Backup { number, description, path: self.snapshot(number), _lock })
     }
@@ -225,9 +230,9 @@ impl Folder {
         if let Some(number) = damaged.iter().map(|(number, _)| *number).rfind(may_be_newer) {
             return Ok(number);
         }
-        let (number, chosen) = complete
-            .last()
-            .with_context(|| format!("{shown} has no backup; `caskctl backup create` makes one"))?;
+        let (number, chosen) = complete.last().with_context(|| {
+            format!("{shown} has no backup; `caskctl backup create {}` makes one", quoted(&shown.to_string()))
+        })?;
         ensure!(
             complete.iter().all(|(_, other)| other.cluster_id == chosen.cluster_id),
             "{shown} has backups of several clusters; name one by its number"

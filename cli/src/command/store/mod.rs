@@ -49,7 +49,8 @@ fn check_copy(directory: &Path) -> anyhow::Result<Exit> {
     let is_damaged =
         inspect::read(&read_only::file_system(), directory, Some(Sample::default()))?.is_damaged();
     if is_damaged {
-        let advice = "`caskctl store inspect --verify` names the places";
+        let place = caskade_api::advice::quoted(&directory.to_string_lossy());
+        let advice = format!("`caskctl store inspect --verify {place}` names the places");
         writeln!(io::stderr(), "caskctl: the copy in {} has damaged records; {advice}", directory.display())?;
     }
     Ok(Exit::yes(!is_damaged))

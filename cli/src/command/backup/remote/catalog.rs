@@ -34,7 +34,7 @@ impl Chosen {
             Self::Whole(number, manifest) => Ok((number, *manifest)),
             Self::Damaged(number, reason) => Err(anyhow!(
                 "cannot use {bucket}{}: {reason}; nothing was written; even --damaged needs this manifest; \
-                 choose another backup from `caskctl backup list`, by its number",
+                 choose another backup from `caskctl backup list {bucket}`, by its number",
                 name_of(number)
             )),
         }
@@ -113,7 +113,7 @@ impl Catalog {
                 Ok(Chosen::Whole(number, Box::new(manifest)))
             }
             (_, Some((number, reason))) => Ok(Chosen::Damaged(number, reason)),
-            _ => bail!("{bucket} has no backup; `caskctl backup create` or `upload` makes one"),
+            _ => bail!("{bucket} has no backup; `caskctl backup create {bucket}` makes one"),
         }
     }
 

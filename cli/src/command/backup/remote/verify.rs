@@ -99,8 +99,8 @@ pub(super) fn open<'a>(
     let check = |damaged: &[String]| {
         ensure!(
             may_be_damaged || damaged.is_empty(),
-            "backup {number} is damaged in the object store ({}); nothing was written; `caskctl backup \
-             restore --damaged` restores the keys that are certain",
+            "backup {number} is damaged in the object store ({}); nothing was written; a restore with \
+             --damaged writes the keys that are certain",
             damaged.join(", ")
         );
         Ok(damaged.iter().map(|name| format!("damaged or missing: {name}")).collect::<Vec<_>>())
