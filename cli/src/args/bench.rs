@@ -60,6 +60,10 @@ pub(crate) struct BenchArgs {
     /// Run each phase on this server, too, and print the ratios: redis://HOST:PORT. Writes keys there.
     #[arg(long, value_name = "URL")]
     pub(crate) vs: Option<String>,
+    /// Measure nothing, and delete the keys that a benchmark with these flags has left. A key with another
+    /// value stays.
+    #[arg(long)]
+    pub(crate) clean: bool,
 }
 
 /// Distribution of random numbers from 1 to a bound.

@@ -316,8 +316,25 @@ fn bench_measures_each_kind_of_load() {
         let last: serde_json::Value = serde_json::from_str(report.lines().last().unwrap_or_default())?;
         ensure!(last["elapsed_s"].as_f64() >= Some(0.5) && last["vs"]["done"] == 201, "{last}");
         ensure!(last["ratios"]["p99"].as_f64() > Some(0.0), "{last}");
-        Ok(())
+        bench_names_its_keys_and_deletes_no_others(cluster).await
     });
+}
+
+async fn bench_names_its_keys_and_deletes_no_others(cluster: &Cluster) -> Result<()> {
+    let done = async |line: &str| ctl(cluster, &line.split(' ').collect::<Vec<_>>()).await;
+    let note = done("--db 3 bench -n 1500 -P 50 --seed 7 --sizes zipf").await?.stderr;
+    ensure!(note.contains("bench:7:000000000000 to bench:7:000000001499 stay in database 3"), "{note}");
+    for line in ["set bench:7:000000000005 mine", "del bench:7:000000000006", "hset bench:7:000000000006 a 1"]
+    {
+        done(&format!("--db 3 {line}")).await?.success()?;
+    }
+    let mut clean = Command::new(binary("caskctl")?);
+    clean.args(note.split('`').nth(1).context("the note has no command")?.split(' ').skip(1));
+    let cleaned = run(clean).await?.success()?;
+    ensure!(cleaned.starts_with("deleted 1,498 keys") && cleaned.contains("; 2 stay"), "{cleaned}");
+    ensure!(done("--db 3 dbsize").await?.success()? == "2\n");
+    ensure!(done("dbsize").await?.success()? == "500\n", "keys of the other benchmarks are missing");
+    Ok(())
 }
 
 #[test]

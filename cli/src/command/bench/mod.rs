@@ -6,6 +6,7 @@
 //! this bound before it sends anything.
 
 mod dataset;
+mod leftovers;
 mod phase;
 mod report;
 
@@ -21,7 +22,7 @@ use self::phase::{Mix, Outcome, Phase};
 use crate::args::{BenchArgs, Load};
 use crate::client::{Addr, Client, ClientError};
 use crate::exit::Exit;
-use crate::output::{Output, bar};
+use crate::output::{Output, bar, note};
 
 /// Maximum number of value bytes in flight, in all connections together.
 const IN_FLIGHT_BYTES_MAX: u64 = 1 << 30;
@@ -44,6 +45,15 @@ pub(crate) async fn run(addr: &Addr, args: &BenchArgs, out: &mut Output) -> anyh
         Some(url) => Some(Addr::of(Target::of_url(url)?).await),
         None => None,
     };
+    let servers: Vec<&Addr> = std::iter::once(addr).chain(&peer).collect();
+    let written =
+        phases(args.load, args.requests, keyspace).first().map_or(0, |(_, writes)| keyspace.min(*writes));
+    if args.clean {
+        for server in servers {
+            leftovers::clean(server, &data, keyspace, args.size, out).await?;
+        }
+        return Ok(Exit::Done);
+    }
     let mut good = true;
     let mut phases = phases(args.load, args.requests, keyspace).into_iter();
     while let Some((mix, requests)) = phases.next() {
@@ -77,6 +87,7 @@ pub(crate) async fn run(addr: &Addr, args: &BenchArgs, out: &mut Output) -> anyh
             break;
         }
     }
+    note(&leftovers::note(args, &data, written, &servers));
     Ok(if good { Exit::Done } else { Exit::Failed })
 }
 
@@ -181,6 +192,7 @@ mod tests {
             cluster: false,
             rate: None,
             vs: None,
+            clean: false,
         };
         assert!(check_memory(&args(16)).is_ok());
         assert!(check_memory(&args(17)).unwrap_err().to_string().contains("lower -c, -P or -s"));
