@@ -2,6 +2,7 @@
 //!
 //! `CASKADE_SIM_SEEDS` sets the number of seeds of each kind of faults, `CASKADE_SIM_FROM` the first one.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::process::Command;
 
@@ -25,34 +26,10 @@ const VOTES: u64 = 48;
 const COUNTS: u64 = 4;
 /// Seeds within which every planted bug must be found.
 const BUG_SEEDS_MAX: u64 = 2_000;
-/// Bugs that few seeds show, each with the first such seed, which is tried before the search. A change of the
-/// node's timing moves these seeds: the search then takes minutes, and prints the new ones.
-const RARE_BUGS: [(&str, u64); 6] = [
-    ("OverwriteUnmerged", 207),
-    ("ForgetfulVoter", 140),
-    ("NoFencing", 73),
-    ("HideAbandoned", 11),
-    ("SplitBatch", 28),
-    ("AcknowledgePastFailure", 27),
-];
-/// The same for the bugs of collections, whose seeds take the kinds of faults in turn.
-const BUGS_OF_COLLECTIONS: [(&str, u64); 15] = [
-    ("HeadApart", 2),
-    ("TreeIdOfKey", 2),
-    ("OnlyDeleteFrees", 2),
-    ("SweepStage", 2),
-    ("ExpiringPages", 2),
-    ("MergePages", 21),
-    ("PublishedPages", 2),
-    ("LostPageIsEmpty", 2),
-    ("CallAtOwnTime", 2),
-    ("EntryIdOfClock", 2),
-    ("HideExpiredField", 2),
-    ("HeadUnderProtocol1", 15),
-    ("PointerToVersion", 10),
-    ("HeadBeforePages", 90),
-    ("IgnoreReceipt", 52),
-];
+/// Each planted bug with a seed that shows it, which is tried before a search. A change of the node's timing
+/// moves these seeds, and the searches then take minutes.
+const BUG_TABLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/planted_bugs.txt");
+const REWRITE_TABLE: &str = "CASKADE_BLESS=1 cargo test --workspace --test seeds planted_bugs";
 
 fn simulate(args: &[&str]) -> (bool, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_caskade-sim")).args(args).output();
@@ -205,14 +182,27 @@ fn find(bug: &str, from: u64, seeds: u64) -> Result<u64, String> {
 
 #[test]
 fn planted_bugs_are_found() {
+    let table = std::fs::read_to_string(BUG_TABLE).unwrap();
+    let rows = table.lines().filter_map(|line| line.split_once(' '));
+    let recorded: BTreeMap<&str, u64> = rows.map(|(bug, seed)| (bug, seed.parse().unwrap())).collect();
     let (_, names) = simulate(&["--list"]);
-    for bug in names.lines() {
-        let mut written_down = RARE_BUGS.iter().chain(&BUGS_OF_COLLECTIONS);
-        let known = written_down.find(|(name, seed)| *name == bug && *seed <= BUG_SEEDS_MAX);
-        let found = known.and_then(|(_, seed)| find(bug, *seed, 1).ok());
-        match found.map_or_else(|| find(bug, 1, BUG_SEEDS_MAX), Ok) {
-            Ok(seed) => print_figure(&format!("{bug}: found by seed {seed}")),
-            Err(output) => panic!("{bug} was not found within {BUG_SEEDS_MAX} seeds: {output}"),
-        }
+    let bugs: BTreeSet<&str> = names.lines().collect();
+    let rewrites = std::env::var_os("CASKADE_BLESS").is_some();
+    assert!(rewrites || recorded.keys().eq(&bugs), "{BUG_TABLE} has other bugs; run: {REWRITE_TABLE}");
+
+    let mut found = String::new();
+    for bug in &bugs {
+        let known = recorded.get(bug).filter(|seed| **seed <= BUG_SEEDS_MAX);
+        let seed = known.and_then(|seed| find(bug, *seed, 1).ok()).unwrap_or_else(|| {
+            print_figure(&format!("{bug}: searching for a seed; to record it, run: {REWRITE_TABLE}"));
+            let searched = find(bug, 1, BUG_SEEDS_MAX);
+            searched
+                .unwrap_or_else(|output| panic!("{bug} was not found within {BUG_SEEDS_MAX} seeds: {output}"))
+        });
+        found.push_str(&format!("{bug} {seed}\n"));
+    }
+    print_figure(&format!("{} planted bugs were found", bugs.len()));
+    if rewrites {
+        std::fs::write(BUG_TABLE, found).unwrap();
     }
 }
