@@ -139,9 +139,8 @@ impl Answers {
         if !status.lacks_lease() {
             return None;
         }
-        let is_lost =
-            |row: &&NodeRow| status.voters.contains(&row.id) && !NodeCondition::of(row, status).runs();
-        let is_gone = 2 * self.nodes.nodes.iter().filter(is_lost).count() >= status.voters.len().max(1);
+        let is_lost = |member: &&MemberStatus| status.voters.contains(&member.id) && self.has_crashed(member);
+        let is_gone = 2 * status.members.iter().filter(is_lost).count() >= status.voters.len().max(1);
         let has_waited = self.row(&status.node_id).is_some_and(|row| row.uptime_s >= ALL_STARTING_S);
         Some(Obstacle::of_process(REGAIN_MAJORITY, (is_gone || status.fork.is_some()) && has_waited))
     }
@@ -156,7 +155,7 @@ impl Answers {
             format!("node {}: {steps}", member.label())
         };
         let lost: Vec<&MemberStatus> = lost.collect();
-        let is_final = lost.iter().any(|member| !self.reports(member));
+        let is_final = lost.iter().any(|member| self.has_crashed(member) || self.is_given_up(member));
         let remedy = match lost.len() {
             0 => return None,
             _ if !is_served => REGAIN_PRIMARIES.to_owned(),
@@ -218,9 +217,8 @@ impl Answers {
             Ok(Some(member)) => member,
             Ok(None) => {
                 let remedy = "check the name with `caskctl nodes`, or start that node";
-                let may_appear = self.is_joining() || self.status.cluster_id.is_empty();
                 let text = format!("node {node} is not a member");
-                let obstacle = Obstacle::of_process(remedy, !may_appear);
+                let obstacle = Obstacle::new(remedy, false);
                 return present(matches!(awaited, Awaited::Gone), text, 0, Some(obstacle));
             }
             Err(text) => return Present { text, is_stuck: true, ..Present::default() },
@@ -230,26 +228,32 @@ impl Answers {
             silent @ NodeCondition::Silent => silent.word(),
             _ => member.state.as_str(),
         };
-        let obstacle = self.lost_majority().or_else(|| self.against_state(member, awaited));
+        let obstacle = self.against_state(member, awaited);
         present(state == awaited.word(), format!("node {node} is {state}"), 0, obstacle)
     }
 
+    /// Only the moves of a leaving node can be stuck. Any other wait for a node is a wait for the person or
+    /// the script that starts, stops or removes it.
     fn against_state(&self, member: &MemberStatus, awaited: Awaited) -> Option<Obstacle> {
         let is_down = member.state == "down";
-        let steps = || advice::for_down_node(member, &self.status, &self.nodes);
-        match awaited {
-            Awaited::Up => (is_down && !self.waits_for_disk(member))
-                .then(|| Obstacle::of_process(steps(), !self.reports(member))),
+        let remedy = match awaited {
+            Awaited::Gone if member.leaving => return self.against_moves(),
+            _ if self.status.lacks_lease() => REGAIN_MAJORITY.to_owned(),
+            Awaited::Up if is_down && !self.waits_for_disk(member) => {
+                advice::for_down_node(member, &self.status, &self.nodes)
+            }
             // A node that stops is drained first, and may wait minutes for its copies.
-            Awaited::Down => (self.reports(member) && !member.draining)
-                .then(|| Obstacle::of_process("it stays up until its process is stopped", true)),
-            Awaited::Gone if member.leaving => self.against_moves(),
+            Awaited::Down if self.reports(member) && !member.draining => {
+                "it stays up until its process is stopped".to_owned()
+            }
+            Awaited::Up | Awaited::Down => return None,
             Awaited::Gone => {
                 let verb = if is_down { "remove" } else { "leave" };
-                let command = format!("caskctl plan {verb} {} --commit", advice::argument(member));
-                Some(Obstacle::new(format!("it stays a member until you run `{command}`"), true))
+                let name = advice::argument(member);
+                format!("it stays a member until you run `caskctl plan {verb} {name} --commit`")
             }
-        }
+        };
+        Some(Obstacle::new(remedy, false))
     }
 
     /// Returns the number of partitions that lack a copy or move.
@@ -269,6 +273,18 @@ impl Answers {
     fn reports(&self, member: &MemberStatus) -> bool {
         let age_ms = self.row(&member.id).and_then(|row| row.report_age_ms);
         age_ms.is_some_and(|age_ms| age_ms < RUNNING_REPORT_AGE_MS)
+    }
+
+    /// Returns whether a member has fallen silent without a planned stop. After such a stop, or if the asked
+    /// node has not heard it since its own start, a script is probably restarting it, which can take minutes.
+    fn has_crashed(&self, member: &MemberStatus) -> bool {
+        let was_heard = self.row(&member.id).is_some_and(|row| row.report_age_ms.is_some());
+        was_heard && !self.reports(member) && !member.draining
+    }
+
+    /// Returns whether the cluster has stopped waiting for a silent member, and has rebuilt its copies.
+    fn is_given_up(&self, member: &MemberStatus) -> bool {
+        member.weight > 0 && self.status.partitions_under_replicated == 0 && !self.reports(member)
     }
 
     /// Returns whether a member is down because its disk hangs: it returns by itself.
@@ -415,6 +431,30 @@ mod tests {
     }
 
     #[test]
+    fn node_that_may_be_restarting_is_awaited_until_its_copies_are_rebuilt() {
+        let restarts: [Fault; 2] =
+            [|of| of.status.members[2].draining = true, |of| of.nodes.nodes[2].report_age_ms = None];
+        for restart in restarts {
+            let mut answers = whole(3);
+            kill_last(&mut answers);
+            restart(&mut answers);
+            answers.status.partitions_under_replicated = 9;
+            assert_eq!(stuck(&answers, &WaitCommand::Healthy), None);
+            assert!(answers.judge(&WaitCommand::Healthy).remedy.contains("start it again"));
+            answers.status.partitions_under_replicated = 0;
+            assert!(stuck(&answers, &WaitCommand::Healthy).is_some());
+        }
+    }
+
+    #[test]
+    fn majority_that_has_not_started_yet_is_awaited() {
+        let mut answers = whole(3);
+        lose_majority(&mut answers);
+        answers.nodes.nodes[1..].iter_mut().for_each(|row| row.report_age_ms = None);
+        assert_eq!(stuck(&answers, &WaitCommand::Healthy), None);
+    }
+
+    #[test]
     fn single_node_is_stuck_unless_it_has_just_started_or_another_one_joins() {
         let mut alone = whole(1);
         assert!(stuck(&alone, &WaitCommand::Healthy).unwrap().contains("plan replicas 1"));
@@ -457,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn wait_for_a_node_is_stuck_unless_the_node_is_on_its_way() {
+    fn wait_for_a_node_names_the_missing_step_and_continues() {
         let mut answers = whole(3);
         kill_last(&mut answers);
         for (name, state, advice) in [
@@ -467,12 +507,13 @@ mod tests {
             ("db1", Awaited::Gone, "`caskctl plan leave db1 --commit`"),
             ("db2", Awaited::Gone, "`caskctl plan remove db2 --commit`"),
         ] {
-            assert!(stuck(&answers, &node(name, state)).is_some_and(|it| it.contains(advice)), "{advice}");
+            let present = answers.judge(&node(name, state));
+            assert!(!present.holds && !present.is_stuck && present.remedy.contains(advice), "{present:?}");
         }
         answers.status.members[1].draining = true;
-        assert_eq!(stuck(&answers, &node("db1", Awaited::Down)), None);
+        assert_eq!(answers.judge(&node("db1", Awaited::Down)).remedy, "");
         answers.status.members[1].leaving = true;
-        assert_eq!(stuck(&answers, &node("db1", Awaited::Gone)), None);
+        assert_eq!(answers.judge(&node("db1", Awaited::Gone)).remedy, "");
     }
 
     #[test]
