@@ -35,6 +35,7 @@ pub mod tools;
 mod workload;
 
 use std::future::Future;
+use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -162,10 +163,24 @@ fn in_runtime(test: impl Future<Output = Result<()>>) {
 }
 
 async fn within(limit: Duration, test: impl Future<Output = Result<()>>) -> Result<()> {
-    match tokio::time::timeout(limit, test).await {
+    let began = Instant::now();
+    let outcome = tokio::time::timeout(limit, test).await;
+    record_duration(began.elapsed());
+    match outcome {
         Ok(outcome) => outcome,
         Err(_) => bail!("the test did not end within its limit of {limit:?}"),
     }
+}
+
+/// Appends the duration of the running test to the file that `CASKADE_DURATIONS` names, for the gate's report.
+/// The test framework could not leave out the wait for a permit.
+fn record_duration(duration: Duration) {
+    let Some(path) = std::env::var_os("CASKADE_DURATIONS") else { return };
+    let line =
+        format!("{:.1}\t{}\n", duration.as_secs_f64(), std::thread::current().name().unwrap_or("a test"));
+    let file = std::fs::OpenOptions::new().create(true).append(true).open(path);
+    // A report that fails changes no result.
+    drop(file.and_then(|mut file| file.write_all(line.as_bytes())));
 }
 
 /// Repeats `probe` until it succeeds. After `limit`, returns its last error.

@@ -27,9 +27,9 @@ impl Permit {
     /// The lock files cannot be opened, or no permit was free for 15 minutes.
     pub(crate) async fn acquire(is_single: bool) -> Result<Self> {
         let folder = profile_folder()?;
-        // A further cluster runs only if each has four processors.
+        // A cluster under test uses a third of a processor on average, and all of them at times.
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
-        let clusters = (processors / 4).clamp(2, CLUSTERS_MAX);
+        let clusters = (processors + 1).min(CLUSTERS_MAX);
         for _ in 0..(WAIT_MAX.as_millis() / RETRY.as_millis()) {
             for place in (0..clusters + usize::from(is_single)).rev() {
                 let path = folder.join(format!("caskade-tests-{place}.lock"));

@@ -22,6 +22,11 @@ fn array(name: &str) -> Result<BTreeSet<String>> {
     Ok(words.split_whitespace().map(str::to_owned).collect())
 }
 
+/// Returns the words of the timed and the untimed array of `targets` or `tests`.
+fn named(kind: &str) -> Result<BTreeSet<String>> {
+    Ok(&array(&format!("timed_{kind}"))? | &array(&format!("untimed_{kind}"))?)
+}
+
 #[test]
 fn the_gate_names_every_target_outside_the_quick_tier() -> Result<()> {
     let mut left_out = BTreeSet::new();
@@ -39,7 +44,7 @@ fn the_gate_names_every_target_outside_the_quick_tier() -> Result<()> {
             }
         }
     }
-    ensure!(array("gate_targets")? == left_out, "gate_targets of {GATE} must be {left_out:?}");
+    ensure!(named("targets")? == left_out, "the targets of {GATE} must be {left_out:?}");
     Ok(())
 }
 
@@ -54,6 +59,6 @@ fn the_gate_names_every_ignored_test() -> Result<()> {
             }
         }
     }
-    ensure!(array("gate_tests")? == ignored, "gate_tests of {GATE} must be {ignored:#?}");
+    ensure!(named("tests")? == ignored, "the tests of {GATE} must be {ignored:#?}");
     Ok(())
 }
