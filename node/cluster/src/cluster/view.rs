@@ -65,7 +65,7 @@ fn named(state: &ClusterState, nodes: &BTreeSet<NodeId>) -> String {
 /// Returns a command of `caskctl node` for the first of these nodes, as the pattern for the others.
 fn command_for_each(state: &ClusterState, verb: &str, nodes: &BTreeSet<NodeId>) -> String {
     let first = nodes.first().map(|node| api::advice::quoted(&state.name_of(*node))).unwrap_or_default();
-    let others = if nodes.len() > 1 { " and the same for the others" } else { "" };
+    let others = if nodes.len() > 1 { " etc." } else { "" };
     format!("`caskctl node {verb} {first}`{others}")
 }
 
@@ -236,8 +236,8 @@ fn stood_in_for(state: &ClusterState) -> Option<String> {
     }
     (count > 0).then(|| {
         format!(
-            "{} with one copy of the older records; new writes also have a copy on a stand-in. The older \
-             records are copied to it when their node has been down for {} s, or at once by \
+            "{} with one copy of the older records; new writes also have a copy on a stand-in. It gets the \
+             older ones after their node is down for {} s, or at once by \
              {}: each waits for {}",
             counted(count, "partition"),
             state.rebuild_delay_ms / 1000,
