@@ -172,8 +172,8 @@ async fn within(limit: Duration, test: impl Future<Output = Result<()>>) -> Resu
     }
 }
 
-/// Appends the duration of the running test to the file that `CASKADE_DURATIONS` names, for the gate's report.
-/// The test framework could not leave out the wait for a permit.
+/// Appends the duration of the running test to the file that `CASKADE_DURATIONS` names, for the gate's
+/// report. The test framework could not leave out the wait for a permit.
 fn record_duration(duration: Duration) {
     let Some(path) = std::env::var_os("CASKADE_DURATIONS") else { return };
     let line =
