@@ -80,12 +80,12 @@ pub(super) fn parse(program: &clap::Command, line: &[OsString]) -> Result<Args, 
     let lower = name.to_ascii_lowercase();
     let is_name = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
     let is_own = program.find_subcommand(&lower).is_some();
-    if !is_name || name.starts_with('-') || (is_own && !SHARED_NAMES.contains(&lower.as_str())) {
-        return Err(error);
-    }
     if let Some(tip) = other_way(program, &lower, words.get(1..).unwrap_or_default()) {
         error.remove(ContextKind::SuggestedSubcommand);
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+        return Err(error);
+    }
+    if !is_name || name.starts_with('-') || (is_own && !SHARED_NAMES.contains(&lower.as_str())) {
         return Err(error);
     }
     if name != lower || (!is_own && redis_names::is_command(&name)) {
@@ -128,7 +128,12 @@ fn other_way(program: &clap::Command, name: &str, arguments: &[OsString]) -> Opt
         ("restore", [place]) => {
             Some(format!("to restore a backup, run `caskctl backup restore {}`", shown(place)))
         }
-        _ if redis_names::is_command(name) => None,
+        ("node", [verb, rest @ ..])
+            if ["leave", "remove", "replace"].iter().any(|of_plan| verb == of_plan) =>
+        {
+            other_way(program, &verb.to_string_lossy(), rest)
+        }
+        _ if redis_names::is_command(name) || program.find_subcommand(name).is_some() => None,
         _ => {
             let has_it = |family: &&str| {
                 program.find_subcommand(family).is_some_and(|it| it.find_subcommand(name).is_some())
@@ -232,6 +237,7 @@ mod tests {
             ("JOIN db1:7901", "`caskd --bootstrap db1:7901`"),
             ("restore /backup/shop", "`caskctl backup restore /backup/shop`"),
             ("replace db3 db5", "`caskctl plan replace db3 db5`"),
+            ("node remove db3", "`caskctl plan remove db3`"),
             ("drain db2", "`caskctl node drain db2`"),
         ] {
             let error = parsed(line).unwrap_err();

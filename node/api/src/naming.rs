@@ -49,11 +49,14 @@ impl Status {
         // A default name is an address.
         let is_given = |member: &MemberStatus| !member.name.is_empty() && !member.name.contains(':');
         let may_end_id = text.len() >= ID_END_CHARS_MIN || !self.members.iter().any(is_given);
-        let rules: [&dyn Fn(&MemberStatus) -> bool; 4] = [
+        // A node that listens on `localhost` announces this address.
+        let loopback = text.strip_prefix("localhost:").map(|port| format!("127.0.0.1:{port}"));
+        let rules: [&dyn Fn(&MemberStatus) -> bool; 5] = [
             &|member| member.name == text,
             // Members that share a name have the end of their id after it.
             &|member| member.name.rsplit_once('@').is_some_and(|(shared, _)| shared == text),
             &|member| member.client_addr == text,
+            &|member| loopback.as_ref() == Some(&member.client_addr),
             &|member| may_end_id && member.id.ends_with(text),
         ];
         let found = rules.iter().find_map(|fits| {
@@ -100,6 +103,14 @@ mod tests {
             assert_eq!(meant(&status, text), Ok(None), "{text}");
         }
         assert_eq!((status.name_of("12D3walnut"), status.name_of("12D3removed")), ("oak", "emoved"));
+    }
+
+    #[test]
+    fn localhost_means_the_member_on_that_port_of_loopback() {
+        let mut status = cluster(&[("12D3walnut", "oak")]);
+        status.members[0].client_addr = "127.0.0.1:7910".into();
+        assert_eq!(meant(&status, "localhost:7910"), Ok(Some("12D3walnut".into())));
+        assert_eq!(meant(&status, "localhost:7920"), Ok(None));
     }
 
     #[test]
