@@ -298,8 +298,8 @@ fn remedy(addr: &Addr, cause: &str) -> String {
             .to_owned()
     } else {
         // A new node without --bootstrap would found a second cluster at the address of a lost member.
-        "if a node ran there, start it again as before, or name another node of its cluster with --addr; for \
-         a first cluster, run `caskctl playground`"
+        "if a node ran there, name another node of its cluster with --addr, or start it again if its data \
+         directory exists; for a first cluster, run `caskctl playground`"
             .to_owned()
     }
 }

@@ -54,7 +54,9 @@ pub(crate) async fn until(
             Ok(present) => present,
             // A node that restarts does not answer for a while.
             Err(ClientError::NoConnection { addr, cause } | ClientError::NoAnswer { addr, cause }) => {
-                let remedy = "if it is not starting, start it, or name another node with --addr".to_owned();
+                let remedy = "if it is not starting, name another node with --addr, or start it if its data \
+                              directory exists"
+                    .to_owned();
                 Present { text: format!("{addr} does not answer: {cause}"), remedy, ..Present::default() }
             }
             Err(error) => return Err(error.into()),

@@ -47,6 +47,7 @@ impl Admin {
                 ("caskade_auth_throttled", throttled),
                 ("caskade_log_lines_dropped", logging::dropped_lines()),
                 ("caskade_peer_refused_secret", self.peers.refusals().of(Refused::Secret)),
+                ("caskade_peer_refused_other_cluster", self.peers.refusals().of(Refused::OtherCluster)),
             ] {
                 self.counter_ages.lock().note(name, count, self.host.monotonic_ms());
             }

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use caskade_api::Status;
-use caskade_tests::{Finished, Program, binary, eventually, free_port, run, with_own_nodes};
+use caskade_tests::{
+    Builder, Finished, Program, binary, eventually, free_port, run, with_cluster, with_own_nodes,
+};
 use rustix::process::Signal;
 
 const LIMIT: Duration = Duration::from_secs(240);
@@ -104,6 +106,7 @@ fn printed_advice_leads_from_a_dead_node_to_a_whole_cluster_of_the_former_size()
         ensure!(at_once.contains(lost) && !at_once.contains("passwords"), "{at_once}");
         let unasked = reader.types(&format!("caskctl --addr {lost} doctor")).await?.refusal()?;
         ensure!(unasked.contains("another node of its cluster") && !unasked.contains("`caskd"), "{unasked}");
+        ensure!(unasked.contains("if its data directory exists"), "{unasked}");
         reader.asks(&format!("wait node {lost} down")).await?.success()?;
         reader.sees_event("without a planned stop, so it crashed").await?;
         let ring = reader.types(&format!("casktop --addr {} --once --screen ring", reader.addr)).await?;
@@ -142,5 +145,26 @@ fn printed_advice_leads_from_a_dead_node_to_a_whole_cluster_of_the_former_size()
         ensure!(doctor.contains("start it again as before") && !doctor.contains("undrain"), "{doctor}");
         nodes[3] = reader.starts(line, "log-again").await?;
         reader.has_four_whole_nodes().await
+    });
+}
+
+#[test]
+fn doctor_finds_a_founder_that_has_started_again_without_its_directory() {
+    with_cluster(Builder::new(3), LIMIT, async |cluster| {
+        let founder = cluster.node_mut(0)?;
+        founder.kill9()?;
+        std::fs::remove_dir_all(founder.data_dir())?;
+        founder.restart().await?;
+        let folder = tempfile::tempdir()?;
+        let reader = Reader { folder: folder.path(), addr: cluster.node(1)?.addr() };
+        eventually("the doctor names the second cluster", SOON, async || {
+            let found = reader.asks("doctor").await?.stdout;
+            ensure!(
+                found.contains("a node of another cluster") && found.contains("stop that node"),
+                "{found}"
+            );
+            Ok(())
+        })
+        .await
     });
 }

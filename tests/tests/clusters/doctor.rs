@@ -183,6 +183,7 @@ const PLANTED: &[(&str, Plant)] = &[
         Ok(())
     }),
     ("foreign-peers", |of| of.count("caskade_peer_refused_secret", 2)),
+    ("other-cluster", |of| of.count("caskade_peer_refused_other_cluster", 2)),
     ("guessed-passwords", |of| of.count("caskade_auth_throttled", 2)),
     ("debug-commands", |of| of.set("debug_commands", "true")),
 ];

@@ -107,6 +107,9 @@ pub(super) const CHECKS: &[Check<Examined>] = checks! {
         "give all nodes the same requirepass or aclfile: every node serves all keys";
     "foreign-peers" Warning foreign_peers:
         "look for nodes with another cluster secret; the log names their addresses";
+    "other-cluster" Warning other_cluster:
+        "stop that node, whose address the log names; a node with an empty directory and no --bootstrap \
+         founds a cluster of its own, and keys that clients have written there are not in this one";
     "guessed-passwords" Warning guessed_passwords:
         "find the clients with wrong passwords; the log names their addresses";
     "debug-commands" Warning debug_commands:
@@ -436,6 +439,10 @@ fn log_lines_dropped(of: &Examined) -> Vec<String> {
 
 fn foreign_peers(of: &Examined) -> Vec<String> {
     counted(of, "caskade_peer_refused_secret", "rejected peers with another secret")
+}
+
+fn other_cluster(of: &Examined) -> Vec<String> {
+    counted(of, "caskade_peer_refused_other_cluster", "rejected messages of a node of another cluster")
 }
 
 fn guessed_passwords(of: &Examined) -> Vec<String> {

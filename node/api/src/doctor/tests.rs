@@ -28,6 +28,7 @@ fn healthy() -> Examined {
         ("rejected_connections", "0"),
         ("caskade_log_lines_dropped", "0"),
         ("caskade_peer_refused_secret", "0"),
+        ("caskade_peer_refused_other_cluster", "0"),
         ("caskade_auth_throttled", "0"),
         ("caskade_certificate_end_s", "1802592000"),
         ("caskade_last_backup_s", "1799900000"),
@@ -159,6 +160,7 @@ const PLANTED: &[(&str, Plant)] = &[
     }),
     ("node-open", |of| member(of).needs_no_password = true),
     ("foreign-peers", |of| count(of, "caskade_peer_refused_secret", "2")),
+    ("other-cluster", |of| count(of, "caskade_peer_refused_other_cluster", "2")),
     ("guessed-passwords", |of| count(of, "caskade_auth_throttled", "2")),
     ("debug-commands", |of| set(of, "debug_commands", "true")),
 ];
@@ -247,6 +249,7 @@ fn node_that_was_stopped_is_down_and_not_drained() {
 fn counted_trouble_is_a_finding_for_a_minute() {
     for counter in [
         "caskade_peer_refused_secret",
+        "caskade_peer_refused_other_cluster",
         "caskade_auth_throttled",
         "rejected_connections",
         "caskade_log_lines_dropped",
