@@ -61,11 +61,13 @@ impl Cluster {
     async fn converged(&self) -> Result<()> {
         let mut statuses = Vec::new();
         for node in self.nodes() {
-            statuses.push(node.status().await?);
+            // A status costs its node milliseconds, so the first node that is not ready ends the probe.
+            let status = node.status().await?;
+            whole(&status, self.nodes().len())?;
+            statuses.push(status);
         }
         let first = statuses.first().context("the cluster has no nodes")?;
         for status in &statuses {
-            whole(status, self.nodes().len())?;
             ensure!(
                 agreed(status) == agreed(first),
                 "two nodes differ in epoch, ring or coordinator: {:?}, {:?}",
