@@ -18,19 +18,20 @@ SEEDS = itertools.count(1)
 
 
 @case(keys=40_000)
-def memory(run: Run, *, keys: int = 2_000_000) -> None:
+def memory(run: Run, *, keys: int = 8_000_000) -> None:
     """The growth of one node's memory for each key of 16 bytes, with both kinds of index."""
-    # The first keys also pay for buffers that grow only once.
-    first = keys // 4
-    run.table("`index`", f"memory with {first:,} keys", f"with {keys:,} keys", "for each further key")
-    for index in ("hash", "ordered"):
+    # The first keys also pay for buffers that grow only once. The writing of a hint file takes about 50 MiB
+    # for a while, so the index must grow by several times as much; the ordered one does with fewer keys.
+    first = keys // 16
+    run.table("`index`", f"memory with {first:,} keys", "keys at the end", "memory", "for each further key")
+    for index, last in (("hash", keys), ("ordered", keys * 3 // 8)):
         node = run.caskade(1, f"--sync never --index {index}").servers()
         sizes = []
-        for numbers in (range(first), range(first, keys)):
+        for numbers in (range(first), range(first, last)):
             fill(node, numbers, 16)
             sizes.append(memory_bytes(node.pids[0], "RssAnon"))
-        each = f"{(sizes[1] - sizes[0]) / (keys - first):.0f} bytes"
-        run.row(index, *(f"{size >> 20} MiB" for size in sizes), each)
+        each = f"{(sizes[1] - sizes[0]) / (last - first):.0f} bytes"
+        run.row(index, f"{sizes[0] >> 20} MiB", f"{last:,}", f"{sizes[1] >> 20} MiB", each)
         run.headlines += [("memory of a node", f"about {each} for each further key")] if index == "hash" else []
         run.stack.close()
 
