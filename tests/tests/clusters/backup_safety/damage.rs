@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use caskade_tests::{Builder, Client, with_cluster};
@@ -32,6 +32,15 @@ fn newest_file(desk: &Desk) -> Result<PathBuf> {
     data_files(&desk.path("c/2"))?.pop().context("a data file")
 }
 
+/// Flips a bit in the first new value of a file. Elsewhere in a compressed file, a flipped bit may leave all
+/// records as they are.
+fn flip_a_value(path: &Path) -> Result<()> {
+    let mut bytes = fs::read(path)?;
+    let value = bytes.windows(3).position(|window| window == b"new").context("a new value")?;
+    bytes[value] ^= 1;
+    Ok(fs::write(path, bytes)?)
+}
+
 /// A change of backup 2 in `c`.
 type Change = fn(&Desk) -> Result<()>;
 
@@ -50,7 +59,7 @@ const CHANGES: [(&str, Change, bool, usize); 12] = [
         false,
         KEYS / 2,
     ),
-    ("flipped bit", |desk| flip_a_bit(&newest_file(desk)?), false, KEYS - CHANGED - DELETED),
+    ("flipped bit", |desk| flip_a_value(&newest_file(desk)?), false, KEYS - CHANGED - DELETED),
     ("marker gone", |desk| Ok(fs::remove_file(desk.path("c/2/snapshot"))?), false, KEYS - DELETED),
     ("damaged eras", |desk| flip_a_bit(&desk.path("c/2/eras")), false, KEYS - DELETED),
     ("description gone", |desk| Ok(fs::remove_file(desk.path("c/2.json"))?), false, KEYS - DELETED),
