@@ -28,8 +28,8 @@ struct Inner {
 struct State {
     /// The rate; 0: no limit.
     bytes_per_s: u64,
-    /// Time until which the rate is fully booked.
-    booked_until: Instant,
+    /// Time until which the rate is fully booked; `None`: nothing was taken at this rate.
+    booked_until: Option<Instant>,
     /// Bytes taken since its creation, modulo 2^64.
     taken: u64,
     /// Number of calls of [`Budget::release_waiters`].
@@ -48,7 +48,7 @@ impl Budget {
     }
 
     fn within(bytes_per_s: u64, whole: Option<Self>) -> Self {
-        let state = Mutex::new(State { bytes_per_s, booked_until: Instant::now(), taken: 0, releases: 0 });
+        let state = Mutex::new(State { bytes_per_s, booked_until: None, taken: 0, releases: 0 });
         Self(Arc::new(Inner { state, whole }))
     }
 
@@ -71,7 +71,7 @@ impl Budget {
     pub fn set_bytes_per_s(&self, bytes_per_s: u64) {
         let mut state = self.0.state.lock();
         state.bytes_per_s = bytes_per_s;
-        state.booked_until = Instant::now();
+        state.booked_until = None;
     }
 
     /// Ends the present waits of merges for this budget and its parts. Call it after a change of the rate
@@ -87,21 +87,27 @@ impl Budget {
 
     /// Takes this many bytes, also from the whole; returns how long to wait before using them.
     pub fn take(&self, bytes: u64) -> Duration {
-        let of_whole = self.0.whole.as_ref().map_or(Duration::ZERO, |whole| whole.take(bytes));
-        self.book(bytes).max(of_whole)
+        self.take_at(bytes, Instant::now())
     }
 
-    fn book(&self, bytes: u64) -> Duration {
+    /// Does the same at a reading of the caller's clock, which may be a simulated one.
+    #[doc(hidden)]
+    pub fn take_at(&self, bytes: u64, now: Instant) -> Duration {
+        let of_whole = self.0.whole.as_ref().map_or(Duration::ZERO, |whole| whole.take_at(bytes, now));
+        self.book(bytes, now).max(of_whole)
+    }
+
+    fn book(&self, bytes: u64, now: Instant) -> Duration {
         let mut state = self.0.state.lock();
         state.taken = state.taken.wrapping_add(bytes);
         if state.bytes_per_s == 0 {
             return Duration::ZERO;
         }
-        let now = Instant::now();
         let earliest = now.checked_sub(BURST).unwrap_or(now);
-        let from = state.booked_until.max(earliest);
-        state.booked_until = from + Duration::from_secs_f64(bytes as f64 / state.bytes_per_s as f64);
-        state.booked_until.saturating_duration_since(now)
+        let from = state.booked_until.unwrap_or(earliest).max(earliest);
+        let until = from + Duration::from_secs_f64(bytes as f64 / state.bytes_per_s as f64);
+        state.booked_until = Some(until);
+        until.saturating_duration_since(now)
     }
 
     /// Takes this many bytes and sleeps until they may be used, waiters are released, or `stop` returns true.
@@ -153,6 +159,14 @@ mod tests {
         assert!(wait > Duration::from_millis(1500) && wait <= Duration::from_secs(2), "{wait:?}");
         other.set_bytes_per_s(0);
         assert_eq!(budget.take(u64::MAX), Duration::ZERO);
+    }
+
+    #[test]
+    fn waits_follow_only_from_the_clock_of_the_caller() {
+        let budget = Budget::new(1000);
+        let now = Instant::now() + Duration::from_secs(3600);
+        assert_eq!(budget.take_at(1000, now), Duration::from_secs(1) - BURST);
+        assert_eq!(budget.take_at(1000, now + Duration::from_secs(1)), Duration::from_secs(1) - BURST);
     }
 
     #[test]
