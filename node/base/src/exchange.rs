@@ -170,6 +170,12 @@ impl AnswerSender {
         SPARE.set(Some((self.channel, answer)));
     }
 
+    /// Returns whether nobody waits for the answer any more.
+    #[doc(hidden)]
+    pub fn is_closed(&self) -> bool {
+        self.channel.is_closed()
+    }
+
     /// Sends the answer. Does nothing if the client has disconnected.
     #[doc(hidden)]
     pub fn send(self, answer: Answer) {

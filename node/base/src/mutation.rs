@@ -221,11 +221,35 @@ pub enum Mutation {
     FollowBeforeLog,
     /// R23: a node delivers the messages of a transaction behind those of a later one.
     DeliverOvertaken,
+    /// R23: the reads of a pipeline start before the writes in front of them have ended.
+    ReadsStartEarly,
+    /// R23: a lock shows its keys, although its transaction has reads without locks.
+    ReadPastLock,
+    /// R23: the reads between the writes of a pipeline are not checked under the locks of those.
+    TrustEarlyReads,
+    /// R14: a group loses a member that has overwritten a key unread, and keeps its locks.
+    TrimUnderLocks,
+    /// R26: a request for locks is repeated after its transaction has given up.
+    RepeatAbandonedLock,
+    /// R26: a transaction keeps its locks while it waits for another partition.
+    PatientLocks,
+    /// R26: a transaction keeps its keys hidden for as long as it lacks a vote.
+    PatientVotes,
+    /// R26: a transaction keeps its permits while it waits for a vote.
+    PermitsWhileStalled,
+    /// R26: any number of transactions ask for locks at one time.
+    NoPermits,
+    /// R14: a partition votes for a share that its disk has no room to apply.
+    VoteWithoutRoom,
+    /// R14: a share that is stored apart from its journal does not last as long as its entry.
+    JournalWithoutShare,
+    /// R17: a copy that went back denies a vote that another node still has.
+    RestoredVoterDenies,
 }
 
 impl Mutation {
     /// Every planted bug.
-    pub const ALL: [Self; 106] = [
+    pub const ALL: [Self; 118] = [
         Self::OldTermAfterRestart,
         Self::Gaps,
         Self::AcknowledgePastFailure,
@@ -332,6 +356,18 @@ impl Mutation {
         Self::ContinueAfterUnknown,
         Self::FollowBeforeLog,
         Self::DeliverOvertaken,
+        Self::ReadsStartEarly,
+        Self::ReadPastLock,
+        Self::TrustEarlyReads,
+        Self::TrimUnderLocks,
+        Self::RepeatAbandonedLock,
+        Self::PatientLocks,
+        Self::PatientVotes,
+        Self::PermitsWhileStalled,
+        Self::NoPermits,
+        Self::VoteWithoutRoom,
+        Self::JournalWithoutShare,
+        Self::RestoredVoterDenies,
     ];
 }
 

@@ -146,6 +146,10 @@ pub enum TwoPhase {
     /// [`Outcome::Unmet`].
     #[doc(hidden)]
     Shadow { share: Share, shrinks: bool },
+    /// A [`TwoPhase::Acquire`] that also hides its keys from reads, and waits for their pending writes. So
+    /// its transaction can take effect at any moment from then on. Protocol 4.
+    #[doc(hidden)]
+    Hide { keys: Vec<Bytes>, blind: Vec<u32>, waits: bool, bytes_max: u64 },
 }
 
 impl TwoPhase {
@@ -181,15 +185,16 @@ impl TwoPhase {
     /// Returns whether it asks for locks.
     #[doc(hidden)]
     pub fn locks(&self) -> bool {
-        matches!(self, Self::Lock { .. } | Self::Acquire { .. })
+        matches!(self, Self::Lock { .. } | Self::Acquire { .. } | Self::Hide { .. })
     }
 
     /// Returns the bytes of its keys and values.
     pub fn bytes(&self) -> u64 {
         match self {
-            Self::Lock { keys, .. } | Self::Acquire { keys, .. } | Self::Resolve { keys } => {
-                keys.iter().map(|key| key.len() as u64).sum()
-            }
+            Self::Lock { keys, .. }
+            | Self::Acquire { keys, .. }
+            | Self::Hide { keys, .. }
+            | Self::Resolve { keys } => keys.iter().map(|key| key.len() as u64).sum(),
             Self::Prepare { share, .. }
             | Self::Vote { share, .. }
             | Self::Shadow { share, .. }

@@ -53,7 +53,7 @@ pub enum Profile {
     /// A database with a limit: eviction under mixed faults, a quota, and a node that stays away.
     Caches,
     /// Busy Redis clients that check the order of pipelines and messages, on a cluster or on one node that
-    /// another joins. Some seeds upgrade from peer protocol 2, node by node.
+    /// another joins. Some seeds upgrade from peer protocol 2 or 3, node by node.
     Order,
     /// One transaction, and faults at the steps of its parallel commit.
     Votes,

@@ -40,8 +40,8 @@ use crate::world::{Shape, SimNode, World};
 const FEW_PARTITIONS: u16 = 128;
 #[cfg(debug_assertions)]
 const EVERY_PARTITION: u64 = 16;
-/// One seed in so many has peer protocol 2, whose commit an upgrade still uses.
-const PROTOCOL_2_EVERY: u64 = 7;
+/// Of so many seeds, one has peer protocol 2 and one has 3, whose commits an upgrade still uses.
+const OLD_PROTOCOLS_EVERY: u64 = 7;
 /// Time limits for a cluster to form, and to heal.
 const FORM_MAX: Duration = Duration::from_secs(120);
 const HEAL_MAX: Duration = Duration::from_secs(180);
@@ -222,7 +222,11 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
     let is_old = asked == Profile::Collections && profile == Profile::Membership && rng.random();
     let shape = Shape { nodes, replicas, formed, rebuild_delay_ms, sync_pause, sync, takeovers, is_old };
     let mut settings = Settings::default();
-    settings.protocol_max = if seed.is_multiple_of(PROTOCOL_2_EVERY) { 2 } else { 0 };
+    settings.protocol_max = match seed % OLD_PROTOCOLS_EVERY {
+        0 => 2,
+        6 => 3,
+        _ => 0,
+    };
     if asked == Profile::Scripts {
         crate::resp::draw_settings(&mut rng, &mut settings);
     }

@@ -85,6 +85,12 @@ impl ClusterState {
         self.protocol_version >= 3
     }
 
+    /// Returns whether all members know locks that hide their keys.
+    #[doc(hidden)]
+    pub fn uses_protocol_4(&self) -> bool {
+        self.protocol_version >= 4
+    }
+
     /// Returns the names of the members that do not support version 2.
     pub fn names_without_protocol_2(&self) -> Vec<String> {
         let old = self.members.iter().filter(|(_, member)| member.announcement.protocol < 2);

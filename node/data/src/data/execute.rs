@@ -270,7 +270,7 @@ impl Cells {
             }
         };
         match &operation.action {
-            Action::TwoPhase(_, TwoPhase::Acquire { keys, .. }) => {
+            Action::TwoPhase(_, TwoPhase::Acquire { keys, .. } | TwoPhase::Hide { keys, .. }) => {
                 keys.iter().filter(|key| !is_internal(key)).for_each(note)
             }
             Action::TwoPhase(..) | Action::Pages(_) => {}

@@ -90,9 +90,9 @@ pub(super) enum Stage {
     },
     /// A participant has applied its share. The decider may still ask for its vote.
     Noted { decider: Partition },
-    /// Its keys are locked until this time; milliseconds of the monotonic clock.
+    /// Its keys are locked until this time; milliseconds of the monotonic clock. `hides`: also against reads.
     #[serde(skip)]
-    Locked { until_ms: u64 },
+    Locked { until_ms: u64, hides: bool },
 }
 
 impl Stage {
@@ -146,8 +146,8 @@ impl Held {
     }
 
     /// Returns whether operations must not even read its keys.
-    fn hides(&self) -> bool {
-        self.is_in_journal()
+    pub(super) fn hides(&self) -> bool {
+        !matches!(self.stage, Stage::Locked { hides: false, .. })
     }
 }
 
@@ -216,7 +216,7 @@ impl Locks {
 
     /// Drops expired locks and published shares.
     pub(super) fn expire(&mut self, now_ms: u64, published: u64) {
-        self.held.retain(|held| !matches!(held.stage, Stage::Locked { until_ms } if until_ms <= now_ms));
+        self.held.retain(|held| !matches!(held.stage, Stage::Locked { until_ms, .. } if until_ms <= now_ms));
         self.applied.retain(|applied| published < applied.last);
     }
 
@@ -261,14 +261,14 @@ impl Locks {
 
     /// Returns whether another transaction has one of these keys, and may still ask for further locks.
     pub(super) fn may_lock_more(&self, id: TransactionId, keys: &[Bytes]) -> bool {
-        let mut locking = self.held.iter().filter(|held| held.id != id && !held.hides());
+        let mut locking = self.held.iter().filter(|held| held.id != id && !held.is_in_journal());
         locking.any(|held| keys.iter().any(|key| held.keys.binary_search(key).is_ok()))
     }
 
     /// Extends the lock of a transaction to this time. Returns whether its keys are still locked.
     pub(super) fn renew(&mut self, id: TransactionId, renewed_ms: u64) -> bool {
         let held = self.held.iter_mut().find(|held| held.id == id);
-        let Some(Held { stage: Stage::Locked { until_ms }, .. }) = held else { return false };
+        let Some(Held { stage: Stage::Locked { until_ms, .. }, .. }) = held else { return false };
         *until_ms = renewed_ms.max(*until_ms);
         true
     }

@@ -17,7 +17,8 @@
 //! [`receipts`] lets a repeated request take effect once, and [`waiters`] gives blocked clients their turns.
 //! [`look`] answers a read of several keys, and [`empty`] stops a primary for a flush.
 //! For collections, [`pages`] reads and stages their pages, and [`sweep`] removes the pages that no key
-//! needs. [`votes`] is the parallel commit, and [`capacity`] applies the limits of databases.
+//! needs. [`grant`] gives locks, [`votes`] is the parallel commit, and [`capacity`] applies the limits of
+//! databases.
 
 mod action;
 mod assignment;
@@ -27,6 +28,7 @@ mod empty;
 mod event;
 mod execute;
 mod follower;
+mod grant;
 mod locks;
 mod look;
 mod merged_journal;

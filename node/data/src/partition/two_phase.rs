@@ -10,12 +10,10 @@
 //! locked there. From the preparation of a share until it is applied or dropped, no operation sees or changes
 //! its keys. The decider answers "not committed" only if the transaction can no longer be committed.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::replicated::Urgency;
-use caskade_engine::spaces::{Space, is_internal, space_of};
+use caskade_engine::spaces::is_internal;
 use smallvec::smallvec;
 
 use super::execute::{Conditions, Decided, Stopped, Surroundings, Unknown, Waiter, record};
@@ -23,8 +21,7 @@ use super::locks::{Held, Stage, UNFINISHED_MS, journal_bytes, journal_key};
 use super::pages::records_of;
 use super::primary::{Phase, Primary};
 use super::transaction::{
-    BATCH_BYTES_MAX, BATCH_RECORD_OVERHEAD, RECORDS_MAX, SENT_BYTES_MAX, TOO_LARGE, TOO_MUCH, check_value,
-    refused,
+    BATCH_BYTES_MAX, BATCH_RECORD_OVERHEAD, RECORDS_MAX, SENT_BYTES_MAX, TOO_LARGE, check_value, refused,
 };
 use super::version::{SEQUENCE_MAX, version};
 use crate::id::Partition;
@@ -35,19 +32,13 @@ use crate::kv::{
 use crate::mutation::{Mutation, planted};
 
 /// Time for which keys stay locked before their share is prepared.
-const LOCK_MS: u64 = 2_000;
+pub(super) const LOCK_MS: u64 = 2_000;
 /// Upper bound of the time by which one renewal extends a lock.
 const RENEWED_MS_MAX: u64 = 10_000;
 /// Time after which a journal is written only to drop forgotten notes. A busy partition writes it earlier.
 const OUTDATED_MS: u64 = 500;
-/// Upper bound of the bytes of pending pages in the answer to a lock.
-const LOCK_PAGES_BYTES_MAX: u64 = 64 << 10;
 /// Time for which the decider keeps a decision unless the entry node drops it: the entry node may still ask.
 const DECISION_KEPT_MS: u64 = 60_000;
-/// Upper bound of the transactions that lock keys of one partition at one time; others wait.
-const HELD_MAX: usize = 64;
-/// Upper bound of those and of the decisions that the partition keeps.
-const NOTES_MAX: usize = 1024;
 /// Upper bound of the bytes of all prepared shares of one partition, so that its journal fits into one write.
 const JOURNAL_BYTES_MAX: u64 = 16 << 20;
 /// Upper bound of the attempts to restore a damaged journal from other copies.
@@ -129,11 +120,8 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         (id, message): (TransactionId, &TwoPhase),
     ) -> Result<Decided, Stopped<N::Damage>> {
         match message {
-            TwoPhase::Lock { keys, waits, bytes_max } => {
-                self.lock(node, now, id, (keys, None), (*waits, *bytes_max))
-            }
-            TwoPhase::Acquire { keys, blind, waits, bytes_max } => {
-                self.lock(node, now, id, (keys, Some(blind)), (*waits, *bytes_max))
+            TwoPhase::Lock { .. } | TwoPhase::Acquire { .. } | TwoPhase::Hide { .. } => {
+                self.lock(node, now, id, message)
             }
             TwoPhase::Vote { decider, participants, share, time_ms } => {
                 self.vote((node, now), (partition, id), (*decider, participants), (share, *time_ms))
@@ -174,10 +162,12 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
                 if write_bytes(share) + self.locks.prepared_bytes() > SENT_BYTES_MAX {
                     return Err(refused(TOO_LARGE));
                 }
-                self.locks.remove(id);
                 let version = version(self.term(), self.last() + 1);
                 // The share's records, then the journal.
                 let last = self.last() + share.writes.len() as u64 + 1;
+                if let Some(held) = self.locks.remove(id).filter(Held::hides) {
+                    self.locks.note_applied(id, last, Some(held.keys));
+                }
                 let stage = Stage::Committed { participants: participants.clone(), version, last };
                 self.locks.hold(id, Vec::new(), stage, now.now_ms);
                 Ok(self.apply(now, partition, share.clone(), (message.time_ms(), Urgency::Now)))
@@ -242,7 +232,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         (time_ms, urgency): (Option<u64>, Urgency),
     ) -> Result<Option<Record>, Stopped<N::Damage>> {
         if planted(Mutation::CommitUnlocked) && self.locks.stage(id).is_none() {
-            self.locks.hold(id, Vec::new(), Stage::Locked { until_ms: u64::MAX }, now.now_ms);
+            self.locks.hold(id, Vec::new(), Stage::Locked { until_ms: u64::MAX, hides: false }, now.now_ms);
         }
         if !self.locks.is_locked(id) {
             return Ok(None);
@@ -264,69 +254,6 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             return Err(if others_bytes == 0 { failure.into() } else { full() });
         }
         Ok(Some(journal))
-    }
-
-    /// `blind` is that of a [`TwoPhase::Acquire`].
-    fn lock<N: Surroundings>(
-        &mut self,
-        node: &N,
-        now: &Conditions,
-        id: TransactionId,
-        (keys, blind): (&[Bytes], Option<&[u32]>),
-        (waits, bytes_max): (bool, u64),
-    ) -> Result<Decided, Stopped<N::Damage>> {
-        // Entry nodes of peer protocol 1 repeat a lock whose answer was lost, so the original may arrive at
-        // any later stage. Nobody waits for its answer.
-        if self.locks.stage(id).is_some() && !self.locks.is_locked(id) && !planted(Mutation::LateLock) {
-            return Ok(Decided::of(Outcome::Unmet, Vec::new()));
-        }
-        let locking = self.locks.held.iter().filter(|held| !held.keys.is_empty()).count();
-        let is_full = locking >= HELD_MAX || self.locks.held.len() >= NOTES_MAX;
-        // The entry node repeats the message if this node's lease ended during the first execution.
-        let is_full = is_full && self.locks.stage(id).is_none();
-        if is_full || self.locks.blocks(Some(id), keys.iter(), true) {
-            // A prepared transaction needs no further lock, so a wait for it closes no circle.
-            let waits = waits || !is_full && !self.locks.may_lock_more(id, keys);
-            return if waits { Err(Stopped::Locked) } else { Ok(Decided::of(Outcome::Unmet, Vec::new())) };
-        }
-        let (mut saw_pending, mut room, mut entries) = (false, bytes_max, Vec::with_capacity(keys.len()));
-        // Events depend on the former state.
-        let unread = blind.filter(|_| !now.notified.select_any()).unwrap_or_default();
-        for (key, place) in keys.iter().zip(0..) {
-            let is_read = unread.binary_search(&place).is_err();
-            let found = if is_read { self.newest_entry(node, key, &mut saw_pending)? } else { None };
-            let bytes = found.as_ref().map_or(0, |entry| entry.value.len() as u64);
-            room = room.checked_sub(bytes).ok_or_else(|| refused(TOO_MUCH))?;
-            entries.push(Ok(Outcome::Entry(found)));
-        }
-        entries.extend(self.next_time_ms(now).map(|time_ms| Ok(Outcome::Integer(time_ms.cast_signed()))));
-        if blind.is_some() {
-            saw_pending = false;
-            entries.push(Ok(Outcome::Set { version: Some(version(self.term(), self.last())), old: None }));
-            entries.extend(self.pending_pages(keys, room).map(Ok));
-        }
-        self.locks.remove(id);
-        let stage = Stage::Locked { until_ms: now.now_ms + LOCK_MS };
-        let is_locked = |key: &&Bytes| !planted(Mutation::AbsentUnlocked) || self.is_live(node, key);
-        self.locks.hold(id, keys.iter().filter(is_locked).cloned().collect(), stage, now.now_ms);
-        Ok(Decided { saw_pending, ..Decided::of(Outcome::Transaction(Some(entries)), Vec::new()) })
-    }
-
-    /// Returns the pages of the pending writes of these keys. The entry node probably needs them, and its own
-    /// copy may lack them.
-    fn pending_pages(&self, keys: &[Bytes], room: u64) -> Option<Outcome> {
-        let writes = BTreeMap::from_iter(keys.iter().filter_map(|key| self.written_with(key)));
-        let mut room = room.min(LOCK_PAGES_BYTES_MAX);
-        let pages = writes
-            .into_values()
-            .flatten()
-            .filter(|it| it.value.is_some() && space_of(&it.key) == Space::Pages);
-        let pages = Vec::from_iter(pages.map_while(|page| {
-            let page = self.newest_pending(&page.key)?;
-            room = room.checked_sub(page.stored_bytes())?;
-            Some((page.key.clone(), page.value.clone()))
-        }));
-        (!pages.is_empty()).then_some(Outcome::Pages(pages))
     }
 
     /// Ends a transaction without writes, or one that is not committed.

@@ -50,7 +50,7 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng, profile: Profile) -> Re
     };
     let (mut settings, upgrades) =
         (Settings::default(), profile == Profile::Order && seed.is_multiple_of(UPGRADE_EVERY));
-    settings.protocol_max = if upgrades { 2 } else { 0 };
+    settings.protocol_max = if upgrades { 2 + (seed / UPGRADE_EVERY % 2) as u16 } else { 0 };
     if profile == Profile::Steps {
         settings.page_bytes = 64;
     }

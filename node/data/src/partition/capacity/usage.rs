@@ -133,7 +133,9 @@ impl Usage {
             Action::Call(call) => call.keys().for_each(note),
             Action::Transaction(transaction) => note_steps(transaction),
             Action::Once(once) => once.transaction().into_iter().for_each(note_steps),
-            Action::TwoPhase(_, TwoPhase::Acquire { keys, .. }) => keys.iter().for_each(note),
+            Action::TwoPhase(_, TwoPhase::Acquire { keys, .. } | TwoPhase::Hide { keys, .. }) => {
+                keys.iter().for_each(note)
+            }
             _ => note(key),
         }
     }

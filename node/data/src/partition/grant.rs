@@ -1,0 +1,100 @@
+//! Grants the locks of a transaction at the primary of one partition, and reads its keys. Pure: no I/O, no
+//! clock.
+//!
+//! Invariants: a key has one lock at a time. No late request renews the lock of a transaction that has voted.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use caskade_engine::spaces::{Space, space_of};
+
+use super::execute::{Conditions, Decided, Stopped, Surroundings, Waiter};
+use super::locks::Stage;
+use super::primary::Primary;
+use super::transaction::{TOO_MUCH, refused};
+use super::two_phase::LOCK_MS;
+use super::version::version;
+use crate::kv::{Outcome, TransactionId, TwoPhase};
+use crate::mutation::{Mutation, planted};
+
+/// Upper bound of the bytes of pending pages in the answer to a lock.
+const LOCK_PAGES_BYTES_MAX: u64 = 64 << 10;
+/// Upper bound of the transactions that lock keys of one partition at one time; others wait.
+const HELD_MAX: usize = 64;
+/// Upper bound of those and of the decisions that the partition keeps.
+const NOTES_MAX: usize = 1024;
+
+impl<A, R, D> Primary<A, Waiter<R>, D> {
+    /// Decides a message that asks for locks.
+    pub(super) fn lock<N: Surroundings>(
+        &mut self,
+        node: &N,
+        now: &Conditions,
+        id: TransactionId,
+        message: &TwoPhase,
+    ) -> Result<Decided, Stopped<N::Damage>> {
+        let (keys, blind, waits, mut room) = match message {
+            TwoPhase::Lock { keys, waits, bytes_max } => (keys, None, *waits, *bytes_max),
+            TwoPhase::Acquire { keys, blind, waits, bytes_max }
+            | TwoPhase::Hide { keys, blind, waits, bytes_max } => {
+                (keys, Some(&blind[..]), *waits, *bytes_max)
+            }
+            _ => return Ok(Decided::unmet()),
+        };
+        // Entry nodes of peer protocol 1 repeat a lock whose answer was lost, so the original may arrive at
+        // any later stage. Nobody waits for its answer.
+        if self.locks.stage(id).is_some() && !self.locks.is_locked(id) && !planted(Mutation::LateLock) {
+            return Ok(Decided::unmet());
+        }
+        let locking = self.locks.held.iter().filter(|held| !held.keys.is_empty()).count();
+        let is_full = locking >= HELD_MAX || self.locks.held.len() >= NOTES_MAX;
+        // The entry node repeats the message if this node's lease ended during the first execution.
+        let is_full = is_full && self.locks.stage(id).is_none();
+        if is_full || self.locks.blocks(Some(id), keys.iter(), true) {
+            // A prepared transaction needs no further lock, so a wait for it closes no circle.
+            let waits = waits || !is_full && !self.locks.may_lock_more(id, keys);
+            return if waits { Err(Stopped::Locked) } else { Ok(Decided::unmet()) };
+        }
+        let mut saw_pending = false;
+        let mut entries = Vec::with_capacity(keys.len() + 1);
+        // Events depend on the former state.
+        let unread = blind.filter(|_| !now.notified.select_any()).unwrap_or_default();
+        for (key, place) in keys.iter().zip(0..) {
+            let is_read = unread.binary_search(&place).is_err();
+            let found = if is_read { self.newest_entry(node, key, &mut saw_pending)? } else { None };
+            let bytes = found.as_ref().map_or(0, |entry| entry.value.len() as u64);
+            room = room.checked_sub(bytes).ok_or_else(|| refused(TOO_MUCH))?;
+            entries.push(Ok(Outcome::Entry(found)));
+        }
+        entries.extend(self.next_time_ms(now).map(|time_ms| Ok(Outcome::Integer(time_ms.cast_signed()))));
+        let hides = matches!(message, TwoPhase::Hide { .. }) && !planted(Mutation::ReadPastLock);
+        if blind.is_some() {
+            // A pending write may have further keys, whose former values can still be read.
+            saw_pending = hides && keys.iter().any(|key| self.is_in_doubt(key));
+            entries.push(Ok(Outcome::Set { version: Some(version(self.term(), self.last())), old: None }));
+            entries.extend(self.pending_pages(keys, room).map(Ok));
+        }
+        self.locks.remove(id);
+        let stage = Stage::Locked { until_ms: now.now_ms + LOCK_MS, hides };
+        let is_locked = |key: &&Bytes| !planted(Mutation::AbsentUnlocked) || self.is_live(node, key);
+        self.locks.hold(id, keys.iter().filter(is_locked).cloned().collect(), stage, now.now_ms);
+        Ok(Decided { saw_pending, ..Decided::of(Outcome::Transaction(Some(entries)), Vec::new()) })
+    }
+
+    /// Returns the pages of the pending writes of these keys. The entry node probably needs them, and its own
+    /// copy may lack them.
+    fn pending_pages(&self, keys: &[Bytes], room: u64) -> Option<Outcome> {
+        let writes = BTreeMap::from_iter(keys.iter().filter_map(|key| self.written_with(key)));
+        let mut room = room.min(LOCK_PAGES_BYTES_MAX);
+        let pages = writes
+            .into_values()
+            .flatten()
+            .filter(|it| it.value.is_some() && space_of(&it.key) == Space::Pages);
+        let pages = Vec::from_iter(pages.map_while(|page| {
+            let page = self.newest_pending(&page.key)?;
+            room = room.checked_sub(page.stored_bytes())?;
+            Some((page.key.clone(), page.value.clone()))
+        }));
+        (!pages.is_empty()).then_some(Outcome::Pages(pages))
+    }
+}
