@@ -77,8 +77,9 @@ pub use plane::Plane;
 pub use plane::samples::serving_alone;
 #[doc(hidden)]
 pub use route::{
-    Abort, Blocking, Body, Delivery, Done, Driver, Output, Part, Reading, SharedWorkspace, Store, Together,
-    Turn, Waiter, Work, Workspace,
+    Abort, Alone, Blocking, Body, Delivery, Done, Driver, InFlight, Output, Part, Presence, Reading,
+    Sequencer, SharedWorkspace, Slice, Store, Together, Turn, Waiter, Work, Workspace, behind_failure,
+    stops_pipeline,
 };
 pub use shared::{DamageFound, DataLimits, DiskStats, Notice, Parts, Proposals};
 #[doc(hidden)]

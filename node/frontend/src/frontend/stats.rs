@@ -69,6 +69,8 @@ pub struct Tally {
     pub errors: u64,
     /// Errors of the commands of scripts that did not become the script's reply.
     pub(super) caught: u64,
+    /// Error replies by which the node itself reports a refusal or an unknown outcome.
+    pub(super) failures: u32,
     /// The errors of Redis clients and of their scripts. [`Stats`] keeps their sums apart.
     pub(super) codes: RecentCodes,
     /// Bytes read.
@@ -88,6 +90,7 @@ impl Tally {
         self.misses += other.misses;
         self.errors += other.errors;
         self.caught += other.caught;
+        self.failures = self.failures.saturating_add(other.failures);
         self.codes.merge(&other.codes);
         self.bytes_in += other.bytes_in;
         self.bytes_out += other.bytes_out;

@@ -1,28 +1,74 @@
 //! The locks of one attempt to execute a transaction, which may learn its keys one after the other: [`Hold`].
 //!
 //! Invariants: it waits for a lock only while it has none in that partition or a higher one, so no two wait
-//! for each other. It commits only if each key has been locked since it was read.
+//! for each other. It commits only if each key has been locked since it was read. Each of its waits can be
+//! cancelled; it must then be dropped, and leaves no lock behind (rule R26).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use caskade_engine::slots::partition_of;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::rounds::answers;
+use super::rounds::{WAVE_KEYS, is_settled, settle};
 use super::router::Router;
-
-use super::two_phase::{KeysByPartition, Locked, Terms, by_partition};
+use super::two_phase::{KeysByPartition, Terms, by_partition};
+use crate::exchange::Ticket;
 use crate::host::Heavy;
 use crate::id::Partition;
-use crate::kv::{Concluded, Failure, Outcome, TransactionId, TwoPhase};
+use crate::kv::{Answer, Concluded, Entry, Failure, Outcome, TransactionId, TwoPhase, beyond_limit};
 use crate::mutation::{Mutation, planted};
+use crate::partition::{BATCH_BYTES_MAX, OUTCOME_BYTES_MAX, READ_BYTES_MAX};
 
-/// Time after a conflict for which this node's transactions first queue at that partition.
-const CONTENDED_MS: u64 = 1_000;
+const UNLOCK: TwoPhase = TwoPhase::Finish { committed: false };
+
+/// The locked keys of a transaction.
+#[derive(Default)]
+pub(super) struct Locked {
+    /// The records of those that are present.
+    pub(super) entries: BTreeMap<Bytes, Entry>,
+    /// Time of the transaction in the history: not before that of any write that it has seen or replaces.
+    pub(super) time_ms: Option<u64>,
+    /// The newest version of each partition when it granted its locks.
+    versions: Vec<(Partition, u64)>,
+    /// Pages that the keys have written lately.
+    pub(super) pages: Vec<(Bytes, Option<Bytes>)>,
+    /// The lowest partition in which another transaction has a key. The records end before it.
+    busy: Option<Partition>,
+}
+
+impl Locked {
+    /// Adds the answer of a partition that has granted the locks of these keys.
+    fn add(&mut self, partition: Partition, keys: &[Bytes], outcomes: impl Iterator<Item = Outcome>) {
+        for (place, outcome) in outcomes.enumerate() {
+            match (keys.get(place), outcome) {
+                (Some(key), Outcome::Entry(Some(entry))) => drop(self.entries.insert(key.clone(), entry)),
+                (None, Outcome::Integer(time_ms)) => {
+                    self.time_ms = self.time_ms.max(Some(time_ms.cast_unsigned()))
+                }
+                (None, Outcome::Set { version: Some(version), .. }) => {
+                    self.versions.push((partition, version))
+                }
+                (None, Outcome::Pages(pages)) => self.pages.extend(pages),
+                _ => {}
+            }
+        }
+    }
+}
+
+/// The end of a request for locks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Asked {
+    Granted,
+    /// Another transaction has a key in this partition, and none has one in a lower partition.
+    Busy(Partition),
+    /// An answer or an earlier lock was lost.
+    Lost,
+}
 
 /// Locked keys and their records. The locks end with the commit, or when this is dropped.
 ///
@@ -35,6 +81,12 @@ pub(super) struct Hold {
     pub(super) locked: Locked,
     /// The keys that the transaction overwrites before it reads them.
     pub(super) blind: BTreeSet<Bytes>,
+    /// Whether its locks hide their keys from reads.
+    pub(super) hides: bool,
+    /// Whether each partition gets a call of its own, so that a late answer shows its cause.
+    pub(super) asks_apart: bool,
+    /// The messages whose answers it waits for.
+    awaited: Vec<(Partition, Ticket)>,
     /// The partitions whose locks are renewed.
     renewed: Option<watch::Sender<Vec<Partition>>>,
 }
@@ -42,16 +94,23 @@ pub(super) struct Hold {
 impl Hold {
     /// Returns a hold without keys; `None` while the node starts.
     pub(super) fn new(router: &Arc<Router>, heavy: &Heavy) -> Option<Self> {
-        let (id, (keys, locked, blind)) = (router.next_transaction()?, Default::default());
         Some(Self {
             router: Arc::clone(router),
-            id,
+            id: router.next_transaction()?,
             heavy: heavy.clone(),
-            keys,
-            locked,
-            blind,
+            keys: KeysByPartition::new(),
+            locked: Locked::default(),
+            blind: BTreeSet::new(),
+            hides: false,
+            asks_apart: false,
+            awaited: Vec::new(),
             renewed: None,
         })
+    }
+
+    /// Returns whether it has asked for no lock yet.
+    pub(super) fn is_empty(&self) -> bool {
+        self.keys.is_empty()
     }
 
     /// Returns the origin of the ids of its new trees. Those of primaries are versions, which have 64 bits.
@@ -68,66 +127,70 @@ impl Hold {
         }
     }
 
-    /// Takes its first locks: those of the lowest contended partition, where the nodes take turns, or all.
-    pub(super) async fn take_turn(&mut self, keys: &[Bytes]) -> Result<bool, Failure> {
-        let (mut wanted, now_ms) = (by_partition(keys.iter()), self.router.shared.host.monotonic_ms());
-        let is_contended =
-            |partition: &Partition| now_ms < self.contended(*partition).load(Ordering::Relaxed);
-        let Some(home) = wanted.keys().copied().find(|it| wanted.len() == 1 || is_contended(it)) else {
-            return self.acquire(keys).await;
-        };
-        wanted.retain(|partition, _| *partition == home);
-        Ok(self.ask(wanted, true).await? == Some(None))
+    /// Takes its first locks: those of these keys that are in one partition. It may wait there for long.
+    pub(super) async fn take_turn(&mut self, home: Partition, keys: &[Bytes]) -> Result<bool, Failure> {
+        let wanted = by_partition(keys.iter().filter(|key| partition_of(key) == home));
+        Ok(self.ask(wanted, true).await? == Asked::Granted)
     }
 
     /// Locks all these keys, which include those that it has. Nothing must have read their records yet: it
-    /// may unlock them in between.
-    pub(super) async fn acquire(&mut self, keys: &[Bytes]) -> Result<bool, Failure> {
+    /// may unlock them in between. Gives up at a busy partition once it has waited at `waits_max` others.
+    pub(super) async fn acquire(&mut self, keys: &[Bytes], waits_max: usize) -> Result<Asked, Failure> {
+        let mut waits = 0;
         loop {
-            let Some(busy) = self.ask(self.lacking(keys), false).await? else { return Ok(false) };
-            let Some(busy) = busy else { return Ok(true) };
+            let busy = match self.ask(self.lacking(keys), false).await? {
+                Asked::Busy(busy) if waits < waits_max => busy,
+                asked => return Ok(asked),
+            };
+            waits += 1;
             let mut given_up = self.keys.split_off(&busy);
             self.locked.entries.retain(|key, _| partition_of(key) < busy);
             self.locked.pages.retain(|(key, _)| partition_of(key) < busy);
-            let (partitions, unlock) =
-                (Vec::from_iter(given_up.keys().copied()), TwoPhase::Finish { committed: false });
             self.keep();
+            let partitions = Vec::from_iter(given_up.keys().copied());
+            let tickets = self.router.start_in_each(self.id, &partitions, &UNLOCK);
             // An unlock that is still on its way could end a later lock, or drop a vote.
-            if !answers(self.router.start_in_each(self.id, &partitions, &unlock))
-                .await
-                .iter()
-                .all(Result::is_ok)
-            {
-                return Ok(false);
+            if !self.answers(partitions.into_iter().zip(tickets)).await.iter().all(Result::is_ok) {
+                return Ok(Asked::Lost);
             }
             given_up.retain(|partition, _| *partition == busy);
-            if self.ask(given_up, true).await? != Some(None) {
-                return Ok(false);
+            if self.ask(given_up, true).await? != Asked::Granted {
+                return Ok(Asked::Lost);
             }
         }
     }
 
     /// Locks further keys, unless another transaction has one of them.
     pub(super) async fn add(&mut self, keys: &[Bytes]) -> Result<bool, Failure> {
-        Ok(self.ask(self.lacking(keys), planted(Mutation::LateLockWaits)).await? == Some(None))
+        Ok(self.ask(self.lacking(keys), planted(Mutation::LateLockWaits)).await? == Asked::Granted)
     }
 
     /// Asks for all its locks again, and reads these further records with them. A lock that has ended
     /// meanwhile does no harm if its keys are unchanged.
     pub(super) async fn lock_again(&mut self, further: &[Bytes]) -> Result<bool, Failure> {
         let keys = by_partition(self.keys.values().flatten().chain(further));
-        Ok(self.ask(keys, false).await? == Some(None))
+        Ok(self.ask(keys, false).await? == Asked::Granted)
     }
 
     /// Moves its time in the history to the present, for work that has begun after its locks.
     pub(super) async fn renew_time(&mut self) -> Result<bool, Failure> {
         let has_time = self.locked.time_ms.is_some() && !planted(Mutation::TimeOfFirstLock);
         let first = self.keys.iter().take(has_time.into()).map(|(it, keys)| (*it, keys.clone())).collect();
-        Ok(self.ask(first, false).await? == Some(None))
+        Ok(self.ask(first, false).await? == Asked::Granted)
     }
 
-    fn contended(&self, partition: Partition) -> &AtomicU64 {
-        &self.router.contended.0[usize::from(partition)]
+    /// Returns the partitions whose answers a cancelled wait has lacked.
+    pub(super) fn unanswered(&mut self) -> Vec<Partition> {
+        self.awaited.iter_mut().filter_map(|(it, ticket)| (!is_settled(ticket)).then_some(*it)).collect()
+    }
+
+    async fn answers(&mut self, tickets: impl IntoIterator<Item = (Partition, Ticket)>) -> Vec<Answer> {
+        self.awaited.extend(tickets);
+        for (_, ticket) in &mut self.awaited {
+            settle(ticket).await;
+        }
+        let answer = |(_, ticket)| if let Ticket::Ready(answer) = ticket { Some(answer) } else { None };
+        self.awaited.drain(..).filter_map(answer).collect()
     }
 
     /// Returns the keys that it has not locked. A lock replaces the one that the transaction has in a
@@ -144,15 +207,9 @@ impl Hold {
         wanted
     }
 
-    /// Asks for locks. Returns the lowest partition in which another transaction has a key; `None` if an
-    /// answer or an earlier lock was lost.
-    async fn ask(
-        &mut self,
-        asked: KeysByPartition,
-        waits: bool,
-    ) -> Result<Option<Option<Partition>>, Failure> {
+    async fn ask(&mut self, asked: KeysByPartition, waits: bool) -> Result<Asked, Failure> {
         if asked.is_empty() {
-            return Ok(Some(None));
+            return Ok(Asked::Granted);
         }
         let again = Vec::from_iter(
             asked.iter().filter_map(|(it, keys)| self.keys.insert(*it, keys.clone())).flatten(),
@@ -160,12 +217,9 @@ impl Hold {
         if let Some(renewed) = &self.renewed {
             renewed.send_replace(self.keys.keys().copied().collect());
         }
-        let Some(mut locked) = self.router.lock(self.id, (&asked, &self.blind), waits).await? else {
-            return Ok(None);
-        };
+        let Some(mut locked) = self.lock(&asked, waits).await? else { return Ok(Asked::Lost) };
         if let Some(busy) = locked.busy {
-            self.contended(busy)
-                .store(self.router.shared.host.monotonic_ms() + CONTENDED_MS, Ordering::Relaxed);
+            self.router.contention.contended.mark(busy);
         }
         // The former lock may have ended meanwhile.
         let version = |locked: &Locked, key| locked.entries.get(key).map(|entry| entry.version);
@@ -175,7 +229,61 @@ impl Hold {
         self.locked.pages.append(&mut locked.pages);
         self.locked.versions.append(&mut locked.versions);
         self.locked.time_ms = self.locked.time_ms.max(locked.time_ms);
-        Ok(is_kept.then_some(locked.busy))
+        Ok(if is_kept { locked.busy.map_or(Asked::Granted, Asked::Busy) } else { Asked::Lost })
+    }
+
+    /// Returns the request for the locks of keys of one partition.
+    fn message(&self, keys: &[Bytes], waits: bool, bytes_max: u64, can_acquire: bool) -> TwoPhase {
+        let blind = keys.iter().zip(0..).filter(|(key, _)| self.blind.contains(*key)).map(|(_, place)| place);
+        match (can_acquire, self.hides) {
+            (false, _) => TwoPhase::Lock { keys: keys.to_vec(), waits, bytes_max },
+            (true, false) => {
+                TwoPhase::Acquire { keys: keys.to_vec(), blind: blind.collect(), waits, bytes_max }
+            }
+            (true, true) => TwoPhase::Hide { keys: keys.to_vec(), blind: blind.collect(), waits, bytes_max },
+        }
+    }
+
+    /// Locks keys, and reads those that are not blind. Returns `None` if an answer is lost.
+    async fn lock(&mut self, keys: &KeysByPartition, waits: bool) -> Result<Option<Locked>, Failure> {
+        if keys.values().any(|keys| keys.iter().map(|key| key.len() as u64).sum::<u64>() > BATCH_BYTES_MAX) {
+            return Err(beyond_limit(
+                "the names of the transaction's keys in one partition are too long together",
+            ));
+        }
+        let can_acquire = self.router.shared.view.load().state.uses_protocol_3();
+        // All answers of a round fit into one message. A partition that needs more is asked again alone.
+        let part = BATCH_BYTES_MAX / keys.len().max(1) as u64;
+        let count = keys.values().map(Vec::len).sum();
+        let messages = keys.iter().map(|(it, keys)| (*it, self.message(keys, waits, part, can_acquire)));
+        let tickets = if self.asks_apart && count <= WAVE_KEYS {
+            messages
+                .map(|(partition, message)| self.router.start_apart(self.id, partition, message))
+                .collect()
+        } else {
+            self.router.start_waves((self.id, count), messages)
+        };
+        let answers = self.answers(keys.keys().copied().zip(tickets)).await;
+        let mut locked = Locked::default();
+        let mut room = READ_BYTES_MAX;
+        for ((&partition, keys), mut answer) in keys.iter().zip(answers) {
+            if locked.busy.is_none() && answer.as_ref().is_err_and(Failure::is_beyond_limit) {
+                let message = self.message(keys, waits, room.min(OUTCOME_BYTES_MAX) as u64, can_acquire);
+                let ticket = self.router.start_apart(self.id, partition, message);
+                answer = self.answers([(partition, ticket)]).await.pop().unwrap_or(answer);
+            }
+            room = room.saturating_sub(answer.as_ref().map_or(0, Outcome::bytes));
+            match answer {
+                // A lock with an unknown outcome ends by itself; the next attempt has another id.
+                Err(Failure::Unknown(_)) => return Ok(None),
+                Err(failure) if locked.busy.is_none() || !failure.is_beyond_limit() => return Err(failure),
+                Ok(Outcome::Transaction(Some(outcomes))) if locked.busy.is_none() => {
+                    locked.add(partition, keys, outcomes.into_iter().map(|it| it.unwrap_or(Outcome::Unmet)));
+                }
+                _ => locked.busy = locked.busy.or(Some(partition)),
+            }
+        }
+        Ok(Some(locked))
     }
 
     /// Writes effects on its keys, and returns their outcome. Returns `None` if a lock was lost: nothing was
@@ -190,7 +298,9 @@ impl Hold {
     ) -> Result<Option<Outcome>, Failure> {
         let keys = std::mem::take(&mut self.keys);
         let (mut places, count) = (Vec::new(), keys.values().map(Vec::len).sum());
-        for (partition, version) in self.locked.versions.iter().filter(|_| !terms.messages.is_empty()) {
+        // The last grant of a partition counts.
+        let versions = self.locked.versions.iter().filter(|_| !terms.messages.is_empty()).copied();
+        for (partition, version) in &BTreeMap::from_iter(versions) {
             places.extend(keys.get(partition).into_iter().flatten().map(|key| (xxh3_64(key), *version)));
         }
         self.router
@@ -208,5 +318,22 @@ impl Drop for Hold {
         if !self.keys.is_empty() {
             self.router.release(self.id, &self.keys);
         }
+        if self.awaited.is_empty() || planted(Mutation::RepeatAbandonedLock) {
+            return;
+        }
+        let router = Arc::clone(&self.router);
+        let id = self.id;
+        let answer = |(partition, ticket): (Partition, Ticket)| ticket.wait().map(move |it| (partition, it));
+        let mut open = FuturesUnordered::from_iter(self.awaited.drain(..).map(answer));
+        router.contention.abandoned.lock().insert(id);
+        // The unlock may overtake a request that waits for a disk or for its next attempt.
+        self.router.shared.host.spawn(async move {
+            while let Some((partition, answer)) = open.next().await {
+                if let Ok(Outcome::Transaction(_)) = answer {
+                    router.start_in_each(id, &[partition], &UNLOCK);
+                }
+            }
+            router.contention.abandoned.lock().remove(id);
+        });
     }
 }

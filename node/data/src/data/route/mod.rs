@@ -1,13 +1,16 @@
-//! Routes requests to the primaries of their partitions: [`router`]. [`forwards`] bounds the wait for their
-//! answers, [`reads`] sends reads together, [`runs`] keeps the order of writes of one key, [`stale`] reads
-//! without a lease. The [`driver`] executes transactions: it locks keys by a [`hold`], and commits by
-//! [`two_phase`], after [`staged`] pages. It also takes on [`long`] work from primaries.
-//! [`versions`] keeps from old nodes what they cannot decode. [`parked`]
-//! keeps the requests that wait for a lock, [`once`] repeats writes with receipts, [`blocking`] has the lines
-//! of blocked clients, and [`stamps`] reads several keys at one moment. [`guesses`] spare round trips.
-//! [`cold`] loads records from the disk. [`writes`] gathers writes for [`shared_calls`].
-//! A transaction sends its messages in [`rounds`], commits in [`parallel`] if it can, and may stay
-//! [`unfinished`].
+//! Routes requests to the primaries of their partitions: [`router`]. [`way`] chooses how, by the
+//! [`placement`], also for the commands of a [`pipeline`].
+//!
+//! - Forwarding: [`forwards`] bounds the wait for answers, [`reads`] and [`looks`] leave together, [`writes`]
+//!   gathers writes for [`shared_calls`], and [`runs`] keeps the order of writes of one key. [`once`] repeats
+//!   writes with receipts, and [`versions`] keeps from old nodes what they cannot decode.
+//! - Reads: [`stamps`] reads several keys at one moment, [`stale`] reads without a lease, and [`cold`] loads
+//!   records from the disk.
+//! - Transactions: the [`driver`] executes them, and the [`long`] work of primaries, within the limits of
+//!   [`contention`]. It locks keys by a [`hold`], spares round trips by [`guesses`], and commits by
+//!   [`two_phase`], after [`staged`] pages. A transaction sends its messages in [`rounds`], commits in
+//!   [`parallel`] if it can, and may stay [`unfinished`].
+//! - Waiting: [`parked`] keeps the requests that wait for a lock, and [`blocking`] the blocked clients.
 
 mod blocking;
 mod cold;
@@ -24,6 +27,8 @@ mod once;
 mod own_loads;
 mod parallel;
 mod parked;
+mod pipeline;
+mod placement;
 mod reads;
 mod recent;
 mod rounds;
@@ -36,10 +41,14 @@ mod stamps;
 mod two_phase;
 mod unfinished;
 mod versions;
+mod way;
 mod writes;
 
 pub use blocking::{Blocking, Delivery, Turn, Waiter};
-pub use driver::{Abort, Body, Done, Driver, Output, Part, SharedWorkspace, Store, Work, Workspace};
+pub use driver::{
+    Abort, Body, Done, Driver, Output, Part, Presence, SharedWorkspace, Store, Work, Workspace,
+};
+pub use pipeline::{Alone, InFlight, Sequencer, Slice, behind_failure, stops_pipeline};
 #[cfg(test)]
 pub(crate) use reads::{READS_MAX, VALUE_BYTES_MAX};
 pub(crate) use router::Router;

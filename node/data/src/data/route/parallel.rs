@@ -5,8 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use super::rounds::{WAVE_KEYS, answers};
+use tokio::time::{Instant, timeout_at};
+
+use super::rounds::{WAVE_KEYS, answers, is_settled, settle};
 use super::router::Router;
 use super::two_phase::{Firsts, Shares, Terms, in_doubt};
 use crate::exchange::Ticket;
@@ -17,6 +20,8 @@ use crate::partition::Awaits;
 
 /// Upper bound of the bytes of a share that votes. A larger one is not worth writing twice.
 const VOTE_BYTES_MAX: u64 = 1 << 20;
+/// Rate at which a vote may travel and reach its disks without being late.
+const SLOWEST_BYTES_PER_US: u64 = 4;
 /// Attempts to reach a decider whose answers are lost.
 const DECISION_TRIES: usize = 3;
 
@@ -37,7 +42,7 @@ impl Router {
         self: &Arc<Self>,
         id: TransactionId,
         shares: Shares,
-        terms: Terms<'_>,
+        mut terms: Terms<'_>,
     ) -> Result<Option<Firsts>, Failure> {
         let all = Vec::from_iter(shares.keys().copied());
         // A decider on this node can always be asked, and one with writes stores its decision with them.
@@ -45,8 +50,7 @@ impl Router {
             (!self.is_primary(**partition), share.writes.is_empty())
         };
         let Some((&decider, _)) = shares.iter().min_by_key(rank) else { return Ok(None) };
-        let Some(awaits) = self.collect_votes(id, decider, &shares, (terms.time_ms, terms.keys)).await?
-        else {
+        let Some(awaits) = self.collect_votes(id, decider, &shares, &mut terms).await? else {
             return Ok(None);
         };
         if let Some(receivers) = terms.receivers.filter(|_| !planted(Mutation::UnlockBeforeMessages)) {
@@ -74,15 +78,41 @@ impl Router {
         id: TransactionId,
         decider: Partition,
         shares: &Shares,
-        (time_ms, keys): (Option<u64>, usize),
+        terms: &mut Terms<'_>,
     ) -> Result<Option<Awaits>, Failure> {
+        let time_ms = terms.time_ms;
         let votes = shares.iter().map(|(&partition, share)| {
             let others = || shares.keys().copied().filter(|other| *other != decider).collect();
             let participants = if partition == decider { others() } else { Vec::new() };
             (partition, TwoPhase::Vote { decider, participants, share: share.clone(), time_ms })
         });
-        let (began_ms, tickets) = (self.shared.host.monotonic_ms(), self.start_waves((id, keys), votes));
-        let (mut awaits, mut is_unknown) = (Awaits::Votes, false);
+        let began = Instant::now();
+        let began_ms = self.shared.host.monotonic_ms();
+        let mut tickets = self.start_waves((id, terms.keys), votes);
+        if let Some((patience, late)) = terms.patience.take().filter(|_| !planted(Mutation::PatientVotes)) {
+            let bytes: u64 = shares.values().map(Share::bytes).sum();
+            let deadline = began + patience + Duration::from_micros(bytes / SLOWEST_BYTES_PER_US);
+            if timeout_at(deadline, settle_all(&mut tickets)).await.is_err() {
+                let open = shares
+                    .keys()
+                    .zip(&mut tickets)
+                    .filter_map(|(it, vote)| (!is_settled(vote)).then_some(*it));
+                late.extend(open);
+            }
+            // The keys of the other partitions are hidden meanwhile.
+            if !late.is_empty() {
+                let decided = self.ask_decider(id, decider, TwoPhase::Abort, began_ms).await;
+                // The abort may still arrive, so the votes no longer decide.
+                let decided = match decided {
+                    Err(_) => self.ask_decider(id, decider, TwoPhase::Abort, began_ms).await,
+                    decided => decided,
+                };
+                return Ok(decided?.map(|_| Awaits::Shares));
+            }
+            self.contention.note_round(began.elapsed());
+        }
+        let mut awaits = Awaits::Votes;
+        let mut is_unknown = false;
         for answer in answers(tickets).await {
             match answer.map(|outcome| Awaits::of(&outcome)) {
                 Ok(Some(more)) => awaits = awaits.max(more),
@@ -132,6 +162,12 @@ impl Router {
             self.remember(&shares, &firsts);
         }
         firsts
+    }
+}
+
+async fn settle_all(tickets: &mut [Ticket]) {
+    for ticket in tickets {
+        settle(ticket).await;
     }
 }
 

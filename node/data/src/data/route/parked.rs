@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::data::cells::{Cells, Reply};
 use crate::data::execute::Executed;
 use crate::id::Partition;
-use crate::kv::{Action, Operation, Outcome, TransactionId};
+use crate::kv::{Action, Operation, Outcome, TransactionId, TwoPhase};
 use crate::mutation::{Mutation, planted};
 
 /// Upper bound of the parked commands of one partition, and of its parked requests for locks.
@@ -30,6 +30,10 @@ const PAUSE_MS_MAX: u64 = 16;
 
 pub(super) fn asks_for_locks(operation: &Operation) -> bool {
     matches!(&operation.action, Action::TwoPhase(_, message) if message.locks())
+}
+
+pub(super) fn is_unlock(operation: &Operation) -> bool {
+    matches!(operation.action, Action::TwoPhase(_, TwoPhase::Finish { committed: false }))
 }
 
 struct Request {
@@ -58,6 +62,9 @@ impl Parked {
         operation: &Operation,
         reply: Reply,
     ) -> Executed {
+        if let Action::TwoPhase(id, TwoPhase::Finish { committed: false }) = operation.action {
+            self.withdraw(partition, id);
+        }
         if asks_for_locks(operation)
             && self.requests.lock().contains_key(&partition)
             && !planted(Mutation::LocksOvertake)
@@ -98,7 +105,7 @@ impl Parked {
 
     /// Drops the requests for locks of a transaction that its entry node has given up. Nobody would end such
     /// a lock. The next request would time out behind it and be granted in turn, while clients retry.
-    pub(super) fn withdraw(&self, partition: Partition, id: TransactionId) {
+    fn withdraw(&self, partition: Partition, id: TransactionId) {
         let is_its_lock = |request: &mut Request| match request.operation.action {
             Action::TwoPhase(of, ref message) => of == id && message.locks(),
             _ => false,

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use futures::FutureExt as _;
 use smallvec::smallvec;
 
 use super::router::Router;
 use super::runs::Receiver;
 use super::writes::Call;
-use crate::exchange::{self, AnswerSender, Ticket};
+use crate::exchange::{self, AnswerSender, Ticket, abandoned};
 use crate::host::blocking;
 use crate::id::Partition;
 use crate::kv::{Action, Answer, Operation, TransactionId, TwoPhase};
@@ -32,6 +33,18 @@ pub(super) async fn answers(tickets: Vec<Ticket>) -> Vec<Answer> {
     answers
 }
 
+/// Waits for the answer to one message of a round, and leaves it in its ticket. Cancel safe.
+pub(super) async fn settle(ticket: &mut Ticket) {
+    if let Ticket::Waiting { answer, .. } = ticket {
+        *ticket = Ticket::Ready(answer.await.unwrap_or_else(|_| Err(abandoned())));
+    }
+}
+
+/// Returns whether an answer has arrived, and leaves it in its ticket.
+pub(super) fn is_settled(ticket: &mut Ticket) -> bool {
+    tokio::task::coop::unconstrained(settle(ticket)).now_or_never().is_some()
+}
+
 impl Router {
     /// Returns whether the committed state names this node as the primary of a partition.
     pub(super) fn is_primary(&self, partition: Partition) -> bool {
@@ -45,7 +58,17 @@ impl Router {
         partition: Partition,
         message: TwoPhase,
     ) -> Answer {
-        self.submit_to_primary(operation(id, partition, message)).wait().await
+        self.start_apart(id, partition, message).wait().await
+    }
+
+    /// Starts a message in a call of its own, whose answer waits for no other partition.
+    pub(super) fn start_apart(
+        self: &Arc<Self>,
+        id: TransactionId,
+        partition: Partition,
+        message: TwoPhase,
+    ) -> Ticket {
+        self.submit_now(operation(id, partition, message))
     }
 
     /// Starts a round in which each partition gets the same message.
@@ -107,7 +130,7 @@ impl Router {
                 let operation = operation(id, partition, message);
                 let primary = view.primaries[usize::from(partition)];
                 let Some(node) = primary.filter(|node| *node != self.shared.node && can_share) else {
-                    return self.submit_to_primary(operation);
+                    return self.submit_now(operation);
                 };
                 let place = calls.iter().position(|call| call.copies[0] == node).unwrap_or_else(|| {
                     calls.push(Call {

@@ -10,21 +10,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_engine::slots::partition_of;
-use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::cold_queue::Cold;
-use super::contention::{Contended, Queues};
+use super::contention::Contention;
 use super::forwards::{Forwards, Receive, unanswered};
 use super::lanes::{Lane, Lanes};
+use super::long::as_transaction;
 use super::looks::LookCalls;
 use super::once;
-use super::parked::{Parked, asks_for_locks};
+use super::parked::{Parked, asks_for_locks, is_unlock};
+use super::placement::as_command;
 use super::reads::{self, Reads, Retry};
 use super::recent::RecentWrites;
 use super::runs::{Receiver, Runs};
 use super::versions::{fit_to_protocol, needs_protocol_2};
+use super::way::{Command, Placement, Way, way_of};
 use super::writes::{Copies, Writes, can_share_call};
 use crate::data::ask::damaged;
 use crate::data::cells::{Cells, Reply};
@@ -34,8 +35,8 @@ use crate::data::message::{Answer, MESSAGE_BYTES_MAX, Request};
 use crate::data::shared::{Shared, Waiting, full};
 use crate::exchange::{AnswerSender, Ticket};
 use crate::host::blocking;
-use crate::id::{Epoch, Partition};
-use crate::kv::{Action, Failure, Operation, Outcome, Transaction, TwoPhase, is_long};
+use crate::id::{Epoch, NodeId, Partition};
+use crate::kv::{Action, Failure, Operation, Outcome, is_long};
 use crate::mutation::{Mutation, planted};
 use crate::net::{CallError, Class, Responder, wire};
 
@@ -47,8 +48,6 @@ const TRY_PAUSE: Duration = Duration::from_millis(20);
 const PAUSE_MS_MAX: u64 = 20;
 /// Longest pause between progress and the next attempt.
 const REST_MS_MAX: u64 = 5;
-/// Upper bound of the transactions of this node that hold many pages in memory at one time.
-const LARGE_MAX: usize = 2;
 /// Minimum time that an attempt waits for an answer.
 const ANSWER_MIN: Duration = Duration::from_millis(100);
 
@@ -93,10 +92,7 @@ pub(crate) struct Router {
     pub(crate) repeats_writes: AtomicBool,
     /// Upper bound of the memory for the replies of one transaction.
     pub(crate) reply_bytes_max: AtomicU64,
-    /// The places of the transactions that hold many pages in memory.
-    pub(super) large: Arc<Semaphore>,
-    pub(super) queues: Mutex<Queues>,
-    pub(super) contended: Contended,
+    pub(super) contention: Contention,
     lanes: Lanes,
     pub(super) recent: RecentWrites,
     /// Requests that wait here for locked keys.
@@ -128,15 +124,13 @@ impl Router {
             }),
             shared_calls: Forwards::new(&shared.host, &shared.live),
             process: once::process_name(&shared),
+            contention: Contention::new(&shared.host),
             shared,
             cells: Arc::clone(cells),
             healer: Arc::clone(healer),
             runs: Runs::default(),
             repeats_writes: AtomicBool::new(false),
             reply_bytes_max: AtomicU64::new(u64::MAX),
-            large: Arc::new(Semaphore::new(LARGE_MAX)),
-            queues: Mutex::default(),
-            contended: Contended::default(),
             lanes: Lanes::default(),
             recent: RecentWrites::default(),
             parked: Parked::new(cells),
@@ -159,35 +153,36 @@ impl Router {
     }
 
     /// Starts an operation that waits for no run, unless it is a write of one key.
+    #[inline]
     pub(super) fn submit_now(self: &Arc<Self>, operation: Operation) -> Ticket {
-        match operation {
-            Operation { action: Action::Transaction(transaction), .. }
-                if spans_partitions(&transaction) || self.is_surely_long(&transaction) =>
-            {
-                self.begin_in_driver(transaction)
+        let is_long = matches!(&operation.action, Action::Transaction(it) if self.is_surely_long(it));
+        let (partition, way) = as_command(&operation, |command| {
+            (command.partitions[0], way_of(&Command { is_long, ..command }, &**self))
+        });
+        match way {
+            Way::Locked | Way::ValidatedRead => self.begin_in_driver(as_transaction(operation)),
+            Way::KeyQueue if !planted(Mutation::Overtake) => self.submit_in_run(operation.into()),
+            Way::Forward(primary) => self.forward(primary, operation),
+            Way::KeyQueue if let Some(primary) = self.other_primary(partition) => {
+                self.forward(primary, operation)
             }
-            operation => self.submit_to_primary(operation),
+            Way::Here | Way::KeyQueue => self.submit_here(partition, operation),
         }
     }
 
-    /// Starts an operation whose keys are of one partition.
-    #[inline]
-    pub(super) fn submit_to_primary(self: &Arc<Self>, operation: Operation) -> Ticket {
-        let partition = partition_of(&operation.key);
-        let primary = self.shared.view.load().primaries[usize::from(partition)];
-        let elsewhere = primary.filter(|node| *node != self.shared.node);
-        if self.needs_run(&operation, elsewhere.is_some()) && !planted(Mutation::Overtake) {
-            return self.submit_in_run(operation.into());
-        }
+    fn forward(self: &Arc<Self>, primary: NodeId, operation: Operation) -> Ticket {
         let (sender, answer) = AnswerSender::new();
-        if let Some(primary) = elsewhere {
-            if operation.action.reads_one_key() {
-                self.reads.add(primary, operation, sender);
-            } else {
-                self.send_on(operation, Receiver::Client(sender));
-            }
-            return Ticket::Waiting { answer, ordered: planted(Mutation::Overtake) };
+        if operation.action.reads_one_key() {
+            self.reads.add(primary, operation, sender);
+        } else {
+            self.send_on(operation, Receiver::Client(sender));
         }
+        Ticket::Waiting { answer, ordered: planted(Mutation::Overtake) }
+    }
+
+    #[inline]
+    fn submit_here(self: &Arc<Self>, partition: Partition, operation: Operation) -> Ticket {
+        let (sender, answer) = AnswerSender::new();
         match self.parked.execute_in_turn(partition, &operation, Reply::Local(sender)) {
             Executed::Done(result, reply) if !is_long(&result) => {
                 if let Reply::Local(sender) = reply {
@@ -333,9 +328,6 @@ impl Router {
 
     pub(super) fn execute_or_park(self: &Arc<Self>, operation: Operation, reply: Reply) {
         let partition = partition_of(&operation.key);
-        if let Action::TwoPhase(id, TwoPhase::Finish { committed: false }) = operation.action {
-            self.parked.withdraw(partition, id);
-        }
         match self.parked.execute_in_turn(partition, &operation, reply) {
             Executed::Locked(reply) => {
                 let (router, parked) =
@@ -399,11 +391,16 @@ impl Router {
             if let Some(failure) = self.shared.no_member() {
                 return Err(once::after_refusal(&operation, failure));
             }
+            if self.is_abandoned_lock(&operation) {
+                return Ok(Outcome::Unmet);
+            }
             // This node's own state advances with `progress`; another node's state advances without it.
             let attempt = self.attempt(&operation, receiver, deadline).await.of(&mut operation);
             let (rest_ms, patience_ms) = match attempt {
                 Attempt::Final(result) if is_long(&result) => return self.execute_long(operation).await,
                 Attempt::Final(result) => return result,
+                // The locks end with their primary, and its successor asks the decider.
+                Attempt::Again if is_unlock(&operation) && receiver.is_closed() => return Ok(Outcome::Unmet),
                 Attempt::Again => (pause_ms.min(REST_MS_MAX), 10 * pause_ms),
                 Attempt::AgainSoon | Attempt::Locked => (pause_ms, 0),
             };
@@ -420,6 +417,12 @@ impl Router {
             let _ = tokio::time::timeout(Duration::from_millis(patience_ms), progress.changed()).await;
             pause_ms = (pause_ms * 2).min(PAUSE_MS_MAX);
         }
+    }
+
+    /// Returns whether an operation asks for the locks of a transaction that has given up.
+    fn is_abandoned_lock(&self, operation: &Operation) -> bool {
+        matches!(&operation.action, Action::TwoPhase(id, message)
+            if message.locks() && self.contention.abandoned.lock().has(*id))
     }
 
     async fn attempt(
@@ -470,12 +473,6 @@ impl Retry for Router {
     fn retry(self: Arc<Self>, operation: Operation, sender: AnswerSender, deadline: Instant) {
         self.route_later(operation, Receiver::Client(sender), deadline);
     }
-}
-
-/// Returns whether the keys of a transaction lie in several partitions.
-pub(super) fn spans_partitions(transaction: &Transaction) -> bool {
-    let mut partitions = transaction.keys().map(|key| partition_of(key));
-    partitions.next().is_some_and(|first| partitions.any(|other| other != first))
 }
 
 /// Returns whether an operation must not be sent again after a lost answer, because the original may still

@@ -24,6 +24,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::forwards::Receive;
 use super::lanes::Lane;
+use super::placement::only_step;
 use super::router::Router;
 use crate::data::shared::{Waiting, full};
 use crate::exchange::{self, AnswerSender, Ticket};
@@ -33,8 +34,6 @@ use crate::kv::{Action, ActionError, Answer, Failure, Newest, Operation, Outcome
 const RUN_WRITES_MAX: usize = 1024;
 /// Maximum bytes of the keys and values of one run. A larger write is a run of its own.
 pub(crate) const RUN_BYTES_MAX: u64 = 1 << 20;
-/// Number of pending writes from which on a collection counts as busy.
-const BUSY_WRITES: usize = 4;
 /// Number of waiting writes from which on a run counts as long.
 const LONG_RUN_WRITES: u64 = 48;
 /// Parts of the table of runs, each under a lock of its own.
@@ -80,6 +79,11 @@ impl Receiver {
                 run.offer = Some(Arc::downgrade(queue.offer.insert(Arc::default())));
             }
         }
+    }
+
+    /// Returns whether nobody waits for its answer.
+    pub(super) fn is_closed(&self) -> bool {
+        matches!(self, Self::Client(sender) if sender.is_closed())
     }
 
     /// Returns whether it stands for the clients of a run, whose writes are counted as waiting.
@@ -190,7 +194,7 @@ impl Runs {
     }
 
     /// Returns whether writes of one of these keys are in flight.
-    fn has_any<'a>(&self, mut keys: impl Iterator<Item = &'a Bytes>) -> bool {
+    pub(super) fn has_any<'a>(&self, mut keys: impl Iterator<Item = &'a Bytes>) -> bool {
         let has_run = |key| {
             let (queues, key) = self.lock(key);
             queues.contains_key(&key)
@@ -338,24 +342,6 @@ impl Drop for Run {
 }
 
 impl Router {
-    /// Returns whether a write of one key has to go in a run: another node orders it (`elsewhere`), or it
-    /// follows such a write in flight. A call also goes in a run if it follows a pending write.
-    pub(super) fn needs_run(&self, operation: &Operation, elsewhere: bool) -> bool {
-        if let Some(Operation { key, action: Action::Call(call) }) = only_step(operation) {
-            return call.writes && (elsewhere || self.cells.newest_pending(key).is_some());
-        }
-        let writes_one_key = operation.action.writes() && operation.action.is_of_one_key();
-        writes_one_key && (elsewhere || self.runs.has_any([&operation.key].into_iter()))
-    }
-
-    /// Returns whether a call's collection is so busy on this node that its writes should share their pages.
-    #[inline]
-    pub(super) fn gains_by_sharing(&self, operation: &Operation) -> bool {
-        let Some(Operation { key, action: Action::Call(_) }) = only_step(operation) else { return false };
-        self.runs.has_any([key].into_iter())
-            || self.cells.read_primary(partition_of(key), |it| it.has_pending(key, BUSY_WRITES)) == Some(true)
-    }
-
     /// Starts a write of one key in its present or next run.
     pub(super) fn submit_in_run(self: &Arc<Self>, operation: Arc<Operation>) -> Ticket {
         let Some(waiting) = self.begin_waiting(&operation) else {
@@ -462,18 +448,6 @@ fn as_one(writes: &[Write]) -> Operation {
         }
     }
     Operation { key, action: Action::Transaction(Transaction { watched: Vec::new(), steps }) }
-}
-
-/// Returns the step of a transaction that is nothing but a read of the key of its operation, or a call on it.
-#[inline]
-fn only_step(operation: &Operation) -> Option<&Operation> {
-    let Action::Transaction(Transaction { watched, steps }) = &operation.action else { return None };
-    let [Step::One(step)] = &steps[..] else { return None };
-    let is_of_key = match &step.action {
-        Action::Call(call) => call.keys().all(|key| *key == operation.key),
-        action => action.reads_one_key(),
-    };
-    (watched.is_empty() && step.key == operation.key && is_of_key).then_some(step)
 }
 
 fn bytes_of(operation: &Operation) -> u64 {

@@ -8,10 +8,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caskade_engine::slots::partition_of;
+use tokio::time::Instant;
 
 use super::forwards::unanswered;
 use super::reads::{READS_MAX, VALUE_BYTES_MAX};
 use super::router::Router;
+use super::way::Placement as _;
 use crate::data::message::Answer;
 use crate::id::NodeId;
 use crate::kv::paged::is_paged;
@@ -55,7 +57,12 @@ struct States<'a> {
     changed: Vec<usize>,
 }
 
-impl States<'_> {
+impl<'a> States<'a> {
+    fn new(keys: &'a [Bytes], reading: Reading) -> Self {
+        let stamps = vec![Stamped { entry: None, changed: 0, now: 0 }; keys.len()];
+        Self { keys, reading, stamps, bytes: 0, changed: Vec::new() }
+    }
+
     fn look(&self, place: usize, checks: bool) -> Look {
         let Stamped { entry, now, .. } = &self.stamps[place];
         match entry {
@@ -109,8 +116,7 @@ impl Router {
             return Ok(Together::NeedsLocks);
         }
         let all = Vec::from_iter(0..keys.len());
-        let stamps = vec![Stamped { entry: None, changed: 0, now: 0 }; keys.len()];
-        let mut states = States { keys, reading, stamps, bytes: 0, changed: all.clone() };
+        let mut states = States { changed: all.clone(), ..States::new(keys, reading) };
         for _ in 0..READ_ROUNDS_MAX {
             for places in std::mem::take(&mut states.changed).chunks(READS_MAX) {
                 self.look_at(&mut states, places, false).await?;
@@ -134,6 +140,92 @@ impl Router {
         Ok(Together::NeedsLocks)
     }
 
+    /// Reads single keys in their order. Returns the states of the first ones: at least one, and up to one
+    /// that has changed meanwhile. Returns `None` if the values are too large.
+    ///
+    /// The keys of this node are read between the two rounds, and so need no check.
+    ///
+    /// # Errors
+    /// A key cannot be read.
+    pub(super) async fn read_in_order(
+        self: &Arc<Self>,
+        keys: &[Bytes],
+        reading: Reading,
+    ) -> Result<Option<Vec<Stamped>>, Failure> {
+        let mut states = States::new(keys, reading);
+        let (mut remote, own): (Vec<usize>, Vec<usize>) =
+            (0..keys.len()).partition(|place| self.other_primary(partition_of(&keys[*place])).is_some());
+        let is_sequential = self.read_all(&mut states, &remote).await? && own.is_empty();
+        if !self.read_all(&mut states, &own).await? {
+            remote = Vec::from_iter(0..keys.len());
+        }
+        if states.is_too_large() {
+            return Ok(None);
+        }
+        // The first key was read before all checks.
+        let first_is_remote = remote.first() == Some(&0) && remote.len() + own.len() == keys.len();
+        let checked = if is_sequential { &[] } else { &remote[usize::from(first_is_remote)..] };
+        self.check_all(&mut states, checked, self.forwards.deadline()).await;
+        let mut stamps = states.stamps;
+        stamps.truncate(states.changed.iter().min().map_or(keys.len(), |changed| (*changed).max(1)));
+        Ok(Some(stamps))
+    }
+
+    /// Reads the stamps of keys, each at a time of its own. Returns `None` if the values are too large.
+    ///
+    /// # Errors
+    /// A key cannot be read.
+    pub(super) async fn read_stamps(
+        self: &Arc<Self>,
+        keys: &[Bytes],
+        reading: Reading,
+    ) -> Result<Option<Vec<Stamped>>, Failure> {
+        let mut states = States::new(keys, reading);
+        self.read_all(&mut states, &Vec::from_iter(0..keys.len())).await?;
+        Ok((!states.is_too_large()).then_some(states.stamps))
+    }
+
+    /// Returns for each key whether it is known to have kept its stamp. Waits for no lock.
+    pub(super) async fn check_stamps(
+        &self,
+        keys: &[Bytes],
+        stamps: Vec<Stamped>,
+        deadline: Instant,
+    ) -> Vec<bool> {
+        let reading = Reading { with_value: false, bytes_max: 0, may_be_stale: false };
+        let mut states = States { keys, reading, stamps, bytes: 0, changed: Vec::new() };
+        self.check_all(&mut states, &Vec::from_iter(0..keys.len()), deadline).await;
+        let mut are_valid = vec![true; keys.len()];
+        states.changed.iter().for_each(|place| are_valid[*place] = false);
+        are_valid
+    }
+
+    /// Reads the keys at these places. Returns whether one primary has read them in their order.
+    async fn read_all(self: &Arc<Self>, states: &mut States<'_>, places: &[usize]) -> Result<bool, Failure> {
+        let mut first = None;
+        let mut is_sequential = true;
+        for places in places.chunks(READS_MAX) {
+            let (by_primary, mut open) = self.by_primary(states, places);
+            is_sequential &= by_primary.iter().all(|(node, _)| first.get_or_insert(*node) == node);
+            self.ask_primaries(states, (&by_primary, &mut open), false, self.forwards.deadline()).await?;
+            is_sequential &= open.is_empty();
+            self.look_at_each(states, open, false).await?;
+            if states.is_too_large() {
+                break;
+            }
+        }
+        Ok(is_sequential)
+    }
+
+    /// Checks the keys at these places. One without an answer at once counts as changed.
+    async fn check_all(&self, states: &mut States<'_>, places: &[usize], deadline: Instant) {
+        for places in places.chunks(READS_MAX).filter(|_| !planted(Mutation::ReadOnce)) {
+            let (by_primary, mut open) = self.by_primary(states, places);
+            let asked = self.ask_primaries(states, (&by_primary, &mut open), true, deadline).await;
+            states.changed.extend_from_slice(if asked.is_ok() { &open } else { places });
+        }
+    }
+
     /// Reads the keys at these places, or `checks` whether they have changed.
     async fn look_at(
         self: &Arc<Self>,
@@ -142,23 +234,34 @@ impl Router {
         checks: bool,
     ) -> Result<(), Failure> {
         let (by_primary, mut open) = self.by_primary(states, places);
+        self.ask_primaries(states, (&by_primary, &mut open), checks, self.forwards.deadline()).await?;
+        self.look_at_each(states, open, checks).await
+    }
+
+    /// Runs one round. Adds the places that get no answer at once to `open`.
+    async fn ask_primaries(
+        &self,
+        states: &mut States<'_>,
+        (by_primary, open): (&[(NodeId, Vec<usize>)], &mut Vec<usize>),
+        checks: bool,
+        deadline: Instant,
+    ) -> Result<(), Failure> {
         let mut calls = Vec::with_capacity(by_primary.len());
-        for (node, places) in &by_primary {
+        for (node, places) in by_primary {
             let asked = places.iter().map(|place| (&states.keys[*place][..], states.look(*place, checks)));
             if *node == self.shared.node {
                 let answers = self.cells.look_at(asked, VALUE_BYTES_MAX);
-                states.note_all(places, checks, answers, &mut open);
+                states.note_all(places, checks, answers, open);
             } else {
                 calls.push((places, self.looks.add((*node, checks), Looks::of(asked))));
             }
         }
-        let deadline = self.forwards.deadline();
         for (places, call) in calls {
             let answer = tokio::time::timeout_at(deadline, call).await;
             let answer = answer.map_err(|_| unanswered(false, self.shared.live.request_timeout_ms()))?;
-            states.note_all(places, checks, answer.unwrap_or_default(), &mut open);
+            states.note_all(places, checks, answer.unwrap_or_default(), open);
         }
-        self.look_at_each(states, open, checks).await
+        Ok(())
     }
 
     /// Returns places by the primaries of their keys, and those for which no primary can be asked.

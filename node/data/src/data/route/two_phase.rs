@@ -1,11 +1,11 @@
-//! Locks the keys of a transaction and commits its effects, as its entry node: the two-phase commit of
+//! Commits the effects of a transaction whose keys are locked, as its entry node: the two-phase commit of
 //! [`TwoPhase`].
 //!
 //! Invariant: an attempt that is not committed has no effect, and is repeated under a new id. The serial
 //! commit here serves a single partition, large shares and older peer protocols. All other transactions
 //! commit in [parallel](super::parallel).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -21,9 +21,9 @@ use super::router::Router;
 use crate::channels::Message;
 use crate::host::Heavy;
 use crate::id::{Incarnation, Partition};
-use crate::kv::{Concluded, Effect, Entry, Failure, Outcome, Share, TransactionId, TwoPhase};
+use crate::kv::{Concluded, Effect, Failure, Outcome, Share, TransactionId, TwoPhase};
 use crate::mutation::{Mutation, planted};
-use crate::partition::{BATCH_BYTES_MAX, OUTCOME_BYTES_MAX, READ_BYTES_MAX, check_share};
+use crate::partition::check_share;
 
 /// Stands for the version of the first written record while a transaction is evaluated; the others follow. No
 /// record has such a version.
@@ -64,6 +64,8 @@ pub(super) struct Terms<'a> {
     pub(super) places: Vec<(u64, u64)>,
     /// Gets the numbers of their subscribers, if the commit sends them. Otherwise the caller does.
     pub(super) receivers: Option<&'a mut Vec<u64>>,
+    /// Time for which the votes may take, and a list that gets the partitions whose votes took longer.
+    pub(super) patience: Option<(Duration, &'a mut Vec<Partition>)>,
 }
 
 /// Returns the failure of a transaction whose decider has not answered.
@@ -84,21 +86,6 @@ pub(super) fn by_partition<'a>(keys: impl Iterator<Item = &'a Bytes>) -> KeysByP
         keys.dedup();
     }
     all
-}
-
-/// The locked keys of a transaction.
-#[derive(Default)]
-pub(super) struct Locked {
-    /// The records of those that are present.
-    pub(super) entries: BTreeMap<Bytes, Entry>,
-    /// Time of the transaction in the history: not before that of any write that it has seen or replaces.
-    pub(super) time_ms: Option<u64>,
-    /// The newest version of each partition when it granted its locks.
-    pub(super) versions: BTreeMap<Partition, u64>,
-    /// Pages that the keys have written lately.
-    pub(super) pages: Vec<(Bytes, Option<Bytes>)>,
-    /// The lowest partition in which another transaction has a key. The records end before it.
-    pub(super) busy: Option<Partition>,
 }
 
 /// An evaluated transaction.
@@ -220,64 +207,6 @@ impl Router {
         let number = self.transactions.fetch_add(1, Ordering::Relaxed);
         let of_process = u128::from(self.process) << 64 | u128::from(incarnation) << 40;
         Some(TransactionId(of_process | u128::from(number) & ((1 << 40) - 1)))
-    }
-
-    /// Locks keys, and reads those that are not `blind`. Returns `None` if an answer is lost.
-    pub(super) async fn lock(
-        self: &Arc<Self>,
-        id: TransactionId,
-        (keys, blind): (&KeysByPartition, &BTreeSet<Bytes>),
-        waits: bool,
-    ) -> Result<Option<Locked>, Failure> {
-        if keys.values().any(|keys| keys.iter().map(|key| key.len() as u64).sum::<u64>() > BATCH_BYTES_MAX) {
-            return Err(crate::kv::beyond_limit(
-                "the names of the transaction's keys in one partition are too long together",
-            ));
-        }
-        let can_acquire = self.shared.view.load().state.uses_protocol_3();
-        let lock = |keys: &[Bytes], bytes_max: u64| {
-            let blind = keys.iter().zip(0..).filter(|(key, _)| blind.contains(*key)).map(|(_, place)| place);
-            match can_acquire {
-                true => TwoPhase::Acquire { keys: keys.to_vec(), blind: blind.collect(), waits, bytes_max },
-                false => TwoPhase::Lock { keys: keys.to_vec(), waits, bytes_max },
-            }
-        };
-        // All answers of a round fit into one message. A partition that needs more is asked again alone.
-        let part = BATCH_BYTES_MAX / keys.len().max(1) as u64;
-        let count = keys.values().map(Vec::len).sum();
-        let tickets = self
-            .start_waves((id, count), keys.iter().map(|(partition, keys)| (*partition, lock(keys, part))));
-        let (mut locked, mut room) = (Locked::default(), READ_BYTES_MAX);
-        for ((partition, keys), mut answer) in keys.iter().zip(answers(tickets).await) {
-            if locked.busy.is_none() && answer.as_ref().is_err_and(Failure::is_beyond_limit) {
-                answer = self.send_to(id, *partition, lock(keys, room.min(OUTCOME_BYTES_MAX) as u64)).await;
-            }
-            room = room.saturating_sub(answer.as_ref().map_or(0, Outcome::bytes));
-            match answer {
-                // A lock with an unknown outcome ends by itself; the next attempt has another id.
-                Err(Failure::Unknown(_)) => return Ok(None),
-                Err(failure) if locked.busy.is_none() || !failure.is_beyond_limit() => return Err(failure),
-                Ok(Outcome::Transaction(Some(outcomes))) if locked.busy.is_none() => {
-                    for (place, outcome) in outcomes.into_iter().enumerate() {
-                        match (keys.get(place), outcome) {
-                            (Some(key), Ok(Outcome::Entry(Some(entry)))) => {
-                                drop(locked.entries.insert(key.clone(), entry))
-                            }
-                            (None, Ok(Outcome::Integer(time_ms))) => {
-                                locked.time_ms = locked.time_ms.max(Some(time_ms.cast_unsigned()));
-                            }
-                            (None, Ok(Outcome::Set { version, .. })) => {
-                                locked.versions.extend(version.map(|it| (*partition, it)))
-                            }
-                            (None, Ok(Outcome::Pages(pages))) => locked.pages.extend(pages),
-                            _ => {}
-                        }
-                    }
-                }
-                _ => locked.busy = locked.busy.or(Some(*partition)),
-            }
-        }
-        Ok(Some(locked))
     }
 
     /// Prepares all shares but the decider's, and commits. Returns the version of the decider's first record.

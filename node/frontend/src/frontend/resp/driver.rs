@@ -6,9 +6,10 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 
 use crate::channels::Message;
-use crate::data::{Driver, Store};
+use crate::data::{Driver, Sequencer, Store};
 use crate::exchange::Ticket;
 use crate::frontend::keyspace::{Keyspace, Pages};
+use crate::host::Host;
 use crate::kv::{Failure, Operation};
 
 /// Returns the driver of a node, or one without locks for any other implementation of [`Keyspace`].
@@ -17,6 +18,11 @@ pub(super) fn driver_of(keyspace: &Arc<dyn Keyspace>, value_bytes_max: usize) ->
         let store = Arc::new(AsStore(Arc::clone(keyspace)));
         Driver::without_locks(store, caskade_commands::function, value_bytes_max as u64)
     })
+}
+
+/// Returns the part that executes the pipelines of a keyspace's clients.
+pub(super) fn sequencer_of(keyspace: &Arc<dyn Keyspace>, driver: &Driver, host: &Host) -> Arc<Sequencer> {
+    Sequencer::new(driver.clone(), Arc::new(AsStore(Arc::clone(keyspace))), host.clone())
 }
 
 struct AsStore(Arc<dyn Keyspace>);

@@ -24,7 +24,6 @@ mod reply_tree;
 mod scripts;
 mod sequence;
 mod serve;
-mod slice;
 mod state;
 #[cfg(test)]
 mod tests;

@@ -22,13 +22,12 @@ use super::operator::{Operator, unproven};
 use super::parser::{Args, Batch, Bounds, Parser};
 use super::reply::{count_read, encode_many, encode_one, large_value, write_error};
 use super::sequence::{self, is_ready};
-use super::slice::InFlight;
 use super::state::ServerState;
 use super::waiting::{Waiting, What};
 use super::watched::Watched;
 use super::written::Written;
 use crate::channels::Subscriber;
-use crate::data::Delivery;
+use crate::data::{Delivery, InFlight};
 use crate::databases::DirectoryUser;
 use crate::exchange::Ticket;
 use crate::frontend::clients::Pause;
@@ -330,12 +329,12 @@ impl ClientProtocol for Resp {
         self.end(Halt::GoOn);
         let name = command.map_or("", |command| command.name);
         if let Err(refusal) = &handled {
-            self.client.order.note_error(name, &refusal.0);
+            self.client.order.note_refusal(name, refusal);
         }
         match handled {
             Ok(Reply::Later(future) | Reply::Soon(future)) => {
                 let (bytes, tally) = future.await;
-                self.client.order.note_error(name, &bytes);
+                self.client.order.note_reply(name, &bytes, tally.failures);
                 // As in Redis, a client that publishes to itself gets the message before the reply.
                 self.push_published(pipeline);
                 if !muted {
@@ -372,6 +371,7 @@ impl ClientProtocol for Resp {
         let (begin, errors) = (pipeline.output.len(), pipeline.tally.errors);
         let (mut since, Waiting { mut muted, asked, seen, what, .. }) = (pending.since, pending.reply);
         let blocked = self.client.blocked.take();
+        pipeline.tally.failures = 0;
         if let Some(blocked) = &blocked {
             match blocked.0.delivery.lock().take() {
                 Some(_returned) if blocked.0.is_gone() => (muted, pipeline.closing) = (true, true),
@@ -397,7 +397,7 @@ impl ClientProtocol for Resp {
                 .encode(&mut Encoder::new(&mut pipeline.output, self.client.protocol), &mut pipeline.tally),
         }
         if let Some((name, _)) = asked.filter(|_| pipeline.tally.errors > errors) {
-            self.client.order.note_error(name, &pipeline.output[begin..]);
+            self.client.order.note_reply(name, &pipeline.output[begin..], pipeline.tally.failures);
         }
         self.client.end_tracked(seen, pipeline.tally.errors > errors);
         self.note(pipeline, asked, since, ended(pipeline, errors));
@@ -423,6 +423,9 @@ impl ClientProtocol for Resp {
 
     fn hang_up(&mut self, departure: Departure) {
         self.is_gone |= departure == Departure::Gone;
+        if departure != Departure::Dismissed {
+            self.client.order.slice.presence().end();
+        }
         self.client.blocked.iter().for_each(|blocked| blocked.0.hang_up(departure));
     }
 

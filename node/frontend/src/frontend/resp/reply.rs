@@ -337,8 +337,19 @@ fn encode_length(meta: Option<Meta>, to: &mut Encoder<'_>, tally: &mut Tally) {
 
 /// Writes an error reply, and counts it.
 pub(super) fn write_error(text: &[u8], to: &mut Encoder<'_>, tally: &mut Tally) {
+    tally.failures = tally.failures.saturating_add(is_failure(text).into());
+    write_error_of_script(text, to, tally);
+}
+
+/// Writes an error reply whose text a script has chosen. It reports no failure of the node.
+pub(super) fn write_error_of_script(text: &[u8], to: &mut Encoder<'_>, tally: &mut Tally) {
     tally.count_error(text);
     to.error(text);
+}
+
+/// Returns whether an error of the node itself reports a refusal, or an unknown outcome.
+pub(super) fn is_failure(text: &[u8]) -> bool {
+    text.starts_with(b"TRYAGAIN ") || text.starts_with(b"UNKNOWN ")
 }
 
 fn encode_reply(reply: &Reply, to: &mut Encoder<'_>, tally: &mut Tally) {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::encoder::Encoder;
-use super::reply::write_error;
+use super::reply::write_error_of_script;
 use crate::frontend::stats::Tally;
 use crate::script::Reply;
 
@@ -57,7 +57,7 @@ fn sized(bytes: &mut &[u8], length: i64) -> Option<Bytes> {
 pub(super) fn encode(reply: &Reply, to: &mut Encoder<'_>, tally: &mut Tally) {
     match reply {
         Reply::Status(text) => to.status(text),
-        Reply::Error(text) => write_error(text, to, tally),
+        Reply::Error(text) => write_error_of_script(text, to, tally),
         Reply::Integer(number) => to.integer(*number),
         Reply::Bulk(text) => to.bulk(text),
         Reply::Null => to.null(),

@@ -31,6 +31,8 @@ const SLOW_RUNS: u32 = 8;
 pub(super) const SHORT_RUN: Duration = Duration::from_micros(250);
 /// The same for a run under locks: a change of threads would keep all scripts on its keys waiting.
 pub(super) const LOCKED_RUN: Duration = Duration::from_millis(2);
+/// Longest time of a run while its locks are also those of other commands.
+const SHARED_RUN: Duration = Duration::from_millis(100);
 /// Time after which a run counts as long.
 const LONG_RUN: Duration = Duration::from_millis(20);
 /// Upper bound of the long runs that wait. The node ends further ones.
@@ -333,11 +335,17 @@ impl Scripts {
         watch.ended().is_none().then_some(result)
     }
 
-    /// Runs a program on a thread of its own.
+    /// Runs a program on a thread of its own. `is_shared`: it gets only [`SHARED_RUN`], and the result is
+    /// `None` if that is too little.
     ///
     /// # Errors
     /// The program is not valid, or was ended: its commands must have no effect.
-    pub(super) async fn run(&self, call: Arc<Call>, commands: Box<dyn Commands>) -> Result<Reply, Void> {
+    pub(super) async fn run(
+        &self,
+        call: Arc<Call>,
+        commands: Box<dyn Commands>,
+        is_shared: bool,
+    ) -> Result<Option<Reply>, Void> {
         let (running, long, step) = (Arc::clone(&self.running), Arc::clone(&self.long), self.step());
         self.on_thread(move |interpreter, place| {
             // A long run releases its place before it waits, so that short scripts can run.
@@ -352,9 +360,10 @@ impl Scripts {
             };
             // The time counts from here: the script may have waited for a thread.
             let since = instant();
-            let watch = Arc::new(
-                Watch::new(since + RUN_MAX).counting(step).with(since + LONG_RUN, Box::new(on_long)),
-            );
+            let watch = Arc::new(match is_shared {
+                true => Watch::new(since + SHARED_RUN).counting(step),
+                false => Watch::new(since + RUN_MAX).counting(step).with(since + LONG_RUN, Box::new(on_long)),
+            });
             {
                 let mut running = running.lock();
                 running.retain(|run| run.watch.strong_count() > 0);
@@ -362,7 +371,8 @@ impl Scripts {
             }
             let reply = interpreter.run(&call.program, (call.names(), &call.arguments), commands, &watch);
             held.lock().take();
-            reply
+            let is_cut = is_shared && watch.ended().is_some() && !reply.as_ref().is_err_and(Void::is_killed);
+            if is_cut { Ok(None) } else { reply.map(Some) }
         })
         .await?
     }

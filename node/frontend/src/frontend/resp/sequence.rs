@@ -1,7 +1,7 @@
 //! Decides when a command may start beside those that its connection has in flight.
 //!
 //! Invariant (rule R23): a command on keys starts only when those before it have ended, or when one order
-//! covers them all. That is the log of a node with the only copies, or a [slice](super::slice). Under the
+//! covers them all. That is the log of a node with the only copies, or a [slice](crate::data::Slice). Under the
 //! weaker rule, claims order only the commands that name one key (see `order`). A script may use any key, so
 //! it then runs beside no other command than the scripts of its slice.
 
@@ -11,15 +11,18 @@ use std::sync::Arc;
 use super::client::{Client, Order};
 use super::commands::{Command, Handled, Reply, TABLE};
 use super::parser::Args;
-use super::slice::{InFlight, SLICE_BYTES_MAX, is_stopping_reply, stops_pipeline};
+use super::reply::{Refusal, is_failure};
 use super::state::ServerState;
 use super::waiting::Waiting;
+use crate::data::{InFlight, stops_pipeline};
 use crate::exchange::Ticket;
 use crate::frontend::order::{Claims, KeyHash};
 use crate::frontend::pipeline::Pipeline;
 use crate::frontend::protocol::Halt;
 use crate::mutation::{Mutation, planted};
 
+/// Bytes of arguments from which on a slice takes no further command.
+const SLICE_BYTES_MAX: usize = 1 << 20;
 /// Bytes of input up to which a connection reads on while its commands wait for a slice.
 const GATHERED_BYTES_MAX: usize = 32 << 10;
 
@@ -96,7 +99,7 @@ pub(super) fn note_start(
         Ok(Reply::Later(_) | Reply::Soon(_)) => &[][..],
         Ok(_) => return 0,
         Err(refusal) => {
-            order.note_error(command.name, &refusal.0);
+            order.note_refusal(command.name, refusal);
             return 0;
         }
     };
@@ -136,7 +139,8 @@ impl Order {
             (self.is_broken, self.has_waited) = (false, false);
         }
         if !self.slice.is_empty() {
-            self.in_flight = self.slice.start(server, self.in_flight);
+            let bytes_max = server.front_end.limits.message_bytes_max();
+            self.in_flight = self.slice.start(&server.sequencer, self.in_flight, bytes_max);
             // If the slice has no pending reply, nothing else would wake the next command.
             return if halt == Halt::MustWait { Halt::GoOn } else { halt };
         }
@@ -146,11 +150,23 @@ impl Order {
         if halt == Halt::MustWait && gathers { Halt::Gathering } else { halt }
     }
 
-    /// Notes the reply of a command that has failed.
-    pub(super) fn note_error(&mut self, name: &str, reply: &[u8]) {
-        if is_stopping_reply(reply) {
-            TABLE.by_name(name.as_bytes()).into_iter().for_each(|command| self.note_failure(command));
+    /// Notes the refusal of a command.
+    pub(super) fn note_refusal(&mut self, name: &str, refusal: &Refusal) {
+        if is_failure(&refusal.0) {
+            self.note_failed(name);
         }
+    }
+
+    /// Notes the reply of a command, and the number of the node's own failures in it. The text alone tells
+    /// nothing, because a script may reply with any.
+    pub(super) fn note_reply(&mut self, name: &str, reply: &[u8], failures: u32) {
+        if failures > 0 && reply.starts_with(b"-") {
+            self.note_failed(name);
+        }
+    }
+
+    fn note_failed(&mut self, name: &str) {
+        TABLE.by_name(name.as_bytes()).into_iter().for_each(|command| self.note_failure(command));
     }
 
     fn note_failure(&mut self, command: &Command) {

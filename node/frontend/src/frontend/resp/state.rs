@@ -7,14 +7,14 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::commands::Referrals;
-use super::driver::driver_of;
+use super::driver::{driver_of, sequencer_of};
 use super::libraries::Loaded;
 use super::reply::Refusal;
 use super::scripts::Scripts;
 use super::thresholds::Thresholds;
 use super::tuned::Tuned;
 use crate::access::Access;
-use crate::data::{Driver, Monitors};
+use crate::data::{Driver, Monitors, Sequencer};
 use crate::databases::Directory;
 use crate::documents::{Document, DocumentName};
 use crate::frontend::clients::Clients;
@@ -32,6 +32,7 @@ const TRIES_MAX: usize = 20;
 pub(super) struct ServerState {
     pub(super) keyspace: Arc<dyn Keyspace>,
     pub(super) driver: Driver,
+    pub(super) sequencer: Arc<Sequencer>,
     pub(super) front_end: FrontEndContext,
     /// The source of tasks.
     pub(super) host: Host,
@@ -66,10 +67,12 @@ impl ServerState {
         let databases = u16::try_from(front_end.configured.borrow().node.databases).unwrap_or(1);
         let settings = Arc::clone(&front_end.configured.borrow().node);
         let host = front_end.threads.host();
+        let driver = driver_of(&keyspace, front_end.limits.value_bytes_max);
         Self {
             atomic_keys: settings.atomic_keys,
             return_elements: settings.return_elements,
-            driver: driver_of(&keyspace, front_end.limits.value_bytes_max),
+            sequencer: sequencer_of(&keyspace, &driver, &host),
+            driver,
             ordered_pipelines: settings.ordered_pipelines && !keyspace.redirects(),
             directory: directory_of(keyspace.as_ref()),
             databases,

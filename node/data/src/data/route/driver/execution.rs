@@ -6,22 +6,22 @@
 //! the effects of the last round, and only if each key has been locked since it had the record that this
 //! round has read. Where nothing can be locked, a primary repeats the steps unless a key has changed.
 
-use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::groups::Group;
 use super::inputs::{Fetched, Mode, of_read, void};
+use super::locking::{Attempt, Halt, held};
 use super::plain::outcomes_of;
 use super::store::Driver;
 use super::work::{Body, Done, Output, Part, Work};
-use super::workspace::{Abort, REPLAYED, SharedWorkspace, Workspace};
+use super::workspace::{Abort, REPLAYED, Workspace};
 use crate::data::route::hold::Hold;
-use crate::data::route::rounds::WAVE_KEYS;
 use crate::data::route::two_phase::Terms;
 use crate::kv::staging::Plan;
 use crate::kv::{
@@ -29,7 +29,6 @@ use crate::kv::{
     check_not_refused,
 };
 use crate::mutation::{Mutation, planted};
-use crate::partition::{check_key_count, is_blind};
 
 /// Number of the attempts that a transaction with bodies or many pages makes, however long each takes.
 const ATTEMPTS_MIN: u32 = 4;
@@ -43,71 +42,66 @@ const BLIND_ROUNDS: usize = 4;
 const TASK_RUNS: usize = 3;
 /// Time of a round after which the further members of a group are left to the next group.
 const GROUP_TIME_MAX: Duration = Duration::from_millis(200);
-/// Number of keys or parts above which a transaction may take longer than a lock lasts.
-const MANY: usize = 16;
+/// Factor of the patience for which votes may take. An abort wastes more than the end of a wait for locks.
+const VOTE_PATIENCES: u32 = 2;
 const CONTENDED: &str =
     "other transactions or changes of the cluster kept the keys of this transaction; nothing was done; retry";
 
 /// The results of the first members of a group; `None`: a watched key has changed.
 type Results = Vec<Option<Done>>;
 
-/// Reason why an attempt ends without a commit.
-enum Halt {
-    Aborted(Abort),
-    /// Another transaction had a key, or a lock was lost. A further attempt may succeed.
-    Conflict,
-}
-
-impl From<Failure> for Halt {
-    fn from(failure: Failure) -> Self {
-        Self::Aborted(failure.into())
-    }
-}
-
 impl Driver {
-    /// Executes the first members of a group, at least one, and removes them from it.
+    /// Executes the first members of a group, and removes them from it. At least one member leaves, unless
+    /// the group has waited for keys that none of them needs any more.
     pub(super) async fn execute_group(&self, group: &mut Group) {
         let abort = match self.attempt_until_done(group).await {
             Ok(results) => {
-                for (member, done) in group.take(0..results.len()).into_iter().zip(results) {
-                    // The receiver is gone if the client has disconnected.
-                    drop(member.reply.send(Ok(done)));
-                }
-                return;
+                let members = group.take(0..results.len());
+                return members.into_iter().zip(results).for_each(|(member, done)| member.end(Ok(done)));
             }
-            Err(abort) => abort,
+            Err(Halt::Stalled(partitions)) => return self.divide(group, &partitions, true),
+            Err(Halt::Queued(partition)) => return self.divide(group, &[partition], false),
+            Err(Halt::Conflict) => Failure::Refused(CONTENDED.to_owned()).into(),
+            Err(Halt::Aborted(abort)) => abort,
         };
         // The cause may lie in another member: a limit, a damaged or unavailable key, a full disk.
         let count = group.members.len();
-        let may_retry = count > 1 && !matches!(abort, Abort::Failed(Failure::Unknown(_))) && self.has_lease();
+        let may_retry = count > 1 && !matches!(abort, Abort::Failed(Failure::Unknown(_)));
         for member in group.take(0..count) {
-            if may_retry && member.work.keys().all(|key| self.is_served(key)) {
+            if may_retry && self.can_serve(member.work.keys()) {
                 self.start_alone(member);
             } else {
-                drop(member.reply.send(Err(abort.clone())));
+                member.end(Err(abort.clone()));
             }
         }
     }
 
-    async fn attempt_until_done(&self, group: &mut Group) -> Result<Results, Abort> {
-        let (mut keys, mut attempts, deadline) = (Vec::new(), 0, Instant::now() + self.timeout());
+    async fn attempt_until_done(&self, group: &mut Group) -> Result<Results, Halt> {
+        let mut keys = Vec::new();
+        let mut attempts = 0;
+        let mut deadline = Instant::now() + self.timeout();
         loop {
             let is_plain = group.members.iter().all(|member| member.work.is_plain());
             if attempts >= if is_plain && !self.heavy.is_set() { 1 } else { ATTEMPTS_MIN }
                 && Instant::now() >= deadline
             {
-                return Err(Failure::Refused(CONTENDED.to_owned()).into());
+                return Err(Halt::Conflict);
             }
-            let (hold, workspace) = (self.hold(is_plain)?, Workspace::new(self));
-            let mut attempt =
-                Attempt { driver: self, group, keys: &mut keys, hold, workspace, places: Vec::new() };
+            let mut attempt = Attempt {
+                driver: self,
+                group,
+                keys: &mut keys,
+                deadline: &mut deadline,
+                hold: self.hold(is_plain)?,
+                workspace: Workspace::new(self),
+                places: Vec::new(),
+            };
             if attempts >= 2 {
                 attempt.keep_locks();
             }
-            match attempt.execute(attempts).await {
-                Ok(results) => return Ok(results),
-                Err(Halt::Aborted(abort)) => return Err(abort),
+            match attempt.run(attempts == 0).await {
                 Err(Halt::Conflict) => attempts += 1,
+                ended => return ended,
             }
             // An attempt fails at once while the link to a primary is broken.
             if attempts > 2 {
@@ -129,24 +123,29 @@ impl Driver {
     }
 }
 
-struct Attempt<'a> {
-    driver: &'a Driver,
-    group: &'a mut Group,
-    /// The keys that this attempt and the earlier ones have found.
-    keys: &'a mut Vec<Bytes>,
-    hold: Option<Hold>,
-    workspace: SharedWorkspace,
-    /// Without locks: the place of each [`Part::Step`] among the steps that the primary repeats.
-    places: Vec<usize>,
-}
-
-fn held(is_locked: Result<bool, Failure>) -> Result<(), Halt> {
-    if is_locked? { Ok(()) } else { Err(Halt::Conflict) }
-}
-
 impl Attempt<'_> {
-    async fn execute(mut self, attempts: u32) -> Result<Results, Halt> {
-        self.lock_known(attempts == 0).await?;
+    async fn run(mut self, is_first: bool) -> Result<Results, Halt> {
+        let permits = self.enter(is_first).await?;
+        let patience = self.patience();
+        let mut executed = pin!(self.execute(is_first));
+        // An attempt that takes longer waits for something else than this node's processors.
+        if permits.is_some() && !planted(Mutation::PermitsWhileStalled) {
+            match timeout(patience, &mut executed).await {
+                Ok(ended) => return ended,
+                Err(_) => drop(permits),
+            }
+        }
+        executed.await
+    }
+
+    async fn execute(mut self, is_first: bool) -> Result<Results, Halt> {
+        if !self.group.members.is_empty() {
+            self.lock_known(is_first).await?;
+            self.check_early_reads().await?;
+        }
+        if self.group.members.is_empty() {
+            return Ok(Results::new());
+        }
         self.read(0).await?;
         let mut count = self.group.members.len();
         for round in 0..ROUNDS_MAX {
@@ -164,73 +163,16 @@ impl Attempt<'_> {
             if self.group.members.len() == 1 {
                 return self.end_aborted(abort).await;
             }
-            // The limit that it has met may be one of the group.
-            self.group
-                .take(results.len()..results.len() + 1)
-                .into_iter()
-                .for_each(|it| self.driver.start_alone(it));
-            if is_blind {
-                return Err(Halt::Conflict);
-            }
-        }
-        Err(beyond_limit(&format!("the script finds its keys in more than {ROUNDS_MAX} steps")).into())
-    }
-
-    fn keep_locks(&mut self) {
-        self.hold.iter_mut().for_each(Hold::keep);
-    }
-
-    async fn weigh_keys(&mut self) {
-        if self.keys.len() > WAVE_KEYS {
-            self.driver.heavy.leave_thread().await;
-        }
-    }
-
-    /// Locks the known keys. `admits`: also those of the members that arrive during the first wait. Later
-    /// attempts admit none, whose undeclared keys could cause ever new conflicts.
-    async fn lock_known(&mut self, admits: bool) -> Result<(), Halt> {
-        self.note_members(admits)?;
-        self.weigh_keys().await;
-        let Some(hold) = &mut self.hold else { return Ok(()) };
-        held(hold.take_turn(self.keys).await)?;
-        let has_grown =
-            admits && self.driver.orders_pipelines() && (self.group.admit() | self.group.extend());
-        if has_grown {
-            self.note_members(admits)?;
-        }
-        let Some(hold) = &mut self.hold else { return Ok(()) };
-        held(hold.acquire(self.keys).await)?;
-        if has_grown { held(hold.renew_time().await) } else { Ok(()) }
-    }
-
-    /// Adds the members' keys to the known ones. A first attempt does not read those that it overwrites.
-    fn note_members(&mut self, is_first: bool) -> Result<(), Failure> {
-        let (mut known, mut blind, mut is_certain) = (BTreeSet::new(), BTreeSet::new(), is_first);
-        let works = self.group.members.iter().map(|member| &member.work);
-        for work in works.clone() {
-            is_certain &= work.watched.is_empty();
-            known.extend(work.watched.iter().map(|(key, _)| key));
-            for part in &work.parts {
-                is_certain &= matches!(part, Part::Step(_) | Part::Message(_));
-                match part {
-                    Part::Step(Step::One(Operation { key, action })) if is_certain && is_blind(action) => {
-                        blind.extend(known.insert(key).then(|| key.clone()));
-                    }
-                    part => known.extend(part.keys()),
+            for member in self.group.take(results.len()..results.len() + 1) {
+                match &abort {
+                    Abort::Failed(failure) if failure.is_long() => self.driver.set_aside(member),
+                    // The limit that it has met may be one of the group.
+                    _ => self.driver.start_alone(member),
                 }
             }
+            self.check_blind_keys()?;
         }
-        known.extend(self.keys.iter());
-        *self.keys = known.into_iter().cloned().collect();
-        let may_last =
-            self.keys.len() > MANY || works.clone().any(|it| !it.is_plain() || it.parts.len() > MANY);
-        if let Some(hold) = &mut self.hold {
-            hold.blind = blind;
-            if may_last {
-                hold.keep();
-            }
-        }
-        check_key_count(self.keys.len())
+        Err(beyond_limit(&format!("the script finds its keys in more than {ROUNDS_MAX} steps")).into())
     }
 
     /// Reads the locked keys from this place on. Returns whether the runs have assumed their records.
@@ -263,11 +205,7 @@ impl Attempt<'_> {
         if known == self.keys.len() {
             return Ok(true);
         }
-        check_key_count(self.keys.len())?;
-        self.weigh_keys().await;
-        if let Some(hold) = &mut self.hold {
-            held(hold.add(&self.keys[known..]).await)?;
-        }
+        self.lock_further(known).await?;
         Ok(self.read(known).await? || planted(Mutation::CommitGuess))
     }
 
@@ -300,9 +238,15 @@ impl Attempt<'_> {
     async fn evaluate(&mut self, count: &mut usize) -> (Results, Option<Abort>) {
         self.workspace.lock().begin(self.hold.as_ref().map_or(REPLAYED, Hold::origin));
         self.places.clear();
-        let (began, mut results) = (Instant::now(), Results::new());
+        self.workspace.lock().inputs.patience = self.group.is_shared().then(|| self.patience());
+        let began = Instant::now();
+        let mut results = Results::new();
         while let Some(member) = self.group.members.get(results.len()).filter(|_| results.len() < *count) {
-            match self.evaluate_member(&Arc::clone(&member.work), began).await {
+            let guessed = self.workspace.lock().inputs.guessed.len();
+            let evaluated = self.evaluate_member(&Arc::clone(&member.work), began).await;
+            let found = &mut self.group.members[results.len()].found;
+            found.extend_from_slice(&self.workspace.lock().inputs.guessed[guessed..]);
+            match evaluated {
                 Ok(done) => results.push(done),
                 Err(abort) => return (results, Some(abort)),
             }
@@ -411,6 +355,10 @@ impl Attempt<'_> {
             (effects, events, plan, workspace.has_calls && !self.driver.heavy.is_set())
         };
         if let Some(hold) = self.hold.as_mut().filter(|_| !plan.is_empty()) {
+            // Its steps may renew a lock after a gap, in which the former values were visible.
+            if self.group.has_early_reads() {
+                return Err(Failure::long().into());
+            }
             self.driver.heavy.leave_thread().await;
             held(hold.stage(plan, &mut effects).await)?;
         }
@@ -424,9 +372,15 @@ impl Attempt<'_> {
         let outcomes = if let Some(hold) = self.hold.take() {
             let shows_versions = self.group.members.iter().any(|member| !member.work.can_share());
             let (messages, receivers) = (&messages[..], Some(&mut receivers));
-            let terms = Terms { remembers, shows_versions, messages, receivers, ..Terms::default() };
+            let mut late = Vec::new();
+            let patience = Some((VOTE_PATIENCES * self.patience(), &mut late));
+            let terms =
+                Terms { remembers, shows_versions, messages, receivers, patience, ..Terms::default() };
             let concluded = Concluded { effects, events, outcome: Outcome::Transaction(Some(outcomes)) };
-            outcomes_of(hold.commit(concluded, terms).await?.ok_or(Halt::Conflict)?)?.unwrap_or_default()
+            let Some(outcome) = hold.commit(concluded, terms).await? else {
+                return Err(if late.is_empty() { Halt::Conflict } else { Halt::Stalled(late) });
+            };
+            outcomes_of(outcome)?.unwrap_or_default()
         } else {
             let all = self.driver.submit(self.replayed()).await?.ok_or(Halt::Conflict)?;
             self.places.iter().filter_map(|place| all.get(*place).cloned()).collect()

@@ -1,37 +1,84 @@
 //! Lets the transactions of this node that share a key commit together, in *groups*.
 //!
-//! Work joins the queue in which one of its known keys is running or waiting. One task serves a queue, group
+//! Work joins the queue in which its busiest known key is running or waiting. One task serves a queue, group
 //! after group, and a group takes members until it has its first locks. The members come from different
-//! requests in flight, so any order of them is right. Invariant: a queue has an entry while its task runs.
-//! The limits on clients and on waiting requests bound it.
+//! requests in flight, so any order of them is right. Invariants: a queue has an entry while its task runs.
+//! A member that has to wait for a partition leaves for a queue of those that wait for the same key (rule
+//! R26). The limits on clients and on waiting requests bound the queues.
 
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
+use std::time::Duration;
 
+use bytes::Bytes;
+use caskade_engine::slots::partition_of;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::store::Driver;
-use super::work::{Ended, Work};
+use super::work::{Ended, Part, Presence, Work};
 use crate::data::route::router::Router;
+use crate::data::route::way::Placement as _;
 use crate::host::Heavy;
+use crate::id::Partition;
+use crate::kv::Failure;
 
 /// Upper bounds of the parts, and of the bytes of the steps, up to which a group takes further members.
 const GROUP_PARTS_MAX: usize = 2048;
 const GROUP_BYTES_MAX: u64 = 512 << 10;
+/// Longest wait in a queue after which the work of a client that has closed its connection still begins.
+const DESERTED_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Work, and the receiver of its result.
 pub(super) struct Member {
     pub(super) work: Arc<Work>,
     pub(super) reply: oneshot::Sender<Ended>,
+    /// The undeclared keys that its runs have used.
+    pub(super) found: Vec<Bytes>,
+    /// A partition for which it waits before it takes any other lock.
+    pub(super) home: Option<Partition>,
+    /// Number of the attempts that it has given up because of its own keys.
+    pub(super) stalls: u32,
+    /// Whether it takes so long that it must be the only member of its group.
+    pub(super) is_long: bool,
+    /// The partitions of the keys with which it has entered its queue, ascending.
+    partitions: Vec<Partition>,
     /// The hashes that it has counted as uses of its queue.
     claims: Vec<u64>,
+    /// Time at which it has entered its queue.
+    since: Instant,
 }
 
 impl Member {
     pub(super) fn new(work: Work) -> (Self, oneshot::Receiver<Ended>) {
         let (reply, ended) = oneshot::channel();
-        (Self { work: Arc::new(work), reply, claims: Vec::new() }, ended)
+        let member = Self {
+            is_long: work.parts.iter().any(|part| matches!(part, Part::Body(body) if body.is_long())),
+            work: Arc::new(work),
+            reply,
+            found: Vec::new(),
+            home: None,
+            stalls: 0,
+            partitions: Vec::new(),
+            claims: Vec::new(),
+            since: Instant::now(),
+        };
+        (member, ended)
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.work.keys().chain(&self.found)
+    }
+
+    /// Sends its result. The receiver is gone if the client has disconnected.
+    pub(super) fn end(self, ended: Ended) {
+        drop(self.reply.send(ended));
+    }
+
+    fn is_deserted(&self) -> bool {
+        self.work.presence.as_ref().is_some_and(Presence::has_ended)
+            && self.since.elapsed() > DESERTED_WAIT_MAX
     }
 }
 
@@ -47,16 +94,37 @@ impl Group {
         Self { members: vec![member], queue: None }
     }
 
-    /// Takes waiting members. Returns whether there were any.
-    pub(super) fn admit(&mut self) -> bool {
+    /// Returns whether a member has read keys without locks.
+    pub(super) fn has_early_reads(&self) -> bool {
+        self.members.iter().any(|member| !member.work.early_reads.is_empty())
+    }
+
+    /// Returns whether a slow part would keep the keys of other commands locked.
+    pub(super) fn is_shared(&self) -> bool {
+        self.members.len() > 1 || self.members.iter().any(|member| member.work.can_divide())
+    }
+
+    /// Takes waiting members. Returns whether there were any. `is_locked`: it has locks already.
+    pub(super) fn admit(&mut self, is_locked: bool) -> bool {
         let Some((router, number)) = &self.queue else { return false };
-        let (before, mut table) = (self.members.len(), router.queues.lock());
+        let before = self.members.len();
         let mut parts: usize = self.members.iter().map(|member| member.work.parts.len()).sum();
         let mut bytes: u64 = self.members.iter().map(|member| member.work.bytes()).sum();
+        let mut hides = self.has_early_reads();
+        let mut is_plain = self.members.iter().all(|member| member.work.is_plain());
+        let mut table = router.contention.queues.lock();
         let waiting = table.waiting.entry(*number).or_default();
-        while let Some(Member { work, .. }) = waiting.front().and_then(|it| it.downcast_ref()) {
-            (parts, bytes) = (parts + work.parts.len(), bytes + work.bytes());
-            if !self.members.is_empty() && (parts > GROUP_PARTS_MAX || bytes > GROUP_BYTES_MAX) {
+        while let Some(Member { work, is_long, .. }) = waiting.front().and_then(|it| it.downcast_ref()) {
+            parts += work.parts.len();
+            bytes += work.bytes();
+            is_plain &= work.is_plain();
+            let begins_to_hide = !hides && !work.early_reads.is_empty();
+            hides |= begins_to_hide;
+            // Early reads are checked once, under all locks, and a body may add locks.
+            let fits = parts <= GROUP_PARTS_MAX && bytes <= GROUP_BYTES_MAX && (is_plain || !hides);
+            if self.members.first().is_some_and(|first| first.is_long || *is_long || !fits)
+                || begins_to_hide && is_locked
+            {
                 break;
             }
             self.members
@@ -66,6 +134,25 @@ impl Group {
             table.waiting.remove(number);
         }
         self.members.len() > before
+    }
+
+    /// Returns whether all its members, and all that wait behind them, have keys in a partition.
+    pub(super) fn is_bound_to(&self, partition: Partition) -> bool {
+        let Some((router, number)) = &self.queue else { return true };
+        let table = router.contention.queues.lock();
+        let waiting = table.waiting.get(number).into_iter().flatten().filter_map(|it| it.downcast_ref());
+        self.members.iter().chain(waiting).all(|member| member.partitions.binary_search(&partition).is_ok())
+    }
+
+    /// Refuses the members whose clients have left during a long wait, so that an overload ends with its
+    /// clients. Returns whether there were any.
+    pub(super) fn dismiss_deserted(&mut self) -> bool {
+        let why = "this client has closed its connection while the node was overloaded; nothing was done; keep \
+                   the connection open until the replies arrive";
+        let deserted = self.take_if(|member| member.is_deserted());
+        let has_any = !deserted.is_empty();
+        deserted.into_iter().for_each(|member| member.end(Err(Failure::Refused(why.to_owned()).into())));
+        has_any
     }
 
     /// Lets the members add their late parts. Returns whether there were any.
@@ -84,9 +171,19 @@ impl Group {
 
     /// Removes members from the group and from its queue.
     pub(super) fn take(&mut self, places: std::ops::Range<usize>) -> Vec<Member> {
-        let mut members = Vec::from_iter(self.members.drain(places));
-        let Some((router, _)) = &self.queue else { return members };
-        let mut table = router.queues.lock();
+        let members = Vec::from_iter(self.members.drain(places));
+        self.release(members)
+    }
+
+    /// Does the same with those that meet a condition.
+    pub(super) fn take_if(&mut self, leaves: impl FnMut(&mut Member) -> bool) -> Vec<Member> {
+        let members = Vec::from_iter(self.members.extract_if(.., leaves));
+        self.release(members)
+    }
+
+    fn release(&self, mut members: Vec<Member>) -> Vec<Member> {
+        let Some((router, _)) = self.queue.as_ref().filter(|_| !members.is_empty()) else { return members };
+        let mut table = router.contention.queues.lock();
         for hash in members.iter_mut().flat_map(|member| member.claims.drain(..)) {
             match table.keys.entry(hash) {
                 Entry::Occupied(mut entry) if entry.get().1 > 1 => entry.get_mut().1 -= 1,
@@ -101,13 +198,28 @@ impl Group {
 impl Driver {
     /// Starts work in the queue of its keys.
     pub(super) fn enqueue(&self, router: &Arc<Router>, mut member: Member) {
-        // Work that has to wait for a failover must not delay others.
-        if !member.work.can_share() || !member.work.keys().all(|key| self.is_served(key)) {
+        member.since = Instant::now();
+        member.partitions = member.keys().map(|key| partition_of(key)).collect();
+        member.partitions.sort_unstable();
+        member.partitions.dedup();
+        let slow = || member.partitions.iter().copied().filter(|partition| !router.is_prompt(*partition));
+        let unserved = slow().find(|partition| !router.is_served(*partition));
+        member.home = unserved.or(member.home).or_else(|| slow().next());
+        // The time-outs of those that wait for a failover must not add up.
+        if !member.work.can_share() || unserved.is_some() {
             return self.start(router, Group::of(member));
         }
-        member.claims = member.work.keys().map(|key| xxh3_64(key)).collect();
-        let mut table = router.queues.lock();
-        let found = member.claims.iter().find_map(|hash| table.keys.get(hash)).map(|(number, _)| *number);
+        member.claims = match member.home {
+            None => member.keys().map(|key| xxh3_64(key)).collect(),
+            // Another hash, so that it meets only those that wait, too.
+            Some(home) => {
+                Vec::from_iter(member.keys().find(|key| partition_of(key) == home).map(|key| !xxh3_64(key)))
+            }
+        };
+        let mut table = router.contention.queues.lock();
+        let busiest =
+            member.claims.iter().filter_map(|hash| table.keys.get(hash)).max_by_key(|(_, uses)| *uses);
+        let found = busiest.map(|(number, _)| *number);
         table.numbers += 1;
         let number = found.unwrap_or(table.numbers);
         member.claims.retain(|hash| {
@@ -122,6 +234,36 @@ impl Driver {
         }
     }
 
+    /// Divides a group that has waited in vain for these partitions. The members without keys there stay.
+    /// `has_stalled`: it has held other locks meanwhile, and not only waited for its turn.
+    pub(super) fn divide(&self, group: &mut Group, partitions: &[Partition], has_stalled: bool) {
+        let Some(router) = &self.router else { return };
+        partitions.iter().filter(|_| has_stalled).for_each(|it| router.contention.stalled.mark(*it));
+        let is_concerned = |member: &mut Member| {
+            let home =
+                member.keys().map(|key| partition_of(key)).find(|it| partitions.binary_search(it).is_ok());
+            member.home = home.or(member.home);
+            home.is_some()
+        };
+        for member in group.take_if(is_concerned) {
+            if has_stalled && member.work.can_divide() {
+                member.end(Ok(None));
+            } else {
+                self.enqueue(router, Member { stalls: member.stalls + u32::from(has_stalled), ..member });
+            }
+        }
+    }
+
+    /// Takes a member from a group that it would keep waiting.
+    pub(super) fn set_aside(&self, member: Member) {
+        match &self.router {
+            Some(router) if !member.work.can_divide() => {
+                self.enqueue(router, Member { is_long: true, ..member })
+            }
+            _ => member.end(Err(Failure::long().into())),
+        }
+    }
+
     /// Executes a member apart from its group, so that a failure is its own.
     pub(super) fn start_alone(&self, member: Member) {
         if let Some(router) = &self.router {
@@ -133,7 +275,10 @@ impl Driver {
     fn start(&self, router: &Router, mut group: Group) {
         let (mut driver, host) = (self.clone(), router.shared.host.clone());
         router.shared.host.spawn_here(async move {
-            while group.admit() || !group.members.is_empty() {
+            while group.admit(false) || !group.members.is_empty() {
+                if group.dismiss_deserted() {
+                    continue;
+                }
                 driver.heavy = Heavy::default();
                 let heavy = driver.heavy.clone();
                 let executed = async move {

@@ -82,6 +82,8 @@ pub(super) struct Inputs {
     /// Whether a key without a copy on this node is read from its primary, to make the guess a good one.
     pub(super) reads_guesses: bool,
     pub(super) mode: Mode,
+    /// Longest wait for a fetch, if the locks are also those of other commands.
+    pub(super) patience: Option<Duration>,
     /// The fetch after which the present run, which is void, must be repeated.
     pub(super) lack: Option<Fetch>,
     pub(super) wants_thread: bool,
@@ -124,6 +126,7 @@ impl Inputs {
             bytes: 0,
             reads_guesses: false,
             mode: Mode::Task,
+            patience: None,
             lack: None,
             wants_thread: false,
             has_waited: false,
@@ -221,6 +224,10 @@ impl Inputs {
             )));
         }
         let mut fetch = start(self);
+        if let Some(patience) = self.patience {
+            let ended = async move { tokio::time::timeout(patience, fetch).await };
+            fetch = ended.map(|fetched| fetched.unwrap_or_else(|_| Err(Failure::long()))).boxed();
+        }
         let fetched = match (&mut fetch).now_or_never() {
             Some(fetched) => fetched,
             None if self.mode == Mode::Thread => {
@@ -289,7 +296,7 @@ impl Inputs {
             if let Some(router) =
                 self.driver.router.as_ref().filter(|_| self.needs_place && self.place.is_none())
             {
-                let place = Arc::clone(&router.large).acquire_owned();
+                let place = Arc::clone(&router.contention.large).acquire_owned();
                 self.obtain(|_| place.map(|place| Ok(Fetched::Place(place.ok()))).boxed())?;
             }
         }

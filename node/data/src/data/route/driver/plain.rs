@@ -22,7 +22,7 @@ impl Driver {
     /// A part was refused, the keys cannot be read or written, or other transactions keep taking them.
     pub async fn execute(&self, work: Work) -> Result<Option<Done>, Abort> {
         let router = self.router.as_ref().filter(|router| router.shared.view.load().state.uses_protocol_2());
-        if work.is_plain() && (router.is_none() || !work.spans_partitions()) {
+        if work.is_plain() && work.early_reads.is_empty() && (router.is_none() || !work.spans_partitions()) {
             let step = |part| if let Part::Step(step) = part { Some(step) } else { None };
             let steps = work.parts.into_iter().filter_map(step).collect();
             let outcomes = self.submit(Transaction { watched: work.watched, steps }).await?;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_engine::slots::partition_of;
 use futures::future::BoxFuture;
 
 use crate::channels::Message;
@@ -75,7 +76,7 @@ impl Store for Arc<Router> {
 pub struct Driver {
     pub(super) store: Arc<dyn Store>,
     /// `None`: the store has neither locks nor copies to guess from.
-    pub(super) router: Option<Arc<Router>>,
+    pub(in crate::data::route) router: Option<Arc<Router>>,
     pub(super) functions: Functions,
     pub(super) value_bytes_max: u64,
     /// The mark of the group that this handle executes.
@@ -99,6 +100,22 @@ impl Driver {
         Self { store, router: None, functions, value_bytes_max, heavy: Heavy::default() }
     }
 
+    /// Returns whether this store can order the commands of a pipeline.
+    pub fn orders_pipelines(&self) -> bool {
+        self.router.as_ref().is_some_and(|router| router.shared.view.load().state.uses_protocol_2())
+    }
+
+    /// Returns whether strings may be in pages.
+    pub fn has_paged_strings(&self) -> bool {
+        self.uses_protocol_3()
+    }
+
+    /// Returns whether this node has a lease, and these stored keys have a primary.
+    pub(in crate::data::route) fn can_serve<'a>(&self, mut keys: impl Iterator<Item = &'a Bytes>) -> bool {
+        let Some(router) = &self.router else { return true };
+        router.shared.lease.is_held() && keys.all(|key| router.is_served(partition_of(key)))
+    }
+
     pub(super) fn uses_protocol_3(&self) -> bool {
         self.router.as_ref().is_some_and(|router| router.shared.view.load().state.uses_protocol_3())
     }
@@ -109,7 +126,7 @@ impl Driver {
     }
 
     /// Returns the time for which a transaction is repeated because others take its keys.
-    pub(super) fn timeout(&self) -> Duration {
+    pub(in crate::data::route) fn timeout(&self) -> Duration {
         let of_node = |router: &Arc<Router>| Duration::from_millis(router.shared.live.request_timeout_ms());
         self.router.as_ref().map_or(REPEAT_MAX, of_node)
     }

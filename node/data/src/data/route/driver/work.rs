@@ -2,10 +2,12 @@
 
 use std::any::Any;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use caskade_engine::slots::partition_of;
 use futures::future::BoxFuture;
+use smallvec::SmallVec;
 
 use super::workspace::{Abort, SharedWorkspace};
 use crate::channels::Message;
@@ -24,6 +26,10 @@ pub(super) type Ended = Result<Option<Done>, Abort>;
 pub trait Body: Send + Sync {
     /// Returns the stored keys that it is known to use.
     fn keys(&self) -> &[Bytes];
+    /// Returns whether a run has taken too long for a transaction that it shares with others.
+    fn is_long(&self) -> bool {
+        false
+    }
     /// Runs once.
     fn run<'a>(&'a self, workspace: &'a SharedWorkspace) -> BoxFuture<'a, Output>;
 }
@@ -44,12 +50,27 @@ pub enum Part {
 
 impl Part {
     /// Returns the stored keys that it is known to use.
-    pub fn keys(&self) -> Vec<&Bytes> {
+    pub fn keys(&self) -> SmallVec<[&Bytes; 2]> {
         match self {
-            Self::Step(step) => step.keys(),
+            Self::Step(step) => step.few_keys(),
             Self::Body(body) => body.keys().iter().collect(),
-            Self::Flush(_) | Self::Message(_) => Vec::new(),
+            Self::Flush(_) | Self::Message(_) => SmallVec::new(),
         }
+    }
+}
+
+/// Shows whether a client has closed its connection. Clones share that state.
+#[derive(Clone, Debug, Default)]
+pub struct Presence(Arc<AtomicBool>);
+
+impl Presence {
+    /// Notes that the client has.
+    pub fn end(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
     }
 }
 
@@ -64,8 +85,13 @@ pub struct Work {
     pub absences: Vec<(Bytes, Stamped)>,
     /// Whether the caller uses the versions of written records. Otherwise they may show as 0.
     pub shows_versions: bool,
-    /// Whether the parts are independent commands. If they take long, the driver ends before a body.
+    /// Whether the parts are independent commands. If they take long, the driver ends before a body. If they
+    /// would have to wait for long, it executes none, as if a watched key had changed.
     pub is_divisible: bool,
+    /// Keys that were read without locks. They must still have these stamps when all locks are held.
+    pub early_reads: Vec<(Bytes, Stamped)>,
+    /// The state of its client.
+    pub presence: Option<Presence>,
     /// Whether it must follow the writes of its keys that this node has begun before the first poll.
     pub follows_runs: bool,
     /// May be called when it has its first locks, to add the parts that have arrived meanwhile.
@@ -91,6 +117,11 @@ impl Work {
     /// Returns whether it is nothing but a [`Transaction`](crate::kv::Transaction).
     pub(super) fn is_plain(&self) -> bool {
         self.absences.is_empty() && self.parts.iter().all(|part| matches!(part, Part::Step(_)))
+    }
+
+    /// Returns whether its caller can execute it in smaller pieces instead.
+    pub(super) fn can_divide(&self) -> bool {
+        self.is_divisible && self.parts.len() > 1
     }
 
     /// Returns whether it can share its records with other work.

@@ -118,6 +118,7 @@ impl Workspace {
     pub fn begin_at_once(&mut self, newest: &Newest) {
         self.begin(REPLAYED);
         (self.inputs.mode, self.draft.expected) = (Mode::AtOnce, None);
+        self.inputs.patience = None;
         for (key, entry) in &newest.entries {
             self.inputs.set(key, entry.clone());
         }
@@ -181,7 +182,7 @@ impl Workspace {
         loop {
             match self.apply(step) {
                 Err(Failure::Damaged(_)) if self.inputs.distrust_copies() => {}
-                Err(failure) if failure.is_long() => {
+                Err(failure) if failure.is_long() && self.inputs.mode != Mode::Thread => {
                     self.inputs.wants_thread = true;
                     return Err(self.inputs.repeat());
                 }
@@ -192,7 +193,9 @@ impl Workspace {
 
     fn apply(&mut self, step: &Step) -> Result<Result<Outcome, ActionError>, Failure> {
         let shares_thread = self.inputs.mode != Mode::Thread && self.inputs.driver.has_threads();
-        self.draft.set_budget(if shares_thread { TASK_COST } else { u64::MAX });
+        let is_shared = self.is_shared() && self.inputs.mode == Mode::Thread;
+        let budget_of_thread = if is_shared { SHORT_COST_MAX } else { u64::MAX };
+        self.draft.set_budget(if shares_thread { TASK_COST } else { budget_of_thread });
         let result = self.draft.step(step, |key| self.inputs.read(key));
         if !shares_thread && self.draft.spent() > TASK_COST {
             self.long_cost = self.long_cost.saturating_add(self.draft.spent());
@@ -380,6 +383,12 @@ impl Workspace {
         if self.inputs.has_waited && self.aborted.is_none() {
             self.inputs.repeat();
         }
+    }
+
+    /// Returns whether the keys of other commands stay locked during this run. A body that takes long must
+    /// then abort with [`Failure::long`], and runs again alone.
+    pub fn is_shared(&self) -> bool {
+        self.inputs.patience.is_some()
     }
 
     /// Returns whether the run should have a thread of its own, because it reads much or lacks many inputs.

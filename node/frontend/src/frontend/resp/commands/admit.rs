@@ -7,11 +7,11 @@ use super::command::Command;
 use super::context::{Context, Handled};
 use super::errors::{cross_slot, unknown_command, unknown_subcommand, wrong_arity};
 use super::{audit, auth, busy, monitor, pubsub, tracking, transactions};
+use crate::data::behind_failure;
 use crate::databases::Namespace;
 use crate::frontend::resp::client::Fate;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
-use crate::frontend::resp::slice::behind_failure;
 use crate::rows::unserved;
 
 const NOT_IN_MULTI: &str = "ERR Command not allowed inside a transaction";
@@ -105,10 +105,10 @@ fn admit(
 /// Returns whether a command that was read together with a failed one must not run.
 #[cold]
 fn shares_failure(command: &Command, context: &Context<'_>, args: Args<'_>) -> bool {
-    let (driver, client) = (&context.server.driver, &context.client);
+    let client = &context.client;
     let would_wait = |index| {
         let key = client.database.namespace().stored_key(args.get(index));
-        !driver.has_lease() || key.is_ok_and(|key| !driver.is_served(&key))
+        key.is_ok_and(|key| context.server.sequencer.would_wait_again(&key))
     };
     client.order.is_broken && (command.uses_databases || command.runs_script() || command.publishes())
         || command.keys.of(args).any(would_wait)

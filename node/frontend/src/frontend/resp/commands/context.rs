@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use super::bodies::{self, Compute, Computed, encoded};
 use super::collected::Collected;
 use super::command::CommandTable;
-use crate::data::Workspace;
+use crate::data::{InFlight, Workspace};
 use crate::exchange::Ticket;
 use crate::frontend::keyspace::Keyspace;
 use crate::frontend::order::following;
@@ -17,7 +17,6 @@ use crate::frontend::resp::client::Client;
 use crate::frontend::resp::encoder::Encoder;
 pub(super) use crate::frontend::resp::reply::Later;
 use crate::frontend::resp::reply::{Gather, Refusal, Room, Shape};
-use crate::frontend::resp::slice::InFlight;
 use crate::frontend::resp::state::ServerState;
 use crate::frontend::stats::Tally;
 use crate::kv::{Action, At, Call, Operation, Step, Transaction, conclude_with};
@@ -110,8 +109,7 @@ impl Context<'_> {
         let follows = order.in_flight == InFlight::Logged && operation.action.reads_one_key();
         let operation =
             if follows && !planted(Mutation::ReadBeforeOwnWrites) { following(operation) } else { operation };
-        let here = order.slice.is_empty().then(|| self.server.driver.try_here(&operation, false)).flatten();
-        here.unwrap_or_else(|| Ticket::Waiting { answer: order.slice.add(operation, None), ordered: false })
+        order.slice.submit(&self.server.sequencer, operation)
     }
 
     /// Starts a step on several keys of one slot. The ticket has the answer of this step.

@@ -36,7 +36,7 @@ pub(in crate::frontend::resp) fn answer_gets(
     let keys: SmallVec<[_; PREFETCH_GROUP]> =
         batch.upcoming(PREFETCH_GROUP).take_while(is_admitted).map(|args| args.get(1)).collect();
     let (begin, to, mut hits) = (context.to.out.len(), &mut context.to, 0);
-    let count = context.server.driver.read_here(&keys, &mut |value| {
+    let count = context.server.sequencer.read_here(&keys, &mut |value| {
         let fits = to.out.len() < OUT_BYTES_MAX && value.is_none_or(|value| value.len() < LARGE_BYTES);
         if fits {
             to.value_or_null(value);

@@ -6,6 +6,7 @@
 //! a key has changed. Every other one runs under the locks of its keys.
 
 use std::future::ready;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use super::calls::{Caller, Calls};
 use super::context::{Context, Handled, Later, Reply as Handle, Within, later};
 use super::errors::{integer, syntax_error};
 use super::other_nodes;
-use crate::data::{Abort, Body, Output, SharedWorkspace};
+use crate::data::{Abort, Body, InFlight, Output, SharedWorkspace};
 use crate::databases::name_of;
 use crate::exchange::{Ticket, abandoned};
 use crate::frontend::monitor::ScriptLines;
@@ -29,10 +30,9 @@ use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
 use crate::frontend::resp::reply_tree;
 use crate::frontend::resp::scripts::{Call, LOCKED_RUN, SHORT_RUN};
-use crate::frontend::resp::slice::{InFlight, run_body};
 use crate::frontend::resp::state::ServerState;
 use crate::frontend::stats::Tally;
-use crate::kv::{Action, Newest, Operation, Outcome, Step, Transaction};
+use crate::kv::{Action, Failure, Newest, Operation, Outcome, Step, Transaction};
 use crate::mutation::{Mutation, planted};
 use crate::script::{Program, Reply, Script, Void};
 
@@ -203,7 +203,7 @@ pub(super) fn start(
     let may_run = context.within.is_none()
         && order.slice.is_empty()
         && order.in_flight != InFlight::Scripts
-        && (!order.is_pipelined || context.server.driver.is_sole());
+        && (!order.is_pipelined || context.server.sequencer.tries_scripts_here());
     let ran = if may_run { job.run_at_once(order.is_pipelined) } else { Err(Vec::new()) };
     let RanAtOnce { reply, written, called } = match ran {
         Ok(ran) => ran,
@@ -239,7 +239,10 @@ fn defer(
     if order.in_flight == InFlight::Claimed {
         order.in_flight = InFlight::Closed;
         // The connection polls a reply when all before it are complete.
-        return Handle::Soon(Box::pin(async move { reply_of(&server, run_body(&server, script).await) }));
+        let presence = Some(order.slice.presence().clone());
+        return Handle::Soon(Box::pin(async move {
+            reply_of(&server, server.sequencer.run_body(script, presence).await)
+        }));
     }
     let ran = order.slice.add_script(script);
     Handle::Soon(Box::pin(
@@ -260,17 +263,23 @@ struct Deferred {
     job: Shared<BoxFuture<'static, Result<Job, Refusal>>>,
     /// The reason for which it was ended, so that it is not run again with its group.
     ended: OnceLock<Void>,
+    /// Whether it has taken too long beside other commands.
+    is_long: AtomicBool,
 }
 
 impl Deferred {
     fn new(keys: Vec<Bytes>, job: BoxFuture<'static, Result<Job, Refusal>>) -> Arc<Self> {
-        Arc::new(Self { keys, job: job.shared(), ended: OnceLock::new() })
+        Arc::new(Self { keys, job: job.shared(), ended: OnceLock::new(), is_long: AtomicBool::new(false) })
     }
 }
 
 impl Body for Deferred {
     fn keys(&self) -> &[Bytes] {
         &self.keys
+    }
+
+    fn is_long(&self) -> bool {
+        self.is_long.load(Ordering::Relaxed)
     }
 
     fn run<'a>(&'a self, workspace: &'a SharedWorkspace) -> BoxFuture<'a, Output> {
@@ -284,7 +293,11 @@ impl Body for Deferred {
             job.calls.lock().workspace = Arc::clone(workspace);
             let reply = match self.ended.get() {
                 Some(void) => Err(void.clone()),
-                None => job.run_locked(workspace, &self.ended).await,
+                None => job.run_locked(workspace, &self.ended).await.unwrap_or_else(|| {
+                    self.is_long.store(true, Ordering::Relaxed);
+                    workspace.lock().abort(Failure::long().into());
+                    Ok(Reply::Null)
+                }),
             };
             let reply = reply.map_err(|void| match void.is_syntax_error() {
                 true => void.into(),
@@ -307,7 +320,7 @@ impl Body for Deferred {
 fn encode(done: Result<(Reply, Tally), Refusal>, protocol: Protocol) -> Later {
     encoded(protocol, |to, tally| {
         let (reply, counted) = done?;
-        tally.merge(counted);
+        tally.merge(Tally { failures: 0, ..counted });
         reply_tree::encode(&reply, to, tally);
         Ok(())
     })
@@ -367,7 +380,7 @@ impl Job {
             let operation = Operation { key: key.clone(), action: if_unchanged(newest, steps) };
             // Later commands follow at once, so the program must not have to run again.
             let ticket = if is_pipelined {
-                self.server.driver.try_here(&operation, true)
+                self.server.sequencer.try_here(&operation, true)
             } else {
                 Some(keyspace.submit(operation))
             };
@@ -388,7 +401,7 @@ impl Job {
                 }
                 let (server, keys) = (Arc::clone(&job.server), job.call.keys.clone());
                 let script = Deferred::new(keys, ready(Ok(job)).boxed());
-                return reply_of(&server, run_body(&server, script).await);
+                return reply_of(&server, server.sequencer.run_body(script, None).await);
             }
             Ok(_) => Ok((reply, Tally::default())),
             Err(failure) if changes => Err(Refusal::of_write(&failure)),
@@ -399,7 +412,12 @@ impl Job {
     }
 
     /// Runs the program once under locks. `ended` gets the reason if no further run would end otherwise.
-    async fn run_locked(&self, workspace: &SharedWorkspace, ended: &OnceLock<Void>) -> Result<Reply, Void> {
+    /// Returns `None` if it keeps the keys of other commands locked for too long.
+    async fn run_locked(
+        &self,
+        workspace: &SharedWorkspace,
+        ended: &OnceLock<Void>,
+    ) -> Option<Result<Reply, Void>> {
         if !workspace.lock().wants_thread() {
             let (began, reply) = (Instant::now(), self.run_here(LOCKED_RUN));
             if began.elapsed() > SHORT_RUN {
@@ -409,19 +427,21 @@ impl Job {
             // The driver drops the reply of a run that is void or aborted.
             let dropped = workspace.lock().check_running().is_err().then_some(Ok(Reply::Null));
             if let Some(reply) = reply.or(dropped) {
-                return reply;
+                return Some(reply);
             }
         }
         self.calls.lock().begin(&self.caller);
         workspace.lock().enter_thread();
-        let reply = self.server.scripts.run(Arc::clone(&self.call), Box::new(Arc::clone(&self.calls))).await;
-        reply.inspect_err(|void| {
+        let is_shared = workspace.lock().is_shared();
+        let calls = Box::new(Arc::clone(&self.calls));
+        let reply = self.server.scripts.run(Arc::clone(&self.call), calls, is_shared).await.transpose()?;
+        Some(reply.inspect_err(|void| {
             let mut workspace = workspace.lock();
             workspace.excuse_waiting();
             if workspace.is_certain() || void.is_killed() {
                 ended.get_or_init(|| void.clone());
             }
-        })
+        }))
     }
 
     /// Runs the program on this thread; `None` if it takes long.

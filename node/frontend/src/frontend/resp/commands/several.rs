@@ -12,13 +12,12 @@ use tokio::sync::oneshot;
 
 use super::command::IN_FLIGHT_MAX;
 use super::context::{Context, Handled, Later, Reply, submit_for};
-use crate::data::{Abort, Part, Reading, Together, Work};
+use crate::data::{Abort, InFlight, Part, Presence, Reading, Slice, Together, Work, stops_pipeline};
 use crate::exchange::{Ticket, abandoned};
 use crate::frontend::keyspace::Keyspace;
 use crate::frontend::order::{following, of_steps};
 use crate::frontend::resp::encoder::Encoder;
-use crate::frontend::resp::reply::{Gather, Refusal, Room, encode_many, write_error};
-use crate::frontend::resp::slice::{InFlight, Slice, is_stopping_reply, stops_pipeline};
+use crate::frontend::resp::reply::{Gather, Refusal, Room, encode_many, is_failure, write_error};
 use crate::frontend::resp::state::ServerState;
 use crate::kv::{Action, Answer, Entry, Failure, Meta, Operation, Outcome, Step, Transaction, is_head};
 
@@ -57,9 +56,10 @@ pub(super) fn start(context: &Context<'_>, operations: Vec<Operation>, gather: G
     let (sliced, is_behind) =
         (order.is_pipelined.then(|| as_transaction(&operations)), order.in_flight == InFlight::Logged);
     let follows_runs = order.in_flight == InFlight::Claimed;
+    let presence = order.slice.presence().clone();
     let mut answers: Answers = Box::pin(async move {
         let atomic = match (is_atomic, writes || is_behind) {
-            (true, true) => together(&server, &operations, follows_runs).await?,
+            (true, true) => together(&server, &operations, follows_runs, Some(presence)).await?,
             (true, false) => read(&server, &operations, bytes_max).await?,
             (false, _) => None,
         };
@@ -94,7 +94,7 @@ fn in_slice(slice: &Slice, operation: Operation, alone: Answers) -> Answers {
     let alone = alone.map(move |answers| {
         let stops = match &answers {
             Ok(answers) => answers.iter().any(|answer| answer.as_ref().is_err_and(stops_pipeline)),
-            Err(refusal) => is_stopping_reply(&refusal.0),
+            Err(refusal) => is_failure(&refusal.0),
         };
         drop(sender.send(answers));
         writes && stops
@@ -166,11 +166,12 @@ async fn together(
     server: &ServerState,
     operations: &[Operation],
     follows_runs: bool,
+    presence: Option<Presence>,
 ) -> Result<Option<Vec<Answer>>, Refusal> {
     let Some(first) = operations.first() else { return Ok(None) };
     let answer = if first.action.writes() {
         let parts = operations.iter().cloned().map(Step::One).map(Part::Step).collect();
-        match server.driver.execute(Work { follows_runs, ..Work::of(parts) }).await {
+        match server.driver.execute(Work { follows_runs, presence, ..Work::of(parts) }).await {
             Ok(done) => Ok(Outcome::Transaction(done.map(|done| done.outcomes))),
             Err(Abort::Failed(failure)) => Err(failure),
             Err(abort) => return Err(abort.into()),
@@ -211,7 +212,7 @@ async fn read(
             Together::NeedsLocks => {}
         }
     }
-    together(server, operations, false).await
+    together(server, operations, false, None).await
 }
 
 /// Returns the answer that a read of the value, or else an inspection, would have had.

@@ -22,7 +22,6 @@ use crate::frontend::order::of_only_step;
 use crate::frontend::resp::encoder::Protocol;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::{Refusal, Room, Shape, encode_one};
-use crate::frontend::resp::slice::run_body;
 use crate::frontend::resp::state::ServerState;
 use crate::host::Heavy;
 use crate::kv::{
@@ -160,7 +159,7 @@ impl Sorting {
 
     async fn alone(self: Arc<Self>, keys: Vec<Bytes>, protocol: Protocol, heavy: Heavy) -> Later {
         let body = Computed { keys, protocol, compute: Arc::new(Arc::clone(&self).atomic(false)) };
-        let answer = match run_body(&self.server, Arc::new(body)).await {
+        let answer = match self.server.sequencer.run_body(Arc::new(body), None).await {
             Ok(output) => return ran(Ok(output)).0,
             Err(Abort::Failed(failure)) if failure.is_beyond_limit() => {
                 heavy.leave_thread().await;

@@ -192,6 +192,7 @@ fn prepare(context: &mut Context<'_>) -> Result<Execution, Refusal> {
     }
     let (mut collected, commands) = (Collected::default(), || queue.commands.iter().map(|it| it.0));
     collected.work.shows_versions = commands().any(|command| !command.joins_slices);
+    collected.work.presence = Some(context.client.order.slice.presence().clone());
     // A subscription begins after the transaction, and must get the messages behind it.
     collected.takes_messages = !commands().any(Command::pushes);
     Ok(Execution {

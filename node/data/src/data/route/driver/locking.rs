@@ -1,0 +1,261 @@
+//! The locks of one attempt to execute a group: its permits, its turn, and its patience.
+//!
+//! Invariant (rule R26): an attempt waits without a bound only while it has no lock, and while nobody who
+//! could go on waits behind it. Any other wait ends with its patience, and the group is then divided.
+
+use std::collections::BTreeSet;
+use std::pin::pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use caskade_engine::slots::partition_of;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, timeout};
+
+use super::groups::Group;
+use super::store::Driver;
+use super::work::Part;
+use super::workspace::{Abort, SharedWorkspace};
+use crate::data::route::hold::{Asked, Hold};
+use crate::data::route::rounds::WAVE_KEYS;
+use crate::data::route::way::Placement as _;
+use crate::id::Partition;
+use crate::kv::{Failure, Operation, Step};
+use crate::mutation::{Mutation, planted};
+use crate::partition::{check_key_count, is_blind};
+
+/// Number of keys or parts above which a transaction may take longer than a lock lasts.
+const MANY: usize = 16;
+/// Time that each key adds to the patience of its transaction.
+const KEY_TIME: Duration = Duration::from_micros(100);
+/// Upper bound of the doublings of the patience. They let a transaction end on a cluster that is just slow.
+const DOUBLINGS_MAX: u32 = 8;
+/// Upper bound of the busy partitions at which pipelines wait. Each wait repeats all higher locks.
+const BUSY_WAITS_MAX: usize = 3;
+
+/// Reason why an attempt ends without a commit.
+pub(super) enum Halt {
+    Aborted(Abort),
+    /// Another transaction had a key, or a lock was lost. A further attempt may succeed.
+    Conflict,
+    /// These partitions, ascending, have kept it waiting while it had locks.
+    Stalled(Vec<Partition>),
+    /// It waits for its turn in this partition, which not all who wait for it need.
+    Queued(Partition),
+}
+
+impl From<Failure> for Halt {
+    fn from(failure: Failure) -> Self {
+        Self::Aborted(failure.into())
+    }
+}
+
+pub(super) struct Attempt<'a> {
+    pub(super) driver: &'a Driver,
+    pub(super) group: &'a mut Group,
+    /// The keys that this attempt and the earlier ones have found.
+    pub(super) keys: &'a mut Vec<Bytes>,
+    /// Time after which no further attempt begins.
+    pub(super) deadline: &'a mut Instant,
+    pub(super) hold: Option<Hold>,
+    pub(super) workspace: SharedWorkspace,
+    /// Without locks: the place of each [`Part::Step`] among the steps that the primary repeats.
+    pub(super) places: Vec<usize>,
+}
+
+pub(super) fn held(is_locked: Result<bool, Failure>) -> Result<(), Halt> {
+    if is_locked? { Ok(()) } else { Err(Halt::Conflict) }
+}
+
+impl Attempt<'_> {
+    pub(super) fn keep_locks(&mut self) {
+        self.hold.iter_mut().for_each(Hold::keep);
+    }
+
+    /// Returns the time for which it waits while it holds locks.
+    pub(super) fn patience(&self) -> Duration {
+        let Some(router) = self.driver.router.as_ref().filter(|_| !planted(Mutation::PatientLocks)) else {
+            return 4 * self.driver.timeout();
+        };
+        let stalls = self.group.members.iter().map(|member| member.stalls).max().unwrap_or(0);
+        router.contention.patience() * (1 << stalls.min(DOUBLINGS_MAX)) + KEY_TIME * self.keys.len() as u32
+    }
+
+    async fn weigh_keys(&mut self) {
+        if self.keys.len() > WAVE_KEYS {
+            self.driver.heavy.leave_thread().await;
+        }
+    }
+
+    /// Notes the known keys, and waits until they may be locked.
+    pub(super) async fn enter(&mut self, is_first: bool) -> Result<Option<OwnedSemaphorePermit>, Halt> {
+        self.note_members(is_first)?;
+        self.weigh_keys().await;
+        let Some(router) = self.driver.router.as_ref().filter(|_| self.hold.is_some()) else {
+            return Ok(None);
+        };
+        let permits = router.contention.permits(self.partitions().len());
+        if let Some(home) = self.group.members.first().and_then(|member| member.home) {
+            self.wait_for_turn(home).await?;
+            return timeout(self.patience(), permits).await.map_err(|_| {
+                self.group.members.iter_mut().for_each(|member| member.home = None);
+                *self.deadline = Instant::now() + self.driver.timeout();
+                Halt::Conflict
+            });
+        }
+        let began = Instant::now();
+        let permits = permits.await;
+        *self.deadline += began.elapsed();
+        if self.group.dismiss_deserted() {
+            self.keys.clear();
+            self.note_members(is_first)?;
+        }
+        Ok(permits)
+    }
+
+    /// Returns the partitions of the known keys, ascending.
+    fn partitions(&self) -> Vec<Partition> {
+        let mut partitions = Vec::from_iter(self.keys.iter().map(|key| partition_of(key)));
+        partitions.sort_unstable();
+        partitions.dedup();
+        partitions
+    }
+
+    /// Locks the known keys. `admits`: also those of the members that arrive during the first wait. Later
+    /// attempts admit none, whose undeclared keys could cause ever new conflicts.
+    pub(super) async fn lock_known(&mut self, admits: bool) -> Result<(), Halt> {
+        let Some((hold, router)) = self.hold.as_ref().zip(self.driver.router.as_ref()) else { return Ok(()) };
+        let mut has_all = false;
+        if hold.is_empty() {
+            // The nodes take turns at the lowest contended partition.
+            let partitions = self.partitions();
+            let home = partitions.iter().find(|it| partitions.len() == 1 || router.is_contended(**it));
+            has_all = home.is_none() || partitions.len() == 1;
+            match home {
+                Some(home) => self.wait_for_turn(*home).await?,
+                None => self.acquire().await?,
+            }
+        }
+        let has_grown =
+            admits && self.driver.orders_pipelines() && (self.group.admit(true) | self.group.extend());
+        if has_grown {
+            self.note_members(admits)?;
+        }
+        if has_grown || !has_all {
+            self.acquire().await?;
+        }
+        let patience = self.patience();
+        match self.hold.as_mut().filter(|_| has_grown) {
+            Some(hold) => held(timeout(patience, hold.renew_time()).await.map_err(|_| stalled(hold))?),
+            None => Ok(()),
+        }
+    }
+
+    async fn wait_for_turn(&mut self, home: Partition) -> Result<(), Halt> {
+        let patience = self.patience();
+        let Some(hold) = &mut self.hold else { return Ok(()) };
+        let mut turn = pin!(hold.take_turn(home, self.keys));
+        loop {
+            match timeout(patience, &mut turn).await {
+                Ok(is_locked) => return held(is_locked),
+                Err(_) if self.group.is_bound_to(home) => {}
+                Err(_) => return Err(Halt::Queued(home)),
+            }
+        }
+    }
+
+    async fn acquire(&mut self) -> Result<(), Halt> {
+        let patience = self.patience();
+        let can_divide =
+            self.group.members.iter().all(|member| member.work.can_divide() && member.work.is_plain());
+        let waits_max = if can_divide { BUSY_WAITS_MAX } else { usize::MAX };
+        let Some(hold) = &mut self.hold else { return Ok(()) };
+        match timeout(patience, hold.acquire(self.keys, waits_max)).await.map_err(|_| stalled(hold))?? {
+            Asked::Granted => Ok(()),
+            Asked::Busy(partition) => Err(Halt::Stalled(vec![partition])),
+            Asked::Lost => Err(Halt::Conflict),
+        }
+    }
+
+    /// Locks the keys from this place on, which the runs have found.
+    pub(super) async fn lock_further(&mut self, from: usize) -> Result<(), Halt> {
+        check_key_count(self.keys.len())?;
+        self.weigh_keys().await;
+        let patience = self.patience();
+        let Some(hold) = &mut self.hold else { return Ok(()) };
+        let keys = &self.keys[from..];
+        let unserved = keys.iter().map(|key| partition_of(key)).filter(|it| !hold.router.is_served(*it));
+        let unserved = BTreeSet::from_iter(unserved.filter(|_| !planted(Mutation::PatientLocks)));
+        if !unserved.is_empty() {
+            return Err(Halt::Stalled(unserved.into_iter().collect()));
+        }
+        held(timeout(patience, hold.add(keys)).await.map_err(|_| stalled(hold))?)
+    }
+
+    /// Ends the members whose early reads are no longer valid. From now on all locked keys are hidden, so
+    /// the others take effect at this moment.
+    pub(super) async fn check_early_reads(&mut self) -> Result<(), Halt> {
+        let reads = self.group.members.iter().flat_map(|member| &member.work.early_reads);
+        let Some(hold) = self.hold.as_ref().filter(|hold| hold.hides && !planted(Mutation::TrustEarlyReads))
+        else {
+            return Ok(());
+        };
+        let (keys, stamps): (Vec<_>, Vec<_>) = reads.cloned().unzip();
+        let are_valid = hold.router.check_stamps(&keys, stamps, Instant::now() + self.patience()).await;
+        let mut are_valid = are_valid.into_iter();
+        let changed = self.group.take_if(|member| {
+            are_valid.by_ref().take(member.work.early_reads.len()).filter(|is_valid| !is_valid).count() > 0
+        });
+        let is_whole = changed.is_empty();
+        changed.into_iter().for_each(|member| member.end(Ok(None)));
+        if is_whole { Ok(()) } else { self.check_blind_keys() }
+    }
+
+    /// Checks that the attempt can go on although a member has left. That one may have been the first to
+    /// overwrite a key, which was therefore not read.
+    pub(super) fn check_blind_keys(&self) -> Result<(), Halt> {
+        let is_blind = self.hold.as_ref().is_some_and(|hold| !hold.blind.is_empty());
+        let may_go_on = !is_blind || self.group.members.is_empty() || planted(Mutation::TrimUnderLocks);
+        if may_go_on { Ok(()) } else { Err(Halt::Conflict) }
+    }
+
+    /// Adds the members' keys to the known ones. A first attempt does not read those that it overwrites.
+    fn note_members(&mut self, is_first: bool) -> Result<(), Failure> {
+        let mut known = BTreeSet::new();
+        let mut blind = BTreeSet::new();
+        let mut is_certain = is_first;
+        let works = self.group.members.iter().map(|member| &member.work);
+        for work in works.clone() {
+            is_certain &= work.watched.is_empty();
+            known.extend(work.watched.iter().map(|(key, _)| key));
+            for part in &work.parts {
+                is_certain &= matches!(part, Part::Step(_) | Part::Message(_));
+                match part {
+                    Part::Step(Step::One(Operation { key, action })) if is_certain && is_blind(action) => {
+                        blind.extend(known.insert(key).then(|| key.clone()));
+                    }
+                    part => known.extend(part.keys()),
+                }
+            }
+        }
+        known.extend(self.keys.iter().chain(self.group.members.iter().flat_map(|member| &member.found)));
+        *self.keys = known.into_iter().cloned().collect();
+        let may_last =
+            self.keys.len() > MANY || works.clone().any(|it| !it.is_plain() || it.parts.len() > MANY);
+        if let Some(hold) = &mut self.hold {
+            hold.blind = blind;
+            hold.hides = self.group.has_early_reads();
+            hold.asks_apart = self.group.members.iter().any(|member| member.stalls > 0);
+            if may_last {
+                hold.keep();
+            }
+        }
+        check_key_count(self.keys.len())
+    }
+}
+
+/// Returns the end of an attempt whose patience has ended.
+fn stalled(hold: &mut Hold) -> Halt {
+    let partitions = hold.unanswered();
+    if partitions.is_empty() { Halt::Conflict } else { Halt::Stalled(partitions) }
+}

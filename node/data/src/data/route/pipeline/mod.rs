@@ -1,0 +1,15 @@
+//! Executes the commands of a pipeline in their order.
+//!
+//! A connection hands its commands to its [`slice`], each as an [`item`]. Those that can run [`here`] at once
+//! do. The others are [`running`] in the pieces that the [planner](super::way) cuts; their [`reads`] take no
+//! locks.
+
+mod here;
+mod item;
+mod reads;
+mod running;
+mod slice;
+
+pub use here::Sequencer;
+pub use item::{Alone, behind_failure, stops_pipeline};
+pub use slice::{InFlight, Slice};
