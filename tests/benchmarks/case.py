@@ -19,7 +19,7 @@ from typing import Any
 from .delays import SlowLinks
 from .load import Figures, measure, medians
 from .processes import Failure, output
-from .servers import Cluster, Servers, start_peer, start_redis
+from .servers import Cluster, Servers, start_peer, start_redis, start_replicated
 
 Function = Callable[..., None]
 
@@ -98,6 +98,11 @@ class Run:
 
     def redis(self, program: str = "redis-server", nodes: int = 1, durable: bool = True) -> Servers:
         servers = start_redis(self.stack, program, nodes, durable)
+        self.peers.add(servers.name)
+        return servers
+
+    def replicated_redis(self, program: str) -> Servers:
+        servers = start_replicated(self.stack, program)
         self.peers.add(servers.name)
         return servers
 

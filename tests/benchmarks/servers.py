@@ -26,6 +26,7 @@ from .processes import (
 
 SLOTS = 16384
 IDLE_CPU_S = 0.05
+SYNC_EACH_WRITE = ("--appendonly", "yes", "--appendfsync", "always")
 
 
 @dataclass(frozen=True)
@@ -164,7 +165,7 @@ def start_peer(stack: contextlib.ExitStack, program: str, *flags: object) -> Ser
 
 def start_redis(stack: contextlib.ExitStack, program: str, nodes: int, durable: bool) -> Servers:
     """Starts Redis or Valkey: one server, or a cluster with one replica for each of several primaries."""
-    flags = ["--save", "", *(["--appendonly", "yes", "--appendfsync", "always"] if durable else [])]
+    flags = ["--save", "", *(SYNC_EACH_WRITE if durable else ())]
     if nodes == 1:
         return start_peer(stack, program, *flags)
     flags += ["--cluster-enabled", "yes", "--repl-diskless-sync-delay", "0"]
@@ -177,6 +178,15 @@ def start_redis(stack: contextlib.ExitStack, program: str, nodes: int, durable: 
     for port in ports:
         wait_for("cluster_state:ok", "redis-cli", "-p", port, "cluster", "info")
     return Servers(ports, [member.pids[0] for member in members], True, members[0].name)
+
+
+def start_replicated(stack: contextlib.ExitStack, program: str) -> Servers:
+    """Starts Redis or Valkey with one replica. Both sync each write, and only the primary's port is returned."""
+    flags = ["--save", "", *SYNC_EACH_WRITE, "--repl-diskless-sync-delay", "0"]
+    primary = start_peer(stack, program, *flags)
+    replica = start_peer(stack, program, *flags, "--replicaof", "127.0.0.1", primary.ports[0])
+    wait_for("master_link_status:up", "redis-cli", "-p", replica.ports[0], "info", "replication")
+    return Servers(primary.ports, primary.pids + replica.pids, name=primary.name)
 
 
 class Callgrind:

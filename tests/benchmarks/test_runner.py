@@ -6,12 +6,14 @@ import re
 import subprocess
 import sys
 import unittest
+from collections import Counter
 from pathlib import Path
 from unittest import mock
 
 import speed
 
 from .case import CASES, Run, case
+from .closed_loop import Replies
 from .load import new_range
 from .pages import DEBUG_TEXT, PERFORMANCE, README, ROOT
 from .processes import Failure, new_folder
@@ -116,6 +118,15 @@ class Cases(unittest.TestCase):
     def test_no_round_has_the_range_of_an_earlier_one(self) -> None:
         self.assertEqual([new_range(Servers([1], [1]), 3, ["SADD"]) for _ in range(3)], [3, 2, 1])
         self.assertRaises(Failure, new_range, Servers([1], [1]), 3, ["SADD"])
+
+    def test_replies_and_errors_are_counted_wherever_the_bytes_are_cut(self) -> None:
+        data = b"+OK\r\n$2\r\nab\r\n:7\r\n-TRYAGAIN a $ - b\r\n$-1\r\n$1\r\nc\r\n"
+        for cut in range(len(data)):
+            replies = Replies(Counter())
+            first = replies.count(data[:cut])
+            self.assertLess(first, 6)
+            self.assertEqual(first + replies.count(data[cut:]), 6)
+            self.assertEqual(replies.errors, {b"-TRYAGAIN a $ - b": 1, b"$-1": 1})
 
     def test_manual_names_only_cases_that_exist(self) -> None:
         listed = subprocess.check_output([sys.executable, "-B", Path(speed.__file__), "--list"], text=True)

@@ -6,7 +6,7 @@ import time
 
 from ..case import Run, case
 from ..delays import SlowSyncs
-from ..load import CLIENTS, Jobs, medians
+from ..load import CLIENTS, Figures, Jobs, medians
 from ..processes import Failure
 from ..servers import Servers
 
@@ -18,12 +18,12 @@ LIBRARIES = {
 PROCESSES = 3
 
 
-def measure(library: str, servers: Servers, warm_up: float, seconds: float) -> list[float]:
-    """Returns jobs a second, and the servers' microseconds for a job. Fails if a client sees an error."""
+def measure(library: str, servers: Servers, warm_up: float, seconds: float, *arguments: str) -> Figures:
+    """Returns the figures of a job. The clients get `arguments` after their port. Fails if one sees an error."""
     name, _load, program, script = LIBRARIES[library]
     with contextlib.ExitStack() as stack:
         ports = (servers.ports * PROCESSES)[:PROCESSES]
-        clients = [Jobs(stack, program, CLIENTS / "load" / script, port) for port in ports]
+        clients = [Jobs(stack, program, CLIENTS / "load" / script, port, *arguments) for port in ports]
 
         def totals() -> list[float]:
             return [sum(client.counts()[0] for client in clients), time.monotonic(), servers.cpu_s()]
@@ -39,7 +39,7 @@ def measure(library: str, servers: Servers, warm_up: float, seconds: float) -> l
         raise Failure(f"{name} has done {done} jobs, with {errors} errors, on {len(servers.ports)} × {servers.name}")
     # The next round must not find the jobs of this one.
     servers.connect().ask("FLUSHALL")
-    return [done / took_s, cpu_s / done * 1e6]
+    return Figures(cpu_s / done * 1e6, done / took_s)
 
 
 @case("cc", "redis-server-8", "node:bullmq", "python:kombu", "python:redis", "ruby:sidekiq", seconds=1.0, warm_up=0.2)
@@ -61,8 +61,8 @@ def jobs(
     of_three = []
     for library in libraries:
         results = [[measure(library, side, warm_up, seconds) for side in sides] for _ in range(rounds)]
-        figures = [medians([*it[side], it[side][0] / it[0][0]] for it in results) for side in range(len(sides))]
-        redis, one, three = ([f"{rate:,.0f}/s, {cpu_us:,.0f} µs", f"{ratio:.2f}"] for rate, cpu_us, ratio in figures)
+        figures = [medians([*it[side], it[side].per_s / it[0].per_s] for it in results) for side in range(len(sides))]
+        redis, one, three = ([f"{rate:,.0f}/s, {cpu_us:,.0f} µs", f"{ratio:.2f}"] for cpu_us, rate, ratio in figures)
         run.row(": ".join(LIBRARIES[library][:2]), redis[0], *one, *three)
         of_three.append(f"{LIBRARIES[library][0]} {figures[-1][-1]:.1f}")
     label = f"job queues on three nodes, with {delay_ms} ms more for each sync"

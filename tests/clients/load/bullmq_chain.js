@@ -1,10 +1,11 @@
 // BullMQ: 16 workers, and each job adds the next. For each line of input, prints the numbers of jobs and errors.
-//     bullmq_chain.js PORT
+//     bullmq_chain.js PORT [PREFIX]
 const readline = require('node:readline')
 const { Queue, Worker } = require('bullmq')
 
 const WORKERS = 16
 const connection = { host: '127.0.0.1', port: Number(process.argv[2]) }
+const prefix = process.argv[3] ?? 'bull'
 let [jobs, errors] = [0, 0]
 
 /** @param {Error} error */
@@ -13,10 +14,10 @@ function count(error) {
 }
 
 async function main() {
-  const queue = new Queue('jobs', { connection }).on('error', count)
+  const queue = new Queue('jobs', { connection, prefix }).on('error', count)
   const add = async () => void (await queue.add('job', {}, { removeOnComplete: true }))
   await Promise.all(Array.from({ length: WORKERS }, add))
-  const worker = new Worker('jobs', add, { connection, concurrency: WORKERS })
+  const worker = new Worker('jobs', add, { connection, prefix, concurrency: WORKERS })
   worker.on('completed', () => jobs++).on('failed', (_job, error) => count(error)).on('error', count)
   await worker.waitUntilReady()
   for await (const _line of readline.createInterface({ input: process.stdin })) console.log(`${jobs} ${errors}`)
