@@ -4,8 +4,8 @@
 Jobs must complete in each mix of builds, and after all nodes use the peer protocol of the new programs.
 Needs redis-cli, and bullmq in NODE_PATH. Servers are on loopback. Example:
 
-    bash tests/releases/run build 9eda546e
-    tests/releases/upgrade_under_bullmq.py target/releases/old-9eda546e target/release
+    bash tests/releases/run build 4eb06182
+    tests/releases/upgrade_under_bullmq.py target/releases/old-4eb06182 target/release
 """
 
 import argparse
