@@ -79,7 +79,7 @@ class ClosedLoop:
             self.selector.register(stack.enter_context(client.socket), selectors.EVENT_READ, client)
             self.clients.append(client)
 
-    def run(self, seconds: float) -> int:
+    def run(self, seconds: float, repeats: bool = True) -> int:
         """Loads the servers, and returns the number of replies, errors included. Pipelines stay in flight."""
         end = time.monotonic() + seconds
         for client in self.clients:
@@ -89,7 +89,7 @@ class ClosedLoop:
         while (left_s := end - time.monotonic()) > 0:
             for key, _events in self.selector.select(left_s):
                 replies += key.data.receive()
-                if not key.data.unanswered:
+                if repeats and not key.data.unanswered:
                     key.data.send()
         return replies
 
