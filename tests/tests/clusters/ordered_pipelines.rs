@@ -1,5 +1,9 @@
 //! The order of a connection's commands, with real threads; batches of GETs; repeated writes.
 
+mod bystander;
+mod crowd;
+mod script_errors;
+
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -58,6 +62,27 @@ fn no_reader_sees_a_write_without_those_before_it_in_its_pipeline() {
             })
         });
     }
+}
+
+#[test]
+fn error_of_a_script_stops_no_pipeline_on_one_node() {
+    with_cluster(Builder::new(1).sync("never"), LIMIT, async |cluster| {
+        let addrs = cluster.addrs();
+        wait_for_protocol(&addrs).await?;
+        block_in_place(|| script_errors::check(&addrs[0]))
+    });
+}
+
+#[test]
+fn neither_a_crowd_nor_the_error_of_a_script_stops_a_pipeline_on_three_nodes() {
+    with_cluster(Builder::new(3), LIMIT, async |cluster| {
+        let addrs = cluster.addrs();
+        wait_for_protocol(&addrs).await?;
+        let scripts = block_in_place(|| addrs.iter().try_for_each(|addr| script_errors::check(addr)));
+        let crowd = crowd::check(cluster).await;
+        ensure!(scripts.is_ok() && crowd.is_ok(), "scripts: {scripts:?}\ncrowd: {crowd:?}");
+        Ok(())
+    });
 }
 
 #[test]
