@@ -10,7 +10,7 @@ from ..case import Run, case
 from ..client import REPLY_S_MAX, Command
 from ..closed_loop import STAMP, ClosedLoop
 from ..delays import SlowSyncs
-from ..load import VALUE, Figures, name, pipe, strings
+from ..load import VALUE, Figures, name, strings
 from ..processes import Failure
 from ..servers import Servers
 from . import jobs
@@ -73,7 +73,11 @@ ROWS: dict[str, tuple[str, Load]] = {
 
 def compare(run: Run, sides: Sequence[Servers], rows: Sequence[tuple[str, Load]], rounds: int, sizes: Sizes) -> None:
     """Fills both sides, and prints a row for each load."""
-    pipe(sides, strings(range(sizes.keys), batch=100))
+    # `pipe` would wait until the servers are idle, which six nodes on a busy machine never seem to be.
+    for servers in sides:
+        connection = servers.connect()
+        for command in strings(range(sizes.keys), batch=200):
+            connection.ask(*command)
     for label, load in rows:
         run.ratios(label, [(load(sides[0], sizes), load(sides[1], sizes)) for _ in range(rounds)])
 
