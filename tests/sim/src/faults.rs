@@ -61,6 +61,8 @@ pub enum Profile {
     Steps,
     /// No faults, and fixed delays: counts the syncs and round trips of transactions.
     Counts,
+    /// Pipelines beside other clients: crowds, a faulty node beside a bystander, and reads between writes.
+    Strangers,
 }
 
 impl Profile {

@@ -147,9 +147,20 @@ fn faults_for_transactions(planted: Option<&str>) -> Profile {
             | "UnlockBeforeMessages"
             | "ReadBeforeOwnWrites"
             | "TrustKeyOrder"
+            | "ReadsStartEarly"
             | "FollowBeforeLog",
         ) => Profile::Order,
         Some("LocksOvertake") => Profile::Counts,
+        Some(
+            "ReadPastLock"
+            | "TrustEarlyReads"
+            | "TrimUnderLocks"
+            | "RepeatAbandonedLock"
+            | "PatientLocks"
+            | "PatientVotes"
+            | "PermitsWhileStalled"
+            | "NoPermits",
+        ) => Profile::Strangers,
         _ => Profile::Mixed,
     }
 }

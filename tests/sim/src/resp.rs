@@ -2,12 +2,13 @@
 //! [`sweep`], and dialogues at [`rest`]. They see only the bytes of their connections.
 //!
 //! Seeds shrink limits and time-outs, so that small requests meet them. Where the faults may lose writes,
-//! only transactions run, and must succeed again afterwards. [`pipelines`], [`votes`] and [`counts`] have
-//! seeds of their own.
+//! only transactions run, and must succeed again afterwards. [`pipelines`], [`strangers`], [`votes`] and
+//! [`counts`] have seeds of their own.
 
 pub(crate) mod caches;
 pub(crate) mod counts;
 mod draw;
+mod early_reads;
 mod messages;
 mod model;
 pub(crate) mod pipelines;
@@ -16,7 +17,9 @@ mod reply;
 mod request;
 mod rest;
 mod serial;
+mod stage;
 pub(crate) mod steps;
+pub(crate) mod strangers;
 mod sweep;
 mod transactions;
 pub(crate) mod votes;

@@ -203,7 +203,10 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
     if profile == Profile::Flush {
         return flush::simulate(rng).await;
     }
-    if matches!(profile, Profile::Order | Profile::Votes | Profile::Steps | Profile::Counts) {
+    if matches!(
+        profile,
+        Profile::Order | Profile::Votes | Profile::Steps | Profile::Counts | Profile::Strangers
+    ) {
         return commits::simulate(seed, rng, profile).await;
     }
     let nodes = *[3, 3, 3, 4, 4, 5].get(rng.random_range(0..6)).unwrap_or(&3);

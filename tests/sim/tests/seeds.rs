@@ -24,6 +24,7 @@ const CACHES: u64 = 14;
 const ORDER: u64 = 24;
 const VOTES: u64 = 48;
 const COUNTS: u64 = 4;
+const STRANGERS: u64 = 32;
 /// Seeds within which every planted bug must be found.
 const BUG_SEEDS_MAX: u64 = 2_000;
 /// Each planted bug with a seed that shows it, which is tried before a search. A change of the node's timing
@@ -154,6 +155,11 @@ fn parallel_commit_takes_effect_once_whichever_step_fails() {
 #[test]
 fn transaction_waits_for_one_sync_and_shares_it() {
     must_be_clean("counts", COUNTS);
+}
+
+#[test]
+fn client_waits_only_for_its_own_keys_and_reads_without_locks_keep_their_order() {
+    must_be_clean("strangers", STRANGERS);
 }
 
 /// 10282: a copy returns with an unacknowledged write that is older than `history_keep_s`.

@@ -78,8 +78,8 @@ pub use plane::samples::serving_alone;
 #[doc(hidden)]
 pub use route::{
     Abort, Alone, Blocking, Body, Delivery, Done, Driver, InFlight, Output, Part, Presence, Reading,
-    Sequencer, SharedWorkspace, Slice, Store, Together, Turn, Waiter, Work, Workspace, behind_failure,
-    stops_pipeline,
+    Sequencer, SharedWorkspace, Slice, Store, Together, TransactionCounts, Turn, Waiter, Work, Workspace,
+    behind_failure, stops_pipeline,
 };
 pub use shared::{DamageFound, DataLimits, DiskStats, Notice, Parts, Proposals};
 #[doc(hidden)]

@@ -2,14 +2,17 @@
 //!
 //! The requests are those of `tests/speed.py commits`. Their keys have different primaries.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use caskade_engine::slots::{Partition, reserved_key};
 use futures::future::{try_join, try_join_all};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::reply::{Words, eval, lines};
+use super::reply::{Words, eval, lines, words};
+use super::stage::counts_of;
 use super::wire::{PAUSE, Site, Wire};
 use crate::world::World;
 
@@ -113,12 +116,57 @@ async fn shared(site: &Site, case: (u64, usize)) -> Result<f64, String> {
     Ok(f64::from(counts.iter().sum::<u32>()) / f64::from(MEASURED_SYNCS))
 }
 
+/// Checks the locks and votes of pipelines with reads, on keys of different partitions.
+async fn check_reads(site: &Site) -> Result<(), String> {
+    let mut partitions = BTreeSet::new();
+    let names =
+        (0_u32..).map(|it| format!("read:{it}")).filter(|key| partitions.insert(site.copies_of(key).0));
+    let keys = Vec::from_iter(names.take(16));
+    // The log of a single node orders all commands.
+    let locked_writes = if site.world.lock().nodes.len() == 1 { 0 } else { 8 };
+    let one_write: fn(usize) -> bool = |place| place == 7;
+    for (read, is_write, expected) in [
+        ("GET", one_write, 0),
+        ("LLEN", one_write, 0),
+        ("GET", |place| place % 2 == 1, locked_writes),
+        ("LLEN", |place| place % 2 == 1, locked_writes),
+    ] {
+        let command =
+            |(place, key)| if is_write(place) { format!("SET {key} 1") } else { format!("{read} {key}") };
+        let commands = Vec::from_iter(keys.iter().enumerate().map(|it| words(&command(it))));
+        let before = counts_of(&site.world.lock());
+        let replies = site.connect_steadily(0)?.exchange(&commands).await;
+        let after = counts_of(&site.world.lock());
+        let cost = [after.locks - before.locks, after.votes - before.votes];
+        if cost != [expected; 2]
+            || replies.len() < commands.len()
+            || replies.iter().any(|it| it.code().is_some())
+        {
+            return Err(format!("{commands:?} get {replies:?}, and take {cost:?} locks and votes"));
+        }
+        sleep(PAUSE).await;
+        if expected == 0 && has_journal(&site.world.lock(), &partitions) {
+            return Err(format!("{commands:?} have written a journal"));
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether any store has ever had a journal of one of these partitions.
+fn has_journal(world: &World, partitions: &BTreeSet<Partition>) -> bool {
+    let mut stores = world.nodes.iter().filter_map(|node| Some(&node.process.as_ref()?.engine));
+    stores.any(|store| {
+        partitions.iter().any(|it| !matches!(store.read(&reserved_key(*it, "transactions")), Ok(None)))
+    })
+}
+
 /// Checks all kinds of requests, and returns the number of the requests.
 ///
 /// # Errors
 /// A request has failed, or a count is beyond its bound.
 pub(crate) async fn check(world: &Arc<Mutex<World>>, seed: u64) -> Result<u64, String> {
     let site = Site::new(world, Vec::new());
+    check_reads(&site).await?;
     for row in 0..ROWS {
         set_delays(&site, Duration::ZERO, DELAY).await;
         let trips = in_a_row(&site, (seed, row)).await?;

@@ -1,5 +1,5 @@
-//! The clusters and the faults of [`Profile::Order`], [`Profile::Votes`], [`Profile::Steps`] and
-//! [`Profile::Counts`].
+//! The clusters and the faults of [`Profile::Order`], [`Profile::Votes`], [`Profile::Steps`],
+//! [`Profile::Counts`] and [`Profile::Strangers`].
 
 use std::sync::Arc;
 
@@ -15,10 +15,10 @@ use super::{FORM_MAX, Failed, HEAL_MAX, Report, apply_faults, wait_equal, wait_h
 use crate::faults::{Attack, Fault, Profile};
 use crate::invariants;
 use crate::pace::{self, Pace};
-use crate::resp::counts;
 use crate::resp::pipelines::Pipelines;
 use crate::resp::steps::Stepped;
 use crate::resp::votes::Ambush;
+use crate::resp::{counts, strangers};
 use crate::schedule::{Schedule, draw};
 use crate::world::{Shape, World};
 
@@ -31,13 +31,17 @@ const UPGRADE_EVERY: u64 = 12;
 pub(super) async fn simulate(seed: u64, mut rng: StdRng, profile: Profile) -> Result<Report, Failed> {
     let nodes = match profile {
         Profile::Votes => 5,
-        Profile::Steps => 3,
+        Profile::Steps | Profile::Strangers => 3,
         _ if seed % 3 == 1 => 1,
         _ => 3,
     };
     let (sync_pause, sync, takeovers, is_old) = (Shape::SYNC_PAUSE, SyncPolicy::Always, false, false);
     // With one copy, a join gives followers only to the partitions that move.
-    let replicas = if nodes == 1 { rng.random_range(1..=2) } else { 2 };
+    let replicas = match profile {
+        Profile::Strangers => strangers::replicas(seed),
+        _ if nodes == 1 => rng.random_range(1..=2),
+        _ => 2,
+    };
     let shape = Shape {
         nodes,
         replicas,
@@ -68,6 +72,7 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng, profile: Profile) -> Re
         wait_healed(&world, &mut invariants::watched(), FORM_MAX).await?;
         let (operations, faults) = match profile {
             Profile::Counts => (counts::check(&world, seed).await?, 0),
+            Profile::Strangers => beside_strangers(&world, seed, &mut rng).await?,
             Profile::Votes => ambush(&world, seed, &mut rng).await?,
             Profile::Steps => steps(&world, &mut rng).await?,
             _ => order(&world, &mut rng, upgrades).await?,
@@ -98,6 +103,17 @@ async fn ambush(world: &Arc<Mutex<World>>, seed: u64, rng: &mut StdRng) -> Resul
     let ((), replies) = try_join(attack(world, &schedule, || {}), ambush.play()).await?;
     ambush.check(rng, &replies).await?;
     Ok((1, schedule.len() as u64))
+}
+
+async fn beside_strangers(
+    world: &Arc<Mutex<World>>,
+    seed: u64,
+    rng: &mut StdRng,
+) -> Result<(u64, u64), String> {
+    let requests = strangers::play(world, seed, rng).await?;
+    world.lock().heal();
+    wait_healed(world, &mut invariants::watched(), HEAL_MAX).await?;
+    Ok((requests, 0))
 }
 
 async fn steps(world: &Arc<Mutex<World>>, rng: &mut StdRng) -> Result<(u64, u64), String> {

@@ -24,6 +24,12 @@ use crate::kv::{Answer, Concluded, Entry, Failure, Outcome, TransactionId, TwoPh
 use crate::mutation::{Mutation, planted};
 use crate::partition::{BATCH_BYTES_MAX, OUTCOME_BYTES_MAX, READ_BYTES_MAX};
 
+/// Upper bound of the busy partitions at which an impatient transaction waits. Each wait repeats its locks.
+const BUSY_WAITS_MAX: usize = 3;
+/// Number of the partitions above which a transaction asks busy ones again before it gives any lock up.
+pub(super) const WIDE: usize = 32;
+/// Upper bound of those repetitions.
+const REPEATS_MAX: usize = 3;
 const UNLOCK: TwoPhase = TwoPhase::Finish { committed: false };
 
 /// The locked keys of a transaction.
@@ -37,8 +43,8 @@ pub(super) struct Locked {
     versions: Vec<(Partition, u64)>,
     /// Pages that the keys have written lately.
     pub(super) pages: Vec<(Bytes, Option<Bytes>)>,
-    /// The lowest partition in which another transaction has a key. The records end before it.
-    busy: Option<Partition>,
+    /// The partitions in which another transaction has a key, ascending.
+    busy: Vec<Partition>,
 }
 
 impl Locked {
@@ -134,18 +140,27 @@ impl Hold {
     }
 
     /// Locks all these keys, which include those that it has. Nothing must have read their records yet: it
-    /// may unlock them in between. Gives up at a busy partition once it has waited at `waits_max` others.
-    pub(super) async fn acquire(&mut self, keys: &[Bytes], waits_max: usize) -> Result<Asked, Failure> {
+    /// may unlock them in between. `is_impatient`: it keeps no lock while it waits at a busy partition, and
+    /// gives up after a few of those.
+    pub(super) async fn acquire(&mut self, keys: &[Bytes], is_impatient: bool) -> Result<Asked, Failure> {
         let mut waits = 0;
+        let mut repeats = 0;
         loop {
             let busy = match self.ask(self.lacking(keys), false).await? {
-                Asked::Busy(busy) if waits < waits_max => busy,
+                // The other one probably gives way, which costs it less.
+                Asked::Busy(_) if self.keys.len() > WIDE && repeats < REPEATS_MAX => {
+                    repeats += 1;
+                    self.drop_busy();
+                    continue;
+                }
+                Asked::Busy(busy) if waits < BUSY_WAITS_MAX || !is_impatient => busy,
                 asked => return Ok(asked),
             };
             waits += 1;
-            let mut given_up = self.keys.split_off(&busy);
-            self.locked.entries.retain(|key, _| partition_of(key) < busy);
-            self.locked.pages.retain(|(key, _)| partition_of(key) < busy);
+            let kept = if is_impatient { 0 } else { busy };
+            let mut given_up = self.keys.split_off(&kept);
+            self.locked.entries.retain(|key, _| partition_of(key) < kept);
+            self.locked.pages.retain(|(key, _)| partition_of(key) < kept);
             self.keep();
             let partitions = Vec::from_iter(given_up.keys().copied());
             let tickets = self.router.start_in_each(self.id, &partitions, &UNLOCK);
@@ -158,6 +173,15 @@ impl Hold {
                 return Ok(Asked::Lost);
             }
         }
+    }
+
+    /// Lets the partitions that have refused its last request be asked again. It may have an earlier lock
+    /// there, so they stay among those that it unlocks.
+    fn drop_busy(&mut self) {
+        for partition in &self.locked.busy {
+            self.keys.entry(*partition).or_default().clear();
+        }
+        self.locked.entries.retain(|key, _| self.locked.busy.binary_search(&partition_of(key)).is_err());
     }
 
     /// Locks further keys, unless another transaction has one of them.
@@ -199,7 +223,7 @@ impl Hold {
         let mut wanted = by_partition(keys.iter());
         wanted.retain(|partition, keys| {
             let Some(held) = self.keys.get(partition) else { return true };
-            keys.extend_from_slice(held);
+            keys.extend(held.iter().cloned());
             keys.sort_unstable();
             keys.dedup();
             keys.len() > held.len()
@@ -218,18 +242,20 @@ impl Hold {
             renewed.send_replace(self.keys.keys().copied().collect());
         }
         let Some(mut locked) = self.lock(&asked, waits).await? else { return Ok(Asked::Lost) };
-        if let Some(busy) = locked.busy {
+        let busy = locked.busy.first().copied();
+        if let Some(busy) = busy {
             self.router.contention.contended.mark(busy);
         }
         // The former lock may have ended meanwhile.
         let version = |locked: &Locked, key| locked.entries.get(key).map(|entry| entry.version);
-        let mut granted = again.iter().filter(|key| locked.busy.is_none_or(|busy| partition_of(key) < busy));
+        let mut granted = again.iter().filter(|key| locked.busy.binary_search(&partition_of(key)).is_err());
         let is_kept = granted.all(|key| version(&locked, key) == version(&self.locked, key));
         self.locked.entries.append(&mut locked.entries);
         self.locked.pages.append(&mut locked.pages);
         self.locked.versions.append(&mut locked.versions);
         self.locked.time_ms = self.locked.time_ms.max(locked.time_ms);
-        Ok(if is_kept { locked.busy.map_or(Asked::Granted, Asked::Busy) } else { Asked::Lost })
+        self.locked.busy = locked.busy;
+        Ok(if is_kept { busy.map_or(Asked::Granted, Asked::Busy) } else { Asked::Lost })
     }
 
     /// Returns the request for the locks of keys of one partition.
@@ -251,10 +277,11 @@ impl Hold {
                 "the names of the transaction's keys in one partition are too long together",
             ));
         }
+        self.router.counters.locks.add(keys.len());
         let can_acquire = self.router.shared.view.load().state.uses_protocol_3();
         // All answers of a round fit into one message. A partition that needs more is asked again alone.
         let part = BATCH_BYTES_MAX / keys.len().max(1) as u64;
-        let count = keys.values().map(Vec::len).sum();
+        let count = keys.values().map(|keys| keys.len()).sum();
         let messages = keys.iter().map(|(it, keys)| (*it, self.message(keys, waits, part, can_acquire)));
         let tickets = if self.asks_apart && count <= WAVE_KEYS {
             messages
@@ -267,7 +294,7 @@ impl Hold {
         let mut locked = Locked::default();
         let mut room = READ_BYTES_MAX;
         for ((&partition, keys), mut answer) in keys.iter().zip(answers) {
-            if locked.busy.is_none() && answer.as_ref().is_err_and(Failure::is_beyond_limit) {
+            if locked.busy.is_empty() && answer.as_ref().is_err_and(Failure::is_beyond_limit) {
                 let message = self.message(keys, waits, room.min(OUTCOME_BYTES_MAX) as u64, can_acquire);
                 let ticket = self.router.start_apart(self.id, partition, message);
                 answer = self.answers([(partition, ticket)]).await.pop().unwrap_or(answer);
@@ -276,11 +303,11 @@ impl Hold {
             match answer {
                 // A lock with an unknown outcome ends by itself; the next attempt has another id.
                 Err(Failure::Unknown(_)) => return Ok(None),
-                Err(failure) if locked.busy.is_none() || !failure.is_beyond_limit() => return Err(failure),
-                Ok(Outcome::Transaction(Some(outcomes))) if locked.busy.is_none() => {
+                Err(failure) if locked.busy.is_empty() || !failure.is_beyond_limit() => return Err(failure),
+                Ok(Outcome::Transaction(Some(outcomes))) => {
                     locked.add(partition, keys, outcomes.into_iter().map(|it| it.unwrap_or(Outcome::Unmet)));
                 }
-                _ => locked.busy = locked.busy.or(Some(partition)),
+                _ => locked.busy.push(partition),
             }
         }
         Ok(Some(locked))
@@ -297,7 +324,7 @@ impl Hold {
         terms: Terms<'_>,
     ) -> Result<Option<Outcome>, Failure> {
         let keys = std::mem::take(&mut self.keys);
-        let (mut places, count) = (Vec::new(), keys.values().map(Vec::len).sum());
+        let (mut places, count) = (Vec::new(), keys.values().map(|keys| keys.len()).sum());
         // The last grant of a partition counts.
         let versions = self.locked.versions.iter().filter(|_| !terms.messages.is_empty()).copied();
         for (partition, version) in &BTreeMap::from_iter(versions) {
@@ -307,7 +334,7 @@ impl Hold {
             .complete(
                 (self.id, &keys),
                 concluded,
-                Terms { time_ms: self.locked.time_ms, places, keys: count, ..terms },
+                Terms { time_ms: self.locked.time_ms, is_hidden: self.hides, places, keys: count, ..terms },
             )
             .await
     }

@@ -9,14 +9,17 @@
 //! - Transactions: the [`driver`] executes them, and the [`long`] work of primaries, within the limits of
 //!   [`contention`]. It locks keys by a [`hold`], spares round trips by [`guesses`], and commits by
 //!   [`two_phase`], after [`staged`] pages. A transaction sends its messages in [`rounds`], commits in
-//!   [`parallel`] if it can, and may stay [`unfinished`].
+//!   [`parallel`] if it can, leaves [`forgets`] to later rounds, and may stay [`unfinished`]. [`counts`]
+//!   shows all that.
 //! - Waiting: [`parked`] keeps the requests that wait for a lock, and [`blocking`] the blocked clients.
 
 mod blocking;
 mod cold;
 mod cold_queue;
 mod contention;
+mod counts;
 mod driver;
+mod forgets;
 mod forwards;
 mod guesses;
 mod hold;
@@ -45,6 +48,7 @@ mod way;
 mod writes;
 
 pub use blocking::{Blocking, Delivery, Turn, Waiter};
+pub use counts::TransactionCounts;
 pub use driver::{
     Abort, Body, Done, Driver, Output, Part, Presence, SharedWorkspace, Store, Work, Workspace,
 };

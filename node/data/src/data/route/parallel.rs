@@ -41,7 +41,7 @@ impl Router {
     pub(super) async fn commit_in_parallel(
         self: &Arc<Self>,
         id: TransactionId,
-        shares: Shares,
+        mut shares: Shares,
         mut terms: Terms<'_>,
     ) -> Result<Option<Firsts>, Failure> {
         let all = Vec::from_iter(shares.keys().copied());
@@ -50,7 +50,7 @@ impl Router {
             (!self.is_primary(**partition), share.writes.is_empty())
         };
         let Some((&decider, _)) = shares.iter().min_by_key(rank) else { return Ok(None) };
-        let Some(awaits) = self.collect_votes(id, decider, &shares, &mut terms).await? else {
+        let Some(awaits) = self.collect_votes(id, (decider, &all), &mut shares, &mut terms).await? else {
             return Ok(None);
         };
         if let Some(receivers) = terms.receivers.filter(|_| !planted(Mutation::UnlockBeforeMessages)) {
@@ -76,27 +76,26 @@ impl Router {
     async fn collect_votes(
         self: &Arc<Self>,
         id: TransactionId,
-        decider: Partition,
-        shares: &Shares,
+        (decider, all): (Partition, &[Partition]),
+        shares: &mut Shares,
         terms: &mut Terms<'_>,
     ) -> Result<Option<Awaits>, Failure> {
-        let time_ms = terms.time_ms;
-        let votes = shares.iter().map(|(&partition, share)| {
-            let others = || shares.keys().copied().filter(|other| *other != decider).collect();
+        let Terms { time_ms, remembers, .. } = *terms;
+        let bytes: u64 = shares.values().map(Share::bytes).sum();
+        let votes = shares.iter_mut().map(|(&partition, share)| {
+            let others = || all.iter().copied().filter(|other| *other != decider).collect();
             let participants = if partition == decider { others() } else { Vec::new() };
-            (partition, TwoPhase::Vote { decider, participants, share: share.clone(), time_ms })
+            let share = if remembers { share.clone() } else { std::mem::take(share) };
+            (partition, TwoPhase::Vote { decider, participants, share, time_ms })
         });
         let began = Instant::now();
         let began_ms = self.shared.host.monotonic_ms();
         let mut tickets = self.start_waves((id, terms.keys), votes);
         if let Some((patience, late)) = terms.patience.take().filter(|_| !planted(Mutation::PatientVotes)) {
-            let bytes: u64 = shares.values().map(Share::bytes).sum();
             let deadline = began + patience + Duration::from_micros(bytes / SLOWEST_BYTES_PER_US);
             if timeout_at(deadline, settle_all(&mut tickets)).await.is_err() {
-                let open = shares
-                    .keys()
-                    .zip(&mut tickets)
-                    .filter_map(|(it, vote)| (!is_settled(vote)).then_some(*it));
+                let open =
+                    all.iter().zip(&mut tickets).filter_map(|(it, vote)| (!is_settled(vote)).then_some(*it));
                 late.extend(open);
             }
             // The keys of the other partitions are hidden meanwhile.
@@ -156,7 +155,7 @@ impl Router {
     ) -> Firsts {
         let mut firsts = BTreeMap::new();
         if note_firsts(&mut firsts, &partitions, tickets).await || planted(Mutation::ForgetEarly) {
-            self.start_in_each(id, &partitions, &TwoPhase::Forget);
+            self.forget_later(id, &partitions);
         }
         if let Some(shares) = remembered {
             self.remember(&shares, &firsts);

@@ -1,27 +1,36 @@
 //! Sends the messages of one round of a transaction: in one call to each node, and with one sync here.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::FutureExt as _;
 use smallvec::smallvec;
 
 use super::router::Router;
 use super::runs::Receiver;
+use super::way::Placement as _;
 use super::writes::Call;
 use crate::exchange::{self, AnswerSender, Ticket, abandoned};
 use crate::host::blocking;
-use crate::id::Partition;
+use crate::id::{NodeId, Partition};
 use crate::kv::{Action, Answer, Operation, TransactionId, TwoPhase};
 use crate::partition::journal_key;
 
 /// Upper bound of the bytes of a message that shares a call. One for each partition fits into a frame.
 const SHARED_BYTES_MAX: u64 = 16 << 10;
 
+/// Longest wait of a `Forget` for a call that takes it along.
+const FORGET_WAIT_MAX: Duration = Duration::from_millis(10);
+
 /// Number of the keys up to which the messages of a round are in flight together.
 pub(super) const WAVE_KEYS: usize = 8 << 10;
 
 fn operation(id: TransactionId, partition: Partition, message: TwoPhase) -> Operation {
     Operation { key: journal_key(partition), action: Action::TwoPhase(id, message) }
+}
+
+fn empty_call(node: NodeId) -> Call<Receiver> {
+    Call { copies: smallvec![node], operations: Vec::new(), receivers: Vec::new() }
 }
 
 /// Waits for all answers of a round.
@@ -133,11 +142,7 @@ impl Router {
                     return self.submit_now(operation);
                 };
                 let place = calls.iter().position(|call| call.copies[0] == node).unwrap_or_else(|| {
-                    calls.push(Call {
-                        copies: smallvec![node],
-                        operations: Vec::new(),
-                        receivers: Vec::new(),
-                    });
+                    calls.push(empty_call(node));
                     calls.len() - 1
                 });
                 let (sender, answer) = AnswerSender::new();
@@ -145,8 +150,38 @@ impl Router {
                 calls[place].receivers.push(Receiver::Client(sender));
                 Ticket::Waiting { answer, ordered: false }
             }));
-            calls.into_iter().for_each(|call| Arc::clone(self).send_together(call));
+            for call in calls {
+                let forgets = self.forgets.take(call.copies[0]);
+                self.send_with(call, forgets);
+            }
             tickets
         })
+    }
+
+    /// Lets the partitions of a parallel commit drop their notes. The messages leave with later rounds.
+    pub(super) fn forget_later(self: &Arc<Self>, id: TransactionId, partitions: &[Partition]) {
+        let mut remote = Vec::with_capacity(partitions.len());
+        for &partition in partitions {
+            match self.other_primary(partition) {
+                Some(node) => remote.push((node, operation(id, partition, TwoPhase::Forget))),
+                None => drop(self.start_apart(id, partition, TwoPhase::Forget)),
+            }
+        }
+        if self.forgets.add(remote.into_iter()) {
+            let router = Arc::clone(self);
+            self.shared.host.spawn(async move {
+                tokio::time::sleep(FORGET_WAIT_MAX).await;
+                for (node, forgets) in router.forgets.take_all() {
+                    router.send_with(empty_call(node), forgets);
+                }
+            });
+        }
+    }
+
+    /// Sends a call, and in front of its own messages those that free room in journals.
+    fn send_with(self: &Arc<Self>, mut call: Call<Receiver>, forgets: Vec<Operation>) {
+        call.receivers.splice(..0, forgets.iter().map(|_| Receiver::Nobody));
+        call.operations.splice(..0, forgets);
+        Arc::clone(self).send_together(call);
     }
 }

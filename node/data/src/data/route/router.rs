@@ -14,6 +14,8 @@ use tokio::time::Instant;
 
 use super::cold_queue::Cold;
 use super::contention::Contention;
+use super::counts::Counters;
+use super::forgets::Forgets;
 use super::forwards::{Forwards, Receive, unanswered};
 use super::lanes::{Lane, Lanes};
 use super::long::as_transaction;
@@ -93,6 +95,8 @@ pub(crate) struct Router {
     /// Upper bound of the memory for the replies of one transaction.
     pub(crate) reply_bytes_max: AtomicU64,
     pub(super) contention: Contention,
+    pub(super) counters: Counters,
+    pub(super) forgets: Forgets,
     lanes: Lanes,
     pub(super) recent: RecentWrites,
     /// Requests that wait here for locked keys.
@@ -129,6 +133,8 @@ impl Router {
             cells: Arc::clone(cells),
             healer: Arc::clone(healer),
             runs: Runs::default(),
+            counters: Counters::default(),
+            forgets: Forgets::default(),
             repeats_writes: AtomicBool::new(false),
             reply_bytes_max: AtomicU64::new(u64::MAX),
             lanes: Lanes::default(),

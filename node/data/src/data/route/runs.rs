@@ -47,12 +47,15 @@ pub(super) enum Receiver {
     Run(Run),
     /// Either, for an operation with a receipt. Its lane is free after the answer.
     InLane(Box<(Receiver, Lane)>),
+    /// Nobody needs the answer.
+    Nobody,
 }
 
 impl Receive for Receiver {
     fn send(self, result: Answer) {
         match self {
             Self::Client(sender) => sender.send(result),
+            Self::Nobody => {}
             // A thread of clients would otherwise be woken for each answer.
             Self::Run(run) => exchange::batch(|| run.end(result)),
             Self::InLane(in_lane) => {
@@ -89,7 +92,7 @@ impl Receiver {
     /// Returns whether it stands for the clients of a run, whose writes are counted as waiting.
     pub(super) fn is_run(&self) -> bool {
         match self {
-            Self::Client(_) => false,
+            Self::Client(_) | Self::Nobody => false,
             Self::Run(_) => true,
             Self::InLane(in_lane) => in_lane.0.is_run(),
         }

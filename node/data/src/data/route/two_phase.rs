@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::is_internal;
+use smallvec::SmallVec;
 use tokio::sync::watch;
 
 use super::parallel::note_firsts;
@@ -40,8 +41,11 @@ const HEAVY_HOLD_MS: u64 = 4_000;
 /// Upper bound of the decider's keys that a participant without writes keeps in its journal.
 const READER_KEYS_MAX: usize = 64;
 
+/// Number of the partitions without writes from which on they are unlocked before the others vote.
+pub(super) const UNVOTED_READERS: usize = 3;
+
 /// The keys of a transaction by partition.
-pub(super) type KeysByPartition = BTreeMap<Partition, Vec<Bytes>>;
+pub(super) type KeysByPartition = BTreeMap<Partition, SmallVec<[Bytes; 1]>>;
 /// Its writes by partition, with an entry for every partition in which it has keys.
 pub(super) type Shares = BTreeMap<Partition, Share>;
 /// The version of its first record in each partition that has reported one.
@@ -52,6 +56,8 @@ pub(super) type Firsts = BTreeMap<Partition, u64>;
 pub(super) struct Terms<'a> {
     /// Time of the transaction in the history.
     pub(super) time_ms: Option<u64>,
+    /// Whether its locks hide their keys, so that it can take effect before its votes.
+    pub(super) is_hidden: bool,
     /// Number of its keys.
     pub(super) keys: usize,
     /// Whether later transactions may guess from its writes.
@@ -167,7 +173,7 @@ impl Router {
         self: &Arc<Self>,
         (id, keys): (TransactionId, &KeysByPartition),
         concluded: Concluded,
-        terms: Terms<'_>,
+        mut terms: Terms<'_>,
     ) -> Result<Option<Outcome>, Failure> {
         let (mut evaluated, value_bytes_max) =
             (Evaluated::of(concluded, keys), self.shared.limits.value_bytes_max);
@@ -175,15 +181,15 @@ impl Router {
         fits.inspect_err(|_| self.release(id, keys))?;
         let Some(decider) = evaluated.decider() else {
             // The keys were read at one moment if all locks have lasted until now.
-            let partitions = Vec::from_iter(keys.keys().copied());
-            let unlocked =
-                answers(self.start_in_each(id, &partitions, &TwoPhase::Finish { committed: false })).await;
-            if unlocked.into_iter().any(|answer| answer != Ok(Outcome::Changed(true))) {
-                return Ok(None);
-            }
-            return Ok(Some(evaluated.outcome));
+            let have_lasted = self.unlock(id, &Vec::from_iter(keys.keys().copied())).await;
+            return Ok(have_lasted.then_some(evaluated.outcome));
         };
-        let shares = std::mem::take(&mut evaluated.shares);
+        let mut shares = std::mem::take(&mut evaluated.shares);
+        if terms.is_hidden && !self.unlock_readers(id, &mut shares, &mut terms).await {
+            self.release(id, keys);
+            return Ok(None);
+        }
+        self.counters.votes.add(shares.len());
         let committed = if self.can_vote(&shares, &terms) {
             self.commit_in_parallel(id, shares, terms).await
         } else {
@@ -193,6 +199,33 @@ impl Router {
             self.release(id, keys);
         }
         Ok(committed?.map(|firsts| evaluated.numbered(&firsts)))
+    }
+
+    /// Ends the locks of partitions without writes. Returns whether all have lasted until now.
+    async fn unlock(self: &Arc<Self>, id: TransactionId, partitions: &[Partition]) -> bool {
+        let unlocked =
+            answers(self.start_in_each(id, partitions, &TwoPhase::Finish { committed: false })).await;
+        unlocked.into_iter().all(|answer| answer == Ok(Outcome::Changed(true)))
+    }
+
+    /// Takes the partitions that were only read out of a commit, if so many are worth a round trip. Their
+    /// votes would only keep their locks through a failover. A transaction whose keys are hidden needs its
+    /// locks for just one moment, at which it takes effect. Returns `false` if a lock was lost, or is late.
+    async fn unlock_readers(
+        self: &Arc<Self>,
+        id: TransactionId,
+        shares: &mut Shares,
+        terms: &mut Terms<'_>,
+    ) -> bool {
+        let is_reader = |share: &Share| *share == Share::default();
+        let readers = Vec::from_iter(shares.iter().filter(|(_, share)| is_reader(share)).map(|(it, _)| *it));
+        let Some((patience, late)) = terms.patience.as_mut().filter(|_| readers.len() >= UNVOTED_READERS)
+        else {
+            return true;
+        };
+        shares.retain(|_, share| !is_reader(share));
+        let unlocked = tokio::time::timeout(*patience, self.unlock(id, &readers)).await;
+        unlocked.inspect_err(|_| late.extend(&readers)).unwrap_or(false)
     }
 
     /// Notes the incarnation of this process. The committed state may still name that of the former process,

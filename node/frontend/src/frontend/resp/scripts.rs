@@ -27,6 +27,10 @@ const SLOW_MAX: usize = 1024;
 /// Slow runs in a row after which a script no longer runs on clients' threads. A single one may only have
 /// waited for a processor.
 const SLOW_RUNS: u32 = 8;
+/// Calls in a row with undeclared keys after which a script begins under locks.
+const STRAYING_CALLS: u32 = 4;
+/// One in so many calls of such a script still begins without locks, because it may have changed its ways.
+const PROBED_CALLS: u32 = 64;
 /// Longest time of a run on a client's thread.
 pub(super) const SHORT_RUN: Duration = Duration::from_micros(250);
 /// The same for a run under locks: a change of threads would keep all scripts on its keys waiting.
@@ -148,6 +152,8 @@ pub(super) struct Scripts {
     known: Mutex<Known>,
     /// Digests of programs with a time that they exceeded on a client's thread, and how often in a row.
     slow: Mutex<HashMap<(Arc<str>, Duration), u32>>,
+    /// Digests of programs, and the number of their calls in a row that have used undeclared keys.
+    straying: Mutex<HashMap<Arc<str>, u32>>,
     running: Arc<Mutex<Vec<Running>>>,
     /// Permits to run: as many as the machine has processors.
     places: Arc<Semaphore>,
@@ -166,6 +172,7 @@ impl Scripts {
             host: host.clone(),
             known: Mutex::default(),
             slow: Mutex::default(),
+            straying: Mutex::default(),
             running: Arc::default(),
             places: Arc::new(Semaphore::new(processors)),
             long: Arc::new(LongRuns {
@@ -280,6 +287,30 @@ impl Scripts {
         let running = self.running.lock();
         let oldest = running.iter().find(|run| run.watch.upgrade().is_some_and(|watch| !watch.is_over()))?;
         (instant() - oldest.since >= time).then(|| Arc::clone(&oldest.call))
+    }
+
+    /// Returns whether a run without locks would probably be wasted, because the program uses undeclared keys.
+    pub(super) fn skips_first_run(&self, call: &Call) -> bool {
+        let mut straying = self.straying.lock();
+        let Some(calls) = straying.get_mut(&call.program.code().sha) else { return false };
+        let skips = *calls >= STRAYING_CALLS && !calls.is_multiple_of(PROBED_CALLS);
+        *calls = calls.wrapping_add(skips.into());
+        skips
+    }
+
+    /// Notes whether a run without locks has used undeclared keys.
+    pub(super) fn note_first_run(&self, call: &Call, has_strayed: bool) {
+        let mut straying = self.straying.lock();
+        let sha = &call.program.code().sha;
+        if has_strayed {
+            if straying.len() >= SLOW_MAX {
+                straying.clear();
+            }
+            let calls = straying.entry(Arc::clone(sha)).or_default();
+            *calls = calls.wrapping_add(1);
+        } else if !straying.is_empty() {
+            straying.remove(sha);
+        }
     }
 
     /// Waits until no other thread runs a short script on the slot of this key.

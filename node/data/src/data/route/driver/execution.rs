@@ -62,6 +62,12 @@ impl Driver {
             Err(Halt::Stalled(partitions)) => return self.divide(group, &partitions, true),
             Err(Halt::Queued(partition)) => return self.divide(group, &[partition], false),
             Err(Halt::Conflict) => Failure::Refused(CONTENDED.to_owned()).into(),
+            Err(Halt::Aborted(Abort::Failed(failure))) if failure.is_long() => {
+                return group
+                    .take(0..group.members.len())
+                    .into_iter()
+                    .for_each(|member| self.set_aside(member));
+            }
             Err(Halt::Aborted(abort)) => abort,
         };
         // The cause may lie in another member: a limit, a damaged or unavailable key, a full disk.
@@ -126,11 +132,10 @@ impl Driver {
 impl Attempt<'_> {
     async fn run(mut self, is_first: bool) -> Result<Results, Halt> {
         let permits = self.enter(is_first).await?;
-        let patience = self.patience();
+        let time = self.time_of_permits();
         let mut executed = pin!(self.execute(is_first));
-        // An attempt that takes longer waits for something else than this node's processors.
         if permits.is_some() && !planted(Mutation::PermitsWhileStalled) {
-            match timeout(patience, &mut executed).await {
+            match timeout(time, &mut executed).await {
                 Ok(ended) => return ended,
                 Err(_) => drop(permits),
             }
@@ -238,7 +243,7 @@ impl Attempt<'_> {
     async fn evaluate(&mut self, count: &mut usize) -> (Results, Option<Abort>) {
         self.workspace.lock().begin(self.hold.as_ref().map_or(REPLAYED, Hold::origin));
         self.places.clear();
-        self.workspace.lock().inputs.patience = self.group.is_shared().then(|| self.patience());
+        self.workspace.lock().inputs.patience = self.is_shared().then(|| self.patience());
         let began = Instant::now();
         let mut results = Results::new();
         while let Some(member) = self.group.members.get(results.len()).filter(|_| results.len() < *count) {
@@ -311,6 +316,7 @@ impl Attempt<'_> {
         let mut runs = 1;
         self.workspace.lock().save();
         loop {
+            self.driver.router.iter().for_each(|router| router.counters.script_runs.add(1));
             let result = body.run(&self.workspace).await;
             let is_void = self.fetch_lack(&mut runs).await;
             if is_void == Ok(false) {
@@ -355,8 +361,8 @@ impl Attempt<'_> {
             (effects, events, plan, workspace.has_calls && !self.driver.heavy.is_set())
         };
         if let Some(hold) = self.hold.as_mut().filter(|_| !plan.is_empty()) {
-            // Its steps may renew a lock after a gap, in which the former values were visible.
-            if self.group.has_early_reads() {
+            // Its steps take too long for readers, and may renew a lock after a gap that showed its keys.
+            if hold.hides {
                 return Err(Failure::long().into());
             }
             self.driver.heavy.leave_thread().await;

@@ -71,6 +71,11 @@ impl Member {
         self.work.keys().chain(&self.found)
     }
 
+    /// Returns whether its locks may hide its keys. It would wait for itself to read the stamp of one.
+    pub(super) fn can_hide(&self) -> bool {
+        !self.is_long && self.work.absences.is_empty()
+    }
+
     /// Sends its result. The receiver is gone if the client has disconnected.
     pub(super) fn end(self, ended: Ended) {
         drop(self.reply.send(ended));
@@ -104,26 +109,26 @@ impl Group {
         self.members.len() > 1 || self.members.iter().any(|member| member.work.can_divide())
     }
 
-    /// Takes waiting members. Returns whether there were any. `is_locked`: it has locks already.
-    pub(super) fn admit(&mut self, is_locked: bool) -> bool {
+    /// Takes waiting members. Returns whether there were any. `hides`: whether its locks hide their keys, if
+    /// it has locks already.
+    pub(super) fn admit(&mut self, hides: Option<bool>) -> bool {
         let Some((router, number)) = &self.queue else { return false };
         let before = self.members.len();
         let mut parts: usize = self.members.iter().map(|member| member.work.parts.len()).sum();
         let mut bytes: u64 = self.members.iter().map(|member| member.work.bytes()).sum();
-        let mut hides = self.has_early_reads();
+        let mut has_early_reads = self.has_early_reads();
         let mut is_plain = self.members.iter().all(|member| member.work.is_plain());
         let mut table = router.contention.queues.lock();
         let waiting = table.waiting.entry(*number).or_default();
-        while let Some(Member { work, is_long, .. }) = waiting.front().and_then(|it| it.downcast_ref()) {
-            parts += work.parts.len();
-            bytes += work.bytes();
-            is_plain &= work.is_plain();
-            let begins_to_hide = !hides && !work.early_reads.is_empty();
-            hides |= begins_to_hide;
+        while let Some(next) = waiting.front().and_then(|it| it.downcast_ref::<Member>()) {
+            parts += next.work.parts.len();
+            bytes += next.work.bytes();
+            is_plain &= next.work.is_plain();
+            has_early_reads |= !next.work.early_reads.is_empty();
             // Early reads are checked once, under all locks, and a body may add locks.
-            let fits = parts <= GROUP_PARTS_MAX && bytes <= GROUP_BYTES_MAX && (is_plain || !hides);
-            if self.members.first().is_some_and(|first| first.is_long || *is_long || !fits)
-                || begins_to_hide && is_locked
+            let fits = parts <= GROUP_PARTS_MAX && bytes <= GROUP_BYTES_MAX && (is_plain || !has_early_reads);
+            let fits_locks = hides.is_none_or(|hides| if hides { next.can_hide() } else { !has_early_reads });
+            if self.members.first().is_some_and(|first| first.is_long || next.is_long || !fits || !fits_locks)
             {
                 break;
             }
@@ -238,7 +243,10 @@ impl Driver {
     /// `has_stalled`: it has held other locks meanwhile, and not only waited for its turn.
     pub(super) fn divide(&self, group: &mut Group, partitions: &[Partition], has_stalled: bool) {
         let Some(router) = &self.router else { return };
-        partitions.iter().filter(|_| has_stalled).for_each(|it| router.contention.stalled.mark(*it));
+        if has_stalled {
+            router.counters.stalls.add(1);
+            partitions.iter().for_each(|partition| router.contention.stalled.mark(*partition));
+        }
         let is_concerned = |member: &mut Member| {
             let home =
                 member.keys().map(|key| partition_of(key)).find(|it| partitions.binary_search(it).is_ok());
@@ -257,7 +265,9 @@ impl Driver {
     /// Takes a member from a group that it would keep waiting.
     pub(super) fn set_aside(&self, member: Member) {
         match &self.router {
-            Some(router) if !member.work.can_divide() => {
+            Some(router)
+                if !member.work.can_divide() && member.work.early_reads.is_empty() && !member.is_long =>
+            {
                 self.enqueue(router, Member { is_long: true, ..member })
             }
             _ => member.end(Err(Failure::long().into())),
@@ -275,7 +285,7 @@ impl Driver {
     fn start(&self, router: &Router, mut group: Group) {
         let (mut driver, host) = (self.clone(), router.shared.host.clone());
         router.shared.host.spawn_here(async move {
-            while group.admit(false) || !group.members.is_empty() {
+            while group.admit(None) || !group.members.is_empty() {
                 if group.dismiss_deserted() {
                     continue;
                 }

@@ -3,7 +3,7 @@
 //! Invariant (rule R26): an attempt waits without a bound only while it has no lock, and while nobody who
 //! could go on waits behind it. Any other wait ends with its patience, and the group is then divided.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -12,12 +12,13 @@ use caskade_engine::slots::partition_of;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout};
 
-use super::groups::Group;
+use super::groups::{Group, Member};
 use super::store::Driver;
 use super::work::Part;
 use super::workspace::{Abort, SharedWorkspace};
-use crate::data::route::hold::{Asked, Hold};
+use crate::data::route::hold::{Asked, Hold, WIDE};
 use crate::data::route::rounds::WAVE_KEYS;
+use crate::data::route::two_phase::UNVOTED_READERS;
 use crate::data::route::way::Placement as _;
 use crate::id::Partition;
 use crate::kv::{Failure, Operation, Step};
@@ -30,8 +31,8 @@ const MANY: usize = 16;
 const KEY_TIME: Duration = Duration::from_micros(100);
 /// Upper bound of the doublings of the patience. They let a transaction end on a cluster that is just slow.
 const DOUBLINGS_MAX: u32 = 8;
-/// Upper bound of the busy partitions at which pipelines wait. Each wait repeats all higher locks.
-const BUSY_WAITS_MAX: usize = 3;
+/// Number of the partitions from which on scripts hide their keys, so that only the written ones vote.
+const HIDING_PARTITIONS: usize = 2 * UNVOTED_READERS;
 
 /// Reason why an attempt ends without a commit.
 pub(super) enum Halt {
@@ -81,6 +82,18 @@ impl Attempt<'_> {
         router.contention.patience() * (1 << stalls.min(DOUBLINGS_MAX)) + KEY_TIME * self.keys.len() as u32
     }
 
+    /// Returns the time for which it keeps its permits. After that it waits for something else than this
+    /// node's processors.
+    pub(super) fn time_of_permits(&self) -> Duration {
+        let patience = self.driver.router.as_ref().map(|router| router.contention.patience());
+        patience.unwrap_or_default() + KEY_TIME * self.keys.len().min(WAVE_KEYS) as u32
+    }
+
+    /// Returns whether a slow part would keep others waiting who would not wait for it alone.
+    pub(super) fn is_shared(&self) -> bool {
+        self.group.is_shared() || self.hold.as_ref().is_some_and(|hold| hold.hides)
+    }
+
     async fn weigh_keys(&mut self) {
         if self.keys.len() > WAVE_KEYS {
             self.driver.heavy.leave_thread().await;
@@ -94,7 +107,10 @@ impl Attempt<'_> {
         let Some(router) = self.driver.router.as_ref().filter(|_| self.hold.is_some()) else {
             return Ok(None);
         };
-        let permits = router.contention.permits(self.partitions().len());
+        let partitions = self.partitions().len();
+        let hides = self.should_hide(partitions);
+        self.hold.iter_mut().for_each(|hold| hold.hides = hides);
+        let permits = router.contention.permits(partitions);
         if let Some(home) = self.group.members.first().and_then(|member| member.home) {
             self.wait_for_turn(home).await?;
             return timeout(self.patience(), permits).await.map_err(|_| {
@@ -121,23 +137,53 @@ impl Attempt<'_> {
         partitions
     }
 
+    /// Returns the partition of the key that its parts name most often, if they name any twice.
+    fn hottest(&self) -> Option<Partition> {
+        let mut uses = BTreeMap::<&Bytes, usize>::new();
+        self.group
+            .members
+            .iter()
+            .flat_map(|it| it.work.keys())
+            .for_each(|key| *uses.entry(key).or_default() += 1);
+        uses.into_iter()
+            .filter(|(_, uses)| *uses > 1)
+            .max_by_key(|(_, uses)| *uses)
+            .map(|(key, _)| partition_of(key))
+    }
+
+    /// Returns whether its locks should hide their keys. Scripts on many keys mostly write only some.
+    fn should_hide(&self, partitions: usize) -> bool {
+        let members = || self.group.members.iter();
+        let can_hide =
+            self.driver.router.as_ref().is_some_and(|it| it.shared.view.load().state.uses_protocol_4());
+        self.group.has_early_reads()
+            || can_hide
+                && partitions >= HIDING_PARTITIONS
+                && members().any(|member| !member.work.is_plain())
+                && members().all(Member::can_hide)
+    }
+
     /// Locks the known keys. `admits`: also those of the members that arrive during the first wait. Later
     /// attempts admit none, whose undeclared keys could cause ever new conflicts.
     pub(super) async fn lock_known(&mut self, admits: bool) -> Result<(), Halt> {
         let Some((hold, router)) = self.hold.as_ref().zip(self.driver.router.as_ref()) else { return Ok(()) };
+        let hides = hold.hides;
         let mut has_all = false;
         if hold.is_empty() {
-            // The nodes take turns at the lowest contended partition.
+            // The nodes take turns at the lowest contended partition. Wide groups meet in many partitions by
+            // chance, but all of them at their hottest key.
             let partitions = self.partitions();
-            let home = partitions.iter().find(|it| partitions.len() == 1 || router.is_contended(**it));
+            let lowest = partitions.iter().find(|it| partitions.len() == 1 || router.is_contended(**it));
+            let home = lowest
+                .map(|lowest| (partitions.len() > WIDE).then(|| self.hottest()).flatten().unwrap_or(*lowest));
             has_all = home.is_none() || partitions.len() == 1;
             match home {
-                Some(home) => self.wait_for_turn(*home).await?,
+                Some(home) => self.wait_for_turn(home).await?,
                 None => self.acquire().await?,
             }
         }
         let has_grown =
-            admits && self.driver.orders_pipelines() && (self.group.admit(true) | self.group.extend());
+            admits && self.driver.orders_pipelines() && (self.group.admit(Some(hides)) | self.group.extend());
         if has_grown {
             self.note_members(admits)?;
         }
@@ -168,9 +214,8 @@ impl Attempt<'_> {
         let patience = self.patience();
         let can_divide =
             self.group.members.iter().all(|member| member.work.can_divide() && member.work.is_plain());
-        let waits_max = if can_divide { BUSY_WAITS_MAX } else { usize::MAX };
         let Some(hold) = &mut self.hold else { return Ok(()) };
-        match timeout(patience, hold.acquire(self.keys, waits_max)).await.map_err(|_| stalled(hold))?? {
+        match timeout(patience, hold.acquire(self.keys, can_divide)).await.map_err(|_| stalled(hold))?? {
             Asked::Granted => Ok(()),
             Asked::Busy(partition) => Err(Halt::Stalled(vec![partition])),
             Asked::Lost => Err(Halt::Conflict),
@@ -196,10 +241,8 @@ impl Attempt<'_> {
     /// the others take effect at this moment.
     pub(super) async fn check_early_reads(&mut self) -> Result<(), Halt> {
         let reads = self.group.members.iter().flat_map(|member| &member.work.early_reads);
-        let Some(hold) = self.hold.as_ref().filter(|hold| hold.hides && !planted(Mutation::TrustEarlyReads))
-        else {
-            return Ok(());
-        };
+        let checks = self.group.has_early_reads() && !planted(Mutation::TrustEarlyReads);
+        let Some(hold) = self.hold.as_ref().filter(|_| checks) else { return Ok(()) };
         let (keys, stamps): (Vec<_>, Vec<_>) = reads.cloned().unzip();
         let are_valid = hold.router.check_stamps(&keys, stamps, Instant::now() + self.patience()).await;
         let mut are_valid = are_valid.into_iter();
@@ -244,7 +287,6 @@ impl Attempt<'_> {
             self.keys.len() > MANY || works.clone().any(|it| !it.is_plain() || it.parts.len() > MANY);
         if let Some(hold) = &mut self.hold {
             hold.blind = blind;
-            hold.hides = self.group.has_early_reads();
             hold.asks_apart = self.group.members.iter().any(|member| member.stalls > 0);
             if may_last {
                 hold.keep();

@@ -8,6 +8,7 @@ use caskade_engine::slots::partition_of;
 use futures::future::BoxFuture;
 
 use crate::channels::Message;
+use crate::data::route::counts::TransactionCounts;
 use crate::data::route::router::Router;
 use crate::exchange::Ticket;
 use crate::host::Heavy;
@@ -103,6 +104,11 @@ impl Driver {
     /// Returns whether this store can order the commands of a pipeline.
     pub fn orders_pipelines(&self) -> bool {
         self.router.as_ref().is_some_and(|router| router.shared.view.load().state.uses_protocol_2())
+    }
+
+    /// Returns what the transactions of this node have cost so far.
+    pub fn counts(&self) -> TransactionCounts {
+        self.router.as_ref().map(|router| router.counters.read()).unwrap_or_default()
     }
 
     /// Returns whether strings may be in pages.

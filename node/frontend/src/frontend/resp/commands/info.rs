@@ -155,6 +155,11 @@ fn write_section(section: &str, keyspace: &dyn Keyspace, readings: &Readings, te
             field("caskade_epoch", &topology.epoch);
             field("caskade_members", &topology.nodes.len());
             write_peers(&keyspace.peers(), &mut field);
+            let counts = keyspace.driver().map(|driver| driver.counts()).unwrap_or_default();
+            field("caskade_transaction_locks", &counts.locks);
+            field("caskade_transaction_votes", &counts.votes);
+            field("caskade_transaction_script_runs", &counts.script_runs);
+            field("caskade_transaction_stalls", &counts.stalls);
         }
         _ => text.push_str("# Keyspace\r\n"),
     }

@@ -367,13 +367,18 @@ impl Job {
     /// It has had no effect, and must run under locks: it takes long, or needs more, such as these keys.
     fn run_at_once(&self, is_pipelined: bool) -> Result<RanAtOnce, Vec<Bytes>> {
         let (keys, keyspace) = (&self.call.keys, &self.server.keyspace);
+        if self.server.scripts.skips_first_run(&self.call) {
+            return Err(Vec::new());
+        }
         let _turn = keys.first().map(|key| self.server.scripts.turn(key));
         let newest =
             if keys.is_empty() { Newest::default() } else { keyspace.newest(keys).ok_or_else(Vec::new)? };
         self.calls.lock().workspace.lock().begin_at_once(&newest);
         let reply = self.run_here(SHORT_RUN);
         let mut calls = self.calls.lock();
-        let steps = calls.workspace.lock().end_at_once()?;
+        let steps = calls.workspace.lock().end_at_once();
+        self.server.scripts.note_first_run(&self.call, steps.as_ref().is_err_and(|found| !found.is_empty()));
+        let steps = steps?;
         let Some(Ok(reply)) = reply else { return Err(Vec::new()) };
         let (changes, called) = (!steps.is_empty(), std::mem::take(&mut calls.client.called));
         let written = keys.first().filter(|_| changes || newest.is_pending).map(|key| {

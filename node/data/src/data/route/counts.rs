@@ -1,0 +1,49 @@
+//! Counts the work of the transactions that enter through this node.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The counts since the node's start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TransactionCounts {
+    /// Requests for the locks of one partition.
+    pub locks: u64,
+    /// Shares that were sent to a partition's journal.
+    pub votes: u64,
+    /// Runs of scripts under locks, repeated ones included.
+    pub script_runs: u64,
+    /// Attempts that were given up, because a partition kept them waiting.
+    pub stalls: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Counter(AtomicU64);
+
+impl Counter {
+    pub(super) fn add(&self, count: usize) {
+        self.0.fetch_add(count as u64, Ordering::Relaxed);
+    }
+
+    fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// The counters of [`TransactionCounts`].
+#[derive(Default)]
+pub(super) struct Counters {
+    pub(super) locks: Counter,
+    pub(super) votes: Counter,
+    pub(super) script_runs: Counter,
+    pub(super) stalls: Counter,
+}
+
+impl Counters {
+    pub(super) fn read(&self) -> TransactionCounts {
+        TransactionCounts {
+            locks: self.locks.get(),
+            votes: self.votes.get(),
+            script_runs: self.script_runs.get(),
+            stalls: self.stalls.get(),
+        }
+    }
+}
