@@ -18,6 +18,7 @@ SECONDS_MAX = 90
 CLIENTS = 8
 LOCKS = 3
 LEASE = 4
+TICK = 0.02
 
 
 class Holders:
@@ -46,6 +47,8 @@ def work(client, holders):
     lock = client.lock(name, timeout=LEASE)
     asked = time.monotonic()
     if not lock.acquire(blocking=False):
+        # All clients wake together, so that their requests for a free lock collide.
+        time.sleep(TICK - time.monotonic() % TICK)
         return
     holders.enter(name, asked)
     try:

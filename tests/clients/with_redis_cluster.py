@@ -13,6 +13,9 @@ from redis.cluster import ClusterNode, RedisCluster
 KEYS = 60
 # On a busy machine the load continues for at most this many seconds, until it has KEYS writes.
 LONGER_MAX = 60
+# A round that takes longer has met the death of the node. From then on the rounds have pauses between them.
+FAILOVER = 1
+PAUSE = 0.05
 
 
 class Key:
@@ -24,7 +27,9 @@ class Key:
 
 def load(cluster, keys, until):
     writes = 0
+    has_failed_over = False
     while time.monotonic() < until + (LONGER_MAX if writes < KEYS else 0):
+        began = time.monotonic()
         for key in keys:
             # Before an increment is sent again it may have been done: so each try counts.
             try:
@@ -37,6 +42,9 @@ def load(cluster, keys, until):
             key.acknowledged += 1
             key.seen = told
             writes += 1
+        has_failed_over |= time.monotonic() - began > FAILOVER
+        if has_failed_over:
+            time.sleep(PAUSE)
     return writes
 
 

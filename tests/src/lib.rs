@@ -31,6 +31,7 @@ mod slow_disk;
 mod steady;
 mod terminal;
 pub mod text;
+mod throttle;
 pub mod tools;
 mod workload;
 

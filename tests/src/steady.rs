@@ -8,14 +8,18 @@ use anyhow::{Context, Result, ensure};
 use tokio::task::JoinSet;
 
 use crate::client::Client;
+use crate::throttle::Throttle;
 
 const KEYS: u64 = 5000;
+/// Time after a change of the cluster in which [`SteadyLoad::outlast`] keeps the full speed.
+const AFTERMATH: Duration = Duration::from_secs(1);
 
 /// Clients that write and read their own keys, one request at a time, and measure each answer.
 #[derive(Debug)]
 pub struct SteadyLoad {
     stop: Arc<AtomicBool>,
     longest_us: Arc<AtomicU64>,
+    throttle: Throttle,
     clients: JoinSet<Result<u64>>,
 }
 
@@ -27,12 +31,13 @@ impl SteadyLoad {
     pub async fn start(addrs: &[String], clients: usize) -> Result<Self> {
         let (stop, longest_us) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         ensure!(!addrs.is_empty(), "no address of a node");
+        let throttle = Throttle::default();
         let mut tasks = JoinSet::new();
         for (number, addr) in addrs.iter().cycle().take(clients).enumerate() {
             let client = Client::connect(addr).await?;
-            tasks.spawn(one_client(client, number, stop.clone(), longest_us.clone()));
+            tasks.spawn(one_client(client, number, stop.clone(), longest_us.clone(), throttle.clone()));
         }
-        Ok(Self { stop, longest_us, clients: tasks })
+        Ok(Self { stop, longest_us, throttle, clients: tasks })
     }
 
     /// Returns the longest wait for an answer since the start or the last [`Self::forget`].
@@ -43,6 +48,13 @@ impl SteadyLoad {
     /// Resets the longest wait.
     pub fn forget(&self) {
         self.longest_us.store(0, Ordering::Relaxed);
+    }
+
+    /// Lets the clients continue for this time after a change of the cluster. They slow down after its first
+    /// second: a late failover lasts so long that slow clients meet it too.
+    pub async fn outlast(&self, time: Duration) {
+        tokio::time::sleep(time.min(AFTERMATH)).await;
+        self.throttle.during(tokio::time::sleep(time.saturating_sub(AFTERMATH))).await;
     }
 
     /// Stops the clients; returns the longest wait and the number of operations.
@@ -64,6 +76,7 @@ async fn one_client(
     number: usize,
     stop: Arc<AtomicBool>,
     longest_us: Arc<AtomicU64>,
+    throttle: Throttle,
 ) -> Result<u64> {
     let mut operations = 0;
     while !stop.load(Ordering::Relaxed) {
@@ -77,6 +90,7 @@ async fn one_client(
         let longest = written.max(asked.elapsed());
         longest_us.fetch_max(longest.as_micros() as u64, Ordering::Relaxed);
         operations += 1;
+        throttle.pause().await;
     }
     Ok(operations * 2)
 }

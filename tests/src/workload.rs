@@ -17,6 +17,7 @@ use tokio::task::JoinSet;
 
 use crate::client::Client;
 use crate::oracle::{History, Outcome};
+use crate::throttle::Throttle;
 use crate::{eventually, lock};
 
 const COUNTERS: u32 = 16;
@@ -51,6 +52,7 @@ impl Workload {
     pub fn start(self) -> Load {
         let shared = Arc::new(Shared {
             stop: AtomicBool::new(false),
+            throttle: Throttle::default(),
             acknowledged: AtomicU64::new(0),
             registers: (0..self.clients).map(|_| Mutex::new(Register::default())).collect(),
         });
@@ -101,6 +103,12 @@ impl Load {
         eventually("the load makes progress", limit, probe).await
     }
 
+    /// Slows each client to 20 operations a second until `wait` ends. No fault belongs into that time: it
+    /// would meet few requests in flight.
+    pub async fn slowly<T>(&self, wait: impl Future<Output = T>) -> T {
+        self.shared.throttle.during(wait).await
+    }
+
     /// Lets each client finish its operation, stops them and returns all answers.
     ///
     /// # Errors
@@ -118,6 +126,7 @@ impl Load {
 #[derive(Debug)]
 struct Shared {
     stop: AtomicBool,
+    throttle: Throttle,
     acknowledged: AtomicU64,
     registers: Vec<Mutex<Register>>,
 }
@@ -160,6 +169,7 @@ impl Worker {
                 7..9 => self.read_register().await,
                 _ => self.increment().await,
             }
+            self.shared.throttle.pause().await;
         }
         self.history
     }

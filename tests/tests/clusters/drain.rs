@@ -31,7 +31,7 @@ fn planned_stop_of_any_node_fails_no_request_and_delays_none() {
             let stopping = Instant::now();
             cluster.node_mut(victim)?.stop().await?;
             let took = stopping.elapsed();
-            tokio::time::sleep(AFTERWARDS).await;
+            load.outlast(AFTERWARDS).await;
             let (wait, operations) = load.stop().await?;
             println!(
                 "planned stop ({}): longest wait {wait:?} of {operations} operations, {quiet:?} before; the \
@@ -54,7 +54,7 @@ fn founder_of_two_nodes_can_be_stopped_and_the_other_serves() {
         tokio::time::sleep(Duration::from_secs(1)).await;
         load.forget();
         cluster.node_mut(0)?.stop().await?;
-        tokio::time::sleep(AFTERWARDS).await;
+        load.outlast(AFTERWARDS).await;
         let (wait, operations) = load.stop().await?;
         println!("planned stop (founder of two): longest wait {wait:?} of {operations} operations");
         ensure!(wait <= WAIT_MAX, "a request waited {wait:?}");

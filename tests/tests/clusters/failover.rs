@@ -178,7 +178,7 @@ async fn one_stop(
     let quiet = steady.longest_wait();
     steady.forget();
     cluster.node_mut(victim)?.stop().await?;
-    tokio::time::sleep(AFTERWARDS).await;
+    load.slowly(steady.outlast(AFTERWARDS)).await;
     let (wait, _) = steady.stop().await?;
     ensure!(wait <= REQUEST_TIMEOUT, "an operation waited {wait:?}");
     history.merge(load.stop().await?);

@@ -83,7 +83,7 @@ async fn survive_hung_syncs(cluster: &mut Cluster, disks: &SlowDisks, victim: us
     }
     let cause = format!("the disk of node {name} is overdue");
     for (node, command) in [(sound, "health"), (sound, "doctor"), (sound, "events"), (victim, "status")] {
-        wait_for_output(cluster, node, command, &cause).await?;
+        load.slowly(wait_for_output(cluster, node, command, &cause)).await?;
     }
 
     disks.delay(victim, QUICK, QUICK)?;

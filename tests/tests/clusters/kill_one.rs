@@ -77,7 +77,7 @@ fn node_that_joined_with_another_lease_setting_grants_leases_of_the_cluster_s_le
         let load = Workload::new(vec![cluster.node(1)?.addr(), cluster.node(2)?.addr()], 4).start();
         load.wait_for(500, Duration::from_secs(30)).await?;
         // Wait for three lease times, so that leases are renewed.
-        tokio::time::sleep(Duration::from_secs(6)).await;
+        load.slowly(tokio::time::sleep(Duration::from_secs(6))).await;
         load.wait_for(500, Duration::from_secs(10)).await?;
         load.stop().await?;
         Ok(())

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail, ensure};
 use caskade_tests::conformance::reply::Reply;
@@ -25,6 +25,8 @@ const LONGER_MAX: Duration = Duration::from_secs(90);
 const LEASE_MS: u64 = 1_500;
 /// Part of it that a client does not use: cluster time may be wrong by less.
 const MARGIN_MS: u64 = 300;
+/// Interval between the tries of a client that finds locks taken.
+const TICK_US: u32 = 10_000;
 /// Seconds by which the nodes' wall clocks are ahead.
 const AHEAD_S: [i64; 3] = [0, 3, -3];
 
@@ -79,6 +81,13 @@ fn fight(addrs: &[String], resources: &Resources, number: u64, stopped: &AtomicB
     Ok(())
 }
 
+/// Sleeps until the next tick. All clients wake together, so that their requests for a free lock collide.
+fn wait_for_tick() -> Result<()> {
+    let past_us = SystemTime::now().duration_since(UNIX_EPOCH)?.subsec_micros() % TICK_US;
+    std::thread::sleep(Duration::from_micros((TICK_US - past_us).into()));
+    Ok(())
+}
+
 /// Takes a lock if it is free, works, and releases it. Returns `None` if the node did not answer.
 fn take(
     wire: &mut Wire,
@@ -93,7 +102,10 @@ fn take(
     let Ok(reply) = wire.ask(&["CASK.CAS", name, "0", owner, "PX", &lease]) else { return Ok(None) };
     let token = match reply {
         Reply::Integer(token) => token,
-        reply if reply.is_null() => return Ok(Some(())),
+        reply if reply.is_null() => {
+            wait_for_tick()?;
+            return Ok(Some(()));
+        }
         // Nothing was done, or the outcome is unknown: the lock may be taken until it expires.
         Reply::Error(_) => return Ok(None),
         other => bail!("{other:?}"),

@@ -107,7 +107,8 @@ async fn cut_off_under_load(cluster: &mut Cluster, victim: usize, cut: Cut, seed
     others_load.wait_for(300, GO_ON_MAX).await.context("the other nodes keep serving")?;
     write_all(&mut client, &overwritten, "during", &mut history).await?;
     tokio::time::sleep(LEASE_GONE.saturating_sub(began.elapsed())).await;
-    refuses_everything(cluster.node(victim)?.client().await?, &overwritten, seed, &mut history).await?;
+    let refused = refuses_everything(cluster.node(victim)?.client().await?, &overwritten, seed, &mut history);
+    load.slowly(others_load.slowly(refused)).await?;
     ensure!(cluster.node(victim)?.status().await?.state == "no-lease", "the isolated node reports a lease");
     others_load.wait_for(300, GO_ON_MAX).await.context("the other nodes still serve")?;
 

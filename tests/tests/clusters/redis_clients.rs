@@ -26,6 +26,8 @@ const WRITES: i64 = 100;
 /// Time until a node is killed, and time until it is restarted.
 const KILL_AFTER: Duration = Duration::from_secs(3);
 const AWAY: Duration = Duration::from_secs(4);
+/// Pause between two rounds of a client after the kill, which must meet it at full speed.
+const PAUSE: Duration = Duration::from_millis(50);
 const COMMAND_MAX: Duration = Duration::from_secs(90);
 
 fn builder(nodes: usize) -> Builder {
@@ -159,6 +161,9 @@ async fn count(addrs: &[String]) -> Result<i64> {
             ensure!(highest > counter.highest, "{} went from {} to {highest}", key(index), counter.highest);
             (counter.highest, counter.acknowledged) = (highest, counter.acknowledged + 1);
             writes += 1;
+        }
+        if began.elapsed() > KILL_AFTER + AWAY / 2 {
+            tokio::time::sleep(PAUSE).await;
         }
     }
     for (index, counter) in counters.iter().enumerate() {

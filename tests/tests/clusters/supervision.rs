@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use caskade_api::{EXIT_PART_ENDED, Part};
 use caskade_tests::{
-    Builder, Client, Cluster, Program, Workload, binary, free_port, run, wait_for_log, with_cluster,
+    Builder, Client, Cluster, Load, Program, Workload, binary, free_port, run, wait_for_log, with_cluster,
     with_own_nodes,
 };
 use redis::{RedisResult, TlsCertificates, Value};
@@ -29,22 +29,34 @@ fn end_of_any_part_ends_its_node_and_the_others_serve() {
         // This part exists only with TLS; see below.
         let parts = Part::ALL.iter().filter(|part| **part != Part::Certificates);
         for (number, part) in parts.enumerate() {
-            end_part(cluster, number, *part).await.with_context(|| format!("the part {}", part.name()))?;
+            let ended = end_part(cluster, &load, number, *part).await;
+            ended.with_context(|| format!("the part {}", part.name()))?;
         }
         let history = load.stop().await?;
         history.check(&mut cluster.node(0)?.client().await?).await
     });
 }
 
-async fn end_part(cluster: &mut Cluster, number: usize, part: Part) -> Result<()> {
+/// Ends a part under the full load. The load is slow while the node returns, which is the same for all parts.
+async fn end_part(cluster: &mut Cluster, load: &Load, number: usize, part: Part) -> Result<()> {
     let victim = number % 3;
     // A part can end by a panic or by returning.
     let how = if number.is_multiple_of(2) { "panic" } else { "return" };
+    load.wait_for(50, RETURN_MAX).await?;
     ask_to_end(&mut cluster.node(victim)?.client().await?, part, how).await?;
     let ended = cluster.node_mut(victim)?.wait_end(END_MAX).await?;
     ensure!(ended.code == Some(EXIT_PART_ENDED.into()), "ended with {:?}: {}", ended.code, ended.stderr);
     let message = format!("caskd stops: {} of this node ended: ", part.name());
     ensure!(ended.stderr.contains(&message) && ended.stderr.contains("start it again"), "{}", ended.stderr);
+    load.slowly(others_serve_until_return(cluster, victim, part, how)).await
+}
+
+async fn others_serve_until_return(
+    cluster: &mut Cluster,
+    victim: usize,
+    part: Part,
+    how: &str,
+) -> Result<()> {
     for other in [(victim + 1) % 3, (victim + 2) % 3] {
         let mut client = cluster.node(other)?.client().await?;
         for key in 0..20 {

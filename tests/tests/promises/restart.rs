@@ -63,7 +63,9 @@ fn paused_node_never_answers_what_others_have_overwritten() {
         let load = Workload::new(cluster.addrs(), 9).start();
         load.wait_for(200, Duration::from_secs(20)).await?;
         cluster.node_mut(1)?.pause()?;
-        tokio::time::sleep(Duration::from_secs(6)).await;
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        // The other nodes have taken over by now.
+        load.slowly(tokio::time::sleep(Duration::from_secs(3))).await;
         load.wait_for(50, Duration::from_secs(20)).await?;
         cluster.node_mut(1)?.resume()?;
         cluster.wait_converged(RETURN_MAX).await?;
