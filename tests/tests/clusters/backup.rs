@@ -163,16 +163,24 @@ fn data_file(snapshot: &Path) -> Result<PathBuf> {
     Ok(files.into_iter().max().context("there is a data file")?.1)
 }
 
+/// The first bytes of a compressed data file. The length of its first block follows.
+const COMPRESSED: &[u8] = b"CKADLZ4\x01";
+
 /// Damage to the bytes of a file; `None`: it is removed.
 type Damage = fn(Vec<u8>) -> Option<Vec<u8>>;
 
-fn flip_a_bit(mut bytes: Vec<u8>) -> Option<Vec<u8>> {
-    let middle = bytes.len() / 2;
-    *bytes.get_mut(middle)? ^= 1;
+/// Flips one bit of one record of a data file. In a compressed file that is the last byte of the first block,
+/// which LZ4 always stores as it is. Many other bits there can flip without a change of the original bytes.
+pub(crate) fn flip_a_record(mut bytes: Vec<u8>) -> Option<Vec<u8>> {
+    let end = match bytes.strip_prefix(COMPRESSED).and_then(<[u8]>::first_chunk) {
+        Some(length) => COMPRESSED.len() + length.len() + u32::from_le_bytes(*length) as usize,
+        None => bytes.len(),
+    };
+    bytes[end - 1] ^= 1;
     Some(bytes)
 }
 
-fn damage(file: &Path, how: Damage) -> Result<()> {
+pub(crate) fn damage(file: &Path, how: Damage) -> Result<()> {
     match how(fs::read(file)?) {
         // In place: the newest records share the file.
         Some(bytes) => Ok(fs::write(file, bytes)?),
@@ -231,7 +239,7 @@ fn damaged_backup_is_named_and_not_restored_and_the_next_one_is_whole() {
             Some(bytes)
         };
         for (name, how, why) in [
-            ("flipped", flip_a_bit as Damage, "checksum"),
+            ("flipped", flip_a_record as Damage, "checksum"),
             ("cut", cut, "bytes instead of"),
             ("missing", |_| None, "is missing"),
         ] {
@@ -241,7 +249,7 @@ fn damaged_backup_is_named_and_not_restored_and_the_next_one_is_whole() {
         write(&mut client, 0..*KEYS, 1).await?;
         // A restore opens the newest records, which writes their hint files: later starts trust those.
         ensure!(backup(&addr, &["restore", directory]).await?.1 == Some(0));
-        damage(&data_file(&backups.join("1"))?, flip_a_bit)?;
+        damage(&data_file(&backups.join("1"))?, flip_a_record)?;
         let refused = backup_text(&addr, &["restore", directory, "--replace"]).await?.refusal()?;
         ensure!(refused.contains("the backup is damaged; nothing was written"), "{refused}");
         ensure!(backup(&addr, &["create", directory, "--keep", "1"]).await?.1 == Some(0));

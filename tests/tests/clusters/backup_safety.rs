@@ -120,7 +120,8 @@ fn data_files(folder: &Path) -> Result<Vec<PathBuf>> {
     Ok(paths.filter(|path| path.extension().is_some_and(|extension| extension == "data")).collect())
 }
 
-/// Flips a bit in the middle of a file, in place: other names of the file show it too.
+/// Flips a bit in the middle of a file, in place: other names of the file show it too. In a
+/// compressed file that may change no record: see [`crate::backup::flip_a_record`].
 fn flip_a_bit(path: &Path) -> Result<()> {
     let mut bytes = fs::read(path)?;
     let middle = bytes.len() / 2;

@@ -8,7 +8,8 @@ use caskade_engine::{Engine, Options};
 use caskade_tests::{Builder, Program, eventually, with_cluster};
 use serde_json::json;
 
-use super::{Desk, LIMIT, data_files, flip_a_bit, stored_backups, tree};
+use super::{Desk, LIMIT, data_files, stored_backups, tree};
+use crate::backup::{damage, flip_a_record};
 
 /// Fills `b` with foreign files that have the names of backups, and returns these names.
 fn plant(desk: &Desk) -> Result<Vec<&'static str>> {
@@ -66,7 +67,7 @@ fn purge_goes_by_time_and_counts_only_whole_backups() {
             desk.backup("create b", 0).await?;
         }
         desk.copy("b", "damaged")?;
-        flip_a_bit(data_files(&desk.path("damaged/3"))?.last().context("a data file")?)?;
+        damage(data_files(&desk.path("damaged/3"))?.last().context("a data file")?, flip_a_record)?;
         ensure!(desk.backup("purge damaged --keep 1", 0).await?["removed"] == json!([1]));
 
         // Machines with wrong clocks made them, and the one with the lowest number is the newest.
