@@ -7,6 +7,9 @@ use std::time::Duration;
 use caskade_sim::scale::cluster::grow;
 use caskade_sim::scale::gossip::{HEARD_PER_S_MAX, in_per_report_max, in_per_s_max, measure};
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Limits for the bytes of a report, and for the bytes of gossip that a node receives in a second.
 const REPORT_BYTES_MAX: u64 = 1000;
 const IN_PER_S_MAX: u64 = 640 << 10;
