@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. Their tests are in alerts.test.yml: promtool test rules monitoring/alerts.test.yml
+# Alert rules for Prometheus. Run their tests with: promtool test rules monitoring/alerts*.test.yml
 groups:
   - name: caskade
     rules:
