@@ -2,6 +2,7 @@
 
 mod bystander;
 mod crowd;
+mod long_script;
 mod script_errors;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -74,11 +75,12 @@ fn error_of_a_script_stops_no_pipeline_on_one_node() {
 }
 
 #[test]
-fn neither_a_crowd_nor_the_error_of_a_script_stops_a_pipeline_on_three_nodes() {
+fn neither_a_crowd_nor_a_long_or_failing_script_stops_a_pipeline_on_three_nodes() {
     with_cluster(Builder::new(3), LIMIT, async |cluster| {
         let addrs = cluster.addrs();
         wait_for_protocol(&addrs).await?;
         let scripts = block_in_place(|| addrs.iter().try_for_each(|addr| script_errors::check(addr)));
+        block_in_place(|| long_script::check(&addrs))?;
         let crowd = crowd::check(cluster).await;
         ensure!(scripts.is_ok() && crowd.is_ok(), "scripts: {scripts:?}\ncrowd: {crowd:?}");
         Ok(())

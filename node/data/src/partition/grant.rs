@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use caskade_engine::spaces::{Space, space_of};
+use caskade_engine::spaces::{Space, is_internal, space_of};
 
+use super::Writes;
 use super::execute::{Conditions, Decided, Stopped, Surroundings, Waiter};
 use super::locks::Stage;
 use super::primary::Primary;
@@ -69,8 +70,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         entries.extend(self.next_time_ms(now).map(|time_ms| Ok(Outcome::Integer(time_ms.cast_signed()))));
         let hides = matches!(message, TwoPhase::Hide { .. }) && !planted(Mutation::ReadPastLock);
         if blind.is_some() {
-            // A pending write may have further keys, whose former values can still be read.
-            saw_pending = hides && keys.iter().any(|key| self.is_in_doubt(key));
+            saw_pending = hides && self.follows_visible_keys(keys);
             entries.push(Ok(Outcome::Set { version: Some(version(self.term(), self.last())), old: None }));
             entries.extend(self.pending_pages(keys, room).map(Ok));
         }
@@ -79,6 +79,15 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         let is_locked = |key: &&Bytes| !planted(Mutation::AbsentUnlocked) || self.is_live(node, key);
         self.locks.hold(id, keys.iter().filter(is_locked).cloned().collect(), stage, now.now_ms);
         Ok(Decided { saw_pending, ..Decided::of(Outcome::Transaction(Some(entries)), Vec::new()) })
+    }
+
+    /// Returns whether a transaction on these keys follows pending writes of other keys, whose former values
+    /// can still be read. It must not take effect before those.
+    fn follows_visible_keys(&self, keys: &[Bytes]) -> bool {
+        let mut records =
+            self.pending(Writes { first: 0, last: u64::MAX }).flat_map(|(_, records, _)| records);
+        keys.iter().any(|key| self.is_in_doubt(key))
+            && records.any(|record| !is_internal(&record.key) && keys.binary_search(&record.key).is_err())
     }
 
     /// Returns the pages of the pending writes of these keys. The entry node probably needs them, and its own

@@ -17,6 +17,7 @@ use super::reply::{Reply, Words, eval, lines, words};
 use super::stage::{Stage, demand};
 use super::wire::{PAUSE, any};
 use crate::faults::Fault;
+use crate::pace::{self, Pace};
 use crate::world::World;
 
 /// Longest wait of a client whose own keys are healthy.
@@ -202,15 +203,13 @@ async fn abandoned_locks(stage: &Stage) -> Result<(), String> {
 
 async fn deserters(stage: &Stage) -> Result<(), String> {
     let [one, other, _] = stage.nodes;
-    let keys = [one, other].map(|node| stage.key_at(node));
-    // It shares its group with nobody, so each takes a sync.
-    let slow = vec![words(&format!("MSET {} {} {} 1", keys[0], "x".repeat(300 << 10), keys[1]))];
-    stage.site.world.lock().nodes.iter().for_each(|node| node.speed.fix(PAUSE / 2));
-    for _ in 0..40 {
-        let mut wire = stage.site.connect_steadily(one)?;
-        wire.send(&slow);
-        wire.read_within(Duration::from_millis(10)).await;
+    let script = request_on(4, &[one, other].map(|node| stage.key_at(node)));
+    pace::set(Pace::Slow(PAUSE));
+    for _ in 0..20 {
+        let wire = stage.site.connect_steadily(one)?;
+        wire.send(&[&script[..]; 3].concat());
+        sleep(PAUSE / 5).await;
+        wire.socket.leave();
     }
-    let request = lines(&format!("MSET {} 1 {} 1", keys[0], keys[1]));
-    stage.promptly(&mut stage.site.connect_steadily(one)?, &request, 3 * WAIT_MAX).await
+    stage.promptly(&mut stage.site.connect_steadily(one)?, &script, 3 * WAIT_MAX).await
 }

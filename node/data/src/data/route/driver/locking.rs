@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,15 +14,17 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout};
 
 use super::groups::{Group, Member};
+use super::inputs::of_read;
 use super::store::Driver;
 use super::work::Part;
 use super::workspace::{Abort, SharedWorkspace};
 use crate::data::route::hold::{Asked, Hold, WIDE};
-use crate::data::route::rounds::WAVE_KEYS;
+use crate::data::route::rounds::{WAVE_KEYS, answers};
+use crate::data::route::router::Router;
 use crate::data::route::two_phase::UNVOTED_READERS;
 use crate::data::route::way::Placement as _;
 use crate::id::Partition;
-use crate::kv::{Failure, Operation, Step};
+use crate::kv::{Failure, Operation, Step, TwoPhase};
 use crate::mutation::{Mutation, planted};
 use crate::partition::{check_key_count, is_blind};
 
@@ -112,6 +115,7 @@ impl Attempt<'_> {
         self.hold.iter_mut().for_each(|hold| hold.hides = hides);
         let permits = router.contention.permits(partitions);
         if let Some(home) = self.group.members.first().and_then(|member| member.home) {
+            self.wait_for_disks(router, home).await?;
             self.wait_for_turn(home).await?;
             return timeout(self.patience(), permits).await.map_err(|_| {
                 self.group.members.iter_mut().for_each(|member| member.home = None);
@@ -195,6 +199,22 @@ impl Attempt<'_> {
             Some(hold) => held(timeout(patience, hold.renew_time()).await.map_err(|_| stalled(hold))?),
             None => Ok(()),
         }
+    }
+
+    /// Waits, without a lock, until the partitions that have stalled can write. One with a hung disk would
+    /// grant its locks, and then keep all keys waiting for its vote again.
+    async fn wait_for_disks(&self, router: &Arc<Router>, home: Partition) -> Result<(), Failure> {
+        let has_stalled = self.group.members.iter().any(|member| member.stalls > 0);
+        let mut slow = self.partitions();
+        slow.retain(|it| router.contention.stalled.has(*it) || has_stalled && *it == home);
+        let Some(id) =
+            router.next_transaction().filter(|_| !slow.is_empty() && self.driver.uses_protocol_3())
+        else {
+            return Ok(());
+        };
+        // The answer for an unknown transaction follows a write of the journal.
+        let polled = answers(router.start_in_each(id, &slow, &TwoPhase::Poll)).await;
+        polled.into_iter().try_for_each(|answer| answer.map(drop).map_err(of_read))
     }
 
     async fn wait_for_turn(&mut self, home: Partition) -> Result<(), Halt> {
