@@ -39,6 +39,8 @@ enum Scene {
     AbandonedLocks,
     /// Clients leave while their scripts wait.
     Deserters,
+    /// Requests wait for the key of a long script, and a bystander needs another key of theirs.
+    LongScript,
     /// A pipeline has checked its read, and its vote is delayed.
     DelayedVote,
     /// Pipelines with reads between their writes contend for the same keys.
@@ -52,6 +54,7 @@ impl Scene {
             2 => Self::SlowVotes,
             3 | 19 => Self::AbandonedLocks,
             4 => Self::Deserters,
+            7 | 23 => Self::LongScript,
             5 | 21 => Self::DelayedVote,
             rest if rest.is_multiple_of(2) => Self::Bystander,
             _ => Self::Mixtures,
@@ -77,6 +80,7 @@ pub(crate) async fn play(world: &Arc<Mutex<World>>, seed: u64, rng: &mut StdRng)
         Scene::SlowVotes => slow_votes(&stage).await?,
         Scene::AbandonedLocks => abandoned_locks(&stage).await?,
         Scene::Deserters => deserters(&stage).await?,
+        Scene::LongScript => long_script(&stage, rng).await?,
         Scene::DelayedVote => early_reads::delayed_vote(&stage).await?,
         Scene::Mixtures => early_reads::mixtures(&stage, rng).await?,
     }
@@ -212,4 +216,24 @@ async fn deserters(stage: &Stage) -> Result<(), String> {
         wire.socket.leave();
     }
     stage.promptly(&mut stage.site.connect_steadily(one)?, &script, 3 * WAIT_MAX).await
+}
+
+async fn long_script(stage: &Stage, rng: &mut StdRng) -> Result<(), String> {
+    let [hot, counter, a, b, c] = [(); 5].map(|()| stage.key_at(any(rng, &stage.nodes)));
+    let entry = stage.nodes[0];
+    pace::set(Pace::Slow(3 * WAIT_MAX));
+    let mut scripting = stage.site.connect_steadily(any(rng, &[entry, entry, stage.nodes[1]]))?;
+    scripting.send(&request_on(4, std::slice::from_ref(&hot)));
+    sleep(PAUSE).await;
+    // Its client has left, but no overload is the reason for its wait.
+    let leaving = stage.site.connect_steadily(entry)?;
+    leaving.send(&request_on(any(rng, &[0, 3]), &[counter.clone(), hot.clone(), a]));
+    sleep(PAUSE / 5).await;
+    leaving.socket.leave();
+    let mut wire = stage.site.connect_steadily(entry)?;
+    stage.promptly(&mut wire, &request_on(any(rng, &[0, 3]), &[counter, b, c]), WAIT_MAX).await?;
+    scripting.read().await;
+    sleep(2 * WAIT_MAX).await;
+    let count = wire.ask(&format!("GET {hot}")).await;
+    demand(count == Some(Reply::text(2)), || format!("two increments leave {count:?}"))
 }

@@ -4,6 +4,7 @@
 //! Invariant (rule R26): overload is a queue in front of the first lock.
 
 use std::any::Any;
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -97,11 +98,41 @@ impl Contention {
 /// The queues from which groups take their members.
 #[derive(Default)]
 pub(super) struct Queues {
-    /// The members of each queue. Their type is that of the driver, which is above the router.
-    pub(super) waiting: HashMap<u64, VecDeque<Box<dyn Any + Send>>>,
+    pub(super) by_number: HashMap<u64, Queue>,
     /// By the hash of a key: its queue, and the number of its uses there.
     pub(super) keys: HashMap<u64, (u64, usize)>,
     pub(super) numbers: u64,
+}
+
+impl Queues {
+    /// Ends uses of keys.
+    pub(super) fn release(&mut self, hashes: &[u64]) {
+        for hash in hashes {
+            match self.keys.entry(*hash) {
+                Entry::Occupied(mut entry) if entry.get().1 > 1 => entry.get_mut().1 -= 1,
+                Entry::Occupied(entry) => drop(entry.remove()),
+                Entry::Vacant(_) => {}
+            }
+        }
+    }
+
+    /// Counts uses of keys in a queue. Keeps only the hashes of those that no other queue has.
+    pub(super) fn claim(&mut self, number: u64, hashes: &mut Vec<u64>) {
+        hashes.retain(|hash| {
+            let (queue, uses) = self.keys.entry(*hash).or_insert((number, 0));
+            *uses += usize::from(*queue == number);
+            *queue == number
+        });
+    }
+}
+
+/// The work that waits for one task.
+#[derive(Default)]
+pub(super) struct Queue {
+    /// Their type is that of the driver, which is above the router.
+    pub(super) members: VecDeque<Box<dyn Any + Send>>,
+    /// Number of the groups that the task has begun.
+    pub(super) turns: u64,
 }
 
 /// A set of transactions. The request time-out bounds the stay of each.

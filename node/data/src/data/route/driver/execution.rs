@@ -4,7 +4,7 @@
 //! guessed; another round follows unless all guesses were right. A *run* evaluates one part, and is repeated
 //! alone if it lacks an input. Invariants: an attempt that is not committed has no effect. The commit writes
 //! the effects of the last round, and only if each key has been locked since it had the record that this
-//! round has read. Where nothing can be locked, a primary repeats the steps unless a key has changed.
+//! round has read.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -25,8 +25,7 @@ use crate::data::route::hold::Hold;
 use crate::data::route::two_phase::Terms;
 use crate::kv::staging::Plan;
 use crate::kv::{
-    Action, ActionError, Concluded, Failure, Operation, Outcome, Step, Transaction, beyond_limit,
-    check_not_refused,
+    Action, ActionError, Concluded, Failure, Operation, Outcome, Step, beyond_limit, check_not_refused,
 };
 use crate::mutation::{Mutation, planted};
 
@@ -187,13 +186,7 @@ impl Attempt<'_> {
             pages = std::mem::take(&mut locked.pages);
             keys.iter().map(|key| locked.entries.get(key).cloned()).collect()
         } else {
-            let step = |key: &Bytes| Step::One(Operation { key: key.clone(), action: Action::ReadRecord });
-            let reads = Transaction { watched: Vec::new(), steps: keys.iter().map(step).collect() };
-            let outcomes = self.driver.submit(reads).await.map_err(of_read)?.unwrap_or_default();
-            outcomes
-                .into_iter()
-                .map(|it| if let Ok(Outcome::Entry(entry)) = it { entry } else { None })
-                .collect()
+            self.driver.read_without_locks(keys).await?
         };
         let (mut workspace, mut were_assumed) = (self.workspace.lock(), true);
         for (key, entry) in keys.iter().zip(entries) {
@@ -388,8 +381,7 @@ impl Attempt<'_> {
             };
             outcomes_of(outcome)?.unwrap_or_default()
         } else {
-            let all = self.driver.submit(self.replayed()).await?.ok_or(Halt::Conflict)?;
-            self.places.iter().filter_map(|place| all.get(*place).cloned()).collect()
+            self.commit_without_locks().await?
         };
         if receivers.is_empty() {
             receivers = join_all(messages.into_iter().map(|it| self.driver.store.publish(it))).await;
@@ -401,15 +393,6 @@ impl Attempt<'_> {
             done.receivers.extend(counted.filter_map(|((_, is_part), count)| is_part.then_some(count)));
         }
         Ok(results)
-    }
-
-    /// Returns the steps of the last round, as a transaction that is void if any key has changed.
-    fn replayed(&self) -> Transaction {
-        let mut workspace = self.workspace.lock();
-        let steps = workspace.replay.take().unwrap_or_default();
-        let keys = workspace.inputs.keys.iter();
-        let watched = keys.map(|(key, entry)| (key.clone(), entry.as_ref().map_or(0, |entry| entry.version)));
-        Transaction { watched: watched.collect(), steps }
     }
 
     /// Ends the attempt of a single member.

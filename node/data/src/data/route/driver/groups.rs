@@ -3,21 +3,22 @@
 //! Work joins the queue in which its busiest known key is running or waiting. One task serves a queue, group
 //! after group, and a group takes members until it has its first locks. The members come from different
 //! requests in flight, so any order of them is right. Invariants: a queue has an entry while its task runs.
-//! A member that has to wait for a partition leaves for a queue of those that wait for the same key (rule
-//! R26). The limits on clients and on waiting requests bound the queues.
+//! A member that has to wait for a partition leaves for a queue of those that wait for the same key, and only
+//! those who need its keys stay behind a slow group (rule R26). The limits on clients and on waiting requests bound the queues.
 
-use std::collections::hash_map::Entry;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_engine::slots::partition_of;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::store::Driver;
 use super::work::{Ended, Part, Presence, Work};
+use crate::data::route::contention::Queue;
 use crate::data::route::router::Router;
 use crate::data::route::way::Placement as _;
 use crate::host::Heavy;
@@ -29,6 +30,8 @@ const GROUP_PARTS_MAX: usize = 2048;
 const GROUP_BYTES_MAX: u64 = 512 << 10;
 /// Longest wait in a queue after which the work of a client that has closed its connection still begins.
 const DESERTED_WAIT_MAX: Duration = Duration::from_secs(2);
+/// Factor of the patience after which a group counts as slow.
+const SLOW_PATIENCES: u32 = 2;
 
 /// Work, and the receiver of its result.
 pub(super) struct Member {
@@ -48,6 +51,8 @@ pub(super) struct Member {
     claims: Vec<u64>,
     /// Time at which it has entered its queue.
     since: Instant,
+    /// The turns of that queue until then.
+    turns_before: u64,
 }
 
 impl Member {
@@ -63,6 +68,7 @@ impl Member {
             partitions: Vec::new(),
             claims: Vec::new(),
             since: Instant::now(),
+            turns_before: 0,
         };
         (member, ended)
     }
@@ -92,11 +98,13 @@ pub(super) struct Group {
     pub(super) members: Vec<Member>,
     /// `None`: it has one member, and gets no other.
     queue: Option<(Arc<Router>, u64)>,
+    /// Its number among the groups of that queue.
+    turn: u64,
 }
 
 impl Group {
     pub(super) fn of(member: Member) -> Self {
-        Self { members: vec![member], queue: None }
+        Self { members: vec![member], queue: None, turn: 0 }
     }
 
     /// Returns whether a member has read keys without locks.
@@ -119,7 +127,9 @@ impl Group {
         let mut has_early_reads = self.has_early_reads();
         let mut is_plain = self.members.iter().all(|member| member.work.is_plain());
         let mut table = router.contention.queues.lock();
-        let waiting = table.waiting.entry(*number).or_default();
+        let Queue { members: waiting, turns } = table.by_number.entry(*number).or_default();
+        *turns += u64::from(hides.is_none());
+        self.turn = *turns;
         while let Some(next) = waiting.front().and_then(|it| it.downcast_ref::<Member>()) {
             parts += next.work.parts.len();
             bytes += next.work.bytes();
@@ -136,7 +146,7 @@ impl Group {
                 .extend(waiting.pop_front().and_then(|it| it.downcast().ok()).map(|it: Box<Member>| *it));
         }
         if self.members.is_empty() {
-            table.waiting.remove(number);
+            table.by_number.remove(number);
         }
         self.members.len() > before
     }
@@ -145,16 +155,25 @@ impl Group {
     pub(super) fn is_bound_to(&self, partition: Partition) -> bool {
         let Some((router, number)) = &self.queue else { return true };
         let table = router.contention.queues.lock();
-        let waiting = table.waiting.get(number).into_iter().flatten().filter_map(|it| it.downcast_ref());
+        let waiting = table
+            .by_number
+            .get(number)
+            .into_iter()
+            .flat_map(|queue| &queue.members)
+            .filter_map(|it| it.downcast_ref());
         self.members.iter().chain(waiting).all(|member| member.partitions.binary_search(&partition).is_ok())
     }
 
     /// Refuses the members whose clients have left during a long wait, so that an overload ends with its
-    /// clients. Returns whether there were any.
-    pub(super) fn dismiss_deserted(&mut self) -> bool {
+    /// clients. Returns whether there were any. `was_short_of_permits`: that shows the overload. Otherwise a
+    /// member must have missed a turn, because a single slow group, as in a failover, is no overload.
+    pub(super) fn dismiss_deserted(&mut self, was_short_of_permits: bool) -> bool {
         let why = "this client has closed its connection while the node was overloaded; nothing was done; keep \
                    the connection open until the replies arrive";
-        let deserted = self.take_if(|member| member.is_deserted());
+        let turn = self.turn;
+        let deserted = self.take_if(|member| {
+            (was_short_of_permits || turn > member.turns_before + 1) && member.is_deserted()
+        });
         let has_any = !deserted.is_empty();
         deserted.into_iter().for_each(|member| member.end(Err(Failure::Refused(why.to_owned()).into())));
         has_any
@@ -189,13 +208,7 @@ impl Group {
     fn release(&self, mut members: Vec<Member>) -> Vec<Member> {
         let Some((router, _)) = self.queue.as_ref().filter(|_| !members.is_empty()) else { return members };
         let mut table = router.contention.queues.lock();
-        for hash in members.iter_mut().flat_map(|member| member.claims.drain(..)) {
-            match table.keys.entry(hash) {
-                Entry::Occupied(mut entry) if entry.get().1 > 1 => entry.get_mut().1 -= 1,
-                Entry::Occupied(entry) => drop(entry.remove()),
-                Entry::Vacant(_) => {}
-            }
-        }
+        members.iter_mut().for_each(|member| table.release(&std::mem::take(&mut member.claims)));
         members
     }
 }
@@ -227,15 +240,16 @@ impl Driver {
         let found = busiest.map(|(number, _)| *number);
         table.numbers += 1;
         let number = found.unwrap_or(table.numbers);
-        member.claims.retain(|hash| {
-            let (queue, uses) = table.keys.entry(*hash).or_insert((number, 0));
-            *uses += usize::from(*queue == number);
-            *queue == number
-        });
-        table.waiting.entry(number).or_default().push_back(Box::new(member));
+        table.claim(number, &mut member.claims);
+        let queue = table.by_number.entry(number).or_default();
+        member.turns_before = queue.turns;
+        queue.members.push_back(Box::new(member));
         drop(table);
         if found.is_none() {
-            self.start(router, Group { members: Vec::new(), queue: Some((Arc::clone(router), number)) });
+            self.start(
+                router,
+                Group { members: Vec::new(), queue: Some((Arc::clone(router), number)), turn: 0 },
+            );
         }
     }
 
@@ -281,21 +295,49 @@ impl Driver {
         }
     }
 
+    /// Frees those who wait behind a slow group without needing its keys. They have joined its queue for the
+    /// key of another waiting member.
+    fn relieve(&self, router: &Arc<Router>, number: u64) {
+        let mut table = router.contention.queues.lock();
+        let Some(queue) = table.by_number.get_mut(&number) else { return };
+        let waiting = queue.members.drain(..).filter_map(|it| it.downcast::<Member>().ok());
+        let mut waiting = Vec::from_iter(waiting);
+        waiting.iter().for_each(|member| table.release(&member.claims));
+        // Only the claims of the running group are left.
+        for member in &mut waiting {
+            member.claims.retain(|hash| table.keys.contains_key(hash));
+            table.claim(number, &mut member.claims);
+        }
+        let (free, bound): (Vec<_>, Vec<_>) =
+            waiting.into_iter().partition(|member| member.claims.is_empty());
+        let queue = table.by_number.entry(number).or_default();
+        queue.members.extend(bound.into_iter().map(|member| member as Box<_>));
+        drop(table);
+        free.into_iter().for_each(|member| self.enqueue(router, *member));
+    }
+
     // A task, because a client that leaves must not end a commit halfway.
     fn start(&self, router: &Router, mut group: Group) {
-        let (mut driver, host) = (self.clone(), router.shared.host.clone());
+        let host = router.shared.host.clone();
+        let watcher = self.clone();
         router.shared.host.spawn_here(async move {
+            let queue = group.queue.clone();
             while group.admit(None) || !group.members.is_empty() {
-                if group.dismiss_deserted() {
+                if group.dismiss_deserted(false) {
                     continue;
                 }
-                driver.heavy = Heavy::default();
-                let heavy = driver.heavy.clone();
-                let executed = async move {
+                let driver = Self { heavy: Heavy::default(), ..watcher.clone() };
+                let mut executed = pin!(driver.heavy.clone().run(&host, async move {
                     driver.execute_group(&mut group).await;
-                    (driver, group)
+                    group
+                }));
+                group = loop {
+                    let Some((router, number)) = &queue else { break executed.await };
+                    match timeout(SLOW_PATIENCES * router.contention.patience(), &mut executed).await {
+                        Ok(group) => break group,
+                        Err(_) => watcher.relieve(router, *number),
+                    }
                 };
-                (driver, group) = heavy.run(&host, executed).await;
             }
         });
     }

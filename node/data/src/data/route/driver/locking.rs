@@ -126,7 +126,7 @@ impl Attempt<'_> {
         let began = Instant::now();
         let permits = permits.await;
         *self.deadline += began.elapsed();
-        if self.group.dismiss_deserted() {
+        if self.group.dismiss_deserted(began.elapsed() > self.patience()) {
             self.keys.clear();
             self.note_members(is_first)?;
         }
