@@ -108,7 +108,7 @@ async fn ask_member(mut client: Client) -> Result<Member, ClientError> {
         info: pairs.map(|(name, value)| (name.to_owned(), value.trim_end().to_owned())).collect(),
         needs_no_password: users.iter().any(|user| is_open(user)),
     };
-    member.note_ages(&members::status(&mut client).await?);
+    member.note_status(&members::status(&mut client).await?);
     Ok(member)
 }
 

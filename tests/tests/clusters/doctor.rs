@@ -113,6 +113,10 @@ const PLANTED: &[(&str, Plant)] = &[
     ("damaged-records", |of| of.row("damaged_records", &json!(1))),
     ("value-limits-differ", |of| of.set("max_value_bytes", "1M")),
     ("two-generations", |of| of.row("epoch", &json!(1_u64 << 40))),
+    ("transactions-rolled-back", |of| {
+        of.at(1, "CASK.STATUS", "")?["rolled_back"] = json!({"count": 1, "keys": ["\"key\""], "age_s": 9});
+        Ok(())
+    }),
     ("node-down", |of| of.status("/members/1/state", &json!("down"))),
     ("node-silent", |of| of.row("report_age_ms", &json!(60_000))),
     ("node-unreachable", |of| {

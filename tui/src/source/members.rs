@@ -176,7 +176,7 @@ impl Members {
                 info: pairs.map(|(name, value)| (name.to_owned(), value.trim_end().to_owned())).collect(),
                 needs_no_password: users.iter().any(|user| user.starts_with("user default on nopass ")),
             };
-            member.note_ages(&serde_json::from_str(&status).unwrap_or_default());
+            member.note_status(&serde_json::from_str(&status).unwrap_or_default());
             Ok(member)
         };
         let answers = self.ask(members, login, question).await;

@@ -70,6 +70,38 @@ pub struct Status {
     /// The databases that have a limit, by their numbers.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub limits: Vec<DatabaseLimit>,
+    /// The keys of transactions that the asked node has rolled back after a loss of data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rolled_back: Option<RolledBack>,
+}
+
+/// Keys of transactions that were rolled back although they may have been acknowledged. In [`Status`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RolledBack {
+    /// Number of the keys.
+    pub count: u64,
+    /// The first of them: in quotes, escaped, and cut if they are long.
+    pub keys: Vec<String>,
+    /// Seconds since the last one.
+    pub age_s: u64,
+}
+
+impl RolledBack {
+    /// Seconds after the last key for which a node shows them.
+    pub const SHOWN_S: u64 = 86_400;
+
+    /// Returns what a node has done, as the rest of a sentence that begins with the node.
+    pub fn text(&self) -> String {
+        let mut names = crate::escape::line(&self.keys.join(", ")).into_owned();
+        if let others @ 1.. = self.count.saturating_sub(self.keys.len() as u64) {
+            names.push_str(&format!(" and {others} more, which its log names"));
+        }
+        format!(
+            "rolled back transactions that may have been acknowledged, because another partition may have \
+             lost its part of them; these keys lack their writes: {names}"
+        )
+    }
 }
 
 /// Free space of the file system that holds the asked node's data directory. In [`Status`].

@@ -48,6 +48,9 @@ pub(super) const CHECKS: &[Check<Examined>] = checks! {
         "see docs/loss-of-majority.md: the nodes that do not belong to this generation return when they \
          restart";
 
+    "transactions-rolled-back" Warning rolled_back:
+        "check these keys, and write them again if necessary; this finding ends after a day, or when the \
+         node restarts";
     "node-down" Warning node_down;
     "node-silent" Warning node_silent: "check its machine and its network to the other nodes";
     "node-unreachable" Warning node_unreachable;
@@ -187,6 +190,13 @@ fn damaged_partitions(of: &Examined) -> Vec<String> {
 
 fn damaged_records(of: &Examined) -> Vec<String> {
     rows(of, "has damaged records that no other copy restores", |row| row.damaged_records > 0)
+}
+
+fn rolled_back(of: &Examined) -> Vec<String> {
+    let cause = |(id, member): (&String, &Member)| {
+        Some(format!("node {} {}", of.status.name_of(id), member.info.get(super::examined::ROLLED_BACK)?))
+    };
+    of.members.iter().filter_map(cause).collect()
 }
 
 fn merges_behind(of: &Examined) -> Vec<String> {

@@ -30,7 +30,16 @@ pub struct Member {
     pub needs_no_password: bool,
 }
 
+/// Name of the figure that has the text about a member's rolled back transactions.
+pub(super) const ROLLED_BACK: &str = "rolled_back";
+
 impl Member {
+    /// Adds all that the checks need from this member's own `CASK.STATUS` to its figures.
+    pub fn note_status(&mut self, own: &Status) {
+        self.note_ages(own);
+        self.info.extend(own.rolled_back.as_ref().map(|keys| (ROLLED_BACK.to_owned(), keys.text())));
+    }
+
     /// Adds the ages of the counters of trouble from this member's own `CASK.STATUS` to its figures, so that
     /// trouble that has ended is no finding.
     pub fn note_ages(&mut self, own: &Status) {

@@ -93,6 +93,11 @@ fn row(of: &mut Examined) -> &mut NodeRow {
     &mut of.nodes.nodes[1]
 }
 
+fn roll_back(of: &mut Examined, key: &str) {
+    let rolled_back = Some(crate::RolledBack { count: 3, keys: vec![key.into()], age_s: 9 });
+    member(of).note_status(&Status { rolled_back, ..Status::default() });
+}
+
 /// Changes the answers of a healthy cluster to those of one with a fault.
 type Plant = fn(&mut Examined);
 
@@ -108,6 +113,7 @@ const PLANTED: &[(&str, Plant)] = &[
     ("damaged-records", |of| row(of).damaged_records = 1),
     ("value-limits-differ", |of| set(of, "max_value_bytes", "1024")),
     ("two-generations", |of| row(of).epoch = (1 << 32) + 700),
+    ("transactions-rolled-back", |of| roll_back(of, "\"key\"")),
     ("node-down", |of| of.status.members[1].state = "down".into()),
     ("node-silent", |of| row(of).report_age_ms = Some(60_000)),
     ("node-unreachable", |of| member(of).unreachable = Some("connection refused".into())),
@@ -182,6 +188,14 @@ fn each_check_finds_the_fault_planted_for_it_and_no_other() {
     let planted: Vec<&str> = PLANTED.iter().map(|(name, _)| *name).collect();
     let all: Vec<&str> = checks::CHECKS.iter().map(|check| check.name).collect();
     assert_eq!(planted, all);
+}
+
+#[test]
+fn rolled_back_keys_are_named_as_text_and_the_others_are_counted() {
+    let mut cluster = healthy();
+    roll_back(&mut cluster, "\"a\x1b\"");
+    let cause = examine(&cluster).remove(0).cause;
+    assert!(cause.ends_with(r#": "a\x1b" and 2 more, which its log names"#), "{cause}");
 }
 
 #[test]
