@@ -47,7 +47,7 @@ const DAMAGED_TRIES: u32 = 5;
 /// A transaction that this primary has to finish.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Unfinished {
-    /// Prepared here: the decider knows whether it is committed. `voted`: the clients' keys in its vote.
+    /// Prepared here: the decider knows whether it is committed. `voted`: the clients' keys in its share.
     Prepared { decider: Partition, decider_keys: Vec<Bytes>, voted: Vec<Bytes> },
     /// Applied here: the note can be dropped once the decider has decided.
     Noted { decider: Partition },
@@ -362,7 +362,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
                 Stage::Prepared { decider, decider_keys, .. } => Unfinished::Prepared {
                     decider: *decider,
                     decider_keys: decider_keys.clone(),
-                    voted: Vec::new(),
+                    voted: voted(),
                 },
                 Stage::Voted { decider, .. } => {
                     Unfinished::Prepared { decider: *decider, decider_keys: Vec::new(), voted: voted() }
