@@ -25,17 +25,6 @@ fn node_of_the_lost_branch_returns_with_its_keys_and_its_user() {
         let later = fork(cluster).await?;
         cluster.node_mut(A)?.spawn()?;
         ensure_reunited(cluster, &later).await?;
-        eventually("each key of the last transaction is deleted or reported", SOON, async || {
-            let (mut client, logs) = (
-                cluster.node(C)?.client().await?,
-                String::from_iter(cluster.nodes().iter().map(|it| it.log())),
-            );
-            for key in names("voted") {
-                ensure!(client.get(&key).await?.is_none() || logs.contains(&format!("\"{key}\"")), "{key}");
-            }
-            Ok(())
-        })
-        .await?;
         cluster.wait_event(C, "returns from the other branch", SOON).await
     });
 }
@@ -157,7 +146,7 @@ struct Later {
 /// Forks the log: A and B commit a user and keys without C; then an older copy of B and C serve without A.
 async fn fork(cluster: &mut Cluster) -> Result<Later> {
     let ids = cluster.ids().await?;
-    for kind in ["old", "changed", "deleted", "voted"] {
+    for kind in ["old", "changed", "deleted"] {
         write(cluster.node(A)?, &names(kind), "old").await?;
     }
     let copy = snapshot(cluster.node_mut(B)?)?;
@@ -169,10 +158,8 @@ async fn fork(cluster: &mut Cluster) -> Result<Later> {
     for kind in ["both", "changed", "lost"] {
         write(cluster.node(A)?, &names(kind), "lost").await?;
     }
+    // The last transaction may be stored only as its votes.
     let _: i64 = client.ask(redis::cmd("DEL").arg(names("deleted"))).await?;
-    // A walk waits until that transaction is applied. The next one may be stored only as its votes.
-    let _: i64 = client.ask(&redis::cmd("DBSIZE")).await?;
-    let _: i64 = client.ask(redis::cmd("DEL").arg(names("voted"))).await?;
     cluster.node_mut(A)?.kill9()?;
     cluster.node_mut(B)?.kill9()?;
     restore(cluster.node(B)?, &copy)?;

@@ -15,14 +15,15 @@ use smallvec::SmallVec;
 use super::ask::damaged;
 use super::cells::{Cells, PrimaryState, Reply, Role};
 use super::shared::{Lease, Shared, full, is_near_whole_second};
-use crate::id::Partition;
+use crate::id::{Partition, Term};
 use crate::kv::{
     Action, ActionError, Failure, Functions, Newest, Operation, Outcome, Stamped, Step, Transaction,
     TransactionId, TwoPhase, is_head,
 };
 use crate::mutation::{Mutation, planted};
 use crate::partition::{
-    self, Conditions, Cut, Look, Primary, Seen, Surroundings, Swept, Unfinished, Unknown, Writes, entry,
+    self, Certainty, Conditions, Cut, Doubt, Look, Primary, Seen, Surroundings, Swept, Unfinished, Unknown,
+    Writes, entry,
 };
 
 /// Request time-outs for which a stage lasts without a renewal.
@@ -102,6 +103,13 @@ impl Surroundings for Here<'_> {
 
     fn uses_protocol_3(&self) -> bool {
         self.shared.view.load().state.uses_protocol_3()
+    }
+
+    fn is_denial_early(&self, id: TransactionId, term: Term) -> bool {
+        let state = self.shared.state();
+        // A primary begins before the view has the state that gave it its term.
+        state.partition(self.partition).is_some_and(|entry| entry.term < term)
+            || Doubt::of(&state, id).denial(self.partition) == Certainty::Early
     }
 
     #[inline]

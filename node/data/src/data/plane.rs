@@ -263,6 +263,11 @@ impl Plane {
         self.shared.in_flight.counts()
     }
 
+    /// Returns the keys of the transactions that this node has rolled back after a loss of data.
+    pub fn rolled_back(&self) -> Option<crate::api::RolledBack> {
+        self.shared.roll_backs.shown(self.shared.host.monotonic_ms())
+    }
+
     /// Removes and returns the queued notices.
     pub fn take_notices(&self) -> Vec<Notice> {
         let mut notices = self.shared.notices.take();

@@ -62,6 +62,12 @@ pub(crate) trait Surroundings {
         false
     }
 
+    /// Returns whether a copy that is not merged yet may have a transaction which the primary of this term
+    /// does not know.
+    fn is_denial_early(&self, _id: crate::kv::TransactionId, _term: crate::id::Term) -> bool {
+        false
+    }
+
     /// Returns the limits of the databases; `None` if there are none.
     fn gate(&self) -> Option<&dyn Gate> {
         None
@@ -303,6 +309,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             usage.note_operation(operation);
         }
         if let Action::TwoPhase(id, message) = action {
+            self.check_denial(node, *id, message)?;
             self.admit_share((node, now), *id, message)?;
             return self.decide_two_phase(node, now, partition_of(key), (*id, message));
         }

@@ -1,11 +1,11 @@
 //! The journal of transactions in a merge by value. Pure.
 //!
-//! A prepared share has only the pages that it changes. On another state of its collection it would leave a
-//! head whose other pages do not fit. So a merge keeps such a share only if its keys are as they were. It
-//! keeps no share whose pages were written before it, because it takes pages only with a stored head.
+//! A vote may be an acknowledged write, and the journals that would prove that may be lost or not merged yet.
+//! So a vote is merged key by key, like the records of any write of unknown outcome. The two journals are
+//! then united, because other partitions still ask for their votes, notes and decisions.
 //!
-//! A vote may be an acknowledged write, and the journals that would prove that may be replaced or not merged
-//! yet. So a vote without pages is merged key by key, like the records of any write of unknown outcome.
+//! A share has only the pages that it changes. On another state of its collection it would leave a head whose
+//! other pages do not fit. So a share stays in a journal only while its keys are as they were.
 
 use bytes::Bytes;
 use caskade_engine::Record;
@@ -13,12 +13,20 @@ use caskade_engine::replicated::Urgency;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{is_internal, tree_of};
 
-use super::execute::record;
 use super::locks::{Held, Locks, Stage, is_journal};
 use super::pages::records_of;
 use crate::kv::collection::Head;
 use crate::kv::staging::ends_steps;
-use crate::kv::{Effect, is_head};
+use crate::kv::{Effect, Share, TransactionId, is_head};
+
+fn share_of(stage: &mut Stage) -> Option<&mut Share> {
+    match stage {
+        Stage::Prepared { share, .. } | Stage::Voted { share, .. } | Stage::Deciding { share, .. } => {
+            Some(share)
+        }
+        Stage::Committed { .. } | Stage::Noted { .. } | Stage::Locked { .. } => None,
+    }
+}
 
 fn locks_in(record: &Record) -> Option<Locks> {
     let mut locks = Locks::default();
@@ -44,9 +52,17 @@ fn keys_if_paged(held: &Held) -> Vec<Bytes> {
     if share.writes.iter().any(is_paged) { written_keys(held).collect() } else { Vec::new() }
 }
 
-/// Returns the keys that the shares of a journal write; none for any other record.
-pub(crate) fn keys_of_shares(record: &Record) -> Vec<Bytes> {
-    locks_in(record).map_or_else(Vec::new, |locks| locks.held.iter().flat_map(written_keys).collect())
+/// Returns the keys that the shares of the selected transactions write; none unless the record is a journal.
+pub(crate) fn keys_of_shares(record: &Record, selects: impl Fn(TransactionId) -> bool) -> Vec<Bytes> {
+    let held = locks_in(record).map_or_else(Vec::new, |locks| locks.held);
+    held.iter().filter(|held| selects(held.id)).flat_map(written_keys).collect()
+}
+
+/// Returns the keys that a journal locks for transactions which the journal `other` lacks.
+pub(crate) fn locked_keys(journal: &Record, other: &Record) -> Vec<Bytes> {
+    let other = locks_in(other).unwrap_or_default();
+    let held = locks_in(journal).map_or_else(Vec::new, |locks| locks.held);
+    held.into_iter().filter(|held| other.stage(held.id).is_none()).flat_map(|held| held.keys).collect()
 }
 
 /// Returns the keys that the shares with pages of a journal write; none for any other record.
@@ -62,38 +78,62 @@ pub(crate) fn keys_of_staged_shares(record: &Record) -> Vec<Bytes> {
         .map_or_else(Vec::new, |locks| locks.held.iter().filter(is_staged).flat_map(keys_if_paged).collect())
 }
 
-/// Returns a journal without the shares with pages that write one of these keys, and the keys of those.
-pub(crate) fn without_paged_shares(journal: &Record, changed: &[Bytes]) -> (Record, Vec<Bytes>) {
-    let Some(mut locks) = locks_in(journal) else { return (journal.clone(), Vec::new()) };
-    let is_stale = |held: &mut Held| keys_if_paged(held).iter().any(|key| changed.contains(key));
-    let dropped = locks.held.extract_if(.., is_stale).flat_map(|held| keys_if_paged(&held)).collect();
-    (locks.journal(partition_of(&journal.key), Urgency::Now), dropped)
-}
-
-/// Takes the writes out of a journal's votes without pages. Returns them as records of the journal's version.
-pub(crate) fn take_voted(journal: &mut Record) -> Vec<Record> {
-    let (Some(mut locks), mut voted) = (locks_in(journal), Vec::new()) else { return Vec::new() };
-    for held in locks.held.iter_mut().filter(|held| keys_if_paged(held).is_empty()) {
-        if let Stage::Voted { share, .. } | Stage::Deciding { share, .. } = &mut held.stage {
-            let writes = std::mem::take(share).writes.into_iter().filter(|(key, _)| !is_internal(key));
-            voted.extend(
-                writes.map(|(key, effect)| Record { version: journal.version, ..record(key, effect) }),
-            );
-        }
-    }
-    if !voted.is_empty() {
+/// Removes the writes of the keys that `is_stale` selects from a journal's shares. A share with pages then
+/// loses all its writes. Returns the keys of the removed writes.
+pub(crate) fn without_writes(journal: &mut Record, is_stale: impl Fn(&Bytes) -> bool) -> Vec<Bytes> {
+    let Some(mut locks) = locks_in(journal) else { return Vec::new() };
+    let mut removed = Vec::new();
+    locks.held.retain_mut(|held| {
+        let stale = Vec::from_iter(written_keys(held).filter(&is_stale));
+        let paged = keys_if_paged(held);
+        let Some(share) = share_of(&mut held.stage).filter(|_| !stale.is_empty()) else { return true };
+        share.writes.retain(|(key, _)| paged.is_empty() && !stale.contains(key));
+        removed.extend(if paged.is_empty() { stale } else { paged });
+        // An empty vote is still evidence. Nobody asks for a share of the serial commit.
+        !share.writes.is_empty() || held.stage.is_of_votes()
+    });
+    if !removed.is_empty() {
         journal.value = locks.journal(partition_of(&journal.key), Urgency::Now).value;
     }
-    voted
+    removed
+}
+
+/// Takes the writes out of a journal's votes, pages included. Returns them as records of the journal's
+/// version. The votes stay, and lock no key.
+pub(crate) fn take_voted(journal: &mut Record) -> Vec<Record> {
+    let Some(mut locks) = locks_in(journal) else { return Vec::new() };
+    let mut voted = Vec::new();
+    for held in &mut locks.held {
+        if let Stage::Voted { share, .. } | Stage::Deciding { share, .. } = &mut held.stage {
+            voted.extend(records_of(&std::mem::take(share)));
+            held.keys.clear();
+        }
+    }
+    journal.value = locks.journal(partition_of(&journal.key), Urgency::Now).value;
+    voted.into_iter().map(|record| Record { version: journal.version, ..record }).collect()
+}
+
+/// Returns this copy's journal with the transactions of another copy's; `None` if it has them already. Of two
+/// stages of one transaction the later one stays.
+pub(crate) fn united(mine: Option<&Record>, theirs: &Record) -> Option<Record> {
+    let mut locks = mine.map_or_else(|| Some(Locks::default()), locks_in)?;
+    let mut is_changed = false;
+    for held in locks_in(theirs)?.held {
+        let is_later = |own: &Stage| own.share().is_some() && held.stage.share().is_none();
+        if locks.stage(held.id).is_none_or(is_later) {
+            locks.remove(held.id);
+            locks.held.push(held);
+            is_changed = true;
+        }
+    }
+    is_changed.then(|| locks.journal(partition_of(&theirs.key), Urgency::Now))
 }
 
 /// Takes the writes out of a journal's shares with pages. Their transactions stay in it.
 pub(crate) fn take_paged(journal: &mut Record) -> Vec<Record> {
     let (Some(mut locks), mut paged) = (locks_in(journal), Vec::new()) else { return Vec::new() };
     for held in locks.held.iter_mut().filter(|held| !keys_if_paged(held).is_empty()) {
-        if let Stage::Prepared { share, .. } | Stage::Voted { share, .. } | Stage::Deciding { share, .. } =
-            &mut held.stage
-        {
+        if let Some(share) = share_of(&mut held.stage) {
             paged.extend(records_of(&std::mem::take(share)));
         }
     }
@@ -104,8 +144,8 @@ pub(crate) fn take_paged(journal: &mut Record) -> Vec<Record> {
 /// Returns a journal with one vote for these writes.
 #[cfg(test)]
 pub(crate) fn journal_with_vote(partition: crate::id::Partition, writes: Vec<(Bytes, Effect)>) -> Record {
-    let (mut locks, share) = (Locks::default(), crate::kv::Share { writes, events: Vec::new() });
-    locks.hold(crate::kv::TransactionId(1), Vec::new(), Stage::Voted { decider: 0, share }, 0);
+    let (mut locks, share) = (Locks::default(), Share { writes, events: Vec::new() });
+    locks.hold(TransactionId(1), Vec::new(), Stage::Voted { decider: 0, share }, 0);
     locks.journal(partition, Urgency::Now)
 }
 
@@ -115,10 +155,9 @@ mod tests {
 
     use super::*;
     use crate::kv::collection::{Kind, Paging};
-    use crate::kv::{Share, TransactionId};
 
     #[test]
-    fn only_a_share_with_pages_of_a_changed_key_is_dropped() {
+    fn only_the_shares_of_changed_keys_are_dropped() {
         let mut locks = Locks::default();
         for (id, key, is_paged) in [(1, "changed", true), (2, "unchanged", true), (3, "inline", false)] {
             let mut head = Head::default();
@@ -128,14 +167,13 @@ mod tests {
             let stage = Stage::Prepared { decider: 0, decider_keys: Vec::new(), share };
             locks.hold(TransactionId(id), vec![key.into()], stage, 0);
         }
-        let journal = locks.journal(7, Urgency::Now);
-        assert_eq!(keys_of_shares(&journal), ["changed", "unchanged", "inline"]);
+        let mut journal = locks.journal(7, Urgency::Now);
+        assert_eq!(keys_of_shares(&journal, |_| true), ["changed", "unchanged", "inline"]);
         assert_eq!(keys_of_paged_shares(&journal), ["changed", "unchanged"]);
         assert!(keys_of_paged_shares(&Record { key: "a key".into(), ..journal.clone() }).is_empty());
-        let (rest, dropped) = without_paged_shares(&journal, &["changed".into(), "inline".into()]);
-        assert_eq!(dropped, ["changed"]);
-        let kept: Vec<u128> = locks_in(&rest).unwrap().held.iter().map(|held| held.id.0).collect();
-        assert_eq!(kept, [2, 3]);
+        assert_eq!(without_writes(&mut journal, |key| key != "unchanged"), ["changed", "inline"]);
+        let kept: Vec<u128> = locks_in(&journal).unwrap().held.iter().map(|held| held.id.0).collect();
+        assert_eq!(kept, [2]);
     }
 
     #[test]
@@ -145,7 +183,30 @@ mod tests {
         let stage = Stage::Prepared { decider: 0, decider_keys: Vec::new(), share };
         let mut locks = Locks::default();
         locks.hold(TransactionId(1), vec!["renamed".into()], stage, 0);
-        let (rest, dropped) = without_paged_shares(&locks.journal(7, Urgency::Now), &["renamed".into()]);
-        assert_eq!((rest.value, dropped), (None, vec!["renamed".into()]));
+        let mut journal = locks.journal(7, Urgency::Now);
+        assert_eq!(without_writes(&mut journal, |key| key == "renamed"), ["renamed"]);
+        assert_eq!(journal.value, None);
+    }
+
+    #[test]
+    fn vote_keeps_its_other_writes_and_stays_when_it_has_none() {
+        let mut journal =
+            journal_with_vote(7, vec![("a".into(), Effect::Remove), ("b".into(), Effect::Remove)]);
+        assert_eq!(without_writes(&mut journal, |key| key == "a"), ["a"]);
+        assert_eq!(without_writes(&mut journal, |_| true), ["b"]);
+        assert!(locks_in(&journal).unwrap().stage(TransactionId(1)).is_some());
+    }
+
+    #[test]
+    fn united_journal_has_the_transactions_of_both_in_their_later_stages() {
+        let voted = journal_with_vote(7, vec![("a".into(), Effect::Remove)]);
+        let mut locks = Locks::default();
+        for id in [1, 2] {
+            locks.hold(TransactionId(id), Vec::new(), Stage::Noted { decider: 0 }, 0);
+        }
+        let noted = locks.journal(7, Urgency::Now);
+        assert_eq!(united(Some(&voted), &noted).as_ref(), Some(&noted));
+        assert_eq!(united(Some(&noted), &voted), None);
+        assert_eq!(united(None, &voted), Some(voted));
     }
 }

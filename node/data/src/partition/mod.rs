@@ -18,12 +18,13 @@
 //! [`look`] answers a read of several keys, and [`empty`] stops a primary for a flush.
 //! For collections, [`pages`] reads and stages their pages, and [`sweep`] removes the pages that no key
 //! needs. [`grant`] gives locks, [`votes`] is the parallel commit, and [`capacity`] applies the limits of
-//! databases.
+//! databases. [`doubt`] judges the denial of a transaction after a loss of data.
 
 mod action;
 mod assignment;
 mod capacity;
 mod cut;
+mod doubt;
 mod empty;
 mod event;
 mod execute;
@@ -52,6 +53,7 @@ pub(crate) use action::{PrimaryAction, ReplicaAction, Writes};
 pub(crate) use assignment::Assignment;
 pub(crate) use capacity::{Denial, Evicted, Gate, Victim};
 pub(crate) use cut::Cut;
+pub(crate) use doubt::{Certainty, Doubt, fingerprint_of_losses, transaction_id};
 pub(crate) use event::{AppendFailure, Appends, Frame, PrimaryEvent, Rejection, ReplicaEvent};
 pub(crate) use execute::{
     Conditions, Executed, Surroundings, Unknown, Waiter, entry, is_blind, only_outcome, record,
@@ -62,7 +64,8 @@ pub(crate) use look::{Look, Looks, Seen};
 #[cfg(test)]
 pub(crate) use merged_journal::journal_with_vote;
 pub(crate) use merged_journal::{
-    keys_of_paged_shares, keys_of_shares, keys_of_staged_shares, take_paged, take_voted, without_paged_shares,
+    keys_of_paged_shares, keys_of_shares, keys_of_staged_shares, locked_keys, take_paged, take_voted, united,
+    without_writes,
 };
 pub(crate) use pending::records_bytes;
 pub(crate) use primary::{Phase, Primary};

@@ -11,17 +11,18 @@
 //! - Otherwise the present generation's state stands. If the two differ, the key is in conflict: counted,
 //!   logged, and the first keys are named in an event.
 //!
-//! A collection is judged by its head, and taken with all its pages or not at all ([`super::restage`]).
+//! A collection is judged by its head, and taken with all its pages or not at all ([`super::restage`]). The
+//! votes in the replica's journal count as writes, and its transactions are added to this node's journal.
 //!
 //! The merge can be repeated from any point: a record ordered before is found equal, or is the newest one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::replicated::{InventoryEntry, position_of};
-use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{is_internal, is_part_of_collection};
 use parking_lot::Mutex;
 
@@ -38,16 +39,18 @@ use crate::data::tasks::{TaskBoard, Work};
 use crate::id::{NodeId, Partition, Term};
 use crate::mutation::{Mutation, planted};
 use crate::partition::{
-    PrimaryEvent, SEQUENCE_MAX, is_journal, journal_key, keys_of_paged_shares, keys_of_shares,
-    keys_of_staged_shares, take_voted, version, without_paged_shares,
+    Doubt, PrimaryEvent, SEQUENCE_MAX, is_journal, journal_key, keys_of_paged_shares, keys_of_shares,
+    keys_of_staged_shares, locked_keys, take_voted, united, version, without_writes,
 };
 
 /// Upper bound of the keys in conflict that the event names.
 const NAMED_MAX: usize = 10;
 /// Upper bound of the keys in conflict that are logged for one returned node; further ones are only counted.
 const LOGGED_MAX: u64 = 1000;
-/// Records that the write of one key may have: anchor, alarm and head.
-const KEY_RECORDS: usize = 3;
+/// Records that the write of one key may have: anchor, alarm, head and journal.
+const KEY_RECORDS: usize = 4;
+/// Time for which the merges of one node's copies let entry nodes finish their open transactions.
+const FINISH_MS: u64 = 1_000;
 
 /// Counts of the records that only one returned node had.
 #[derive(Clone, Debug, Default)]
@@ -60,6 +63,8 @@ struct Rejoined {
     incomplete: u64,
     /// The node returns from another branch of the log. Versions of two branches do not show every conflict.
     of_branch: bool,
+    /// Begin of the first merge, in milliseconds of the monotonic clock.
+    began_ms: u64,
 }
 
 impl Rejoined {
@@ -67,12 +72,6 @@ impl Rejoined {
     fn count(&mut self, node: NodeId, verdict: Verdict, key: &[u8], has_value: bool) {
         match (verdict, has_value) {
             (Verdict::Leave, _) => {}
-            // It may have a decision, whose keys only other partitions know.
-            (Verdict::Conflict, true) if is_journal(key) => {
-                tracing::warn!(%node, partition = partition_of(key), "both sides of a takeover ran \
-                    transactions in this partition; those that the returned node had not finished may be \
-                    merged only in part");
-            }
             // Operators count the keys of clients, not journals and receipts.
             _ if is_internal(key) => {}
             (Verdict::Write, true) => self.written += 1,
@@ -132,12 +131,16 @@ fn unseen(mine: &[InventoryEntry], theirs: &[(u64, u64, bool)], unmerged: &Older
     positions
 }
 
+/// Returns whether a record is of the older generation, and may be unknown to the base.
+fn is_unseen(theirs: &Record, unmerged: &OlderGeneration) -> bool {
+    theirs.version < version(unmerged.first_term, 0) && unmerged.seen.is_none_or(|seen| theirs.version > seen)
+}
+
 /// Decides by the primary's newest record of the key, pending or published, including tombstones.
 fn verdict(current: Option<&Record>, theirs: &Record, unmerged: &OlderGeneration) -> Verdict {
     let began = version(unmerged.first_term, 0);
-    let old = theirs.version < began && unmerged.seen.is_none_or(|seen| theirs.version > seen);
     match current {
-        _ if !old => Verdict::Leave,
+        _ if !is_unseen(theirs, unmerged) => Verdict::Leave,
         Some(mine) if mine.version >= began => {
             let same = has_same_content(mine, theirs);
             if same || unmerged.seen.is_none() { Verdict::Leave } else { Verdict::Conflict }
@@ -151,9 +154,23 @@ fn verdict(current: Option<&Record>, theirs: &Record, unmerged: &OlderGeneration
 /// Corrects the verdict on a record from another branch of the topology log; `common` is the last term of
 /// both branches. Versions of two branches have no order, so a write of this branch always stays.
 fn across_branches(verdict: Verdict, current: Option<&Record>, common: Option<Term>) -> Verdict {
-    let is_of_this_branch =
-        current.zip(common).is_some_and(|(mine, term)| mine.version > version(term, SEQUENCE_MAX));
-    if verdict == Verdict::Write && is_of_this_branch { Verdict::Conflict } else { verdict }
+    let is_changed = current.is_some_and(|mine| is_of_this_branch(mine, common));
+    if verdict == Verdict::Write && is_changed { Verdict::Conflict } else { verdict }
+}
+
+fn is_of_this_branch(mine: &Record, common: Option<Term>) -> bool {
+    common.is_some_and(|term| mine.version > version(term, SEQUENCE_MAX))
+}
+
+/// The merge of one copy.
+struct Merge {
+    transfer: Transfer,
+    unmerged: OlderGeneration,
+    /// The last term of both branches, if the copy is of another one.
+    common: Option<Term>,
+    /// The keys of the shares that were open here when the copy was lost. A newer record of such a key shows
+    /// that its transaction has ended, so the share must not overwrite it.
+    open: BTreeSet<Bytes>,
 }
 
 /// Merges copies of an older generation into this node's.
@@ -194,8 +211,14 @@ impl Rejoiner {
     /// replica's own records be replaced.
     async fn merge_unseen(&self, transfer: Transfer, unmerged: &OlderGeneration) -> Result<(), CopyError> {
         let Transfer { partition, term, node, .. } = transfer;
+        let now_ms = self.shared.host.monotonic_ms();
         // The entry makes `report_merged` report the end, even if there is nothing to merge.
-        self.merged.lock().entry(node).or_default();
+        let first = || Rejoined { began_ms: now_ms, ..Rejoined::default() };
+        let began_ms = self.merged.lock().entry(node).or_insert_with(first).began_ms;
+        if !self.keys_of_older_shares(transfer).is_empty() {
+            // The share of a running commit is newer than any record of the copy.
+            tokio::time::sleep(Duration::from_millis((began_ms + FINISH_MS).saturating_sub(now_ms))).await;
+        }
         let (mut listing, mut positions) = (self.transfers.listing(transfer), Vec::new());
         let (of_journal, mut has_journal) = (position_of(&journal_key(partition)), false);
         while let Some(Stretch { mine, theirs }) = listing.next().await? {
@@ -209,131 +232,174 @@ impl Rejoiner {
             has_journal.then_some(of_journal).into_iter().chain(scattered(&positions)).collect();
         let (work, keys) = (Work::Rejoin(node), positions.len() as u64);
         self.tasks.add_work(work, "rejoin", "data of an older generation", keys, 0);
-        let merged = self.merge_positions(transfer, unmerged, &positions).await;
+        let common = self.shared.state().common_term(node, partition);
+        let merge =
+            Merge { transfer, unmerged: *unmerged, common, open: self.keys_of_older_shares(transfer) };
+        let merged = self.merge_positions(merge, &positions).await;
         self.tasks.finish_work(work);
         merged?;
         self.transfers.published(partition, term).await
     }
 
+    /// Returns the keys of this node's open shares whose transactions began before the last loss.
+    fn keys_of_older_shares(&self, Transfer { partition, term, .. }: Transfer) -> BTreeSet<Bytes> {
+        let read =
+            |primary: &mut PrimaryState| self.transfers.newest_record(primary, &journal_key(partition));
+        // No share of a damaged journal is applied.
+        let Some(Ok(Some(journal))) = self.cells.with_primary(partition, term, read) else {
+            return BTreeSet::new();
+        };
+        let state = self.shared.state();
+        keys_of_shares(&journal, |id| Doubt::of(&state, id).concerns(partition)).into_iter().collect()
+    }
+
     /// Merges the replica's records at these positions.
-    async fn merge_positions(
-        &self,
-        transfer: Transfer,
-        unmerged: &OlderGeneration,
-        positions: &[u64],
-    ) -> Result<(), CopyError> {
-        let common = self.shared.state().common_term(transfer.node, transfer.partition);
-        let (mut journal, mut voted) = (None, BTreeSet::new());
+    async fn merge_positions(&self, mut merge: Merge, positions: &[u64]) -> Result<(), CopyError> {
+        let mut last = None;
+        let mut voted = BTreeSet::new();
         for positions in positions.chunks(POSITIONS_PER_ASK) {
             let mut left = positions;
             while !left.is_empty() {
                 let (records, done) =
-                    match self.transfers.bulk(transfer, BulkAction::Records(left.to_vec())).await? {
+                    match self.transfers.bulk(merge.transfer, BulkAction::Records(left.to_vec())).await? {
                         BulkAnswer::Records { records, positions } if positions > 0 => {
                             (records, positions as usize)
                         }
                         other => return Err(unexpected(&other)),
                     };
                 for mut record in records {
-                    if is_part_of_collection(&record.key) && !planted(Mutation::MergePages)
-                        || voted.contains(&record.key)
+                    if is_journal(&record.key) {
+                        voted = self.merge_votes(&merge, &mut record).await?;
+                        // The shares that are left are newer than the replica's records of their keys.
+                        for key in keys_of_shares(&record, |_| true) {
+                            merge.open.remove(&key);
+                        }
+                        if keys_of_paged_shares(&record).is_empty() {
+                            self.merge_journal(&merge, &record).await?;
+                        } else {
+                            // It depends on what becomes of these keys.
+                            last = Some(record);
+                        }
+                    } else if (!is_part_of_collection(&record.key) || planted(Mutation::MergePages))
+                        && !voted.contains(&record.key)
                     {
-                        continue;
-                    }
-                    for write in take_voted(&mut record) {
-                        voted.insert(write.key.clone());
-                        self.merge_record(transfer, (unmerged, common), write).await?;
-                    }
-                    if keys_of_paged_shares(&record).is_empty() {
-                        self.merge_record(transfer, (unmerged, common), record).await?;
-                    } else {
-                        // Last, because it depends on what becomes of these keys.
-                        journal = Some(record);
+                        self.merge_record(&merge, &record, &[]).await?;
                     }
                 }
-                self.tasks.advance(Work::Rejoin(transfer.node), done as u64, 0);
+                self.tasks.advance(Work::Rejoin(merge.transfer.node), done as u64, 0);
                 left = left.get(done..).unwrap_or_default();
             }
         }
-        match journal {
-            Some(journal) => self.merge_record(transfer, (unmerged, common), journal).await,
+        match last {
+            Some(journal) => self.merge_journal(&merge, &journal).await,
             None => Ok(()),
         }
     }
 
+    /// Takes the writes out of the votes in the replica's journal, and merges them. Returns the keys whose
+    /// records they supersede.
+    async fn merge_votes(&self, merge: &Merge, journal: &mut Record) -> Result<BTreeSet<Bytes>, CopyError> {
+        let (pages, writes): (Vec<_>, Vec<_>) =
+            take_voted(journal).into_iter().partition(|record| is_internal(&record.key));
+        let mut voted = BTreeSet::new();
+        for write in writes {
+            if self.merge_record(merge, &write, &pages).await? != Verdict::Incomplete {
+                voted.insert(write.key);
+            }
+        }
+        Ok(voted)
+    }
+
+    /// Merges one record. `voted`: the pages in the replica's votes.
     async fn merge_record(
         &self,
-        transfer: Transfer,
-        (unmerged, common): (&OlderGeneration, Option<Term>),
-        theirs: Record,
-    ) -> Result<(), CopyError> {
+        merge: &Merge,
+        theirs: &Record,
+        voted: &[Record],
+    ) -> Result<Verdict, CopyError> {
+        let Merge { transfer, unmerged, common, .. } = *merge;
         self.transfers.warm(std::slice::from_ref(&theirs.key)).await;
-        let note = |verdict, key: &Bytes| {
-            self.note_merged(transfer.node, verdict, (key, theirs.value.is_some()), common.is_some());
+        let note = |verdict| {
+            self.note_merged(merge, verdict, &theirs.key, theirs.value.is_some());
+            verdict
         };
         let decide = |primary: &mut PrimaryState| {
             let current = self.transfers.newest_record(primary, &theirs.key)?;
-            Ok(across_branches(verdict(current.as_ref(), &theirs, unmerged), current.as_ref(), common))
+            Ok(across_branches(verdict(current.as_ref(), theirs, &unmerged), current.as_ref(), common))
         };
         let mut staged = None;
-        if let Some(head) = head_of(&theirs).filter(|_| !planted(Mutation::MergePages))
+        if let Some(head) = head_of(theirs).filter(|_| !planted(Mutation::MergePages))
             && let Some(paging) = &head.paging
         {
             let verdict = self.transfers.when_room(transfer, 1, decide).await?;
             if verdict == Verdict::Write {
-                staged = self.transfers.restage(transfer, &theirs.key, (&head, paging)).await?;
+                staged = self.transfers.restage(transfer, &theirs.key, (&head, paging), voted).await?;
             }
             if staged.is_none() {
-                note(if verdict == Verdict::Write { Verdict::Incomplete } else { verdict }, &theirs.key);
-                return Ok(());
+                return Ok(note(if verdict == Verdict::Write { Verdict::Incomplete } else { verdict }));
             }
         }
         // Decided again: a client may have written the key while its pages were copied.
         let write = |primary: &mut PrimaryState| {
             let verdict = decide(primary)?;
-            match verdict {
-                Verdict::Write => {}
-                Verdict::Conflict => return Ok((verdict, keys_of_shares(&theirs))),
-                Verdict::Leave | Verdict::Incomplete => return Ok((verdict, Vec::new())),
+            if verdict != Verdict::Write {
+                return Ok(verdict);
             }
             staged.iter().try_for_each(|staged| self.transfers.check_stage(primary, staged))?;
-            let (record, dropped) = self.without_stale_shares(primary, &theirs, unmerged)?;
-            self.transfers
-                .order(primary, records_for(&record, staged.as_ref().map_or(0, |staged| staged.id)));
-            Ok((verdict, dropped))
+            let mut records = records_for(theirs, staged.as_ref().map_or(0, |staged| staged.id));
+            if merge.open.contains(&theirs.key)
+                && let Some(mut mine) =
+                    self.transfers.newest_record(primary, &journal_key(transfer.partition))?
+                && !without_writes(&mut mine, |key| *key == theirs.key).is_empty()
+            {
+                records.push(mine);
+            }
+            self.transfers.order(primary, records);
+            Ok(verdict)
         };
-        let (verdict, dropped) = self.transfers.when_room(transfer, KEY_RECORDS, write).await?;
-        note(verdict, &theirs.key);
-        dropped.iter().for_each(|key| note(Verdict::Conflict, key));
+        self.transfers.when_room(transfer, KEY_RECORDS, write).await.map(note)
+    }
+
+    /// Adds the transactions of the replica's journal to this node's, without the writes of changed keys.
+    async fn merge_journal(&self, merge: &Merge, theirs: &Record) -> Result<(), CopyError> {
+        if theirs.value.is_none() || !is_unseen(theirs, &merge.unmerged) {
+            return Ok(());
+        }
+        let write = |primary: &mut PrimaryState| {
+            let mine = self.transfers.newest_record(primary, &theirs.key)?;
+            // A merge takes pages only with a stored head, and so lacks those written before a share.
+            let mut changed = BTreeSet::from_iter(keys_of_staged_shares(theirs));
+            changed.extend(mine.iter().flat_map(|mine| locked_keys(mine, theirs)));
+            let mut newer = BTreeSet::new();
+            for key in keys_of_shares(theirs, |_| true) {
+                let Some(own) = self.transfers.newest_record(primary, &key)? else { continue };
+                if own.version >= version(merge.unmerged.first_term, 0)
+                    || is_of_this_branch(&own, merge.common)
+                {
+                    changed.insert(key);
+                } else if own.version > theirs.version {
+                    newer.insert(key);
+                }
+            }
+            let mut theirs = theirs.clone();
+            without_writes(&mut theirs, |key| newer.contains(key));
+            let conflicts = without_writes(&mut theirs, |key| changed.contains(key));
+            if let Some(journal) = united(mine.as_ref(), &theirs) {
+                self.transfers.order(primary, vec![journal]);
+            }
+            Ok(conflicts)
+        };
+        for key in self.transfers.when_room(merge.transfer, 1, write).await? {
+            self.note_merged(merge, Verdict::Conflict, &key, true);
+        }
         Ok(())
     }
 
-    /// Returns a record as it may be written, and the keys of the prepared shares that a journal has lost.
-    fn without_stale_shares(
-        &self,
-        primary: &PrimaryState,
-        theirs: &Record,
-        unmerged: &OlderGeneration,
-    ) -> Result<(Record, Vec<Bytes>), CopyError> {
-        let mut changed = keys_of_staged_shares(theirs);
-        for key in keys_of_paged_shares(theirs) {
-            let current = self.transfers.newest_record(primary, &key)?;
-            if current.is_some_and(|mine| mine.version >= version(unmerged.first_term, 0)) {
-                changed.push(key);
-            }
-        }
-        Ok(if changed.is_empty() {
-            (theirs.clone(), changed)
-        } else {
-            without_paged_shares(theirs, &changed)
-        })
-    }
-
-    fn note_merged(&self, node: NodeId, verdict: Verdict, (key, has_value): (&Bytes, bool), of_branch: bool) {
+    fn note_merged(&self, merge: &Merge, verdict: Verdict, key: &Bytes, has_value: bool) {
         let mut merging = self.merged.lock();
-        let merged = merging.entry(node).or_default();
-        merged.of_branch |= of_branch;
-        merged.count(node, verdict, key, has_value);
+        let merged = merging.entry(merge.transfer.node).or_default();
+        merged.of_branch |= merge.common.is_some();
+        merged.count(merge.transfer.node, verdict, key, has_value);
     }
 
     /// Reports returned nodes whose copies are merged in all partitions that this node is primary of.
@@ -344,7 +410,7 @@ impl Rejoiner {
         let done: Vec<(NodeId, Rejoined)> =
             self.merged.lock().extract_if(.., |node, _| !waits(*node)).collect();
         for (node, merged) in done {
-            let Rejoined { written, deleted, conflicts, named, incomplete, of_branch } = merged;
+            let Rejoined { written, deleted, conflicts, named, incomplete, of_branch, .. } = merged;
             let (source, at_least, kept) = if of_branch {
                 ("another branch of the topology log", "at least ", "surviving branch")
             } else {

@@ -87,15 +87,19 @@ impl Transfers {
         }
     }
 
-    /// Copies all pages of a replica's head. Returns `None` if neither copy has one of them.
+    /// Copies all pages of a replica's head. `voted` has those that are only in a vote. Returns `None` if
+    /// neither copy has one of them.
     pub(super) async fn restage(
         &self,
         transfer: Transfer,
         owner: &Bytes,
         (head, paging): (&Head, &Paging),
+        voted: &[Record],
     ) -> Result<Option<Staged>, CopyError> {
         let Ok(mut walk) = PageWalk::new(head) else { return Ok(None) };
-        let (mut staged, mut fetched) = (None, BTreeMap::new());
+        let mut staged = None;
+        let mut fetched =
+            BTreeMap::from_iter(voted.iter().map(|page| (page.key.clone(), page.value.clone())));
         let (mut pages, mut bytes) = (Vec::new(), 0);
         while let Some(number) = { walk.waiting().next().map(|pointer| pointer.number) } {
             let found = self.next_page(transfer, paging.id, &walk, &mut fetched).await?;

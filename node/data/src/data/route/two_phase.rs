@@ -24,7 +24,7 @@ use crate::host::Heavy;
 use crate::id::{Incarnation, Partition};
 use crate::kv::{Concluded, Effect, Failure, Outcome, Share, TransactionId, TwoPhase};
 use crate::mutation::{Mutation, planted};
-use crate::partition::check_share;
+use crate::partition::{check_share, transaction_id};
 
 /// Stands for the version of the first written record while a transaction is evaluated; the others follow. No
 /// record has such a version.
@@ -238,8 +238,7 @@ impl Router {
     pub(super) fn next_transaction(&self) -> Option<TransactionId> {
         let incarnation = Some(self.incarnation.load(Ordering::Relaxed)).filter(|known| *known > 0)?;
         let number = self.transactions.fetch_add(1, Ordering::Relaxed);
-        let of_process = u128::from(self.process) << 64 | u128::from(incarnation) << 40;
-        Some(TransactionId(of_process | u128::from(number) & ((1 << 40) - 1)))
+        Some(transaction_id(self.process, self.shared.view.losses(), incarnation, number))
     }
 
     /// Prepares all shares but the decider's, and commits. Returns the version of the decider's first record.

@@ -1,98 +1,201 @@
 //! Finishes the transactions in this node's partitions that their entry nodes have left open.
 //!
-//! Invariant: only the decider learns an outcome from votes, and it reveals that only once it is published.
-//! The next round repeats a step that fails.
+//! Invariants: only the decider learns an outcome from votes, and it reveals that only once it is published.
+//! A transaction stays open while a copy that is not merged yet may have it (rule R17). A later round repeats
+//! a step that fails.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use caskade_engine::slots::all_partitions;
+use caskade_engine::spaces::is_internal;
 
 use super::rounds::answers;
 use super::router::Router;
+use crate::cluster::events::Severity;
+use crate::cluster::state::ClusterState;
+use crate::data::cells::Role;
+use crate::data::heal::names::shown;
+use crate::data::shared::name_of_key;
 use crate::id::Partition;
-use crate::kv::{Outcome, TransactionId, TwoPhase};
-use crate::partition::Unfinished;
+use crate::kv::{Answer, Outcome, TransactionId, TwoPhase};
+use crate::partition::{Certainty, Doubt, Unfinished};
+
+/// Upper bound of the keys of one share that the log names.
+const LOGGED_MAX: usize = 1000;
+
+/// One attempt to finish a transaction in a partition.
+struct Attempt {
+    router: Arc<Router>,
+    id: TransactionId,
+    partition: Partition,
+    /// The committed state at the begin of the attempt.
+    state: Arc<ClusterState>,
+    /// Whether the transaction locks keys here.
+    is_open: bool,
+}
 
 impl Router {
-    /// Starts a round.
+    /// Reports the keys that the last round has rolled back, and starts a round.
     pub(crate) fn finish_transactions(self: &Arc<Self>) {
+        let shared = &self.shared;
+        if let Some(keys) = shared.roll_backs.take_unreported() {
+            let message = format!("node {} {}; check them", shared.name_of(shared.node), keys.text());
+            shared.report(Severity::Warning, shared.node, message);
+        }
         for partition in all_partitions() {
             for (id, unfinished) in self.cells.unfinished(partition) {
-                let router = Arc::clone(self);
-                self.shared.host.spawn(async move {
-                    router.finish_transaction(id, partition, unfinished).await;
+                let is_open = matches!(unfinished, Unfinished::Prepared { .. } | Unfinished::Deciding { .. });
+                let attempt =
+                    Attempt { router: Arc::clone(self), id, partition, state: shared.state(), is_open };
+                shared.host.spawn(async move {
+                    attempt.finish(unfinished).await;
                 });
             }
         }
     }
+}
 
-    async fn finish_transaction(
-        self: &Arc<Self>,
-        id: TransactionId,
-        partition: Partition,
-        unfinished: Unfinished,
-    ) -> Option<()> {
+impl Attempt {
+    async fn finish(&self, unfinished: Unfinished) -> Option<()> {
+        let doubt = Doubt::of(&self.state, self.id);
+        if doubt.awaits_merge(self.partition) {
+            return self.wait(&doubt);
+        }
         match unfinished {
-            Unfinished::Prepared { decider, decider_keys: keys, voted } => {
-                let committed = self.decision(id, decider, TwoPhase::Resolve { keys }).await?;
-                let finished = self.send_to(id, partition, TwoPhase::Finish { committed }).await;
-                if !committed && finished != Ok(Outcome::Changed(false)) {
-                    report_dropped(&voted);
+            Unfinished::Prepared { decider, decider_keys, mut voted } => {
+                // The abort writes these keys again, which would supersede a commit in an unmerged copy.
+                let keys = if doubt.may_merge(decider) { Vec::new() } else { decider_keys.clone() };
+                let denial = self.ask_decider(&doubt, decider, keys).await?;
+                let finished = self.send(TwoPhase::Finish { committed: denial.is_none() }).await;
+                if !voted.is_empty() && finished != Ok(Outcome::Changed(false)) {
+                    voted.extend(decider_keys.into_iter().filter(|key| !is_internal(key)));
+                    self.report_dropped(denial?, &voted);
                 }
             }
             Unfinished::Noted { decider } => {
-                self.decision(id, decider, TwoPhase::Resolve { keys: Vec::new() }).await?;
-                self.send_to(id, partition, TwoPhase::Forget).await.ok()?;
+                self.ask_decider(&doubt, decider, Vec::new()).await?;
+                self.send(TwoPhase::Forget).await.ok()?;
             }
-            Unfinished::Deciding { participants, voted } => {
-                let votes = answers(self.start_in_each(id, &participants, &TwoPhase::Poll)).await;
-                if votes.iter().all(|vote| *vote == Ok(Outcome::Changed(true))) {
-                    let finish = TwoPhase::Finish { committed: true };
-                    // The entry node may have aborted it meanwhile.
-                    if self.send_to(id, partition, finish.clone()).await.ok()? != Outcome::Changed(false) {
-                        self.start_in_each(id, &participants, &finish);
-                    }
-                } else if votes.contains(&Ok(Outcome::Unmet))
-                    && !self.decision(id, partition, TwoPhase::Abort).await?
-                {
-                    // The participants ask, so that each reports its own keys.
-                    report_dropped(&voted);
-                }
-            }
+            Unfinished::Deciding { participants, voted } => self.decide(&doubt, participants, &voted).await?,
             Unfinished::Committed { participants, forgets } => {
-                let applied = self.start_in_each(id, &participants, &TwoPhase::Finish { committed: true });
+                let (waiting, ready): (Vec<_>, Vec<_>) =
+                    participants.into_iter().partition(|participant| doubt.awaits_merge(*participant));
+                let applied =
+                    self.router.start_in_each(self.id, &ready, &TwoPhase::Finish { committed: true });
+                if !waiting.is_empty() {
+                    return self.wait(&doubt);
+                }
                 if answers(applied).await.iter().all(Result::is_ok) && forgets {
-                    self.send_to(id, partition, TwoPhase::Forget).await.ok()?;
+                    self.send(TwoPhase::Forget).await.ok()?;
                 }
             }
         }
         Some(())
     }
 
-    /// Returns whether a transaction is committed; `None` if its decider does not say.
-    async fn decision(
-        self: &Arc<Self>,
-        id: TransactionId,
+    /// Commits or aborts by the votes of the participants.
+    async fn decide(
+        &self,
+        doubt: &Doubt<'_>,
+        mut participants: Vec<Partition>,
+        voted: &[Bytes],
+    ) -> Option<()> {
+        let votes = answers(self.router.start_in_each(self.id, &participants, &TwoPhase::Poll)).await;
+        if votes.iter().all(|vote| *vote == Ok(Outcome::Changed(true))) {
+            let finish = TwoPhase::Finish { committed: true };
+            // The entry node may have aborted it meanwhile.
+            if self.send(finish.clone()).await.ok()? != Outcome::Changed(false) {
+                participants.retain(|participant| !doubt.awaits_merge(*participant));
+                self.router.start_in_each(self.id, &participants, &finish);
+            }
+            return Some(());
+        }
+        let others =
+            participants.into_iter().zip(&votes).filter(|(_, it)| **it != Ok(Outcome::Changed(true)));
+        let denial = self.denial_among(doubt, others)?;
+        // After a denial no earlier primary can have applied the share, so no key has to be written again.
+        // Older builds would let this message drop a decision.
+        let is_dropped = match self.state.uses_protocol_4() {
+            true => self.send(TwoPhase::Finish { committed: false }).await == Ok(Outcome::Changed(true)),
+            false => self.send(TwoPhase::Abort).await == Ok(Outcome::Unmet),
+        };
+        // The participants ask, so that each reports its own keys.
+        is_dropped.then(|| self.report_dropped(denial, voted))
+    }
+
+    /// Returns the decider's denial, or `Some(None)` if it has committed. Returns `None` while neither is
+    /// known.
+    async fn ask_decider(
+        &self,
+        doubt: &Doubt<'_>,
         decider: Partition,
-        question: TwoPhase,
-    ) -> Option<bool> {
-        match self.send_to(id, decider, question).await {
-            Ok(Outcome::Set { .. }) => Some(true),
-            Ok(Outcome::Unmet) => Some(false),
-            _ => None,
+        keys: Vec<Bytes>,
+    ) -> Option<Option<Certainty>> {
+        match self.router.send_to(self.id, decider, TwoPhase::Resolve { keys }).await {
+            Ok(Outcome::Set { .. }) => Some(None),
+            answer => self.denial_among(doubt, [(decider, &answer)].into_iter()).map(Some),
         }
     }
-}
 
-/// Names the keys of a vote that was dropped. A partition that has lost its journal looks like one that never
-/// voted, so no node can tell whether the client has had its reply.
-fn report_dropped(keys: &[Bytes]) {
-    if !keys.is_empty() {
-        tracing::warn!(
-            ?keys,
-            "rolled back an unfinished transaction on these keys; it was not acknowledged, \
-            unless a takeover, a restored directory or a give-up has lost data; only then check these keys"
-        );
+    /// Returns the first denial among these answers that counts.
+    fn denial_among<'a>(
+        &self,
+        before: &Doubt<'_>,
+        answers: impl Iterator<Item = (Partition, &'a Answer)>,
+    ) -> Option<Certainty> {
+        let state = self.router.shared.state();
+        let after = Doubt::of(&state, self.id);
+        let mut waits = false;
+        for (partition, answer) in answers {
+            let denial = after.denial(partition);
+            // The answer may be from before a merge that has ended since.
+            if denial == Certainty::Early || denial != before.denial(partition) {
+                waits = true;
+            } else if *answer == Ok(Outcome::Unmet) {
+                return Some(denial);
+            }
+        }
+        if waits { self.wait(&after) } else { None }
+    }
+
+    /// Leaves the transaction open, and names the nodes that it waits for. Returns `None`.
+    fn wait<T>(&self, doubt: &Doubt<'_>) -> Option<T> {
+        let shared = &self.router.shared;
+        self.router.cells.with_role(self.partition, |role| {
+            if let Role::Primary(primary) = role {
+                primary.finish_soon(self.id, shared.host.monotonic_ms());
+            }
+        });
+        for node in doubt.awaited().iter().filter(|_| self.is_open) {
+            let message = format!(
+                "a data directory went back, and only node {} may know the outcome of transactions that were \
+                 open then; their keys stay locked, and walks fail; start that node, or remove it",
+                shared.name_of(*node)
+            );
+            shared.report(Severity::Warning, *node, message);
+        }
+        None
+    }
+
+    async fn send(&self, message: TwoPhase) -> Answer {
+        self.router.send_to(self.id, self.partition, message).await
+    }
+
+    /// Names the keys of a share that was dropped after this denial.
+    fn report_dropped(&self, denial: Certainty, keys: &[Bytes]) {
+        if keys.is_empty() {
+            return;
+        }
+        let names = Vec::from_iter(keys.iter().take(LOGGED_MAX).map(|key| name_of_key(&shown(key))));
+        let count = keys.len();
+        if denial == Certainty::Certain {
+            tracing::info!(count, keys = %names.join(", "), "rolled back an unfinished transaction");
+            return;
+        }
+        tracing::warn!(count, keys = %names.join(", "), "rolled back an unfinished transaction that may have \
+            been acknowledged, because another partition may have lost its part of it; check these keys");
+        let shared = &self.router.shared;
+        shared.roll_backs.add(count, &names, shared.host.monotonic_ms());
     }
 }

@@ -18,6 +18,7 @@ mod pause;
 mod probation;
 mod progress;
 mod readers;
+mod rolled_back;
 mod view;
 
 use std::sync::atomic::AtomicU64;
@@ -55,6 +56,8 @@ use self::probation::Probations;
 pub(crate) use self::probation::RESUME_PAUSE_MS;
 pub(crate) use self::progress::Progress;
 use self::readers::Readers;
+use self::rolled_back::RollBacks;
+pub(crate) use self::rolled_back::name_of_key;
 pub(crate) use self::view::{Committed, View};
 use super::listeners::Listeners;
 use super::notify::Notifications;
@@ -146,6 +149,7 @@ pub(crate) struct Shared {
     /// Rate budget of copies and verifications: a part of that of all background work, which includes merges.
     pub(crate) background: Budget,
     pub(crate) notices: Notices,
+    pub(crate) roll_backs: RollBacks,
     pub(crate) progress: Progress,
     /// Counters of rejected messages.
     pub(crate) refusals: Arc<Refusals>,
@@ -188,6 +192,7 @@ impl Shared {
             ack_times: AckTimes::default(),
             background: engine.budget().whole().part(0),
             notices,
+            roll_backs: RollBacks::default(),
             progress,
             refusals: peers.refusals(),
             proposals,

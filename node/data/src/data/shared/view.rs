@@ -1,12 +1,14 @@
 //! The committed state that this node has applied, as its requests read it: without a lock.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
 use caskade_engine::slots::PARTITIONS;
 
 use crate::cluster::state::ClusterState;
 use crate::id::{Epoch, Incarnation, NodeId};
+use crate::partition::fingerprint_of_losses;
 
 /// A committed state, with the parts that every request needs.
 #[derive(Debug)]
@@ -20,39 +22,50 @@ pub(crate) struct View {
 
 /// The newest [`View`]. Only the part of the data plane that follows the committed state replaces it.
 #[derive(Debug)]
-pub(crate) struct Committed(ArcSwap<View>);
+pub(crate) struct Committed {
+    view: ArcSwap<View>,
+    /// The fingerprint of the losses that its state shows.
+    losses: AtomicU16,
+}
 
 impl Default for Committed {
     /// Creates the view of a node that knows no cluster.
     fn default() -> Self {
         let primaries = vec![None; usize::from(PARTITIONS)];
-        Self(ArcSwap::from_pointee(View { state: Arc::default(), takes_part: None, primaries }))
+        let view = View { state: Arc::default(), takes_part: None, primaries };
+        Self { losses: fingerprint_of_losses(&view.state).into(), view: ArcSwap::from_pointee(view) }
     }
 }
 
 impl Committed {
     /// Returns the newest view, for a short use.
     pub(crate) fn load(&self) -> Guard<Arc<View>> {
-        self.0.load()
+        self.view.load()
     }
 
     /// Returns the newest view, for a use that may wait.
     pub(crate) fn load_full(&self) -> Arc<View> {
-        self.0.load_full()
+        self.view.load_full()
     }
 
     /// Replaces the view.
     pub(crate) fn replace(&self, view: View) {
-        self.0.store(Arc::new(view));
+        self.losses.store(fingerprint_of_losses(&view.state), Ordering::Release);
+        self.view.store(Arc::new(view));
+    }
+
+    /// Returns the fingerprint of the losses that the newest view shows.
+    pub(crate) fn losses(&self) -> u16 {
+        self.losses.load(Ordering::Acquire)
     }
 
     /// Returns the committed state that this node has applied.
     pub(crate) fn state(&self) -> Arc<ClusterState> {
-        self.0.load().state.clone()
+        self.view.load().state.clone()
     }
 
     /// Returns the epoch of that state.
     pub(crate) fn epoch(&self) -> Epoch {
-        self.0.load().state.epoch
+        self.view.load().state.epoch
     }
 }
