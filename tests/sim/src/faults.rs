@@ -33,6 +33,8 @@ pub enum Profile {
     /// One node starts from an older copy of its directory: into a living cluster, after the death of all
     /// nodes, or so that the topology log forks.
     Restored,
+    /// The same right after a transaction of a Redis client, or with a copy that has open votes.
+    RestoredVotes,
     /// Disks of one, two and all nodes that fill and have room again; besides, a few kills and power losses.
     Disk,
     /// One half failure that lasts: a hung disk, one or all disks slow, or silent connections.

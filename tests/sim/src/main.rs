@@ -78,6 +78,7 @@ fn faults_that_show(planted: Option<&str>) -> Profile {
         Some("TrustDamage") => Profile::Damage,
         Some("NoTail" | "CleanWhileAway" | "AgedTombstones" | "HideGap") => Profile::Weak,
         Some("TrustOlderDirectory") => Profile::Restored,
+        Some("RestoredVoterDenies") => Profile::RestoredVotes,
         Some("EmptyOnPrimaryOnly") => Profile::Flush,
         Some(
             "EvictRewritten"

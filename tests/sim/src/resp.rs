@@ -16,6 +16,7 @@ mod queue;
 mod reply;
 mod request;
 mod rest;
+pub(crate) mod restored_votes;
 mod serial;
 mod stage;
 pub(crate) mod steps;

@@ -5,6 +5,7 @@ mod caches;
 mod commits;
 mod flush;
 mod restored;
+mod restored_votes;
 
 use std::cell::RefCell;
 use std::fmt;
@@ -196,6 +197,9 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
     let (profile, mut rng) = (attack.profile, StdRng::seed_from_u64(seed));
     if profile == Profile::Restored {
         return restored::simulate(rng, asked).await;
+    }
+    if profile == Profile::RestoredVotes {
+        return restored_votes::simulate(seed, rng).await;
     }
     if profile == Profile::Caches {
         return caches::simulate(seed, rng).await;

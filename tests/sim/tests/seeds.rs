@@ -13,6 +13,7 @@ const DAMAGE: u64 = 30;
 const WEAK: u64 = 30;
 const TAKEOVER: u64 = 30;
 const RESTORED: u64 = 30;
+const RESTORED_VOTES: u64 = 21;
 const DISK: u64 = 40;
 const HALF: u64 = 40;
 const COLLECTIONS: u64 = 11;
@@ -89,6 +90,11 @@ fn takeover_loses_nothing_silently_and_the_lost_side_serves_no_more_once_it_rest
 #[test]
 fn directory_that_went_back_loses_no_key_that_another_node_has() {
     must_be_clean("restored", RESTORED);
+}
+
+#[test]
+fn acknowledged_transaction_stays_whole_across_a_restored_directory() {
+    must_be_clean("restored-votes", RESTORED_VOTES);
 }
 
 #[test]

@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caskade_engine::SyncPolicy;
 use caskade_engine::testing::FaultyFileSystem;
+use caskade_node::cluster::state::ClusterState;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use rand::RngExt;
@@ -27,10 +28,13 @@ use crate::history::{Ask, Reply, When};
 use crate::world::{Shape, World};
 
 /// Time in which a node's mark reaches the disks of the others, in milliseconds: three reports, and a margin.
-const MARKS_MS: u64 = 4_000;
+pub(super) const MARKS_MS: u64 = 4_000;
 /// Time in which a dead node is declared down, or a started one serves, in milliseconds.
-const CHANGE_MS: Range<u64> = 4_500..8_000;
+pub(super) const CHANGE_MS: Range<u64> = 4_500..8_000;
 const WRITE_PATIENCE: Duration = Duration::from_secs(6);
+
+/// A node's disk, and its count of incarnations.
+pub(super) type Directory = (FaultyFileSystem, u64);
 
 /// The circumstances of the restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,10 +98,7 @@ impl Restore {
         }
         self.world.lock().restore_directory(restored, copy);
         if course == Course::Fork {
-            let world = &mut *self.world.lock();
-            world.note("the log forks");
-            world.log = world.log.fork(&[world.nodes[restored].id, world.nodes[other].id], common);
-            (world.nodes[restored].log, world.nodes[other].log) = (world.log.clone(), world.log.clone());
+            self.world.lock().fork([restored, other], common);
         }
         let mut first = [restored, other];
         first.shuffle(&mut self.rng);
@@ -129,12 +130,7 @@ impl Restore {
 
     /// Lets a time of this range pass, in milliseconds.
     async fn pass(&mut self, length_ms: Range<u64>) -> Result<(), String> {
-        let until = tokio::time::Instant::now() + Duration::from_millis(self.rng.random_range(length_ms));
-        while tokio::time::Instant::now() < until {
-            look(&self.world, &mut [])?;
-            tokio::time::sleep(LOOK_PAUSE).await;
-        }
-        Ok(())
+        pass(&self.world, self.rng.random_range(length_ms)).await
     }
 
     /// Writes the keys of these numbers through a node, all at once.
@@ -178,15 +174,34 @@ impl Restore {
     }
 }
 
+/// Lets so many milliseconds pass.
+pub(super) async fn pass(world: &Arc<Mutex<World>>, length_ms: u64) -> Result<(), String> {
+    let until = tokio::time::Instant::now() + Duration::from_millis(length_ms);
+    while tokio::time::Instant::now() < until {
+        look(world, &mut [])?;
+        tokio::time::sleep(LOOK_PAUSE).await;
+    }
+    Ok(())
+}
+
 impl World {
-    /// Returns a node's disk and its count of incarnations at this moment.
-    fn copy_directory(&self, number: usize) -> (FaultyFileSystem, u64) {
+    /// Lets two nodes that do not run continue from an older state, on a branch of their own.
+    pub(super) fn fork(&mut self, nodes: [usize; 2], common: Arc<ClusterState>) {
+        self.note("the log forks");
+        self.log = self.log.fork(&nodes.map(|node| self.nodes[node].id), common);
+        for node in nodes {
+            self.nodes[node].log = self.log.clone();
+        }
+    }
+
+    /// Returns a node's directory at this moment.
+    pub(super) fn copy_directory(&self, number: usize) -> Directory {
         self.note(&format!("the directory of node {number} is copied"));
         (self.nodes[number].disk.killed(), self.nodes[number].incarnation.load(Ordering::SeqCst))
     }
 
     /// Replaces the directory of a node that does not run.
-    fn restore_directory(&mut self, number: usize, (disk, incarnation): (FaultyFileSystem, u64)) {
+    pub(super) fn restore_directory(&mut self, number: usize, (disk, incarnation): Directory) {
         self.note(&format!("the directory of node {number} is replaced by its copy"));
         let node = &mut self.nodes[number];
         node.disk = disk;
