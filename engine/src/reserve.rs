@@ -6,8 +6,9 @@
 //! allocated to a file are. Cutting the file frees blocks for a call that is retried at once. Another program
 //! may take them first, so the file is cut piece by piece.
 //!
-//! Invariants: appends of values never draw on the reserve; it grows only while twice its size is free. On a
-//! file system that cannot preallocate there is no reserve.
+//! Invariants: appends of values draw on the reserve only while the store's owner allows it, and never on its
+//! last quarter. It grows only while twice its size is free. On a file system that cannot preallocate there
+//! is no reserve.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -27,6 +28,9 @@ const SHARE: u64 = 64;
 /// Granularity in bytes: the file is filled to a multiple of it, and cut by at least this much.
 const STEP_BYTES: u64 = 64 << 10;
 
+/// Divisor of the whole reserve that gives the part which values leave to deletions and merges.
+const KEPT_PARTS: u64 = 4;
+
 /// Limit of retries of a failed call, each after more of the reserve was freed.
 pub(crate) const TRIES: usize = 3;
 
@@ -39,6 +43,10 @@ pub(crate) struct Reserve {
     wanted: u64,
     /// Present size in bytes.
     held: AtomicU64,
+    /// Largest size in bytes since the store was opened.
+    whole: AtomicU64,
+    /// Whether values may draw on it.
+    is_lent: AtomicBool,
     /// Whether the file system cannot preallocate.
     unsupported: AtomicBool,
     /// Held while the file is changed.
@@ -54,12 +62,14 @@ impl Reserve {
             // Best effort: a file that stays only costs space.
             let _ = file_system.remove(&path);
         }
-        let held = AtomicU64::new(if wanted == 0 { 0 } else { found.unwrap_or(0) });
+        let held = if wanted == 0 { 0 } else { found.unwrap_or(0) };
         Self {
             file_system,
             path,
             wanted,
-            held,
+            held: AtomicU64::new(held),
+            whole: AtomicU64::new(held),
+            is_lent: AtomicBool::new(false),
             unsupported: AtomicBool::new(false),
             changing: Mutex::new(()),
         }
@@ -72,12 +82,35 @@ impl Reserve {
 
     /// Frees at least this many bytes of the reserve, or all of it; returns whether it freed any.
     pub(crate) fn release(&self, bytes: u64) -> bool {
+        self.release_above(0, bytes)
+    }
+
+    /// Sets whether [`Reserve::release_for_values`] frees anything.
+    pub(crate) fn lend(&self, is_lent: bool) {
+        self.is_lent.store(is_lent, Ordering::Release);
+    }
+
+    /// Returns the bytes that values can get while the reserve is lent.
+    pub(crate) fn lendable(&self) -> u64 {
+        self.held().saturating_sub(self.kept())
+    }
+
+    /// Frees bytes as [`Reserve::release`] does, but only of the part that is lent to values.
+    pub(crate) fn release_for_values(&self, bytes: u64) -> bool {
+        self.is_lent.load(Ordering::Acquire) && self.release_above(self.kept(), bytes)
+    }
+
+    fn kept(&self) -> u64 {
+        self.whole.load(Ordering::Acquire) / KEPT_PARTS
+    }
+
+    fn release_above(&self, kept: u64, bytes: u64) -> bool {
         let _changing = self.changing.lock();
         let held = self.held();
-        if held == 0 {
+        if held <= kept {
             return false;
         }
-        let left = held.saturating_sub(bytes.max(STEP_BYTES));
+        let left = held.saturating_sub(bytes.max(STEP_BYTES)).max(kept);
         let cut = self.file_system.open(&self.path, OpenMode::ReadWrite).and_then(|file| {
             file.set_len(left)?;
             // Some file systems free the blocks only at a sync.
@@ -104,7 +137,10 @@ impl Reserve {
         }
         let _changing = self.changing.lock();
         match self.grow(size) {
-            Ok(()) => self.held.store(size, Ordering::Release),
+            Ok(()) => {
+                self.held.store(size, Ordering::Release);
+                self.whole.fetch_max(size, Ordering::AcqRel);
+            }
             Err(error) if error.kind() == io::ErrorKind::Unsupported => {
                 self.unsupported.store(true, Ordering::Relaxed);
                 tracing::info!("this file system cannot preallocate space: the store has no reserve");
@@ -129,6 +165,19 @@ impl Reserve {
 mod tests {
     use super::*;
     use crate::file_system::FaultyFileSystem;
+
+    #[test]
+    fn values_get_three_quarters_of_a_lent_reserve_and_nothing_of_another() {
+        let file_system = FaultyFileSystem::new();
+        file_system.create_directory(Path::new("/store")).unwrap();
+        let reserve = Reserve::open(Arc::new(file_system.clone()), Path::new("/store"), 1 << 20);
+        reserve.fill(file_system.space(Path::new("/store")).unwrap());
+        assert!(!reserve.release_for_values(1));
+        reserve.lend(true);
+        assert!(reserve.release_for_values(u64::MAX) && !reserve.release_for_values(1));
+        assert_eq!((reserve.held(), reserve.lendable()), (256 << 10, 0));
+        assert!(reserve.release(1));
+    }
 
     #[test]
     fn reserve_is_filled_with_room_and_cut_without() {

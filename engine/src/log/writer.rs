@@ -237,11 +237,18 @@ impl Writer {
 
     /// Writes a group and returns its place; its first [`MARK_LEN`] bytes are room for a mark. On a full disk
     /// a group that consists of deletions draws on the reserve, because the bytes it makes dead can be freed.
+    /// Any other group does so only while the reserve is lent.
     pub(super) fn write(&mut self, directory: &Directory, group: &mut [u8]) -> Result<Location, AppendError> {
         let mut written = self.write_once(directory, group);
         for _ in 0..TRIES {
-            let is_full = matches!(written, Err(AppendError::NoSpace(_)));
-            if !is_full || !only_deletes(group) || !directory.reserve().release(group.len() as u64) {
+            if !matches!(written, Err(AppendError::NoSpace(_))) {
+                break;
+            }
+            let reserve = directory.reserve();
+            let bytes = group.len() as u64;
+            let has_freed =
+                if only_deletes(group) { reserve.release(bytes) } else { reserve.release_for_values(bytes) };
+            if !has_freed {
                 break;
             }
             written = self.write_once(directory, group);

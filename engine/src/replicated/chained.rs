@@ -29,6 +29,19 @@ impl Store {
         self.0.log.enqueue_in(chain, records, (written_ms, &[]), Box::new(done));
     }
 
+    /// Sets whether appends of values draw on the reserve of a full disk, down to its last quarter. The owner
+    /// then appends only writes that it can no longer refuse, and those that lead to less data.
+    #[doc(hidden)]
+    pub fn lend_reserve(&self, is_lent: bool) {
+        self.0.directory.reserve().lend(is_lent);
+    }
+
+    /// Returns the bytes that [`Store::lend_reserve`] can still give to values.
+    #[doc(hidden)]
+    pub fn lendable_bytes(&self) -> u64 {
+        self.0.directory.reserve().lendable()
+    }
+
     /// Does what [`Store::begin_commit`] does, after the wait that this urgency allows.
     #[doc(hidden)]
     pub fn schedule_commit(&self, urgency: Urgency) {
