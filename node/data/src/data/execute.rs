@@ -81,6 +81,10 @@ impl Surroundings for Here<'_> {
         Ok(found)
     }
 
+    fn stored(&self, key: &[u8]) -> Result<Option<Record>, Unknown<ReadError>> {
+        self.shared.engine.read(key).map_err(Unknown::Damaged)
+    }
+
     fn is_live(&self, key: &[u8]) -> bool {
         self.shared.engine.is_live(key)
     }
@@ -112,6 +116,14 @@ impl Surroundings for Here<'_> {
             || Doubt::of(&state, id).denial(self.partition) == Certainty::Early
     }
 
+    fn uses_protocol_4(&self) -> bool {
+        self.shared.view.load().state.uses_protocol_4()
+    }
+
+    fn keep_room(&self, bytes: u64) -> Option<partition::KeptRoom> {
+        self.shared.disks.keep_room(bytes)
+    }
+
     #[inline]
     fn gate(&self) -> Option<&dyn partition::Gate> {
         self.shared.allowances.gate()
@@ -133,14 +145,9 @@ impl Surroundings for Here<'_> {
         if self.shared.in_flight.is_full() { Err(full()) } else { Ok(()) }
     }
 
-    fn check_room<A, W, D>(
-        &self,
-        primary: &Primary<A, W, D>,
-        expires: bool,
-        adds: bool,
-    ) -> Result<(), Failure> {
+    fn check_room<A, W, D>(&self, primary: &Primary<A, W, D>, need: partition::Need) -> Result<(), Failure> {
         let disks = &self.shared.disks;
-        disks.check_room(primary, expires, adds).map_err(|node| disks.refused(&self.shared.state(), node))
+        disks.check_room(primary, need).map_err(|node| disks.refused(&self.shared.state(), node))
     }
 }
 

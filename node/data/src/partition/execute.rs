@@ -6,6 +6,8 @@
 //! tombstone expires a key (R13). An operation that is not ordered has changed nothing. Rejects operations
 //! while the node holds no lease, or held it with a gap.
 
+use std::cell::LazyCell;
+
 use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::slots::partition_of;
@@ -15,6 +17,7 @@ use smallvec::smallvec;
 use super::capacity::Gate;
 use super::pending::Records;
 use super::primary::{Phase, Primary};
+use super::room::{KeptRoom, Need};
 use super::transaction::RECORDS_MAX;
 use super::version::{SEQUENCE_MAX, version};
 use crate::kv::{
@@ -31,6 +34,11 @@ pub(crate) trait Surroundings {
 
     /// Returns the newest published record of a key.
     fn published(&self, key: &[u8]) -> Result<Option<Record>, Unknown<Self::Damage>>;
+
+    /// Returns that record even if a newer one may be lost, for a caller that knows its checksum.
+    fn stored(&self, key: &[u8]) -> Result<Option<Record>, Unknown<Self::Damage>> {
+        self.published(key)
+    }
 
     /// Returns whether the newest published record of a key is a value, whole or damaged.
     fn is_live(&self, key: &[u8]) -> bool {
@@ -68,6 +76,16 @@ pub(crate) trait Surroundings {
         false
     }
 
+    /// Returns whether all nodes can read a journal with slots.
+    fn uses_protocol_4(&self) -> bool {
+        false
+    }
+
+    /// Keeps these bytes of this node's disk from writes that add data; `None` if it is far from full.
+    fn keep_room(&self, _bytes: u64) -> Option<KeptRoom> {
+        None
+    }
+
     /// Returns the limits of the databases; `None` if there are none.
     fn gate(&self) -> Option<&dyn Gate> {
         None
@@ -85,14 +103,8 @@ pub(crate) trait Surroundings {
     /// Fails if the operations in flight on the node have reached their limit of bytes.
     fn check_in_flight(&self) -> Result<(), Failure>;
 
-    /// Fails if the disk of a copy has no room for a write. `adds`: the write adds data. `expires`: it only
-    /// sets an expiry, which leads to less data.
-    fn check_room<A, W, D>(
-        &self,
-        primary: &Primary<A, W, D>,
-        expires: bool,
-        adds: bool,
-    ) -> Result<(), Failure>;
+    /// Fails if the disk of a copy has no room for a write.
+    fn check_room<A, W, D>(&self, primary: &Primary<A, W, D>, need: Need) -> Result<(), Failure>;
 }
 
 /// Lease, times and limits at the begin of an execution.
@@ -171,8 +183,12 @@ pub(super) struct Decided {
 impl Decided {
     /// Returns the decision on an answer that depends on no pending write, and on these records.
     pub(super) fn of(outcome: Outcome, records: Vec<Record>) -> Self {
-        let (result, records) = (Ok(outcome), records.into());
-        Self { result, records, saw_pending: false, events: Vec::new(), time_ms: None }
+        Self::writing(outcome, records.into())
+    }
+
+    /// Does the same without an allocation for a single record.
+    pub(super) fn writing(outcome: Outcome, records: Records) -> Self {
+        Self { result: Ok(outcome), records, saw_pending: false, events: Vec::new(), time_ms: None }
     }
 
     /// Returns the decision on an answer that waits for the pending writes.
@@ -211,6 +227,15 @@ impl<E> Stopped<E> {
             Unknown::Lost(failure) => Self::Failed(failure),
         }
     }
+
+    fn into_executed<R>(self, reply: R) -> Executed<R, E> {
+        match self {
+            Self::Failed(failure) => Executed::Done(Err(failure), reply),
+            Self::Damaged(key, damage) => Executed::Damaged(key, damage, reply),
+            Self::Cold(key) => Executed::Cold(key, reply),
+            Self::Locked => Executed::Locked(reply),
+        }
+    }
 }
 
 impl<A, R, D> Primary<A, Waiter<R>, D> {
@@ -244,10 +269,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         let Operation { key, action } = operation;
         let decided = match self.decide_any(node, now, operation) {
             Ok(decided) => decided,
-            Err(Stopped::Failed(failure)) => return Executed::Done(Err(failure), reply),
-            Err(Stopped::Damaged(key, damage)) => return Executed::Damaged(key, damage, reply),
-            Err(Stopped::Cold(key)) => return Executed::Cold(key, reply),
-            Err(Stopped::Locked) => return Executed::Locked(reply),
+            Err(stopped) => return stopped.into_executed(reply),
         };
         let Decided { result, records, saw_pending, events, time_ms } = decided;
         let (waiter, time_ms) = (Waiter { result, reply, events }, time_ms.or(self.next_time_ms(now)));
@@ -274,17 +296,11 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             self.order_decided(records, now.now_ms, time_ms, Some(waiter));
             return Executed::Ordered;
         }
-        // A full disk must take the confirmation of a pop, or its elements would return.
-        let settles = matches!(action, Action::Once(once) if once.transaction().is_none());
-        let expires = settles || matches!(action, Action::Expire(..));
-        let adds = records.iter().any(|record| record.value.is_some());
-        if let Err(failure) = node.check_room(self, expires, adds)
-            && !(self.only_shrinks(node, &records) && node.check_room(self, true, adds).is_ok())
-        {
+        if let Err(stopped) = self.check_room_of_write(node, action, &records) {
             if planted(Mutation::RefuseAfterOrdering) {
                 self.order_decided(records, now.now_ms, time_ms, None);
             }
-            return Executed::Done(Err(failure), waiter.reply);
+            return stopped.into_executed(waiter.reply);
         }
         self.order_decided(records, now.now_ms, time_ms, Some(waiter));
         Executed::Ordered
@@ -302,8 +318,9 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         if now.is_paused && (action.writes() || matches!(action, Action::TwoPhase(..))) {
             return Err(Stopped::Locked);
         }
+        let partition = LazyCell::new(|| partition_of(key));
         if !self.locks.is_idle() {
-            self.read_locks(node, now, partition_of(key))?;
+            self.read_locks(node, now, *partition)?;
         }
         if let Some(usage) = &self.usage {
             usage.note_operation(operation);
@@ -311,7 +328,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         if let Action::TwoPhase(id, message) = action {
             self.check_denial(node, *id, message)?;
             self.admit_share((node, now), *id, message)?;
-            return self.decide_two_phase(node, now, partition_of(key), (*id, message));
+            return self.decide_two_phase(node, now, *partition, (*id, message));
         }
         if let Action::Pages(request) = action {
             let decided = self.decide_pages(node, now, key, request)?;
@@ -320,9 +337,9 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         self.check_locks(operation)?;
         let decided = match action {
             Action::Transaction(transaction) => {
-                self.decide_transaction(node, now, partition_of(key), transaction)?
+                self.decide_transaction(node, now, *partition, transaction)?
             }
-            Action::Once(once) => self.decide_once(node, now, partition_of(key), once)?,
+            Action::Once(once) => self.decide_once(node, now, *partition, once)?,
             _ if is_internal(key) => return Err(Stopped::Failed(reserved())),
             action => self.decide(node, now, key, action)?,
         };

@@ -1,31 +1,24 @@
-//! The transactions over several partitions that have keys in one partition, and the journal that keeps them.
-//! Pure: no I/O, no clock.
+//! The transactions over several partitions that have keys in one partition. Pure: no I/O, no clock.
 //!
-//! Invariant: the journal has each prepared share and each decision. Locks, and shares whose records are
-//! pending, are only in memory. The lock of a head covers its pages, its anchor and its alarm.
+//! Invariant: the [journal](super::journal) has each prepared share and each decision. Locks, and shares
+//! whose records are pending, are only in memory. The lock of a head covers its pages, its anchor and its
+//! alarm.
 
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use caskade_engine::Record;
-use caskade_engine::replicated::Urgency;
 use caskade_engine::slots::{all_partitions, is_reserved, reserved_key};
 use caskade_engine::spaces::is_internal;
 use serde::{Deserialize, Serialize};
 
+use super::journal::Slot;
+use super::room::KeptRoom;
 use crate::id::Partition;
-use crate::kv::{Failure, Share, TransactionId};
+use crate::kv::{Share, TransactionId};
 
-/// Version of the journal's layout: this byte, then the transactions in bincode. If one has a time, the times
-/// of all follow; a node of peer protocol 1 ignores them.
-const JOURNAL_LAYOUT: u8 = 1;
-/// The layout of peer protocol 3. It may have votes and notes. Its second byte is the place of the write's
-/// urgency in [`URGENCIES`], so that all copies sync alike.
-const VOTES_LAYOUT: u8 = 2;
-const URGENCIES: [Urgency; 3] = [Urgency::Now, Urgency::Soon, Urgency::Late];
-
-/// Upper bound of the bytes of a decoded journal: several times the longest record, whose numbers are short.
-const DECODED_BYTES_MAX: usize = 256 << 20;
+/// About the bytes of an entry in the journal without its lists, and those of one item of a list.
+const ENTRY_BYTES: u64 = 32;
+const ITEM_BYTES: u64 = 3;
 
 /// Time after which a primary finishes a transaction itself, because the entry node may be down.
 pub(super) const UNFINISHED_MS: u64 = 1_000;
@@ -39,20 +32,6 @@ pub(crate) fn journal_key(partition: Partition) -> Bytes {
         LazyLock::new(|| all_partitions().map(|partition| reserved_key(partition, JOURNAL_NAME)).collect());
     let known = KEYS.get(usize::from(partition));
     known.map_or_else(|| reserved_key(partition, JOURNAL_NAME).into(), |key| Bytes::from_static(key))
-}
-
-/// Returns the urgency of a write's sync.
-#[inline]
-pub(crate) fn urgency_of(records: &[Record]) -> Urgency {
-    let Some(journal) = records.last().filter(|record| is_journal(&record.key)) else { return Urgency::Now };
-    match journal.value.as_deref() {
-        Some([VOTES_LAYOUT, place, ..]) => {
-            URGENCIES.get(usize::from(*place)).copied().unwrap_or(Urgency::Now)
-        }
-        // Mostly it only drops forgotten notes.
-        None if records.len() == 1 => Urgency::Late,
-        _ => Urgency::Now,
-    }
 }
 
 /// Returns whether a key is that of a journal.
@@ -106,6 +85,25 @@ impl Stage {
         }
     }
 
+    /// Returns the bytes that count against the limit of one prepared share.
+    pub(super) fn prepared_bytes(&self) -> u64 {
+        let keys = if let Self::Prepared { decider_keys, .. } = self { &decider_keys[..] } else { &[] };
+        self.share().map_or(0, Share::bytes) + keys.iter().map(|key| key.len() as u64).sum::<u64>()
+    }
+
+    /// Returns about the bytes of an entry with a share that locks these keys; 0 without a share.
+    pub(super) fn entry_bytes(&self, keys: &[Bytes]) -> u64 {
+        let Some(share) = self.share() else { return 0 };
+        let (other_keys, partitions) = match self {
+            Self::Prepared { decider_keys, .. } => (&decider_keys[..], 0),
+            Self::Deciding { participants, .. } => (&[][..], participants.len()),
+            _ => (&[][..], 0),
+        };
+        let named = keys.iter().chain(other_keys).chain(share.events.iter().map(|(key, _)| key));
+        let named_bytes: u64 = named.map(|key| key.len() as u64 + ITEM_BYTES).sum();
+        ENTRY_BYTES + share.bytes() + named_bytes + ITEM_BYTES * (2 * share.writes.len() + partitions) as u64
+    }
+
     pub(super) fn is_of_votes(&self) -> bool {
         matches!(self, Self::Voted { .. } | Self::Deciding { .. } | Self::Noted { .. })
     }
@@ -119,6 +117,7 @@ struct Applied {
     last: u64,
     /// The keys that it hides, ascending; `None`: operations see its records.
     hidden: Option<Vec<Bytes>>,
+    _room: Option<KeptRoom>,
 }
 
 /// A transaction with keys in this partition.
@@ -138,6 +137,15 @@ pub(super) struct Held {
     /// Cluster time of the prepared share in the history.
     #[serde(skip)]
     pub(super) time_ms: Option<u64>,
+    /// See [`Stage::entry_bytes`].
+    #[serde(skip)]
+    pub(super) bytes: u64,
+    /// The place of its entry, if that is stored apart from the journal.
+    #[serde(skip)]
+    pub(super) slot: Option<Slot>,
+    /// The disk space for applying its share.
+    #[serde(skip)]
+    pub(super) room: Option<KeptRoom>,
 }
 
 impl Held {
@@ -162,6 +170,12 @@ pub(super) struct Locks {
     applied: Vec<Applied>,
     /// Monotonic time since which the stored journal has entries that are finished.
     pub(super) outdated_ms: Option<u64>,
+    /// The slots that the journal names, and whose entries are not in `held`. A primary has none.
+    pub(super) unread: Vec<Slot>,
+    /// The set of the slots whose records the next write of the journal removes.
+    pub(super) freed: u64,
+    /// Whether a write outside of the transactions may have replaced the journal, and left slots behind.
+    pub(super) was_replaced: bool,
 }
 
 impl Locks {
@@ -174,44 +188,9 @@ impl Locks {
     /// the applied shares: the journal no longer has them, and their records are still pending.
     pub(super) fn read_again(&mut self) {
         self.read = false;
+        self.was_replaced = true;
+        self.freed = 0;
         self.held.clear();
-    }
-
-    /// Adds the transactions of a journal.
-    pub(super) fn take_journal(&mut self, journal: Option<&[u8]>, now_ms: u64) -> Result<(), Failure> {
-        let held = match journal {
-            None => Vec::new(),
-            Some([JOURNAL_LAYOUT, bytes @ ..] | [VOTES_LAYOUT, _, bytes @ ..]) => {
-                decode(bytes).ok_or_else(unreadable)?
-            }
-            Some(_) => return Err(unreadable()),
-        };
-        for mut held in held {
-            held.keys.sort_unstable();
-            // A client may have its reply, and its finish may have ended with the former term.
-            let since_ms =
-                if held.stage.is_of_votes() { now_ms.saturating_sub(UNFINISHED_MS) } else { now_ms };
-            self.held.push(Held { since_ms, looked_ms: since_ms, ..held });
-        }
-        self.read = true;
-        Ok(())
-    }
-
-    /// Returns the journal's record. If no transaction is prepared or committed, returns a tombstone.
-    pub(super) fn journal(&mut self, partition: Partition, urgency: Urgency) -> Record {
-        self.outdated_ms = None;
-        let kept: Vec<&Held> = self.held.iter().filter(|held| held.is_in_journal()).collect();
-        let value = (!kept.is_empty()).then(|| {
-            let place = URGENCIES.iter().position(|other| *other == urgency).unwrap_or(0) as u8;
-            let has_votes = urgency != Urgency::Now || kept.iter().any(|held| held.stage.is_of_votes());
-            let head: &[u8] = if has_votes { &[VOTES_LAYOUT, place] } else { &[JOURNAL_LAYOUT] };
-            let mut value = [head, &encode(&kept)].concat();
-            if kept.iter().any(|held| held.time_ms.is_some()) {
-                value.extend(encode(&Vec::from_iter(kept.iter().map(|held| held.time_ms))));
-            }
-            Bytes::from(value)
-        });
-        Record { key: journal_key(partition), version: 0, expiry_ms: 0, user_flags: 0, value }
     }
 
     /// Drops expired locks and published shares.
@@ -249,9 +228,16 @@ impl Locks {
         hidden.any(|keys| keys.binary_search_by(|other| other[..].cmp(key)).is_ok())
     }
 
-    /// Notes a share whose write ends with this sequence, and the keys that it hides until its publication.
-    pub(super) fn note_applied(&mut self, id: TransactionId, last: u64, hidden: Option<Vec<Bytes>>) {
-        self.applied.push(Applied { id, last, hidden });
+    /// Notes a share whose write ends with this sequence. Until its publication it hides these keys, and
+    /// keeps this room.
+    pub(super) fn note_applied(
+        &mut self,
+        id: TransactionId,
+        last: u64,
+        hidden: Option<Vec<Bytes>>,
+        room: Option<KeptRoom>,
+    ) {
+        self.applied.push(Applied { id, last, hidden, _room: room });
     }
 
     /// Returns the last sequences of the shares that operations see before their publication.
@@ -304,64 +290,41 @@ impl Locks {
         matches!(self.stage(id), Some(Stage::Locked { .. }))
     }
 
-    pub(super) fn advance(&mut self, id: TransactionId, stage: Stage, now_ms: u64, time_ms: Option<u64>) {
-        if let Some(held) = self.held.iter_mut().find(|held| held.id == id) {
-            (held.stage, held.since_ms, held.looked_ms, held.time_ms) = (stage, now_ms, now_ms, time_ms);
+    pub(super) fn get_mut(&mut self, id: TransactionId) -> Option<&mut Held> {
+        self.held.iter_mut().find(|held| held.id == id)
+    }
+
+    /// Returns a transaction to its lock, because its entry was not written.
+    pub(super) fn unprepare(&mut self, id: TransactionId, lock: Stage) {
+        if let Some(held) = self.get_mut(id) {
+            (held.stage, held.bytes, held.time_ms, held.slot, held.room) = (lock, 0, None, None, None);
         }
     }
 
     pub(super) fn hold(&mut self, id: TransactionId, mut keys: Vec<Bytes>, stage: Stage, now_ms: u64) {
         keys.sort_unstable();
-        self.held.push(Held { id, keys, stage, since_ms: now_ms, looked_ms: now_ms, time_ms: None });
+        self.held.push(Held {
+            id,
+            bytes: stage.entry_bytes(&keys),
+            keys,
+            stage,
+            since_ms: now_ms,
+            looked_ms: now_ms,
+            time_ms: None,
+            slot: None,
+            room: None,
+        });
     }
 
     pub(super) fn remove(&mut self, id: TransactionId) -> Option<Held> {
         let index = self.held.iter().position(|held| held.id == id)?;
-        Some(self.held.swap_remove(index))
+        let held = self.held.swap_remove(index);
+        self.freed |= held.slot.map_or(0, Slot::bit);
+        Some(held)
     }
 
-    pub(super) fn prepared_bytes(&self) -> u64 {
-        let bytes = |held: &Held| match &held.stage {
-            Stage::Prepared { share, decider_keys, .. } => journal_bytes(share, decider_keys),
-            stage => stage.share().map_or(0, Share::bytes),
-        };
-        self.held.iter().map(bytes).sum()
-    }
-}
-
-/// Returns about the bytes that a prepared share takes in the journal.
-pub(super) fn journal_bytes(share: &Share, decider_keys: &[Bytes]) -> u64 {
-    share.bytes() + decider_keys.iter().map(|key| key.len() as u64).sum::<u64>()
-}
-
-#[expect(clippy::expect_used, reason = "as in `net::wire`: plain data always encode")]
-fn encode(part: &impl Serialize) -> Vec<u8> {
-    bincode::serde::encode_to_vec(part, bincode::config::standard()).expect("a journal encodes")
-}
-
-fn decode(bytes: &[u8]) -> Option<Vec<Held>> {
-    let config = bincode::config::standard().with_limit::<DECODED_BYTES_MAX>();
-    let (mut held, length): (Vec<Held>, _) = bincode::serde::decode_from_slice(bytes, config).ok()?;
-    if let Some(rest) = bytes.get(length..).filter(|rest| !rest.is_empty()) {
-        let (times, _): (Vec<Option<u64>>, _) = bincode::serde::decode_from_slice(rest, config).ok()?;
-        held.iter_mut().zip(times).for_each(|(held, time_ms)| held.time_ms = time_ms);
-    }
-    Some(held)
-}
-
-fn unreadable() -> Failure {
-    let why = "this node cannot read the partition's journal of transactions: a newer version wrote it; \
-               nothing was done; run the newest version on all nodes";
-    Failure::Refused(why.to_owned())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn journal_that_claims_an_endless_key_is_unreadable() {
-        let journal = [&[JOURNAL_LAYOUT, 1, 7, 1, 253][..], &(1_u64 << 63).to_le_bytes()].concat();
-        assert_eq!(Locks::default().take_journal(Some(&journal), 0), Err(unreadable()));
+    /// Returns about the bytes of the shares that each write of the journal repeats.
+    pub(super) fn inline_bytes(&self) -> u64 {
+        self.held.iter().filter(|held| held.slot.is_none()).map(|held| held.bytes).sum()
     }
 }

@@ -17,8 +17,9 @@
 //! [`receipts`] lets a repeated request take effect once, and [`waiters`] gives blocked clients their turns.
 //! [`look`] answers a read of several keys, and [`empty`] stops a primary for a flush.
 //! For collections, [`pages`] reads and stages their pages, and [`sweep`] removes the pages that no key
-//! needs. [`grant`] gives locks, [`votes`] is the parallel commit, and [`capacity`] applies the limits of
-//! databases. [`doubt`] judges the denial of a transaction after a loss of data.
+//! needs. [`grant`] gives locks, [`votes`] is the parallel commit, and [`journal`] stores its votes.
+//! [`capacity`] applies the limits of databases, and [`room`] those of the disks. [`doubt`] judges the denial
+//! of a transaction after a loss of data.
 
 mod action;
 mod assignment;
@@ -30,6 +31,7 @@ mod event;
 mod execute;
 mod follower;
 mod grant;
+mod journal;
 mod locks;
 mod look;
 mod merged_journal;
@@ -40,6 +42,7 @@ mod receipts;
 mod recovery;
 mod replica;
 mod role;
+mod room;
 mod sweep;
 #[cfg(test)]
 mod tests;
@@ -59,7 +62,8 @@ pub(crate) use execute::{
     Conditions, Executed, Surroundings, Unknown, Waiter, entry, is_blind, only_outcome, record,
 };
 pub(crate) use follower::{AssignedFollower, Follower, Place};
-pub(crate) use locks::{is_journal, journal_key, urgency_of};
+pub(crate) use journal::{fit_journal, is_slot, names_slot, slot_keys, urgency_of, with_slots_inline};
+pub(crate) use locks::{is_journal, journal_key};
 pub(crate) use look::{Look, Looks, Seen};
 #[cfg(test)]
 pub(crate) use merged_journal::journal_with_vote;
@@ -73,6 +77,7 @@ pub(crate) use receipts::popped;
 pub(crate) use recovery::{RecoveryStep, StepFailure};
 pub(crate) use replica::ReplicaLog;
 pub(crate) use role::{LocalCopy, Role};
+pub(crate) use room::{KeptRoom, Need};
 pub(crate) use sweep::Swept;
 pub(crate) use transaction::{
     BATCH_BYTES_MAX, OUTCOME_BYTES_MAX, READ_BYTES_MAX, TOO_MUCH, batch_bytes, check_key_count, check_size,

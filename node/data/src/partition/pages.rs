@@ -15,6 +15,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::execute::{Conditions, Decided, Stopped, Surroundings, Waiter, record, reserved};
 use super::primary::Primary;
+use super::room::Need;
 use super::transaction::{OUTCOME_BYTES_MAX, TOO_MUCH, check_write, refused};
 use crate::id::Partition;
 use crate::kv::collection::{Anchor, Head, Paging, Stage, pages_near};
@@ -98,7 +99,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             return Err(impossible());
         }
         check_write(&records, now.value_bytes_max)?;
-        node.check_room(self, shrinks, true)?;
+        node.check_room(self, if shrinks { Need::Much } else { Need::Data })?;
         Ok(Decided::of(Outcome::Integer(self.next_time_ms(now).unwrap_or(0).cast_signed()), records))
     }
 

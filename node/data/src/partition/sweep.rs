@@ -18,6 +18,7 @@ use caskade_engine::spaces::{TreeId, anchor_key, page_key, tree_of};
 use super::execute::{Conditions, Surroundings, Waiter, entry};
 use super::pages::plain_record;
 use super::primary::{Phase, Primary};
+use super::room::Need;
 use super::transaction::RECORDS_MAX;
 use super::version::SEQUENCE_MAX;
 use crate::id::Partition;
@@ -113,7 +114,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             return None;
         }
         // The write frees more than it adds, so a disk below its minimum takes it.
-        node.check_room(self, false, false).ok()?;
+        node.check_room(self, Need::Nothing).ok()?;
         // A prepared share may give any tree to its owner.
         if self.has_damaged_journal(node, partition) || self.read_locks(node, now, partition).is_err() {
             return None;

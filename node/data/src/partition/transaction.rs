@@ -16,10 +16,9 @@ use super::execute::{Conditions, Decided, Stopped, Surroundings, Waiter, entry, 
 use super::pending::{Records, records_bytes};
 use super::primary::{Phase, Primary};
 use crate::id::Partition;
-use crate::kv::collection::shrinks;
 use crate::kv::{
-    Action, Concluded, Draft, Entry, Failure, KEYS_MAX, NewEntry, Newest, Operation, STEPS_MAX, Step,
-    Transaction, beyond_limit, is_head,
+    Action, Concluded, Draft, Entry, Failure, KEYS_MAX, Newest, Operation, STEPS_MAX, Step, Transaction,
+    beyond_limit, is_head,
 };
 
 /// Upper bound of the bytes of values that one transaction reads: they are in memory at the same time.
@@ -107,18 +106,6 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         check_write(&records, now.value_bytes_max)?;
         events.retain(|(key, event)| now.notified.select(*event) && !is_internal(key));
         Ok(Decided { result: Ok(outcome), records, saw_pending, events, time_ms: None })
-    }
-
-    /// Returns whether a write removes elements from collections, and adds nothing to any key.
-    pub(super) fn only_shrinks<N: Surroundings>(&self, node: &N, records: &[Record]) -> bool {
-        let of = NewEntry::from;
-        let is_smaller = |record: &Record| {
-            let Some(new) = entry(record.clone()).map(of) else { return true };
-            let old = self.newest(node, &record.key).ok().and_then(|(old, _)| entry(old?));
-            old.is_some_and(|old| shrinks(&of(old), &new))
-        };
-        let mut of_clients = records.iter().filter(|record| !is_internal(&record.key)).peekable();
-        of_clients.peek().is_some() && of_clients.all(is_smaller)
     }
 
     /// Returns the newest states of keys of this partition, for a transaction that watches their versions.

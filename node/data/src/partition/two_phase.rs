@@ -14,11 +14,10 @@ use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::replicated::Urgency;
 use caskade_engine::spaces::is_internal;
-use smallvec::smallvec;
 
 use super::execute::{Conditions, Decided, Stopped, Surroundings, Unknown, Waiter, record};
-use super::locks::{Held, Stage, UNFINISHED_MS, journal_bytes, journal_key};
-use super::pages::records_of;
+use super::locks::{Held, Stage, UNFINISHED_MS, journal_key};
+use super::pending::Records;
 use super::primary::{Phase, Primary};
 use super::transaction::{
     BATCH_BYTES_MAX, BATCH_RECORD_OVERHEAD, RECORDS_MAX, SENT_BYTES_MAX, TOO_LARGE, check_value, refused,
@@ -27,7 +26,7 @@ use super::version::{SEQUENCE_MAX, version};
 use crate::id::Partition;
 use crate::kv::{
     Action, Effect, Failure, Operation, Outcome, Share, Transaction, TransactionId, TwoPhase, beyond_limit,
-    is_head,
+    is_head, sized,
 };
 use crate::mutation::{Mutation, planted};
 
@@ -39,10 +38,13 @@ const RENEWED_MS_MAX: u64 = 10_000;
 const OUTDATED_MS: u64 = 500;
 /// Time for which the decider keeps a decision unless the entry node drops it: the entry node may still ask.
 const DECISION_KEPT_MS: u64 = 60_000;
-/// Upper bound of the bytes of all prepared shares of one partition, so that its journal fits into one write.
-const JOURNAL_BYTES_MAX: u64 = 16 << 20;
-/// Upper bound of the attempts to restore a damaged journal from other copies.
-const DAMAGED_TRIES: u32 = 5;
+/// Upper bound of the bytes of a prepared share, and of all shares in the journal's own record, so that this
+/// fits into one write.
+pub(super) const JOURNAL_BYTES_MAX: u64 = 16 << 20;
+/// Upper bound of the bytes of the shares in that record from peer protocol 4 on. Further ones get slots.
+const INLINE_BYTES_MAX: u64 = 1 << 10;
+/// The same bound in a simulation with small sizes, where only the shortest shares stay in the journal.
+const SMALL_INLINE_BYTES: u64 = 56;
 
 /// A transaction that this primary has to finish.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,20 +69,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         partition: Partition,
     ) -> Result<(), Stopped<N::Damage>> {
         if !self.locks.read {
-            let key = journal_key(partition);
-            let found = match self.newest(node, &key) {
-                Ok((found, _)) => found,
-                // The store has lost records, perhaps this one: the transactions in it are lost, too.
-                Err(Unknown::Lost(_)) => None,
-                // Only an empty journal is dispensable. Any other may hold an acknowledged write of any key.
-                Err(_) if self.locks.damaged >= DAMAGED_TRIES && !node.is_live(&key) => None,
-                Err(unknown) => {
-                    self.locks.damaged = DAMAGED_TRIES.min(self.locks.damaged + 1);
-                    return Err(Stopped::by(&key, unknown));
-                }
-            };
-            let journal = found.and_then(|record| record.value);
-            self.locks.take_journal(journal.as_deref(), now.now_ms)?;
+            self.read_journal(node, partition, now.now_ms)?;
         }
         let published = self.published();
         self.locks.expire(now.now_ms, published);
@@ -88,7 +77,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
     }
 
     /// Returns whether the journal is still to be read, and cannot be. For callers that restore no record,
-    /// and whose attempts therefore must not count towards [`DAMAGED_TRIES`].
+    /// and whose attempts therefore must not count as those of a restore.
     pub(super) fn has_damaged_journal<N: Surroundings>(&self, node: &N, partition: Partition) -> bool {
         !self.locks.read && self.newest(node, &journal_key(partition)).is_err()
     }
@@ -128,16 +117,10 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             }
             TwoPhase::Prepare { decider, decider_keys, share }
             | TwoPhase::PrepareAt { decider, decider_keys, share, .. } => {
-                let bytes = journal_bytes(share, decider_keys);
                 let (decider_keys, share) = (decider_keys.clone(), share.clone());
                 let stage = Stage::Prepared { decider: *decider, decider_keys, share };
-                let journal = self.prepare(
-                    (node, now),
-                    partition,
-                    (id, stage, bytes),
-                    (message.time_ms(), Urgency::Now),
-                )?;
-                Ok(journal.map_or_else(Decided::unmet, |it| Decided::of(Outcome::Changed(true), vec![it])))
+                let terms = (message.time_ms(), Urgency::Now);
+                self.prepare((node, now), (partition, id), (stage, Outcome::Changed(true)), terms)
             }
             TwoPhase::Fetch { wanted, bytes_max, hold_ms } => {
                 if *hold_ms > LOCK_MS {
@@ -155,18 +138,19 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
                 if !self.locks.is_locked(id) && !planted(Mutation::CommitUnlocked) {
                     return Ok(Decided::of(Outcome::Unmet, Vec::new()));
                 }
-                node.check_room(self, false, true).or_else(|full| {
-                    node.check_room(self, self.only_shrinks(node, &records_of(share)), true).or(Err(full))
-                })?;
-                // The journal is a part of the same write.
-                if write_bytes(share) + self.locks.prepared_bytes() > SENT_BYTES_MAX {
+                self.check_room_of_share(node, share)?;
+                if write_bytes(share) > SENT_BYTES_MAX {
                     return Err(refused(TOO_LARGE));
                 }
+                // The journal is a part of the same write.
+                if write_bytes(share) + self.locks.inline_bytes() > SENT_BYTES_MAX {
+                    return Err(Stopped::Locked);
+                }
                 let version = version(self.term(), self.last() + 1);
-                // The share's records, then the journal.
-                let last = self.last() + share.writes.len() as u64 + 1;
-                if let Some(held) = self.locks.remove(id).filter(Held::hides) {
-                    self.locks.note_applied(id, last, Some(held.keys));
+                let held = self.locks.remove(id);
+                let last = self.last() + share.writes.len() as u64 + self.locks.journal_records();
+                if let Some(held) = held.filter(Held::hides) {
+                    self.locks.note_applied(id, last, Some(held.keys), None);
                 }
                 let stage = Stage::Committed { participants: participants.clone(), version, last };
                 self.locks.hold(id, Vec::new(), stage, now.now_ms);
@@ -212,55 +196,66 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         }
         // A primary of an earlier term may have ordered the decision without publishing it. A disk that still
         // has it must not bring it back: newer records of the same keys supersede it.
-        let mut records = Vec::with_capacity(keys.len() + 1);
+        let mut records = Records::with_capacity(keys.len() + 1);
         for key in keys {
             let newest = self.newest(node, key).map_err(|unknown| Stopped::by(key, unknown))?;
             records.push(newest.0.unwrap_or_else(|| record(key.clone(), Effect::Remove)));
         }
         self.locks.remove(id);
-        records.push(self.locks.journal(partition, Urgency::Now));
-        Ok(Decided::of(Outcome::Unmet, records))
+        Ok(Decided::writing(Outcome::Unmet, self.locks.write(partition, records, Urgency::Now)))
     }
 
-    /// Adds a share to the journal, where it takes about `bytes`. Returns the journal's record; `None` if the
-    /// keys are no longer locked.
+    /// Decides to make the share of a stage durable, and to give this answer; or [`Outcome::Unmet`] if the keys
+    /// are no longer locked. A share that fits neither into a slot nor into the journal waits for others to end.
     pub(super) fn prepare<N: Surroundings>(
         &mut self,
         (node, now): (&N, &Conditions),
-        partition: Partition,
-        (id, stage, bytes): (TransactionId, Stage, u64),
+        (partition, id): (Partition, TransactionId),
+        (stage, answer): (Stage, Outcome),
         (time_ms, urgency): (Option<u64>, Urgency),
-    ) -> Result<Option<Record>, Stopped<N::Damage>> {
+    ) -> Result<Decided, Stopped<N::Damage>> {
         if planted(Mutation::CommitUnlocked) && self.locks.stage(id).is_none() {
             self.locks.hold(id, Vec::new(), Stage::Locked { until_ms: u64::MAX, hides: false }, now.now_ms);
         }
-        if !self.locks.is_locked(id) {
-            return Ok(None);
-        }
-        let others_bytes = self.locks.prepared_bytes();
-        let full = || {
-            let why = "the partition's journal is full of other transactions; nothing was done; retry";
-            Stopped::Failed(Failure::Refused(why.into()))
+        let Some(share) = stage.share().filter(|_| self.locks.is_locked(id)) else {
+            return Ok(Decided::unmet());
         };
-        if others_bytes + bytes > JOURNAL_BYTES_MAX {
-            return Err(if bytes > JOURNAL_BYTES_MAX { refused(TOO_LARGE) } else { full() });
+        if stage.prepared_bytes() > JOURNAL_BYTES_MAX {
+            return Err(refused(TOO_LARGE));
         }
-        node.check_room(self, false, true)?;
-        self.locks.advance(id, stage, now.now_ms, time_ms);
+        let room = self.keep_room_for_share(node, share)?;
+        let others_bytes = self.locks.inline_bytes();
+        let Some(held) = self.locks.get_mut(id) else { return Ok(Decided::unmet()) };
+        let bytes = stage.entry_bytes(&held.keys);
+        let lock = std::mem::replace(&mut held.stage, stage);
+        (held.bytes, held.time_ms, held.room) = (bytes, time_ms, room);
+        (held.since_ms, held.looked_ms) = (now.now_ms, now.now_ms);
+        let is_apart =
+            others_bytes + bytes > sized(INLINE_BYTES_MAX, SMALL_INLINE_BYTES) && node.uses_protocol_4();
+        let slot = is_apart.then(|| self.locks.move_to_slot(partition, id, 0)).flatten();
+        let is_crowded = slot.is_none() && others_bytes > 0;
+        if is_crowded && others_bytes + bytes > JOURNAL_BYTES_MAX.min(now.value_bytes_max) {
+            self.locks.unprepare(id, lock);
+            return Err(Stopped::Locked);
+        }
         let journal = self.locks.journal(partition, urgency);
-        if let Err(failure) = check_value(journal.value.as_deref().unwrap_or_default(), now.value_bytes_max) {
-            self.locks.remove(id);
-            self.locks.outdated_ms = Some(now.now_ms);
-            return Err(if others_bytes == 0 { failure.into() } else { full() });
+        let check =
+            |record: &Record| check_value(record.value.as_deref().unwrap_or_default(), now.value_bytes_max);
+        if let Err(failure) = slot.iter().try_for_each(check).and_then(|()| check(&journal)) {
+            self.locks.unprepare(id, lock);
+            return Err(if is_crowded { Stopped::Locked } else { failure.into() });
         }
-        Ok(Some(journal))
+        let mut records = Records::from_iter(slot.filter(|_| !planted(Mutation::JournalWithoutShare)));
+        self.locks.end_write(partition, &mut records, journal);
+        Ok(Decided::writing(answer, records))
     }
 
     /// Ends a transaction without writes, or one that is not committed.
     fn unlock(&mut self, partition: Partition, id: TransactionId) -> Decided {
         match self.locks.remove(id) {
             Some(held) if held.is_in_journal() => {
-                Decided::of(Outcome::Changed(true), vec![self.locks.journal(partition, Urgency::Now)])
+                let records = self.locks.write(partition, Records::new(), Urgency::Now);
+                Decided::writing(Outcome::Changed(true), records)
             }
             // The answer confirms reads, which may have seen pending records (R6).
             Some(held) if held.keys.iter().any(|key| self.is_in_doubt(key)) => {
@@ -281,10 +276,14 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         let Share { writes, mut events } = share;
         events.retain(|(_, event)| now.notified.select(*event));
         let first = version(self.term(), self.last() + 1);
-        let mut records: Vec<Record> = writes.into_iter().map(|(key, effect)| record(key, effect)).collect();
-        records.push(self.locks.journal(partition, urgency));
+        let mut records = Records::with_capacity(writes.len() + self.locks.journal_records() as usize);
+        records.extend(writes.into_iter().map(|(key, effect)| record(key, effect)));
         let outcome = Outcome::Set { version: Some(first), old: None };
-        Decided { events, time_ms, ..Decided::of(outcome, records) }
+        Decided {
+            events,
+            time_ms,
+            ..Decided::writing(outcome, self.locks.write(partition, records, urgency))
+        }
     }
 
     /// Returns whether transactions over several partitions may have locked keys.
@@ -306,7 +305,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         if self.phase() != Phase::Serving || !now.leased {
             return None;
         }
-        // The caller restores no record, so its attempts must not count towards `DAMAGED_TRIES`.
+        // The caller restores no record, so its attempts must not count as those of a restore.
         if !self.locks.read
             && let Err(damaged @ Unknown::Damaged(_)) = self.newest(node, &journal_key(partition))
         {
@@ -338,8 +337,8 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         }
         let is_outdated = self.locks.outdated_ms.is_some_and(|since_ms| since_ms + OUTDATED_MS <= now.now_ms);
         if is_outdated && !now.is_paused && self.last() + RECORDS_MAX < SEQUENCE_MAX {
-            let journal = self.locks.journal(partition, Urgency::Now);
-            self.order_decided(smallvec![journal], now.now_ms, self.next_time_ms(now), None);
+            let records = self.locks.write(partition, Records::new(), Urgency::Now);
+            self.order_decided(records, now.now_ms, self.next_time_ms(now), None);
         }
         let published = self.published();
         let is_due = |held: &&mut Held| {
@@ -401,6 +400,7 @@ pub(crate) fn check_share(share: &Share, value_bytes_max: u64) -> Result<(), Fai
     if write_bytes(share) <= bytes_max { Ok(()) } else { Err(beyond_limit(TOO_LARGE)) }
 }
 
-fn write_bytes(share: &Share) -> u64 {
+/// Returns the bytes of a share's records with their headers.
+pub(super) fn write_bytes(share: &Share) -> u64 {
     share.bytes() + share.writes.len() as u64 * BATCH_RECORD_OVERHEAD
 }

@@ -12,6 +12,7 @@ use caskade_engine::replicated::Urgency;
 
 use super::execute::{Conditions, Decided, Stopped, Surroundings, Waiter};
 use super::locks::{Held, Stage};
+use super::pending::Records;
 use super::primary::Primary;
 use super::version::version;
 use crate::id::Partition;
@@ -55,21 +56,21 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         } else {
             Awaits::Votes
         };
-        let (bytes, answer) = (share.bytes(), Outcome::Integer(awaits as i64));
+        let answer = Outcome::Integer(awaits as i64);
         if planted(Mutation::UnlockAtPrepare) && share.writes.is_empty() && partition != decider {
             self.locks.remove(id);
             return Ok(Decided::of(answer, Vec::new()));
         }
         let stage = if partition == decider {
             let (participants, is_awaited) = (participants.to_vec(), awaits == Awaits::Decision);
+            // The first sequence of a write is published together with its last.
             Stage::Deciding { participants, share, last: self.last() + 1, is_awaited }
         } else {
             Stage::Voted { decider, share }
         };
         // Other partitions have copies on the same disks, and their votes are on the way.
         let urgency = if self.followers().is_empty() { Urgency::Now } else { Urgency::Soon };
-        let journal = self.prepare((node, now), partition, (id, stage, bytes), (time_ms, urgency))?;
-        Ok(journal.map_or_else(Decided::unmet, |journal| Decided::of(answer, vec![journal])))
+        self.prepare((node, now), (partition, id), (stage, answer), (time_ms, urgency))
     }
 
     /// Applies the share of a committed transaction. `is_early`: all votes are published, and the entry node
@@ -82,14 +83,15 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         is_early: bool,
     ) -> Decided {
         let has_share = self.locks.stage(id).and_then(Stage::share).is_some();
-        let Some(Held { keys, stage, time_ms, .. }) = has_share.then(|| self.locks.remove(id)).flatten()
+        let Some(Held { keys, stage, time_ms, room, .. }) =
+            has_share.then(|| self.locks.remove(id)).flatten()
         else {
             // The sender forgets the transaction after this answer, so an earlier finish must be published.
             return Decided::after_pending(Outcome::Changed(false));
         };
         let first = version(self.term(), self.last() + 1);
-        // The share's records, then the journal.
-        let last = self.last() + stage.share().map_or(0, |share| share.writes.len() as u64) + 1;
+        let writes = stage.share().map_or(0, |share| share.writes.len() as u64);
+        let last = self.last() + writes + self.locks.journal_records();
         let only_reads = matches!(&stage, Stage::Voted { share, .. } if *share == Share::default());
         let (share, note) = match stage {
             Stage::Deciding { participants, share, .. } => {
@@ -109,11 +111,11 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             self.locks.outdated_ms.get_or_insert(now.now_ms);
             return Decided::of(Outcome::Changed(true), Vec::new());
         }
-        self.locks.note_applied(id, last, (!is_early).then_some(keys));
+        self.locks.note_applied(id, last, (!is_early).then_some(keys), room);
         let time_ms = time_ms.filter(|_| !planted(Mutation::ShareAtOwnTime));
         let urgency = if is_early { Urgency::Late } else { Urgency::Now };
         let mut decided = self.apply(now, partition, share, (time_ms, urgency));
-        if decided.records.len() == 1 {
+        if writes == 0 {
             decided.result = Ok(Outcome::Changed(true));
         }
         decided
@@ -128,7 +130,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             self.locks.remove(id);
         }
         // This journal supersedes a vote that only an absent disk has.
-        Decided::of(Outcome::Unmet, vec![self.locks.journal(partition, Urgency::Now)])
+        Decided::writing(Outcome::Unmet, self.locks.write(partition, Records::new(), Urgency::Now))
     }
 
     /// Returns the keys whose records an abort must supersede: an earlier primary may have applied the

@@ -3,7 +3,8 @@
 //! The source is a syncing replica, so it may lack pages, and it may fail at any moment. Invariant: a newer
 //! head is stored only if every page that it reaches is here or at the source, and no record of its tree is
 //! stored without it. Otherwise the collection keeps its older state, as a string whose write is lost.
-//! The same holds for the heads in the journal, which prepared transactions are going to write.
+//! The same holds for the heads in the journal, which prepared transactions are going to write. A journal
+//! is stored after its slots, and no other record replaces a slot that it names.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,10 @@ use caskade_engine::spaces::{Space, TreeId, anchor_key, page_key, space_of, tree
 use crate::data::copy::head_of;
 use crate::id::Partition;
 use crate::kv::collection::{Anchor, PageWalk, Scrap};
-use crate::partition::{BATCH_BYTES_MAX, batch_bytes, keys_of_paged_shares, take_paged};
+use crate::partition::{
+    BATCH_BYTES_MAX, batch_bytes, is_journal, is_slot, journal_key, keys_of_paged_shares, names_slot,
+    slot_keys, take_paged, with_slots_inline,
+};
 
 /// Pages that are read between two pauses for other tasks.
 const PAGES_PER_TURN: u32 = 256;
@@ -45,8 +49,8 @@ pub(super) trait Copies {
 pub(super) struct TailOfCollections {
     /// The heads with pages.
     heads: Vec<Place>,
-    /// The journal, if it has a share with pages.
     journal: Option<Record>,
+    slots: Vec<Place>,
     /// Pages, anchors and scraps, by tree and key.
     parts: BTreeMap<TreeId, BTreeMap<Bytes, Place>>,
 }
@@ -59,6 +63,19 @@ fn owner_in(anchor: Option<Bytes>) -> Option<Bytes> {
     Some(Anchor::decode(&anchor?)?.owner)
 }
 
+/// Returns a journal that has its shares with pages in itself. This store has its slots already.
+fn with_paged_slots_inline<C: Copies>(copies: &C, journal: &Record) -> Result<Record, C::Error> {
+    // The value of a slot is a journal with one entry.
+    let has_pages = |slot: &Record| {
+        !keys_of_paged_shares(&Record { key: journal.key.clone(), ..slot.clone() }).is_empty()
+    };
+    let mut paged = Vec::new();
+    for key in slot_keys(journal) {
+        paged.extend(copies.own(&key)?.filter(has_pages));
+    }
+    Ok(with_slots_inline(journal.clone(), &paged))
+}
+
 impl TailOfCollections {
     /// Notes a record if it must not be stored alone; returns whether it did.
     pub(super) fn holds_back(&mut self, record: &Record, place: Place) -> bool {
@@ -67,7 +84,9 @@ impl TailOfCollections {
             self.parts.entry(id).or_default().insert(Bytes::copy_from_slice(&record.key), place);
         } else if tree_id(record).is_some() {
             self.heads.push(place);
-        } else if !keys_of_paged_shares(record).is_empty() {
+        } else if is_slot(&record.key) {
+            self.slots.push(place);
+        } else if is_journal(&record.key) {
             self.journal = Some(record.clone());
         } else {
             return false;
@@ -81,16 +100,24 @@ impl TailOfCollections {
         copies: &C,
         partition: Partition,
     ) -> Result<usize, C::Error> {
-        let Some(journal) = self.journal.take() else { return self.take_heads(copies, partition).await };
+        let mut taken = self.take_slots(copies, partition).await?;
+        let Some(journal) = self.journal.take() else {
+            return Ok(taken + self.take_heads(copies, partition).await?);
+        };
+        let whole = with_paged_slots_inline(copies, &journal)?;
+        if keys_of_paged_shares(&whole).is_empty() {
+            copies.store(vec![journal]).await?;
+            return Ok(taken + 1 + self.take_heads(copies, partition).await?);
+        }
         // The former journal may have shares that would overwrite the newer heads. Its substitute has a lower
         // version, so that the whole journal can replace it, or else a reconcile finds the difference.
-        let mut substitute = Record { version: journal.version - 1, ..journal.clone() };
+        let mut substitute = Record { version: journal.version - 1, ..whole };
         let prepared =
             Prepared::from_iter(take_paged(&mut substitute).into_iter().map(|it| (it.key.clone(), it)));
         if copies.own(&journal.key)?.is_none_or(|own| own.version < substitute.version) {
             copies.store(vec![substitute]).await?;
         }
-        let mut taken = self.take_heads(copies, partition).await?;
+        taken += self.take_heads(copies, partition).await?;
         for (head, id) in prepared.values().filter_map(|record| Some((record, tree_id(record)?))) {
             let parts = self.parts.remove(&id).unwrap_or_default();
             let tree = Tree { copies, partition, id, parts: &parts, prepared: &prepared };
@@ -107,6 +134,26 @@ impl TailOfCollections {
         }
         copies.store(vec![journal]).await?;
         Ok(taken + 1)
+    }
+
+    /// Stores the slots of the journal that this store is going to have; returns their number.
+    async fn take_slots<C: Copies>(&self, copies: &C, partition: Partition) -> Result<usize, C::Error> {
+        if self.slots.is_empty() {
+            return Ok(0);
+        }
+        // An earlier source may have had the journal without its slots.
+        let own = copies.own(&journal_key(partition))?;
+        let Some(journal) = self.journal.as_ref().or(own.as_ref()) else { return Ok(0) };
+        let named = slot_keys(journal);
+        let mut taken = 0;
+        for place in &self.slots {
+            let slot = copies.fetch(*place).await?;
+            if names_slot(journal, &slot) || slot.value.is_none() && !named.contains(&slot.key) {
+                copies.store(vec![slot]).await?;
+                taken += 1;
+            }
+        }
+        Ok(taken)
     }
 
     async fn take_heads<C: Copies>(&mut self, copies: &C, partition: Partition) -> Result<usize, C::Error> {

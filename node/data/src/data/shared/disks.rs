@@ -5,10 +5,13 @@
 //! continue with the space below the mark. Invariants: the state follows the mark within [`MEASURE_PAUSE`],
 //! or [`FAR_PAUSE`] if other programs take [`FAR_BYTES`] in that time. It follows sooner during heavy
 //! appends, because appended bytes bring the next measurement forward. After a write that found no space
-//! (`AppendError::NoSpace`), the disk counts as full for [`FULL_MS`], whatever is measured.
+//! (`AppendError::NoSpace`), the disk counts as full for [`FULL_MS`], whatever is measured. It also counts
+//! as full while it has no more room than the open shares need. A full disk gets only writes that add no data
+//! or were admitted earlier, so these may draw on the store's reserve.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU64, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -26,7 +29,7 @@ use crate::host::Host;
 use crate::id::{NodeId, Partition};
 use crate::kv::Failure;
 use crate::mutation::{Mutation, planted};
-use crate::partition::Primary;
+use crate::partition::{KeptRoom, Need, Primary};
 
 /// Longest time between two measurements of the disk.
 const MEASURE_PAUSE: Duration = Duration::from_millis(200);
@@ -56,6 +59,12 @@ pub struct Disks {
     state: AtomicU8,
     /// Bytes that may be appended before the next measurement.
     unmeasured: AtomicI64,
+    /// Whether [`FAR_BYTES`] were free above the low mark at the last measurement.
+    is_far: AtomicBool,
+    /// Whether values have used up the free space and their part of the store's reserve.
+    is_exhausted: AtomicBool,
+    /// Bytes that are kept for the open shares of this node's primaries.
+    kept: Arc<AtomicU64>,
     /// Reading of the monotonic clock until which this disk counts as full.
     full_until_ms: AtomicU64,
     /// Reading of that clock until which descriptors count as lacking.
@@ -70,6 +79,19 @@ struct Own {
     marks: Marks,
     trend: Trend,
     forecast: Option<Forecast>,
+}
+
+/// Bytes that count in [`Disks::kept`] until this is dropped.
+#[derive(Debug)]
+struct Kept {
+    bytes: u64,
+    total: Arc<AtomicU64>,
+}
+
+impl Drop for Kept {
+    fn drop(&mut self) {
+        self.total.fetch_sub(self.bytes, Ordering::AcqRel);
+    }
 }
 
 /// Free space of a node's disk, for reports and answers.
@@ -105,6 +127,9 @@ impl Disks {
             own: Mutex::default(),
             state: AtomicU8::default(),
             unmeasured: AtomicI64::default(),
+            is_far: AtomicBool::default(),
+            is_exhausted: AtomicBool::default(),
+            kept: Arc::default(),
             full_until_ms: AtomicU64::default(),
             lacking_until_ms: AtomicU64::default(),
             others: ArcSwap::default(),
@@ -137,8 +162,7 @@ impl Disks {
     pub(crate) async fn run_measurements(&self) {
         loop {
             self.measure();
-            let DiskStats { space, marks, .. } = self.own();
-            let is_far = space.free_bytes.saturating_sub(marks.low) >= FAR_BYTES;
+            let is_far = self.is_far.load(Ordering::Relaxed);
             tokio::time::sleep(if is_far { FAR_PAUSE } else { MEASURE_PAUSE }).await;
         }
     }
@@ -200,6 +224,17 @@ impl Disks {
         }
     }
 
+    /// Keeps room for a share until the result is dropped; `None` if the disk is far from full. The disk counts
+    /// as full afterwards if it lacks that room.
+    pub(crate) fn keep_room(&self, bytes: u64) -> Option<KeptRoom> {
+        if self.is_far.load(Ordering::Relaxed) {
+            return None;
+        }
+        self.kept.fetch_add(bytes, Ordering::AcqRel);
+        self.note_appending(bytes);
+        Some(Arc::new(Kept { bytes, total: Arc::clone(&self.kept) }))
+    }
+
     fn measure(&self) {
         // Another thread measures it now.
         let Some(mut own) = self.own.try_lock() else { return };
@@ -215,11 +250,16 @@ impl Disks {
         let forecast = own.trend.forecast(now_ms, free, marks.minimum);
         (own.space, own.marks, own.forecast) = (space, marks, forecast);
         let before = self.own_state();
-        let full = now_ms < self.full_until_ms.load(Ordering::Acquire);
+        self.is_far.store(free.saturating_sub(marks.low) >= FAR_BYTES, Ordering::Relaxed);
+        let (least, most) = UNMEASURED_BYTES;
+        // The least bytes are appended without a measurement, however few are free.
+        let needed = self.kept.load(Ordering::Acquire) + least;
+        self.is_exhausted.store(free + self.engine.lendable_bytes() < needed + least, Ordering::Release);
+        let full = free < needed || now_ms < self.full_until_ms.load(Ordering::Acquire);
         let after = if full { DiskState::Full } else { before.next(marks, free) };
         let after = if planted(Mutation::StaysFull) && before.refuses() { before } else { after };
-        let below = [marks.low, marks.minimum].into_iter().filter(|mark| *mark <= free).max().unwrap_or(0);
-        let (least, most) = UNMEASURED_BYTES;
+        let thresholds = [marks.low, marks.minimum, needed];
+        let below = thresholds.into_iter().filter(|mark| *mark <= free).max().unwrap_or(0);
         let unmeasured = ((free - below) / 2).clamp(least, most);
         self.unmeasured.store(i64::try_from(unmeasured).unwrap_or(i64::MAX), Ordering::Release);
         self.set_state(before, after, space, marks);
@@ -230,6 +270,7 @@ impl Disks {
             return;
         }
         self.state.store(after as u8, Ordering::Release);
+        self.engine.lend_reserve(after == DiskState::Full);
         // Merges run without window and rate while space is low.
         self.engine.set_space_low(after > DiskState::Ok);
         let (node, free, total) = (self.node.short(), mib(space.free_bytes), mib(space.total_bytes));
@@ -269,20 +310,19 @@ impl Disks {
     }
 
     /// Fails if this primary must not order a client's write now, because this disk or that of a follower has
-    /// no space. Writes that add no data (`adds` is false) continue below the minimum. Writes that only set
-    /// an expiry (`expires`) continue down to half of the minimum, because they lead to less data. The error
-    /// is the node without space.
-    pub(crate) fn check_room<A, W, D>(
-        &self,
-        primary: &Primary<A, W, D>,
-        expires: bool,
-        adds: bool,
-    ) -> Result<(), NodeId> {
+    /// no space. The error is the node without space.
+    pub(crate) fn check_room<A, W, D>(&self, primary: &Primary<A, W, D>, need: Need) -> Result<(), NodeId> {
         if primary.is_stuck() {
             return Err(self.node);
         }
-        let bound = if expires { DiskState::Full } else { DiskState::Minimum };
-        if !adds || self.own_state() < bound && self.others.load().is_empty() {
+        let bound = match need {
+            // A write that finds no room here would hold up the deletions of its partition.
+            Need::Little if self.is_exhausted.load(Ordering::Acquire) => return Err(self.node),
+            Need::Nothing | Need::Little => return Ok(()),
+            Need::Much => DiskState::Full,
+            Need::Data => DiskState::Minimum,
+        };
+        if self.own_state() < bound && self.others.load().is_empty() {
             return Ok(());
         }
         if self.own_state() >= bound {

@@ -1,5 +1,6 @@
 //! Collections at a primary: the order of their appends, fetches under a lock, stages, and the sweeper.
 
+mod slots;
 mod votes;
 
 use std::collections::BTreeMap;
@@ -15,8 +16,8 @@ use crate::kv::{
     PageRequest, Reply, Share, Stop, Transaction, TransactionId, Tuning, TwoPhase, View, parse_integer,
 };
 use crate::partition::{
-    AppendFailure, Conditions, Executed, Primary, PrimaryAction, PrimaryEvent, Surroundings, Swept, Unknown,
-    Waiter, journal_key,
+    AppendFailure, Conditions, Executed, Need, Primary, PrimaryAction, PrimaryEvent, Surroundings, Swept,
+    Unknown, Waiter, journal_key,
 };
 
 const STAGE_MS: u64 = 1000;
@@ -70,6 +71,7 @@ struct Store {
     records: BTreeMap<Bytes, Record>,
     damaged: Option<Bytes>,
     is_at_minimum: bool,
+    uses_protocol_4: bool,
 }
 
 impl Surroundings for Store {
@@ -78,6 +80,10 @@ impl Surroundings for Store {
     fn published(&self, key: &[u8]) -> Result<Option<Record>, Unknown<()>> {
         let is_damaged = self.damaged.as_deref() == Some(key);
         if is_damaged { Err(Unknown::Damaged(())) } else { Ok(self.records.get(key).cloned()) }
+    }
+
+    fn uses_protocol_4(&self) -> bool {
+        self.uses_protocol_4
     }
 
     fn stage_ms(&self) -> u64 {
@@ -96,8 +102,8 @@ impl Surroundings for Store {
         Ok(())
     }
 
-    fn check_room<P, W, D>(&self, _: &Primary<P, W, D>, expires: bool, adds: bool) -> Result<(), Failure> {
-        if self.is_at_minimum && adds && !expires { Err(Failure::NoRoom("full".into())) } else { Ok(()) }
+    fn check_room<P, W, D>(&self, _: &Primary<P, W, D>, need: Need) -> Result<(), Failure> {
+        if self.is_at_minimum && need == Need::Data { Err(Failure::NoRoom("full".into())) } else { Ok(()) }
     }
 }
 

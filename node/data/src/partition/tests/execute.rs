@@ -18,7 +18,8 @@ use crate::kv::{
     Once, Operation, Outcome, Purpose, Share, Step, Transaction, TransactionId, TwoPhase,
 };
 use crate::partition::{
-    Conditions, Executed, Primary, PrimaryAction, PrimaryEvent, Surroundings, Unknown, Waiter, journal_key,
+    Conditions, Executed, Need, Primary, PrimaryAction, PrimaryEvent, Surroundings, Unknown, Waiter,
+    journal_key,
 };
 
 /// A node with a map in place of the store.
@@ -60,8 +61,12 @@ impl Surroundings for Map {
         Ok(())
     }
 
-    fn check_room<A, W, D>(&self, _: &Primary<A, W, D>, _: bool, adds: bool) -> Result<(), Failure> {
-        if adds && self.is_full { Err(Failure::NoRoom("no room".to_owned())) } else { Ok(()) }
+    fn check_room<A, W, D>(&self, _: &Primary<A, W, D>, need: Need) -> Result<(), Failure> {
+        if need != Need::Nothing && self.is_full {
+            Err(Failure::NoRoom("no room".to_owned()))
+        } else {
+            Ok(())
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use super::*;
 use crate::kv::collection::{Collection, Head, Kind, PAGE_BYTES_MIN, Source, Writes, attach, plain};
 use crate::kv::staging::Plan;
 use crate::kv::{Effect, NewEntry, Stop, use_small_sizes};
-use crate::partition::{entry, journal_key, journal_with_vote, record};
+use crate::partition::{entry, fit_journal, journal_with_vote, record};
 
 const FIRST: Bytes = Bytes::from_static(b"{tag}first");
 const SECOND: Bytes = Bytes::from_static(b"{tag}second");
@@ -79,6 +79,14 @@ impl Disk {
         self.write_records([journal_with_vote(partition, effects)]);
     }
 
+    /// Writes the journal again, with its share in a slot.
+    fn move_share_to_slot(&mut self) {
+        let mut journal = self.0[&journal_key(partition_of(&FIRST))].clone();
+        let slots = fit_journal(&mut journal, &[], 0);
+        assert_eq!(slots.len(), 1);
+        self.write_records(slots.into_iter().chain([journal]));
+    }
+
     fn write_records(&mut self, records: impl IntoIterator<Item = Record>) {
         self.write(records.into_iter().map(|it| (it.key.clone(), entry(it).map(Into::into))).collect());
     }
@@ -86,6 +94,8 @@ impl Disk {
     /// Returns the number of a collection's elements after an abort of the vote, and after its commit.
     fn outcomes(mut self, key: &Bytes) -> (u64, u64) {
         let (aborted, journal) = (self.len(key), self.0.remove(&journal_key(partition_of(key))));
+        let slots = Vec::from_iter(self.0.values().filter(|record| is_slot(&record.key)).cloned());
+        let journal = journal.map(|journal| with_slots_inline(journal, &slots));
         self.write_records(journal.into_iter().flat_map(|mut journal| take_paged(&mut journal)));
         (aborted, self.len(key))
     }
@@ -177,9 +187,8 @@ fn collection_is_taken_whole_or_keeps_its_former_state() {
 
 #[test]
 fn prepared_write_is_taken_with_all_its_pages_or_not_at_all() {
-    for (kept, lost, takes_steps) in
-        [(0, 0, true), (100, 100, true), (90, 100, true), (70, 129, false), (0, 129, false)]
-    {
+    let cases = [(0, 0, true), (100, 100, true), (90, 100, true), (70, 129, false), (0, 129, false)];
+    for ((kept, lost, takes_steps), has_slot) in cases.into_iter().flat_map(|it| [(it, false), (it, true)]) {
         let mut own = Disk::default();
         own.add(&FIRST, 0..kept);
         let mut source = own.clone();
@@ -187,6 +196,9 @@ fn prepared_write_is_taken_with_all_its_pages_or_not_at_all() {
             source.add(&FIRST, kept..lost);
         }
         source.prepare(&FIRST, lost..130, takes_steps);
+        if has_slot {
+            source.move_share_to_slot();
+        }
         let all = newer(&own, &source);
         assert_eq!(taken(&own, all.clone(), usize::MAX).0.outcomes(&FIRST), (lost.into(), 130));
         let without = |lacking| ([&all[..lacking], &all[lacking + 1..]].concat(), usize::MAX);
@@ -195,6 +207,19 @@ fn prepared_write_is_taken_with_all_its_pages_or_not_at_all() {
             let (aborted, committed) = taken(&own, some, fetches).0.outcomes(&FIRST);
             assert!([kept, lost].map(u64::from).contains(&aborted) && [aborted, 130].contains(&committed));
         }
+    }
+}
+
+#[test]
+fn slot_that_the_journal_names_is_not_replaced() {
+    let mut own = Disk::default();
+    own.prepare(&FIRST, 0..130, false);
+    own.move_share_to_slot();
+    let journal = own.0[&journal_key(partition_of(&FIRST))].clone();
+    let version = own.highest_version() + 1;
+    let removal = Record { version, ..record(slot_keys(&journal).remove(0), Effect::Remove) };
+    for newer in [vec![removal.clone()], vec![removal, Record { version: version + 1, ..journal }]] {
+        assert_eq!(taken(&own, newer, usize::MAX).0.outcomes(&FIRST), (0, 130));
     }
 }
 

@@ -1,0 +1,129 @@
+//! Decides, before a write is ordered, whether the disks of its copies have room for it. Pure.
+//!
+//! Invariants: a deletion passes any disk, and so does a small write that adds no data while the store's
+//! reserve lasts. A share is prepared only while this node has
+//! room to apply it, because its transaction may be acknowledged before that write (rule R14).
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use caskade_engine::Record;
+use caskade_engine::spaces::is_internal;
+
+use super::execute::{Stopped, Surroundings, Unknown, Waiter, entry};
+use super::pages::records_of;
+use super::pending::records_bytes;
+use super::primary::Primary;
+use super::two_phase::write_bytes;
+use crate::kv::collection::shrinks;
+use crate::kv::{Action, NewEntry, Share};
+use crate::mutation::{Mutation, planted};
+
+/// Upper bound of the bytes of a write that needs [`Need::Little`].
+const SMALL_WRITE_BYTES_MAX: u64 = 64 << 10;
+
+/// The disk space that a write needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Need {
+    /// The write has only tombstones, or removes pages.
+    Nothing,
+    /// It adds no data, and has small values. It passes until only the reserve for deletions is left.
+    Little,
+    /// It adds no data, and has large values. It passes down to half of the minimum: merges need the rest.
+    Much,
+    /// It adds data, and passes down to the minimum.
+    Data,
+}
+
+impl Need {
+    /// Returns the need of a write that adds no data, and has values.
+    fn of_values(records: &[Record]) -> Self {
+        if records_bytes(records) > SMALL_WRITE_BYTES_MAX { Self::Much } else { Self::Little }
+    }
+}
+
+/// Disk space that the node keeps for a share until this value is dropped.
+pub(crate) type KeptRoom = Arc<dyn Debug + Send + Sync>;
+
+impl<A, R, D> Primary<A, Waiter<R>, D> {
+    /// Checks the room for the records of an action other than a message of a transaction.
+    #[inline]
+    pub(super) fn check_room_of_write<N: Surroundings>(
+        &self,
+        node: &N,
+        action: &Action,
+        records: &[Record],
+    ) -> Result<(), Stopped<N::Damage>> {
+        let Err(full) = node.check_room(self, Need::Data) else { return Ok(()) };
+        if records.iter().all(|record| record.value.is_none()) {
+            return Ok(node.check_room(self, Need::Nothing)?);
+        }
+        // A full disk must take the confirmation of a pop, or its elements would return.
+        let settles = matches!(action, Action::Once(once) if once.transaction().is_none());
+        if settles || matches!(action, Action::Expire(..)) || self.adds_nothing(node, records)? {
+            Ok(node.check_room(self, Need::of_values(records))?)
+        } else {
+            Err(full.into())
+        }
+    }
+
+    /// Checks the room for a share. Its entry in the journal does not count as data.
+    pub(super) fn check_room_of_share<N: Surroundings>(
+        &self,
+        node: &N,
+        share: &Share,
+    ) -> Result<(), Stopped<N::Damage>> {
+        let Err(full) = node.check_room(self, Need::Data) else { return Ok(()) };
+        let records = records_of(share);
+        if self.adds_nothing(node, &records)? {
+            let has_values = records.iter().any(|record| record.value.is_some());
+            Ok(node.check_room(self, if has_values { Need::of_values(&records) } else { Need::Little })?)
+        } else {
+            Err(full.into())
+        }
+    }
+
+    /// Checks the room for preparing a share and for applying it, and keeps that room if space is short.
+    pub(super) fn keep_room_for_share<N: Surroundings>(
+        &self,
+        node: &N,
+        share: &Share,
+    ) -> Result<Option<KeptRoom>, Stopped<N::Damage>> {
+        self.check_room_of_share(node, share)?;
+        if share.writes.is_empty() || planted(Mutation::VoteWithoutRoom) {
+            return Ok(None);
+        }
+        // A share is written twice. For each follower, this node receives about as much from other primaries.
+        let copies = 1 + self.followers().len() as u64;
+        let Some(kept) = node.keep_room(2 * copies * write_bytes(share)) else { return Ok(None) };
+        // The disk may count as full now.
+        self.check_room_of_share(node, share)?;
+        Ok(Some(kept))
+    }
+
+    /// Returns whether a write only deletes keys, removes elements and sets expiries.
+    fn adds_nothing<N: Surroundings>(
+        &self,
+        node: &N,
+        records: &[Record],
+    ) -> Result<bool, Stopped<N::Damage>> {
+        if records.iter().all(|record| is_internal(&record.key)) {
+            return Ok(records.iter().all(|record| record.value.is_none()));
+        }
+        for record in records.iter().filter(|record| !is_internal(&record.key)) {
+            let Some(new) = entry(record.clone()).map(NewEntry::from) else { continue };
+            let old = match self.newest(node, &record.key) {
+                Err(Unknown::Cold) => return Err(Stopped::Cold(record.key.clone())),
+                found => found.ok().and_then(|(old, _)| entry(old?)).map(NewEntry::from),
+            };
+            if !old.is_some_and(|old| shrinks(&old, &new) || only_expires(&old, &new)) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}
+
+fn only_expires(old: &NewEntry, new: &NewEntry) -> bool {
+    new.expiry_ms != 0 && new.expiry_ms != old.expiry_ms && new.value == old.value
+}
