@@ -65,6 +65,8 @@ pub enum Profile {
     Counts,
     /// Pipelines beside other clients: crowds, a faulty node beside a bystander, and reads between writes.
     Strangers,
+    /// Redis clients that fill all disks, or find them full, and then read and delete.
+    Full,
 }
 
 impl Profile {

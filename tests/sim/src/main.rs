@@ -99,6 +99,7 @@ fn faults_that_show(planted: Option<&str>) -> Profile {
             Profile::Takeover
         }
         Some("RefuseAfterOrdering" | "StaysFull") => Profile::Disk,
+        Some("VoteWithoutRoom") => Profile::Full,
         Some("KeepHungDisk" | "TrustSilence") => Profile::Half,
         Some(
             "HeadApart" | "TreeIdOfKey" | "OnlyDeleteFrees" | "SweepStage" | "ExpiringPages" | "MergePages"
@@ -133,6 +134,7 @@ fn faults_for_transactions(planted: Option<&str>) -> Profile {
             | "UnlockAtPrepare"
             | "WalkPastPrepared"
             | "FinishWithoutNote"
+            | "JournalWithoutShare"
             | "PollKeepsLock"
             | "PollUnpublished"
             | "AbortUnpublished"

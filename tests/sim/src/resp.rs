@@ -9,6 +9,7 @@ pub(crate) mod caches;
 pub(crate) mod counts;
 mod draw;
 mod early_reads;
+pub(crate) mod full;
 mod messages;
 mod model;
 pub(crate) mod pipelines;

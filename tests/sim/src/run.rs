@@ -209,7 +209,12 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
     }
     if matches!(
         profile,
-        Profile::Order | Profile::Votes | Profile::Steps | Profile::Counts | Profile::Strangers
+        Profile::Order
+            | Profile::Votes
+            | Profile::Steps
+            | Profile::Counts
+            | Profile::Strangers
+            | Profile::Full
     ) {
         return commits::simulate(seed, rng, profile).await;
     }

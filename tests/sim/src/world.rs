@@ -190,6 +190,8 @@ pub struct World {
     /// Number of the power losses under weak sync so far.
     pub weak_losses: u64,
     pub(crate) settings: Settings,
+    /// Bytes of the reserve of the stores that are opened from now on.
+    pub(crate) reserve_bytes: u64,
     sync_pause: Duration,
     pub(crate) takeovers: bool,
     trace: Arc<Trace>,
@@ -256,6 +258,7 @@ impl World {
             overlaps_writes: false,
             weak_losses: 0,
             settings,
+            reserve_bytes: 0,
             sync_pause: shape.sync_pause,
             takeovers: shape.takeovers,
             trace: Arc::default(),
@@ -585,7 +588,7 @@ impl World {
         options.merge_small_file = 0;
         options.merge_trigger_bytes = 1 << 14;
         options.map_files = false;
-        options.reserve_bytes = 0;
+        options.reserve_bytes = self.reserve_bytes;
         options.background = false;
         options.log_thread = false;
         options

@@ -15,6 +15,7 @@ const TAKEOVER: u64 = 30;
 const RESTORED: u64 = 30;
 const RESTORED_VOTES: u64 = 21;
 const DISK: u64 = 40;
+const FULL: u64 = 18;
 const HALF: u64 = 40;
 const COLLECTIONS: u64 = 11;
 const LARGE: u64 = 11;
@@ -100,6 +101,11 @@ fn acknowledged_transaction_stays_whole_across_a_restored_directory() {
 #[test]
 fn full_disks_refuse_writes_and_nothing_else_and_recover_without_a_restart() {
     must_be_clean("disk", DISK);
+}
+
+#[test]
+fn full_disks_let_clients_read_and_delete_all_that_was_acknowledged() {
+    must_be_clean("full", FULL);
 }
 
 #[test]

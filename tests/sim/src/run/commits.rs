@@ -1,10 +1,11 @@
 //! The clusters and the faults of [`Profile::Order`], [`Profile::Votes`], [`Profile::Steps`],
-//! [`Profile::Counts`] and [`Profile::Strangers`].
+//! [`Profile::Counts`], [`Profile::Strangers`] and [`Profile::Full`].
 
 use std::sync::Arc;
 
 use caskade_engine::SyncPolicy;
 use caskade_node::config::Settings;
+use caskade_node::disk::Mark;
 use caskade_node::kv::use_small_sizes;
 use futures::future::try_join;
 use parking_lot::Mutex;
@@ -18,7 +19,7 @@ use crate::pace::{self, Pace};
 use crate::resp::pipelines::Pipelines;
 use crate::resp::steps::Stepped;
 use crate::resp::votes::Ambush;
-use crate::resp::{counts, strangers};
+use crate::resp::{counts, full, strangers};
 use crate::schedule::{Schedule, draw};
 use crate::world::{Shape, World};
 
@@ -58,7 +59,8 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng, profile: Profile) -> Re
     if profile == Profile::Steps {
         settings.page_bytes = 64;
     }
-    use_small_sizes(profile == Profile::Steps);
+    // Each scene of the votes has seeds in which its shares get slots.
+    use_small_sizes(profile == Profile::Steps || profile == Profile::Votes && seed % 5 < 2);
     let has_history = match profile {
         Profile::Steps => rng.random_ratio(1, 4),
         Profile::Votes => Ambush::needs_history(seed),
@@ -66,6 +68,9 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng, profile: Profile) -> Re
     };
     let mut world = World::with_settings(World::draw_seed(&mut rng, has_history), &shape, settings);
     world.settings.protocol_max = 0;
+    if profile == Profile::Full {
+        give_reserves(&mut world, full::has_no_marks(seed));
+    }
     pace::set(Pace::Fast);
     let (trace, world) = (world.trace(), Arc::new(Mutex::new(world)));
     let phases = async {
@@ -73,6 +78,7 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng, profile: Profile) -> Re
         let (operations, faults) = match profile {
             Profile::Counts => (counts::check(&world, seed).await?, 0),
             Profile::Strangers => beside_strangers(&world, seed, &mut rng).await?,
+            Profile::Full => (full::check(&world, seed, &mut rng).await?, 1),
             Profile::Votes => ambush(&world, seed, &mut rng).await?,
             Profile::Steps => steps(&world, &mut rng).await?,
             _ => order(&world, &mut rng, upgrades).await?,
@@ -82,6 +88,15 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng, profile: Profile) -> Re
         Ok(Report { operations, faults, simulated_ms, ..Report::default() })
     };
     phases.await.map_err(|why| Failed { why, trace: trace.lines() })
+}
+
+/// Ends all nodes, so that they start again with a reserve.
+fn give_reserves(world: &mut World, has_no_marks: bool) {
+    world.reserve_bytes = full::RESERVE_BYTES;
+    if has_no_marks {
+        (world.settings.disk_low, world.settings.disk_minimum) = (Mark::Bytes(0), Mark::Bytes(0));
+    }
+    world.restart_everything();
 }
 
 pub(super) async fn attack(
