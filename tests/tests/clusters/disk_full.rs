@@ -282,6 +282,23 @@ async fn delete(client: &mut Client, keys: std::ops::Range<usize>) -> Result<()>
     Ok(())
 }
 
+/// Removes the keys 0 to 7, and elements of the list `list`, by commands that lock several partitions.
+async fn remove_in_transactions(client: &mut Client) -> Result<()> {
+    let counts: (i64, i64) = client.pipeline(redis::pipe().atomic().del(key(0)).del(key(1))).await?;
+    ensure!(counts == (1, 1), "MULTI has deleted {counts:?}");
+    let counts: (i64, i64) = client.pipeline(redis::pipe().atomic().exists(key(2)).del(key(3))).await?;
+    ensure!(counts == (1, 1), "MULTI has read and deleted {counts:?}");
+    let script = "return redis.call('DEL', KEYS[1]) + redis.call('DEL', KEYS[2])";
+    let count: i64 = client.ask(redis::cmd("EVAL").arg(script).arg(2).arg(key(2)).arg(key(4))).await?;
+    ensure!(count == 2, "the script has deleted {count}");
+    let counts: Vec<i64> = client.pipeline(redis::pipe().del(key(5)).del(key(6)).del(key(7))).await?;
+    ensure!(counts == [1; 3], "the pipeline has deleted {counts:?}");
+    let popped: (String, Vec<i64>) =
+        client.ask(redis::cmd("LMPOP").arg(&["2", "none", "list", "LEFT"])).await?;
+    ensure!(popped.1 == [1], "LMPOP has returned {popped:?}");
+    Ok(())
+}
+
 /// Checks that writes succeed again, that these keys are readable, that the copies are equal, and that no
 /// node has restarted.
 async fn all_returns(cluster: &Cluster, keys: std::ops::Range<usize>) -> Result<()> {
@@ -427,6 +444,37 @@ fn disk_that_runs_full_without_marks_loses_nothing_that_was_acknowledged() {
 }
 
 #[test]
+fn msets_that_fill_the_disk_can_be_read_counted_and_deleted() {
+    on_small_disks_with(1, ("0", "0"), async |cluster, disks| {
+        let mut client = cluster.node(0)?.client().await?;
+        // Each MSET exceeds the store's reserve. One of them has room for its votes, but not for its records.
+        let batch = 400;
+        disks[0].leave_free((batch * VALUE_BYTES * 7 / 2) as u64)?;
+        eventually("the node has measured its disk", ROOM_MAX, async || {
+            let free = cluster.node(0)?.status().await?.disk.free_bytes;
+            ensure!(free < SMALL / 4, "{free} bytes are free");
+            Ok(())
+        })
+        .await?;
+        let mut count = 0;
+        loop {
+            let pairs = Vec::from_iter((count..count + batch).map(|number| (key(number), value(number))));
+            match client.ask(redis::cmd("MSET").arg(pairs)).await {
+                Ok(()) => count += batch,
+                Err(error) if is_refusal(&error) => break,
+                Err(error) => bail!("an MSET failed otherwise: {error}"),
+            }
+        }
+        let counted: usize = client.ask(&redis::cmd("DBSIZE")).await?;
+        ensure!(count > 0 && counted == count, "{counted} keys of {count} are counted");
+        read_all(cluster, 0..count).await?;
+        let removed: usize = client.ask(redis::cmd("DEL").arg(Vec::from_iter((0..count).map(key)))).await?;
+        ensure!(removed == count, "{removed} keys of {count} were deleted");
+        writes_go_on(cluster).await
+    });
+}
+
+#[test]
 fn single_node_that_is_full_reads_and_goes_on_when_its_file_system_grows() {
     on_small_disks(1, async |cluster, disks| {
         let mut client = cluster.node(0)?.client().await?;
@@ -466,6 +514,7 @@ fn node_starts_reads_and_deletes_on_a_disk_without_one_free_byte() {
     on_small_disks(1, async |cluster, disks| {
         let mut client = cluster.node(0)?.client().await?;
         write_keys(&mut client, KEYS).await?;
+        client.ask::<()>(redis::cmd("RPUSH").arg("list").arg(&[1, 2])).await?;
         let reserve = cluster.node(0)?.data_dir().join("notes.reserve");
         eventually("the reserve is filled", WHOLE_MAX, async || {
             ensure!(std::fs::metadata(&reserve)?.len() > 0, "it is empty");
@@ -479,7 +528,8 @@ fn node_starts_reads_and_deletes_on_a_disk_without_one_free_byte() {
         cluster.node_mut(0)?.restart().await.context("on a full disk")?;
         read_all(cluster, 0..KEYS).await?;
         let mut client = cluster.node(0)?.client().await?;
-        delete(&mut client, 0..50).await?;
+        remove_in_transactions(&mut client).await?;
+        delete(&mut client, 8..50).await?;
         disks[0].remove_filler()?;
         writes_go_on(cluster).await?;
         read_all(cluster, 50..KEYS).await

@@ -1,14 +1,15 @@
-//! Transactions over several slots, through any node, while a node is killed.
+//! Transactions over several slots, through any node: while a node is killed, and what they write to disk.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use caskade_tests::conformance::reply::Reply;
 use caskade_tests::conformance::wire::Wire;
-use caskade_tests::{Builder, eventually, with_cluster};
+use caskade_tests::{Builder, Cluster, eventually, with_cluster};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
+use tokio::task::JoinSet;
 
 use super::redis_clients::kill_one;
 
@@ -23,6 +24,10 @@ const LOAD: Duration = Duration::from_secs(10);
 const ANSWERS: u64 = 50;
 const LOAD_MAX: Duration = Duration::from_secs(60);
 const CLIENTS: u64 = 4;
+/// Clients whose votes are open in one partition at one time.
+const VOTERS: usize = 48;
+/// Upper bound of the times that each copy writes a byte of their values.
+const WRITES_OF_A_BYTE: usize = 8;
 
 fn account(number: usize) -> String {
     format!("account-{number}")
@@ -125,5 +130,59 @@ fn transfers_between_slots_are_whole_through_any_node_while_one_is_killed() {
             Ok(())
         })
         .await
+    });
+}
+
+/// Returns the bytes of the data files of all nodes.
+async fn disk_bytes(cluster: &Cluster) -> Result<usize> {
+    let mut sum = 0;
+    for node in cluster.nodes() {
+        let info: String = node.client().await?.ask(&redis::cmd("INFO")).await?;
+        let bytes = info.lines().find_map(|line| line.strip_prefix("caskade_disk_bytes:"));
+        sum += bytes.context("INFO lacks the bytes of the data files")?.parse::<usize>()?;
+    }
+    Ok(sum)
+}
+
+/// Lets each client of the first `nodes` nodes write its value under one hash tag, and a counter outside it.
+async fn vote_together(cluster: &Cluster, nodes: usize, value_bytes: usize, rounds: usize) -> Result<()> {
+    let mut clients = Vec::new();
+    for number in 0..VOTERS {
+        clients.push(cluster.node(number % nodes)?.client().await?);
+    }
+    let mut voters = JoinSet::new();
+    for (number, mut client) in clients.into_iter().enumerate() {
+        let mut transaction = redis::pipe();
+        transaction.atomic().set(format!("{{tag}}{number}"), vec![b'v'; value_bytes]).ignore();
+        transaction.incr(format!("counter-{nodes}-{value_bytes}-{number}"), 1);
+        voters.spawn(async move {
+            for round in 1..=rounds {
+                let (count,): (usize,) = client.pipeline(&transaction).await?;
+                ensure!(count == round, "the counter is {count} in round {round}");
+            }
+            Ok(())
+        });
+    }
+    voters.join_all().await.into_iter().collect()
+}
+
+#[test]
+fn vote_costs_by_its_own_size_however_many_are_open() {
+    // No merge removes a file while the bytes are counted.
+    let builder = Builder::new(3).arg("--merge-trigger", "100").arg("--merge-small-file", "0");
+    with_cluster(builder, LIMIT, async |cluster| {
+        for (nodes, value_bytes, rounds) in [(1, 20_000, 4), (3, 20_000, 4), (3, 600_000, 1)] {
+            let before = disk_bytes(cluster).await?;
+            vote_together(cluster, nodes, value_bytes, rounds).await?;
+            // A walk waits until all shares are applied.
+            cluster.node(0)?.client().await?.ask::<usize>(&redis::cmd("DBSIZE")).await?;
+            let written = disk_bytes(cluster).await?.saturating_sub(before);
+            let of_copies = 2 * VOTERS * value_bytes * rounds;
+            ensure!(
+                (of_copies..=WRITES_OF_A_BYTE * of_copies).contains(&written),
+                "clients of {nodes} nodes with values of {value_bytes} bytes: {written} bytes for {of_copies}"
+            );
+        }
+        Ok(())
     });
 }
