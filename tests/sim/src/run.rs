@@ -17,6 +17,7 @@ use caskade_engine::slots::partition_of;
 use caskade_engine::{Record, SyncPolicy, Version};
 use caskade_node::cluster::state::ReplicaRole;
 use caskade_node::config::Settings;
+use caskade_node::kv::use_small_sizes;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -195,6 +196,7 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
     let (asked, has_collections) = (attack.profile, attack.profile.has_collections());
     let attack = if has_collections { collections::attack(seed, attack) } else { attack };
     let (profile, mut rng) = (attack.profile, StdRng::seed_from_u64(seed));
+    use_small_sizes(has_slots(seed, asked));
     if profile == Profile::Restored {
         return restored::simulate(rng, asked).await;
     }
@@ -249,6 +251,12 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
     let trace = world.lock().trace();
     let result = phases(&mut rng, attack, asked, &shape, &world).await;
     result.map_err(|why| Failed { why, trace: trace.lines() })
+}
+
+/// Returns whether a seed has small sizes, so that the faults meet shares in the slots of journals.
+fn has_slots(seed: u64, profile: Profile) -> bool {
+    use Profile::{Damage, Disk, Restored, RestoredVotes, Takeover, Votes, Weak};
+    matches!(profile, Damage | Disk | Restored | RestoredVotes | Takeover | Votes | Weak) && seed % 5 < 2
 }
 
 async fn phases(

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-use super::{FORM_MAX, Failed, HEAL_MAX, Report, apply_faults, wait_equal, wait_healed};
+use super::{FORM_MAX, Failed, HEAL_MAX, Report, apply_faults, has_slots, wait_equal, wait_healed};
 use crate::faults::{Attack, Fault, Profile};
 use crate::invariants;
 use crate::pace::{self, Pace};
@@ -59,8 +59,7 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng, profile: Profile) -> Re
     if profile == Profile::Steps {
         settings.page_bytes = 64;
     }
-    // Each scene of the votes has seeds in which its shares get slots.
-    use_small_sizes(profile == Profile::Steps || profile == Profile::Votes && seed % 5 < 2);
+    use_small_sizes(profile == Profile::Steps || has_slots(seed, profile));
     let has_history = match profile {
         Profile::Steps => rng.random_ratio(1, 4),
         Profile::Votes => Ambush::needs_history(seed),
