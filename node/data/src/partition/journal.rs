@@ -128,8 +128,8 @@ pub(crate) fn with_slots_inline(journal: Record, slots: &[Record]) -> Record {
     Record { value: locks.journal(partition_of(&journal.key), Urgency::Now).value, ..journal }
 }
 
-/// Undoes [`with_slots_inline`] for the entries that are unchanged since. If the journal is still too long for
-/// a write, moves its other shares into slots that are not among these. Returns the records of the new slots.
+/// Undoes [`with_slots_inline`] for the entries that are unchanged since. If the journal is still too long,
+/// moves its other shares into slots that are not among these. Returns the records of the new slots.
 pub(crate) fn fit_journal(journal: &mut Record, slots: &[Record], value_bytes_max: u64) -> Vec<Record> {
     let partition = partition_of(&journal.key);
     let mut locks = Locks::default();
@@ -269,7 +269,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         }
         self.locks.take_journal(journal.and_then(|record| record.value).as_deref(), now_ms)?;
         slots.iter().for_each(|record| self.locks.take_slot(record, now_ms));
-        // A slot that an operator gave up, or that weak sync lost, ends its transaction as a lost journal does.
+        // A slot that was given up, or that weak sync lost, ends its transaction as a lost journal does.
         let lacks_slots = !std::mem::take(&mut self.locks.unread).is_empty();
         if lacks_slots || self.locks.was_replaced {
             let live = (0..SLOTS).filter(|number| self.is_live(node, &slot_key(partition, *number)));

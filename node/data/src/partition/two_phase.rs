@@ -205,8 +205,8 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         Ok(Decided::writing(Outcome::Unmet, self.locks.write(partition, records, Urgency::Now)))
     }
 
-    /// Decides to make the share of a stage durable, and to give this answer; or [`Outcome::Unmet`] if the keys
-    /// are no longer locked. A share that fits neither into a slot nor into the journal waits for others to end.
+    /// Decides to make the share of a stage durable, and to give this answer; or [`Outcome::Unmet`] if the
+    /// keys are no longer locked. A share that fits neither into a slot nor into the journal waits.
     pub(super) fn prepare<N: Surroundings>(
         &mut self,
         (node, now): (&N, &Conditions),

@@ -3,13 +3,14 @@
 //! [`copier`] starts the copies that the committed state asks for, [`repair`] compares in-sync ones from time
 //! to time. Both use [`reconciler`], which compares a replica with the primary and sends what [`differences`]
 //! finds; [`settle`] does so for in-sync replicas. [`rejoin`] merges data of an older generation first,
-//! and [`restage`] the pages of its collections.
+//! [`restage`] the pages of its collections, and [`journals`] the slots of its transactions.
 //! [`transfer`] has the calls to the replica's node, [`listing`] the lists of records, [`pace`] the rate.
 //! [`bequest`] passes the history on.
 
 mod bequest;
 mod copier;
 mod differences;
+mod journals;
 mod listing;
 mod pace;
 mod reconciler;

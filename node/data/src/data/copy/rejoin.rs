@@ -26,6 +26,7 @@ use caskade_engine::replicated::{InventoryEntry, position_of};
 use caskade_engine::spaces::{is_internal, is_part_of_collection};
 use parking_lot::Mutex;
 
+use super::journals::OwnJournal;
 use super::listing::{Stretch, scattered};
 use super::restage::{has_same_content, head_of, records_for};
 use super::transfer::{CopyError, POSITIONS_PER_ASK, Transfer, Transfers, unexpected};
@@ -39,8 +40,8 @@ use crate::data::tasks::{TaskBoard, Work};
 use crate::id::{NodeId, Partition, Term};
 use crate::mutation::{Mutation, planted};
 use crate::partition::{
-    Doubt, PrimaryEvent, SEQUENCE_MAX, is_journal, journal_key, keys_of_paged_shares, keys_of_shares,
-    keys_of_staged_shares, locked_keys, take_voted, united, version, without_writes,
+    Doubt, PrimaryEvent, SEQUENCE_MAX, is_journal, is_slot, journal_key, keys_of_paged_shares,
+    keys_of_shares, keys_of_staged_shares, locked_keys, take_voted, united, version, without_writes,
 };
 
 /// Upper bound of the keys in conflict that the event names.
@@ -243,10 +244,11 @@ impl Rejoiner {
 
     /// Returns the keys of this node's open shares whose transactions began before the last loss.
     fn keys_of_older_shares(&self, Transfer { partition, term, .. }: Transfer) -> BTreeSet<Bytes> {
-        let read =
-            |primary: &mut PrimaryState| self.transfers.newest_record(primary, &journal_key(partition));
+        let read = |primary: &mut PrimaryState| self.transfers.own_journal(primary, partition);
         // No share of a damaged journal is applied.
-        let Some(Ok(Some(journal))) = self.cells.with_primary(partition, term, read) else {
+        let Some(Ok(OwnJournal { whole: Some(journal), .. })) =
+            self.cells.with_primary(partition, term, read)
+        else {
             return BTreeSet::new();
         };
         let state = self.shared.state();
@@ -269,6 +271,7 @@ impl Rejoiner {
                     };
                 for mut record in records {
                     if is_journal(&record.key) {
+                        record = self.transfers.whole_journal(merge.transfer, record).await?;
                         voted = self.merge_votes(&merge, &mut record).await?;
                         // The shares that are left are newer than the replica's records of their keys.
                         for key in keys_of_shares(&record, |_| true) {
@@ -281,6 +284,7 @@ impl Rejoiner {
                             last = Some(record);
                         }
                     } else if (!is_part_of_collection(&record.key) || planted(Mutation::MergePages))
+                        && !is_slot(&record.key)
                         && !voted.contains(&record.key)
                     {
                         self.merge_record(&merge, &record, &[]).await?;
@@ -346,15 +350,16 @@ impl Rejoiner {
                 return Ok(verdict);
             }
             staged.iter().try_for_each(|staged| self.transfers.check_stage(primary, staged))?;
-            let mut records = records_for(theirs, staged.as_ref().map_or(0, |staged| staged.id));
+            let records = records_for(theirs, staged.as_ref().map_or(0, |staged| staged.id));
             if merge.open.contains(&theirs.key)
-                && let Some(mut mine) =
-                    self.transfers.newest_record(primary, &journal_key(transfer.partition))?
+                && let OwnJournal { whole: Some(mut mine), slots } =
+                    self.transfers.own_journal(primary, transfer.partition)?
                 && !without_writes(&mut mine, |key| *key == theirs.key).is_empty()
             {
-                records.push(mine);
+                self.transfers.order_with_journal(primary, records, mine, &slots)?;
+            } else {
+                self.transfers.order(primary, records);
             }
-            self.transfers.order(primary, records);
             Ok(verdict)
         };
         self.transfers.when_room(transfer, KEY_RECORDS, write).await.map(note)
@@ -366,7 +371,8 @@ impl Rejoiner {
             return Ok(());
         }
         let write = |primary: &mut PrimaryState| {
-            let mine = self.transfers.newest_record(primary, &theirs.key)?;
+            let OwnJournal { whole: mine, slots } =
+                self.transfers.own_journal(primary, merge.transfer.partition)?;
             // A merge takes pages only with a stored head, and so lacks those written before a share.
             let mut changed = BTreeSet::from_iter(keys_of_staged_shares(theirs));
             changed.extend(mine.iter().flat_map(|mine| locked_keys(mine, theirs)));
@@ -385,7 +391,7 @@ impl Rejoiner {
             without_writes(&mut theirs, |key| newer.contains(key));
             let conflicts = without_writes(&mut theirs, |key| changed.contains(key));
             if let Some(journal) = united(mine.as_ref(), &theirs) {
-                self.transfers.order(primary, vec![journal]);
+                self.transfers.order_with_journal(primary, Vec::new(), journal, &slots)?;
             }
             Ok(conflicts)
         };

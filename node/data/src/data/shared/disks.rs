@@ -224,8 +224,8 @@ impl Disks {
         }
     }
 
-    /// Keeps room for a share until the result is dropped; `None` if the disk is far from full. The disk counts
-    /// as full afterwards if it lacks that room.
+    /// Keeps room for a share until the result is dropped; `None` if the disk is far from full. The disk
+    /// counts as full afterwards if it lacks that room.
     pub(crate) fn keep_room(&self, bytes: u64) -> Option<KeptRoom> {
         if self.is_far.load(Ordering::Relaxed) {
             return None;

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::kv::Effect;
-use crate::partition::{is_slot, keys_of_shares, records_bytes, with_slots_inline};
+use crate::partition::{fit_journal, is_slot, keys_of_shares, records_bytes, with_slots_inline};
 
 const VALUE_BYTES: usize = 2_000;
 
@@ -80,7 +80,16 @@ fn damaged_slot_blocks_its_partition_and_a_foreign_one_is_no_vote() {
 fn journal_with_its_slots_inline_has_all_shares() {
     let node = node_with_votes(2, true);
     let journal = node.store.records[&journal_key(partition_of(&A))].clone();
-    assert_eq!(keys_of_shares(&with_slots_inline(journal, &slots(&node))), [key(0), key(1)]);
+    assert_eq!(keys_of_shares(&with_slots_inline(journal, &slots(&node)), |_| true), [key(0), key(1)]);
+}
+
+#[test]
+fn unchanged_entries_return_to_their_slots() {
+    let node = node_with_votes(2, true);
+    let stored = &node.store.records[&journal_key(partition_of(&A))];
+    let mut journal = with_slots_inline(stored.clone(), &slots(&node));
+    assert_eq!(fit_journal(&mut journal, &slots(&node), 5_000), []);
+    assert_eq!(journal, *stored);
 }
 
 #[test]
