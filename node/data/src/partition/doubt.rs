@@ -107,6 +107,7 @@ impl<'a> Doubt<'a> {
     /// Returns whether a partition may have lost the transaction, or later writes of its keys.
     pub(crate) fn concerns(&self, partition: Partition) -> bool {
         self.is_older.unwrap_or_else(|| self.unmerged(partition).next().is_some())
+            && !planted(Mutation::RestoredVoterDenies)
     }
 
     /// Returns whether a partition has an unmerged copy that may have the transaction, whenever that returns.
@@ -123,9 +124,7 @@ impl<'a> Doubt<'a> {
 
     /// Returns the meaning of a partition's denial.
     pub(crate) fn denial(&self, partition: Partition) -> Certainty {
-        if planted(Mutation::RestoredVoterDenies) {
-            Certainty::Certain
-        } else if self.is_unchecked(partition) {
+        if self.is_unchecked(partition) {
             Certainty::Early
         } else if !self.concerns(partition) {
             Certainty::Certain

@@ -5,6 +5,7 @@
 //! a step that fails.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_engine::slots::all_partitions;
@@ -23,6 +24,8 @@ use crate::partition::{Certainty, Doubt, Unfinished};
 
 /// Upper bound of the keys of one share that the log names.
 const LOGGED_MAX: usize = 1000;
+/// Time within which this node learns of a loss that the denying node has had.
+const LOSS_PAUSE: Duration = Duration::from_secs(2);
 
 /// One attempt to finish a transaction in a partition.
 struct Attempt {
@@ -70,7 +73,7 @@ impl Attempt {
                 let finished = self.send(TwoPhase::Finish { committed: denial.is_none() }).await;
                 if !voted.is_empty() && finished != Ok(Outcome::Changed(false)) {
                     voted.extend(decider_keys.into_iter().filter(|key| !is_internal(key)));
-                    self.report_dropped(denial?, &voted);
+                    self.report_dropped(denial?, &voted).await;
                 }
             }
             Unfinished::Noted { decider } => {
@@ -121,7 +124,10 @@ impl Attempt {
             false => self.send(TwoPhase::Abort).await == Ok(Outcome::Unmet),
         };
         // The participants ask, so that each reports its own keys.
-        is_dropped.then(|| self.report_dropped(denial, voted))
+        if is_dropped {
+            self.report_dropped(denial, voted).await;
+        }
+        Some(())
     }
 
     /// Returns the decider's denial, or `Some(None)` if it has committed. Returns `None` while neither is
@@ -183,19 +189,23 @@ impl Attempt {
     }
 
     /// Names the keys of a share that was dropped after this denial.
-    fn report_dropped(&self, denial: Certainty, keys: &[Bytes]) {
+    async fn report_dropped(&self, denial: Certainty, keys: &[Bytes]) {
         if keys.is_empty() {
             return;
         }
         let names = Vec::from_iter(keys.iter().take(LOGGED_MAX).map(|key| name_of_key(&shown(key))));
         let count = keys.len();
+        let shared = &self.router.shared;
         if denial == Certainty::Certain {
             tracing::info!(count, keys = %names.join(", "), "rolled back an unfinished transaction");
-            return;
+            // The denial may have overtaken the state which shows that its partition went back.
+            tokio::time::sleep(LOSS_PAUSE).await;
+            if !Doubt::of(&shared.state(), self.id).concerns(self.partition) {
+                return;
+            }
         }
         tracing::warn!(count, keys = %names.join(", "), "rolled back an unfinished transaction that may have \
             been acknowledged, because another partition may have lost its part of it; check these keys");
-        let shared = &self.router.shared;
         shared.roll_backs.add(count, &names, shared.host.monotonic_ms());
     }
 }
