@@ -27,7 +27,7 @@ const ONE_WAY: Duration = Duration::from_millis(10);
 const DEATHS_MS: [u64; 8] = [0, 0, 0, 0, 15, 30, 100, 900];
 /// Time within which a transaction has all its votes and notes, in milliseconds.
 const COMMIT_MS: u64 = 250;
-/// Time within which the nodes end an open transaction and report that, in milliseconds.
+/// Time within which the nodes forget a finished transaction, or report a dropped one, in milliseconds.
 const SETTLE_MS: u64 = 4_000;
 
 /// The circumstances of a seed.
@@ -128,7 +128,7 @@ impl Scene {
         }
         pass(&self.world, self.rng.random_range(0..CHANGE_MS.end)).await?;
         self.heal().await?;
-        match &self.writer.stale_keys(&mut self.rng).await?[..] {
+        match &self.stale_keys().await?[..] {
             [] => Ok(()),
             stale => Err(format!("{stale:?} lack an acknowledged transaction that a node still had")),
         }
@@ -140,7 +140,7 @@ impl Scene {
         let entry = self.rng.random_range(0..3);
         self.commit_and_restore(entry, copy).await?;
         self.heal().await?;
-        let stale = self.writer.stale_keys(&mut self.rng).await?;
+        let stale = self.stale_keys().await?;
         match stale.iter().find(|key| !self.writer.is_on(self.restored, key) && !self.writer.is_reported(key))
         {
             Some(key) => Err(format!("{key} was rolled back, and the events are {:?}", self.writer.alarms())),
@@ -155,6 +155,7 @@ impl Scene {
         self.world.lock().crash(self.restored, false);
         self.world.lock().restore_directory(self.restored, copy);
         self.heal().await?;
+        pass(&self.world, SETTLE_MS).await?;
         self.writer = Writer::new(&self.world);
         let transaction = self.writer.transaction("later", "first");
         let death_ms = self.rng.random_range(15..45);
@@ -164,7 +165,7 @@ impl Scene {
         };
         let (reply, ()) = join(self.writer.commit(self.late, &transaction), die).await;
         self.heal().await?;
-        let stale = self.writer.stale_keys(&mut self.rng).await?;
+        let stale = self.stale_keys().await?;
         if !stale.is_empty() && (reply.is_ok() || stale.len() < self.writer.keys()) {
             return Err(format!("{stale:?} lack a transaction whose entry node has died"));
         }
@@ -215,7 +216,14 @@ impl Scene {
 
     async fn heal(&self) -> Result<(), String> {
         self.world.lock().heal();
-        wait_healed(&self.world, &mut [], HEAL_MAX).await.map_err(|why| format!("it did not heal: {why}"))?;
-        pass(&self.world, SETTLE_MS).await
+        wait_healed(&self.world, &mut [], HEAL_MAX).await.map_err(|why| format!("it did not heal: {why}"))
+    }
+
+    /// Returns the keys that lack the last transaction, once the nodes have reported what they have dropped.
+    async fn stale_keys(&mut self) -> Result<Vec<String>, String> {
+        // These reads wait for the open transactions.
+        self.writer.stale_keys(&mut self.rng).await?;
+        pass(&self.world, SETTLE_MS).await?;
+        self.writer.stale_keys(&mut self.rng).await
     }
 }
