@@ -1,6 +1,7 @@
 //! Identifiers of nodes, clusters and partitions, and the counters that order events: epoch, term,
 //! incarnation.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
 
@@ -21,8 +22,25 @@ pub type Incarnation = u64;
 pub type Partition = caskade_engine::slots::Partition;
 
 /// Identity of a node: its ed25519 public key, from which its libp2p `PeerId` is derived.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct NodeId([u8; 32]);
+
+/// The order of the bytes. The first eight nearly always decide, and as a number they need no call.
+impl Ord for NodeId {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        let head =
+            |Self([a, b, c, d, e, f, g, h, ..]): &Self| u64::from_be_bytes([*a, *b, *c, *d, *e, *f, *g, *h]);
+        head(self).cmp(&head(other)).then_with(|| self.0.cmp(&other.0))
+    }
+}
+
+impl PartialOrd for NodeId {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
 
 /// For tests: openraft's storage suite makes node ids from numbers.
 #[cfg(feature = "internals")]

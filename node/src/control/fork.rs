@@ -14,7 +14,7 @@ use super::Control;
 use super::generation::record_superseded;
 use super::message::{ControlAnswer, Descent};
 use crate::cluster::branch::Branch;
-use crate::cluster::state::ClusterState;
+use crate::cluster::state::{ClusterState, MemberStatus};
 use crate::id::{Epoch, NodeId};
 use crate::lifecycle::Refusal;
 use crate::mutation::{Mutation, planted};
@@ -39,7 +39,7 @@ pub(super) struct Forks {
 impl Descent {
     /// Returns the descent of a node with this state; `None` while version 1 is in use.
     pub(crate) fn of(state: &ClusterState, has_lease: bool) -> Option<Self> {
-        let up = || state.members.keys().filter(|node| state.is_up(**node)).count() as u32;
+        let up = || state.members.values().filter(|member| member.status == MemberStatus::Up).count() as u32;
         let serving = if has_lease { up() } else { 0 };
         state.uses_protocol_2().then(|| Self { lineage: state.lineage(), serving })
     }

@@ -55,6 +55,7 @@ impl Member {
         let mut compared = 0;
         self.plane.follow(followed.state.clone(), followed.incarnation);
         name_nodes_in_log(&followed.state);
+        self.addresses.update_peers();
         self.note_generation(&ClusterState::default(), &followed.state);
         loop {
             // The order matters: a state that names an incarnation was committed after that incarnation had
@@ -66,7 +67,6 @@ impl Member {
             let state = if checked.holds { followed.state.clone() } else { state };
             if !Arc::ptr_eq(&followed.state, &state) {
                 self.note_changes(&followed.state, &state);
-                self.addresses.update_peers();
             }
             if self.plane.follows_again() {
                 self.plane.follow(followed.state.clone(), followed.incarnation);
@@ -96,6 +96,7 @@ impl Member {
     fn note_changes(&self, old: &ClusterState, new: &Arc<ClusterState>) {
         if !Arc::ptr_eq(&old.members, &new.members) {
             name_nodes_in_log(new);
+            self.addresses.update_peers();
         }
         let (events, details) = events::with_details(old, new, self.host.wall_ms());
         for detail in details {

@@ -27,12 +27,21 @@ enum Name<'a> {
 impl Announcement {
     /// Returns the version of the node's build.
     pub fn version(&self) -> &str {
-        self.build.split_once(NAME_MARK).map_or(&self.build, |(version, _)| version)
+        self.split_build().map_or(&self.build, |(version, _)| version)
     }
 
     /// Returns the name that the node's settings give it.
     pub fn given_name(&self) -> Option<&str> {
-        self.build.split_once(NAME_MARK).map(|(_, name)| name)
+        self.split_build().map(|(_, name)| name)
+    }
+
+    /// Returns the version and the given name. It searches for a character, because a search for a text
+    /// prepares a table first, and naming one node reads the names of all members.
+    fn split_build(&self) -> Option<(&str, &str)> {
+        self.build.match_indices('+').find_map(|(at, _)| {
+            let (version, rest) = self.build.split_at(at);
+            Some((version, rest.strip_prefix(NAME_MARK)?))
+        })
     }
 
     /// Returns the node's name, which another node may have, too.

@@ -1,6 +1,7 @@
 //! Events of members: they joined, left, returned or changed their announcement.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use super::{Differences, Kind, Severity, counted};
 use crate::cluster::state::{Announcement, Member, MemberStatus, ReplicaRole};
@@ -11,6 +12,10 @@ const REPORTED_MAX: usize = 5;
 
 impl Differences<'_> {
     pub(super) fn members(&mut self) {
+        // Most changes concern only partitions, and each pass below looks up every member.
+        if Arc::ptr_eq(&self.old.members, &self.new.members) {
+            return;
+        }
         self.joined();
         self.declared_down();
         self.came_back();
