@@ -15,9 +15,9 @@ use caskade_engine::spaces::is_internal;
 use smallvec::smallvec;
 
 use super::capacity::Gate;
+use super::need::{KeptRoom, Need};
 use super::pending::Records;
 use super::primary::{Phase, Primary};
-use super::room::{KeptRoom, Need};
 use super::transaction::RECORDS_MAX;
 use super::version::{SEQUENCE_MAX, version};
 use crate::kv::{

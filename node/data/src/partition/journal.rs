@@ -19,13 +19,13 @@ use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::replicated::Urgency;
 use caskade_engine::slots::{RESERVED, partition_of, reserved_key};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::execute::{Stopped, Surroundings, Unknown, Waiter};
-use super::locks::{Held, Locks, UNFINISHED_MS, is_journal, journal_key};
+use super::locks::{Held, Locks, Slot, UNFINISHED_MS, is_journal, journal_key};
 use super::pending::Records;
 use super::primary::Primary;
 use super::two_phase::JOURNAL_BYTES_MAX;
@@ -46,23 +46,10 @@ const SLOT_NAME: &str = "share-";
 /// Number of the slots of a partition: one for each bit of a set of slots.
 const SLOTS: u8 = u64::BITS as u8;
 
-/// The place of an entry that is stored apart from its journal.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Slot {
-    number: u8,
-    /// XXH3 of the record's value, because later entries reuse the key.
-    checksum: u64,
-}
-
 impl Slot {
     fn of(record: &Record) -> Option<Self> {
         let number = (0..SLOTS).find(|number| slot_key(partition_of(&record.key), *number) == record.key)?;
         Some(Self { number, checksum: xxh3_64(record.value.as_ref()?) })
-    }
-
-    /// Returns the set that has only this slot.
-    pub(super) fn bit(self) -> u64 {
-        1 << self.number
     }
 
     fn holds(self, record: &Record) -> bool {
@@ -227,7 +214,7 @@ impl Locks {
         self.outdated_ms = None;
         if self.freed != 0 {
             let unused = std::mem::take(&mut self.freed) & !self.used_slots();
-            let numbers = (0..SLOTS).filter(|number| unused >> number & 1 == 1);
+            let numbers = (0..SLOTS).filter(|number| (unused >> number) & 1 == 1);
             records.extend(numbers.map(|number| record_of(slot_key(partition, number), None)));
         }
         records.push(journal);
@@ -273,7 +260,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         let lacks_slots = !std::mem::take(&mut self.locks.unread).is_empty();
         if lacks_slots || self.locks.was_replaced {
             let live = (0..SLOTS).filter(|number| self.is_live(node, &slot_key(partition, *number)));
-            self.locks.freed = live.fold(0, |set, number| set | 1 << number) & !self.locks.used_slots();
+            self.locks.freed = live.fold(0, |set, number| set | (1 << number)) & !self.locks.used_slots();
         }
         if lacks_slots || self.locks.freed != 0 {
             self.locks.outdated_ms.get_or_insert(now_ms);

@@ -11,8 +11,7 @@ use caskade_engine::slots::{all_partitions, is_reserved, reserved_key};
 use caskade_engine::spaces::is_internal;
 use serde::{Deserialize, Serialize};
 
-use super::journal::Slot;
-use super::room::KeptRoom;
+use super::need::KeptRoom;
 use crate::id::Partition;
 use crate::kv::{Share, TransactionId};
 
@@ -106,6 +105,21 @@ impl Stage {
 
     pub(super) fn is_of_votes(&self) -> bool {
         matches!(self, Self::Voted { .. } | Self::Deciding { .. } | Self::Noted { .. })
+    }
+}
+
+/// The place of an entry that is stored apart from its journal.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Slot {
+    pub(super) number: u8,
+    /// XXH3 of the record's value, because later entries reuse the key.
+    pub(super) checksum: u64,
+}
+
+impl Slot {
+    /// Returns the set that has only this slot.
+    pub(super) fn bit(self) -> u64 {
+        1 << self.number
     }
 }
 

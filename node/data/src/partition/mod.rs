@@ -35,6 +35,7 @@ mod journal;
 mod locks;
 mod look;
 mod merged_journal;
+mod need;
 mod pages;
 mod pending;
 mod primary;
@@ -71,13 +72,13 @@ pub(crate) use merged_journal::{
     keys_of_paged_shares, keys_of_shares, keys_of_staged_shares, locked_keys, take_paged, take_voted, united,
     without_writes,
 };
+pub(crate) use need::{KeptRoom, Need};
 pub(crate) use pending::records_bytes;
 pub(crate) use primary::{Phase, Primary};
 pub(crate) use receipts::popped;
 pub(crate) use recovery::{RecoveryStep, StepFailure};
 pub(crate) use replica::ReplicaLog;
 pub(crate) use role::{LocalCopy, Role};
-pub(crate) use room::{KeptRoom, Need};
 pub(crate) use sweep::Swept;
 pub(crate) use transaction::{
     BATCH_BYTES_MAX, OUTCOME_BYTES_MAX, READ_BYTES_MAX, TOO_MUCH, batch_bytes, check_key_count, check_size,

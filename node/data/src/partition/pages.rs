@@ -14,8 +14,8 @@ use caskade_engine::spaces::{Space, TreeId, anchor_key, is_internal, page_key, s
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::execute::{Conditions, Decided, Stopped, Surroundings, Waiter, record, reserved};
+use super::need::Need;
 use super::primary::Primary;
-use super::room::Need;
 use super::transaction::{OUTCOME_BYTES_MAX, TOO_MUCH, check_write, refused};
 use crate::id::Partition;
 use crate::kv::collection::{Anchor, Head, Paging, Stage, pages_near};

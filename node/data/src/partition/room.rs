@@ -4,13 +4,11 @@
 //! reserve lasts. A share is prepared only while this node has
 //! room to apply it, because its transaction may be acknowledged before that write (rule R14).
 
-use std::fmt::Debug;
-use std::sync::Arc;
-
 use caskade_engine::Record;
 use caskade_engine::spaces::is_internal;
 
 use super::execute::{Stopped, Surroundings, Unknown, Waiter, entry};
+use super::need::{KeptRoom, Need};
 use super::pages::records_of;
 use super::pending::records_bytes;
 use super::primary::Primary;
@@ -22,28 +20,12 @@ use crate::mutation::{Mutation, planted};
 /// Upper bound of the bytes of a write that needs [`Need::Little`].
 const SMALL_WRITE_BYTES_MAX: u64 = 64 << 10;
 
-/// The disk space that a write needs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Need {
-    /// The write has only tombstones, or removes pages.
-    Nothing,
-    /// It adds no data, and has small values. It passes until only the reserve for deletions is left.
-    Little,
-    /// It adds no data, and has large values. It passes down to half of the minimum: merges need the rest.
-    Much,
-    /// It adds data, and passes down to the minimum.
-    Data,
-}
-
 impl Need {
     /// Returns the need of a write that adds no data, and has values.
     fn of_values(records: &[Record]) -> Self {
         if records_bytes(records) > SMALL_WRITE_BYTES_MAX { Self::Much } else { Self::Little }
     }
 }
-
-/// Disk space that the node keeps for a share until this value is dropped.
-pub(crate) type KeptRoom = Arc<dyn Debug + Send + Sync>;
 
 impl<A, R, D> Primary<A, Waiter<R>, D> {
     /// Checks the room for the records of an action other than a message of a transaction.

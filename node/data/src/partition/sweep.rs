@@ -16,9 +16,9 @@ use caskade_engine::Record;
 use caskade_engine::spaces::{TreeId, anchor_key, page_key, tree_of};
 
 use super::execute::{Conditions, Surroundings, Waiter, entry};
+use super::need::Need;
 use super::pages::plain_record;
 use super::primary::{Phase, Primary};
-use super::room::Need;
 use super::transaction::RECORDS_MAX;
 use super::version::SEQUENCE_MAX;
 use crate::id::Partition;

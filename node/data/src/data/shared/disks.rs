@@ -317,7 +317,7 @@ impl Disks {
         }
         let bound = match need {
             // A write that finds no room here would hold up the deletions of its partition.
-            Need::Little if self.is_exhausted.load(Ordering::Acquire) => return Err(self.node),
+            Need::Little if self.is_exhausted() => return Err(self.node),
             Need::Nothing | Need::Little => return Ok(()),
             Need::Much => DiskState::Full,
             Need::Data => DiskState::Minimum,
@@ -332,6 +332,15 @@ impl Disks {
             Some(follower) => Err(follower.node()),
             None => Ok(()),
         }
+    }
+
+    /// Returns whether a full disk takes only tombstones. Measures it, because merges take space unannounced.
+    fn is_exhausted(&self) -> bool {
+        if self.own_state() != DiskState::Full {
+            return false;
+        }
+        self.measure();
+        self.is_exhausted.load(Ordering::Acquire)
     }
 
     /// Returns the failure of a write that the disk of this node has no space for.
