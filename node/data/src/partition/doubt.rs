@@ -186,8 +186,26 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::cluster::samples::{after, cluster_of, node};
-    use crate::cluster::state::{Change, OlderGeneration, Takeover};
+    use crate::cluster::samples::{announcement, node};
+    use crate::cluster::state::{Change, OlderGeneration, ReplicaRole, Takeover};
+    use crate::id::ClusterId;
+
+    /// Returns a cluster in which each partition has two replicas.
+    fn pair() -> ClusterState {
+        let mut state = ClusterState::default();
+        state.apply(&[Change::Found {
+            cluster_id: ClusterId::from_bytes([7; 16]),
+            replication_factor: 2,
+            lease_ms: 2000,
+            rebuild_delay_ms: 300_000,
+            founder: announcement(1, 1),
+        }]);
+        state.apply(&[Change::Register(announcement(2, 1))]);
+        for entry in &mut state.partitions {
+            Arc::make_mut(entry).replicas.iter_mut().for_each(|replica| replica.role = ReplicaRole::InSync);
+        }
+        state
+    }
 
     fn begun_in(state: &ClusterState) -> TransactionId {
         transaction_id(u64::MAX, fingerprint_of_losses(state), 300, u64::MAX)
@@ -195,7 +213,7 @@ mod tests {
 
     #[test]
     fn denial_counts_only_after_the_merge_unless_the_transaction_began_after_the_loss() {
-        let before = cluster_of(3);
+        let before = pair();
         let mut state = before.clone();
         let entry = Arc::make_mut(&mut state.partitions[7]);
         entry.lossy_term = entry.term;
@@ -212,10 +230,11 @@ mod tests {
 
     #[test]
     fn no_transaction_waits_for_a_node_that_a_takeover_has_given_up() {
-        let before = cluster_of(2);
+        let before = pair();
         let from = Box::new(before.clone());
         let takeover = Takeover { by: node(2), from, reachable: [].into(), seen: vec![0; 1024] };
-        let state = after(&ClusterState::default(), [Change::TakeOver(takeover)]);
+        let mut state = ClusterState::default();
+        state.apply(&[Change::TakeOver(takeover)]);
         let doubt = Doubt::of(&state, begun_in(&before));
         assert!(doubt.may_merge(7) && !doubt.awaits_merge(7));
         assert_eq!(doubt.denial(7), Certainty::Doubtful);

@@ -1,8 +1,8 @@
 //! Decides, before a write is ordered, whether the disks of its copies have room for it. Pure.
 //!
 //! Invariants: a deletion passes any disk, and so does a small write that adds no data while the store's
-//! reserve lasts. A share is prepared only while this node has
-//! room to apply it, because its transaction may be acknowledged before that write (rule R14).
+//! reserve lasts. A share is prepared only while this node has room to apply it, because its transaction may
+//! be acknowledged before that write (rule R14).
 
 use caskade_engine::Record;
 use caskade_engine::spaces::is_internal;

@@ -16,8 +16,8 @@ use crate::faults::Fault;
 /// Number of the rounds of [`mixtures`].
 const ROUNDS: usize = 6;
 /// Writes its first key, and returns whether the second one exists. It reads the others.
-const WRITE_AND_READ: &str = "redis.call('SET', KEYS[1], 1) for i = 3, #KEYS do redis.call('GET', KEYS[i]) end \
-    return redis.call('EXISTS', KEYS[2])";
+const WRITE_AND_READ: &str = "redis.call('SET', KEYS[1], 1) for i = 3, #KEYS do redis.call('GET', KEYS[i]) \
+    end return redis.call('EXISTS', KEYS[2])";
 
 /// A request that writes one key and then reads another one.
 struct Crossing {

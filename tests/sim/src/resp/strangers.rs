@@ -180,7 +180,8 @@ async fn slow_votes(stage: &Stage) -> Result<(), String> {
     }));
     let observe = async {
         let mut wire = stage.site.connect_steadily(entry)?;
-        let end = Instant::now() + FAULT_TIME;
+        // The second attempts begin after two syncs.
+        let end = Instant::now() + FAULT_TIME + 2 * WAIT_MAX;
         while Instant::now() < end {
             stage.promptly(&mut wire, &wide(200, other), WAIT_MAX).await?;
             sleep(2 * PAUSE).await;

@@ -15,9 +15,9 @@ use caskade_engine::spaces::{page_key, tree_of};
 use smallvec::{SmallVec, smallvec};
 
 use super::cold_queue::{Cold, Job, named_keys};
-use super::long::as_transaction;
 use super::own_loads;
 use super::router::Router;
+use super::shape::as_transaction;
 use crate::data::cells::Reply;
 use crate::data::execute::{Executed, Readable};
 use crate::exchange;

@@ -8,20 +8,12 @@ use std::sync::Arc;
 use super::forwards::Receive;
 use super::router::Router;
 use super::runs::Receiver;
-use crate::kv::{Action, Answer, Operation, Step, Transaction};
+use super::shape::as_transaction;
+use crate::kv::{Answer, Operation, Transaction};
 use crate::partition::only_outcome;
 
 /// Bytes of commands on collections above which no primary is asked first.
 const ASKED_BYTES_MAX: u64 = 16 << 20;
-
-/// Returns the steps of an operation as a transaction.
-pub(super) fn as_transaction(operation: Operation) -> Transaction {
-    match operation.action {
-        Action::Transaction(transaction) => transaction,
-        Action::Once(ref once) if let Some(transaction) = once.transaction() => transaction.clone(),
-        _ => Transaction::of(Step::One(operation)),
-    }
-}
 
 impl Router {
     /// Returns whether the arguments of a transaction alone show that it is long.
@@ -57,8 +49,8 @@ mod tests {
         assert!(refused("any; nothing was done; divide the work into smaller commands").is_beyond_limit());
         assert_eq!(
             TOO_LARGE_TO_COPY,
-            "the collection is too large to be copied within a transaction or a script; nothing was done; send \
-             the command alone"
+            "the collection is too large to be copied within a transaction or a script; nothing was done; \
+             send the command alone"
         );
     }
 }

@@ -1,5 +1,5 @@
-//! Routes requests to the primaries of their partitions: [`router`]. [`way`] chooses how, by the
-//! [`placement`], also for the commands of a [`pipeline`].
+//! Routes requests to the primaries of their partitions: [`router`]. [`way`] chooses how, by their
+//! [`shape`] and the [`placement`], also for the commands of a [`pipeline`].
 //!
 //! - Forwarding: [`forwards`] bounds the wait for answers, [`reads`] and [`looks`] leave together, [`writes`]
 //!   gathers writes for [`shared_calls`], and [`runs`] keeps the order of writes of one key. [`once`] repeats
@@ -37,6 +37,7 @@ mod recent;
 mod rounds;
 mod router;
 mod runs;
+mod shape;
 mod shared_calls;
 mod staged;
 mod stale;

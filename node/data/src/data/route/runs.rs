@@ -24,8 +24,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::forwards::Receive;
 use super::lanes::Lane;
-use super::placement::only_step;
 use super::router::Router;
+use super::shape::only_step;
 use crate::data::shared::{Waiting, full};
 use crate::exchange::{self, AnswerSender, Ticket};
 use crate::kv::{Action, ActionError, Answer, Failure, Newest, Operation, Outcome, Step, Transaction, sized};

@@ -10,8 +10,8 @@ use caskade_engine::slots::partition_of;
 use caskade_engine::{ReadError, Record};
 use tokio::sync::oneshot;
 
-use super::long::as_transaction;
 use super::router::Router;
+use super::shape::as_transaction;
 use crate::data::ask::damaged;
 use crate::exchange::Ticket;
 use crate::kv::{

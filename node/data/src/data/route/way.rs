@@ -51,7 +51,7 @@ pub(super) struct Command<'a> {
     pub(super) is_long: bool,
 }
 
-/// What this node knows of the partitions and keys.
+/// The state of partitions and keys, as far as this node knows it.
 pub(super) trait Placement {
     /// Returns the primary of a partition, if that is another node.
     fn other_primary(&self, partition: Partition) -> Option<NodeId>;

@@ -289,7 +289,7 @@ impl Scripts {
         (instant() - oldest.since >= time).then(|| Arc::clone(&oldest.call))
     }
 
-    /// Returns whether a run without locks would probably be wasted, because the program uses undeclared keys.
+    /// Returns whether a run without locks would probably be wasted on undeclared keys.
     pub(super) fn skips_first_run(&self, call: &Call) -> bool {
         let mut straying = self.straying.lock();
         let Some(calls) = straying.get_mut(&call.program.code().sha) else { return false };

@@ -1,9 +1,9 @@
 //! Decides when a command may start beside those that its connection has in flight.
 //!
 //! Invariant (rule R23): a command on keys starts only when those before it have ended, or when one order
-//! covers them all. That is the log of a node with the only copies, or a [slice](crate::data::Slice). Under the
-//! weaker rule, claims order only the commands that name one key (see `order`). A script may use any key, so
-//! it then runs beside no other command than the scripts of its slice.
+//! covers them all. That is the log of a node with the only copies, or a [slice](crate::data::Slice). Under
+//! the weaker rule, claims order only the commands that name one key (see `order`). A script may use any key,
+//! so it then runs beside no other command than the scripts of its slice.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

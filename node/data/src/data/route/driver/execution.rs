@@ -97,6 +97,7 @@ impl Driver {
                 group,
                 keys: &mut keys,
                 deadline: &mut deadline,
+                disk_time: Duration::ZERO,
                 hold: self.hold(is_plain)?,
                 workspace: Workspace::new(self),
                 places: Vec::new(),
@@ -372,7 +373,7 @@ impl Attempt<'_> {
             let shows_versions = self.group.members.iter().any(|member| !member.work.can_share());
             let (messages, receivers) = (&messages[..], Some(&mut receivers));
             let mut late = Vec::new();
-            let patience = Some((VOTE_PATIENCES * self.patience(), &mut late));
+            let patience = Some((VOTE_PATIENCES * self.patience().max(self.disk_time), &mut late));
             let terms =
                 Terms { remembers, shows_versions, messages, receivers, patience, ..Terms::default() };
             let concluded = Concluded { effects, events, outcome: Outcome::Transaction(Some(outcomes)) };

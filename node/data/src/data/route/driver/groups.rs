@@ -4,7 +4,8 @@
 //! after group, and a group takes members until it has its first locks. The members come from different
 //! requests in flight, so any order of them is right. Invariants: a queue has an entry while its task runs.
 //! A member that has to wait for a partition leaves for a queue of those that wait for the same key, and only
-//! those who need its keys stay behind a slow group (rule R26). The limits on clients and on waiting requests bound the queues.
+//! those who need its keys stay behind a slow group (rule R26). The limits on clients and on waiting requests
+//! bound the queues.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -168,8 +169,8 @@ impl Group {
     /// clients. Returns whether there were any. `was_short_of_permits`: that shows the overload. Otherwise a
     /// member must have missed a turn, because a single slow group, as in a failover, is no overload.
     pub(super) fn dismiss_deserted(&mut self, was_short_of_permits: bool) -> bool {
-        let why = "this client has closed its connection while the node was overloaded; nothing was done; keep \
-                   the connection open until the replies arrive";
+        let why = "this client has closed its connection while the node was overloaded; nothing was done; \
+                   keep the connection open until the replies arrive";
         let turn = self.turn;
         let deserted = self.take_if(|member| {
             (was_short_of_permits || turn > member.turns_before + 1) && member.is_deserted()

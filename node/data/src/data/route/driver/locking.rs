@@ -61,6 +61,8 @@ pub(super) struct Attempt<'a> {
     pub(super) keys: &'a mut Vec<Bytes>,
     /// Time after which no further attempt begins.
     pub(super) deadline: &'a mut Instant,
+    /// Time that its stalled partitions have just taken for a write.
+    pub(super) disk_time: Duration,
     pub(super) hold: Option<Hold>,
     pub(super) workspace: SharedWorkspace,
     /// Without locks: the place of each [`Part::Step`] among the steps that the primary repeats.
@@ -115,7 +117,9 @@ impl Attempt<'_> {
         self.hold.iter_mut().for_each(|hold| hold.hides = hides);
         let permits = router.contention.permits(partitions);
         if let Some(home) = self.group.members.first().and_then(|member| member.home) {
+            let began = Instant::now();
             self.wait_for_disks(router, home).await?;
+            self.disk_time = began.elapsed();
             self.wait_for_turn(home).await?;
             return timeout(self.patience(), permits).await.map_err(|_| {
                 self.group.members.iter_mut().for_each(|member| member.home = None);

@@ -12,7 +12,7 @@ use super::item::impossible;
 use crate::data::cells::Reply;
 use crate::data::execute::Executed;
 use crate::data::route::driver::{Abort, Body, Driver, Output, Part, Presence, Store, Work};
-use crate::data::route::placement::as_command;
+use crate::data::route::shape::as_command;
 use crate::data::route::way::{Command, Kind, Placement as _, starts_here};
 use crate::exchange::{AnswerSender, Ticket};
 use crate::host::Host;
