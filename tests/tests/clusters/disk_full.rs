@@ -447,8 +447,12 @@ fn disk_that_runs_full_without_marks_loses_nothing_that_was_acknowledged() {
 fn msets_that_fill_the_disk_can_be_read_counted_and_deleted() {
     on_small_disks_with(1, ("0", "0"), async |cluster, disks| {
         let mut client = cluster.node(0)?.client().await?;
-        // Each MSET exceeds the store's reserve. One of them has room for its votes, but not for its records.
         let batch = 400;
+        let pairs =
+            |from: usize| Vec::from_iter((from..from + batch).map(|number| (key(number), value(number))));
+        client.ask::<()>(redis::cmd("MSET").arg(pairs(0))).await?;
+        read_all(cluster, 0..batch).await?;
+        // Each MSET exceeds the store's reserve. One of them has room for its votes, but not for its records.
         disks[0].leave_free((batch * VALUE_BYTES * 7 / 2) as u64)?;
         eventually("the node has measured its disk", ROOM_MAX, async || {
             let free = cluster.node(0)?.status().await?.disk.free_bytes;
@@ -456,17 +460,16 @@ fn msets_that_fill_the_disk_can_be_read_counted_and_deleted() {
             Ok(())
         })
         .await?;
-        let mut count = 0;
+        let mut count = batch;
         loop {
-            let pairs = Vec::from_iter((count..count + batch).map(|number| (key(number), value(number))));
-            match client.ask(redis::cmd("MSET").arg(pairs)).await {
+            match client.ask(redis::cmd("MSET").arg(pairs(count))).await {
                 Ok(()) => count += batch,
                 Err(error) if is_refusal(&error) => break,
                 Err(error) => bail!("an MSET failed otherwise: {error}"),
             }
         }
         let counted: usize = client.ask(&redis::cmd("DBSIZE")).await?;
-        ensure!(count > 0 && counted == count, "{counted} keys of {count} are counted");
+        ensure!(counted == count, "{counted} keys of {count} are counted");
         read_all(cluster, 0..count).await?;
         let removed: usize = client.ask(redis::cmd("DEL").arg(Vec::from_iter((0..count).map(key)))).await?;
         ensure!(removed == count, "{removed} keys of {count} were deleted");

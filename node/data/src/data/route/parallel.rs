@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout};
 
 use super::rounds::{WAVE_KEYS, answers, is_settled, settle};
 use super::router::Router;
@@ -92,21 +92,14 @@ impl Router {
         let began_ms = self.shared.host.monotonic_ms();
         let mut tickets = self.start_waves((id, terms.keys), votes);
         if let Some((patience, late)) = terms.patience.take().filter(|_| !planted(Mutation::PatientVotes)) {
-            let deadline = began + patience + Duration::from_micros(bytes / SLOWEST_BYTES_PER_US);
-            if timeout_at(deadline, settle_all(&mut tickets)).await.is_err() {
-                let open =
-                    all.iter().zip(&mut tickets).filter_map(|(it, vote)| (!is_settled(vote)).then_some(*it));
-                late.extend(open);
-            }
+            let patience = patience + Duration::from_micros(bytes / SLOWEST_BYTES_PER_US);
+            *late = late_voters(&mut tickets, all, decider, patience).await;
             // The keys of the other partitions are hidden meanwhile.
             if !late.is_empty() {
-                let decided = self.ask_decider(id, decider, TwoPhase::Abort, began_ms).await;
-                // The abort may still arrive, so the votes no longer decide.
-                let decided = match decided {
-                    Err(_) => self.ask_decider(id, decider, TwoPhase::Abort, began_ms).await,
-                    decided => decided,
-                };
-                return Ok(decided?.map(|_| Awaits::Shares));
+                return Ok(self
+                    .ask_decider(id, decider, TwoPhase::Abort, began_ms)
+                    .await?
+                    .map(|_| Awaits::Shares));
             }
             self.contention.note_round(began.elapsed());
         }
@@ -164,10 +157,30 @@ impl Router {
     }
 }
 
-async fn settle_all(tickets: &mut [Ticket]) {
-    for ticket in tickets {
-        settle(ticket).await;
+/// Waits for the votes of these partitions, and returns those that are late. An abort needs the decider's
+/// disks, too. So the patience begins with its vote, and the others may take twice as long as that.
+async fn late_voters(
+    tickets: &mut [Ticket],
+    all: &[Partition],
+    decider: Partition,
+    patience: Duration,
+) -> Vec<Partition> {
+    let began = Instant::now();
+    if let Ok(place) = all.binary_search(&decider) {
+        settle(&mut tickets[place]).await;
     }
+    let settled = async {
+        for ticket in tickets.iter_mut() {
+            settle(ticket).await;
+        }
+    };
+    if timeout(patience + began.elapsed(), settled).await.is_ok() {
+        return Vec::new();
+    }
+    all.iter()
+        .zip(tickets)
+        .filter_map(|(partition, vote)| (!is_settled(vote)).then_some(*partition))
+        .collect()
 }
 
 /// Waits for the finishes of these partitions, and notes their versions. Returns whether all are published.
