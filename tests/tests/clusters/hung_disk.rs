@@ -210,7 +210,7 @@ fn primary_whose_writes_keep_waiting_for_a_descriptor_gives_its_partitions_away_
         let write = async || cluster.node(0)?.client().await?.set(&keys[1], &value).await;
         // A background write may have opened the next file already, which the first of these fills.
         for _ in 0..2 {
-            eventually("another node takes the write", FAILOVER_MAX, &write).await?;
+            eventually("another node takes the write", FAILOVER_MAX, write).await?;
         }
         prlimit(pid, Resource::Nofile, former)?;
         wait_for_output(cluster, 2, "events", "writes wait for a file descriptor").await?;

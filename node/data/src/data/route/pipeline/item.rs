@@ -41,6 +41,10 @@ pub(super) struct Item {
     pub(super) what: What,
 }
 
+#[expect(
+    clippy::large_enum_variant,
+    reason = "most commands are steps, and a box would cost each an allocation"
+)]
 pub(super) enum What {
     Steps(Steps),
     Script(Arc<dyn Body>, oneshot::Sender<Result<Output, Abort>>),
