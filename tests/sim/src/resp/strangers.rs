@@ -31,6 +31,8 @@ const CROWD_LOCKS_PERCENT: u64 = 100;
 enum Scene {
     /// Requests on a healthy key and on those of a faulty node, and a bystander on the healthy key.
     Bystander,
+    /// The same with many scripts, which have the same undeclared key on that node.
+    Undeclared,
     /// More wide pipelines at one moment than a partition takes.
     Crowd,
     /// Wide transactions wait for a slow disk, and another one needs only healthy nodes.
@@ -54,6 +56,7 @@ impl Scene {
             2 => Self::SlowVotes,
             3 | 19 => Self::AbandonedLocks,
             4 => Self::Deserters,
+            8 => Self::Undeclared,
             7 | 23 => Self::LongScript,
             5 | 21 => Self::DelayedVote,
             rest if rest.is_multiple_of(2) => Self::Bystander,
@@ -64,7 +67,7 @@ impl Scene {
 
 /// Returns the number of the copies of each key in the cluster of a seed.
 pub(crate) fn replicas(seed: u64) -> u8 {
-    if matches!(Scene::of(seed), Scene::Bystander | Scene::SlowVotes) { 1 } else { 2 }
+    if matches!(Scene::of(seed), Scene::Bystander | Scene::Undeclared | Scene::SlowVotes) { 1 } else { 2 }
 }
 
 /// Plays the scene of a seed, and returns the number of its requests.
@@ -76,6 +79,7 @@ pub(crate) async fn play(world: &Arc<Mutex<World>>, seed: u64, rng: &mut StdRng)
     world.lock().note(&format!("{:?} with the nodes {:?}", Scene::of(seed), stage.nodes));
     match Scene::of(seed) {
         Scene::Bystander => bystander(&stage, rng).await?,
+        Scene::Undeclared => undeclared(&stage).await?,
         Scene::Crowd => crowd(&stage).await?,
         Scene::SlowVotes => slow_votes(&stage).await?,
         Scene::AbandonedLocks => abandoned_locks(&stage).await?,
@@ -146,6 +150,17 @@ async fn bystander(stage: &Stage, rng: &mut StdRng) -> Result<(), String> {
         Ok(())
     };
     try_join(observe, async { disturb.await.into_iter().collect::<Result<(), String>>() }).await.map(drop)
+}
+
+async fn undeclared(stage: &Stage) -> Result<(), String> {
+    let [entry, other, victim] = stage.nodes;
+    let [counter, own, unavailable] = [entry, other, victim].map(|node| stage.key_at(node));
+    stage.apply(&Fault::Pause(victim));
+    let script = request_on(5, &[counter.clone(), unavailable]);
+    let wires: Vec<_> = (0..20).map(|_| stage.site.connect_steadily(entry)).collect::<Result<_, _>>()?;
+    wires.iter().for_each(|wire| wire.send(&script));
+    sleep(PAUSE / 5).await;
+    stage.promptly(&mut stage.site.connect_steadily(entry)?, &request_on(3, &[counter, own]), WAIT_MAX).await
 }
 
 async fn crowd(stage: &Stage) -> Result<(), String> {

@@ -1,6 +1,6 @@
 //! A script that runs long leaves its pipeline's transaction, and keeps only its own keys.
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
 use caskade_tests::conformance::wire::Wire;
 
 use crate::calls::ask;
@@ -24,7 +24,7 @@ pub(super) fn check(addrs: &[String]) -> Result<()> {
             is_killed |= ask(&mut operator, "SCRIPT KILL")? == "OK";
             std::thread::sleep(std::time::Duration::from_millis(10));
         }
-        let replies = replies.join().expect("the pipeline ends")?;
+        let replies = replies.join().map_err(|_| anyhow!("the pipeline's thread has panicked"))??;
         ensure!(counted == "2" && is_killed, "{counted} and {replies:?}");
         ensure!(replies[..3] == ["1"; 3] && replies[4] == "1", "{replies:?}");
         Ok(())

@@ -73,7 +73,7 @@ impl Driver {
         let count = group.members.len();
         let may_retry = count > 1 && !matches!(abort, Abort::Failed(Failure::Unknown(_)));
         for member in group.take(0..count) {
-            if may_retry && self.can_serve(member.work.keys()) {
+            if may_retry && self.can_serve(member.keys()) {
                 self.start_alone(member);
             } else {
                 member.end(Err(abort.clone()));
@@ -241,10 +241,9 @@ impl Attempt<'_> {
         let began = Instant::now();
         let mut results = Results::new();
         while let Some(member) = self.group.members.get(results.len()).filter(|_| results.len() < *count) {
-            let guessed = self.workspace.lock().inputs.guessed.len();
             let evaluated = self.evaluate_member(&Arc::clone(&member.work), began).await;
             let found = &mut self.group.members[results.len()].found;
-            found.extend_from_slice(&self.workspace.lock().inputs.guessed[guessed..]);
+            found.extend(self.workspace.lock().inputs.used_guesses.drain(..));
             match evaluated {
                 Ok(done) => results.push(done),
                 Err(abort) => return (results, Some(abort)),

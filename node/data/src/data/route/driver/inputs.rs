@@ -15,7 +15,7 @@ use bytes::Bytes;
 use caskade_engine::spaces::{Space, space_of, tree_of};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
-use indexmap::IndexMap;
+use indexmap::{IndexMap, IndexSet};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 
@@ -76,6 +76,8 @@ pub(super) struct Inputs {
     pub(super) keys: IndexMap<Bytes, Option<Entry>>,
     /// The known keys that are not locked.
     pub(super) guessed: Vec<Bytes>,
+    /// Those that the present member has used, also if an earlier one has found them.
+    pub(super) used_guesses: IndexSet<Bytes>,
     pub(super) answers: BTreeMap<Vec<u8>, Kept>,
     /// Bytes of the keys' values and of the answers.
     pub(super) bytes: usize,
@@ -122,6 +124,7 @@ impl Inputs {
             driver,
             keys: IndexMap::new(),
             guessed: Vec::new(),
+            used_guesses: IndexSet::new(),
             answers: BTreeMap::new(),
             bytes: 0,
             reads_guesses: false,
@@ -144,6 +147,7 @@ impl Inputs {
     /// Frees the inputs of a run that has fetched nothing.
     pub(super) fn clear(&mut self) {
         (self.keys, self.guessed, self.answers, self.pages) = Default::default();
+        self.used_guesses.clear();
         (self.bytes, self.has_guessed_page, self.distrusts_copies) = (0, false, false);
     }
 
@@ -173,7 +177,12 @@ impl Inputs {
     pub(super) fn begin_step(&mut self, keys: &[&Bytes]) -> Result<(), Failure> {
         let mut unread = Vec::new();
         for &key in keys {
-            if self.keys.contains_key(key) {
+            let place = self.keys.get_index_of(key);
+            // The guessed keys are the last ones.
+            if place.is_none_or(|place| place + self.guessed.len() >= self.keys.len()) {
+                self.used_guesses.insert(key.clone());
+            }
+            if place.is_some() {
                 continue;
             }
             let router = self.driver.router.as_ref();
