@@ -8,6 +8,7 @@ use rand::rngs::StdRng;
 use tokio::time::sleep;
 
 use super::reply::{Reply, eval, words};
+use super::stage::{counts_of, demand};
 use super::wire::{PATIENCE, PAUSE, Site, TRIES, Wire};
 use crate::pace::{self, Pace};
 
@@ -27,7 +28,12 @@ pub(super) async fn check(site: &Site, rng: &mut StdRng) -> Result<(), String> {
     for _ in 0..TRIES {
         let wires = [site.connect(rng).await, site.connect(rng).await, site.connect(rng).await];
         let keys = [0, 1, 2].map(|tag| site.key(tag, &format!("rest{}", site.next_number())));
+        let stalls = || counts_of(&site.world.lock()).stalls;
+        let before = stalls();
         result = Dialogue { wires, keys }.hold().await;
+        // Patience ends a circle of waits, too, but must not be needed for that.
+        result =
+            result.and_then(|()| demand(stalls() == before, || "at rest a transaction has stalled".into()));
         pace::set(Pace::Fast);
         let Err(why) = &result else { break };
         tracing::info!("at rest: {why}");

@@ -2,8 +2,8 @@
 //!
 //! Delays are fixed, so a time names a step. In milliseconds: the locks are granted at 11, the votes leave at
 //! 21 and are published at 96, the client's reply and the finishes leave at 106, and these are published at
-//! 186. Recovery begins after a second. Half of the seeds play a scene that needs one rule, the others draw
-//! faults.
+//! 186. Recovery begins after a second. About half of the seeds play a scene that needs one rule, the others
+//! draw faults.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,6 +50,8 @@ enum Scene {
     LostWrite,
     /// The participant is only read, and the decider's share arrives late.
     LateWrite,
+    /// The entry node misses a vote, and aborts before recovery begins.
+    EarlyAbort,
     Drawn,
 }
 
@@ -70,7 +72,10 @@ impl Scene {
             LostWrite,
             LateWrite,
         ];
-        all.get(seed as usize % (2 * all.len())).copied().unwrap_or(Self::Drawn)
+        match seed as usize % (2 * all.len()) {
+            place if place == all.len() => Self::EarlyAbort,
+            place => all.get(place).copied().unwrap_or(Self::Drawn),
+        }
     }
 }
 
@@ -122,18 +127,32 @@ impl Ambush {
 
     pub(crate) fn schedule(&self, rng: &mut StdRng) -> Schedule {
         let [entry, decider, _, other, follower] = self.nodes;
+        // The entry node aborts before recovery begins, unless it lacks the decider's vote, too.
+        let awaiting_decider = |until_ms: u64, mut schedule: Schedule| {
+            schedule.extend([(50, Block(decider, entry)), (until_ms, Open(decider, entry))]);
+            schedule.sort_by_key(|(due, _)| *due);
+            schedule
+        };
         match self.scene {
-            Scene::LostAnswer => {
-                vec![(50, Block(other, entry)), (1_700, Break(entry, other)), (1_700, Open(other, entry))]
-            }
+            Scene::LostAnswer => awaiting_decider(
+                1_800,
+                vec![(50, Block(other, entry)), (1_700, Break(entry, other)), (1_700, Open(other, entry))],
+            ),
+            Scene::EarlyAbort => vec![(50, Block(other, entry)), (1_700, Open(other, entry))],
             Scene::LostFinish => vec![(50, Block(entry, decider)), (1_700, Open(entry, decider))],
-            Scene::LateVote => vec![(25, Block(entry, other)), (1_700, Open(entry, other))],
-            Scene::UnpublishedVote => vec![(25, Block(other, follower)), (1_700, PowerLoss(other))],
+            Scene::LateVote => {
+                awaiting_decider(1_700, vec![(25, Block(entry, other)), (1_700, Open(entry, other))])
+            }
+            Scene::UnpublishedVote => {
+                awaiting_decider(1_700, vec![(25, Block(other, follower)), (1_700, PowerLoss(other))])
+            }
             Scene::LostAbort => {
                 vec![(50, Block(entry, other)), (50, Break(entry, other)), (600, Kill(decider))]
             }
             Scene::LateMember => vec![(5, Block(decider, entry)), (900, Open(decider, entry))],
-            Scene::LateMessage => vec![(100, Block(other, entry)), (3_000, Open(other, entry))],
+            Scene::LateMessage => {
+                awaiting_decider(3_000, vec![(100, Block(other, entry)), (3_000, Open(other, entry))])
+            }
             Scene::LostWrite => vec![(0, Block(entry, other)), (50, Kill(other))],
             Scene::LateWrite => vec![(25, Block(entry, decider)), (900, Open(entry, decider))],
             Scene::Drawn => {
