@@ -23,6 +23,7 @@ struct Inner {
     state: Mutex<State>,
     /// The budget that this one is a part of.
     whole: Option<Budget>,
+    clock: fn() -> Instant,
 }
 
 struct State {
@@ -39,17 +40,23 @@ struct State {
 impl Budget {
     /// Creates a budget of this many bytes a second; 0: no limit.
     pub fn new(bytes_per_s: u64) -> Self {
-        Self::within(bytes_per_s, None)
+        Self::on_clock(bytes_per_s, Instant::now)
+    }
+
+    /// Creates a budget whose rate, and that of its parts, follows this clock, which may be a simulated one.
+    #[doc(hidden)]
+    pub fn on_clock(bytes_per_s: u64, clock: fn() -> Instant) -> Self {
+        Self::within(bytes_per_s, None, clock)
     }
 
     /// Creates a part of this budget that may use at most this many bytes a second; 0: all of it.
     pub fn part(&self, bytes_per_s: u64) -> Self {
-        Self::within(bytes_per_s, Some(self.clone()))
+        Self::within(bytes_per_s, Some(self.clone()), self.0.clock)
     }
 
-    fn within(bytes_per_s: u64, whole: Option<Self>) -> Self {
+    fn within(bytes_per_s: u64, whole: Option<Self>, clock: fn() -> Instant) -> Self {
         let state = Mutex::new(State { bytes_per_s, booked_until: None, taken: 0, releases: 0 });
-        Self(Arc::new(Inner { state, whole }))
+        Self(Arc::new(Inner { state, whole, clock }))
     }
 
     /// Returns the budget that this is a part of, or this budget itself.
@@ -87,22 +94,17 @@ impl Budget {
 
     /// Takes this many bytes, also from the whole; returns how long to wait before using them.
     pub fn take(&self, bytes: u64) -> Duration {
-        self.take_at(bytes, Instant::now())
+        let of_whole = self.0.whole.as_ref().map_or(Duration::ZERO, |whole| whole.take(bytes));
+        self.book(bytes).max(of_whole)
     }
 
-    /// Does the same at a reading of the caller's clock, which may be a simulated one.
-    #[doc(hidden)]
-    pub fn take_at(&self, bytes: u64, now: Instant) -> Duration {
-        let of_whole = self.0.whole.as_ref().map_or(Duration::ZERO, |whole| whole.take_at(bytes, now));
-        self.book(bytes, now).max(of_whole)
-    }
-
-    fn book(&self, bytes: u64, now: Instant) -> Duration {
+    fn book(&self, bytes: u64) -> Duration {
         let mut state = self.0.state.lock();
         state.taken = state.taken.wrapping_add(bytes);
         if state.bytes_per_s == 0 {
             return Duration::ZERO;
         }
+        let now = (self.0.clock)();
         let earliest = now.checked_sub(BURST).unwrap_or(now);
         let from = state.booked_until.unwrap_or(earliest).max(earliest);
         let until = from + Duration::from_secs_f64(bytes as f64 / state.bytes_per_s as f64);
@@ -162,11 +164,11 @@ mod tests {
     }
 
     #[test]
-    fn waits_follow_only_from_the_clock_of_the_caller() {
-        let budget = Budget::new(1000);
-        let now = Instant::now() + Duration::from_secs(3600);
-        assert_eq!(budget.take_at(1000, now), Duration::from_secs(1) - BURST);
-        assert_eq!(budget.take_at(1000, now + Duration::from_secs(1)), Duration::from_secs(1) - BURST);
+    fn waits_of_a_part_follow_only_from_the_clock_of_its_budget() {
+        static STANDING: std::sync::LazyLock<Instant> = std::sync::LazyLock::new(Instant::now);
+        let part = Budget::on_clock(0, || *STANDING).part(1000);
+        assert_eq!(part.take(1000), Duration::from_secs(1) - BURST);
+        assert_eq!(part.take(1000), Duration::from_secs(2) - BURST);
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_engine::history::HistoryLimits;
+use caskade_engine::options::Budget;
 use caskade_engine::replicated::Store;
 use caskade_engine::testing::FaultyFileSystem;
 use caskade_engine::{Options, SyncPolicy};
@@ -590,6 +591,7 @@ impl World {
         options.map_files = false;
         options.reserve_bytes = self.reserve_bytes;
         options.background = false;
+        options.budget = Budget::on_clock(0, caskade_node::host::instant);
         options.log_thread = false;
         options
     }

@@ -71,7 +71,7 @@ impl Pace {
             if bytes_per_s > 0 {
                 self.take(part, bytes_per_s).await;
             }
-            self.shared.live.pause(|| self.shared.background.take_at(part, crate::host::instant())).await;
+            self.shared.live.pause(|| self.shared.background.take(part)).await;
             left -= part;
         }
         Ok(())

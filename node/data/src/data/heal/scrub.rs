@@ -169,7 +169,7 @@ impl Healer {
                 0 => Duration::ZERO,
                 rate => {
                     let own = Duration::from_secs_f64(step.bytes as f64 / rate as f64);
-                    own.max(self.shared.background.take_at(step.bytes, crate::host::instant()))
+                    own.max(self.shared.background.take(step.bytes))
                 }
             };
             self.shared.live.pause(pause).await;
