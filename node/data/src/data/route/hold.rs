@@ -24,8 +24,6 @@ use crate::kv::{Answer, Concluded, Entry, Failure, Outcome, TransactionId, TwoPh
 use crate::mutation::{Mutation, planted};
 use crate::partition::{BATCH_BYTES_MAX, OUTCOME_BYTES_MAX, READ_BYTES_MAX};
 
-/// Upper bound of the busy partitions at which an impatient transaction waits. Each wait repeats its locks.
-const BUSY_WAITS_MAX: usize = 3;
 /// Number of the partitions above which a transaction asks busy ones again before it gives any lock up.
 pub(super) const WIDE: usize = 32;
 /// Upper bound of those repetitions.
@@ -68,7 +66,7 @@ impl Locked {
 
 /// The end of a request for locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Asked {
+enum Asked {
     Granted,
     /// Another transaction has a key in this partition, and none has one in a lower partition.
     Busy(Partition),
@@ -140,10 +138,8 @@ impl Hold {
     }
 
     /// Locks all these keys, which include those that it has. Nothing must have read their records yet: it
-    /// may unlock them in between. `is_impatient`: it keeps no lock while it waits at a busy partition, and
-    /// gives up after a few of those.
-    pub(super) async fn acquire(&mut self, keys: &[Bytes], is_impatient: bool) -> Result<Asked, Failure> {
-        let mut waits = 0;
+    /// may unlock them in between.
+    pub(super) async fn acquire(&mut self, keys: &[Bytes]) -> Result<bool, Failure> {
         let mut repeats = 0;
         loop {
             let busy = match self.ask(self.lacking(keys), false).await? {
@@ -153,24 +149,22 @@ impl Hold {
                     self.drop_busy();
                     continue;
                 }
-                Asked::Busy(busy) if waits < BUSY_WAITS_MAX || !is_impatient => busy,
-                asked => return Ok(asked),
+                Asked::Busy(busy) => busy,
+                asked => return Ok(asked == Asked::Granted),
             };
-            waits += 1;
-            let kept = if is_impatient { 0 } else { busy };
-            let mut given_up = self.keys.split_off(&kept);
-            self.locked.entries.retain(|key, _| partition_of(key) < kept);
-            self.locked.pages.retain(|(key, _)| partition_of(key) < kept);
+            let mut given_up = self.keys.split_off(&busy);
+            self.locked.entries.retain(|key, _| partition_of(key) < busy);
+            self.locked.pages.retain(|(key, _)| partition_of(key) < busy);
             self.keep();
             let partitions = Vec::from_iter(given_up.keys().copied());
             let tickets = self.router.start_in_each(self.id, &partitions, &UNLOCK);
             // An unlock that is still on its way could end a later lock, or drop a vote.
             if !self.answers(partitions.into_iter().zip(tickets)).await.iter().all(Result::is_ok) {
-                return Ok(Asked::Lost);
+                return Ok(false);
             }
             given_up.retain(|partition, _| *partition == busy);
             if self.ask(given_up, true).await? != Asked::Granted {
-                return Ok(Asked::Lost);
+                return Ok(false);
             }
         }
     }

@@ -3,13 +3,14 @@
 //! Invariants: once all votes have arrived, the entry node never aborts. While a vote is unknown, only the
 //! decider can. The keys stay locked until the transaction's messages are sent.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use caskade_engine::slots::all_partitions;
 use tokio::time::{Instant, timeout};
 
-use super::rounds::{WAVE_KEYS, answers, is_settled, settle};
+use super::rounds::{WAVE_KEYS, answers, is_settled, settle, settle_all};
 use super::router::Router;
 use super::two_phase::{Firsts, Shares, Terms, in_doubt};
 use crate::exchange::Ticket;
@@ -96,6 +97,7 @@ impl Router {
             *late = late_voters(&mut tickets, all, decider, patience).await;
             // The keys of the other partitions are hidden meanwhile.
             if !late.is_empty() {
+                self.mark_primaries_of(late);
                 return Ok(self
                     .ask_decider(id, decider, TwoPhase::Abort, began_ms)
                     .await?
@@ -120,6 +122,14 @@ impl Router {
             return Ok(None);
         }
         Ok(self.ask_decider(id, decider, TwoPhase::Abort, began_ms).await?.map(|_| Awaits::Shares))
+    }
+
+    /// Marks all partitions of these partitions' primaries as stalled, because they share a disk.
+    fn mark_primaries_of(&self, late: &[Partition]) {
+        let primaries = &self.shared.view.load().primaries;
+        let slow = BTreeSet::from_iter(late.iter().map(|partition| primaries[usize::from(*partition)]));
+        let stalled = all_partitions().filter(|partition| slow.contains(&primaries[usize::from(*partition)]));
+        stalled.for_each(|partition| self.contention.stalled.mark(partition));
     }
 
     /// Lets the decider apply its share. Returns the version of its first record, if that is known.
@@ -169,12 +179,7 @@ async fn late_voters(
     if let Ok(place) = all.binary_search(&decider) {
         settle(&mut tickets[place]).await;
     }
-    let settled = async {
-        for ticket in tickets.iter_mut() {
-            settle(ticket).await;
-        }
-    };
-    if timeout(patience + began.elapsed(), settled).await.is_ok() {
+    if timeout(patience + began.elapsed(), settle_all(tickets)).await.is_ok() {
         return Vec::new();
     }
     all.iter()

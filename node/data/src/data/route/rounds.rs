@@ -49,6 +49,13 @@ pub(super) async fn settle(ticket: &mut Ticket) {
     }
 }
 
+/// Does the same with all messages of a round.
+pub(super) async fn settle_all(tickets: &mut [Ticket]) {
+    for ticket in tickets {
+        settle(ticket).await;
+    }
+}
+
 /// Returns whether an answer has arrived, and leaves it in its ticket.
 pub(super) fn is_settled(ticket: &mut Ticket) -> bool {
     tokio::task::coop::unconstrained(settle(ticket)).now_or_never().is_some()

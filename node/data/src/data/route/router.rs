@@ -400,6 +400,7 @@ impl Router {
                 return Ok(Outcome::Unmet);
             }
             // This node's own state advances with `progress`; another node's state advances without it.
+            let began = Instant::now();
             let attempt = self.attempt(&operation, receiver, deadline).await.of(&mut operation);
             let (rest_ms, patience_ms) = match attempt {
                 Attempt::Final(result) if is_long(&result) => return self.execute_long(operation).await,
@@ -407,6 +408,8 @@ impl Router {
                 // The locks end with their primary, and its successor asks the decider.
                 Attempt::Again if is_unlock(&operation) && receiver.is_closed() => return Ok(Outcome::Unmet),
                 Attempt::Again => (pause_ms.min(REST_MS_MAX), 10 * pause_ms),
+                // It has rested at its primary, and would miss the gap between two locks while it is away.
+                Attempt::Locked if began.elapsed() > Duration::from_millis(PAUSE_MS_MAX) => (0, 0),
                 Attempt::AgainSoon | Attempt::Locked => (pause_ms, 0),
             };
             if Instant::now() >= deadline {

@@ -18,8 +18,8 @@ use super::inputs::of_read;
 use super::store::Driver;
 use super::work::Part;
 use super::workspace::{Abort, SharedWorkspace};
-use crate::data::route::hold::{Asked, Hold, WIDE};
-use crate::data::route::rounds::{WAVE_KEYS, answers};
+use crate::data::route::hold::{Hold, WIDE};
+use crate::data::route::rounds::{WAVE_KEYS, answers, is_settled, settle_all};
 use crate::data::route::router::Router;
 use crate::data::route::two_phase::UNVOTED_READERS;
 use crate::data::route::way::Placement as _;
@@ -32,6 +32,8 @@ use crate::partition::{check_key_count, is_blind};
 const MANY: usize = 16;
 /// Time that each key adds to the patience of its transaction.
 const KEY_TIME: Duration = Duration::from_micros(100);
+/// Number of the stalls that double no patience. A transaction often meets a stalled one before their cause.
+const PLAIN_STALLS: u32 = 2;
 /// Upper bound of the doublings of the patience. They let a transaction end on a cluster that is just slow.
 const DOUBLINGS_MAX: u32 = 8;
 /// Number of the partitions from which on scripts hide their keys, so that only the written ones vote.
@@ -44,7 +46,7 @@ pub(super) enum Halt {
     Conflict,
     /// These partitions, ascending, have kept it waiting while it had locks.
     Stalled(Vec<Partition>),
-    /// It waits for its turn in this partition, which not all who wait for it need.
+    /// It waits without locks for this partition, which not all who wait for it need.
     Queued(Partition),
 }
 
@@ -84,7 +86,8 @@ impl Attempt<'_> {
             return 4 * self.driver.timeout();
         };
         let stalls = self.group.members.iter().map(|member| member.stalls).max().unwrap_or(0);
-        router.contention.patience() * (1 << stalls.min(DOUBLINGS_MAX)) + KEY_TIME * self.keys.len() as u32
+        let doublings = stalls.saturating_sub(PLAIN_STALLS).min(DOUBLINGS_MAX);
+        router.contention.patience() * (1 << doublings) + KEY_TIME * self.keys.len() as u32
     }
 
     /// Returns the time for which it keeps its permits. After that it waits for something else than this
@@ -207,7 +210,7 @@ impl Attempt<'_> {
 
     /// Waits, without a lock, until the partitions that have stalled can write. One with a hung disk would
     /// grant its locks, and then keep all keys waiting for its vote again.
-    async fn wait_for_disks(&self, router: &Arc<Router>, home: Partition) -> Result<(), Failure> {
+    async fn wait_for_disks(&self, router: &Arc<Router>, home: Partition) -> Result<(), Halt> {
         let has_stalled = self.group.members.iter().any(|member| member.stalls > 0);
         let mut slow = self.partitions();
         slow.retain(|it| router.contention.stalled.has(*it) || has_stalled && *it == home);
@@ -217,8 +220,19 @@ impl Attempt<'_> {
             return Ok(());
         };
         // The answer for an unknown transaction follows a write of the journal.
-        let polled = answers(router.start_in_each(id, &slow, &TwoPhase::Poll)).await;
-        polled.into_iter().try_for_each(|answer| answer.map(drop).map_err(of_read))
+        let mut polls = Vec::from_iter(slow.iter().map(|it| router.start_apart(id, *it, TwoPhase::Poll)));
+        while timeout(self.patience(), settle_all(&mut polls)).await.is_err() {
+            let open =
+                slow.iter().zip(&mut polls).filter_map(|(it, poll)| (!is_settled(poll)).then_some(*it));
+            let open = Vec::from_iter(open);
+            // All wait for their home anyway.
+            if !open.contains(&home)
+                && let Some(partition) = open.into_iter().find(|it| !self.group.is_bound_to(*it))
+            {
+                return Err(Halt::Queued(partition));
+            }
+        }
+        Ok(answers(polls).await.into_iter().try_for_each(|answer| answer.map(drop).map_err(of_read))?)
     }
 
     async fn wait_for_turn(&mut self, home: Partition) -> Result<(), Halt> {
@@ -236,14 +250,8 @@ impl Attempt<'_> {
 
     async fn acquire(&mut self) -> Result<(), Halt> {
         let patience = self.patience();
-        let can_divide =
-            self.group.members.iter().all(|member| member.work.can_divide() && member.work.is_plain());
         let Some(hold) = &mut self.hold else { return Ok(()) };
-        match timeout(patience, hold.acquire(self.keys, can_divide)).await.map_err(|_| stalled(hold))?? {
-            Asked::Granted => Ok(()),
-            Asked::Busy(partition) => Err(Halt::Stalled(vec![partition])),
-            Asked::Lost => Err(Halt::Conflict),
-        }
+        held(timeout(patience, hold.acquire(self.keys)).await.map_err(|_| stalled(hold))?)
     }
 
     /// Locks the keys from this place on, which the runs have found.
