@@ -334,7 +334,7 @@ impl Cells {
         if here.kept_lease() { answers } else { Vec::new() }
     }
 
-    /// See [`Driver::read_here`](super::Driver::read_here).
+    /// See `Sequencer::read_here`.
     pub(super) fn read_strings(
         self: &Arc<Self>,
         keys: &[&[u8]],

@@ -1,8 +1,8 @@
 //! Executes the commands of a pipeline in their order.
 //!
-//! A connection hands its commands to its [`slice`], each as an [`item`]. Those that can run [`here`] at once
-//! do. The others are [`running`] in the pieces that the [planner](super::way) cuts; their [`reads`] take no
-//! locks.
+//! A connection hands its commands to its [`mod@slice`], each as an [`item`]. Those that can run [`here`] at
+//! once do. The others are [`running`] in the pieces that the [planner](super::way) cuts; their [`reads`]
+//! take no locks.
 
 mod here;
 mod item;
