@@ -104,7 +104,7 @@ pub(crate) fn names_slot(journal: &Record, record: &Record) -> bool {
     slots_of(journal).iter().any(|slot| slot.holds(record))
 }
 
-/// Returns a journal that has the entries of these slots in itself. It goes on naming its other slots.
+/// Returns a journal that contains the entries of these slots, and still refers to its other slots.
 pub(crate) fn with_slots_inline(journal: Record, slots: &[Record]) -> Record {
     let mut locks = Locks::default();
     if slots.is_empty() || locks.take_journal(journal.value.as_deref(), 0).is_err() {

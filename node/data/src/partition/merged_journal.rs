@@ -144,7 +144,8 @@ pub(crate) fn take_paged(journal: &mut Record) -> Vec<Record> {
 /// Returns a journal with one vote for these writes.
 #[cfg(test)]
 pub(crate) fn journal_with_vote(partition: crate::id::Partition, writes: Vec<(Bytes, Effect)>) -> Record {
-    let (mut locks, share) = (Locks::default(), Share { writes, events: Vec::new() });
+    let mut locks = Locks::default();
+    let share = Share { writes, events: Vec::new() };
     locks.hold(TransactionId(1), Vec::new(), Stage::Voted { decider: 0, share }, 0);
     locks.journal(partition, Urgency::Now)
 }

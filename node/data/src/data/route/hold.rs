@@ -318,7 +318,8 @@ impl Hold {
         terms: Terms<'_>,
     ) -> Result<Option<Outcome>, Failure> {
         let keys = std::mem::take(&mut self.keys);
-        let (mut places, count) = (Vec::new(), keys.values().map(|keys| keys.len()).sum());
+        let mut places = Vec::new();
+        let count = keys.values().map(|keys| keys.len()).sum();
         // The last grant of a partition counts.
         let versions = self.locked.versions.iter().filter(|_| !terms.messages.is_empty()).copied();
         for (partition, version) in &BTreeMap::from_iter(versions) {

@@ -157,8 +157,8 @@ impl Order {
         }
     }
 
-    /// Notes the reply of a command, and the number of the node's own failures in it. The text alone tells
-    /// nothing, because a script may reply with any.
+    /// Records the reply of a command, and the number of the node's own failures in it. The text of an error
+    /// does not identify these, because a script may return any text.
     pub(super) fn note_reply(&mut self, name: &str, reply: &[u8], failures: u32) {
         if failures > 0 && reply.starts_with(b"-") {
             self.note_failed(name);
