@@ -2,12 +2,14 @@
 //! Commands come before requests for locks, which would hide their keys again.
 //!
 //! Retrying here keeps local clients from starving remote ones on a hot key. A request that has waited too
-//! long returns to its entry node, which enforces the request's time-out.
+//! long returns to its entry node, which enforces the request's time-out. A command keeps its place meanwhile.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -25,11 +27,17 @@ const PARKED_MAX: usize = 256;
 const STAY_MAX: Duration = Duration::from_millis(50);
 /// Longest stay of a lock, whose unknown outcome does no harm.
 const LOCK_STAY_MAX: Duration = Duration::from_secs(1);
+/// Longest time for which a command keeps its place while it is at its entry node.
+const AWAY_MAX: Duration = Duration::from_millis(100);
 /// Longest pause between two rounds: a lock that expires, or a pause of the writes that ends, wakes nobody.
 const PAUSE_MS_MAX: u64 = 16;
 
 pub(super) fn asks_for_locks(operation: &Operation) -> bool {
     matches!(&operation.action, Action::TwoPhase(_, message) if message.locks())
+}
+
+fn is_command(operation: &Operation) -> bool {
+    !matches!(operation.action, Action::TwoPhase(..))
 }
 
 pub(super) fn is_unlock(operation: &Operation) -> bool {
@@ -43,15 +51,69 @@ struct Request {
     executed: oneshot::Sender<Executed>,
 }
 
+/// The keys of the commands whose stay has ended, and which will probably return.
+#[derive(Default)]
+struct Away {
+    /// The end of each key's place.
+    places: Mutex<BTreeMap<Bytes, Instant>>,
+    /// Whether there are any, which every forwarded request asks.
+    has_any: AtomicBool,
+}
+
+impl Away {
+    fn change(&self, change: impl FnOnce(&mut BTreeMap<Bytes, Instant>)) {
+        let mut places = self.places.lock();
+        let now = Instant::now();
+        places.retain(|_, until| now < *until);
+        change(&mut places);
+        self.has_any.store(!places.is_empty(), Ordering::Relaxed);
+    }
+
+    fn note_leaving(&self, key: &Bytes) {
+        self.change(|places| {
+            if places.len() < PARKED_MAX {
+                places.insert(key.clone(), Instant::now() + AWAY_MAX);
+            }
+        });
+    }
+
+    /// Ends the place of a key. Returns whether it had one.
+    #[inline]
+    fn note_return(&self, key: &Bytes) -> bool {
+        let mut had_place = false;
+        if self.has_any.load(Ordering::Relaxed) {
+            self.change(|places| had_place = places.remove(key).is_some());
+        }
+        had_place
+    }
+
+    /// Returns whether an operation waits for its turn at such a key. Other requests for locks pass, because
+    /// their transaction may be the one for which the command waits.
+    fn precedes(&self, operation: &Operation) -> bool {
+        let Action::TwoPhase(
+            _,
+            TwoPhase::Lock { keys, waits: true, .. }
+            | TwoPhase::Acquire { keys, waits: true, .. }
+            | TwoPhase::Hide { keys, waits: true, .. },
+        ) = &operation.action
+        else {
+            return false;
+        };
+        let places = self.places.lock();
+        keys.iter().filter_map(|key| places.get(key)).any(|until| Instant::now() < *until)
+    }
+}
+
 /// The parked requests by partition. A partition has an entry while a task serves it.
 pub(super) struct Parked {
     cells: Arc<Cells>,
     requests: Mutex<BTreeMap<Partition, Vec<Request>>>,
+    away: Away,
 }
 
 impl Parked {
     pub(super) fn new(cells: &Arc<Cells>) -> Arc<Self> {
-        Arc::new(Self { cells: Arc::clone(cells), requests: Mutex::default() })
+        Arc::new(Self { cells: Arc::clone(cells), requests: Mutex::default(), away: Away::default() })
     }
 
     /// Executes a new operation. A request for locks counts as locked out while others are parked before it.
@@ -71,7 +133,11 @@ impl Parked {
         {
             return Executed::Locked(reply);
         }
-        self.cells.execute_once(partition, operation, reply)
+        let executed = self.cells.execute_once(partition, operation, reply);
+        if is_command(operation) && self.away.note_return(&operation.key) {
+            self.cells.cell(partition).unlocked.notify_waiters();
+        }
+        executed
     }
 
     /// Executes an operation that has found its keys locked, once they are free or its stay has ended.
@@ -146,12 +212,19 @@ impl Parked {
 
     /// Returns the request if it has to stay.
     fn try_again(&self, partition: Partition, request: Request) -> Option<Request> {
+        let is_behind = self.away.precedes(&request.operation) && !planted(Mutation::LocksOvertake);
+        if is_behind && Instant::now() < request.until {
+            return Some(request);
+        }
         let Request { operation, reply, until, executed } = request;
         match self.cells.execute_once(partition, &operation, reply) {
             Executed::Locked(reply) if Instant::now() < until => {
                 Some(Request { operation, reply, until, executed })
             }
             result => {
+                if matches!(result, Executed::Locked(_)) && is_command(&operation) {
+                    self.away.note_leaving(&operation.key);
+                }
                 drop(executed.send(result));
                 None
             }
