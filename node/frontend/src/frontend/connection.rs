@@ -6,7 +6,8 @@
 //! requests, and their bytes wait in memory (see `read_ahead`).
 //!
 //! Closes the connection, after the replies to the requests in flight, when the client or the node stops,
-//! when its user is deleted, and when a limit on memory or time is reached.
+//! when its user is deleted, and when a limit on memory or time is reached. As in Redis, the requests that
+//! were read run even if their client has left.
 
 use std::future::poll_fn;
 use std::io;
@@ -56,6 +57,8 @@ pub(super) struct Connection<P: ClientProtocol, S> {
     /// Set once the client has closed its side. Requests before that end may still be unread.
     departure: Option<Departure>,
     is_all_read: bool,
+    /// Whether the connection has broken, so that all further replies are dropped.
+    is_broken: bool,
 }
 
 impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, S> {
@@ -74,6 +77,7 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
             probe: |_| Side::Open,
             departure: None,
             is_all_read: false,
+            is_broken: false,
             protocol: P::new(state, accepted),
         }
     }
@@ -150,10 +154,8 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
                     Err(error) if error.kind() == io::ErrorKind::OutOfMemory => {
                         return self.end_without_memory().await;
                     }
-                    // The requests that were read still run, as they would have without this read.
-                    Err(_) if halt == Halt::Gathering => {
-                        self.note_side(Side::Reset);
-                        self.is_all_read = true;
+                    Err(_) if halt == Halt::Gathering || all_started && !self.pipeline.is_empty() => {
+                        self.note_broken();
                     }
                     Err(error) => return Err(error),
                     Ok(0) => self.end_input(),
@@ -206,6 +208,12 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         self.note_side(Side::Closed);
     }
 
+    fn note_broken(&mut self) {
+        self.is_broken = true;
+        self.is_all_read = true;
+        self.note_side(Side::Reset);
+    }
+
     fn note_side(&mut self, side: Side) {
         let is_prompt = self.pipeline.age() < HALF_CLOSE_WITHIN || planted(Mutation::PopForGoneClient);
         let departure = match side {
@@ -226,7 +234,14 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
             self.write_output().await?;
             return Err(io::ErrorKind::OutOfMemory.into());
         }
-        self.write_output().await?;
+        match self.write_output().await {
+            // Popped elements return only when their connection ends.
+            Err(error) if has_client_left(&error) && !self.protocol.has_popped() => {
+                self.note_broken();
+                self.pipeline.clear_output();
+            }
+            written => written?,
+        }
         if self.departure.is_some() && self.protocol.has_popped() && !planted(Mutation::PopForGoneClient) {
             if self.side() != Side::Reset {
                 tokio::time::sleep(RESET_WITHIN).await;
@@ -354,6 +369,9 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         if len == 0 {
             return Ok(());
         }
+        if self.is_broken {
+            return Err(io::ErrorKind::BrokenPipe.into());
+        }
         let batched = self.batched.as_ref().filter(|_| len <= BATCHED_BYTES_MAX);
         if len > BATCHED_BYTES_MAX {
             self.threads.turn_of_long_output().await;
@@ -381,6 +399,10 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         self.pipeline.clear_output();
         Ok(())
     }
+}
+
+fn has_client_left(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset)
 }
 
 /// Lets the tasks run that are ready now. Unlike `yield_now`, it does not wait for those that the runtime's

@@ -41,6 +41,8 @@ enum Scene {
     AbandonedLocks,
     /// Clients leave while their scripts wait.
     Deserters,
+    /// A client leaves right behind its requests.
+    Hasty,
     /// Requests wait for the key of a long script, and a bystander needs another key of theirs.
     LongScript,
     /// A pipeline has checked its read, and its vote is delayed.
@@ -57,6 +59,7 @@ impl Scene {
             3 | 19 => Self::AbandonedLocks,
             4 => Self::Deserters,
             8 => Self::Undeclared,
+            9 => Self::Hasty,
             7 | 23 => Self::LongScript,
             5 | 21 => Self::DelayedVote,
             rest if rest.is_multiple_of(2) => Self::Bystander,
@@ -84,6 +87,7 @@ pub(crate) async fn play(world: &Arc<Mutex<World>>, seed: u64, rng: &mut StdRng)
         Scene::SlowVotes => slow_votes(&stage).await?,
         Scene::AbandonedLocks => abandoned_locks(&stage).await?,
         Scene::Deserters => deserters(&stage).await?,
+        Scene::Hasty => hasty(&stage).await?,
         Scene::LongScript => long_script(&stage, rng).await?,
         Scene::DelayedVote => early_reads::delayed_vote(&stage).await?,
         Scene::Mixtures => early_reads::mixtures(&stage, rng).await?,
@@ -232,6 +236,17 @@ async fn deserters(stage: &Stage) -> Result<(), String> {
         wire.socket.leave();
     }
     stage.promptly(&mut stage.site.connect_steadily(one)?, &script, 3 * WAIT_MAX).await
+}
+
+async fn hasty(stage: &Stage) -> Result<(), String> {
+    let keys = stage.nodes.map(|node| stage.key_at(node));
+    let request = [in_multi(each("INCR", &keys)), lines("PUBLISH news 1"), each("INCR", &keys)].concat();
+    let leaving = stage.site.connect_steadily(stage.nodes[0])?;
+    leaving.send(&[&request[..]; 3].concat());
+    leaving.socket.leave();
+    sleep(2 * WAIT_MAX).await;
+    let counts = stage.site.connect_steadily(stage.nodes[1])?.exchange(&each("GET", &keys)).await;
+    demand(counts == vec![Reply::text(6); 3], || format!("a client that has left has counted to {counts:?}"))
 }
 
 async fn long_script(stage: &Stage, rng: &mut StdRng) -> Result<(), String> {
