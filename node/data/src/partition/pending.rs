@@ -15,6 +15,39 @@ pub(super) type Records = SmallVec<[Record; 1]>;
 /// Upper bound of the records of a write that are searched one by one.
 const SEARCHED_MAX: usize = 16;
 
+/// Number of the pending writes of a partition from which on it has a [`KeyFilter`].
+pub(super) const FILTERED_WRITES: usize = 8;
+/// Number of the buckets of a [`KeyFilter`].
+const FILTER_BUCKETS: usize = 4096;
+
+/// Spares most searches in a long queue of pending writes, as a database that is kept together has it. Each
+/// bucket has the last sequence of the newest write with a key of that hash, so publications change nothing.
+#[derive(Debug)]
+pub(super) struct KeyFilter(Box<[u64]>);
+
+impl KeyFilter {
+    /// Creates the filter of these writes, oldest first.
+    pub(super) fn of<'a, A: 'a, W: 'a>(writes: impl Iterator<Item = &'a Pending<A, W>>) -> Self {
+        let mut filter = Self(vec![0; FILTER_BUCKETS].into());
+        writes.for_each(|write| filter.add(write));
+        filter
+    }
+
+    /// Adds the newest write.
+    pub(super) fn add<A, W>(&mut self, write: &Pending<A, W>) {
+        write.records.iter().for_each(|record| self.0[bucket_of(&record.key)] = write.last);
+    }
+
+    /// Returns a sequence after which no write has this key.
+    pub(super) fn bound(&self, key: &[u8]) -> u64 {
+        self.0[bucket_of(key)]
+    }
+}
+
+fn bucket_of(key: &[u8]) -> usize {
+    xxh3_64(key) as usize % FILTER_BUCKETS
+}
+
 /// A write that is ordered but not published.
 #[derive(Debug)]
 pub(super) struct Pending<A, W> {

@@ -22,7 +22,7 @@ use super::capacity::Usage;
 use super::event::{PrimaryEvent, Rejection};
 use super::follower::{AssignedFollower, Follower, Place};
 use super::locks::Locks;
-use super::pending::{Pending, Records, records_bytes};
+use super::pending::{FILTERED_WRITES, KeyFilter, Pending, Records, records_bytes};
 use super::recovery::{Next, Recovery, RecoveryStep, StepFailure};
 use super::version::version;
 use crate::id::{NodeId, Term};
@@ -66,6 +66,8 @@ pub(crate) struct Primary<A, W, D> {
     /// acknowledged write there, while this node may still lose the new one.
     unmerged: Vec<AssignedFollower>,
     pending: VecDeque<Pending<A, W>>,
+    /// Covers all of `pending`, from the time at which that grows long until it is empty.
+    filter: Option<KeyFilter>,
     /// Sequence of the newest published record; the sequences of `pending` follow it.
     published: u64,
     digest_waiters: Vec<(u64, D)>,
@@ -106,6 +108,7 @@ impl<A, W, D> Primary<A, W, D> {
             followers: Vec::new(),
             unmerged: Vec::new(),
             pending: VecDeque::new(),
+            filter: None,
             published: 0,
             digest_waiters: Vec::new(),
             retry_ms: None,
@@ -190,6 +193,7 @@ impl<A, W, D> Primary<A, W, D> {
     /// Returns whether a key has at least so many pending writes.
     pub(crate) fn has_pending(&self, key: &[u8], count: usize) -> bool {
         self.pending.len() >= count
+            && self.newest_write(key).is_some()
             && self.pending.iter().filter_map(|it| it.record_of(key)).take(count).count() == count
     }
 
@@ -220,7 +224,13 @@ impl<A, W, D> Primary<A, W, D> {
     }
 
     fn newest_write(&self, key: &[u8]) -> Option<(usize, &Record)> {
-        self.pending.iter().enumerate().rev().find_map(|(index, write)| Some((index, write.record_of(key)?)))
+        let count = match self.filter.as_ref().map(|filter| filter.bound(key)) {
+            Some(bound) if bound <= self.published => return None,
+            Some(bound) => self.pending.partition_point(|write| write.last <= bound),
+            None => self.pending.len(),
+        };
+        let writes = self.pending.range(..count).enumerate();
+        writes.rev().find_map(|(index, write)| Some((index, write.record_of(key)?)))
     }
 
     /// Returns these pending writes, oldest first, each with its last sequence and its time in the history.
@@ -316,7 +326,11 @@ impl<A, W, D> Primary<A, W, D> {
         };
         self.actions.push(PrimaryAction::Ordered { bytes: pending.bytes });
         let writes = pending.writes();
+        self.filter.iter_mut().for_each(|filter| filter.add(&pending));
         self.pending.push_back(pending);
+        if self.filter.is_none() && self.pending.len() >= FILTERED_WRITES {
+            self.filter = Some(KeyFilter::of(self.pending.iter()));
+        }
         for follower in self.followers.iter().filter(|follower| !follower.is_broken()) {
             let (to, place) = (follower.node(), follower.place(previous));
             self.actions.push(PrimaryAction::Send { to, place, writes });
@@ -630,6 +644,7 @@ impl<A, W, D> Primary<A, W, D> {
         if self.pending.is_empty() {
             // Rewinds the ring buffer, so that the next write takes a slot that is in the cache.
             self.pending.clear();
+            self.filter = None;
         }
     }
 
