@@ -44,6 +44,8 @@ impl Background {
         let signal = Arc::new(Signal::default());
         let mut thread = None;
         if core.options.background {
+            // The disk may be full by the first check, which also reports any error.
+            drop(look_at_space(core));
             let (core, signal) = (core.clone(), signal.clone());
             let builder = thread::Builder::new().name(THREAD.to_owned());
             let run = move || {

@@ -222,6 +222,13 @@ fn store_without_a_free_byte_opens_reads_and_frees_space_by_merging() {
 }
 
 #[test]
+fn store_has_its_reserve_before_its_first_write() {
+    let options = Options { background: true, ..with_reserve(1 << 20) };
+    let (engine, _) = open_on(&FaultyFileSystem::new(), &options).unwrap();
+    assert_eq!(engine.stats().reserve_bytes, 1 << 20);
+}
+
+#[test]
 fn deletes_and_dropped_partitions_go_on_from_the_reserve_and_it_is_filled_again() {
     let file_system = FaultyFileSystem::new();
     let options = with_reserve(1 << 20);

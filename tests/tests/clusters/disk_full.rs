@@ -518,9 +518,11 @@ fn node_starts_reads_and_deletes_on_a_disk_without_one_free_byte() {
         let mut client = cluster.node(0)?.client().await?;
         write_keys(&mut client, KEYS).await?;
         client.ask::<()>(redis::cmd("RPUSH").arg("list").arg(&[1, 2])).await?;
-        let reserve = cluster.node(0)?.data_dir().join("notes.reserve");
-        eventually("the reserve is filled", WHOLE_MAX, async || {
-            ensure!(std::fs::metadata(&reserve)?.len() > 0, "it is empty");
+        let directory = cluster.node(0)?.data_dir();
+        eventually("the reserves are filled", WHOLE_MAX, async || {
+            for name in ["notes.reserve", "store/reserve"] {
+                ensure!(std::fs::metadata(directory.join(name))?.len() > 0, "{name} is empty");
+            }
             Ok(())
         })
         .await?;
