@@ -186,8 +186,8 @@ fn caskctl_logs_in_and_guesses_are_throttled() {
         ensure!(shown == "v", "{shown}");
         let mut guesses = Vec::new();
         // The node accepts about ten wrong guesses; during their delay the limit recovers by one or two.
-        for _ in 0..20 {
-            guesses.push(denial(&mut admin, "AUTH default wrong").await?);
+        for number in 0..20 {
+            guesses.push(denial(&mut admin, &format!("AUTH default wrong{number}")).await?);
             if guesses.last().is_some_and(|received| received.contains("Try again in")) {
                 break;
             }

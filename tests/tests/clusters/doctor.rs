@@ -323,11 +323,13 @@ fn faults_that_happen_are_found_on_real_nodes() {
     with_cluster(builder, LIMIT, async |cluster| {
         let addr = cluster.node(0)?.addr();
         let mut guesses = cluster.node(0)?.client().await?;
-        let mut guess = redis::cmd("AUTH");
-        guess.arg("nobody").arg("wrong");
-        eventually("guesses are delayed", FOUND_MAX, async || match guesses.ask::<()>(&guess).await {
-            Err(error) if error.to_string().contains("Try again in") => Ok(()),
-            other => bail!("the guess is not delayed, but {other:?}"),
+        let mut password = 0_u32;
+        eventually("guesses are delayed", FOUND_MAX, async || {
+            password += 1;
+            match guesses.ask::<()>(redis::cmd("AUTH").arg("nobody").arg(password)).await {
+                Err(error) if error.to_string().contains("Try again in") => Ok(()),
+                other => bail!("the guess is not delayed, but {other:?}"),
+            }
         })
         .await?;
         let folder = tempfile::tempdir()?;

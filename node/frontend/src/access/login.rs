@@ -1,14 +1,16 @@
 //! Log-ins: the throttle, the comparison of passwords, and the reply's delay after a failure.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, Instant};
 
 use caskade_api::password::Secret;
 
 use super::account::{Account, Session};
 use super::log::Reason;
+use super::throttle::Guess;
 use super::{Access, DEFAULT};
 use crate::supervise::contained_call;
 
@@ -62,48 +64,66 @@ impl Access {
     /// # Errors
     /// The log-in failed or was throttled; the connection keeps its session.
     pub async fn authenticate(self: &Arc<Self>, login: Login) -> Result<Session, LoginError> {
-        self.throttled(login.peer)?;
+        let guess = self.guess_of(&login);
+        let needs_check = self.needs_check(login.peer, guess)?;
         let account = self.account(&login.user);
         let slow = match &account {
             Some(account) => account.user().is_slow(),
             None => self.users().iter().any(|user| user.is_slow()),
         };
-        let known = if slow {
-            self.knows_slowly(account.clone(), &login).await?
-        } else {
-            knows(account.as_deref(), &login)
+        let known = match (needs_check, slow) {
+            (false, _) => false,
+            (true, true) => self.knows_slowly(account.clone(), &login, guess).await?,
+            (true, false) => knows(account.as_deref(), &login),
         };
         match account.filter(|_| known) {
             Some(account) => Ok(Session::new(account, true)),
             None => {
-                tokio::time::sleep(self.failed(login)).await;
+                tokio::time::sleep(self.failed(login, guess)).await;
                 Err(LoginError::Wrong)
             }
         }
     }
 
-    fn throttled(&self, peer: IpAddr) -> Result<(), LoginError> {
-        let Some(wait) = self.throttle.lock().wait(peer, Instant::now()) else { return Ok(()) };
+    pub(super) fn guess_of(&self, login: &Login) -> Guess {
+        static KEY: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+        Guess { hash: KEY.hash_one((&login.user, &login.password)), changes: *self.changes.borrow() }
+    }
+
+    /// Returns whether a guess may be right. The throttle does not count repeated failures, so they must
+    /// cost no slow hash.
+    fn needs_check(&self, peer: IpAddr, guess: Guess) -> Result<bool, LoginError> {
+        let throttle = self.throttle.lock();
+        let Some(wait) = throttle.wait(peer, Instant::now()) else {
+            return Ok(!throttle.is_known_wrong(peer, guess));
+        };
         self.counters.throttled.fetch_add(1, Ordering::Relaxed);
         Err(LoginError::Throttled { seconds: wait.as_secs_f64().ceil() as u64 })
     }
 
-    pub(super) fn failed(&self, login: Login) -> Duration {
+    pub(super) fn failed(&self, login: Login, guess: Guess) -> Duration {
         self.counters.auth.fetch_add(1, Ordering::Relaxed);
         // A name that no user has may be a password: clients swap the two.
         let user = self.user(&login.user).map_or_else(|| NO_SUCH_USER.to_owned(), |user| user.name.clone());
         tracing::debug!(peer = %login.peer, %user, "log-in failed");
         let (command, now_ms) = (login.command.as_bytes(), crate::clock::wall_ms());
         self.log.lock().add(Reason::Auth, command, &user, login.client, now_ms);
-        self.throttle.lock().failed(login.peer, Instant::now())
+        self.throttle.lock().failed(login.peer, guess, Instant::now())
     }
 
     /// Compares a slow hash on a blocking thread. At most `SLOW_MAX` run at one time.
-    async fn knows_slowly(&self, account: Option<Arc<Account>>, login: &Login) -> Result<bool, LoginError> {
+    async fn knows_slowly(
+        &self,
+        account: Option<Arc<Account>>,
+        login: &Login,
+        guess: Guess,
+    ) -> Result<bool, LoginError> {
         // The semaphore is never closed; without a permit the password counts as wrong.
         let Ok(_permit) = self.slow.acquire().await else { return Ok(false) };
         // Other log-ins from the address may have failed while this one waited.
-        self.throttled(login.peer)?;
+        if !self.needs_check(login.peer, guess)? {
+            return Ok(false);
+        }
         let login = login.clone();
         // A panic in the comparison fails this log-in only.
         let knows = tokio::task::spawn_blocking(move || {

@@ -228,8 +228,10 @@ async fn an_address_that_guesses_is_refused_even_the_right_password_for_a_while(
     let access = Access::open();
     set(&access, "a", "on >one");
     assert_eq!(access.authenticate(login("a", "x")).await.unwrap_err(), LoginError::Wrong);
-    for _ in 1..10 {
-        access.failed(login("a", "x"));
+    for number in 1..10 {
+        let wrong = login("a", &format!("x{number}"));
+        let guess = access.guess_of(&wrong);
+        access.failed(wrong, guess);
     }
     let refused = access.authenticate(login("a", "one")).await.unwrap_err();
     assert!(matches!(refused, LoginError::Throttled { seconds: 1..=10 }), "{refused}");
