@@ -17,6 +17,8 @@ const LAST_IDS: &str = "last ids of streams";
 const READ_AGAIN: &str = "xread again";
 /// Name of XREADGROUP after its first try.
 const READ_GROUP_AGAIN: &str = "xreadgroup again";
+/// Name of the function that returns the time until XREADGROUP can claim an entry.
+const NEXT_CLAIM: &str = "next claim of xreadgroup";
 
 const TAKES: u32 = RW | ACCESS | DELETE;
 const POPS: &[KeySpec] = &[many(1, -2, 1, TAKES)];
@@ -71,11 +73,12 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 /// The functions that only nodes call.
-pub(crate) const FUNCTIONS: [(&str, Function); 4] = [
+pub(crate) const FUNCTIONS: [(&str, Function); 5] = [
     (RETURN_FUNCTION, put_back),
     (LAST_IDS, stream::last_ids),
     (READ_AGAIN, stream::read_again),
     (READ_GROUP_AGAIN, stream::read_group_again),
+    (NEXT_CLAIM, stream::next_claim),
 ];
 
 /// Runs a command of lists or sorted sets; the first argument stands for its name.
@@ -204,6 +207,15 @@ impl Plan {
         let keys = call.keys().filter(|_| has_any && self.wanted == Wanted::Entries).cloned();
         let args: Vec<Bytes> = [LAST_IDS.into()].into_iter().chain(keys).collect();
         (args.len() > 1).then(|| Call { key_places: (1..args.len() as u32).collect(), args, ..*call })
+    }
+
+    /// Returns, for an XREADGROUP with CLAIM, its least idle time and a read that replies the time until it
+    /// finds such an entry. Both are in milliseconds; the reply is null if no entry is pending.
+    pub fn next_claim(&self, call: &Call) -> Option<(u64, Call)> {
+        let idle_ms = stream::claims(&call.args).filter(|_| matches!(self.wanted, Wanted::Group(_)))?;
+        let mut read = Call { writes: false, ..call.clone() };
+        *read.args.first_mut()? = NEXT_CLAIM.into();
+        Some((idle_ms, read))
     }
 
     /// Replaces each `$` by the id that the call of [`Plan::last_ids`] has replied.

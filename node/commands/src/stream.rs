@@ -15,7 +15,7 @@ mod state;
 mod tests;
 
 pub(crate) use self::content::{add, elements};
-pub(crate) use self::read::{last_ids, read_again, read_group_again, waits};
+pub(crate) use self::read::{claims, last_ids, next_claim, read_again, read_group_again, waits};
 use crate::row::*;
 
 const GROUP: &str = "stream";
@@ -124,8 +124,9 @@ pub(crate) const COMMANDS: &[Command] = &[
     row("xreadgroup", -7, WRITE | BLOCKING | MOVABLEKEYS, &[after_streams(4, RO | ACCESS)])
         .acl(acl::BLOCKING)
         .docs(
-            "GROUP group consumer [COUNT n] [BLOCK ms] [NOACK] STREAMS key... id...",
-            "Delivers new or pending entries to a consumer of a group.",
+            "GROUP group consumer [COUNT n] [BLOCK ms] [CLAIM idle-ms] [NOACK] STREAMS key... id...",
+            "Delivers new or pending entries to a consumer of a group; with CLAIM, first the idle ones of \
+             all consumers.",
         )
         .runs(read::xreadgroup),
     row("xrevrange", -4, READONLY, READ)

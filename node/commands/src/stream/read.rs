@@ -8,7 +8,7 @@ use caskade_kv::{Event, Reply, Stop, View, Wanted, parse_integer};
 
 use super::groups::{Progress, no_key_or_group};
 use super::id::Id;
-use super::state::{Consumer, ENTRIES, Group, Pending, Stream, entry_reply, open};
+use super::state::{ALL, Consumer, ENTRIES, Group, Pending, Stream, entry_reply, open};
 use crate::arguments::{arg, check_count, integer, is, number, syntax_error};
 
 pub(super) fn xlen(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
@@ -63,6 +63,8 @@ struct Request<'r> {
     /// Names of the group and of the consumer.
     reader: Option<(&'r Bytes, &'r Bytes)>,
     is_acknowledged: bool,
+    /// Of CLAIM: the least time since the last delivery of a pending entry, in milliseconds.
+    idle_ms: Option<u64>,
     keys: &'r [Bytes],
     ids: &'r [Bytes],
 }
@@ -77,6 +79,7 @@ impl<'r> Request<'r> {
             block_ms: None,
             reader: None,
             is_acknowledged: false,
+            idle_ms: None,
             keys: &[],
             ids: &[],
         };
@@ -86,6 +89,14 @@ impl<'r> Request<'r> {
                     match parse_integer(timeout).ok_or("ERR timeout is not an integer or out of range")? {
                         ..0 => return Err("ERR timeout is negative".into()),
                         ms => request.block_ms = Some(ms.unsigned_abs()),
+                    }
+                    rest
+                }
+                [word, _, ..] if is(word, "claim") && !of_group => return Err(only_of_group("CLAIM")),
+                [word, idle, rest @ ..] if is(word, "claim") => {
+                    match parse_integer(idle).ok_or("ERR min-idle-time is not an integer or out of range")? {
+                        ..0 => return Err("ERR min-idle-time must be a positive integer".into()),
+                        ms => request.idle_ms = Some(ms.unsigned_abs()),
                     }
                     rest
                 }
@@ -224,7 +235,7 @@ fn read_group(args: &[Bytes], view: &mut View<'_>, notes_visit: bool) -> Result<
         let (mut consumer, is_new) = stream.see_consumer(&group, consumer, now_ms)?;
         let entries = match history {
             Some(id) => deliver_again(&mut stream, &group, &consumer, id, request.count)?,
-            None => deliver(&mut stream, &mut group, &mut consumer, &request)?,
+            None => claim_and_deliver(&mut stream, &mut group, &mut consumer, &request)?,
         };
         if entries.is_empty() && !notes_visit {
             continue;
@@ -238,14 +249,85 @@ fn read_group(args: &[Bytes], view: &mut View<'_>, notes_visit: bool) -> Result<
     Ok(reply_of(found))
 }
 
-/// Delivers the entries that the group has not read.
-fn deliver(
+/// Returns the least idle time of an XREADGROUP with CLAIM, in milliseconds.
+pub(crate) fn claims(args: &[Bytes]) -> Option<u64> {
+    Request::read(args.get(1..)?, true).ok()?.idle_ms
+}
+
+/// Replies the milliseconds until an XREADGROUP with CLAIM finds an idle entry, or null if none is pending.
+pub(crate) fn next_claim(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
+    let request = Request::read(&args[1..], true)?;
+    let (Some((name, _)), Some(idle_ms)) = (request.reader, request.idle_ms) else { return Ok(Reply::Null) };
+    let mut oldest_ms = None;
+    for key in request.keys {
+        let Some(stream) = open(view, key)? else { continue };
+        let Some(group) = stream.group(name)? else { continue };
+        for pending in stream.pending_in(&group, None, &ALL)? {
+            let Pending { id, delivered_ms, .. } = pending?;
+            if oldest_ms.is_none_or(|oldest_ms| delivered_ms < oldest_ms) && stream.fields(id)?.is_some() {
+                oldest_ms = Some(delivered_ms);
+            }
+        }
+    }
+    let left_ms = |delivered_ms| idle_ms.saturating_sub(view.now_ms().saturating_sub(delivered_ms));
+    Ok(oldest_ms.map_or(Reply::Null, |oldest_ms| number(left_ms(oldest_ms))))
+}
+
+/// Returns the reply for an entry with CLAIM: with its idle time, and the number of its earlier deliveries.
+fn with_history(mut entry: Reply, idle_ms: u64, deliveries: u64) -> Reply {
+    if let Reply::Array(parts) = &mut entry {
+        parts.extend([number(idle_ms), number(deliveries)]);
+    }
+    entry
+}
+
+/// Delivers the idle pending entries of all consumers, the longest idle first, and then new entries.
+fn claim_and_deliver(
     stream: &mut Collection<'_>,
     group: &mut Group,
     consumer: &mut Consumer,
     request: &Request<'_>,
 ) -> Result<Vec<Reply>, Stop> {
-    let ranks = after(stream, group.last_id, request.count)?;
+    let Some(least_ms) = request.idle_ms else {
+        return deliver(stream, group, consumer, request.count, request.is_acknowledged);
+    };
+    let now_ms = consumer.seen_ms;
+    let mut idle = Vec::new();
+    for pending in stream.pending_in(group, None, &ALL)? {
+        let Pending { id, delivered_ms, deliveries, .. } = pending?;
+        if now_ms.saturating_sub(delivered_ms) >= least_ms {
+            idle.push((delivered_ms, id, deliveries));
+        }
+    }
+    idle.sort_unstable();
+    let mut entries = Vec::new();
+    for (delivered_ms, id, deliveries) in idle {
+        if entries.len() as u64 == request.count {
+            break;
+        }
+        // As in Redis, a removed entry stays pending, and a claimed one does so in spite of NOACK.
+        let Some(fields) = stream.fields(id)? else { continue };
+        stream.put_pending(group, &consumer.delivery(id, now_ms, deliveries.saturating_add(1)))?;
+        consumer.active_ms = Some(now_ms);
+        let idle_ms = now_ms.saturating_sub(delivered_ms);
+        entries.push(with_history(entry_reply(id, Some(&fields))?, idle_ms, deliveries));
+        check_count(entries.len() as u64)?;
+    }
+    let new =
+        deliver(stream, group, consumer, request.count - entries.len() as u64, request.is_acknowledged)?;
+    entries.extend(new.into_iter().map(|entry| with_history(entry, 0, 0)));
+    Ok(entries)
+}
+
+/// Delivers at most `count` entries that the group has not read.
+fn deliver(
+    stream: &mut Collection<'_>,
+    group: &mut Group,
+    consumer: &mut Consumer,
+    count: u64,
+    is_acknowledged: bool,
+) -> Result<Vec<Reply>, Stop> {
+    let ranks = after(stream, group.last_id, count)?;
     if ranks.is_empty() {
         return Ok(Vec::new());
     }
@@ -253,7 +335,7 @@ fn deliver(
     let ids = stream.trees[ENTRIES].range(ranks).map(|item| Id::in_key(&item?.key));
     for id in ids.collect::<Result<Vec<Id>, Stop>>()? {
         progress.advance(group, id);
-        if !request.is_acknowledged {
+        if !is_acknowledged {
             stream.put_pending(group, &consumer.delivery(id, consumer.seen_ms, 1))?;
             consumer.active_ms = Some(consumer.seen_ms);
         }

@@ -26,7 +26,9 @@ const AFTER: Piece = One(&[&[POSITION], &[POSITION], &[W("+")]]);
 const PENDING: Piece = Maybe(&[Maybe(&[W("IDLE"), MIN_IDLE]), START, END, Count, Maybe(&[CONSUMER])]);
 const READS: Piece = One(&[&[Key, AFTER], &[Key, Key, AFTER, AFTER]]);
 const GROUP_READS: Piece = One(&[&[Key, UNREAD], &[Key, UNREAD], &[Key, Key, UNREAD, UNREAD]]);
-const READ_OPTIONS: Piece = Options(&[COUNT, &[W("NOACK")]]);
+/// The order and the replies of claimed entries depend on the clock, so no entry is idle for this long.
+const NEVER_IDLE: &[Piece] = &[W("CLAIM"), Of(&["99999999999999", "99999999999999", "-1"])];
+const READ_OPTIONS: Piece = Options(&[COUNT, &[W("NOACK")], NEVER_IDLE]);
 const CLAIM: Piece = Options(&[
     &[W("IDLE"), Of(&["0", "1000000000", "-1"])],
     &[W("TIME"), Of(&["1000000000000", "9000000000000", "-1"])],

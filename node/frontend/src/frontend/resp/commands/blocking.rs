@@ -31,6 +31,11 @@ use crate::frontend::resp::state::ServerState;
 use crate::kv::{self, Action, Answer, Call, Operation, Outcome, Transaction};
 use crate::tracking::Writer;
 
+/// Longest pause between two looks for entries to claim. Another client may make one idle at any time.
+const CLAIM_PAUSE_MS_MAX: u64 = 1_000;
+/// Shortest pause after a look that has found no entry to claim.
+const CLAIM_PAUSE_MS_MIN: u64 = 20;
+
 /// Runs a pure command that may wait.
 pub(super) fn run(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let command = context.table.find(args).ok_or_else(|| unknown_command(args))?;
@@ -173,7 +178,8 @@ impl Task {
                 reason = self.blocked.unblocked() => return Some(Ended::Unblocked(reason)),
                 () = sleep_until(deadline) => return Some(Ended::Unblocked(Unblock::TimeOut)),
                 _ = self.server.directory.wait_for(|numbering| *numbering != **known) => return None,
-                turn = waiter.turn() => turn,
+                turn = waiter.turn() => Some(turn),
+                () = self.until_claimable(blocking) => None,
             };
             if !self.user.enter() {
                 return None;
@@ -187,7 +193,28 @@ impl Task {
                 return ended;
             }
             self.writer.iter().for_each(|writer| writer.end(true));
-            turn.found_nothing();
+            if let Some(turn) = turn {
+                turn.found_nothing();
+            }
+        }
+    }
+
+    /// Waits until an XREADGROUP with CLAIM may find an idle entry: no write announces that, so it gets no
+    /// turn. Never ends for another command. Only reads, and so is cancel safe.
+    async fn until_claimable(&self, blocking: &Blocking) {
+        let Some((idle_ms, look)) = self.plan.next_claim(&self.call) else {
+            return std::future::pending().await;
+        };
+        loop {
+            let left_ms = match self.submit(blocking, look.clone()).await {
+                Ok(Outcome::Reply(kv::Reply::Integer(0))) => return,
+                Ok(Outcome::Reply(kv::Reply::Integer(left_ms))) => left_ms.unsigned_abs(),
+                // An entry that is delivered from now on becomes idle no sooner.
+                Ok(Outcome::Reply(kv::Reply::Null)) if idle_ms > 0 => idle_ms,
+                _ => CLAIM_PAUSE_MS_MAX,
+            };
+            let pause_ms = left_ms.clamp(CLAIM_PAUSE_MS_MIN, CLAIM_PAUSE_MS_MAX);
+            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
         }
     }
 
