@@ -1,5 +1,6 @@
 //! The keys that a connection watches.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -7,16 +8,15 @@ use parking_lot::Mutex;
 
 use crate::kv::Stamped;
 
-/// Maximum watched keys of one connection.
-pub(super) const WATCHED_MAX: usize = 512;
-
 /// The watched keys of a connection, as they were at WATCH.
 #[derive(Debug, Default)]
 pub(super) struct Watches {
     /// Each key with its version; 0 for an absent one.
-    pub(super) versions: Vec<(Bytes, u64)>,
+    pub(super) versions: BTreeMap<Bytes, u64>,
     /// The absent keys, whose versions do not show that they were present meanwhile.
     pub(super) absences: Vec<(Bytes, Stamped)>,
+    /// Bytes of the keys that WATCH has added.
+    pub(super) bytes: usize,
     /// Whether a WATCH has failed: EXEC then discards the transaction.
     pub(super) is_incomplete: bool,
 }

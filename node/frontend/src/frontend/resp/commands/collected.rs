@@ -97,7 +97,8 @@ impl Collected {
     pub(super) async fn execute(mut self, server: &ServerState, watches: Watches) -> Result<bool, Refusal> {
         self.refused.take().map_or(Ok(()), Err)?;
         let only_step = if let [Part::Step(step)] = &self.work.parts[..] { Some(step.clone()) } else { None };
-        let work = Work { watched: watches.versions, absences: watches.absences, ..self.work };
+        let watched = watches.versions.into_iter().collect();
+        let work = Work { watched, absences: watches.absences, ..self.work };
         let Some(Done { outcomes, bodies, receivers, written, .. }) = server.driver.execute(work).await?
         else {
             return Ok(false);

@@ -21,8 +21,7 @@ use crate::frontend::resp::client::Client;
 use crate::frontend::resp::parser::{Args, OwnedArgs};
 use crate::frontend::resp::reply::{Refusal, Shape};
 use crate::frontend::resp::state::ServerState;
-use crate::frontend::resp::watched::WATCHED_MAX;
-use crate::kv::{Failure, Step};
+use crate::kv::{Failure, KEYS_MAX, Step};
 
 const REFUSED: &str = "ERR the last SELECT of this connection was refused, so its commands on keys are too; \
                        nothing was done; repeat the SELECT, or send SELECT 0";
@@ -139,15 +138,15 @@ fn follow_watched(client: &Client, former: &Numbering) {
         let Some((number, name)) = former.place_of(key) else { continue };
         match client.database.numbering().namespace(number).stored_key(name) {
             Ok(new) if new == *key => {}
-            Ok(new) if *version == 0 => added.push((new, 0)),
+            Ok(new) if *version == 0 => added.push(new),
             _ => *version = CHANGED,
         }
     }
-    added.retain(|entry| !watched.contains(entry));
-    watched.extend(added);
-    if watched.len() > 2 * WATCHED_MAX {
-        watched.truncate(1);
-        watched.iter_mut().for_each(|(_, version)| *version = CHANGED);
+    for key in added {
+        watched.entry(key).or_insert(0);
+    }
+    if watched.len() > KEYS_MAX {
+        *watched = watched.pop_first().map(|(key, _)| (key, CHANGED)).into_iter().collect();
     }
 }
 
