@@ -273,6 +273,21 @@ pub const DIFFERENCES: &[Difference] = &[
         },
     },
     Difference {
+        commands: &["BITFIELD", "BITFIELD_RO", "GETBIT", "SETBIT"],
+        what: "the error for an offset beyond `max_value_bytes` names that limit",
+        why: "Redis accepts offsets below 2^32 by default, so its text would not explain the refusal",
+        fits: |exchange| {
+            exchange.ours.is_error("ERR bit offset exceeds") && exchange.theirs.is_error("ERR bit offset")
+        },
+    },
+    Difference {
+        commands: &["XREADGROUP"],
+        what: "CLAIM reads all pending entries of the group, and returns equally idle ones in the order of \
+               their ids",
+        why: "a node keeps pending entries by id, and not by the time of their delivery",
+        fits: |_| false,
+    },
+    Difference {
         commands: &["RESTORE"],
         what: "an invalid dump is rejected before other errors",
         why: "the node of the client checks arguments before the primary reads the key",

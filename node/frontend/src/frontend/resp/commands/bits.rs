@@ -10,9 +10,14 @@ use crate::kv::{Action, BitRange, BitRangeUnit, Bitwise, Field, REDIS_STRING_BYT
 
 /// Checks that a value can have the byte with this index.
 fn check_byte(context: &Context<'_>, byte: u64) -> Result<(), Refusal> {
+    let bytes_max = context.server.front_end.limits.value_bytes_max as u64;
     match byte {
-        _ if byte < context.server.front_end.limits.value_bytes_max as u64 => Ok(()),
-        ..REDIS_STRING_BYTES => Err(context.abort(INVALID_OFFSET)),
+        _ if byte < bytes_max => Ok(()),
+        ..REDIS_STRING_BYTES => Err(context.abort(format!(
+            "ERR bit offset exceeds max_value_bytes: a string has at most {bytes_max} bytes, so its last bit \
+             is {}; nothing was changed; divide the bitmap among several keys",
+            (8 * bytes_max).saturating_sub(1)
+        ))),
         _ => Err(INVALID_OFFSET.into()),
     }
 }
