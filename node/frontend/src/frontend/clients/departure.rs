@@ -6,6 +6,7 @@
 
 mod platform;
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::net::TcpStream;
@@ -30,6 +31,11 @@ pub enum Side {
 pub trait Probe {
     /// Returns the present state of that side.
     fn side(&self) -> Side;
+
+    /// Returns the address of a simulated client; `None` if it is on the node's machine.
+    fn peer(&self) -> Option<SocketAddr> {
+        None
+    }
 }
 
 impl Probe for TcpStream {

@@ -27,14 +27,10 @@ pub async fn serve(
     stopping: watch::Receiver<bool>,
 ) {
     let state = Arc::new(Resp::state(keyspace, context));
-    tokio::select! {
-        biased;
-        never = commands::watch_for_sentinel(&state) => match never {},
-        () = with_duties(&state, server::run::<Resp>(Arc::clone(&state), listener, stopping)) => {}
-    }
+    with_duties(&state, server::run::<Resp>(Arc::clone(&state), listener, stopping)).await;
 }
 
-/// Serves each of `streams` as a client from this machine, until their sender is dropped.
+/// Serves each of `streams` as a client, until their sender is dropped.
 pub async fn serve_streams<S: Probe + AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     keyspace: Arc<dyn Keyspace>,
     context: FrontEndContext,
@@ -42,10 +38,10 @@ pub async fn serve_streams<S: Probe + AsyncRead + AsyncWrite + Unpin + Send + 's
     stopping: watch::Receiver<bool>,
 ) {
     let state = Arc::new(Resp::state(keyspace, context));
-    let peer = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let accepted = Accepted { peer, local: None, place: Place::Client };
     let accept = async {
         while let Some(stream) = streams.recv().await {
+            let peer = stream.peer().unwrap_or(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
+            let accepted = Accepted { peer, local: None, place: Place::Client };
             let connection = Connection::<Resp, S>::new(Arc::clone(&state), stream, accepted);
             let served = connection.probing().run(stopping.clone());
             state.host.spawn_here(async { drop(served.await) });
@@ -61,6 +57,7 @@ async fn with_duties(state: &Arc<ServerState>, accept: impl Future<Output = ()>)
         // First: the settings hold for the first client, too.
         biased;
         never = commands::follow_settings(state) => match never {},
+        never = commands::watch_for_sentinel(state) => match never {},
         never = release_abandoned(state.keyspace.as_ref()) => match never {},
         () = accept => {}
     }

@@ -68,6 +68,7 @@ fn answer_here(server: &ServerState, words: &[Bytes]) -> Vec<Bytes> {
             return Vec::from_iter(server.tuned.lock().by_client.get(EVENTS).cloned().map(Bytes::from));
         }
         (b"events", [events]) => set_events_here(server, events, true),
+        (b"referred", hosts) => server.referrals.adopt(hosts),
         (b"users", []) => {
             let users = server.keyspace.document(DocumentName::Users);
             // The node logs users that it cannot read when it follows the committed state.
