@@ -118,3 +118,5 @@ pub const SPECIAL: &str = "response_policy:special";
 pub(crate) fn names_of(names: &[&'static str], bits: u32) -> Vec<&'static str> {
     names.iter().enumerate().filter(|(place, _)| bits & (1 << place) != 0).map(|(_, name)| *name).collect()
 }
+/// Is refused while Redis loads a data set beside its own. Redis lists it last, and then [`NO_MULTI`].
+pub const NO_ASYNC_LOADING: u32 = 1 << 31;

@@ -186,6 +186,10 @@ impl Spec {
         if self.has(flags::BLOCKING) {
             names.insert((self.flags & (2 * flags::NOSCRIPT - 1)).count_ones() as usize, "blocking");
         }
+        if self.has(flags::NO_ASYNC_LOADING) {
+            names.push("no_async_loading");
+            names.extend(self.has(flags::NO_MULTI).then_some("no_multi"));
+        }
         names
     }
 

@@ -261,7 +261,7 @@ pub const GROUPS: &[(&str, &[&str])] = &[
 ];
 
 /// Commands that the `redis-server` of Debian (7.0) does not have; compared if a newer one is installed.
-pub const NEWER: &[&str] = &["CLIENT|NO-TOUCH", "CLIENT|SETINFO", "CLUSTER|MYSHARDID", "WAITAOF"];
+pub const NEWER: &[&str] = &["CLIENT|NO-TOUCH", "CLIENT|SETINFO", "CLUSTER|MYSHARDID"];
 
 /// Commands that random sequences do not contain.
 #[derive(Clone, Copy, Debug)]
@@ -281,6 +281,11 @@ pub const APART: &[Apart] = &[
         why: "drawn only as a part of transactions, with a key of their slot: with `redirect = moved`, a \
               node rejects others",
         tests: "`conformance` (in transactions), `redis_clients`",
+    },
+    Apart {
+        commands: &["BGSAVE", "SAVE", "WAITAOF"],
+        why: "their replies depend on how a server stores its keys",
+        tests: "`real_programs`",
     },
     Apart { commands: &["MIGRATE"], why: "it needs a second server", tests: "`migrate`" },
     Apart {

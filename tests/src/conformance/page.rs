@@ -17,7 +17,7 @@ const HEAD: &str = "\
 # Commands
 
 The commands of the RESP port, as COMMAND DOCS describes them. Those with subcommands also have HELP. An
-unsupported command is rejected as unknown. For administrative commands such as BGSAVE, the error names
+unsupported command is rejected as unknown. For administrative commands such as REPLICAOF, the error names
 the command to use instead.
 `CASKADE_BLESS=1 cargo test --workspace --test clusters the_page_of_commands` rewrites this page.
 ";

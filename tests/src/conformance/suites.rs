@@ -17,8 +17,8 @@ Each failure has one of these reasons:
 
 | difference | why | redis-py | fakeredis |
 |---|---|---|---|
-| SAVE, BGSAVE and REPLICAOF are rejected. | A node writes no RDB file and follows no Redis. An OK would \
-  let a backup script copy a file that does not exist. | 2 | 8 |
+| REPLICAOF is rejected. | A node follows no Redis. These counts include the tests of SAVE and BGSAVE, \
+  which have not been run against a node that serves them. | 2 | 8 |
 | CONFIG SET rejects `requirepass`. | Nodes share their users; change the password with ACL SETUSER. | 1 | \
   4 |
 | CONFIG SET rejects `maxmemory`, and OBJECT IDLETIME fails. | [Limits](caches.md) work differently. | \
@@ -28,7 +28,8 @@ Each failure has one of these reasons:
   | 2 |
 | INFO counts an error code that is not text as `OTHER`. | Such bytes could break the lines of INFO. | 1 | \
   0 |
-| SLOWLOG shows no arguments. | Values may be secret, and every command would have to be copied. | 1 | 0 |
+| SLOWLOG shows no argument but the first key. | Values may be secret, and every command would have to be \
+  copied. | 1 | 0 |
 | MONITOR needs read access to all keys. | It shows their values. | 1 | 0 |
 | AUTH is refused for a while after several wrong passwords. | This slows down guessing. | 0 | 2 |
 | READONLY succeeds. | It allows stale reads. | 1 | 0 |

@@ -27,7 +27,7 @@ fn unserved_commands_of_operators_name_a_command_line_that_exists() {
             let error = String::from_utf8_lossy(reply.error().context("no error")?).into_owned();
             ensure!(error.starts_with("ERR unknown ") && error.contains("`cask"), "{name}: {error}");
             let wanted = match *name {
-                "BGSAVE" => "caskctl backup create",
+                "BGREWRITEAOF" => "caskctl backup create",
                 "REPLICAOF" | "CLUSTER|MEET" => "caskd --bootstrap",
                 _ => "",
             };

@@ -8,8 +8,10 @@ use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
 
+use super::durability::Syncs;
 use super::message::{Answer, Request};
 use super::shared::Shared;
+use super::uses::USED;
 use crate::id::NodeId;
 
 /// Longest wait for another node's answer: about the time after which a silent node counts as down.
@@ -20,13 +22,14 @@ type Answering = dyn Fn(&[Bytes]) -> Vec<Bytes> + Send + Sync;
 
 /// The front ends of the other nodes, and the one of this node that answers them.
 pub struct FrontEnds {
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
+    pub(super) syncs: Arc<Syncs>,
     own: Mutex<Option<Arc<Answering>>>,
 }
 
 impl FrontEnds {
     pub(super) fn new(shared: &Arc<Shared>) -> Self {
-        Self { shared: Arc::clone(shared), own: Mutex::default() }
+        Self { shared: Arc::clone(shared), syncs: Arc::default(), own: Mutex::default() }
     }
 
     /// Sets what answers the other nodes. Until then they get no words.
@@ -35,6 +38,12 @@ impl FrontEnds {
     }
 
     pub(super) fn answer(&self, words: &[Bytes]) -> Vec<Bytes> {
+        if let [kind, keys @ ..] = words
+            && kind == USED
+        {
+            self.shared.count_samples(keys);
+            return Vec::new();
+        }
         let own = self.own.lock().clone();
         own.map(|answer| answer(words)).unwrap_or_default()
     }
@@ -51,7 +60,7 @@ impl FrontEnds {
         answers.filter(|(_, answer)| answer.is_none()).map(|(node, _)| node).collect()
     }
 
-    async fn ask_each(&self, words: Vec<Bytes>) -> Vec<(NodeId, Option<Vec<Bytes>>)> {
+    pub(super) async fn ask_each(&self, words: Vec<Bytes>) -> Vec<(NodeId, Option<Vec<Bytes>>)> {
         if !self.shared.state().uses_protocol_2() {
             return Vec::new();
         }

@@ -12,7 +12,8 @@
 //! - [`roles`]: follows the committed state; [`maintenance`], [`clean`], [`expire`] and [`sweeper`]:
 //!   periodic work; [`serve`]: peers' calls; [`publish`] and [`notify`]: messages to subscribers; [`listen`]
 //!   and [`listeners`]: changes of keys, for clients that cache values; [`monitor`]: the commands of all
-//!   nodes; [`front_ends`]: their scripts, subscribers and clients; [`capacity`]: the limits of databases.
+//!   nodes; [`front_ends`]: their scripts, subscribers and clients; [`capacity`]: the limits of databases;
+//!   [`durability`]: syncs that clients ask for; [`uses`]: samples for the hot keys.
 
 mod ask;
 mod authorize;
@@ -20,6 +21,7 @@ mod capacity;
 mod cells;
 mod clean;
 mod copy;
+mod durability;
 mod execute;
 mod expire;
 mod front_ends;
@@ -54,10 +56,13 @@ mod sweeper;
 mod tasks;
 mod tool_tasks;
 mod turns;
+mod uses;
 mod walk;
 
 #[doc(hidden)]
 pub use capacity::Capacity;
+#[doc(hidden)]
+pub use durability::Durability;
 #[doc(hidden)]
 pub use front_ends::FrontEnds;
 pub use key_range::KeyRange;

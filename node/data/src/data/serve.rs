@@ -6,6 +6,7 @@ use bytes::Bytes;
 use caskade_engine::slots::all_partitions;
 
 use super::cells::Reply;
+use super::durability::SYNC;
 use super::key_range::KeyRange;
 use super::message::{Answer, Counted, Listing, MESSAGE_BYTES_MAX, Request};
 use super::plane::Plane;
@@ -95,7 +96,7 @@ impl Plane {
             }
             Ok(Request::Monitor(from)) => Answer::Monitor(self.monitors().read(from)),
             Ok(Request::Wait(wait)) => return self.cells.report_line(from, wait, Reply::Remote(reply)),
-            Ok(Request::FrontEnd(words)) => Answer::Words(self.front_ends().answer(&words)),
+            Ok(Request::FrontEnd(words)) => return self.answer_front_end(&words, reply),
             Ok(Request::Capacity(request)) => return self.capacity().answer(from, request, reply),
             Ok(Request::Probe) => return self.shared.answer_probe(reply),
             Ok(Request::Damage { partitions }) => return self.healer.answer_damage(partitions, reply),
@@ -103,6 +104,16 @@ impl Plane {
             Ok(Request::Fetch { .. } | Request::Changes(_)) | Err(_) => self.shared.not_primary(),
         };
         reply.send(wire::encode(&answer).into());
+    }
+
+    /// Answers a question of another node's front end. Only a sync takes time.
+    fn answer_front_end(self: &Arc<Self>, words: &[Bytes], reply: Responder) {
+        if words == [SYNC] {
+            return self.answer_later(reply, |plane| async move {
+                Answer::Words(plane.front_ends().answer_sync().await)
+            });
+        }
+        reply.send(wire::encode(&Answer::Words(self.front_ends().answer(words))).into());
     }
 
     /// Answers with `limit` keys of a partition, from a position on.

@@ -37,7 +37,7 @@ pub struct Shown {
     pub active: Instant,
     /// Whether CLIENT NO-EVICT is on (shown in the list, without effect: no client is evicted).
     pub no_evict: bool,
-    /// Whether CLIENT NO-TOUCH is on (shown in the list, without effect: no use of keys is counted).
+    /// Whether CLIENT NO-TOUCH is on.
     pub no_touch: bool,
     /// Whether the client accepts stale reads (READONLY).
     pub readonly: bool,

@@ -1,7 +1,7 @@
 //! Slow commands: the newest ones for SLOWLOG, and the longest time of each second for LATENCY.
 //!
-//! An entry has the name of a command and its number of arguments, not the arguments. Values may be secret.
-//! And a command is known to be slow only at its end, so the arguments of every command would have to be
+//! An entry has the name of a command, its first key and its number of arguments. The other arguments may be
+//! secret. And a command is known to be slow only at its end, so those of every command would have to be
 //! copied.
 
 use std::collections::VecDeque;
@@ -14,6 +14,8 @@ use parking_lot::Mutex;
 const SAMPLES_MAX: usize = 160;
 /// Upper limit of the log's length, whatever `slowlog-max-len` is.
 pub const ENTRIES_MAX: u64 = 100_000;
+/// Bytes of a key that an entry shows, as in Redis.
+const SLOW_KEY_BYTES_MAX: usize = 128;
 
 /// One slow command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,8 +51,8 @@ pub struct SlowLog {
 #[derive(Debug, Default)]
 struct Kept {
     next: u64,
-    /// Newest first.
-    entries: VecDeque<Entry>,
+    /// Newest first, each with the text of its key.
+    entries: VecDeque<(Entry, Option<String>)>,
     /// Samples, oldest first: the second, and its longest time in milliseconds.
     samples: VecDeque<(u64, u64)>,
     longest_ms: u64,
@@ -83,7 +85,12 @@ impl SlowLog {
     }
 
     /// Logs a command if it was slow, and updates the samples. Sets `entry.id`.
-    pub fn add(&self, mut entry: Entry) {
+    pub fn add(&self, entry: Entry) {
+        self.add_with_key(entry, None);
+    }
+
+    /// Logs a command as [`SlowLog::add`] does, with its first key.
+    pub(super) fn add_with_key(&self, mut entry: Entry, key: Option<&[u8]>) {
         let took_ms = entry.took_us / 1000;
         let threshold = self.latency_threshold_ms.load(Ordering::Relaxed);
         let slow = u64::try_from(self.slower_than_us.load(Ordering::Relaxed));
@@ -94,13 +101,18 @@ impl SlowLog {
         if slow.is_ok_and(|slow| entry.took_us >= slow) {
             entry.id = kept.next;
             kept.next += 1;
-            kept.entries.push_front(entry);
+            kept.entries.push_front((entry, key.map(text_of)));
             kept.entries.truncate(self.len_max.load(Ordering::Relaxed).min(ENTRIES_MAX) as usize);
         }
     }
 
     /// Returns at most `count` entries, newest first.
     pub fn newest(&self, count: usize) -> Vec<Entry> {
+        self.newest_with_keys(count).into_iter().map(|(entry, _)| entry).collect()
+    }
+
+    /// Returns the entries of [`SlowLog::newest`], each with the text of its first key.
+    pub(super) fn newest_with_keys(&self, count: usize) -> Vec<(Entry, Option<String>)> {
         self.kept.lock().entries.iter().take(count).cloned().collect()
     }
 
@@ -135,6 +147,13 @@ impl SlowLog {
         kept.longest_ms = 0;
         !std::mem::take(&mut kept.samples).is_empty()
     }
+}
+
+/// Returns a key as one line of text, because tools read the words of an entry as strings.
+fn text_of(key: &[u8]) -> String {
+    let (shown, cut) = key.split_at(key.len().min(SLOW_KEY_BYTES_MAX));
+    let shown = caskade_api::escape::line(shown);
+    if cut.is_empty() { shown.into_owned() } else { format!("{shown}... ({} more bytes)", cut.len()) }
 }
 
 impl Kept {

@@ -34,7 +34,7 @@ rows! {
         .docs("<ON|OFF>", "Sets the flag `e` in CLIENT LIST, and has no other effect."),
     client_list::no_touch => spec("client|no-touch", 3, GROUP, NOSCRIPT | LOADING | STALE)
         .acl(acl::CONNECTION)
-        .docs("<ON|OFF>", "Sets the flag `T` in CLIENT LIST, and has no other effect."),
+        .docs("<ON|OFF>", "Keeps the reads of this connection from marking keys as used in a cache."),
     client_list::pause => spec("client|pause", -3, GROUP, OF_ADMIN).acl(acl::CONNECTION)
         .docs("<timeout> [WRITE|ALL]",
               "Makes the commands of this node's clients, or only their writes, wait for some milliseconds."),

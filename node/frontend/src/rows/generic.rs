@@ -91,9 +91,9 @@ rows! {
         .acl(acl::SET | acl::SORTEDSET | acl::LIST | acl::DANGEROUS)
         .docs("key [BY pattern] [LIMIT offset count] [GET pattern]... [ASC|DESC] [ALPHA]",
               "Sorts as SORT does, but cannot store the result."),
-    keys::exists => spec("touch", -2, GROUP, READONLY | FAST).on(&[many(1, -1, 1, RO)]).acl(acl::KEYSPACE)
+    keys::touch => spec("touch", -2, GROUP, READONLY | FAST).on(&[many(1, -1, 1, RO)]).acl(acl::KEYSPACE)
         .tips(&[MULTI_SHARD, AGG_SUM])
-        .docs("key...", "Counts the keys that exist."),
+        .docs("key...", "Counts the keys that exist, and marks them as used in a cache."),
     expiry::ttl => spec("ttl", 2, GROUP, READONLY | FAST).on(&[one(1, RO | ACCESS)]).acl(acl::KEYSPACE)
         .tips(&[VARYING])
         .docs("key", "Returns the time to live of a key in seconds."),
@@ -104,4 +104,9 @@ rows! {
         .docs("key...", "Removes keys."),
     wait::wait => spec("wait", 3, GROUP, NOSCRIPT).acl(acl::CONNECTION).tips(&[ALL_SHARDS, AGG_MIN])
         .docs("replicas timeout_ms", "Returns how many further copies have the writes of the connection."),
+    durability::waitaof => spec("waitaof", 4, GROUP, NOSCRIPT).acl(acl::CONNECTION)
+        .tips(&[ALL_SHARDS, AGG_MIN])
+        .docs("primaries replicas timeout_ms",
+              "Syncs all acknowledged writes. Returns 1 if every primary has them on disk, and how many \
+               further copies of every partition do."),
 }

@@ -35,6 +35,8 @@ rows! {
         .docs("", "Names every user."),
     acl::whoami => spec("acl|whoami", 2, GROUP, NOSCRIPT | LOADING | STALE)
         .docs("", "Names the user that this connection acts as."),
+    durability::bgsave => spec("bgsave", -1, GROUP, ADMIN | NOSCRIPT | NO_ASYNC_LOADING)
+        .docs("[SCHEDULE]", "Does what SAVE does before it replies, and writes no dump file either."),
     describe::command => spec("command", -1, GROUP, LOADING | STALE | INTRODUCES | SUBCOMMANDS)
         .acl(acl::CONNECTION).tips(&[UNORDERED])
         .docs("[subcommand]", "Returns descriptions of the commands."),
@@ -130,11 +132,17 @@ rows! {
     memory::role => spec("role", 1, GROUP, NOSCRIPT | LOADING | STALE | FAST).acl(acl::ADMIN | acl::DANGEROUS)
         .kind(Kind::Other)
         .docs("", "Returns that the node is a master."),
+    durability::save => spec("save", 1, GROUP, ADMIN | NOSCRIPT | NO_ASYNC_LOADING | NO_MULTI)
+        .docs("",
+              "Syncs all acknowledged writes to the disks of their copies. No dump file appears: use \
+               `caskctl backup create` or `caskctl export`."),
     command::run_subcommand => spec("slowlog", -2, GROUP, SUBCOMMANDS)
         .docs("subcommand", "Returns the slow commands."),
     latency::slowlog_get => spec("slowlog|get", -2, GROUP, ADMIN | LOADING | STALE)
         .tips(&[ALL_NODES, VARYING])
-        .docs("[<count>]", "Lists this node's slow commands, newest first: 10 by default, all with -1."),
+        .docs("[<count>]",
+              "Lists this node's slow commands with their first keys, newest first: 10 by default, all \
+               with -1."),
     describe::help => spec("slowlog|help", 2, GROUP, LOADING | STALE)
         .docs("", "Lists the subcommands."),
     latency::slowlog_len => spec("slowlog|len", 2, GROUP, ADMIN | LOADING | STALE)

@@ -4,7 +4,6 @@ use caskade_commands::row::*;
 
 pub(super) const SPECS: &[Spec] = &[
     spec("bgrewriteaof", -1, "", ADMIN | NOSCRIPT),
-    spec("bgsave", -1, "", ADMIN | NOSCRIPT),
     spec("cluster|addslots", -1, "", ADMIN),
     spec("cluster|addslotsrange", -1, "", ADMIN),
     spec("cluster|bumpepoch", -1, "", ADMIN),
@@ -23,7 +22,6 @@ pub(super) const SPECS: &[Spec] = &[
     spec("cluster|setslot", -1, "", ADMIN),
     spec("cluster|slaves", -1, "", ADMIN),
     spec("latency|graph", -1, "", ADMIN),
-    spec("save", -1, "", ADMIN | NOSCRIPT | NO_MULTI),
     spec("shutdown", -1, "", ADMIN | NOSCRIPT | NO_MULTI),
 ];
 

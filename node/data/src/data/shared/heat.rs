@@ -8,13 +8,16 @@
 
 use std::cell::Cell;
 
+use bytes::Bytes;
 use caskade_engine::slots::PARTITIONS;
+use caskade_engine::spaces::is_internal;
 use parking_lot::Mutex;
 
 use crate::api::{HotKey, HotKeys};
 use crate::databases::Numbering;
 use crate::host::Host;
 use crate::id::Partition;
+use crate::kv::{Action, Operation, Transaction};
 
 /// Operations of which one is counted, on average.
 const SAMPLED_ONE_IN: u32 = 128;
@@ -62,10 +65,42 @@ pub(crate) struct Heat(Mutex<Table>);
 impl Heat {
     /// Counts an operation on a key if it is selected. Never blocks.
     pub(crate) fn note(&self, partition: Partition, key: &[u8], host: &Host) {
+        if self.selects() {
+            self.add_sample(partition, key, host);
+        }
+    }
+
+    /// Counts an operation on each key that it uses; of a transaction, each step. The entry node counts the
+    /// transactions over several partitions.
+    pub(crate) fn note_operation(&self, partition: Partition, operation: &Operation, host: &Host) {
+        let note = |key: &Bytes| {
+            if self.selects() && !is_internal(key) {
+                self.add_sample(partition, key, host);
+            }
+        };
+        let note_steps = |transaction: &Transaction| {
+            transaction.steps.iter().for_each(|step| step.few_keys().into_iter().for_each(note));
+        };
+        match &operation.action {
+            Action::TwoPhase(..) | Action::Pages(_) => {}
+            Action::Once(once) => once.transaction().into_iter().for_each(note_steps),
+            Action::Transaction(transaction) if !transaction.steps.is_empty() => note_steps(transaction),
+            _ => note(&operation.key),
+        }
+    }
+
+    /// Returns whether the next operation of this thread is counted.
+    #[inline]
+    pub(crate) fn selects(&self) -> bool {
         let mut sampler = SAMPLER.get();
         let selected = sampler.selects();
         SAMPLER.set(sampler);
-        if selected && let Some(mut table) = self.0.try_lock() {
+        selected
+    }
+
+    /// Counts a selected operation. Never blocks.
+    pub(crate) fn add_sample(&self, partition: Partition, key: &[u8], host: &Host) {
+        if let Some(mut table) = self.0.try_lock() {
             table.add(partition, key, host.monotonic_ms());
         }
     }

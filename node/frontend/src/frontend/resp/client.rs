@@ -99,6 +99,10 @@ pub(super) struct Client {
     pub(super) readonly: bool,
     /// Whether the reads of the running command follow writes of their keys that are in flight.
     pub(super) follows_writes: bool,
+    /// Whether its reads shall not count as uses of their keys (CLIENT NO-TOUCH).
+    pub(super) no_touch: bool,
+    /// Whether that applies to the running command. No other command is in flight then.
+    pub(super) is_untouched: bool,
     pub(super) order: Order,
     /// The blocking command that has no reply yet. No other command is in flight.
     pub(super) blocked: Option<OwnBlocked>,
@@ -186,6 +190,8 @@ impl Client {
             database: self.database.clone(),
             readonly: false,
             follows_writes: false,
+            no_touch: false,
+            is_untouched: false,
             order: Order::default(),
             blocked: None,
             fate: Fate::Run,

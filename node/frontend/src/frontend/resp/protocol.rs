@@ -23,7 +23,7 @@ use super::parser::{Args, Batch, Bounds, Parser};
 use super::reply::{count_read, encode_many, encode_one, large_value, write_error};
 use super::sequence::{self, is_ready};
 use super::state::ServerState;
-use super::waiting::{Waiting, What};
+use super::waiting::{Counted, Waiting, What};
 use super::watched::Watched;
 use super::written::Written;
 use crate::channels::Subscriber;
@@ -87,8 +87,8 @@ struct Asked {
     claims: usize,
     /// Whether the reply is dropped (CLIENT REPLY).
     muted: bool,
-    /// Name and number of arguments; `None` if the command is not counted.
-    command: Option<(&'static str, usize)>,
+    /// `None` if the command is not counted.
+    command: Option<Counted>,
     /// Keys of the command, if the client caches values.
     seen: Option<Box<Seen>>,
 }
@@ -129,6 +129,8 @@ impl ClientProtocol for Resp {
             database,
             readonly: false,
             follows_writes: false,
+            no_touch: false,
+            is_untouched: false,
             order: Order { is_wanted: server.ordered_pipelines, ..Order::default() },
             blocked: None,
             fate: Fate::Rejected,
@@ -273,13 +275,21 @@ impl ClientProtocol for Resp {
         if command.is_some_and(|command| command.uses_databases) && !self.user.enter() {
             return ControlFlow::Break(if pipeline.is_empty() { Halt::Alone } else { Halt::MustWait });
         }
+        self.client.is_untouched = commands::is_untouched(&self.server, &self.client, command);
+        if self.client.is_untouched && !(pipeline.is_empty() && self.client.order.slice.is_empty()) {
+            return ControlFlow::Break(Halt::MustWait);
+        }
         if command.is_some_and(|it| it.name == "get" && pipeline.is_empty() && self.answer_gets(it, pipeline))
         {
             return ControlFlow::Continue(());
         }
         let Some(args) = self.batch.current() else { return ControlFlow::Continue(()) };
         let has_next = self.batch.has_next() || self.client.order.unparsed_bytes > 0;
-        sequence::check((command, args, has_next), (&self.server, &mut self.client), pipeline)?;
+        sequence::check(
+            (command, args, has_next && !self.client.is_untouched),
+            (&self.server, &mut self.client),
+            pipeline,
+        )?;
         if let Some(command) = command {
             if !std::mem::take(&mut self.has_yielded)
                 && sequence::yields(command, args, &self.server, &self.client)
@@ -287,7 +297,10 @@ impl ClientProtocol for Resp {
                 (self.client.follows_writes, self.client.order.is_pipelined) = (false, false);
                 return ControlFlow::Break(if pipeline.is_empty() { Halt::Alone } else { Halt::MustWait });
             }
-            self.prefetch(command);
+            // In other databases the arguments are not the stored keys.
+            if self.client.database.is_plain() {
+                self.prefetch(command);
+            }
         }
         self.start_next(command, pipeline);
         ControlFlow::Continue(())
@@ -313,12 +326,13 @@ impl ClientProtocol for Resp {
         }
         let (begin, errors) = (pipeline.output.len(), pipeline.tally.errors);
         let mut at_hand = context(&self.server, &mut self.client, &mut pipeline.output, &mut pipeline.tally);
+        let key = command.and_then(|command| commands::key_for_slowlog(&at_hand, command, args));
         let mut handled = match unready {
             Some(failure) => commands::reject(command, &mut at_hand, failure.into()),
             None => commands::handle(command, &mut at_hand, args),
         };
         let (muted, seen) = (self.client.mute(command), self.client.seen.take());
-        let asked = asked(&mut pipeline.tally, self.client.fate, command, args);
+        let asked = asked(&mut pipeline.tally, self.client.fate, command, args, key);
         self.batch.advance();
         while let Ok(Reply::Then(found_out)) = handled {
             let go_on = found_out.await;
@@ -355,7 +369,7 @@ impl ClientProtocol for Resp {
             handled => {
                 self.client.order.in_flight = InFlight::Closed;
                 let from = Asked { bytes: 0, claims: 0, muted, command: asked, seen };
-                self.take_reply(handled, begin, Vec::new(), from, pipeline);
+                let asked = self.take_reply(handled, begin, Vec::new(), from, pipeline);
                 let rejected = self.client.fate == Fate::Rejected;
                 let ended = if rejected { Ended::Rejected } else { ended(pipeline, errors) };
                 self.note(pipeline, asked, pipeline.read_at, ended);
@@ -396,7 +410,7 @@ impl ClientProtocol for Resp {
             what => what
                 .encode(&mut Encoder::new(&mut pipeline.output, self.client.protocol), &mut pipeline.tally),
         }
-        if let Some((name, _)) = asked.filter(|_| pipeline.tally.errors > errors) {
+        if let Some(Counted { name, .. }) = asked.as_ref().filter(|_| pipeline.tally.errors > errors) {
             self.client.order.note_reply(name, &pipeline.output[begin..], pipeline.tally.failures);
         }
         self.client.end_tracked(seen, pipeline.tally.errors > errors);
@@ -543,11 +557,7 @@ impl Resp {
         if count == 0 {
             return false;
         }
-        let took = pipeline.read_clock().saturating_duration_since(began) / count as u32;
-        for _ in 0..count {
-            self.batch.advance();
-            self.count(pipeline, (get.name, 1), took, Ended::Done);
-        }
+        self.note_gets(get, count, began, pipeline);
         (self.client.last_command, self.has_yielded) = (get.name, false);
         pipeline.answered += count as u64;
         true
@@ -563,24 +573,24 @@ impl Resp {
         let begin = output.len();
         let (began, errors) = (pipeline.clock, pipeline.tally.errors);
         let mut context = context(&self.server, &mut self.client, output, &mut pipeline.tally);
+        let key = command.and_then(|command| commands::key_for_slowlog(&context, command, args));
         let handled = commands::handle(command, &mut context, args);
         let (muted, seen) = (self.client.mute(command), self.client.seen.take());
-        let asked = asked(&mut pipeline.tally, self.client.fate, command, args);
+        let asked = asked(&mut pipeline.tally, self.client.fate, command, args, key);
         let claims = &mut pipeline.claims;
         let claimed =
             command.map_or(0, |it| sequence::note_start((it, args), &handled, &mut self.client, claims));
         let bytes = args.bytes_all();
         self.batch.advance();
-        let waits = pipeline.len();
         let from = Asked { bytes, claims: claimed, muted, command: asked, seen };
-        self.take_reply(handled, begin, scratch, from, pipeline);
-        if self.client.fate == Fate::Rejected {
-            self.note(pipeline, asked, began, Ended::Rejected);
-        } else if pipeline.len() == waits {
-            self.note(pipeline, asked, began, ended(pipeline, errors));
+        if let Some(asked) = self.take_reply(handled, begin, scratch, from, pipeline) {
+            let rejected = self.client.fate == Fate::Rejected;
+            let ended = if rejected { Ended::Rejected } else { ended(pipeline, errors) };
+            self.note(pipeline, Some(asked), began, ended);
         }
     }
 
+    /// Writes a reply, or adds it to the pending ones. Returns its command if that has ended.
     fn take_reply(
         &mut self,
         handled: Handled,
@@ -588,7 +598,7 @@ impl Resp {
         mut scratch: Vec<u8>,
         from: Asked,
         pipeline: &mut Pipeline,
-    ) {
+    ) -> Option<Counted> {
         let (aside, errors) = (!pipeline.is_empty(), pipeline.tally.errors);
         let output = if aside { &mut scratch } else { &mut pipeline.output };
         let mut to = Encoder::new(output, self.client.protocol);
@@ -629,7 +639,8 @@ impl Resp {
         match what {
             Some(what) => {
                 let reply = Waiting { muted, asked: command, args_bytes: bytes, seen, what };
-                return pipeline.push(claims, self.client.blocked.is_none().into(), reply);
+                pipeline.push(claims, self.client.blocked.is_none().into(), reply);
+                return None;
             }
             None if muted => {
                 // A reply that was encoded aside is dropped together with `scratch`.
@@ -639,6 +650,7 @@ impl Resp {
             None => pipeline.answered += 1,
         }
         self.client.end_tracked(seen, pipeline.tally.errors > errors);
+        command
     }
 
     /// Writes a large value as a reply, without copying it.

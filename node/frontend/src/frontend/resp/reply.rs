@@ -528,6 +528,10 @@ pub(super) fn encode_many(
                 count_read(meta.is_some(), tally);
                 count += i64::from(meta.is_some());
             }
+            (Gather::CountPresent, Ok(Outcome::Entry(entry))) => {
+                count_read(entry.is_some(), tally);
+                count += i64::from(entry.is_some());
+            }
             (_, Ok(outcome)) => {
                 to.out.truncate(begin);
                 return encode_mismatch(&outcome, to, tally);

@@ -3,6 +3,7 @@
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::sync::oneshot::{self, error::TryRecvError};
@@ -16,12 +17,22 @@ use crate::frontend::stats::Tally;
 use crate::host::Host;
 use crate::kv::sized;
 
+/// A command as the statistics and the slow log see it.
+pub(super) struct Counted {
+    /// Its name, with that of its subcommand.
+    pub(super) name: &'static str,
+    /// Number of the arguments after the name.
+    pub(super) arguments: usize,
+    /// Its first key, which shares the read buffer.
+    pub(super) key: Option<Bytes>,
+}
+
 /// A pending reply.
 pub(super) struct Waiting {
     /// Whether the reply is encoded but not sent, because the client wants none.
     pub(super) muted: bool,
-    /// Name and number of arguments of the command; `None` for the replies to several commands.
-    pub(super) asked: Option<(&'static str, usize)>,
+    /// The command; `None` for the replies to several commands.
+    pub(super) asked: Option<Counted>,
     /// Bytes of the command's arguments, which stay in memory until the reply.
     pub(super) args_bytes: usize,
     /// Keys of the command, if the client caches values.

@@ -27,6 +27,8 @@ const NEW_HANDLERS: &[&str] =
     &["cask.cluster", "cask.databases", "cask.moment", "cask.record", "cask.stage", "monitor", "pfselftest"];
 /// Commands that release 9eda546e does not know, although it has peer protocol 2.
 const NEWEST_COMMANDS: [&str; 4] = ["cask.cluster", "xackdel", "xdelex", "xnack"];
+/// Commands that nodes before peer protocol 4 do not know.
+const OF_PROTOCOL_4: [&str; 1] = ["waitaof"];
 /// Commands that release 8164da6 knows, and which may be pure commands.
 const OLD_COMMANDS: [&str; 4] = ["dump", "restore", "sort", "sort_ro"];
 const NO_FILE: &str = "ERR This node is not configured to use an ACL file: the nodes of the cluster share \
@@ -117,6 +119,14 @@ async fn change_shared<T>(
             return Err(error(format!(
                 "nodes of peer protocol 1 cannot read a rule that names '{command}'; no user was changed; \
                  name a category, or finish the upgrade first"
+            )));
+        }
+        if let Some(command) = OF_PROTOCOL_4.into_iter().find(is_added)
+            && (1..4).contains(&server.keyspace.status().protocol)
+        {
+            return Err(error(format!(
+                "nodes before peer protocol 4 cannot read a rule that names '{command}'; no user was \
+                 changed; name a category, or finish the upgrade first"
             )));
         }
         let newest = NEWEST_COMMANDS.into_iter().find(is_added);

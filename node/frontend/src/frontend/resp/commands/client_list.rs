@@ -264,6 +264,7 @@ pub(super) fn no_evict(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 
 pub(super) fn no_touch(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let on = switch(args)?;
+    context.client.no_touch = on;
     context.client.registered.show(|shown| shown.no_touch = on);
     context.ok()
 }

@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use caskade_commands::arguments::is;
+use caskade_engine::options::SyncPolicy;
 
 use super::cluster::is_standalone;
 use super::context::{Context, Handled, Reply, later};
@@ -34,11 +35,21 @@ fn fixed(server: &ServerState, database: u16) -> Vec<(String, String)> {
     let limit = limit_of(server.keyspace.as_ref(), database);
     let bytes = limit.limit_bytes.to_string();
     let varying = [
+        ("appendfsync", appendfsync(server.front_end.configured.borrow().node.sync)),
         ("maxmemory", bytes.as_str()),
         ("maxmemory-policy", limit.policy.name()),
         ("cluster-enabled", if is_standalone(server) { "no" } else { "yes" }),
     ];
     FIXED.into_iter().chain(varying).map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
+
+/// Returns the strongest value of Redis's `appendfsync` whose promise a node with this policy keeps.
+fn appendfsync(sync: SyncPolicy) -> &'static str {
+    match sync {
+        SyncPolicy::Always => "always",
+        SyncPolicy::Interval(..=1000) => "everysec",
+        SyncPolicy::Interval(_) | SyncPolicy::Never => "no",
+    }
 }
 
 /// Returns host and port at which the node listens for Redis clients.

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use super::bodies::{self, Compute, Computed, encoded};
 use super::collected::Collected;
 use super::command::CommandTable;
+use super::untouched;
 use crate::data::{InFlight, Workspace};
 use crate::exchange::Ticket;
 use crate::frontend::keyspace::Keyspace;
@@ -98,6 +99,9 @@ impl Context<'_> {
 
     #[inline]
     fn start(&self, operation: Operation) -> Ticket {
+        if self.client.is_untouched && !operation.action.writes() {
+            return untouched::submit(self.server, operation);
+        }
         self.note_write(&operation);
         let order = &self.client.order;
         if !order.is_pipelined

@@ -5,6 +5,7 @@
 //! needs more than a value in this node's memory, and that command takes the ordinary path.
 
 use caskade_engine::replicated::PREFETCH_GROUP;
+use caskade_engine::spaces::{DATABASE_PREFIX_BYTES_MAX, stored_key};
 use smallvec::SmallVec;
 
 use super::command::Command;
@@ -14,6 +15,8 @@ use crate::databases::Namespace;
 use crate::frontend::pipeline::{LARGE_BYTES, OUT_BYTES_MAX};
 use crate::frontend::resp::client::Replies;
 use crate::frontend::resp::parser::{Args, Batch};
+
+type Keys<'a> = SmallVec<[&'a [u8]; PREFETCH_GROUP]>;
 
 /// Answers the GET at the start of the batch, and those behind it. Returns their number. The connection has
 /// no command in flight.
@@ -26,15 +29,20 @@ pub(in crate::frontend::resp) fn answer_gets(
         return 0;
     }
     let (access, session) = (context.server.access(), &context.client.session);
+    let namespace = context.client.database.namespace();
     let is_free = access.is_free(session);
     let is_admitted = |args: &Args<'_>| {
         args.len() == 2
             && args.get(0).eq_ignore_ascii_case(b"get")
-            && Namespace::default().check(args.get(1)).is_ok()
+            && namespace.check(args.get(1)).is_ok()
             && (is_free || access.is_admitted(session) && auth::permits(get, session, *args))
     };
-    let keys: SmallVec<[_; PREFETCH_GROUP]> =
+    let mut buffer = Vec::new();
+    let mut keys: Keys<'_> =
         batch.upcoming(PREFETCH_GROUP).take_while(is_admitted).map(|args| args.get(1)).collect();
+    if namespace.stored != 0 {
+        keys = stored_keys(namespace, &keys, &mut buffer);
+    }
     let (begin, to, mut hits) = (context.to.out.len(), &mut context.to, 0);
     let count = context.server.sequencer.read_here(&keys, &mut |value| {
         let fits = to.out.len() < OUT_BYTES_MAX && value.is_none_or(|value| value.len() < LARGE_BYTES);
@@ -54,6 +62,28 @@ pub(in crate::frontend::resp) fn answer_gets(
     count
 }
 
+/// Returns the stored keys of these names, which share the empty `buffer`.
+fn stored_keys<'b>(namespace: Namespace, names: &[&[u8]], buffer: &'b mut Vec<u8>) -> Keys<'b> {
+    let stored = |name: &[u8]| stored_key(namespace.stored, namespace.placement(), name);
+    // The prefix of a spread key has its partition.
+    let common_prefix = namespace.is_together.then(|| stored(b""));
+    buffer.reserve(names.iter().map(|name| DATABASE_PREFIX_BYTES_MAX + name.len()).sum());
+    let mut places: SmallVec<[_; PREFETCH_GROUP]> = SmallVec::new();
+    for name in names {
+        let start = buffer.len();
+        match &common_prefix {
+            Some(prefix) => {
+                buffer.extend_from_slice(prefix);
+                buffer.extend_from_slice(name);
+            }
+            None => buffer.append(&mut stored(name)),
+        }
+        places.push(start..buffer.len());
+    }
+    let buffer = &*buffer;
+    places.into_iter().map(|place| &buffer[place]).collect()
+}
+
 /// Returns whether neither the connection nor the node needs to see each command.
 fn is_plain(get: &Command, context: &Context<'_>, args: Args<'_>) -> bool {
     let (server, client) = (context.server, &context.client);
@@ -61,7 +91,8 @@ fn is_plain(get: &Command, context: &Context<'_>, args: Args<'_>) -> bool {
         && client.subscriber.is_none()
         && client.caching.is_none()
         && client.replies == Replies::On
-        && client.database.is_plain()
+        && !client.database.is_refused()
+        && !client.is_untouched
         && !client.order.is_broken
         && client.order.slice.is_empty()
         && !server.is_monitored()

@@ -1,12 +1,7 @@
-//! Caskade's way for the commands with which operators save, replicate, shard and stop a Redis.
+//! Caskade's way for the commands with which operators compact, replicate, shard and stop a Redis.
 
 /// Commands that a node does not serve, and what to do instead. A name with `|` is a subcommand.
 const WAYS: &[(&[&str], &str)] = &[
-    (
-        &["bgsave", "save"],
-        "a node appends every write to its data files, so there is nothing to save; for a backup run \
-         `caskctl backup create DIR`, for an RDB file `caskctl export --format rdb --output dump.rdb`",
-    ),
     (
         &["bgrewriteaof"],
         "a node merges its data files by itself; to merge now run `caskctl node merge NODE`, for a backup \

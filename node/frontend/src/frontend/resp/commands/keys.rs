@@ -1,9 +1,13 @@
 //! Commands on single keys, independent of their values.
 
+use super::command::{Command, Kind};
 use super::context::{Context, Handled, Reply};
 use super::several;
+use super::untouched::notes_uses;
+use crate::frontend::resp::client::Client;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::{Gather, Shape};
+use crate::frontend::resp::state::ServerState;
 use crate::kv::{Action, Operation};
 
 pub(super) fn del(context: &mut Context<'_>, args: Args<'_>) -> Handled {
@@ -15,6 +19,32 @@ pub(super) fn del(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 
 pub(super) fn exists(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     each(context, args, Action::Inspect, Gather::CountPresent)
+}
+
+/// `TOUCH key [key ...]`: only a read of its record is a use of a key.
+pub(super) fn touch(context: &mut Context<'_>, args: Args<'_>) -> Handled {
+    let action = if notes_uses(context.server, context.client.database.number()) {
+        Action::ReadRecord
+    } else {
+        Action::Inspect
+    };
+    each(context, args, action, Gather::CountPresent)
+}
+
+/// Returns whether a command is a read that must not count as a use of its keys. It cannot join a slice,
+/// which would note them.
+#[inline]
+pub(in crate::frontend::resp) fn is_untouched(
+    server: &ServerState,
+    client: &Client,
+    command: Option<&Command>,
+) -> bool {
+    client.no_touch
+        && command.is_some_and(|command| command.kind == Kind::Read && command.name != "touch")
+        && client.queue.is_none()
+        && notes_uses(server, client.database.number())
+        // A stale copy answers only the usual form of a read.
+        && !(client.readonly && server.keyspace.leased_epoch().is_none())
 }
 
 pub(super) fn kind(context: &mut Context<'_>, args: Args<'_>) -> Handled {

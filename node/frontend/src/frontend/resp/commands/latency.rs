@@ -1,7 +1,12 @@
 //! `SLOWLOG` and `LATENCY`: slow commands.
 
+use bytes::Bytes;
+use caskade_commands::flags;
+
+use super::command::Command;
 use super::context::{Context, Handled, Reply};
 use super::errors::{integer, wrong_subcommand};
+use super::monitor::is_secret;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
 
@@ -9,6 +14,27 @@ use crate::frontend::resp::reply::Refusal;
 const SLOWLOG_COUNT: usize = 10;
 /// The only latency event.
 const EVENT: &[u8] = b"command";
+
+/// Returns the first key of a command that is about to start; for EXEC, that of its transaction.
+#[inline]
+pub(in crate::frontend::resp) fn key_for_slowlog(
+    context: &Context<'_>,
+    command: &Command,
+    args: Args<'_>,
+) -> Option<Bytes> {
+    let first_key = |command: &Command, args: Args<'_>| {
+        let place = command.keys.of(args).next()?;
+        // No other command has both keys and a password.
+        let is_hidden = command.name == "migrate" && is_secret(context.table, command, args, place);
+        (!is_hidden).then(|| args.bytes(place))
+    };
+    match &context.client.queue {
+        Some(queue) if command.has(flags::EXECUTES) => {
+            queue.commands.iter().find_map(|(command, args)| first_key(command, args.as_args()))
+        }
+        _ => first_key(command, args),
+    }
+}
 
 pub(super) fn slowlog_get(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let wrong = || Refusal::from("ERR count should be greater than or equal to -1");
@@ -20,19 +46,19 @@ pub(super) fn slowlog_get(context: &mut Context<'_>, args: Args<'_>) -> Handled 
         },
         _ => return Err(wrong_subcommand(args)),
     };
-    let entries = context.server.slowlog.newest(count);
+    let entries = context.server.slowlog.newest_with_keys(count);
     let to = &mut context.to;
     to.array(entries.len());
-    for entry in entries {
+    for (entry, key) in entries {
         to.array(6);
         [entry.id, entry.at_s, entry.took_us]
             .iter()
             .for_each(|number| to.integer(i64::try_from(*number).unwrap_or(i64::MAX)));
-        to.array(1 + usize::from(entry.arguments > 0));
+        let others = entry.arguments.saturating_sub(key.is_some().into());
+        let others = (others > 0).then(|| format!("... ({others} more arguments)"));
+        to.array(1 + key.iter().chain(&others).count());
         to.bulk(entry.command.as_bytes());
-        if entry.arguments > 0 {
-            to.bulk(format!("... ({} more arguments)", entry.arguments).as_bytes());
-        }
+        key.iter().chain(&others).for_each(|word| to.bulk(word.as_bytes()));
         to.bulk(entry.peer.as_bytes());
         to.bulk(entry.client.as_bytes());
     }

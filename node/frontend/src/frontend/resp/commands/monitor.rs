@@ -97,6 +97,16 @@ fn is_admin(table: &'static CommandTable, command: &Command, args: Args<'_>) -> 
     sub.unwrap_or(command).has(flags::ADMIN)
 }
 
+/// Returns whether an argument of a command may be a user or a password.
+pub(super) fn is_secret(
+    table: &'static CommandTable,
+    command: &Command,
+    args: Args<'_>,
+    place: usize,
+) -> bool {
+    without_secrets(table, command, args).nth(place) == Some(REDACTED)
+}
+
 /// Returns the arguments of a command, with [`REDACTED`] for each that may be a user or a password.
 fn without_secrets<'a>(
     table: &'static CommandTable,

@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 
 use super::command::IN_FLIGHT_MAX;
 use super::context::{Context, Handled, Later, Reply, submit_for};
+use super::untouched;
 use crate::data::{Abort, InFlight, Part, Presence, Reading, Slice, Together, Work, stops_pipeline};
 use crate::exchange::{Ticket, abandoned};
 use crate::frontend::keyspace::Keyspace;
@@ -57,7 +58,13 @@ pub(super) fn start(context: &Context<'_>, operations: Vec<Operation>, gather: G
         (order.is_pipelined.then(|| as_transaction(&operations)), order.in_flight == InFlight::Logged);
     let follows_runs = order.in_flight == InFlight::Claimed;
     let presence = order.slice.presence().clone();
+    let is_untouched = context.client.is_untouched && is_atomic && matches!(gather, Gather::Values(_));
     let mut answers: Answers = Box::pin(async move {
+        if is_untouched
+            && let Some(answers) = read_untouched(&server, &operations, Room::new(bytes_max)).await?
+        {
+            return Ok(answers);
+        }
         let atomic = match (is_atomic, writes || is_behind) {
             (true, true) => together(&server, &operations, follows_runs, Some(presence)).await?,
             (true, false) => read(&server, &operations, bytes_max).await?,
@@ -198,7 +205,9 @@ async fn read(
 ) -> Result<Option<Vec<Answer>>, Refusal> {
     let Some(first) = operations.first() else { return Ok(None) };
     let (with_value, partition) = (first.action == Action::Read, partition_of(&first.key));
-    if operations.iter().any(|operation| partition_of(&operation.key) != partition) {
+    // A validated read without values would be no use of its keys, which TOUCH needs.
+    let is_validated = first.action != Action::ReadRecord;
+    if is_validated && operations.iter().any(|operation| partition_of(&operation.key) != partition) {
         let keys = Vec::from_iter(operations.iter().map(|operation| operation.key.clone()));
         match server
             .keyspace
@@ -213,6 +222,49 @@ async fn read(
         }
     }
     together(server, operations, false, None).await
+}
+
+/// Reads strings at one moment, without a use of their keys: takes their versions together, and then the
+/// value of each version. Returns `None` if a key changes meanwhile, or cannot be read in this way.
+///
+/// # Errors
+/// A partition is unavailable, or the values are longer than `room` together.
+async fn read_untouched(
+    server: &ServerState,
+    operations: &[Operation],
+    mut room: Room,
+) -> Result<Option<Vec<Answer>>, Refusal> {
+    let keys: Vec<_> = operations.iter().map(|operation| operation.key.clone()).collect();
+    let bytes_max = server.front_end.limits.message_bytes_max();
+    let reading = Reading { with_value: false, bytes_max, may_be_stale: false };
+    let Together::Read(entries) = server.keyspace.read_together(&keys, reading).await? else {
+        return Ok(None);
+    };
+    let mut answers = Vec::with_capacity(operations.len());
+    for (operations, entries) in operations.chunks(IN_FLIGHT_MAX).zip(entries.chunks(IN_FLIGHT_MAX)) {
+        let mut reads = Vec::with_capacity(operations.len());
+        for (operation, entry) in operations.iter().zip(entries) {
+            let version = entry.as_ref().filter(|it| !is_head(it.user_flags)).map(|it| it.version);
+            let read = version.map(|version| (version, untouched::submit(server, operation.clone())));
+            room.take(read.as_ref().map_or(0, |(_, ticket)| ticket.bytes()))?;
+            reads.push(read);
+        }
+        for read in reads {
+            let Some((version, ticket)) = read else {
+                answers.push(Ok(Outcome::Entry(None)));
+                continue;
+            };
+            let counted = ticket.bytes();
+            match ticket.wait().await {
+                Ok(outcome) if matches!(&outcome, Outcome::Entry(Some(it)) if it.version == version) => {
+                    room.take(outcome.bytes() - counted)?;
+                    answers.push(Ok(outcome));
+                }
+                _ => return Ok(None),
+            }
+        }
+    }
+    Ok(Some(answers))
 }
 
 /// Returns the answer that a read of the value, or else an inspection, would have had.

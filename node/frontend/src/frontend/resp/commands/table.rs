@@ -7,9 +7,9 @@ use caskade_commands::{Spec, flags};
 use super::command::{self, Command, CommandTable, Handler, Runs};
 use super::{
     acl, all_keys, auth, backup, bits, blocking, cask, changes, client, client_list, cluster, config,
-    databases, describe, dump, expiry, functions, history, hyperloglog, increase, info, keys, latency,
-    memory, migrate, moment, monitor, pubsub, range, record, scripting, sentinel, sort, stage, strings,
-    tracking, transactions, tuning, values, wait, watch,
+    databases, describe, dump, durability, expiry, functions, history, hyperloglog, increase, info, keys,
+    latency, memory, migrate, moment, monitor, pubsub, range, record, scripting, sentinel, sort, stage,
+    strings, tracking, transactions, tuning, values, wait, watch,
 };
 use crate::rows;
 

@@ -11,6 +11,7 @@ use super::context::{Context, Handled, later};
 use super::errors::{integer, timeout};
 use crate::frontend::keyspace::ClusterSlots;
 use crate::frontend::resp::parser::Args;
+use crate::frontend::resp::reply::Refusal;
 
 /// Interval at which the copies are counted.
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
@@ -29,10 +30,16 @@ fn copies(topology: &ClusterSlots, partitions: &[u16]) -> i64 {
     partitions.iter().map(of_one).min().unwrap_or(0) as i64
 }
 
+/// Parses the time-out of WAIT or WAITAOF.
+pub(super) fn time_of_wait(text: &[u8]) -> Result<Duration, Refusal> {
+    let time = timeout(text)?;
+    Ok(if time.is_zero() { WAIT_MAX } else { time.min(WAIT_MAX) })
+}
+
 /// `WAIT numreplicas timeout`
 pub(super) fn wait(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    let (wanted, timeout) = (integer(args.get(1))?, timeout(args.get(2))?);
-    let timeout = if timeout.is_zero() { WAIT_MAX } else { timeout.min(WAIT_MAX) };
+    let wanted = integer(args.get(1))?;
+    let timeout = time_of_wait(args.get(2))?;
     let (keyspace, partitions) = (context.server.keyspace.clone(), context.client.written.partitions());
     let within_transaction = context.within.is_some();
     let waited = async move {

@@ -2,48 +2,51 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Args, Command, Fate, Pipeline, Resp, TABLE};
+use bytes::Bytes;
+
+use super::{Args, Command, Counted, Fate, Pipeline, Resp, TABLE};
 use crate::frontend::resp::now_ms;
 use crate::frontend::slowlog;
 use crate::frontend::stats::{Ended, Tally};
 
 impl Resp {
     /// Counts a command that was read at `since` and completes now.
-    pub(super) fn note(
-        &self,
-        pipeline: &mut Pipeline,
-        asked: Option<(&'static str, usize)>,
-        since: Instant,
-        ended: Ended,
-    ) {
+    pub(super) fn note(&self, pipeline: &mut Pipeline, asked: Option<Counted>, since: Instant, ended: Ended) {
         let took = pipeline.read_clock().saturating_duration_since(since);
         if let Some(asked) = asked {
-            self.count(pipeline, asked, took, ended);
+            pipeline.calls.count(asked.name, took, ended);
+            if self.server.slowlog.wants(took) {
+                self.log_slow(&asked, took);
+            }
         }
     }
 
-    /// Counts a command, and adds it to the slow log if it was slow.
-    pub(super) fn count(
-        &self,
-        pipeline: &mut Pipeline,
-        asked: (&'static str, usize),
-        took: Duration,
-        ended: Ended,
-    ) {
-        let (command, arguments) = asked;
-        pipeline.calls.count(command, took, ended);
-        if !self.server.slowlog.wants(took) {
-            return;
+    /// Counts the GETs from the current command on that were answered together, and advances behind them.
+    pub(super) fn note_gets(&mut self, get: &Command, count: usize, began: Instant, pipeline: &mut Pipeline) {
+        let took = pipeline.read_clock().saturating_duration_since(began) / count as u32;
+        let is_slow = self.server.slowlog.wants(took);
+        for _ in 0..count {
+            pipeline.calls.count(get.name, took, Ended::Done);
+            if is_slow {
+                let key = self.batch.current().map(|args| args.bytes(1));
+                self.log_slow(&Counted { name: get.name, arguments: 1, key }, took);
+            }
+            self.batch.advance();
         }
-        self.server.slowlog.add(slowlog::Entry {
+    }
+
+    #[cold]
+    fn log_slow(&self, command: &Counted, took: Duration) {
+        let entry = slowlog::Entry {
             id: 0,
             at_s: now_ms() / 1000,
             took_us: u64::try_from(took.as_micros()).unwrap_or(u64::MAX),
-            command,
-            arguments,
+            command: command.name,
+            arguments: command.arguments,
             peer: self.client.peer.to_string(),
             client: self.client.name.clone(),
-        });
+        };
+        self.server.slowlog.add_with_key(entry, command.key.as_deref());
     }
 }
 
@@ -52,17 +55,20 @@ pub(super) fn ended(pipeline: &Pipeline, errors: u64) -> Ended {
     if pipeline.tally.errors > errors { Ended::Failed } else { Ended::Done }
 }
 
-/// Counts a command that was run. Returns the name under which its calls are counted, and its number of
-/// arguments; `None` for a queued command, which EXEC counts.
+/// Counts a command that was run. Returns what is noted at its end; `None` for a queued command, which
+/// EXEC counts.
 pub(super) fn asked(
     tally: &mut Tally,
     fate: Fate,
     command: Option<&'static Command>,
     args: Args<'_>,
-) -> Option<(&'static str, usize)> {
+    key: Option<Bytes>,
+) -> Option<Counted> {
     tally.commands += u64::from(fate == Fate::Run);
     // As in Redis, a command with an unknown subcommand is not counted.
     let is_counted = |command: &&Command| fate != Fate::Queued && TABLE.is_whole(command, args);
     let command = command.filter(is_counted)?;
-    Some((TABLE.name_of(command, args), args.len().saturating_sub(1)))
+    // A rejected command may have any argument in the place of its key.
+    let key = key.filter(|_| fate == Fate::Run);
+    Some(Counted { name: TABLE.name_of(command, args), arguments: args.len().saturating_sub(1), key })
 }
