@@ -291,6 +291,8 @@ impl SimNetwork {
         drop(state);
         tokio::spawn(async move {
             tokio::time::sleep(delay).await;
+            // The calls of a paused process end when it continues, and must not hold up those of its peer.
+            ends.sort_by_key(|(sender, _)| sender.as_ref().is_some_and(|machine| !machine.is_running()));
             for (sender, done) in ends {
                 finish(sender, done, Err(CallError::Lost("the connection broke".into()))).await;
             }
