@@ -1,5 +1,7 @@
 //! The node as its front ends see it, and the front ends as the node starts them.
 
+mod roster;
+
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +31,7 @@ use crate::documents::{Document, DocumentName};
 use crate::exchange::Ticket;
 use crate::frontend::clients::departure::Probe;
 use crate::frontend::context::FrontEndContext;
+use crate::frontend::keyspace::masters::Roster;
 use crate::frontend::keyspace::{
     AdminRequest, ClientPlace, ClusterSlots, Keyspace, NodeStats, SlotNode, SlotRange,
 };
@@ -494,6 +497,22 @@ impl Keyspace for NodeKeyspace {
 
     fn leased_epoch(&self) -> Option<u64> {
         self.0.plane.has_lease().then(|| self.0.topology.state().epoch)
+    }
+
+    fn wait_beyond(&self, epoch: Epoch) -> BoxFuture<'_, ()> {
+        let mut states = self.0.topology.watch();
+        Box::pin(async move {
+            let has_ended = states.wait_for(|state| state.epoch != epoch).await.is_err();
+            if has_ended {
+                std::future::pending::<()>().await;
+            }
+        })
+    }
+
+    fn roster(&self) -> Roster {
+        let node = Arc::clone(&self.0);
+        let state = node.topology.state();
+        Box::new(move |local| roster::candidates(&node, &state, local))
     }
 
     fn node_stats(&self) -> NodeStats {

@@ -192,7 +192,7 @@ fn watch_sees_a_key_that_was_present_meanwhile_and_a_failed_one_guards_too() {
                 changes.iter().try_for_each(|line| ask(&mut other, line).map(drop))?;
                 talk(&mut wire, &[("MULTI", "OK"), ("SET done 1", "QUEUED"), ("EXEC", expected)])?;
             }
-            talk(&mut wire, &[(&format!("WATCH{}", " k".repeat(600)), "ERR *"), ("MULTI", "OK")])?;
+            talk(&mut wire, &[(&format!("WATCH {}", "k".repeat(70_000)), "ERR *"), ("MULTI", "OK")])?;
             talk(&mut wire, &[("SET k 1", "QUEUED"), ("EXEC", "EXECABORT*"), ("MULTI", "OK"), ("EXEC", "")])?;
         }
         Ok(())
@@ -230,12 +230,11 @@ fn no_node_shows_scripts_subscribers_clients_or_events_of_its_own() {
             talk(&mut c, &[(&format!("SET key{key} 1"), "OK")])?;
             ensure!(shown(&listeners[1].read()?).ends_with(&format!(":set key{key}")));
         }
-        for (wire, node) in [&mut a, &mut b, &mut c].into_iter().zip(cluster.nodes()) {
-            let own = node.addr().replace(':', " ");
-            talk(
-                wire,
-                &[("SENTINEL get-master-addr-by-name any", &own), ("SENTINEL MASTERS", "name mymaster *")],
-            )?;
+        let who = "SENTINEL get-master-addr-by-name any";
+        let master = ask(&mut a, who)?;
+        ensure!(cluster.addrs().contains(&master.replace(' ', ":")), "{master}");
+        for wire in [&mut a, &mut b, &mut c] {
+            talk(wire, &[(who, &master), ("SENTINEL MASTERS", "name mymaster *")])?;
         }
         cluster.add_node().await?;
         let mut new = Wire::connect(&cluster.node(3)?.addr())?;

@@ -4,6 +4,9 @@
 //! Invariants: [`Keyspace::submit`] never blocks. An operation that completes later sends its answer exactly
 //! once, or drops the sender: the outcome is then unknown.
 
+#[doc(hidden)]
+pub mod masters;
+
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,6 +16,7 @@ use caskade_engine::stats::{Durations, EngineStats};
 use caskade_engine::task::TaskStatus;
 use futures::future::BoxFuture;
 
+use self::masters::{Candidates, Roster};
 use crate::api::{HealStats, NodeRow, Nodes, PeerStats, Status, Task, TaskOrder};
 use crate::channels::{Channels, Message};
 use crate::config::Settings;
@@ -545,6 +549,18 @@ pub trait Keyspace: Send + Sync + 'static {
     fn leased_epoch(&self) -> Option<Epoch> {
         let node = self.node_stats();
         node.has_lease.then_some(node.epoch)
+    }
+
+    /// Waits until the committed state has another epoch than this one.
+    #[doc(hidden)]
+    fn wait_beyond(&self, _epoch: Epoch) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::pending())
+    }
+
+    /// Returns the nodes to which clients can be referred, by the present committed state.
+    #[doc(hidden)]
+    fn roster(&self) -> Roster {
+        Box::new(|_| Candidates::default())
     }
 
     /// Returns figures for metrics. Takes no lock of the data plane.

@@ -35,16 +35,16 @@ rows! {
         .docs("", "Allows stale reads while the node has no lease."),
     client::readwrite => spec("readwrite", 1, GROUP, LOADING | STALE | FAST).acl(acl::CONNECTION)
         .docs("", "Ends READONLY."),
-    command::run_subcommand => spec("sentinel", -2, GROUP, SUBCOMMANDS)
-        .docs("subcommand", "Names this node as the master."),
+    sentinel::if_enabled => spec("sentinel", -2, GROUP, SUBCOMMANDS)
+        .docs("subcommand", "Names the node that a client should use as its master."),
     describe::help => spec("sentinel|help", 2, GROUP, LOADING | STALE)
         .docs("", "Lists the subcommands."),
     sentinel::sentinel => spec("sentinel|get-master-addr-by-name", 3, GROUP, NOSCRIPT | LOADING | STALE)
-        .docs("<name>", "Returns this node's address, or null while it has no majority."),
+        .docs("<name>", "Returns the master's address, or null while this node has no majority."),
     sentinel::sentinel => spec("sentinel|master", 3, GROUP, NOSCRIPT | LOADING | STALE)
-        .docs("<name>", "Describes this node as the master."),
+        .docs("<name>", "Describes the master of this name."),
     sentinel::sentinel => spec("sentinel|masters", 2, GROUP, NOSCRIPT | LOADING | STALE)
-        .docs("", "Lists this node as the only master."),
+        .docs("", "Lists the usual master, and that of each database that is kept together."),
     sentinel::sentinel => spec("sentinel|replicas", 3, GROUP, NOSCRIPT | LOADING | STALE)
         .docs("<name>", "Returns an empty list: no node is only a replica."),
     sentinel::sentinel => spec("sentinel|sentinels", 3, GROUP, NOSCRIPT | LOADING | STALE)

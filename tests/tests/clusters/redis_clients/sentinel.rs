@@ -1,58 +1,165 @@
-//! Sentinel clients leave a node that is dead or has no majority.
+//! All nodes name one master to a client, and Sentinel clients leave a node that fails or has no majority.
 
+use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use caskade_tests::conformance::wire::Wire;
-use caskade_tests::{Builder, eventually, with_cluster};
+use caskade_tests::prometheus::fetch;
+use caskade_tests::{Builder, Cluster, Program, Python, eventually, run_for, tools, with_cluster};
+use tempfile::TempDir;
 use tokio::task::block_in_place;
 
+use super::script;
 use crate::calls::{ask, shown, talk};
 
-const LIMIT: Duration = Duration::from_secs(240);
+const LIMIT: Duration = Duration::from_secs(400);
 const STEP: Duration = Duration::from_secs(60);
+const INSTALL_MAX: Duration = Duration::from_secs(150);
 const WHO: &str = "SENTINEL GET-MASTER-ADDR-BY-NAME jobs";
+/// The database that is kept together, and the name of its master.
+const TOGETHER: (u16, &str) = (1, "mymaster-1");
+const SPREAD: (u16, &str) = (0, "mymaster");
 
 fn connect(addr: &str, lines: &[(&str, &str)]) -> Result<Wire> {
     let mut wire = Wire::connect(addr)?;
     talk(&mut wire, lines).map(|()| wire)
 }
 
-/// The listeners send what those of Jedis and Lettuce send.
-#[test]
-fn survivors_publish_the_switch_to_sentinel_clients_only() {
-    with_cluster(Builder::new(3).sync("never"), LIMIT, async |cluster| {
-        // The coordinator stays: a node that loses its lease disconnects its subscribers.
-        let (first, addrs) = (cluster.coordinator().await?, cluster.addrs());
-        let [asked, unasked, dead] = [0, 1, 2].map(|step| (first + step) % 3);
-        let place = |node: usize| addrs[node].replace(':', " ");
-        let (channel, pattern) =
-            (("SUBSCRIBE +switch-master", "subscribe*"), ("PSUBSCRIBE *", "psubscribe*"));
-        let mut jedis = connect(&addrs[asked], &[(WHO, &place(asked)), channel])?;
-        let mut lettuce = connect(&addrs[asked], &[pattern])?;
-        let mut listener = connect(&addrs[unasked], &[channel])?;
-        let mut bystander = connect(&addrs[unasked], &[pattern])?;
-        cluster.node_mut(dead)?.kill9()?;
-        for (wire, kind, name, node) in [
-            (&mut jedis, "message", "jobs", asked),
-            (&mut lettuce, "pmessage *", "jobs", asked),
-            (&mut listener, "message", "mymaster", unasked),
-        ] {
-            let message = shown(&block_in_place(|| wire.read())?);
-            ensure!(message == format!("{kind} +switch-master {name} {} {}", place(dead), place(node)));
-        }
-        connect(&addrs[unasked], &[("PUBLISH news first", "2")])?;
-        ensure!(shown(&bystander.read()?) == "pmessage * news first");
+/// Waits until all nodes but an absent one name the same other node, and returns that.
+async fn master(cluster: &Cluster, name: &str, absent: Option<usize>) -> Result<usize> {
+    let addrs = cluster.addrs();
+    let others = Vec::from_iter((0..addrs.len()).filter(|node| Some(*node) != absent));
+    let question = format!("SENTINEL GET-MASTER-ADDR-BY-NAME {name}");
+    eventually("all nodes name one master", STEP, async || {
+        let answers = others.iter().map(|node| ask(&mut Wire::connect(&addrs[*node])?, &question));
+        let answers = answers.collect::<Result<BTreeSet<String>>>()?;
+        let is_named = |node: &usize| answers.iter().all(|it| *it == addrs[*node].replace(':', " "));
+        others.iter().copied().find(is_named).with_context(|| format!("{answers:?}"))
+    })
+    .await
+}
+
+/// Waits until exactly these nodes pass a health check.
+async fn wait_passing(cluster: &Cluster, path: &str, expected: &[usize]) -> Result<()> {
+    let nodes = cluster.nodes();
+    eventually(path, STEP, async || {
+        let passes = |node: &usize| fetch(&nodes[*node].http_addr(), path).is_ok();
+        let passing = Vec::from_iter((0..nodes.len()).filter(passes));
+        ensure!(passing == expected, "the nodes {passing:?} pass");
         Ok(())
+    })
+    .await
+}
+
+/// redis-py and ioredis.
+struct Libraries {
+    python: Python,
+    folder: TempDir,
+}
+
+impl Libraries {
+    /// Installs them; returns `None` if that is not possible here.
+    async fn install() -> Result<Option<Self>> {
+        let folder = tempfile::tempdir()?;
+        let mut npm = tools::command("npm")?;
+        npm.args(["install", "--no-audit", "--no-fund", "--silent", "--prefix"]).arg(folder.path());
+        npm.arg("ioredis@5");
+        let installed = run_for(npm, INSTALL_MAX).await.and_then(|finished| finished.success());
+        installed.context("npm cannot install ioredis").map_err(tools::missing)?;
+        Ok(Python::with(&["redis"]).await?.map(|python| Self { python, folder }))
+    }
+
+    fn start(&self, cluster: &Cluster, (database, name): (u16, &str)) -> Result<Vec<Program>> {
+        let mut node = tools::command("node")?;
+        node.env("NODE_PATH", self.folder.path().join("node_modules")).arg(script("with_sentinel.js"));
+        let commands = [("redis-py", self.python.command(&script("with_sentinel.py"))), ("ioredis", node)];
+        let started = commands.into_iter().map(|(library, mut command)| {
+            command.arg(name).arg(database.to_string()).args(cluster.addrs());
+            Program::start(command, &self.folder.path().join(library))
+        });
+        started.collect()
+    }
+
+    /// Checks that both are led to the master, and then follow to the next one without an error reply.
+    /// Returns the node that `fault` has met.
+    async fn follow(
+        &self,
+        cluster: &mut Cluster,
+        (database, name): (u16, &str),
+        fault: impl AsyncFnOnce(&mut Cluster, usize) -> Result<()>,
+    ) -> Result<usize> {
+        cluster.wait_converged(STEP).await?;
+        let addrs = cluster.addrs();
+        let select = format!("SELECT {database}");
+        let at = |node: usize, line: &str, reply: &str| {
+            connect(&addrs[node], &[(&select, "OK"), (line, reply)]).map(drop)
+        };
+        let old = master(cluster, name, None).await?;
+        at(old, "DEL done at:redis-py at:ioredis", "*")?;
+        let mut programs = self.start(cluster, (database, name))?;
+        let arrive = async |node: usize| {
+            let both = format!("{0} {0}", addrs[node]);
+            let have_arrived = async || at(node, "MGET at:redis-py at:ioredis", &both);
+            let arrived = eventually("both clients use the master", STEP, have_arrived).await;
+            arrived.with_context(|| programs.iter().map(Program::output).collect::<String>())
+        };
+        arrive(old).await?;
+        fault(cluster, old).await?;
+        let new = master(cluster, name, Some(old)).await?;
+        arrive(new).await?;
+        eventually("the clients are asked to end", STEP, async || at(new, "SET done 1", "OK")).await?;
+        for program in &mut programs {
+            ensure!(program.wait(STEP).await?.success(), "{}", program.output());
+        }
+        Ok(old)
+    }
+}
+
+/// Stops the primary of [`TOGETHER`]. The listeners send what those of Jedis and Lettuce send.
+async fn stop_with_listeners(cluster: &mut Cluster, old: usize) -> Result<()> {
+    let addrs = cluster.addrs();
+    let other = &addrs[(old + 1) % addrs.len()];
+    let jedis = connect(other, &[("SUBSCRIBE +switch-master", "subscribe*")])?;
+    let lettuce =
+        connect(other, &[("SENTINEL MASTERS", "name mymaster *"), ("PSUBSCRIBE *", "psubscribe*")])?;
+    wait_passing(cluster, "/primary/1", &[old]).await?;
+    wait_passing(cluster, "/primary", &[0, 1, 2]).await?;
+    cluster.node_mut(old)?.stop().await?;
+    let new = master(cluster, TOGETHER.1, Some(old)).await?;
+    let switch = format!("+switch-master {} {} {}", TOGETHER.1, addrs[old], addrs[new]).replace(':', " ");
+    for mut listener in [jedis, lettuce] {
+        // The usual master may have been on the same node.
+        while !shown(&block_in_place(|| listener.read())?).ends_with(&switch) {}
+    }
+    wait_passing(cluster, "/primary/1", &[new]).await
+}
+
+#[test]
+fn clients_follow_a_planned_stop_a_frozen_node_and_a_kill() {
+    with_cluster(Builder::new(3).sync("never").arg("--together", "1"), LIMIT, async |cluster| {
+        let Some(libraries) = Libraries::install().await? else { return Ok(()) };
+        let stopped = libraries.follow(cluster, TOGETHER, stop_with_listeners).await?;
+        cluster.node_mut(stopped)?.restart().await?;
+        let frozen =
+            libraries.follow(cluster, SPREAD, async |cluster, node| cluster.node_mut(node)?.pause()).await?;
+        cluster.node_mut(frozen)?.resume()?;
+        libraries
+            .follow(cluster, TOGETHER, async |cluster, node| cluster.node_mut(node)?.kill9())
+            .await
+            .map(drop)
     });
 }
 
 #[test]
 fn node_without_a_majority_names_no_master_and_disconnects_its_clients() {
-    with_cluster(Builder::new(3), LIMIT, async |cluster| {
+    with_cluster(Builder::new(3).variable("CASKADE_SENTINEL_NAMES_SELF", "true"), LIMIT, async |cluster| {
+        for addr in cluster.addrs() {
+            connect(&addr, &[(WHO, &addr.replace(':', " "))])?;
+        }
         let addr = cluster.node(0)?.addr();
         let own = addr.replace(':', " ");
-        connect(&addr, &[(WHO, &own)])?;
         let mut worker = connect(&addr, &[("SET k v", "OK")])?;
         let mut reader = connect(&addr, &[("READONLY", "OK")])?;
         let mut operator = connect(&addr, &[("CASK.STATUS", "{*")])?;
@@ -66,11 +173,36 @@ fn node_without_a_majority_names_no_master_and_disconnects_its_clients() {
     });
 }
 
+/// Returns the rules in backticks that begin with these words in the page on clients.
+fn documented_rules(begin: &str) -> Result<String> {
+    let page = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/clients.md"))?;
+    let rules = page.split('`').find(|text| text.starts_with(begin));
+    rules.map(str::to_owned).with_context(|| format!("clients.md has no rules that begin with {begin}"))
+}
+
 #[test]
-fn sentinel_needs_the_password_of_the_node() {
+fn sentinel_needs_a_login_and_the_documented_rules_and_can_be_switched_off() {
     with_cluster(Builder::new(1), LIMIT, async |cluster| {
         let addr = cluster.node(0)?.addr();
-        connect(&addr, &[("ACL SETUSER default resetpass >secret", "OK")])?;
-        connect(&addr, &[(WHO, "NOAUTH*"), ("AUTH secret", "OK"), (WHO, &addr.replace(':', " "))]).map(drop)
+        let own = addr.replace(':', " ");
+        let rules = documented_rules("+sentinel ")?;
+        let for_lettuce = documented_rules("+psubscribe ")?;
+        let users = [
+            (&format!("ACL SETUSER app on >pw {rules}")[..], "OK"),
+            (&format!("ACL SETUSER lettuce on >pw {rules} {for_lettuce}"), "OK"),
+            ("ACL SETUSER viewer on >pw ~* +@all -sentinel", "OK"),
+            ("ACL SETUSER default resetpass >secret", "OK"),
+        ];
+        connect(&addr, &users)?;
+        connect(&addr, &[(WHO, "NOAUTH*"), ("AUTH secret", "OK"), (WHO, &own)])?;
+        let go_redis = ("SUBSCRIBE +switch-master +replica-reconf-done", "subscribe*");
+        connect(&addr, &[("AUTH app pw", "OK"), ("PING", "PONG"), (WHO, &own), go_redis])?;
+        connect(&addr, &[("AUTH lettuce pw", "OK"), (WHO, &own), ("PSUBSCRIBE *", "psubscribe*")])?;
+        connect(&addr, &[("AUTH viewer pw", "OK"), ("SENTINEL MASTERS", "NOPERM*")])?;
+        cluster.node_mut(0)?.stop().await?;
+        cluster.node_mut(0)?.set_variable("CASKADE_SENTINEL", Some("false"));
+        cluster.node_mut(0)?.spawn()?;
+        let refused = [("AUTH secret", "OK"), ("SENTINEL MASTERS", "ERR unknown command 'SENTINEL'*")];
+        eventually("the node is no sentinel", STEP, async || connect(&addr, &refused).map(drop)).await
     });
 }

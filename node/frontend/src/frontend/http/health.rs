@@ -28,8 +28,16 @@ pub(super) fn ready(not_ready: Option<&'static str>) -> Answer {
     }
 }
 
-/// Answers the same, with the condition of the cluster, as JSON or as text. `permitted`: also with all
-/// warnings, which say more about the machines than a stranger should know.
+/// Answers whether the node serves a database that is kept together.
+pub(super) fn primary(is_primary: bool) -> Answer {
+    match is_primary {
+        true => text(StatusCode::OK, "primary\n"),
+        false => text(StatusCode::SERVICE_UNAVAILABLE, "not the primary of this database\n"),
+    }
+}
+
+/// Answers the same as [`ready`], with the condition of the cluster, as JSON or as text. `permitted`: also
+/// with all warnings, which say more about the machines than a stranger should know.
 pub(super) fn describe(
     status: &Status,
     nodes: &Nodes,

@@ -10,6 +10,7 @@ use super::answer::{Answer, of_type, text};
 use super::catch_up::CatchUp;
 use super::metrics::{OPENMETRICS, TEXT, render};
 use super::{health, permission};
+use crate::api::databases::DATABASES_MAX;
 use crate::api::{Nodes, Status};
 use crate::config::Hidden;
 use crate::frontend::context::FrontEndContext;
@@ -25,6 +26,7 @@ Caskade node. Pages:
 /livez: 200 while the process answers; restart the node if it does not
 /readyz: 200 if this node should receive requests, else 503
 /healthz: the same status, with the condition of the cluster and the reasons
+/primary, /primary/N: 200 if this node should receive the requests for database 0 or N, else 503
 /metrics: for Prometheus
 /v1/status, /v1/nodes, /v1/ring, /v1/tasks, /v1/events, /v1/plan: JSON
 ";
@@ -51,6 +53,16 @@ impl Pages {
         catches_up.then_some("its copies are catching up; stop no other node yet")
     }
 
+    /// Answers whether this node is the primary of a database. If that is spread, any ready node is as good.
+    async fn primary(&self, database: u16) -> Answer {
+        let has_lease = self.keyspace.leased_epoch().is_some();
+        let candidates = self.keyspace.roster()(None);
+        match candidates.primaries.get(&database) {
+            None => health::ready(self.not_ready(&self.keyspace.status()).await),
+            Some(primary) => health::primary(has_lease && primary.is_some() && *primary == candidates.own),
+        }
+    }
+
     /// Answers a request. Health checks need no permission: probes of service managers send none.
     pub(super) async fn answer<B>(&self, request: &Request<B>, peer: SocketAddr) -> Answer {
         if let Some(answer) = fixed_answer(request) {
@@ -58,6 +70,9 @@ impl Pages {
         }
         if request.uri().path() == "/readyz" {
             return health::ready(self.not_ready(&self.keyspace.status()).await);
+        }
+        if let Some(database) = database_of_check(request.uri().path()) {
+            return self.primary(database).await;
         }
         let permitted = permission::check(self.token.reveal(), peer.ip(), request.headers());
         if request.uri().path() == "/healthz" {
@@ -107,6 +122,14 @@ pub(super) fn answer_while_starting<B>(request: &Request<B>) -> Answer {
             _ => health::ready(not_ready),
         }
     })
+}
+
+/// Returns the database that the path `/primary` or `/primary/N` names.
+fn database_of_check(path: &str) -> Option<u16> {
+    match path.strip_prefix("/primary")? {
+        "" => Some(0),
+        rest => rest.strip_prefix('/')?.parse().ok().filter(|number| *number < DATABASES_MAX),
+    }
 }
 
 /// Returns the answer to a request if it does not depend on the node.

@@ -46,6 +46,7 @@ async fn health_checks_answer_without_a_token() {
         let answer = fetch(&served, &format!("GET /{page} HTTP/1.1")).await;
         assert!(answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.ends_with(body), "{page}: {answer}");
     }
+    assert!(fetch(&served, "GET /primary/3 HTTP/1.1").await.starts_with("HTTP/1.1 200 "));
     let json = fetch(&served, "GET /healthz HTTP/1.1\r\nAccept: application/json").await;
     assert!(json.contains(r#"{"condition":"starting","#) && json.contains(r#""ready":true"#), "{json}");
 }
@@ -70,5 +71,6 @@ async fn nothing_but_reading_is_possible() {
     let answer = fetch(&served, "POST /v1/status HTTP/1.1").await;
     assert!(answer.starts_with("HTTP/1.1 405 ") && answer.contains("allow: GET, HEAD"), "{answer}");
     assert!(fetch(&served, "GET /nothing HTTP/1.1").await.starts_with("HTTP/1.1 404 "));
+    assert!(fetch(&served, "GET /primary/1024 HTTP/1.1").await.starts_with("HTTP/1.1 404 "));
     assert!(fetch(&served, "GET /v1/status HTTP/1.1").await.ends_with("not in this test\n"));
 }

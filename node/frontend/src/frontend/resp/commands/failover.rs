@@ -1,60 +1,100 @@
-//! Moves Sentinel clients away from a node that no longer serves.
+//! Moves Sentinel clients to their new master.
 //!
-//! Jedis asks once and then waits for `+switch-master`, so each node that serves publishes its own address
-//! when another node goes down. Most other clients ask whenever they connect, so a node that is cut off
-//! closes their connections. A client asks on one connection and works on others: only its host links them.
+//! Jedis and go-redis wait for `+switch-master`, so each node publishes it to those of its subscribers whose
+//! master has changed. Most other clients ask whenever they connect, so a node that is cut off closes their
+//! connections. A client asks on one connection, perhaps to another node, and works on others: only its host
+//! links them. So the nodes report these hosts to each other.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_commands::flags;
 
+use super::referrals::CUT_OFF_AFTER;
+use super::sentinel::{database_of, listed_names};
 use super::table::TABLE;
 use crate::config::Source;
-use crate::frontend::keyspace::{ClientPlace, SlotNode};
+use crate::frontend::keyspace::masters::{Candidate, Candidates, Fitness, Roster};
 use crate::frontend::resp::state::ServerState;
+use crate::host::instant;
 
-const SWITCH_MASTER: &[u8] = b"+switch-master";
+static SWITCH_MASTER: Bytes = Bytes::from_static(b"+switch-master");
 const CHECK_EVERY: Duration = Duration::from_millis(250);
-/// Checks without a lease after which the node counts as cut off. An election takes less time.
-const CUT_OFF_CHECKS: u32 = 12;
+/// Pause between two reports of hosts to the other nodes.
+const REPORT_EVERY: Duration = Duration::from_secs(1);
+/// Age below which a connection may stem from a referral whose report has not reached a node that is cut off.
+const UNREPORTED_WITHIN: Duration = Duration::from_secs(10);
 
 /// Follows the lease of this node and the states of the others.
 pub(in crate::frontend::resp) async fn watch(server: &ServerState) -> Infallible {
-    let nodes_up =
-        || Vec::from_iter(server.keyspace.cluster_slots(None).nodes.into_iter().filter(|it| it.up));
-    let (mut up, mut epoch, mut misses) = (nodes_up(), None, 0_u32);
+    tokio::select! {
+        biased;
+        never = follow_lease(server) => never,
+        never = follow_masters(server) => never,
+        never = report_hosts(server) => never,
+    }
+}
+
+async fn follow_lease(server: &ServerState) -> Infallible {
+    // Checks are counted, so that a process that was frozen gets the same time to renew its lease.
+    let mut missed = 0_u128;
     loop {
-        let leased = server.keyspace.leased_epoch();
-        misses = if leased.is_some() { 0 } else { misses.saturating_add(1) };
-        if leased.is_some() || misses == CUT_OFF_CHECKS {
-            server.referrals.had_lease.store(leased.is_some(), Ordering::Relaxed);
+        if server.keyspace.leased_epoch().is_some() {
+            server.referrals.note_lease();
+            missed = 0;
+        } else {
+            missed += 1;
         }
         // One check later, so that the clients which got the last referrals have connected.
-        if misses == CUT_OFF_CHECKS + 1 {
+        if missed == CUT_OFF_AFTER.as_millis() / CHECK_EVERY.as_millis() + 1 {
             disconnect(server);
-        }
-        if leased.is_some_and(|now| epoch.replace(now) != Some(now)) {
-            let before = std::mem::replace(&mut up, nodes_up());
-            let ids = BTreeSet::from_iter(up.iter().map(|node| node.id));
-            if let Some(gone) = before.iter().find(|node| !ids.contains(&node.id)) {
-                announce(server, gone);
-            }
         }
         tokio::time::sleep(CHECK_EVERY).await;
     }
 }
 
-/// Closes the connections from the hosts of Sentinel clients. Readers of stale values and operators keep
+async fn follow_masters(server: &ServerState) -> Infallible {
+    let mut announced = server.keyspace.roster();
+    loop {
+        // Without a lease the state may be stale, and a client follows the last message of any node.
+        let Some(epoch) = server.keyspace.leased_epoch() else {
+            tokio::time::sleep(CHECK_EVERY).await;
+            continue;
+        };
+        let present = server.keyspace.roster();
+        announce(server, &announced, &present);
+        announced = present;
+        server.keyspace.wait_beyond(epoch).await;
+    }
+}
+
+async fn report_hosts(server: &ServerState) -> Infallible {
+    let Some(front_ends) = server.keyspace.front_ends() else { return std::future::pending().await };
+    loop {
+        let hosts = server.referrals.take_unreported().await;
+        let words = std::iter::once("referred".to_owned()).chain(hosts.iter().map(IpAddr::to_string));
+        let words = words.map(Bytes::from).collect();
+        if !front_ends.tell(words).await.is_empty() {
+            hosts.into_iter().for_each(|host| server.referrals.note_host(host, true));
+        }
+        tokio::time::sleep(REPORT_EVERY).await;
+    }
+}
+
+/// Closes the connections that may be those of Sentinel clients. Readers of stale values and operators keep
 /// theirs, because the node still serves them.
 fn disconnect(server: &ServerState) {
-    for client in server.clients.all().iter().filter(|client| server.referrals.has(client.peer.ip())) {
+    if !server.referrals.has_any() {
+        return;
+    }
+    for client in server.clients.all() {
+        let is_young = instant().saturating_duration_since(client.since) < UNREPORTED_WITHIN;
         let shown = client.shown();
-        if !shown.readonly && !is_of_operator(shown.command) {
+        let is_served = shown.readonly || is_of_operator(shown.command);
+        if (is_young || server.referrals.has(client.peer.ip())) && !is_served {
             client.end();
         }
     }
@@ -65,34 +105,100 @@ fn is_of_operator(command: &str) -> bool {
     command.starts_with("cask.") && TABLE.by_name(command.as_bytes()).is_some_and(|it| it.has(flags::ADMIN))
 }
 
-/// Publishes to the subscribers on this node that it is the master in place of another node.
-fn announce(server: &ServerState, gone: &SlotNode) {
+/// Publishes `+switch-master` to the subscribers on this node whose master differs between two states.
+fn announce(server: &ServerState, before: &Roster, after: &Roster) {
     let settings = server.front_end.configured.borrow().node.clone();
+    let channels = server.keyspace.channels();
+    if !settings.sentinel || channels.receivers(false, &SWITCH_MASTER) == 0 {
+        return;
+    }
+    let change_at = |local| Change { before: before(local), after: after(local) };
+    let change = change_at(None);
+    if change.before.nodes == change.after.nodes && change.before.primaries == change.after.primaries {
+        return;
+    }
     let mut names = server.referrals.names();
-    names.insert(settings.sentinel_master.clone().into());
+    names.extend(listed_names(&settings.sentinel_master, &change.after));
     // A program that subscribes to `*` and does not use Sentinel expects only its own messages.
     let is_configured = settings.source("sentinel_master").is_some_and(|source| *source != Source::Default);
-    // A node that listens on all its addresses names the one at which each client has reached it.
-    let (mut places, mut clients) = (BTreeMap::new(), BTreeMap::new());
+    // The addresses of nodes that listen on all of theirs depend on the one that the client has used.
+    let mut changes = BTreeMap::new();
+    let mut clients = BTreeMap::new();
     for client in server.clients.all() {
         let local = client.local.parse().ok().map(|local: SocketAddr| local.ip().to_canonical());
-        places.entry(local).or_insert_with(|| own_place(server, local));
-        clients.insert(client.id, (local, is_configured || server.referrals.has(client.peer.ip())));
+        changes.entry(local).or_insert_with(|| change_at(local));
+        clients.insert(client.id, (client.peer.ip(), local));
     }
     for name in names {
-        server.keyspace.channels().deliver_each(&Bytes::from_static(SWITCH_MASTER), |id, by_pattern| {
-            let (local, _) = clients.get(&id).filter(|(_, uses_sentinel)| *uses_sentinel || !by_pattern)?;
-            let new = places.get(local)?.as_ref()?;
-            // Clients split at blanks, so an unknown host must not be empty.
-            let old_host = Some(gone.place.host()).filter(|host| !host.is_empty()).unwrap_or("0.0.0.0");
-            let addresses = format!(" {old_host} {} {} {}", gone.place.port, new.host(), new.port);
-            Some([&name[..], addresses.as_bytes()].concat().into())
+        let database = database_of(&name, &settings.sentinel_master);
+        channels.deliver_each(&SWITCH_MASTER, |id, by_pattern| {
+            let (host, local) = clients.get(&id)?;
+            if by_pattern && !is_configured && !server.referrals.has(*host) {
+                return None;
+            }
+            let change = changes.get(local)?;
+            let (old, new) = change.switch(*host, database)?;
+            server.referrals.note_host(*host, Some(new.id) != change.after.own);
+            Some(message(&name, old, new))
         });
     }
 }
 
-/// Returns the address of this node, unless the node itself is down or removed.
-fn own_place(server: &ServerState, local: Option<IpAddr>) -> Option<ClientPlace> {
-    let cluster = server.keyspace.cluster_slots(local);
-    cluster.nodes.into_iter().find(|node| node.id == cluster.node && node.up).map(|node| node.place)
+fn message(name: &[u8], old: &Candidate, new: &Candidate) -> Bytes {
+    // Clients split at blanks, so an unknown host must not be empty.
+    let old_host = Some(old.place.host()).filter(|host| !host.is_empty()).unwrap_or("0.0.0.0");
+    let addresses = format!(" {old_host} {} {} {}", old.place.port, new.place.host(), new.place.port);
+    [name, addresses.as_bytes()].concat().into()
+}
+
+/// The candidates of a client in two states.
+struct Change {
+    before: Candidates,
+    after: Candidates,
+}
+
+impl Change {
+    /// Returns the node that the clients on a host must leave, and their new master; `None` if they stay.
+    fn switch(&self, host: IpAddr, database: u16) -> Option<(&Candidate, &Candidate)> {
+        let new = self.after.master(host, database).filter(|new| new.fitness > Fitness::Down)?;
+        let moved =
+            self.before.master(host, database).filter(|old| old.id != new.id || old.place != new.place);
+        // The client may have asked a node that named itself, and is gone now.
+        let is_gone = |node: &&Candidate| {
+            node.may_name_itself && node.fitness > Fitness::Down && !self.after.is_up(node.id)
+        };
+        Some((moved.or_else(|| self.before.nodes.iter().find(is_gone))?, new))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::frontend::keyspace::ClientPlace;
+    use crate::id::NodeId;
+
+    #[test]
+    fn client_leaves_a_dead_node_that_may_have_named_itself() {
+        let node = |number: u8, fitness, may_name_itself| Candidate {
+            id: NodeId::from_bytes([number; 32]),
+            place: ClientPlace { ip: format!("10.0.0.{number}"), hostname: None, port: 7900 },
+            fitness,
+            is_reachable: true,
+            may_name_itself,
+        };
+        let own = node(1, Fitness::Healthy, false);
+        let with = |other| Candidates {
+            own: Some(own.id),
+            nodes: vec![own.clone(), other],
+            primaries: [(0, Some(own.id))].into(),
+            ..Candidates::default()
+        };
+        let published = |may_name_itself| {
+            let before = with(node(2, Fitness::Healthy, may_name_itself));
+            let change = Change { before, after: with(node(2, Fitness::Down, may_name_itself)) };
+            change.switch([10, 0, 1, 1].into(), 0).map(|(old, new)| message(b"jobs", old, new))
+        };
+        assert_eq!(published(false), None);
+        assert_eq!(published(true), Some(Bytes::from("jobs 10.0.0.2 7900 10.0.0.1 7900")));
+    }
 }

@@ -1,11 +1,14 @@
-//! A node's memory of its Sentinel clients: their hosts, and their names for the master.
+//! A node's memory of the cluster's Sentinel clients: their hosts, and their names for the master.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::IpAddr;
-use std::sync::atomic::AtomicBool;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::host::instant;
 
 /// Hosts of Sentinel clients that a node remembers. Beyond it, every host counts as one.
 const SENTINEL_HOSTS_MAX: usize = 10_000;
@@ -13,23 +16,53 @@ const SENTINEL_HOSTS_MAX: usize = 10_000;
 const MASTER_NAMES_MAX: usize = 64;
 /// Length of a name that a node remembers.
 const MASTER_NAME_BYTES_MAX: usize = 256;
+/// Time without a lease after which a node counts as cut off. An election takes less time.
+pub(super) const CUT_OFF_AFTER: Duration = Duration::from_secs(3);
 
-/// The clients that have asked this node for the master.
+/// The clients that have asked for the master.
 #[derive(Debug, Default)]
 pub(in crate::frontend::resp) struct Referrals {
+    /// The hosts that have asked this node, and those that other nodes have reported.
     hosts: Mutex<BTreeSet<IpAddr>>,
-    /// The names that they used, newest first. A client ignores the switches of other names.
+    /// The hosts that this node has referred to another one, and not reported since.
+    unreported: Mutex<BTreeSet<IpAddr>>,
+    has_unreported: Notify,
+    /// The names that clients used, newest first. A client ignores the switches of other names.
     names: Mutex<VecDeque<Bytes>>,
-    /// Whether the node has had a lease within the time that an election may take.
-    pub(super) had_lease: AtomicBool,
+    /// Time of the last check at which the node had a lease.
+    leased_at: Mutex<Option<Instant>>,
 }
 
 impl Referrals {
-    /// Notes that a client on this host has asked for the master of this name.
-    pub(super) fn note(&self, host: IpAddr, name: &[u8]) {
-        if !self.has(host) {
-            self.hosts.lock().insert(host);
+    /// Notes that a client on this host was referred to a master, which may be another node.
+    pub(super) fn note_host(&self, host: IpAddr, is_elsewhere: bool) {
+        insert(&self.hosts, host);
+        if is_elsewhere {
+            insert(&self.unreported, host);
+            self.has_unreported.notify_one();
         }
+    }
+
+    /// Notes the hosts that another node has reported, and ignores other words.
+    pub(super) fn adopt(&self, hosts: &[Bytes]) {
+        for host in hosts.iter().filter_map(|host| str::from_utf8(host).ok()?.parse().ok()) {
+            insert(&self.hosts, host);
+        }
+    }
+
+    /// Waits for hosts that the other nodes must learn of, and takes them.
+    pub(super) async fn take_unreported(&self) -> BTreeSet<IpAddr> {
+        loop {
+            let hosts = std::mem::take(&mut *self.unreported.lock());
+            if !hosts.is_empty() {
+                return hosts;
+            }
+            self.has_unreported.notified().await;
+        }
+    }
+
+    /// Notes that a client has asked for the master of this name.
+    pub(super) fn note_name(&self, name: &[u8]) {
         // A blank would move the fields of the message, and so send other clients to any address.
         if name.len() <= MASTER_NAME_BYTES_MAX && !name.contains(&b' ') {
             let mut names = self.names.lock();
@@ -47,6 +80,28 @@ impl Referrals {
     /// Returns whether a client on this host may have asked.
     pub(super) fn has(&self, host: IpAddr) -> bool {
         let hosts = self.hosts.lock();
-        hosts.len() >= SENTINEL_HOSTS_MAX || hosts.contains(&host)
+        hosts.len() >= SENTINEL_HOSTS_MAX || hosts.contains(&host.to_canonical())
+    }
+
+    /// Returns whether any client is known to have asked.
+    pub(super) fn has_any(&self) -> bool {
+        !self.hosts.lock().is_empty()
+    }
+
+    /// Notes that the node has a lease now.
+    pub(super) fn note_lease(&self) {
+        *self.leased_at.lock() = Some(instant());
+    }
+
+    /// Returns whether the node has had a lease within the time that an election may take.
+    pub(super) fn has_recent_lease(&self) -> bool {
+        self.leased_at.lock().is_some_and(|at| instant().saturating_duration_since(at) < CUT_OFF_AFTER)
+    }
+}
+
+fn insert(hosts: &Mutex<BTreeSet<IpAddr>>, host: IpAddr) {
+    let mut hosts = hosts.lock();
+    if hosts.len() < SENTINEL_HOSTS_MAX {
+        hosts.insert(host.to_canonical());
     }
 }
