@@ -1,6 +1,7 @@
 //! Blocking commands through any node, and pops that take effect once while nodes die.
 
 mod gone;
+mod outage;
 mod rights;
 
 use std::collections::BTreeMap;

@@ -3,6 +3,7 @@
 mod bystander;
 mod crowd;
 mod long_script;
+mod repeats;
 mod script_errors;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -135,26 +136,5 @@ fn batch_of_gets_checks_and_counts_each_command() {
             together[2].starts_with("NOPERM") && together[5].starts_with("ERR") && together[6] == together[1]
         );
         Ok(())
-    });
-}
-
-#[test]
-fn repeated_writes_of_strings_take_effect_once_through_a_failover() {
-    let builder =
-        Builder::new(3).variable("CASKADE_REPEAT_WRITES", "true").arg("--request-timeout-ms", "60000");
-    with_cluster(builder, LIMIT, async |cluster| {
-        let addrs = cluster.addrs();
-        wait_for_protocol(&addrs).await?;
-        let mut wires = (0..KEYS).map(|_| Wire::connect(&addrs[0])).collect::<Result<Vec<_>>>()?;
-        // A stopped process takes the writes into its socket, so no node can know their outcome.
-        cluster.node_mut(2)?.pause()?;
-        for (key, wire) in wires.iter_mut().enumerate() {
-            wire.send(format!("INCR {key}\r\n").as_bytes())?;
-        }
-        for wire in &mut wires {
-            let reply = super::calls::shown(&block_in_place(|| wire.read())?);
-            ensure!(reply == "1", "{reply}");
-        }
-        cluster.node_mut(2)?.resume()
     });
 }

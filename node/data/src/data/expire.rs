@@ -25,6 +25,9 @@ const BUSY_ROUND_KEYS_MAX: usize = 4096;
 const KEYS_PER_EXPIRED: usize = 10;
 /// Keys that are examined between two looks at the clock.
 const PAGE_KEYS: usize = 64;
+/// Time for which a primary serves before it ends receipts. After an outage, the confirmations that have
+/// waited at their entry nodes arrive first (rule R21).
+const RECEIPT_GRACE_MS: u64 = 5_000;
 
 /// The time of one round, in milliseconds of the monotonic clock.
 struct Round {
@@ -63,6 +66,9 @@ impl Maintenance {
             let (partition, from) = *place;
             let is_due = self.shared.engine.partition_stats(partition).expiring_keys > 0
                 && self.cells.serves(partition);
+            if !is_due {
+                self.served_since_ms.lock().remove(&partition);
+            }
             let next = if is_due { self.remove_expired_of(partition, from, &mut round) } else { None };
             *place = next.map_or(((partition + 1) % PARTITIONS, 0), |next| (partition, next));
             if is_due && self.shared.host.monotonic_ms() >= round.end_ms {
@@ -75,11 +81,14 @@ impl Maintenance {
     /// page.
     fn remove_expired_of(&self, partition: Partition, from: u64, round: &mut Round) -> Option<u64> {
         let began_ms = self.shared.host.monotonic_ms();
+        let ends_receipts =
+            began_ms >= *self.served_since_ms.lock().entry(partition).or_insert(began_ms) + RECEIPT_GRACE_MS;
         // Of a damaged record, the healer takes care: the next pass finds it restored.
         let mut page = self.shared.engine.expiring_page(partition, from, PAGE_KEYS).ok()?;
         let (now_ms, mut has_answered) = (self.shared.time.now_ms(), false);
         let examined = page.keys.len();
         page.keys.retain(|key| key.expiry_ms != 0 && key.expiry_ms <= now_ms);
+        page.keys.retain(|key| ends_receipts || !is_receipt(&key.key));
         let counts = (examined, page.keys.len());
         for expired in page.keys {
             let action = match is_alarm(&expired.key) {

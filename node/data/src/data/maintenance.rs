@@ -1,7 +1,7 @@
 //! Periodic work on the partitions: suspends slow replicas, gives up partitions whose writes are stuck,
 //! removes expired keys, and starts the sweeper.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use caskade_engine::slots::all_partitions;
@@ -27,6 +27,8 @@ pub(super) struct Maintenance {
     pub(super) cells: Arc<Cells>,
     /// Partition and position at which the next search for expired keys begins.
     pub(super) expiring_from: Mutex<(Partition, u64)>,
+    /// For each partition with expiring keys, the monotonic time since which that search finds it served.
+    pub(super) served_since_ms: Mutex<BTreeMap<Partition, u64>>,
     /// Ages of versions, by which tombstones are kept.
     pub(super) retention: Mutex<Retention>,
     sweeper: Arc<Sweeper>,
@@ -39,6 +41,7 @@ impl Maintenance {
             shared: Arc::clone(&cells.shared),
             cells: Arc::clone(cells),
             expiring_from: Mutex::default(),
+            served_since_ms: Mutex::default(),
             retention: Mutex::default(),
             sweeper: Sweeper::new(cells),
         }

@@ -369,7 +369,8 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         Ok(())
     }
 
-    fn decide<N: Surroundings>(
+    /// Decides an action on one key of a client.
+    pub(super) fn decide<N: Surroundings>(
         &mut self,
         node: &N,
         now: &Conditions,
@@ -455,7 +456,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         action: &Action,
         notified: EventClasses,
     ) -> Result<(Option<Entry>, bool), Unknown<N::Damage>> {
-        if is_blind(action) && !notified.select(Event::New) && !notified.select(Event::Expired) {
+        if needs_no_state(action, notified) {
             return Ok((None, false));
         }
         if action.writes()
@@ -524,6 +525,11 @@ pub(crate) fn is_blind(action: &Action) -> bool {
         action,
         Action::Set { expiry: ExpiryPolicy::Clear, condition: Condition::Always, return_old: false, .. }
     )
+}
+
+/// Returns whether neither the outcome nor the notified events of an action depend on the key's state.
+pub(super) fn needs_no_state(action: &Action, notified: EventClasses) -> bool {
+    is_blind(action) && !notified.select(Event::New) && !notified.select(Event::Expired)
 }
 
 /// Returns the answer of the only step of a transaction.

@@ -7,15 +7,18 @@
 use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::slots::partition_of;
-use caskade_engine::spaces::is_receipt;
+use caskade_engine::spaces::{is_internal, is_receipt};
 use serde::{Deserialize, Serialize};
 
 use super::execute::{Conditions, Decided, Stopped, Surroundings, Waiter, record, reserved};
 use super::primary::Primary;
-use super::transaction::{SENT_BYTES_MAX, TOO_MUCH, refused};
+use super::transaction::{BATCH_BYTES_MAX, SENT_BYTES_MAX, TOO_MUCH, batch_bytes, refused};
 use crate::id::Partition;
 use crate::kv::collection::name_of;
-use crate::kv::{Call, Effect, Once, Outcome, Purpose, RETURN_FUNCTION, Reply, SHORT_COST_MAX, Transaction};
+use crate::kv::{
+    Call, Effect, Failure, Once, Operation, Outcome, Purpose, RETURN_FUNCTION, Reply, SHORT_COST_MAX, Step,
+    Transaction,
+};
 use crate::mutation::{Mutation, planted};
 
 /// Version of a receipt's layout: this byte, then a [`Receipt`] in bincode.
@@ -99,10 +102,17 @@ fn popped_key(transaction: &Transaction, outcome: &Outcome) -> Option<Bytes> {
     transaction.keys().find(|key| name_of(key) == name).cloned()
 }
 
+/// Returns the step of a transaction that is nothing but a write of a client's key in this partition.
+fn only_write(partition: Partition, transaction: &Transaction) -> Option<&Operation> {
+    let ([], [Step::One(step)]) = (&transaction.watched[..], &transaction.steps[..]) else { return None };
+    let is_write = step.action.is_of_one_key() && step.action.writes();
+    (is_write && !is_internal(&step.key) && partition_of(&step.key) == partition).then_some(step)
+}
+
 impl<A, R, D> Primary<A, Waiter<R>, D> {
     /// Decides a request about a receipt.
     pub(super) fn decide_once<N: Surroundings>(
-        &self,
+        &mut self,
         node: &N,
         now: &Conditions,
         partition: Partition,
@@ -137,15 +147,17 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
                 return nothing(Outcome::Unmet);
             }
             Purpose::Execute { transaction, is_repeat, undo } => {
-                // Only a pop that is decided here can return.
-                let budget = if undo.is_some() { SHORT_COST_MAX } else { transaction.budget() };
-                let mut decided = match self.decide_within(node, now, (partition, transaction), Some(budget))
-                {
-                    Err(Stopped::Failed(failure)) if failure.is_long() => {
-                        Decided { result: Err(failure), ..Decided::unmet() }
-                    }
-                    decided => decided?,
-                };
+                let mut decided =
+                    match self.decide_request(node, now, (partition, transaction), undo.is_some()) {
+                        Err(Stopped::Failed(failure)) if failure.is_long() => {
+                            Decided { result: Err(failure), ..Decided::unmet() }
+                        }
+                        decided => decided?,
+                    };
+                // So large a value must be the only record of its write.
+                if decided.records.iter().map(batch_bytes).sum::<u64>() > BATCH_BYTES_MAX {
+                    return nothing(Outcome::Unmet);
+                }
                 // After a repeat without effects, a delayed first try must have none either.
                 if *is_repeat || !decided.records.is_empty() {
                     let outcome = decided.result.as_ref().ok().cloned();
@@ -171,6 +183,29 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         };
         decided.records.push(receipt);
         Ok(decided)
+    }
+
+    /// Decides the transaction of a request, without its receipt.
+    fn decide_request<N: Surroundings>(
+        &mut self,
+        node: &N,
+        now: &Conditions,
+        (partition, transaction): (Partition, &Transaction),
+        is_pop: bool,
+    ) -> Result<Decided, Stopped<N::Damage>> {
+        // A write of one key costs less without the draft of a transaction.
+        let Some(Operation { key, action }) = only_write(partition, transaction) else {
+            // Only a pop that is decided here can return.
+            let budget = if is_pop { SHORT_COST_MAX } else { transaction.budget() };
+            return self.decide_within(node, now, (partition, transaction), Some(budget));
+        };
+        let decided = self.decide(node, now, key, action)?;
+        let outcome = match decided.result {
+            Ok(outcome) => Ok(outcome),
+            Err(Failure::Action(error)) => Err(error),
+            Err(failure) => return Err(failure.into()),
+        };
+        Ok(Decided { result: Ok(Outcome::Transaction(Some(vec![outcome]))), ..decided })
     }
 }
 

@@ -5,7 +5,7 @@
 //! be acknowledged before that write (rule R14).
 
 use caskade_engine::Record;
-use caskade_engine::spaces::is_internal;
+use caskade_engine::spaces::{is_internal, is_receipt};
 
 use super::execute::{Stopped, Surroundings, Unknown, Waiter, entry};
 use super::need::{KeptRoom, Need};
@@ -90,7 +90,8 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         records: &[Record],
     ) -> Result<bool, Stopped<N::Damage>> {
         if records.iter().all(|record| is_internal(&record.key)) {
-            return Ok(records.iter().all(|record| record.value.is_none()));
+            // A repeated request stores its receipt even if it finds nothing to delete.
+            return Ok(records.iter().all(|record| record.value.is_none() || is_receipt(&record.key)));
         }
         for record in records.iter().filter(|record| !is_internal(&record.key)) {
             let Some(new) = entry(record.clone()).map(NewEntry::from) else { continue };

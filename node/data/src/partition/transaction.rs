@@ -12,7 +12,9 @@ use caskade_engine::Record;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{is_alarm, is_internal};
 
-use super::execute::{Conditions, Decided, Stopped, Surroundings, Waiter, entry, record, reserved};
+use super::execute::{
+    Conditions, Decided, Stopped, Surroundings, Waiter, entry, needs_no_state, record, reserved,
+};
 use super::pending::{Records, records_bytes};
 use super::primary::{Phase, Primary};
 use crate::id::Partition;
@@ -92,7 +94,14 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         transaction: &Transaction,
     ) -> Result<Decided, Stopped<N::Damage>> {
         let (mut saw_pending, mut room) = (false, READ_BYTES_MAX);
+        // Plain SETs wait for no cold record, and can replace a damaged one.
+        let is_blind =
+            |step: &Step| matches!(step, Step::One(it) if needs_no_state(&it.action, now.notified));
+        let reads_nothing = transaction.watched.is_empty() && transaction.steps.iter().all(is_blind);
         let read = |key: &Bytes| {
+            if reads_nothing {
+                return Ok(None);
+            }
             let found = self.newest_entry(node, key, &mut saw_pending)?;
             let bytes = found.as_ref().map_or(0, |entry| entry.value.len());
             room = room.checked_sub(bytes).ok_or_else(|| refused(TOO_MUCH))?;
@@ -161,14 +170,20 @@ fn check(partition: Partition, transaction: &Transaction) -> Result<(), Failure>
 /// The reason of the rejection; nothing was done.
 pub(crate) fn check_size(transaction: &Transaction) -> Result<(), Failure> {
     check_step_count(transaction.steps.len())?;
-    let keys: BTreeSet<&Bytes> = transaction.keys().collect();
-    check_key_count(keys.len())?;
+    // A key may be named many times, but only so many names are worth a set.
+    if transaction.keys().count() > KEYS_MAX {
+        check_key_count(BTreeSet::from_iter(transaction.keys()).len())?;
+    }
     // The expiry of a collection's elements begins with a look at its alarm.
     let inspects_alarm = |key: &Bytes| {
         let inspect = Step::One(Operation { key: key.clone(), action: Action::Inspect });
         is_alarm(key) && transaction.steps.iter().all(|step| *step == inspect || !step.keys().contains(&key))
     };
-    if keys.iter().any(|key| is_internal(key) && !inspects_alarm(key)) { Err(reserved()) } else { Ok(()) }
+    if transaction.keys().any(|key| is_internal(key) && !inspects_alarm(key)) {
+        Err(reserved())
+    } else {
+        Ok(())
+    }
 }
 
 /// Checks the number of the keys of a transaction.

@@ -2,7 +2,7 @@
 //!
 //! A task reports each line to its key's primary, again after each turn, failure and pause. So a waiting
 //! client costs nothing, and a line one message a second. Invariant (rule R21): the elements of a pop return
-//! to their key unless its [`Delivery`] is confirmed.
+//! to their key unless its [`Delivery`] is confirmed. A confirmation is repeated until a primary has it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,8 +14,10 @@ use caskade_engine::slots::partition_of;
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::time::Instant;
 
 use super::lanes::Lane;
+use super::once::InLane;
 use super::router::Router;
 use super::runs::Receiver;
 use crate::data::cells::Reply;
@@ -26,8 +28,10 @@ use crate::mutation::{Mutation, planted};
 use crate::net::{Class, wire};
 use crate::partition::{RENEWAL_MS, popped};
 
-/// Pause after a report that reached no serving primary.
+/// Pause after a report or a confirmation that reached no serving primary.
 const FAILURE_PAUSE: Duration = Duration::from_millis(100);
+/// Longest time for which the confirmation of a delivery is repeated.
+const CONFIRMING_MAX: Duration = Duration::from_secs(3_600);
 /// Upper bound of the lanes that a pop tries.
 const PASSED_LANES_MAX: usize = 256;
 
@@ -292,9 +296,31 @@ impl Delivery {
 impl Drop for Delivery {
     fn drop(&mut self) {
         let Some((once, lane)) = self.settling.take() else { return };
+        let is_delivered = once.purpose == Purpose::Confirm;
         let operation = Operation { key: once.key.clone(), action: Action::Once(Box::new(once)) };
+        if is_delivered {
+            return self.router.confirm(operation, lane);
+        }
         // If this fails, the elements return when the receipt expires.
-        self.router
-            .send_on(operation, Receiver::InLane(Box::new((Receiver::Client(AnswerSender::new().0), lane))));
+        let in_lane = InLane { receiver: Receiver::Nobody, lane, is_step: false };
+        self.router.send_on(operation, Receiver::InLane(Box::new(in_lane)));
+    }
+}
+
+impl Router {
+    /// Sends a confirmation until a primary has it. No time-out or refusal of a single request ends that,
+    /// because the elements would return although a client has them.
+    fn confirm(self: &Arc<Self>, confirmation: Operation, lane: Lane) {
+        let router = Arc::clone(self);
+        let end = Instant::now() + CONFIRMING_MAX;
+        let mut ticket = self.send_to_primary(confirmation.clone());
+        self.shared.host.spawn(async move {
+            while ticket.wait().await.is_err() && Instant::now() < end && router.shared.no_member().is_none()
+            {
+                tokio::time::sleep(FAILURE_PAUSE).await;
+                ticket = router.send_to_primary(confirmation.clone());
+            }
+            drop(lane);
+        });
     }
 }

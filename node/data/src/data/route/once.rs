@@ -1,19 +1,25 @@
-//! Gives transactions a receipt, so that this node may repeat them after a lost answer (rule R7).
+//! Gives writes a receipt, so that this node may repeat them after a lost answer (rule R7).
 //!
 //! Invariant: once a try may have taken effect, the request ends with an outcome or as unknown, never as
 //! refused.
+
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::receipt_key;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::lanes::{Lane, Lanes};
+use super::forwards::Receive;
+use super::lanes::Lane;
+use super::router::Router;
+use super::runs::Receiver;
 use crate::data::shared::Shared;
-use crate::id::Incarnation;
-use crate::kv::{Action, Answer, Failure, Once, Operation, Outcome, Purpose, Transaction};
+use crate::kv::{Action, Answer, Failure, Once, Operation, Outcome, Purpose, Step, Transaction, TwoPhase};
+use crate::mutation::{Mutation, planted};
+use crate::partition::{is_blind, only_outcome};
 
-/// Upper bound of the bytes of a transaction that gets a receipt, so that both fit into one write.
+/// Upper bound of the bytes of a request that gets a receipt, so that both fit into one write.
 const REQUEST_BYTES_MAX: u64 = 16 << 20;
 /// Time by which a request outlasts its time-out: more than the cluster times of two nodes differ.
 const OUTLASTS_MS: u64 = 5_000;
@@ -29,52 +35,113 @@ pub(super) fn process_name(Shared { node, host, .. }: &Shared) -> u64 {
     node ^ (xxh3_64(clocks.as_flattened()) >> 16)
 }
 
-/// Gives a transaction that writes a receipt, if it can have one. `undo`: see [`Purpose::Execute`].
-pub(super) fn add_receipt(
-    (shared, lanes, process, incarnation): (&Shared, &Lanes, u64, Incarnation),
-    operation: &mut Operation,
-    undo: Option<Bytes>,
-) -> Option<Lane> {
-    let Action::Transaction(transaction) = &mut operation.action else { return None };
-    let is_possible = incarnation > 0 && shared.view.load().state.uses_protocol_2();
-    if !is_possible || !transaction.writes() || transaction.bytes() > REQUEST_BYTES_MAX {
-        return None;
-    }
-    let partition = partition_of(&operation.key);
-    let lane = lanes.take(partition);
-    // Text, because readers of changes that were written for release 8164da6 may take every key for text.
-    let name = format!("{process:x}.{incarnation}.{}", lane.index);
-    operation.action = Action::Once(Box::new(Once {
-        key: receipt_key(partition, name.as_bytes()).into(),
-        number: lane.number,
-        until_ms: shared.time.now_ms() + shared.live.request_timeout_ms() + OUTLASTS_MS,
-        purpose: Purpose::Execute { transaction: take(transaction), is_repeat: false, undo },
-    }));
-    Some(lane)
+/// The receiver of a request that has got a receipt. Its lane is free after the answer.
+pub(super) struct InLane {
+    pub(super) receiver: Receiver,
+    pub(super) lane: Lane,
+    /// Whether the request is a write of one key, which has become a transaction for its receipt.
+    pub(super) is_step: bool,
 }
 
-fn take(transaction: &mut Transaction) -> Transaction {
-    std::mem::replace(transaction, Transaction { watched: Vec::new(), steps: Vec::new() })
+impl InLane {
+    pub(super) fn send(self, result: Answer) {
+        drop(self.lane);
+        self.receiver.send(match result {
+            Ok(outcome @ Outcome::Transaction(_)) if self.is_step => only_outcome(outcome),
+            result => result,
+        });
+    }
+}
+
+impl Router {
+    /// Returns whether writes of strings get receipts.
+    pub(super) fn repeats_strings(&self) -> bool {
+        self.repeats_writes.load(Ordering::Relaxed) && !planted(Mutation::SecondTry)
+    }
+
+    /// Gives a receipt to a write that leaves this node, unless it has had one.
+    pub(super) fn make_repeatable(&self, operation: &mut Operation, receiver: &mut Receiver) {
+        let is_wanted = match &operation.action {
+            _ if matches!(receiver, Receiver::InLane(_)) => false,
+            Action::Transaction(transaction) if !receiver.is_run() || transaction.has_calls() => true,
+            _ => self.repeats_strings(),
+        };
+        let is_step = operation.action.is_of_one_key();
+        if is_wanted && let Some(lane) = self.add_receipt(operation, None) {
+            let inner = std::mem::replace(receiver, Receiver::Nobody);
+            *receiver = Receiver::InLane(Box::new(InLane { receiver: inner, lane, is_step }));
+        }
+    }
+
+    /// Gives a write a receipt, if it can have one. `undo`: see [`Purpose::Execute`].
+    pub(super) fn add_receipt(&self, operation: &mut Operation, undo: Option<Bytes>) -> Option<Lane> {
+        let Operation { key, action } = operation;
+        let incarnation = self.incarnation.load(Ordering::Relaxed);
+        let fits = (action.is_of_one_key() || matches!(action, Action::Transaction(_)))
+            && action.writes()
+            && action.bytes() <= REQUEST_BYTES_MAX;
+        if !fits || incarnation == 0 || !self.shared.view.load().state.uses_protocol_2() {
+            return None;
+        }
+        let partition = partition_of(key);
+        // A pop that is not settled blocks its lane, and must not cost another write its receipt.
+        let (lanes, kind) = if undo.is_some() { (&self.lanes_of_pops, 'p') } else { (&self.lanes, '.') };
+        let lane = lanes.take(partition);
+        // Text, because readers of changes that were written for release 8164da6 may take every key for text.
+        let name = format!("{:x}.{incarnation}{kind}{}", self.process, lane.index);
+        let transaction = match std::mem::replace(action, Action::Read) {
+            Action::Transaction(transaction) => transaction,
+            action => Transaction::of(Step::One(Operation { key: key.clone(), action })),
+        };
+        *action = Action::Once(Box::new(Once {
+            key: receipt_key(partition, name.as_bytes()).into(),
+            number: lane.number,
+            until_ms: self.shared.time.now_ms() + self.shared.live.request_timeout_ms() + OUTLASTS_MS,
+            purpose: Purpose::Execute { transaction, is_repeat: false, undo },
+        }));
+        Some(lane)
+    }
 }
 
 /// Returns the result of a try if it is final. Otherwise prepares the operation for the next try.
-pub(super) fn conclude(operation: &mut Operation, result: Answer) -> Option<Answer> {
-    let Action::Once(once) = &mut operation.action else { return Some(result) };
+pub(super) fn conclude(operation: &mut Operation, receiver: &Receiver, result: Answer) -> Option<Answer> {
+    let unless_unknown = |result: Answer| Some(result).filter(|it| !matches!(it, Err(Failure::Unknown(_))));
+    let once = match &mut operation.action {
+        Action::Once(once) => once,
+        // A decider keeps its decision, so it gives the same answer again.
+        Action::TwoPhase(_, TwoPhase::Abort | TwoPhase::Resolve { .. }) => return unless_unknown(result),
+        _ => return Some(result),
+    };
     let Purpose::Execute { transaction, is_repeat, undo } = &mut once.purpose else {
-        return Some(result).filter(|result| !matches!(result, Err(Failure::Unknown(_))));
+        return unless_unknown(result);
+    };
+    let is_step = matches!(receiver, Receiver::InLane(in_lane) if in_lane.is_step);
+    let may_be_the_receipt = match &result {
+        Ok(Outcome::Unmet) | Err(Failure::NoRoom(_)) => true,
+        // A primary of release 0.2.0 or before reads the record that a step replaces.
+        Err(Failure::Damaged(_)) => {
+            is_step && matches!(&transaction.steps[..], [Step::One(step)] if is_blind(&step.action))
+        }
+        _ => false,
     };
     match result {
         Err(Failure::Unknown(_)) => *is_repeat = true,
         Err(failure) if failure.is_long() => return Some(Err(failure)),
         Ok(Outcome::Unmet) | Err(_) if *is_repeat => return Some(Err(in_doubt())),
-        // Nothing was done, and perhaps only the receipt was not possible. Without one, a pop could not
-        // return.
-        Ok(Outcome::Unmet) | Err(Failure::NoRoom(_)) if undo.is_none() => {
-            operation.action = Action::Transaction(take(transaction))
-        }
+        // Nothing was done, and the write may be possible without a receipt. A pop could not return then.
+        _ if may_be_the_receipt && undo.is_none() => operation.action = without_receipt(transaction, is_step),
         result => return Some(result),
     }
     None
+}
+
+/// Takes the action that a request had before it got its receipt.
+fn without_receipt(transaction: &mut Transaction, is_step: bool) -> Action {
+    if is_step && let Some(Step::One(step)) = transaction.steps.pop() {
+        return step.action;
+    }
+    let watched = std::mem::take(&mut transaction.watched);
+    Action::Transaction(Transaction { watched, steps: std::mem::take(&mut transaction.steps) })
 }
 
 /// Returns the failure of an operation whose last try was refused.

@@ -4,7 +4,7 @@
 //! time-out. Invariant: a write is sent again only if it never left this node, or if its primary refused it
 //! explicitly before it got a version, or if it has a receipt (rule R7).
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use super::contention::Contention;
 use super::counts::Counters;
 use super::forgets::Forgets;
 use super::forwards::{Forwards, Receive, unanswered};
-use super::lanes::{Lane, Lanes};
+use super::lanes::Lanes;
 use super::looks::LookCalls;
 use super::once;
 use super::parked::{Parked, asks_for_locks, is_unlock};
@@ -66,9 +66,11 @@ pub(super) enum Attempt {
 
 impl Attempt {
     /// Returns the attempt as a receipt of the operation lets it end.
-    fn of(self, operation: &mut Operation) -> Self {
+    fn of(self, operation: &mut Operation, receiver: &Receiver) -> Self {
         match self {
-            Self::Final(result) => once::conclude(operation, result).map_or(Self::Again, Self::Final),
+            Self::Final(result) => {
+                once::conclude(operation, receiver, result).map_or(Self::Again, Self::Final)
+            }
             other => other,
         }
     }
@@ -89,14 +91,15 @@ pub(crate) struct Router {
     pub(super) shared_calls: Arc<Forwards<Vec<Receiver>>>,
     /// Writes that are in flight to other nodes, by key.
     pub(super) runs: Runs,
-    /// Whether each run gets a receipt.
+    /// Whether writes of strings get receipts.
     pub(crate) repeats_writes: AtomicBool,
     /// Upper bound of the memory for the replies of one transaction.
     pub(crate) reply_bytes_max: AtomicU64,
     pub(super) contention: Contention,
     pub(super) counters: Counters,
     pub(super) forgets: Forgets,
-    lanes: Lanes,
+    pub(super) lanes: Lanes,
+    pub(super) lanes_of_pops: Lanes,
     pub(super) recent: RecentWrites,
     /// Requests that wait here for locked keys.
     parked: Arc<Parked>,
@@ -121,6 +124,7 @@ impl Router {
                 let router = Weak::clone(router);
                 move |call| {
                     if let Some(router) = router.upgrade() {
+                        let call = router.with_receipts(call);
                         router.send_together(call);
                     }
                 }
@@ -137,6 +141,7 @@ impl Router {
             repeats_writes: AtomicBool::new(false),
             reply_bytes_max: AtomicU64::new(u64::MAX),
             lanes: Lanes::default(),
+            lanes_of_pops: Lanes::default(),
             recent: RecentWrites::default(),
             parked: Parked::new(cells),
             cold: Self::cold_queue(Weak::clone(router)),
@@ -250,12 +255,6 @@ impl Router {
         });
     }
 
-    /// Gives a transaction a receipt, if it can have one.
-    pub(super) fn add_receipt(&self, operation: &mut Operation, undo: Option<Bytes>) -> Option<Lane> {
-        let incarnation = self.incarnation.load(Ordering::Relaxed);
-        once::add_receipt((&self.shared, &self.lanes, self.process, incarnation), operation, undo)
-    }
-
     /// Starts an operation that is in no order with others.
     pub(super) fn send_to_primary(self: &Arc<Self>, operation: Operation) -> Ticket {
         let (sender, answer) = AnswerSender::new();
@@ -275,13 +274,7 @@ impl Router {
         }
         // Otherwise this operation would overtake them.
         self.writes.flush();
-        // A receipt costs a second record, which writes of strings alone do not get.
-        if let Action::Transaction(transaction) = &operation.action
-            && (!receiver.is_run() || transaction.has_calls() || self.repeats_writes.load(Ordering::Relaxed))
-            && let Some(lane) = self.add_receipt(&mut operation, None)
-        {
-            receiver = Receiver::InLane(Box::new((receiver, lane)));
-        }
+        self.make_repeatable(&mut operation, &mut receiver);
         let (router, writes) = (Arc::clone(self), operation.action.writes());
         let (body, once) =
             (wire::encode(&Request::Execute(operation.clone())).into(), is_sent_once(&operation));
@@ -289,7 +282,7 @@ impl Router {
         self.shared.peers.call_with(node, Class::Requests, body, move |answer| {
             // After the time-out the request is gone from the table, and its client has got an error.
             let Some((receiver, deadline)) = router.forwards.take(waiting) else { return };
-            match read_answer(answer, once, router.shared.view.epoch()).of(&mut operation) {
+            match read_answer(answer, once, router.shared.view.epoch()).of(&mut operation, &receiver) {
                 Attempt::Final(result) if is_long(&result) => router.start_long(operation, receiver),
                 Attempt::Final(result) => receiver.send(result),
                 Attempt::Again | Attempt::AgainSoon | Attempt::Locked => {
@@ -401,7 +394,7 @@ impl Router {
             }
             // This node's own state advances with `progress`; another node's state advances without it.
             let began = Instant::now();
-            let attempt = self.attempt(&operation, receiver, deadline).await.of(&mut operation);
+            let attempt = self.attempt(&mut operation, receiver, deadline).await.of(&mut operation, receiver);
             let (rest_ms, patience_ms) = match attempt {
                 Attempt::Final(result) if is_long(&result) => return self.execute_long(operation).await,
                 Attempt::Final(result) => return result,
@@ -435,7 +428,7 @@ impl Router {
 
     async fn attempt(
         self: &Arc<Self>,
-        operation: &Operation,
+        operation: &mut Operation,
         receiver: &mut Receiver,
         deadline: Instant,
     ) -> Attempt {
@@ -464,6 +457,8 @@ impl Router {
                 }
             }
             Some(node) => {
+                // The write may have begun while this node was its primary, or while none was known.
+                self.make_repeatable(operation, receiver);
                 let body = wire::encode(&Request::Execute(operation.clone())).into();
                 let (call, writes) =
                     (self.shared.peers.call(node, Class::Requests, body), operation.action.writes());

@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::forwards::Receive;
-use super::lanes::Lane;
+use super::once::InLane;
 use super::router::Router;
 use super::shape::only_step;
 use crate::data::shared::{Waiting, full};
@@ -45,8 +45,10 @@ pub(super) enum Receiver {
     Client(AnswerSender),
     /// The clients of all writes of a run.
     Run(Run),
-    /// Either, for an operation with a receipt. Its lane is free after the answer.
-    InLane(Box<(Receiver, Lane)>),
+    /// The receivers of writes of different keys that share a receipt, one for each step.
+    Batch(Vec<Receiver>),
+    /// Any of these, for an operation with a receipt.
+    InLane(Box<InLane>),
     /// Nobody needs the answer.
     Nobody,
 }
@@ -58,11 +60,15 @@ impl Receive for Receiver {
             Self::Nobody => {}
             // A thread of clients would otherwise be woken for each answer.
             Self::Run(run) => exchange::batch(|| run.end(result)),
-            Self::InLane(in_lane) => {
-                let (receiver, lane) = *in_lane;
-                drop(lane);
-                receiver.send(result);
-            }
+            Self::Batch(receivers) => exchange::batch(|| match result {
+                Ok(Outcome::Transaction(Some(outcomes))) => {
+                    for (receiver, outcome) in receivers.into_iter().zip(outcomes) {
+                        receiver.send(outcome.map_err(Failure::Action));
+                    }
+                }
+                failed => receivers.send(failed),
+            }),
+            Self::InLane(in_lane) => (*in_lane).send(result),
         }
     }
 }
@@ -94,7 +100,17 @@ impl Receiver {
         match self {
             Self::Client(_) | Self::Nobody => false,
             Self::Run(_) => true,
-            Self::InLane(in_lane) => in_lane.0.is_run(),
+            Self::Batch(receivers) => receivers.iter().all(Self::is_run),
+            Self::InLane(in_lane) => in_lane.receiver.is_run(),
+        }
+    }
+
+    /// Takes the receivers of a batch; `None` if this is none.
+    pub(super) fn take_batch(&mut self) -> Option<Vec<Self>> {
+        match self {
+            Self::Batch(receivers) => Some(std::mem::take(receivers)),
+            Self::InLane(in_lane) => in_lane.receiver.take_batch(),
+            _ => None,
         }
     }
 }
@@ -108,8 +124,6 @@ struct Write {
     deadline: Instant,
     /// Whether it must be the only write of its run.
     alone: bool,
-    /// Whether a run has refused it, so that it is sent as it is.
-    is_retry: bool,
     /// Counts the write until it is answered.
     _waiting: Waiting,
 }
@@ -255,7 +269,7 @@ impl Runs {
         let (mut queues, key) = self.lock(key);
         if let Some(queue) = queues.get_mut(&key) {
             for write in writes.into_iter().rev() {
-                queue.waiting.push_front(Queued::Write(Write { alone: true, is_retry: true, ..write }));
+                queue.waiting.push_front(Queued::Write(Write { alone: true, ..write }));
             }
         }
     }
@@ -353,7 +367,7 @@ impl Router {
         let (sender, answer) = AnswerSender::new();
         let deadline = self.forwards.deadline();
         let alone = !operation.action.shares_record() && !matches!(operation.action, Action::Transaction(_));
-        let write = Write { operation, sender, deadline, alone, is_retry: false, _waiting: waiting };
+        let write = Write { operation, sender, deadline, alone, _waiting: waiting };
         let (mut queues, key) = self.runs.lock(&write.operation.key);
         match queues.entry(key) {
             Entry::Occupied(mut entry) => {
@@ -394,12 +408,8 @@ impl Router {
 
     /// Sends a run, which has at least one write, to the primary of its key.
     fn start_run(self: &Arc<Self>, writes: Vec<Write>) {
-        // Only a transaction can have a receipt.
-        let needs_receipt = |write: &Write| {
-            self.repeats_writes.load(Ordering::Relaxed) && write.steps().is_none() && !write.is_retry
-        };
         let (operation, is_joined) = match &writes[..] {
-            [write] if !needs_receipt(write) => (Operation::clone(&write.operation), false),
+            [write] => (Operation::clone(&write.operation), false),
             _ => (as_one(&writes), true),
         };
         let run =

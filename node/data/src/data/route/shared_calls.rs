@@ -1,21 +1,25 @@
 //! Both ends of a call that carries several writes: see [`writes`](super::writes).
 //!
-//! Invariant (rule R7): a write is sent again only if its call never left this node, or if the primary has
-//! answered that nothing of this write was done.
+//! The writes of one partition form a *batch*: one transaction with one receipt. Invariant (rule R7): a batch
+//! is divided, and a write without a receipt is sent again, only if its call never left this node, or if the
+//! primary has answered that nothing of it was done.
 
 use std::sync::Arc;
 
 use caskade_engine::slots::partition_of;
+use tokio::time::Instant;
 
 use super::forwards::Receive;
+use super::once;
 use super::router::{Attempt, Router, is_sent_once, read_answer};
 use super::runs::Receiver;
+use super::shape::as_transaction;
 use super::writes::Call;
 use crate::data::cells::Reply;
 use crate::data::execute::Executed;
 use crate::data::gathered::Share;
 use crate::data::message::{Answer, MESSAGE_BYTES_MAX, Request};
-use crate::kv::{self, Action, Operation};
+use crate::kv::{self, Action, Failure, Operation, Outcome, Step, Transaction, is_long};
 use crate::net::{Class, Responder, wire};
 
 impl Receive for Vec<Receiver> {
@@ -25,6 +29,35 @@ impl Receive for Vec<Receiver> {
 }
 
 impl Router {
+    /// Returns a call of small writes with a receipt for each of its partitions, if such writes get any.
+    pub(super) fn with_receipts(&self, mut call: Call<Receiver>) -> Call<Receiver> {
+        if !self.repeats_strings() {
+            return call;
+        }
+        let writes = call.operations.drain(..).zip(call.receivers.drain(..));
+        let mut writes = Vec::from_iter(writes.map(|write| (partition_of(&write.0.key), write)));
+        // Stable, so that the writes of a partition keep their order.
+        writes.sort_by_key(|(partition, _)| *partition);
+        let mut writes = writes.into_iter().peekable();
+        while let Some((partition, (mut operation, mut receiver))) = writes.next() {
+            if writes.peek().is_some_and(|(next, _)| *next == partition) {
+                let key = operation.key.clone();
+                let others = std::iter::from_fn(|| writes.next_if(|(next, _)| *next == partition));
+                let batch = std::iter::once((operation, receiver)).chain(others.map(|(_, write)| write));
+                let (steps, receivers) = batch.map(|(step, receiver)| (Step::One(step), receiver)).unzip();
+                operation = Operation {
+                    key,
+                    action: Action::Transaction(Transaction { watched: Vec::new(), steps }),
+                };
+                receiver = Receiver::Batch(receivers);
+            }
+            self.make_repeatable(&mut operation, &mut receiver);
+            call.operations.push(operation);
+            call.receivers.push(receiver);
+        }
+        call
+    }
+
     /// Sends writes to their primary in one call.
     pub(super) fn send_together(self: Arc<Self>, Call { copies, operations, receivers }: Call<Receiver>) {
         let (operations, shared) = (Arc::new(operations), Arc::clone(&self.shared));
@@ -37,17 +70,41 @@ impl Router {
                 Ok(Ok(Answer::Written(results))) if results.len() == receivers.len() => results,
                 _ => match read_answer(answer, operations.iter().any(is_sent_once), self.shared.view.epoch())
                 {
-                    Attempt::Final(result) => return receivers.send(result),
+                    Attempt::Final(result) => vec![Some(result); receivers.len()],
                     Attempt::Again | Attempt::AgainSoon | Attempt::Locked => vec![None; receivers.len()],
                 },
             };
-            for ((operation, receiver), result) in operations.iter().zip(receivers).zip(results) {
-                match result {
-                    Some(result) => receiver.send(result),
-                    None => self.route_later(operation.clone(), receiver, deadline),
-                }
+            let writes = Arc::unwrap_or_clone(operations).into_iter().zip(receivers);
+            for ((operation, receiver), result) in writes.zip(results) {
+                self.after_first_try(operation, receiver, result, deadline);
             }
         });
+    }
+
+    /// Answers a write of a shared call, or sends it again alone. `result` is `None` if nothing was done.
+    fn after_first_try(
+        self: &Arc<Self>,
+        mut operation: Operation,
+        mut receiver: Receiver,
+        result: Option<kv::Answer>,
+        deadline: Instant,
+    ) {
+        let may_be_done = matches!(result, Some(Ok(Outcome::Transaction(_)) | Err(Failure::Unknown(_))));
+        // One locked key, or one write without room, must not hold up the others (rule R26).
+        if !may_be_done && let Some(receivers) = receiver.take_batch() {
+            for (step, receiver) in as_transaction(operation).steps.into_iter().zip(receivers) {
+                if let Step::One(step) = step {
+                    self.route_later(step, receiver, deadline);
+                }
+            }
+            return;
+        }
+        let has_receipt = matches!(operation.action, Action::Once(_));
+        match result.and_then(|result| once::conclude(&mut operation, &receiver, result)) {
+            Some(result) if has_receipt && is_long(&result) => self.start_long(operation, receiver),
+            Some(result) => receiver.send(result),
+            None => self.route_later(operation, receiver, deadline),
+        }
     }
 
     /// Executes the writes that another node forwarded together.
