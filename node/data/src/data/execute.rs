@@ -17,8 +17,8 @@ use super::cells::{Cells, PrimaryState, Reply, Role};
 use super::shared::{Lease, Shared, full, is_near_whole_second};
 use crate::id::{Partition, Term};
 use crate::kv::{
-    Action, ActionError, Failure, Functions, Newest, Operation, Outcome, Stamped, Step, Transaction,
-    TransactionId, TwoPhase, is_head,
+    Action, ActionError, Failure, Functions, Newest, Operation, Outcome, Stamped, TransactionId, TwoPhase,
+    is_head,
 };
 use crate::mutation::{Mutation, planted};
 use crate::partition::{
@@ -243,7 +243,7 @@ impl Cells {
                 return Executed::Cold(operation.key.clone(), reply);
             }
         }
-        self.note_heat(partition, operation);
+        self.shared.heat.note_operation(partition, operation, &self.shared.host);
         let (here, now) = self.surroundings(partition);
         let applies = matches!(operation.action, Action::TwoPhase(_, TwoPhase::Apply));
         let first = applies.then(|| primary.last() + 1);
@@ -273,32 +273,14 @@ impl Cells {
         now.leased && now.is_paused
     }
 
-    /// Counts an operation on its key; of a transaction, each step.
-    fn note_heat(&self, partition: Partition, operation: &Operation) {
-        let note = |key: &Bytes| self.shared.heat.note(partition, key, &self.shared.host);
-        let note_steps = |transaction: &Transaction| {
-            for step in &transaction.steps {
-                let key = if let Step::One(step) = step { &step.key } else { &operation.key };
-                if !is_internal(key) {
-                    note(key);
-                }
-            }
-        };
-        match &operation.action {
-            Action::TwoPhase(_, TwoPhase::Acquire { keys, .. } | TwoPhase::Hide { keys, .. }) => {
-                keys.iter().filter(|key| !is_internal(key)).for_each(note)
-            }
-            Action::TwoPhase(..) | Action::Pages(_) => {}
-            Action::Once(once) => once.transaction().into_iter().for_each(note_steps),
-            Action::Transaction(transaction) if !transaction.steps.is_empty() => note_steps(transaction),
-            _ => note(&operation.key),
-        }
-    }
-
     /// Returns the newest states of keys, published or pending, if all are of one partition that this node
     /// serves, and an execution would find them as they are.
     pub(super) fn newest(self: &Arc<Self>, keys: &[Bytes]) -> Option<Newest> {
-        if keys.iter().any(|key| is_internal(key)) { None } else { self.newest_records(keys) }
+        if keys.iter().any(|key| is_internal(key)) {
+            return None;
+        }
+        // A script that only reads starts no operation.
+        self.newest_records(keys).inspect(|_| self.shared.note_uses(keys.iter()))
     }
 
     /// Answers questions about keys, up to the one at which the values have `bytes_max`.

@@ -21,6 +21,13 @@ pub(super) fn database_of(key: &[u8]) -> Option<Database> {
     if let Space::Keys(database) = space_of(key) { Some(database) } else { None }
 }
 
+/// Returns whether this is a read after CLIENT NO-TOUCH. The front end marks it by a last step that no client
+/// can send.
+fn is_without_touch(transaction: &Transaction) -> bool {
+    let last = transaction.steps.last();
+    matches!(last, Some(Step::One(Operation { action: Action::Stamp { with_value: false }, .. })))
+}
+
 fn page_bytes(record: &Record) -> u64 {
     let has_pages = is_head(record.user_flags) && !planted(Mutation::CountOnlyHeads);
     record.value.as_ref().filter(|_| has_pages).map_or(0, bytes_in_pages)
@@ -131,6 +138,7 @@ impl Usage {
         match action {
             Action::Inspect | Action::Stamp { with_value: false } => {}
             Action::Call(call) => call.keys().for_each(note),
+            Action::Transaction(transaction) if is_without_touch(transaction) => {}
             Action::Transaction(transaction) => note_steps(transaction),
             Action::Once(once) => once.transaction().into_iter().for_each(note_steps),
             Action::TwoPhase(_, TwoPhase::Acquire { keys, .. } | TwoPhase::Hide { keys, .. }) => {
