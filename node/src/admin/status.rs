@@ -45,6 +45,7 @@ impl Admin {
         status.counter_ages_s = self.counter_ages.lock().ages_s(self.host.monotonic_ms());
         status.disk = self.disk_status();
         status.limits = self.plane.capacity().limits();
+        status.together = self.member.kept_together(&state);
         status.rolled_back = self.plane.rolled_back();
         status.warnings.extend(self.disk_warnings(&state));
         status.plan = plan::status(&state, &status.tasks);

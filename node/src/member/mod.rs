@@ -6,7 +6,8 @@
 //! join again. Addresses: [`addresses`] (announced ones), [`address_book`] (those of other nodes),
 //! [`bootstrap`] (found again after all nodes have moved), [`client_port`] (given by mistake). Also
 //! [`clocks`] (cluster time, wrong wall clocks), [`overdue_disk`], [`events`], [`row`]. New nodes choose one
-//! founder ([`founding`]). Each [`start`] is compared with the [`marks`] of its directory.
+//! founder ([`founding`]). Each [`start`] is compared with the [`marks`] of its directory. The reports
+//! also carry the sizes of the [`homes`].
 
 mod address_book;
 mod addresses;
@@ -17,6 +18,7 @@ mod clocks;
 mod event_file;
 mod events;
 mod founding;
+mod homes;
 mod incarnations;
 pub(crate) mod join;
 mod lease;

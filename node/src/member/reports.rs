@@ -7,13 +7,14 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use caskade_engine::spaces::Database;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Member;
 use crate::api::NodeRow;
 use crate::api::pacer::load_of;
-use crate::cluster::report::{NodeReport, REPORT_BYTES_MAX};
+use crate::cluster::report::{HomeSize, NodeReport, REPORT_BYTES_MAX};
 use crate::cluster::starts::Mark;
 use crate::disk::DiskState;
 use crate::frontend::stats::Snapshot;
@@ -36,6 +37,22 @@ const FRESH_MS: u64 = 3 * INTERVAL_MS;
 pub(crate) struct Heard {
     pub(crate) at_ms: u64,
     pub(crate) report: NodeReport,
+    homes: Vec<HomeSize>,
+}
+
+/// Decodes a report and what follows it: from version 2 on the mark of the sender's directory, and from
+/// version 4 on the sizes of the homes that the sender leads, if there are any.
+fn decode(data: &[u8]) -> Result<(NodeReport, Option<u64>, Vec<HomeSize>), wire::WireError> {
+    let (report, used) = wire::decode_first::<NodeReport, REPORT_BYTES_MAX>(data)?;
+    let rest = data.get(used..).unwrap_or_default();
+    if rest.is_empty() {
+        return Ok((report, None, Vec::new()));
+    }
+    let (mark, homes) = match wire::decode::<u64, REPORT_BYTES_MAX>(rest) {
+        Ok(mark) => (mark, Vec::new()),
+        Err(_) => wire::decode::<(u64, Vec<HomeSize>), REPORT_BYTES_MAX>(rest)?,
+    };
+    Ok((report, Some(mark), homes))
 }
 
 /// The last report of every node.
@@ -44,19 +61,24 @@ pub(super) struct Reports(Mutex<HashMap<NodeId, Heard>>);
 
 impl Reports {
     /// Stores a report unless one of a newer incarnation is stored.
-    fn note(&self, report: NodeReport, now_ms: u64) {
+    fn note(&self, report: NodeReport, homes: Vec<HomeSize>, now_ms: u64) {
         let mut heard = self.0.lock();
         let node = report.announcement.node;
         let known = heard.get(&node).map(|heard| heard.report.announcement.incarnation);
         let stale = known.is_some_and(|known| known > report.announcement.incarnation);
         if !stale && (known.is_some() || heard.len() < HEARD_MAX) {
-            heard.insert(node, Heard { at_ms: now_ms, report });
+            heard.insert(node, Heard { at_ms: now_ms, report, homes });
         }
     }
 
     /// Returns the figures of a node's last report.
     pub(super) fn row_of(&self, node: NodeId) -> Option<NodeRow> {
         self.0.lock().get(&node).map(|heard| heard.report.row.clone())
+    }
+
+    /// Returns the size of a stored database in a node's last report.
+    pub(super) fn home_size(&self, node: NodeId, stored: Database) -> Option<HomeSize> {
+        self.0.lock().get(&node)?.homes.iter().find(|size| size.stored == stored).copied()
     }
 
     /// Returns the commands a second of the clients of all nodes, and the mean of the nodes' 99th percentiles
@@ -145,12 +167,16 @@ impl Member {
                 self.save_marks();
             }
             let report = self.report(row);
+            let homes = self.measure_homes();
+            let tells_homes = !homes.is_empty() && self.plane.state().uses_protocol_4();
             self.peers.publish(match self.mark_to_report(report.announcement.incarnation) {
+                Some(mark) if tells_homes => wire::encode(&(&report, mark, &homes)),
                 Some(mark) => wire::encode(&(&report, mark)),
                 None => wire::encode(&report),
             });
             self.note_clock(self.id, report.row.clock_offset_ms);
-            self.reports.note(report, self.host.monotonic_ms());
+            self.reports.note(report, homes, self.host.monotonic_ms());
+            self.weigh_homes();
         }
     }
 
@@ -167,10 +193,7 @@ impl Member {
 
     /// Handles a report that a peer published.
     pub(crate) fn on_report(&self, from: NodeId, data: &[u8]) {
-        // From version 2 on, the mark of the sender's directory follows its report.
-        let marked = wire::decode::<(NodeReport, u64), REPORT_BYTES_MAX>(data);
-        let plain = |_| wire::decode::<NodeReport, REPORT_BYTES_MAX>(data).map(|report| (report, None));
-        let (report, mark) = match marked.map(|(report, mark)| (report, Some(mark))).or_else(plain) {
+        let (report, mark, homes) = match decode(data) {
             Ok(decoded) => decoded,
             Err(error) => return self.control.note_refused(Refused::Message, from, &error),
         };
@@ -205,7 +228,7 @@ impl Member {
         if let Some(disk) = DiskState::from_word(&report.row.disk_state) {
             self.plane.disks().note(from, disk);
         }
-        self.reports.note(report, self.host.monotonic_ms());
+        self.reports.note(report, homes, self.host.monotonic_ms());
     }
 }
 
@@ -234,7 +257,7 @@ mod tests {
                 row: NodeRow { ops_per_s, latency_p99_us, ..NodeRow::default() },
                 tasks: Vec::new(),
             };
-            reports.note(report, at_ms);
+            reports.note(report, Vec::new(), at_ms);
         }
         let load = |own, now_ms| reports.load(samples::node(1), own, now_ms);
         assert_eq!(load((0, 0), 5000), (400, 2000), "its own report and an old one do not count");

@@ -4,10 +4,12 @@ use caskade_api::STORE_FOLDER;
 use caskade_engine::Options;
 use caskade_engine::history::HistoryLimits;
 use caskade_engine::options::{AroundReports, Budget, OnFailure};
+use caskade_engine::spaces::home_of;
 
-use crate::cluster::state::ClusterState;
+use crate::cluster::state::{Change, ClusterState, ProtocolVersion};
 use crate::config::{Settings, Source};
 use crate::data::DataLimits;
+use crate::databases::Numbering;
 use crate::documents::DocumentName;
 use crate::exchange;
 use crate::identity::{ClusterSecret, Identity};
@@ -93,6 +95,25 @@ pub(super) fn history_limits(settings: &Settings) -> impl Fn(&ClusterState) -> H
         });
         HistoryLimits { keep_ms: keep_s.saturating_mul(1000), bytes_max }
     }
+}
+
+/// Returns the changes with which a new cluster of this protocol keeps databases together. They belong into
+/// the founding entry, so that no node ever serves under another numbering.
+#[doc(hidden)]
+pub fn together_at_founding(numbers: &[u16], protocol: ProtocolVersion) -> Vec<Change> {
+    if numbers.is_empty() {
+        return Vec::new();
+    }
+    let mut numbering = Numbering::default();
+    for number in numbers {
+        numbering.databases.place(*number, true);
+    }
+    let sizes = numbers.iter().map(|number| (home_of(numbering.databases.stored(*number)), 0)).collect();
+    let changes = [
+        Change::WriteDocument { name: DocumentName::DATABASES, replaces: 0, text: numbering.encode() },
+        Change::WeighHomes { replaces: 0, sizes },
+    ];
+    changes.into_iter().filter(|change| change.version() <= protocol).collect()
 }
 
 #[cfg(test)]

@@ -28,6 +28,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 
 use self::from_settings::limits;
+#[doc(hidden)]
+pub use self::from_settings::together_at_founding;
 pub use self::last_words::note_last_words;
 use self::live_settings::LiveSettings;
 use crate::admin::Admin;

@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use caskade_engine::testing::RealFileSystem;
 use tokio::net::TcpListener;
 
-use super::from_settings::{engine_options, network_config};
+use super::from_settings::{engine_options, network_config, together_at_founding};
 use super::wiring::{Inbound, LogTransport};
 use super::{Node, Parts, passwords, private};
 use crate::cluster::state::Change;
@@ -267,6 +267,7 @@ async fn join_cluster(
     let set = !settings.auto_rebalance;
     let mut more = Vec::from_iter(set.then_some(Change::SetAutoRebalance { enabled: false }));
     more.extend(passwords::of_founder(settings, identity.node)?);
+    more.extend(together_at_founding(&settings.together, founder.protocol));
     let rebuild_delay_ms = settings.rebuild_delay_ms;
     let found = Change::Found { cluster_id, replication_factor, lease_ms, rebuild_delay_ms, founder };
     topology.found(found, more).await?;

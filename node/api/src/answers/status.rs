@@ -70,9 +70,27 @@ pub struct Status {
     /// The databases that have a limit, by their numbers.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub limits: Vec<DatabaseLimit>,
+    /// The databases that are kept together, by their numbers.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub together: Vec<KeptTogether>,
     /// The keys of transactions that the asked node has rolled back after a loss of data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rolled_back: Option<RolledBack>,
+}
+
+/// A database whose keys are all in one partition. In [`Status`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct KeptTogether {
+    /// Number of the database.
+    pub database: u16,
+    /// PeerId of its primary; absent while no node that is up has all its writes.
+    pub primary: Option<String>,
+    /// Its keys, by the last report of that primary; absent until the asked node has received one.
+    pub keys: Option<u64>,
+    /// Live bytes of one copy, by the same report. They include the pages of other databases' collections in
+    /// its partition.
+    pub bytes: Option<u64>,
 }
 
 /// Keys of transactions that were rolled back although they may have been acknowledged. In [`Status`].

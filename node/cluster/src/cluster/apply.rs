@@ -120,6 +120,7 @@ impl ClusterState {
             Change::Started(started) => self.started(started, epoch),
             Change::WentBack { node, incarnation } => self.went_back(*node, *incarnation, epoch),
             Change::Empty { primary, receipts_until_ms } => self.empty(primary, *receipts_until_ms, epoch),
+            Change::WeighHomes { replaces, sizes } => self.weigh_homes(*replaces, sizes, epoch),
             Change::TakeOver(_) => Err("a takeover must be the only change of its entry".to_owned()),
             Change::Operate { .. }
             | Change::Retire { .. }
@@ -352,8 +353,7 @@ impl ClusterState {
 
     /// Recomputes the ring and assigns the copies it names.
     pub(super) fn retarget(&mut self, cause: String, epoch: Epoch) {
-        let ring = Ring::compute(&self.ring, &self.ring_members(), self.replication_factor);
-        self.adopt(ring, cause, epoch);
+        self.adopt(self.ring_after(&self.ring), cause, epoch);
     }
 
     /// Replaces the ring and assigns the copies it names.

@@ -7,6 +7,7 @@ mod drain;
 pub mod emptied;
 pub mod events;
 pub mod give_up;
+pub mod homes;
 pub mod lease;
 pub mod lineage;
 pub mod names;

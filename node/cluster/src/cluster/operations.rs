@@ -300,7 +300,7 @@ impl ClusterState {
         let replaces = |operation: &AdminOperation| matches!(operation, AdminOperation::Replace { .. });
         // Replacements alone change no other places, even if the ring could be better balanced.
         if !operations.iter().all(replaces) {
-            ring = Ring::compute(&ring, &next.ring_members(), next.replication_factor);
+            ring = next.ring_after(&ring);
         }
         let idle = ring == self.ring && self.placement.waiting.is_empty();
         if idle && operations.iter().all(|operation| *operation == AdminOperation::Rebalance) {

@@ -25,6 +25,8 @@ pub(super) const STARTS: u16 = 3;
 pub(super) const BRANCH_COPIES: u16 = 4;
 /// Number of the terms with which partitions began empty.
 pub(super) const EMPTIED: u16 = 5;
+/// Number of the sizes of the homes.
+pub(super) const HOMES: u16 = 6;
 // `DocumentName::DATABASES` has number 16. The front ends write it, in JSON.
 // `DocumentName::LIMITS` has number 17.
 

@@ -31,6 +31,7 @@ impl Change {
             | Self::Started(_)
             | Self::WentBack { .. }
             | Self::Empty { .. } => 2,
+            Self::WeighHomes { .. } => 4,
             Self::Found { .. }
             | Self::Register(_)
             | Self::DeclareDown { .. }
@@ -64,7 +65,12 @@ impl ClusterState {
     /// # Errors
     /// A text with both versions and the remedy.
     pub fn check_versions(&self, changes: &[Change]) -> Result<(), Rejected> {
-        let used = self.protocol_version.max(PROTOCOL_MIN);
+        let used = match changes.first() {
+            // The founder is the only member, and its version is in use from this entry on.
+            Some(Change::Found { founder, .. }) if self.epoch == 0 => founder.protocol,
+            _ => self.protocol_version,
+        };
+        let used = used.max(PROTOCOL_MIN);
         match changes.iter().map(Change::version).find(|needed| *needed > used) {
             None => Ok(()),
             Some(needed) => Err(format!(

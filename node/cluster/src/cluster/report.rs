@@ -1,5 +1,6 @@
 //! The report that a node gossips about itself: liveness and load, never ownership.
 
+use caskade_engine::spaces::Database;
 use serde::{Deserialize, Serialize};
 
 use super::state::Announcement;
@@ -22,4 +23,16 @@ pub struct NodeReport {
     pub row: NodeRow,
     /// Copies that the node is making.
     pub tasks: Vec<Task>,
+}
+
+/// The size of one copy of a database that is kept together. From version 4 of the peer protocol on, its
+/// primary sends it behind each report.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct HomeSize {
+    /// The stored database.
+    pub stored: Database,
+    /// Its live keys.
+    pub keys: u64,
+    /// Their bytes, and those of all pages of the partition.
+    pub bytes: u64,
 }

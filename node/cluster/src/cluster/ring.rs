@@ -14,6 +14,7 @@
 //! is a zone of its own. No input is rejected: without members that hold data the ring stays unchanged.
 
 mod assign;
+mod exchange;
 mod share;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +25,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
 use self::assign::{Problem, assign};
+pub(super) use self::exchange::BASE_BYTES;
 use self::share::{Bounds, Share, shares};
 use crate::id::{NodeId, Partition};
 

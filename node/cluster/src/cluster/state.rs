@@ -411,6 +411,15 @@ pub enum Change {
         /// Cluster time up to which the requests of the partition's receipts may be repeated.
         receipts_until_ms: u64,
     },
+    // Version 4
+    /// Records the partitions of the databases that are kept together, with their sizes, and places the new
+    /// ones. Rejected if they were recorded again meanwhile, or if a new one cannot be placed now.
+    WeighHomes {
+        /// Epoch in which the replaced sizes were recorded; 0 if none ever were.
+        replaces: Epoch,
+        /// Bytes of the database in each of these partitions.
+        sizes: BTreeMap<Partition, u64>,
+    },
 }
 
 impl Change {

@@ -11,6 +11,7 @@ use crate::disk::Mark;
 pub(super) fn relations(settings: &Settings, problems: &mut Vec<Problem>, warnings: &mut Vec<String>) {
     open_ports(settings, problems, warnings);
     sizes(settings, problems);
+    kept_together(settings, problems);
     certificates(settings, problems, warnings);
     if settings.request_timeout_ms <= u64::from(settings.lease_ms) {
         warnings.push(format!(
@@ -106,6 +107,23 @@ fn sizes(settings: &Settings, problems: &mut Vec<Problem>) {
         );
         problems.push(Problem::new(source(settings, key), what));
     }
+}
+
+/// Rejects databases in `together` that no client could use.
+fn kept_together(settings: &Settings, problems: &mut Vec<Problem>) {
+    let Some(highest) = settings.together.iter().max() else { return };
+    let what = if u32::from(*highest) >= settings.databases {
+        format!(
+            "together names database {highest}, but clients can select only 0 to {}; raise the setting \
+             databases, or name a lower one",
+            settings.databases - 1
+        )
+    } else if settings.protocol_max == 1 {
+        "together needs version 2 of the peer protocol; remove the setting protocol_max".to_owned()
+    } else {
+        return;
+    };
+    problems.push(Problem::new(source(settings, "together"), what));
 }
 
 /// Rejects TLS settings that lack the certificate, its key, or the CA that client certificates are checked

@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
+use caskade_api::databases::DATABASES_MAX;
 use caskade_api::{read_size, show_size};
 use caskade_engine::SyncPolicy;
 use caskade_engine::options::{Index, MergeWindow};
@@ -625,5 +626,37 @@ impl Kind<Vec<String>> for Peers {
     fn read_all(&self, texts: &[String]) -> Option<Vec<String>> {
         let lists: Option<Vec<_>> = texts.iter().map(|text| self.read(text)).collect();
         Some(lists?.concat())
+    }
+}
+
+/// Numbers of databases.
+pub(super) struct DatabaseNumbers;
+
+impl Describe for DatabaseNumbers {
+    fn value_name(&self) -> &'static str {
+        "DATABASE"
+    }
+
+    fn allowed(&self) -> String {
+        format!("numbers from 0 to {}, several separated by commas", DATABASES_MAX - 1)
+    }
+
+    fn shape(&self) -> Shape {
+        Shape::List
+    }
+}
+
+impl Kind<Vec<u16>> for DatabaseNumbers {
+    fn read(&self, text: &str) -> Option<Vec<u16>> {
+        let numbers = text.split(',').map(str::trim).filter(|number| !number.is_empty());
+        numbers.map(|number| number.parse().ok().filter(|number| *number < DATABASES_MAX)).collect()
+    }
+
+    fn show(&self, value: &Vec<u16>) -> Option<Value> {
+        Some(Value::Array(value.iter().map(|number| Value::Integer((*number).into())).collect()))
+    }
+
+    fn read_all(&self, texts: &[String]) -> Option<Vec<u16>> {
+        self.read(&texts.join(","))
     }
 }

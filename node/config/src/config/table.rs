@@ -10,9 +10,9 @@ use caskade_engine::options::{Index, MergeWindow};
 
 use super::given::Given;
 use super::kind::{
-    ByItself, Certificates, ClientCertificates, Describe, Durability, Elsewhere, Events, Filter, Folder,
-    Format, FreeSpace, Hidden, Int, Keys, Kind, LogFormat, Name, OptionalFile, PairTakeover, Password, Peers,
-    Redirect, STANDALONE, Shape, Size, Switch, Window,
+    ByItself, Certificates, ClientCertificates, DatabaseNumbers, Describe, Durability, Elsewhere, Events,
+    Filter, Folder, Format, FreeSpace, Hidden, Int, Keys, Kind, LogFormat, Name, OptionalFile, PairTakeover,
+    Password, Peers, Redirect, STANDALONE, Shape, Size, Switch, Window,
 };
 use super::listen::{Listen, OptionalListen, loopback};
 use super::reached::{Reachable, ReachedAt};
@@ -396,21 +396,31 @@ settings! {
     /// Number of databases that clients can select. Lowering it hides the keys of the higher databases, but
     /// does not delete them.
     databases: u32, Int(1..=1024, "databases"), 16;
+    /// Databases that a new cluster keeps together: one primary serves all keys of each. Used when a cluster
+    /// is founded; later `caskctl database together` changes an empty database.
+    together: Vec<u16>, DatabaseNumbers, Vec::new(), AtFounding;
     /// MSET, MGET, DEL, UNLINK, EXISTS and TOUCH are atomic over all their keys. false: they run key by key,
     /// which is faster.
     atomic_keys: bool, Switch, true;
     /// The commands of a connection take effect in their order. false: only those that share a key do, which
     /// is faster on several nodes.
     ordered_pipelines: bool, Switch, true;
-    /// A write of a string whose primary fails is repeated, and takes effect once. That costs a second record
-    /// for each forwarded write. false: it ends with UNKNOWN.
-    repeat_writes: bool, Switch, false;
+    /// A forwarded write whose primary fails is repeated, and takes effect once. false: a write of a string
+    /// ends with UNKNOWN then, and needs no receipt on disk.
+    repeat_writes: bool, Switch, true;
     /// The elements of a blocking pop return to their key unless they reach the client. false: they are lost
     /// then, and never delivered twice.
     return_elements: bool, Switch, true;
-    /// Name of the master that SENTINEL MASTERS lists. If it is set, all clients that subscribe to a matching
-    /// pattern receive +switch-master, which Lettuce's MasterReplica needs.
+    /// Name of the master that SENTINEL MASTERS lists; NAME-3 is that of database 3. If it is set, all
+    /// clients that subscribe to a matching pattern receive +switch-master, not only those on the hosts of
+    /// Sentinel clients.
     sentinel_master: String, Name, "mymaster".into();
+    /// The node answers SENTINEL. false: it does not know that command, like a Redis server, so tools such as
+    /// RedisInsight take it for a plain database.
+    sentinel: bool, Switch, true;
+    /// SENTINEL names this node as the master, for clients that cannot reach all nodes. false: all nodes name
+    /// the same master to a client, unless their addresses show that it cannot reach them.
+    sentinel_names_self: bool, Switch, false;
     /// Memory for the requests and replies of all client connections together. The node closes a connection
     /// that would exceed it, unless that connection holds at most 64 KiB.
     client_buffer_bytes: u64, Size(1 << 20..=1 << 40, "bytes"), 1 << 30;

@@ -145,6 +145,23 @@ fn bootstrap_is_repeatable_and_comma_separated_in_every_source() {
 }
 
 #[test]
+fn together_takes_numbers_of_databases_that_clients_can_select() {
+    let flags = load_with(&["--together", "0,2", "--together", "15"], &[]).unwrap();
+    assert_eq!(flags.settings.together, [0, 2, 15]);
+    let list = file("together = [0, 3]");
+    let from_file = load_with(&["--config", list.path().to_str().unwrap()], &[]).unwrap();
+    assert_eq!(from_file.settings.together, [0, 3]);
+    for (words, expected) in [
+        (&["--together", "all"][..], "numbers from 0 to 1023"),
+        (&["--together", "16"], "clients can select only 0 to 15"),
+        (&["--together", "0", "--protocol-max", "1"], "needs version 2"),
+    ] {
+        let problems = texts(load_with(words, &[]).unwrap_err());
+        assert!(problems.contains(expected), "{problems}");
+    }
+}
+
+#[test]
 fn advertised_addresses_are_reachable_hosts_with_or_without_a_port() {
     let words = ["--advertise", "db1.example", "--advertise-clients", "[fd00::1]:17900"];
     let settings = load_with(&words, &[]).unwrap().settings;
