@@ -6,6 +6,8 @@ use clap::Subcommand;
 #[derive(Debug, Subcommand)]
 pub(crate) enum DatabaseCommand {
     /// Print the databases that have keys or a limit, or are kept together.
+    ///
+    /// A database that is kept together also has its primary, and the size of one copy.
     #[command(after_help = examples!("database list", "database list --json"))]
     List,
     /// Limit the size of a database, which makes it a cache or gives it a quota.

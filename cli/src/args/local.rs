@@ -64,6 +64,9 @@ pub(crate) struct PlaygroundArgs {
     /// forward commands (proxy) [default: proxy].
     #[arg(long, value_name = "MODE", value_parser = ["standalone", "proxy"])]
     pub(crate) redirect: Option<String>,
+    /// Keep database 0 of a new cluster together, so that one primary serves all its keys.
+    #[arg(long)]
+    pub(crate) together: bool,
     /// Start only the nodes: no dashboard, no sample keys, no load. --json and a pipe imply it.
     #[arg(long)]
     pub(crate) no_dashboard: bool,

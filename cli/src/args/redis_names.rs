@@ -12,7 +12,7 @@ const OTHERS: &str = "\
     punsubscribe quit randomkey readonly readwrite rename renamenx replicaof reset restore role save \
     scan script select sentinel set setbit setex setnx setrange shutdown slaveof slowlog sort sort_ro \
     spublish ssubscribe strlen subscribe substr sunsubscribe swapdb sync time touch ttl type unlink \
-    unsubscribe unwatch wait watch xgroup xinfo";
+    unsubscribe unwatch wait waitaof watch xgroup xinfo";
 
 /// Returns whether a name in lower case is that of a command of Redis or of a node.
 pub(super) fn is_command(name: &str) -> bool {

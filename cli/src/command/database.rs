@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use caskade_api::capacity::{DatabaseLimit, Policy, read_limit};
-use caskade_api::show_size;
+use caskade_api::{KeptTogether, Status, show_size};
 use caskade_client::units;
 use redis::cmd;
 use serde_json::json;
@@ -94,29 +94,64 @@ async fn list(client: &mut Client, out: &mut Output) -> anyhow::Result<Exit> {
         Err(ClientError::Refused { answer, .. }) if answer.starts_with("NOPERM") => Vec::new(),
         limits => limits?.unwrap_or_default(),
     };
-    let limit_of = |number| limits.iter().find(|limit| limit.database == number);
+    let status = match databases.together().next() {
+        Some(_) => status_if_permitted(client).await?,
+        None => Status::default(),
+    };
     let listed = databases.together().chain(limits.iter().map(|limit| limit.database));
     let mut sizes: BTreeMap<u16, (u64, u64)> = listed.map(|number| (number, (0, 0))).collect();
-    let titles = [">DATABASE", ">KEYS", ">EXPIRING", "PLACEMENT", ">USED", ">LIMIT", "POLICY", ">EVICTED"];
-    let titles = if limits.is_empty() { &titles[..4] } else { &titles };
     sizes.extend(info.lines().filter_map(size_of_line));
-    let rows = sizes.iter().map(|(&number, &(keys, expiring))| {
-        (number, keys, expiring, placement(databases.is_together(number)))
-    });
-    let texts = rows.clone().map(|(number, keys, expiring, placement)| {
-        let cells = [number.to_string(), count(keys), count(expiring), placement.to_owned()];
-        Vec::from_iter(cells.into_iter().chain(cells_of(limit_of(number))).take(titles.len()))
-    });
-    let objects = rows.map(|(number, keys, expiring, placement)| {
+    let mut titles = vec![">DATABASE", ">KEYS", ">EXPIRING", "PLACEMENT"];
+    if !limits.is_empty() {
+        titles.extend([">USED", ">LIMIT", "POLICY", ">EVICTED"]);
+    }
+    if !status.together.is_empty() {
+        titles.extend(["PRIMARY", ">SIZE"]);
+    }
+    let mut texts = Vec::new();
+    let mut objects = Vec::new();
+    for (number, (keys, expiring)) in sizes {
+        let placement = placement(databases.is_together(number));
+        let limit = limits.iter().find(|limit| limit.database == number);
+        let kept = status.together.iter().find(|kept| kept.database == number);
+        let mut cells = vec![number.to_string(), count(keys), count(expiring), placement.to_owned()];
+        if !limits.is_empty() {
+            cells.extend(cells_of(limit));
+        }
+        if !status.together.is_empty() {
+            cells.extend(cells_of_home(&status, kept));
+        }
+        texts.push(cells);
         let mut row =
             json!({ "database": number, "keys": keys, "expiring": expiring, "placement": placement });
-        if let Some(limit) = limit_of(number) {
+        if let Some(limit) = limit {
             row["limit"] = json!(limit);
         }
-        row
-    });
-    out.either(&table(titles, texts), &objects.collect())?;
+        if let Some(kept) = kept {
+            row["primary"] = json!(kept.primary);
+            row["primary_name"] = json!(kept.primary.as_deref().map(|id| status.name_of(id)));
+            row["bytes"] = json!(kept.bytes);
+        }
+        objects.push(row);
+    }
+    out.either(&table(&titles, texts), &objects.into())?;
     Ok(Exit::Done)
+}
+
+/// Returns the status of the cluster; an empty one for a user who may not ask for it.
+async fn status_if_permitted(client: &mut Client) -> Result<Status, ClientError> {
+    match client.question(&cmd("CASK.STATUS")).await {
+        Ok(json) => client.read(&json),
+        Err(ClientError::Refused { answer, .. }) if answer.starts_with("NOPERM") => Ok(Status::default()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns the cells of primary and size in the list.
+fn cells_of_home(status: &Status, kept: Option<&KeptTogether>) -> [String; 2] {
+    let Some(kept) = kept else { return ["-"; 2].map(str::to_owned) };
+    let primary = kept.primary.as_deref().map_or("none", |id| status.name_of(id));
+    [primary.to_owned(), kept.bytes.map_or_else(|| "?".to_owned(), |bytes| units::bytes(bytes as f64))]
 }
 
 /// Returns the number of the keys of the selected database. DBSIZE may count only those of one node, so it

@@ -1,7 +1,8 @@
-//! The cluster in two lines: its health in a sentence, and its main values. Each limited database adds one.
+//! The cluster in two lines: its health in a sentence, and its main values. A database adds one for its
+//! limit, and one if it is kept together.
 
 use caskade_api::capacity::DatabaseLimit;
-use caskade_api::{PartitionView, Status};
+use caskade_api::{KeptTogether, PartitionView, Status};
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::style::{Modifier, Style};
@@ -15,10 +16,12 @@ use crate::units;
 
 /// Databases with a limit that get a row.
 const LIMIT_ROWS: usize = 3;
+/// Databases that are kept together and get a row.
+const TOGETHER_ROWS: usize = 3;
 
 /// Returns the number of rows that the panel takes.
 pub(super) fn height(model: &Model) -> u16 {
-    4 + u16::from(warning(model).is_some()) + limits(model).len() as u16
+    4 + u16::from(warning(model).is_some()) + (together(model).len() + limits(model).len()) as u16
 }
 
 pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) {
@@ -38,7 +41,8 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) {
             theme::muted(),
         )),
     });
-    rows.extend(limits(model).iter().map(|text| Line::styled(cut(text, width), theme::text())));
+    let databases = together(model).into_iter().chain(limits(model));
+    rows.extend(databases.map(|text| Line::styled(cut(&text, width), theme::text())));
     if let Some(warning) = warning(model) {
         rows.push(Line::from(vec![
             Span::styled(format!("{} ", Level::Warning.symbol()), theme::WARN),
@@ -46,6 +50,24 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) {
         ]));
     }
     lines(rows, inner, buf);
+}
+
+/// Returns the rows of the databases that are kept together: those without a primary first, then the largest.
+fn together(model: &Model) -> Vec<String> {
+    let mut all = Vec::from_iter(model.snapshot.iter().flat_map(|snapshot| &snapshot.status.together));
+    all.sort_by_key(|kept| (kept.primary.is_some(), std::cmp::Reverse(kept.bytes)));
+    let row = |kept: &&KeptTogether| {
+        format!(
+            "database {}: together, primary {}, {} keys, {}",
+            kept.database,
+            kept.primary.as_deref().map_or("none", |id| model.name_of(id)),
+            kept.keys.map_or_else(|| "?".to_owned(), units::count),
+            kept.bytes.map_or_else(|| "?".to_owned(), |bytes| units::bytes(bytes as f64)),
+        )
+    };
+    let more = (all.len() > TOGETHER_ROWS)
+        .then(|| format!("`caskctl database list` shows all {} that are kept together", all.len()));
+    all.iter().take(TOGETHER_ROWS).map(row).chain(more).collect()
 }
 
 /// Returns the rows of the databases that have a limit, the full ones first.

@@ -55,6 +55,21 @@ fn node_that_is_down_has_no_load_and_no_primaries() {
 }
 
 #[test]
+fn database_that_is_kept_together_shows_its_primary_and_its_size() {
+    let mut snapshot = common::healthy(&common::addrs(3));
+    let served = caskade_api::KeptTogether {
+        database: 0,
+        primary: Some(common::id(1)),
+        keys: Some(12),
+        bytes: Some(900),
+    };
+    snapshot.status.together = vec![served, caskade_api::KeptTogether { database: 4, ..Default::default() }];
+    let text = shown(&watched(&snapshot, Screen::Overview), 80, 24);
+    assert!(text.contains("database 0: together, primary db2, 12 keys, 900"), "{text}");
+    assert!(text.contains("database 4: together, primary none, ? keys, ?"), "{text}");
+}
+
+#[test]
 fn stand_ins_are_called_so_and_count_as_no_complete_copy() {
     let snapshot = common::stood_in_for(&common::addrs(4));
     let count = snapshot.status.partitions_with_stand_in;

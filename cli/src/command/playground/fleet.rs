@@ -12,6 +12,7 @@ use super::ask::{CHECK_EVERY, START_MAX, status};
 use super::caskd::Caskd;
 use super::folder::{Folder, Plan, PlannedNode, quoted};
 use super::process::NodeProcess;
+use crate::args::PlaygroundArgs;
 
 /// Time limit for the nodes to stop; after it they are killed.
 const STOP_MAX: Duration = Duration::from_secs(15);
@@ -32,6 +33,8 @@ pub(super) struct Fleet {
     keeps_history: bool,
     /// The setting `redirect` of all nodes, if the user chose one.
     redirect: Option<String>,
+    /// Whether the user has asked to keep database 0 together.
+    is_together: bool,
 }
 
 impl Fleet {
@@ -41,7 +44,7 @@ impl Fleet {
         folder: Folder,
         plan: Plan,
         gets_samples: bool,
-        redirect: Option<String>,
+        args: &PlaygroundArgs,
     ) -> Self {
         Self {
             nodes: Vec::new(),
@@ -49,8 +52,23 @@ impl Fleet {
             plan,
             folder,
             caskd,
-            redirect,
+            redirect: args.redirect.clone(),
+            is_together: args.together,
         }
+    }
+
+    /// Checks that database 0 is kept together if the user has asked for that. A kept cluster may be older.
+    pub(super) async fn check_together(&self) -> anyhow::Result<()> {
+        if !self.is_together {
+            return Ok(());
+        }
+        let kept = status(self.plan.first_addr()).await?.together;
+        anyhow::ensure!(
+            kept.iter().any(|kept| kept.database == 0),
+            "--together applies only to a new cluster, and this one spreads database 0; its keys are \
+             unchanged; omit the flag, or name a new directory with --keep"
+        );
+        Ok(())
     }
 
     /// Starts all nodes of the plan, and waits until they serve and hold the same epoch.
@@ -150,6 +168,9 @@ impl Fleet {
         }
         if let Some(redirect) = &self.redirect {
             flags.extend(["--redirect".to_owned(), redirect.clone()]);
+        }
+        if self.is_together {
+            flags.extend(["--together".to_owned(), "0".to_owned()]);
         }
         for (setting, value) in SAMPLE_SETTINGS.into_iter().filter(|_| self.keeps_history) {
             // A flag would override the user's variable.

@@ -38,7 +38,7 @@ pub(crate) async fn run(args: &PlaygroundArgs, out: &mut Output) -> anyhow::Resu
     let folder = Folder::open(args.keep.as_deref())?;
     let plan = folder.plan(args.nodes, args.ip)?;
     let mut stop = Stop::new()?;
-    let mut fleet = Fleet::new(caskd, folder, plan, has_dashboard, args.redirect.clone());
+    let mut fleet = Fleet::new(caskd, folder, plan, has_dashboard, args);
     let result = play(&mut fleet, has_dashboard, out, &mut stop).await;
     // A user who leaves the dashboard need not wait for a hand-over of data that are deleted next.
     if fleet.folder.is_kept() || !has_dashboard {
@@ -91,6 +91,7 @@ async fn play(
 /// Starts the nodes, and prepares them for the dashboard.
 async fn start(fleet: &mut Fleet, has_dashboard: bool) -> anyhow::Result<()> {
     fleet.start().await?;
+    fleet.check_together().await?;
     if !has_dashboard {
         return Ok(());
     }
