@@ -6,6 +6,7 @@
 mod chained;
 mod cold;
 mod damage;
+mod newest;
 mod spaces;
 
 use std::fmt;

@@ -138,6 +138,14 @@ impl Cells {
                     wire::encode(&BulkAnswer::InventoryPage { entries: listed(&entries), next }).into(),
                 );
             }
+            BulkAction::Newest { after, positions } => {
+                let engine = self.shared.engine.clone();
+                let readers = self.shared.readers.clone();
+                let list = move || {
+                    reply.send(wire::encode(&newest_answer(&engine, partition, after, positions)).into())
+                };
+                self.shared.host.spawn(async move { readers.run(list).await });
+            }
             BulkAction::Keys(positions) => {
                 let engine = self.shared.engine.clone();
                 self.shared.readers.answer(reply, move || keys_answer(&engine, partition, &positions));
@@ -188,6 +196,16 @@ impl Cells {
 
 fn listed(entries: &[InventoryEntry]) -> Vec<(u64, u64, bool)> {
     entries.iter().map(|entry| (entry.position, entry.version, entry.tombstone)).collect()
+}
+
+/// Upper bound of the positions in a list of the newest records.
+pub(super) const NEWEST_MAX: usize = 256 << 10;
+
+/// Lists the newest records of a partition. Takes time in proportion to its keys.
+fn newest_answer(engine: &Store, partition: Partition, after: u64, positions: Vec<u64>) -> BulkAnswer {
+    let entries = engine.newest_inventory(partition, after, positions, NEWEST_MAX);
+    let highest = engine.partition_stats(partition).highest_version;
+    BulkAnswer::Newest { entries: entries.as_deref().map(listed), highest }
 }
 
 fn keys_answer(engine: &Store, partition: Partition, positions: &[u64]) -> BulkAnswer {

@@ -5,13 +5,14 @@
 //! finds; [`settle`] does so for in-sync replicas. [`rejoin`] merges data of an older generation first,
 //! [`restage`] the pages of its collections, and [`journals`] the slots of its transactions.
 //! [`transfer`] has the calls to the replica's node, [`listing`] the lists of records, [`pace`] the rate.
-//! [`bequest`] passes the history on.
+//! [`newest`] shortens the lists of large in-sync copies. [`bequest`] passes the history on.
 
 mod bequest;
 mod copier;
 mod differences;
 mod journals;
 mod listing;
+mod newest;
 mod pace;
 mod reconciler;
 mod rejoin;

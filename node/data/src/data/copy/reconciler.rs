@@ -32,6 +32,8 @@ use crate::partition::{Follower, Phase, version};
 
 /// Interval of the checks whether the appends of former roles have ended, and cluster time is known.
 const APPENDS_PAUSE: Duration = Duration::from_millis(5);
+/// Upper bound of the positions that a copy puts into their order at once, on a thread of the runtime.
+const SCATTERED_MAX: usize = 64 << 10;
 
 /// Makes replicas equal to this node's copies, of which it is the primary.
 pub(crate) struct Reconciler {
@@ -97,7 +99,7 @@ impl Reconciler {
             if compared.mine == compared.theirs && !may_lack_tombstones {
                 return Ok(compared);
             }
-            self.send_differences(transfer, sent).await?;
+            self.send_differences(transfer, compared, sent).await?;
         }
         Err(CopyError::Differ)
     }
@@ -110,11 +112,18 @@ impl Reconciler {
     async fn send_differences(
         self: &Arc<Self>,
         transfer: Transfer,
+        digests: Compared,
         sent: &mut Sent,
     ) -> Result<(), CopyError> {
-        let Transfer { partition, term, .. } = transfer;
+        let Transfer { partition, term, node, .. } = transfer;
         let settled = self.cells.with_primary(partition, term, |primary| version(term, primary.published()));
         let settled = settled.ok_or(CopyError::Void)?;
+        if self.is_in_sync(transfer)
+            && let Some(Stretch { mine, theirs }) = self.transfers.newest_records(transfer, digests).await?
+        {
+            tracing::debug!(partition, %node, records = mine.len(), "the copies differ only in their newest records");
+            return self.settle_differences(transfer, &compare(&mine, &theirs, settled)).await;
+        }
         let (mut listing, mut differences) = (self.transfers.listing(transfer), Differences::default());
         while let Some(Stretch { mine, theirs }) = listing.next().await? {
             differences.extend(compare(&mine, &theirs, settled));
@@ -149,19 +158,25 @@ impl Reconciler {
         positions: &[u64],
         sent: &mut Sent,
     ) -> Result<(), CopyError> {
-        let (positions, mut done): (Arc<[u64]>, _) = (scattered(positions).collect(), 0);
-        while done < positions.len() {
-            let (engine, all, bytes) =
-                (self.shared.engine.clone(), Arc::clone(&positions), self.pace.step_bytes());
-            let page =
-                self.shared.readers.read(move || engine.copy_page(transfer.partition, &all[done..], bytes));
-            let (batch, count) = page.await?;
-            done += count;
-            if !batch.is_empty() {
-                self.send_batch(transfer, batch, sent).await?;
+        let mut order = scattered(positions);
+        loop {
+            let part: Arc<[u64]> = order.by_ref().take(SCATTERED_MAX).collect();
+            if part.is_empty() {
+                return Ok(());
+            }
+            let mut done = 0;
+            while done < part.len() {
+                let engine = self.shared.engine.clone();
+                let all = Arc::clone(&part);
+                let bytes = self.pace.step_bytes();
+                let page = move || engine.copy_page(transfer.partition, &all[done..], bytes);
+                let (batch, count) = self.shared.readers.read(page).await?;
+                done += count;
+                if !batch.is_empty() {
+                    self.send_batch(transfer, batch, sent).await?;
+                }
             }
         }
-        Ok(())
     }
 
     async fn send_batch(
