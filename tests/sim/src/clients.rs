@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_engine::slots::{Partition, partition_of};
+use caskade_engine::spaces::client_key;
 use caskade_node::exchange::{self, Ticket};
 use caskade_node::kv::{
     Action, Answer, Comparison, Condition, Deadline, ExpireCondition, ExpiryPolicy, Failure, Operation,
@@ -22,6 +23,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::history::{Ask, Event, History, Reply, Side, When};
+use crate::together;
 use crate::world::World;
 
 /// Numbers of keys that hold values, of further keys that are seldom written, so that their records become
@@ -267,7 +269,7 @@ impl Clients {
     /// Returns the keys that are written at the end: in the partitions of the clients' other keys, and in
     /// further ones.
     pub fn final_keys(&self) -> Vec<Bytes> {
-        (0..FINAL_KEYS).map(|number| format!("{{{number}}}end").into()).collect()
+        (0..FINAL_KEYS).map(|number| tagged(number, b"end")).collect()
     }
 
     /// Writes such a key.
@@ -366,22 +368,29 @@ impl Clients {
 
 /// Returns the partitions of the clients' keys.
 pub(crate) fn partitions() -> impl Iterator<Item = Partition> {
-    (0..PARTITIONS).map(|number| partition_of(&key("key", number)))
+    let count = if together::is_on() { together::STRINGS.len() as u64 } else { PARTITIONS };
+    (0..count).map(|number| partition_of(&key("key", number)))
 }
 
 /// Returns the name of a key: its tag determines its slot.
 fn key(kind: &str, number: u64) -> Bytes {
-    format!("{{{}}}{kind}-{number}", number % PARTITIONS).into()
+    tagged(number % PARTITIONS, format!("{kind}-{number}").as_bytes())
+}
+
+/// Returns the stored key with a tag and this rest. Two consecutive tags have different partitions.
+fn tagged(tag: u64, rest: &[u8]) -> Bytes {
+    let database = together::STRINGS[tag as usize % together::STRINGS.len()];
+    together::key(database, &[format!("{{{tag}}}").as_bytes(), rest].concat())
 }
 
 /// Returns the two keys of a pair; of any other key that key itself, twice.
 pub(crate) fn halves(key: &[u8]) -> (Bytes, Bytes) {
     let half = |which: &[u8]| -> Bytes { [key, which].concat().into() };
     if contains(key, FAR)
-        && let [open, tag, rest @ ..] = key
+        && let Some((_, _, [b'{', tag, b'}', rest @ ..])) = client_key(key)
     {
         let other = (u64::from(tag - b'0') + 1) % PARTITIONS;
-        return (half(b"a"), [&[*open], other.to_string().as_bytes(), rest, b"b"].concat().into());
+        return (half(b"a"), tagged(other, &[rest, b"b"].concat()));
     }
     if is_pair(key) { (half(b"a"), half(b"b")) } else { (half(b""), half(b"")) }
 }

@@ -67,6 +67,10 @@ pub enum Profile {
     Strangers,
     /// Redis clients that fill all disks, or find them full, and then read and delete.
     Full,
+    /// Clients that ask the nodes for the master, while nodes fail, stop and return.
+    Sentinels,
+    /// Writes and blocking pops in flight while other nodes than the client's fail.
+    Deliveries,
 }
 
 impl Profile {

@@ -27,5 +27,6 @@ pub mod schedule;
 mod sides;
 mod socket;
 mod takeover;
+pub mod together;
 mod walks;
 pub mod world;

@@ -10,6 +10,7 @@ use caskade_node::mutation::Mutation;
 use caskade_sim::faults::{Attack, Profile};
 use caskade_sim::run::{Failed, Report, run};
 use caskade_sim::schedule::Scene;
+use caskade_sim::together;
 use clap::{Parser, ValueEnum};
 use parking_lot::Mutex;
 use tracing_subscriber::fmt::format::Writer;
@@ -33,6 +34,9 @@ struct Args {
     /// Scene that half of the faults are replaced by; by default none, or the one that shows the planted bug.
     #[arg(long, value_enum)]
     scene: Option<Scene>,
+    /// Puts the clients' keys into databases that are kept together.
+    #[arg(long)]
+    together: bool,
     /// Runs one seed, and logs every step of every node (RUST_LOG sets the detail).
     #[arg(long)]
     replay: Option<u64>,
@@ -70,6 +74,15 @@ impl Args {
             _ => None,
         };
         Attack { profile: self.faults.unwrap_or(faults_that_show(planted)), scene: self.scene.or(scene) }
+    }
+
+    /// Returns the arguments that select the same faults and databases.
+    fn flags(&self) -> Vec<String> {
+        let Attack { profile, scene } = self.attack();
+        let mut flags = vec!["--faults".to_owned(), name(&profile)];
+        flags.extend(scene.iter().flat_map(|scene| ["--scene".to_owned(), name(scene)]));
+        flags.extend(self.together.then(|| "--together".to_owned()));
+        flags
     }
 }
 
@@ -224,14 +237,24 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     }
+    if args.together {
+        if !together::fits(attack.profile) {
+            println!(
+                "--faults {} needs keys with different primaries: omit --together",
+                name(&attack.profile)
+            );
+            return ExitCode::FAILURE;
+        }
+        together::turn_on();
+    }
     if let Some(seed) = args.one {
-        return print_result(seed, attack, run(seed, attack));
+        return print_result(seed, &args, run(seed, attack));
     }
     if let Some(seed) = args.replay {
         let filter = tracing_subscriber::EnvFilter::try_from_default_env();
         let filter = filter.unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("debug"));
         tracing_subscriber::fmt().with_env_filter(filter).with_timer(Clock).with_ansi(false).init();
-        return print_result(seed, attack, run(seed, attack));
+        return print_result(seed, &args, run(seed, attack));
     }
     let jobs = args.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let began = Instant::now();
@@ -271,7 +294,7 @@ fn run_apart(args: &Args, seed: u64) -> Result<Report, String> {
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
     let output = Command::new(program)
         .args(["--one", &seed.to_string()])
-        .args(flags(args.attack()))
+        .args(args.flags())
         .args(args.plant.iter().flat_map(|name| ["--plant", name]))
         .env_remove("RUST_LOG")
         .output()
@@ -284,13 +307,6 @@ fn run_apart(args: &Args, seed: u64) -> Result<Report, String> {
         let tail: Vec<&str> = tail.into_iter().rev().collect();
         format!("{text}{}\nseed {seed}: {}", tail.join("\n"), output.status)
     })
-}
-
-/// Returns the arguments that select these faults.
-fn flags(Attack { profile, scene }: Attack) -> Vec<String> {
-    let mut flags = vec!["--faults".to_owned(), name(&profile)];
-    flags.extend(scene.iter().flat_map(|scene| ["--scene".to_owned(), name(scene)]));
-    flags
 }
 
 fn name(value: &impl ValueEnum) -> String {
@@ -342,7 +358,7 @@ impl std::fmt::Display for Totals {
     }
 }
 
-fn print_result(seed: u64, attack: Attack, result: Result<Report, Failed>) -> ExitCode {
+fn print_result(seed: u64, args: &Args, result: Result<Report, Failed>) -> ExitCode {
     match result {
         Ok(report) => {
             println!("{report}");
@@ -350,10 +366,7 @@ fn print_result(seed: u64, attack: Attack, result: Result<Report, Failed>) -> Ex
         }
         Err(Failed { why, trace }) => {
             println!("\nseed {seed} FAILED\n{}\n\n{why}", trace.join("\n"));
-            println!(
-                "\nreplay it: cargo run -p caskade-sim -- {} --replay {seed}\n",
-                flags(attack).join(" ")
-            );
+            println!("\nreplay it: cargo run -p caskade-sim -- {} --replay {seed}\n", args.flags().join(" "));
             ExitCode::FAILURE
         }
     }

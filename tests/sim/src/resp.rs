@@ -7,6 +7,7 @@
 
 pub(crate) mod caches;
 pub(crate) mod counts;
+pub(crate) mod deliveries;
 mod draw;
 mod early_reads;
 pub(crate) mod full;
@@ -18,6 +19,7 @@ mod reply;
 mod request;
 mod rest;
 pub(crate) mod restored_votes;
+pub(crate) mod sentinels;
 mod serial;
 mod stage;
 pub(crate) mod steps;
@@ -53,7 +55,7 @@ const EVICTION_PAUSE: Duration = Duration::from_millis(290);
 pub(crate) fn draw_settings(rng: &mut StdRng, settings: &mut Settings) {
     settings.page_bytes = any(rng, &[64, 64, 128, settings.page_bytes]);
     (settings.atomic_keys, settings.return_elements) = (rng.random_ratio(15, 16), rng.random_ratio(15, 16));
-    (settings.ordered_pipelines, settings.repeat_writes) = (rng.random_ratio(3, 4), rng.random_ratio(1, 4));
+    (settings.ordered_pipelines, settings.repeat_writes) = (rng.random_ratio(3, 4), rng.random_ratio(3, 4));
     settings.max_pipeline = any(rng, &[2, settings.max_pipeline, settings.max_pipeline]);
     settings.request_timeout_ms =
         any(rng, &[300, 1_500, settings.request_timeout_ms, settings.request_timeout_ms]);

@@ -217,6 +217,8 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
             | Profile::Counts
             | Profile::Strangers
             | Profile::Full
+            | Profile::Sentinels
+            | Profile::Deliveries
     ) {
         return commits::simulate(seed, rng, profile).await;
     }
@@ -234,6 +236,8 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
         _ => (Shape::SYNC_PAUSE, SyncPolicy::Always),
     };
     let is_old = asked == Profile::Collections && profile == Profile::Membership && rng.random();
+    // Version 1 of the peer protocol has no databases.
+    let is_old = is_old && !crate::together::is_on();
     let shape = Shape { nodes, replicas, formed, rebuild_delay_ms, sync_pause, sync, takeovers, is_old };
     let mut settings = Settings::default();
     settings.protocol_max = match seed % OLD_PROTOCOLS_EVERY {

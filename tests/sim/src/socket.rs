@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
@@ -55,6 +56,8 @@ struct State {
     is_stalled: bool,
     /// Whether bytes are neither fragmented nor delayed.
     is_steady: bool,
+    /// Address of the client, if it is not on the node's machine.
+    host: Option<IpAddr>,
 }
 
 /// One end of a connection.
@@ -79,6 +82,7 @@ impl Socket {
             reset: None,
             is_stalled: false,
             is_steady: false,
+            host: None,
         }));
         [false, true].map(|is_of_node| Self {
             state: state.clone(),
@@ -112,6 +116,11 @@ impl Socket {
         self.state.lock().is_steady = true;
     }
 
+    /// Sets the address of the client. Call it before the node accepts the connection.
+    pub(crate) fn set_host(&self, host: IpAddr) {
+        self.state.lock().host = Some(host);
+    }
+
     /// Ends what this side sends.
     pub(crate) fn half_close(&self) {
         self.state.lock().ways[usize::from(self.is_of_node)].close();
@@ -132,6 +141,10 @@ impl Socket {
 }
 
 impl Probe for Socket {
+    fn peer(&self) -> Option<SocketAddr> {
+        self.state.lock().host.map(|host| SocketAddr::new(host, 0))
+    }
+
     fn side(&self) -> Side {
         let state = self.state.lock();
         match (has_come(state.reset), has_come(state.ways[0].end)) {

@@ -23,7 +23,7 @@ use caskade_node::host::Host;
 use caskade_node::id::{ClusterId, Incarnation, NodeId, Partition};
 use caskade_node::member::BUILD;
 use caskade_node::net::Peers;
-use caskade_node::runtime::{Node, Parts};
+use caskade_node::runtime::{Node, Parts, together_at_founding};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -36,6 +36,7 @@ use crate::machine::{Clocks, Handle, SimMachine};
 use crate::network::SimNetwork;
 use crate::socket::Socket;
 use crate::takeover::note_superseded;
+use crate::together;
 
 /// Name of the cluster of all simulations.
 const CLUSTER: ClusterId = ClusterId::from_bytes([0xca; 16]);
@@ -267,7 +268,7 @@ impl World {
         for _ in 0..shape.nodes {
             world.add_node();
         }
-        world.found(shape);
+        world.found(shape, seed);
         for number in 0..shape.nodes {
             world.start(number);
         }
@@ -281,14 +282,18 @@ impl World {
     }
 
     /// Founds the cluster: with its first node alone, or with all of them, each with its empty share.
-    fn found(&self, shape: &Shape) {
+    fn found(&self, shape: &Shape, seed: u64) {
         let (replication_factor, lease_ms) = (shape.replicas, self.settings.lease_ms);
         let founder = self.announcement(0, 1);
+        let mut changes = together_at_founding(&together::numbers(), founder.protocol);
+        // In these seeds the coordinator places the homes later, as after `caskctl database together`.
+        changes.retain(|change| !seed.is_multiple_of(3) || !matches!(change, Change::WeighHomes { .. }));
         let rebuild_delay_ms = self.settings.rebuild_delay_ms;
         let found =
             Change::Found { cluster_id: CLUSTER, replication_factor, lease_ms, rebuild_delay_ms, founder };
         let mut state = ClusterState::default();
-        state.apply(&[found]);
+        changes.insert(0, found);
+        state.apply(&changes);
         let members = if shape.formed { shape.nodes } else { 1 };
         let registered = (1..members).map(|number| Change::Register(self.announcement(number, 1)));
         if members > ONE_BY_ONE_MAX {

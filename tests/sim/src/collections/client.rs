@@ -23,6 +23,7 @@ use super::command::{Chooser, Command, Element, KEYS, Seen, adding, tuning};
 use super::order::Event;
 use crate::history::WRONG_MS;
 use crate::machine::virtual_us;
+use crate::together;
 use crate::world::World;
 
 /// Upper bound of the pause between two rounds of transactions, in milliseconds.
@@ -169,7 +170,10 @@ impl Client {
     fn new_group(&self) -> Arc<Group> {
         let mut groups = self.groups.lock();
         let name = if self.is_string { "string" } else { self.kind.name() };
-        let key = |index: usize| format!("{{{}}}{}-{}-{index}", self.tags[index], name, groups.len());
+        let key = |index: usize| {
+            let name = format!("{{{}}}{}-{}-{index}", self.tags[index], name, groups.len());
+            String::from_utf8_lossy(&together::key(together::COLLECTIONS, name.as_bytes())).into_owned()
+        };
         let group = Arc::new(Group { keys: std::array::from_fn(key), events: Mutex::default() });
         self.world.lock().collections.extend(group.keys.iter().cloned().map(Bytes::from));
         groups.push(group.clone());

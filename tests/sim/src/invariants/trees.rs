@@ -13,6 +13,7 @@ use caskade_node::kv::collection::{Anchor, Collection, Head, PAGE_BYTES, PageWal
 use caskade_node::kv::{NewEntry, Stop, is_head, paged};
 
 use super::Watch;
+use crate::together::in_first_database;
 use crate::world::{Process, World};
 
 /// Each look checks the trees whose heads have changed, and those of one more key.
@@ -29,6 +30,7 @@ impl Watch for Trees {
         self.looks += 1;
         let mut copies = BTreeMap::<Partition, Vec<(usize, &Process)>>::new();
         for (index, key) in world.collections.iter().enumerate() {
+            let key = &in_first_database(key);
             let (partition, has_turn) = (partition_of(key), index == self.looks % world.collections.len());
             // A flipped bit removes a record from a copy, until it is healed.
             let sound = || in_sync(world, partition).filter(|it| Some(it.0) != world.flipping).collect();
@@ -52,7 +54,8 @@ impl Watch for Trees {
 /// # Errors
 /// The violation.
 pub(crate) fn check_at_rest(world: &World) -> Result<(), String> {
-    for partition in world.collections.iter().map(|key| partition_of(key)).collect::<BTreeSet<_>>() {
+    let partitions = world.collections.iter().map(|key| partition_of(&in_first_database(key)));
+    for partition in partitions.collect::<BTreeSet<_>>() {
         for (number, process) in in_sync(world, partition) {
             let checked = check_copy(process, partition);
             checked.map_err(|why| format!("partition {partition} on node {number} at rest: {why}"))?;

@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 use super::reply::{Reply, Words, encoded, words};
 use crate::machine::SimMachine;
 use crate::socket::Socket;
+use crate::together::in_first_database;
 use crate::world::World;
 
 /// Time for which a patient client waits for a reply: longer than a request may take.
@@ -43,7 +44,8 @@ impl Site {
 
     /// Returns the partition of a key, and the nodes of its copies with the primary first.
     pub(super) fn copies_of(&self, key: &str) -> (Partition, Vec<usize>) {
-        let (world, partition) = (self.world.lock(), partition_of(key.as_bytes()));
+        let world = self.world.lock();
+        let partition = partition_of(&in_first_database(key.as_bytes()));
         let replicas = &world.log.state().partitions[usize::from(partition)].replicas;
         (
             partition,

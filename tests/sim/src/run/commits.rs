@@ -1,5 +1,4 @@
-//! The clusters and the faults of [`Profile::Order`], [`Profile::Votes`], [`Profile::Steps`],
-//! [`Profile::Counts`], [`Profile::Strangers`] and [`Profile::Full`].
+//! The clusters and the faults of the profiles whose Redis clients play a scene, such as [`Profile::Votes`].
 
 use std::sync::Arc;
 
@@ -19,7 +18,7 @@ use crate::pace::{self, Pace};
 use crate::resp::pipelines::Pipelines;
 use crate::resp::steps::Stepped;
 use crate::resp::votes::Ambush;
-use crate::resp::{counts, full, strangers};
+use crate::resp::{counts, deliveries, full, sentinels, strangers};
 use crate::schedule::{Schedule, draw};
 use crate::world::{Shape, World};
 
@@ -32,7 +31,8 @@ const UPGRADE_EVERY: u64 = 12;
 pub(super) async fn simulate(seed: u64, mut rng: StdRng, profile: Profile) -> Result<Report, Failed> {
     let nodes = match profile {
         Profile::Votes => 5,
-        Profile::Steps | Profile::Strangers => 3,
+        Profile::Steps | Profile::Strangers | Profile::Deliveries => 3,
+        Profile::Sentinels => 3 + (seed % 2) as usize,
         _ if seed % 3 == 1 => 1,
         _ => 3,
     };
@@ -56,6 +56,9 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng, profile: Profile) -> Re
     let (mut settings, upgrades) =
         (Settings::default(), profile == Profile::Order && seed.is_multiple_of(UPGRADE_EVERY));
     settings.protocol_max = if upgrades { 2 + (seed / UPGRADE_EVERY % 2) as u16 } else { 0 };
+    if profile == Profile::Deliveries {
+        settings.protocol_max = [0, 0, 0, 2, 3][(seed % 5) as usize];
+    }
     if profile == Profile::Steps {
         settings.page_bytes = 64;
     }
@@ -76,7 +79,9 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng, profile: Profile) -> Re
         wait_healed(&world, &mut invariants::watched(), FORM_MAX).await?;
         let (operations, faults) = match profile {
             Profile::Counts => (counts::check(&world, seed).await?, 0),
-            Profile::Strangers => beside_strangers(&world, seed, &mut rng).await?,
+            Profile::Strangers => then_heal(&world, strangers::play(&world, seed, &mut rng)).await?,
+            Profile::Sentinels => then_heal(&world, sentinels::play(&world, seed, &mut rng)).await?,
+            Profile::Deliveries => then_heal(&world, deliveries::play(&world, seed, &mut rng)).await?,
             Profile::Full => (full::check(&world, seed, &mut rng).await?, 1),
             Profile::Votes => ambush(&world, seed, &mut rng).await?,
             Profile::Steps => steps(&world, &mut rng).await?,
@@ -119,12 +124,12 @@ async fn ambush(world: &Arc<Mutex<World>>, seed: u64, rng: &mut StdRng) -> Resul
     Ok((1, schedule.len() as u64))
 }
 
-async fn beside_strangers(
+/// Plays a scene that causes its own faults, and returns the number of its requests.
+async fn then_heal(
     world: &Arc<Mutex<World>>,
-    seed: u64,
-    rng: &mut StdRng,
+    scene: impl Future<Output = Result<u64, String>>,
 ) -> Result<(u64, u64), String> {
-    let requests = strangers::play(world, seed, rng).await?;
+    let requests = scene.await?;
     world.lock().heal();
     wait_healed(world, &mut invariants::watched(), HEAL_MAX).await?;
     Ok((requests, 0))

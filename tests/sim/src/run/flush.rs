@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_engine::SyncPolicy;
-use caskade_node::data::Plane;
+use caskade_node::data::{Listing, Plane};
 use caskade_node::exchange::{self, Ticket};
 use caskade_node::kv::{Action, Condition, ExpiryPolicy, Failure, Operation, Step, Transaction};
 use futures::future::{join_all, try_join_all};
@@ -25,6 +25,7 @@ use crate::faults::{Attack, Profile};
 use crate::feed::{Followed, Readers};
 use crate::invariants;
 use crate::schedule::draw;
+use crate::together;
 use crate::walks::ask;
 use crate::world::{Shape, World};
 
@@ -94,8 +95,10 @@ impl Flushes {
         let mut rng = StdRng::seed_from_u64(seed ^ (writer + 1));
         for number in (0_u64..).take_while(|_| self.is_running.load(Ordering::SeqCst)) {
             let (count, began) = (rng.random_range(1..5), Instant::now());
-            let key =
-                |place| Bytes::from(format!("{{{}}}{writer}-{number}-{place}", rng.random_range(0..TAGS)));
+            let key = |place| {
+                let name = format!("{{{}}}{writer}-{number}-{place}", rng.random_range(0..TAGS));
+                together::key(together::STRINGS[0], name.as_bytes())
+            };
             let keys: Vec<Bytes> = (0..count).map(key).collect();
             let mut operations: Vec<Operation> = keys.iter().map(set).collect();
             if rng.random_ratio(1, 4) {
@@ -158,8 +161,13 @@ async fn execute_all(plane: Arc<Plane>, operations: Vec<Operation>) -> Result<()
 
 async fn list(plane: Arc<Plane>) -> Result<BTreeSet<Bytes>, Failure> {
     let (mut keys, mut cursor) = (BTreeSet::new(), 0);
+    let mut listing = Listing::default();
+    if together::is_on() {
+        listing.namespace.stored = together::STRINGS[0];
+        listing.namespace.is_together = true;
+    }
     loop {
-        let page = plane.walker().scan(cursor, 10_000).await?;
+        let page = plane.walker().scan_of(listing, cursor, 10_000).await?;
         keys.extend(page.keys);
         cursor = page.next;
         if cursor == 0 {

@@ -25,6 +25,7 @@ use crate::clients::Clients;
 use crate::collections::Collections;
 use crate::faults::Profile;
 use crate::history::{Ask, Reply, When};
+use crate::together;
 use crate::world::{Shape, World};
 
 /// Time in which a node's mark reaches the disks of the others, in milliseconds: three reports, and a margin.
@@ -135,7 +136,8 @@ impl Restore {
 
     /// Writes the keys of these numbers through a node, all at once.
     async fn write(&mut self, node: usize, numbers: Range<u32>, value: &'static str) {
-        let keys: Vec<Bytes> = numbers.map(|number| format!("key-{number}").into()).collect();
+        let key = |number| together::key(together::STRINGS[0], format!("key-{number}").as_bytes());
+        let keys: Vec<Bytes> = numbers.map(key).collect();
         let set = |key: &Bytes| {
             self.clients.ask(node, key.clone(), Ask::Set(value.into(), When::Always), WRITE_PATIENCE)
         };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caskade_engine::slots::partition_of;
-use caskade_engine::spaces::{Placement, Space, stored_key};
+use caskade_engine::spaces::{Space, stored_key};
 use caskade_node::kv::collection::bytes_in_pages;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -13,6 +13,7 @@ use tokio::time::sleep;
 
 use crate::resp::reply::{Reply, lines};
 use crate::resp::wire::{PAUSE, Site, TRIES};
+use crate::together;
 use crate::world::World;
 
 pub(super) const LIMIT: u64 = 128 << 10;
@@ -89,7 +90,7 @@ impl Cache {
         let of_keys =
             |(partition, _)| Some(store(partition)?.space_stats(partition, Space::Keys(1)).live_bytes);
         let of_pages = |number| {
-            let key = stored_key(1, Placement::Spread, format!("list{number}").as_bytes());
+            let key = stored_key(1, together::placement(), format!("list{number}").as_bytes());
             Some(bytes_in_pages(&store(partition_of(&key))?.read(&key).ok()??.value?))
         };
         state.partitions().filter_map(of_keys).chain((0..LISTS).filter_map(of_pages)).sum()

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 use super::cache::{Cache, LIMIT};
 use crate::resp::reply::{Reply, lines};
 use crate::resp::wire::TRIES;
+use crate::together;
 
 /// Time within which all nodes know the size of a database.
 const COUNTED: Duration = Duration::from_secs(1);
@@ -57,7 +58,11 @@ pub(crate) async fn recency(cache: &Cache) -> Result<(), String> {
         }
     }
     cache.expect("DBSIZE", Reply::Int(150)).await?;
-    cache.insist(&format!("SELECT 0; {}", cache.new_keys(30))).await?;
+    // In one partition a pipeline is one write, and a write may pass the ceiling by its own size.
+    let pipelines = if together::is_on() { 10 } else { 1 };
+    for _ in 0..pipelines {
+        cache.insist(&format!("SELECT 0; {}", cache.new_keys(30 / pipelines))).await?;
+    }
     cache.check_at_rest().await
 }
 
