@@ -487,6 +487,8 @@ pub(super) enum BulkAction {
     },
     /// Performs a step by which the replica inherits the primary's history. Protocol 2.
     Inherit(InheritStep),
+    /// Lists like `Inventory` the records at these positions, and those above a version. Protocol 4.
+    Newest { after: u64, positions: Vec<u64> },
 }
 
 /// A step by which a replica inherits the history of its primary: see [`caskade_engine::inheritance`].
@@ -575,6 +577,11 @@ pub(super) enum BulkAnswer {
         missing: Vec<u32>,
         has_dropped: bool,
         equal_since_ms: u64,
+    },
+    /// To [`BulkAction::Newest`]: the records, unless they are too many, and the copy's highest version.
+    Newest {
+        entries: Option<Vec<(u64, u64, bool)>>,
+        highest: u64,
     },
 }
 
