@@ -10,7 +10,7 @@ use crate::calls::{ask, talk};
 use crate::databases::caskctl;
 
 /// Requests for one key. At least one in 255 operations of a thread is sampled.
-const REQUESTS: usize = 600;
+const REQUESTS: usize = 1000;
 /// Keys of each kind in the cache.
 const KEYS: usize = 200;
 
@@ -37,7 +37,8 @@ async fn finds_hot_keys(cluster: &Cluster) -> Result<()> {
         }
         let wire = &mut Wire::connect(&addr)?;
         pipeline(wire, vec![pop("shared"); REQUESTS])?;
-        pipeline(wire, ["EVAL return(redis.call('LLEN',ARGV[1])) 0 undeclared"; REQUESTS])?;
+        let undeclared = "EVAL return(redis.call('LLEN',ARGV[1])) 0 undeclared";
+        (0..REQUESTS).try_for_each(|_| talk(wire, &[(undeclared, "0")]))?;
         pipeline(wire, vec![format!("SINTER {{set}}first{}", " {set}second".repeat(20)); REQUESTS])
     })?;
     let are_listed = async || {

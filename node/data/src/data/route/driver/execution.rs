@@ -43,6 +43,8 @@ const TASK_RUNS: usize = 3;
 const GROUP_TIME_MAX: Duration = Duration::from_millis(200);
 /// Factor of the patience for which votes may take. An abort wastes more than the end of a wait for locks.
 const VOTE_PATIENCES: u32 = 2;
+/// Upper bound of the stamps of absent watched keys that one transaction has in flight.
+const STAMPS_MAX: usize = 8192;
 const CONTENDED: &str =
     "other transactions or changes of the cluster kept the keys of this transaction; nothing was done; retry";
 
@@ -56,6 +58,9 @@ impl Driver {
         let abort = match self.attempt_until_done(group).await {
             Ok(results) => {
                 let members = group.take(0..results.len());
+                if let Some(router) = &self.router {
+                    router.shared.note_uses(members.iter().flat_map(|member| member.keys()));
+                }
                 return members.into_iter().zip(results).for_each(|(member, done)| member.end(Ok(done)));
             }
             Err(Halt::Stalled(partitions)) => return self.divide(group, &partitions, true),
@@ -223,11 +228,14 @@ impl Attempt<'_> {
             }
         }
         let stamp = |key: &Bytes| Operation { key: key.clone(), action: Action::Stamp { with_value: false } };
-        let tickets = Vec::from_iter(absences.iter().map(|(key, _)| self.driver.store.submit(stamp(key))));
-        for (ticket, (_, earlier)) in tickets.into_iter().zip(absences) {
-            let outcome = ticket.wait().await.map_err(of_read)?;
-            if !matches!(outcome, Outcome::Stamped(now) if now.is_unchanged_since(earlier)) {
-                return Ok(false);
+        for absences in absences.chunks(STAMPS_MAX) {
+            let tickets =
+                Vec::from_iter(absences.iter().map(|(key, _)| self.driver.store.submit(stamp(key))));
+            for (ticket, (_, earlier)) in tickets.into_iter().zip(absences) {
+                let outcome = ticket.wait().await.map_err(of_read)?;
+                if !matches!(outcome, Outcome::Stamped(now) if now.is_unchanged_since(earlier)) {
+                    return Ok(false);
+                }
             }
         }
         Ok(true)
