@@ -36,6 +36,8 @@ async fn start(dir: &Path, bootstrap: Option<String>, adjust: fn(&mut Settings))
     let mut settings = Settings::default();
     settings.data_dir = dir.to_owned();
     settings.tombstone_keep_s = 0;
+    // These tests count records and tombstones, to which receipts would add their own.
+    settings.repeat_writes = false;
     settings.peer_listen = "127.0.0.1:0".parse().unwrap();
     settings.cluster_secret_file = Some(secret);
     settings.bootstrap = bootstrap.into_iter().collect();

@@ -121,6 +121,10 @@ impl Ambush {
         let world = world.lock();
         world.nodes.iter().for_each(|node| node.speed.fix(SYNC));
         world.network.fix_delay(ONE_WAY);
+        if scene == Scene::LostWrite {
+            // With a receipt, the write would be repeated instead of failing.
+            world.nodes[nodes[0]].process.iter().for_each(|it| it.node.plane.repeat_writes(false));
+        }
         world.note(&format!("{scene:?} with the nodes {nodes:?}"));
         Ok(Self { site, scene, keys, nodes })
     }
