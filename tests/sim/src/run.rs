@@ -224,6 +224,8 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
     }
     let nodes = *[3, 3, 3, 4, 4, 5].get(rng.random_range(0..6)).unwrap_or(&3);
     let (replicas, formed) = (if rng.random_ratio(1, 6) { 3 } else { 2 }, rng.random_ratio(7, 8));
+    // Only with three copies does a new primary compare its newest records with those of another copy.
+    let replicas = if crate::together::is_on() && seed % 4 < 2 { 3 } else { replicas };
     let rebuild_delay_ms = *[100, 1_500, 300_000].get(rng.random_range(0..3)).unwrap_or(&300_000);
     // Two of five voters may be down at one time, and then a rebuilt stand-in would leave no copy to take
     // from.
