@@ -121,7 +121,7 @@ impl Reconciler {
         if self.is_in_sync(transfer)
             && let Some(Stretch { mine, theirs }) = self.transfers.newest_records(transfer, digests).await?
         {
-            tracing::debug!(partition, %node, records = mine.len(), "the copies differ only in their newest records");
+            tracing::debug!(partition, %node, "the copies differ only in their newest records");
             return self.settle_differences(transfer, &compare(&mine, &theirs, settled)).await;
         }
         let (mut listing, mut differences) = (self.transfers.listing(transfer), Differences::default());
