@@ -34,6 +34,6 @@ def repeated(run: Run, *, rounds: int = 3, keys: int = KEYS) -> None:
     clusters = [run.caskade(3, f"--repeat-writes={value}") for value in ("false", "true")]
     # A node without a copy forwards each write, and does no more.
     sides = [cluster.servers(entry=cluster.stranger_to("tag")) for cluster in clusters]
-    run.table("", "default", "`repeat_writes`", "CPU", "throughput")
+    run.table("", "`repeat_writes = false`", "default", "CPU", "throughput")
     for label, key in {"all forwarded, to one partition": "{tag}", "scattered, two thirds forwarded": "key"}.items():
         run.compare(f"SET, {label}", sides, rounds, 15_000, "SET", f"{key}:{RAND}", VALUE, numbers=keys)

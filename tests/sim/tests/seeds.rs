@@ -27,6 +27,10 @@ const ORDER: u64 = 24;
 const VOTES: u64 = 48;
 const COUNTS: u64 = 4;
 const STRANGERS: u64 = 32;
+const SENTINELS: u64 = 20;
+const DELIVERIES: u64 = 40;
+const TOGETHER: [(&str, u64); 6] =
+    [("mixed", 16), ("membership", 8), ("resp", 8), ("caches", 7), ("collections", 6), ("order", 8)];
 /// Seeds within which every planted bug must be found.
 const BUG_SEEDS_MAX: u64 = 2_000;
 /// Each planted bug with a seed that shows it, which is tried before a search. A change of the node's timing
@@ -52,10 +56,12 @@ fn number(variable: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} is '{text}', and should be a number")))
 }
 
+/// `faults`: their kind, and further flags.
 fn must_be_clean(faults: &str, seeds: u64) {
     let seeds = number("CASKADE_SIM_SEEDS").unwrap_or(seeds).to_string();
     let from = number("CASKADE_SIM_FROM").unwrap_or(1).to_string();
-    let (clean, output) = simulate(&["--faults", faults, "--from", &from, "--seeds", &seeds]);
+    let (clean, output) =
+        simulate(&Vec::from_iter(format!("--faults {faults} --from {from} --seeds {seeds}").split(' ')));
     assert!(clean, "{output}");
     print_figure(&format!(
         "{faults}: {output}more of them: \
@@ -172,6 +178,21 @@ fn transaction_waits_for_one_sync_and_shares_it() {
 #[test]
 fn client_waits_only_for_its_own_keys_and_reads_without_locks_keep_their_order() {
     must_be_clean("strangers", STRANGERS);
+}
+
+#[test]
+fn all_nodes_name_one_live_master_to_a_host() {
+    must_be_clean("sentinels", SENTINELS);
+}
+
+#[test]
+fn failure_of_another_node_fails_no_write_and_returns_no_delivered_job() {
+    must_be_clean("deliveries", DELIVERIES);
+}
+
+#[test]
+fn nothing_is_lost_in_a_database_that_is_kept_together() {
+    TOGETHER.iter().for_each(|(faults, seeds)| must_be_clean(&format!("{faults} --together"), *seeds));
 }
 
 /// 10282: a copy returns with an unacknowledged write that is older than `history_keep_s`.

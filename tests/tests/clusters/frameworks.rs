@@ -257,7 +257,7 @@ fn render() -> Result<String> {
          <!-- Rendered by a test: CASKADE_BLESS=1 cargo test --workspace --test clusters frameworks:: -->\n\n\
          A test runs these frameworks and libraries with one node, and with three while one of them is \
          killed. During\n\
-         the failover requests are delayed, and a write in flight may fail with `UNKNOWN`. Give a\n\
+         the failover requests are delayed. Give a\n\
          client the address of any node, or [all nodes as sentinels](clients.md) for a failover.\n\n\
          | framework | tested features | caveats |\n|---|---|---|\n",
     );

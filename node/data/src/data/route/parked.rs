@@ -2,7 +2,7 @@
 //! Commands come before requests for locks, which would hide their keys again.
 //!
 //! Retrying here keeps local clients from starving remote ones on a hot key. A request that has waited too
-//! long returns to its entry node, which enforces the request's time-out. A command keeps its place meanwhile.
+//! long returns to its entry node, which enforces the request's time-out. A command keeps its place.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,0 +1,47 @@
+"""A database that is kept together, with clients that ask a sentinel for its primary."""
+
+from dataclasses import replace
+
+from ..case import Run, case
+from ..client import Connection
+from ..delays import SlowSyncs
+from ..servers import Cluster, Servers
+from . import mixtures
+
+ROWS: dict[str, tuple[str, mixtures.Load]] = {
+    "get": ("one GET", mixtures.pipelines("GET")),
+    "set": ("one SET", mixtures.pipelines("SET")),
+    **{key: mixtures.ROWS[key] for key in ("gets", "sets", "one_set", "in_turn", "bullmq")},
+}
+
+
+def at_master(cluster: Cluster) -> Servers:
+    """Keeps database 0 together, and returns the nodes with only the port that a sentinel names."""
+    sentinel = Connection(cluster.ports[0])
+    # Each node has written this key to show that it is ready.
+    sentinel.ask("DEL", "started")
+    cluster.caskctl("database together 0")
+    _host, port = sentinel.ask("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")
+    return replace(cluster.servers(), ports=[int(port)])
+
+
+@case("cc", "redis-server-8", "node:bullmq", seconds=1.0, keys=200, clients=6, rows=("gets", "set"))
+def one_primary(
+    run: Run,
+    *,
+    rounds: int = 3,
+    seconds: float = 3.0,
+    keys: int = 20_000,
+    clients: int = 50,
+    delay_ms: int = 2,
+    rows: tuple[str, ...] = tuple(ROWS),
+) -> None:
+    """Three nodes that keep database 0 together, with clients at its primary, against Redis 8 with one replica."""
+    syncs = SlowSyncs(run.stack)
+    with syncs.preloaded():
+        other = at_master(Cluster(run.stack, run.before, 3)) if run.before else run.replicated_redis("redis-server-8")
+        sides = other, at_master(run.caskade(3))
+    syncs.delay(delay_ms)
+    run.comparison("Redis with a replica")
+    chosen = [row for key, row in ROWS.items() if key in rows]
+    mixtures.compare(run, sides, chosen, rounds, mixtures.Sizes(keys, clients, seconds))
