@@ -21,6 +21,8 @@ ZIPF_WEIGHTS = list(itertools.accumulate(rank**-ZIPF_EXPONENT for rank in range(
 ZIPF_DRAWS_MIN = 50_000
 # A shorter window holds too few of the bursts in which replies arrive, so its rate is not judged.
 WINDOW_S = 6.0
+# The nodes take in the million commands of the largest crowd meanwhile, beside their work.
+WARM_UP_S = 6.0
 SHARE_OF_PEAK_MIN = 0.5
 
 SCRIPT = ("EVAL", "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])", 2, "hot:a", "hot:b")
@@ -55,7 +57,7 @@ def crowds(
     depths: tuple[int, ...] = (16, 500),
     key_kinds: tuple[str, ...] = tuple(KEY_KINDS),
     seconds: float = WINDOW_S,
-    warm_up: float = 2.0,
+    warm_up: float = WARM_UP_S,
 ) -> None:
     """The rate of pipelined INCR on three nodes, as clients are added. Fails on an error, or below half the peak."""
     allow_connections(max(connections))
