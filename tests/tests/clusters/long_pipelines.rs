@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use caskade_tests::conformance::reply::Reply;
 use caskade_tests::conformance::wire::Wire;
-use caskade_tests::{Builder, Cluster, keys_led_by, prometheus, with_cluster};
+use caskade_tests::{Builder, Cluster, eventually, keys_led_by, prometheus, with_cluster};
 
 use crate::redis_clients::LIMIT;
 
@@ -101,6 +101,22 @@ fn every_reply_arrives_when_the_client_reads_only_after_sending() {
         Script::of(REQUESTS, |at| set_and_get(&format!("r{at}"), &value(at))).check(&node.addr())?;
         Script::of(REQUESTS, |at| set_and_get_in_memcached(&format!("m{at}"), &value(at)))
             .check(&node.memcached_addr())
+    });
+}
+
+#[test]
+fn all_transactions_run_if_their_client_closes_right_after_sending() {
+    with_cluster(Builder::new(1), LIMIT, async |cluster| {
+        let node = cluster.node(0)?;
+        let requests = "MULTI\r\nINCR count\r\nEXEC\r\nPUBLISH news 1\r\n".repeat(200);
+        TcpStream::connect(node.addr())?.write_all(requests.as_bytes())?;
+        let mut client = node.client().await?;
+        eventually("all transactions have run", STEP_MAX, async || {
+            let count = client.get("count").await?;
+            ensure!(count.as_deref() == Some("200"), "the count is {count:?}");
+            Ok(())
+        })
+        .await
     });
 }
 

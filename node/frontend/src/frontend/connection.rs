@@ -7,7 +7,7 @@
 //!
 //! Closes the connection, after the replies to the requests in flight, when the client or the node stops,
 //! when its user is deleted, and when a limit on memory or time is reached. As in Redis, the requests that
-//! were read run even if their client has left.
+//! have arrived run even if their client has left.
 
 use std::future::poll_fn;
 use std::io;
@@ -156,6 +156,7 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
                     }
                     Err(_) if halt == Halt::Gathering || all_started && !self.pipeline.is_empty() => {
                         self.note_broken();
+                        self.is_all_read = true;
                     }
                     Err(error) => return Err(error),
                     Ok(0) => self.end_input(),
@@ -210,7 +211,6 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
 
     fn note_broken(&mut self) {
         self.is_broken = true;
-        self.is_all_read = true;
         self.note_side(Side::Reset);
     }
 

@@ -242,11 +242,12 @@ async fn hasty(stage: &Stage) -> Result<(), String> {
     let keys = stage.nodes.map(|node| stage.key_at(node));
     let request = [in_multi(each("INCR", &keys)), lines("PUBLISH news 1"), each("INCR", &keys)].concat();
     let leaving = stage.site.connect_steadily(stage.nodes[0])?;
-    leaving.send(&[&request[..]; 3].concat());
+    // More than the node takes with its first read.
+    leaving.send(&[&request[..]; 12].concat());
     leaving.socket.leave();
-    sleep(2 * WAIT_MAX).await;
+    sleep(8 * WAIT_MAX).await;
     let counts = stage.site.connect_steadily(stage.nodes[1])?.exchange(&each("GET", &keys)).await;
-    demand(counts == vec![Reply::text(6); 3], || format!("a client that has left has counted to {counts:?}"))
+    demand(counts == vec![Reply::text(24); 3], || format!("a client that has left has counted to {counts:?}"))
 }
 
 async fn long_script(stage: &Stage, rng: &mut StdRng) -> Result<(), String> {
