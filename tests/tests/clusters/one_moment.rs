@@ -223,11 +223,13 @@ async fn read_moment(
     id: u64,
     partition: u16,
 ) -> Result<BTreeMap<String, Option<String>>> {
-    type Page = (Option<u64>, Vec<(String, Option<String>, u64, u64, u64)>);
+    type Page = (Option<u64>, Vec<(String, Option<Vec<u8>>, u64, u64, u64)>);
     let (mut found, mut next) = (BTreeMap::new(), Some(0));
     while let Some(after) = next {
         let page: Page = client.ask(cmd("CASK.MOMENT").arg("READ").arg(id).arg(partition).arg(after)).await?;
-        for (key, value, ..) in page.1 {
+        // Forwarded writes leave receipts, which every reader skips.
+        for (key, value, ..) in page.1.into_iter().filter(|(key, ..)| !key.starts_with("\0caskade:")) {
+            let value = value.map(String::from_utf8).transpose()?;
             ensure!(found.insert(key.clone(), value).is_none(), "{key} is returned twice");
         }
         next = page.0;
