@@ -13,7 +13,7 @@ from typing import Any
 from ..case import Run, case, span
 from ..client import Connection, ReplyError
 from ..load import fill, name, pipe, strings
-from ..processes import Failure
+from ..processes import RUN_S_MAX, Failure
 from ..servers import Cluster
 
 VALUE_BYTES = 20
@@ -21,6 +21,8 @@ CLIENTS = 4
 PAUSE_S = 0.002
 # Longer than a lease, an election, and the wait of a new coordinator after it.
 DOWN_S = 6.0
+# A copy yields to the clients.
+COPIED_KEYS_PER_S_MIN = 20_000
 EVENTS = ("a node is killed", "it returns", "a fourth node joins")
 
 
@@ -83,7 +85,8 @@ def waits(run: Run, cluster: Cluster, victim: int, keys: int) -> list[float]:
     """Returns the longest wait during each of the events."""
 
     def settle() -> None:
-        cluster.wait_until_healthy()
+        for goal in ("plan", "healthy"):
+            cluster.caskctl(f"wait {goal}", limit_s=RUN_S_MAX + keys / COPIED_KEYS_PER_S_MIN)
         # The hand-overs follow the last copy.
         time.sleep(2.0)
 

@@ -96,6 +96,16 @@ impl Cache {
         state.partitions().filter_map(of_keys).chain((0..LISTS).filter_map(of_pages)).sum()
     }
 
+    /// Returns this node, or the next one if the database is kept together elsewhere. Only the absence of a
+    /// copy holds tombstones back.
+    pub(super) fn holder_from(&self, node: usize) -> usize {
+        let world = self.site.world.lock();
+        let home = partition_of(&stored_key(1, together::placement(), b""));
+        let has_copy =
+            world.log.state().partition(home).is_some_and(|it| it.is_in_sync(world.nodes[node].id));
+        if has_copy || !together::is_on() { node } else { (node + 1) % world.nodes.len() }
+    }
+
     /// Checks that the database is within 110 % of its limit.
     pub(super) fn check_size(&self) -> Result<(), String> {
         match self.bytes() {

@@ -58,10 +58,15 @@ pub(crate) async fn recency(cache: &Cache) -> Result<(), String> {
         }
     }
     cache.expect("DBSIZE", Reply::Int(150)).await?;
+    overfill(cache, 0).await
+}
+
+/// Checks that a full database with this number evicts for further keys.
+async fn overfill(cache: &Cache, number: u16) -> Result<(), String> {
     // In one partition a pipeline is one write, and a write may pass the ceiling by its own size.
     let pipelines = if together::is_on() { 10 } else { 1 };
     for _ in 0..pipelines {
-        cache.insist(&format!("SELECT 0; {}", cache.new_keys(30 / pipelines))).await?;
+        cache.insist(&format!("SELECT {number}; {}", cache.new_keys(30 / pipelines))).await?;
     }
     cache.check_at_rest().await
 }
@@ -121,6 +126,7 @@ pub(crate) async fn absence(cache: &Cache, node: usize) -> Result<(), String> {
     cache.limit(LIMIT, "allkeys-lru").await?;
     // A primary then holds 64 tombstones.
     shrink_limits(1 << 16);
+    let node = cache.holder_from(node);
     cache.site.world.lock().crash(node, false);
     for written in 0..1000 {
         match cache.ask(&cache.new_keys(1)).await {
@@ -141,6 +147,5 @@ pub(crate) async fn absence(cache: &Cache, node: usize) -> Result<(), String> {
 
 /// Checks that a whole cluster evicts again.
 pub(crate) async fn after_absence(cache: &Cache) -> Result<(), String> {
-    cache.insist(&cache.new_keys(30)).await?;
-    cache.check_at_rest().await
+    overfill(cache, 1).await
 }
