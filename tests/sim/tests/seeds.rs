@@ -200,13 +200,16 @@ fn nothing_is_lost_in_a_database_that_is_kept_together() {
 /// 1032 and 1149: a lock is granted after its entry node has given up, and so is that of each retry.
 /// 1082: all nodes restart just after a new one has inherited a history.
 /// 2051: a copy removes files of an inherited history that are older than its own history.
+/// 20081: a node that has just joined lists no keys of another database than 0.
 #[test]
 fn seeds_that_have_found_a_bug_are_clean() {
     let mixed = ["10282", "11192", "11823"].map(|seed| ("mixed", seed));
     let collections = ["2051", "5046"].map(|seed| ("collections", seed));
     let resp = ["1032", "1082", "1149"].map(|seed| ("resp", seed));
-    for (faults, seed) in mixed.into_iter().chain(collections).chain(resp) {
-        let (clean, output) = simulate(&["--faults", faults, "--from", seed, "--seeds", "1"]);
+    let flush = [("flush --together", "20081")];
+    for (faults, seed) in mixed.into_iter().chain(collections).chain(resp).chain(flush) {
+        let arguments = format!("--faults {faults} --from {seed} --seeds 1");
+        let (clean, output) = simulate(&Vec::from_iter(arguments.split(' ')));
         assert!(clean, "{output}");
     }
 }

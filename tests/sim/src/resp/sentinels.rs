@@ -116,6 +116,8 @@ pub(crate) async fn play(world: &Arc<Mutex<World>>, seed: u64, rng: &mut StdRng)
         site.insist(rng, &lines(&format!("CASK.DATABASES TOGETHER {number}"))).await?;
         databases.place(number, true);
     }
+    // A new home may first move to a primary of its own.
+    sleep(CALM).await;
     let hosts = Vec::from_iter((0..HOSTS).map(|host| IpAddr::from([10, 0, rng.random(), host])));
     let mut clients = Vec::from_iter(hosts.iter().map(|host| Client::new(*host, "mymaster", 0)));
     clients.push(Client::new(hosts[0], "mymaster-1", 1));
