@@ -8,6 +8,7 @@ from ..delays import SlowSyncs
 from ..servers import Cluster, Servers
 from . import mixtures
 
+FLAGS = "--together 0"
 ROWS: dict[str, tuple[str, mixtures.Load]] = {
     "get": ("one GET", mixtures.pipelines("GET")),
     "set": ("one SET", mixtures.pipelines("SET")),
@@ -16,12 +17,8 @@ ROWS: dict[str, tuple[str, mixtures.Load]] = {
 
 
 def at_master(cluster: Cluster) -> Servers:
-    """Keeps database 0 together, and returns the nodes with only the port that a sentinel names."""
-    sentinel = Connection(cluster.ports[0])
-    # Each node has written this key to show that it is ready.
-    sentinel.ask("DEL", "started")
-    cluster.caskctl("database together 0")
-    _host, port = sentinel.ask("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")
+    """Returns the nodes with only the port that a sentinel names."""
+    _host, port = Connection(cluster.ports[0]).ask("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")
     return replace(cluster.servers(), ports=[int(port)])
 
 
@@ -39,8 +36,11 @@ def one_primary(
     """Three nodes that keep database 0 together, with clients at its primary, against Redis 8 with one replica."""
     syncs = SlowSyncs(run.stack)
     with syncs.preloaded():
-        other = at_master(Cluster(run.stack, run.before, 3)) if run.before else run.replicated_redis("redis-server-8")
-        sides = other, at_master(run.caskade(3))
+        if run.before:
+            other = at_master(Cluster(run.stack, run.before, 3, FLAGS))
+        else:
+            other = run.replicated_redis("redis-server-8")
+        sides = other, at_master(run.caskade(3, FLAGS))
     syncs.delay(delay_ms)
     run.comparison("Redis with a replica")
     chosen = [row for key, row in ROWS.items() if key in rows]
