@@ -56,13 +56,18 @@ fn number(variable: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} is '{text}', and should be a number")))
 }
 
-/// `faults`: their kind, and further flags.
+/// Runs seeds that must be clean, and returns the output. `faults`: their kind, and further flags.
+fn run_clean(faults: &str, from: &str, seeds: &str) -> String {
+    let arguments = format!("--faults {faults} --from {from} --seeds {seeds}");
+    let (clean, output) = simulate(&Vec::from_iter(arguments.split(' ')));
+    assert!(clean, "{output}");
+    output
+}
+
 fn must_be_clean(faults: &str, seeds: u64) {
     let seeds = number("CASKADE_SIM_SEEDS").unwrap_or(seeds).to_string();
     let from = number("CASKADE_SIM_FROM").unwrap_or(1).to_string();
-    let (clean, output) =
-        simulate(&Vec::from_iter(format!("--faults {faults} --from {from} --seeds {seeds}").split(' ')));
-    assert!(clean, "{output}");
+    let output = run_clean(faults, &from, &seeds);
     print_figure(&format!(
         "{faults}: {output}more of them: \
          cargo run -p caskade-sim --profile seeds -- --faults {faults} --from 10000 --seeds 20000"
@@ -208,9 +213,7 @@ fn seeds_that_have_found_a_bug_are_clean() {
     let resp = ["1032", "1082", "1149"].map(|seed| ("resp", seed));
     let flush = [("flush --together", "20081")];
     for (faults, seed) in mixed.into_iter().chain(collections).chain(resp).chain(flush) {
-        let arguments = format!("--faults {faults} --from {seed} --seeds 1");
-        let (clean, output) = simulate(&Vec::from_iter(arguments.split(' ')));
-        assert!(clean, "{output}");
+        run_clean(faults, seed, "1");
     }
 }
 
