@@ -1,4 +1,4 @@
-//! What job queues, file systems and their connection pools send, beyond the commands on keys.
+//! Requests of real programs: large WATCH lists, durability checks, claims of entries, and stale passwords.
 
 mod claims;
 mod durability;
