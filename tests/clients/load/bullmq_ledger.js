@@ -58,6 +58,7 @@ async function main() {
   const lost = await drain(queues[0])
   const twice = [...runs.values()].filter((times) => times > 1).length
   for (const [error, times] of errors) console.log(`${times} times: ${error}`)
+  for (const job of await queues[0].getFailed(0, 19)) console.log(`${job.data.number} failed: ${job.failedReason}`)
   console.log(`${acknowledged.length} jobs were acknowledged, ${twice} ran twice, ${lost.length} are not done`)
   if (lost.length > 0) console.log(`the first of these: ${lost.slice(0, 20)}`)
   process.exit(lost.length === 0 && acknowledged.length > 0 ? 0 : 1)

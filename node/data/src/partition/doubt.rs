@@ -16,13 +16,25 @@ use super::locks::Stage;
 use super::primary::Primary;
 use crate::cluster::state::{ClusterState, Replica};
 use crate::id::{Epoch, Incarnation, NodeId, Partition};
-use crate::kv::{Failure, TransactionId, TwoPhase};
+use crate::kv::{Answer, Failure, TransactionId, TwoPhase};
 use crate::mutation::{Mutation, planted};
 
 /// The bit before a fingerprint.
 const HAS_FINGERPRINT: u16 = 1 << 15;
 const NUMBER_BITS: u32 = 40;
 const FINGERPRINT_SHIFT: u32 = NUMBER_BITS + 8;
+/// Entry nodes recognize this text in the answers of primaries.
+const EARLY: &str = "a copy that is not merged yet may have this transaction; nothing was done; retry later";
+
+/// Returns the refusal of a primary that cannot tell yet whether it has had a transaction.
+pub(crate) fn early_denial() -> Failure {
+    Failure::Refused(EARLY.into())
+}
+
+/// Returns whether an answer is an [`early_denial`].
+pub(crate) fn is_early_denial(answer: &Answer) -> bool {
+    matches!(answer, Err(Failure::Refused(text)) if text == EARLY)
+}
 
 /// Returns the fingerprint of the takeovers, forks, restores and restarts that may have lost writes.
 pub(crate) fn fingerprint_of_losses(state: &ClusterState) -> u16 {
@@ -157,21 +169,20 @@ impl<A, W, D> Primary<A, W, D> {
         id: TransactionId,
         message: &TwoPhase,
     ) -> Result<(), Stopped<N::Damage>> {
-        let why = match message {
+        match message {
             TwoPhase::Poll | TwoPhase::Resolve { .. } | TwoPhase::Abort
                 if self.locks.stage(id).is_none() && node.is_denial_early(id, self.term()) =>
             {
-                "a copy that is not merged yet may have this transaction; nothing was done; retry later"
+                Err(early_denial().into())
             }
             // The denial behind it was that of a participant which had already forgotten the transaction.
             TwoPhase::Finish { committed: false }
                 if matches!(self.locks.stage(id), Some(Stage::Committed { .. })) =>
             {
-                "this transaction is committed; nothing was done"
+                Err(Failure::Refused("this transaction is committed; nothing was done".into()).into())
             }
-            _ => return Ok(()),
-        };
-        Err(Failure::Refused(why.into()).into())
+            _ => Ok(()),
+        }
     }
 
     /// Ends the growth of the pause between the attempts to finish a transaction, so that its keys serve soon

@@ -24,7 +24,7 @@ use crate::host::Heavy;
 use crate::id::{Incarnation, Partition};
 use crate::kv::{Concluded, Effect, Failure, Outcome, Share, TransactionId, TwoPhase};
 use crate::mutation::{Mutation, planted};
-use crate::partition::{check_share, transaction_id};
+use crate::partition::{check_share, is_early_denial, transaction_id};
 
 /// Stands for the version of the first written record while a transaction is evaluated; the others follow. No
 /// record has such a version.
@@ -33,6 +33,8 @@ pub(super) const UNNUMBERED: u64 = u64::MAX << 32;
 /// Time after the begin of a commit for which an answer "not committed" is trusted. Shorter than the time for
 /// which the decider keeps a decision.
 const DECISION_KNOWN_MS: u64 = 50_000;
+/// Pause before a decider is asked again that could not tell yet, as one that has just taken over.
+const EARLY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Pause between two renewals of the locks that are kept for long.
 const RENEWAL_PAUSE: Duration = Duration::from_millis(500);
@@ -293,7 +295,13 @@ impl Router {
         question: TwoPhase,
         began_ms: u64,
     ) -> Result<Option<u64>, Failure> {
-        match self.send_to(id, decider, question).await {
+        let end_ms = self.shared.host.monotonic_ms() + self.shared.live.request_timeout_ms();
+        let mut answer = self.send_to(id, decider, question.clone()).await;
+        while is_early_denial(&answer) && self.shared.host.monotonic_ms() < end_ms {
+            tokio::time::sleep(EARLY_PAUSE).await;
+            answer = self.send_to(id, decider, question.clone()).await;
+        }
+        match answer {
             Ok(Outcome::Set { version, .. }) => Ok(version),
             Ok(_) if self.shared.host.monotonic_ms() < began_ms + DECISION_KNOWN_MS => Ok(None),
             _ => Err(in_doubt()),

@@ -24,9 +24,9 @@ use crate::data::route::router::Router;
 use crate::data::route::two_phase::UNVOTED_READERS;
 use crate::data::route::way::Placement as _;
 use crate::id::Partition;
-use crate::kv::{Failure, Operation, Step, TwoPhase};
+use crate::kv::{Answer, Failure, Operation, Step, TwoPhase};
 use crate::mutation::{Mutation, planted};
-use crate::partition::{check_key_count, is_blind};
+use crate::partition::{check_key_count, is_blind, is_early_denial};
 
 /// Number of keys or parts above which a transaction may take longer than a lock lasts.
 const MANY: usize = 16;
@@ -232,7 +232,7 @@ impl Attempt<'_> {
                 return Err(Halt::Queued(partition));
             }
         }
-        Ok(answers(polls).await.into_iter().try_for_each(|answer| answer.map(drop).map_err(of_read))?)
+        Ok(answers(polls).await.into_iter().try_for_each(of_probe)?)
     }
 
     async fn wait_for_turn(&mut self, home: Partition) -> Result<(), Halt> {
@@ -332,4 +332,10 @@ impl Attempt<'_> {
 fn stalled(hold: &mut Hold) -> Halt {
     let partitions = hold.unanswered();
     if partitions.is_empty() { Halt::Conflict } else { Halt::Stalled(partitions) }
+}
+
+/// Returns the failure of a transaction whose probe of a partition has this answer. A primary that has just
+/// begun denies no transaction yet, but takes new ones.
+pub(super) fn of_probe(answer: Answer) -> Result<(), Failure> {
+    if is_early_denial(&answer) { Ok(()) } else { answer.map(drop).map_err(of_read) }
 }

@@ -103,3 +103,11 @@ async fn simulated_time_of(command: &'static str) -> Duration {
     assert_eq!(done.outcomes, [Ok(Outcome::Reply(Reply::Integer(3000)))]);
     began.elapsed()
 }
+
+#[test]
+fn new_primary_that_denies_nothing_yet_fails_no_transaction_that_probes_it() {
+    use super::locking::of_probe;
+    assert_eq!(of_probe(Err(crate::partition::early_denial())), Ok(()));
+    let unavailable = Failure::Refused("no primary".into());
+    assert_eq!(of_probe(Err(unavailable.clone())), Err(unavailable));
+}
