@@ -392,19 +392,26 @@ impl Drop for Playground {
 #[test]
 fn facts_of_all_nodes_are_collected_without_values() {
     with_cluster(Builder::new(2), LIMIT, async |cluster| {
-        ctl(cluster, &["set", "a-key", "a-value"]).await?.success()?;
-        ctl(cluster, &["get", "a-key"]).await?.success()?;
+        // On a busy machine any command may be slow. Here all are.
+        let mut client = cluster.node(0)?.client().await?;
+        client.ask::<()>(redis::cmd("CONFIG").arg(&["SET", "slowlog-log-slower-than", "0"])).await?;
+        client.ask::<()>(redis::cmd("SET").arg(&["a-key", "a-value"])).await?;
+        client.ask::<String>(redis::cmd("GET").arg("a-key")).await?;
         let folder = tempfile::tempdir()?;
         let file = folder.path().join("facts.json");
         let path = file.to_str().context("a path")?;
         ctl(cluster, &["debug", "collect", path]).await?.success()?;
         let text = std::fs::read_to_string(&file)?;
-        let facts: serde_json::Value = serde_json::from_str(&text)?;
+        let mut facts: serde_json::Value = serde_json::from_str(&text)?;
         ensure!(facts["nodes"].as_array().is_some_and(|nodes| nodes.len() == 2), "{text}");
         for (question, name) in [("CASK.STATUS", "members"), ("CASK.NODES", "nodes")] {
             ensure!(facts["nodes"][1]["answers"][question][name].is_array(), "{question}: {text}");
         }
-        ensure!(!text.contains("a-key") && !text.contains("a-value"), "{text}");
+        ensure!(text.contains("a-key") && !text.contains("a-value"), "{text}");
+        for node in 0..2 {
+            facts["nodes"][node]["answers"]["SLOWLOG GET 128"].take();
+        }
+        ensure!(!facts.to_string().contains("a-key"), "only the slow log names keys: {text}");
         let again = ctl(cluster, &["debug", "collect", path]).await?.refusal()?;
         ensure!(again.contains("cannot create"), "{again}");
         Ok(())
