@@ -11,6 +11,7 @@
 #[doc(hidden)]
 pub mod advice;
 mod answers;
+pub mod backlog;
 pub mod capacity;
 mod condition;
 pub mod databases;

@@ -245,11 +245,23 @@ pub enum Mutation {
     JournalWithoutShare,
     /// R17: a copy that went back denies a vote that another node still has.
     RestoredVoterDenies,
+    /// R27: the search for due keys passes all keys that have an expiry, a few in each round.
+    ExpireByWalk,
+    /// R27: a round of the scrubber takes on the files that were written since its start.
+    ScrubFollowsWrites,
+    /// R27: a node whose copies are rebuilt still keeps tombstones from being dropped.
+    TombstonesAwaitDeadNode,
+    /// R12: a node that returns after its copies were rebuilt keeps their records.
+    KeepRebuiltCopy,
+    /// R27: the coordinator leaves the voters in too few zones, although healthy nodes allow more.
+    VotersStayPut,
+    /// R24: when much must go at once, keys that are in use go with the others.
+    EvictUsedUnderPressure,
 }
 
 impl Mutation {
     /// Every planted bug.
-    pub const ALL: [Self; 118] = [
+    pub const ALL: [Self; 124] = [
         Self::OldTermAfterRestart,
         Self::Gaps,
         Self::AcknowledgePastFailure,
@@ -368,6 +380,12 @@ impl Mutation {
         Self::VoteWithoutRoom,
         Self::JournalWithoutShare,
         Self::RestoredVoterDenies,
+        Self::ExpireByWalk,
+        Self::ScrubFollowsWrites,
+        Self::TombstonesAwaitDeadNode,
+        Self::KeepRebuiltCopy,
+        Self::VotersStayPut,
+        Self::EvictUsedUnderPressure,
     ];
 }
 

@@ -1,11 +1,13 @@
 //! Runs one simulation: forms a cluster, injects faults while clients use it, ends the faults, and checks the
 //! invariants and the replies.
 
+mod absences;
 mod caches;
 mod commits;
 mod flush;
 mod restored;
 mod restored_votes;
+mod soak;
 
 use std::cell::RefCell;
 use std::fmt;
@@ -205,6 +207,12 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
     }
     if profile == Profile::Caches {
         return caches::simulate(seed, rng).await;
+    }
+    if profile == Profile::Soak {
+        return soak::simulate(seed, rng).await;
+    }
+    if profile == Profile::Absences {
+        return absences::simulate(seed, rng).await;
     }
     if profile == Profile::Flush {
         return flush::simulate(rng).await;

@@ -3,9 +3,11 @@
 //! A module is named after the faults or the feature that it tests: `cargo test --workspace --test clusters
 //! kill_one::` runs one of them.
 
+mod absences;
 mod access;
 mod addresses;
 mod advice;
+mod backlogs;
 mod backup;
 mod backup_model;
 mod backup_safety;
@@ -34,6 +36,7 @@ mod disk_full;
 mod doctor;
 mod drain;
 mod driver;
+mod expiry;
 mod failover;
 mod feed;
 mod field_expiry;
@@ -69,6 +72,7 @@ mod ordered_pipelines;
 mod other_node;
 mod our_way;
 mod own_words;
+mod packaged;
 mod pages;
 mod passwords;
 mod paused_subscriber;
@@ -84,6 +88,7 @@ mod releases;
 mod restored_voter;
 mod scan;
 mod scripts;
+mod second_copy;
 mod service_managers;
 mod settings;
 mod shell;
@@ -102,4 +107,5 @@ mod tracking;
 mod transactions;
 mod undo;
 mod users;
+mod waiting;
 mod walks_after_restart;

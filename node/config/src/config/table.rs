@@ -245,6 +245,9 @@ settings! {
     /// Peer addresses of nodes of the cluster to join. The node tries them until one answers; its own address
     /// may be among them. Empty: found a new cluster, unless the data directory belongs to one.
     bootstrap: Vec<String>, Peers, Vec::new();
+    /// Number of nodes of bootstrap that must answer, each without a cluster, before one of them founds a
+    /// cluster; this node counts. 0: the first node of bootstrap founds one if no other node answers.
+    bootstrap_expect: u32, Int(0..=1_000, "nodes"), 0;
     /// File with the secret that admits nodes to the cluster: mode 0600, the same content on every node. Not
     /// set: the node serves only this machine, unless insecure is set.
     cluster_secret_file: Option<PathBuf>, OptionalFile, None;
@@ -388,6 +391,8 @@ settings! {
     page_bytes: u64, Size(64..=64 << 10, "bytes"), 2 << 10;
     /// Client connections at one time. The node rejects further ones with an error reply and closes them.
     max_clients: u32, Int(1..=1_000_000, "connections"), 10_000, Live;
+    /// Connections that may wait at a port until the node accepts them. 0: as many as the system allows.
+    listen_backlog: u32, Int(0..=2_147_483_647, "connections"), 0;
     /// Kind of server that Redis clients see. standalone: a single Redis server; the node forwards each
     /// command to the primary of its keys. proxy: the node forwards too, but INFO, HELLO and CLUSTER describe
     /// a cluster. moved: the node replies MOVED and CROSSSLOT, as Redis Cluster does. cluster: as moved, and

@@ -17,6 +17,7 @@
 
 mod ask;
 mod authorize;
+mod backlogs;
 mod capacity;
 mod cells;
 mod clean;
@@ -88,5 +89,5 @@ pub use route::{
 };
 pub use shared::{DamageFound, DataLimits, DiskStats, Notice, Parts, Proposals};
 #[doc(hidden)]
-pub use shared::{Limit, Waited};
+pub use shared::{Backlogs, Limit, Waited};
 pub use walk::{KeysInOrder, Reach};

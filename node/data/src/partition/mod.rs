@@ -57,9 +57,9 @@ pub(crate) use action::{PrimaryAction, ReplicaAction, Writes};
 pub(crate) use assignment::Assignment;
 pub(crate) use capacity::{Denial, Evicted, Gate, Victim};
 pub(crate) use cut::Cut;
-pub(crate) use doubt::{Certainty, Doubt, fingerprint_of_losses, is_early_denial, transaction_id};
 #[cfg(test)]
 pub(crate) use doubt::early_denial;
+pub(crate) use doubt::{Certainty, Doubt, fingerprint_of_losses, is_early_denial, transaction_id};
 pub(crate) use event::{AppendFailure, Appends, Frame, PrimaryEvent, Rejection, ReplicaEvent};
 pub(crate) use execute::{
     Conditions, Executed, Surroundings, Unknown, Waiter, entry, is_blind, only_outcome, record,

@@ -4,6 +4,7 @@
 
 mod ack_times;
 mod allowances;
+mod backlogs;
 mod cluster_time;
 mod damage;
 mod disk_waits;
@@ -34,6 +35,7 @@ use self::ack_times::AckTimes;
 use self::allowances::Allowances;
 pub use self::allowances::Limit;
 pub(crate) use self::allowances::{Accounts, Fill, Total};
+pub use self::backlogs::Backlogs;
 pub(crate) use self::cluster_time::ClusterTime;
 pub(crate) use self::damage::Damage;
 pub use self::damage::DamageFound;
@@ -148,6 +150,7 @@ pub(crate) struct Shared {
     pub(crate) ack_times: AckTimes,
     /// Rate budget of copies and verifications: a part of that of all background work, which includes merges.
     pub(crate) background: Budget,
+    pub(crate) backlogs: Backlogs,
     pub(crate) notices: Notices,
     pub(crate) roll_backs: RollBacks,
     pub(crate) progress: Progress,
@@ -191,6 +194,7 @@ impl Shared {
             heat: Heat::default(),
             ack_times: AckTimes::default(),
             background: engine.budget().whole().part(0),
+            backlogs: Backlogs::default(),
             notices,
             roll_backs: RollBacks::default(),
             progress,
