@@ -18,6 +18,9 @@ const HEALING_FLOOR_BYTES_PER_S: u64 = 16 << 20;
 /// Bytes of background work that each appended byte may cause. A merge of a half-dead file reads two bytes
 /// and writes one for each byte that it frees.
 const WORK_PER_APPENDED: u64 = 4;
+/// Time over which the appends are averaged. A merge begins only after the writes that cause it, so a burst
+/// of writes must raise the floor beyond its own end.
+const APPENDS_AVERAGED_MS: u64 = 30_000;
 /// Commands a second below which their 99th percentile means nothing.
 const COMMANDS_PER_S_MIN: u64 = 100;
 /// Number of samples over which the quiet p99 is averaged while hardly any background work runs.
@@ -59,7 +62,7 @@ pub fn load_of(nodes: impl Iterator<Item = (f64, u64)>) -> (u64, u64) {
 pub struct Rates {
     /// Limit of copies and verifications, which can wait.
     pub copies: u64,
-    /// Limit of all work, including merges, which must keep up with the appends.
+    /// Limit of all work. It exceeds `copies` by what merges need to keep up with the appends.
     pub all: u64,
 }
 
@@ -75,6 +78,8 @@ pub struct Pacer {
     quiet_us: Option<u64>,
     /// Present limit in bytes a second.
     limit: Option<u64>,
+    /// Moving average of the appended bytes a second.
+    appended_average: u64,
 }
 
 impl Pacer {
@@ -100,9 +105,12 @@ impl Pacer {
         let per_s = |bytes: u64| bytes.saturating_mul(1000) / (now.now_ms - last.now_ms).max(1);
         let used = per_s(now.background_bytes.saturating_sub(last.background_bytes));
         let appended = per_s(now.appended_bytes.saturating_sub(last.appended_bytes));
+        let weight_ms = (now.now_ms - last.now_ms).min(APPENDS_AVERAGED_MS);
+        let kept = self.appended_average.saturating_mul(APPENDS_AVERAGED_MS - weight_ms);
+        self.appended_average = kept.saturating_add(appended.saturating_mul(weight_ms)) / APPENDS_AVERAGED_MS;
         let floor = if now.has_damage { HEALING_FLOOR_BYTES_PER_S } else { FLOOR_BYTES_PER_S };
         let floor = floor.max(self.floor);
-        let floor_of_all = floor.max(WORK_PER_APPENDED * appended);
+        let floor_of_all = floor + WORK_PER_APPENDED * appended;
         if self.target_percent == 0 || now.commands_per_s < COMMANDS_PER_S_MIN {
             self.limit = None;
             return None;
@@ -110,7 +118,8 @@ impl Pacer {
         let limit = self.next_limit(now.p99_us, used).max(floor);
         self.limit = Some(limit);
         self.learn(now.p99_us, used, floor_of_all);
-        Some(Rates { copies: limit, all: limit.max(floor_of_all) })
+        let of_merges = WORK_PER_APPENDED * appended.max(self.appended_average);
+        Some(Rates { copies: limit, all: limit.saturating_add(of_merges) })
     }
 
     /// Moves the quiet p99 towards a sample, unless background work may have raised that sample.
@@ -231,6 +240,22 @@ mod tests {
     #[test]
     fn merges_keep_up_with_writes() {
         assert!(settled_rate(200, 10, |rate| 1000 + rate.pow(3)) >= 40);
+    }
+
+    #[test]
+    fn merges_keep_up_with_bursts_of_writes_beside_copies_that_use_their_whole_limit() {
+        let mut pacer = Pacer::new(200);
+        let mut now = Sample { commands_per_s: 1000, p99_us: 1000, ..Sample::default() };
+        let mut between_bursts = 0;
+        for second in 0..600 {
+            let is_burst = second % 10 == 0;
+            now.now_ms += 1000;
+            now.appended_bytes += if is_burst { 100 * MIB } else { 0 };
+            let rates = pacer.rates(now).unwrap();
+            now.background_bytes += rates.copies.min(64 * MIB);
+            between_bursts += if is_burst { 0 } else { rates.all - rates.copies };
+        }
+        assert!(between_bursts >= 3 * now.appended_bytes, "{between_bursts} for {}", now.appended_bytes);
     }
 
     #[test]
