@@ -75,12 +75,20 @@ fn other_keys(core: &Core, mut unknown: Vec<(Partition, Version, u64)>) -> Optio
     unknown.sort_unstable();
     for wanted in unknown.chunk_by(|a, b| a.0 == b.0) {
         let partition = wanted.first()?.0;
-        for entry in core.keydir.entries(partition) {
-            let at = wanted.binary_search_by_key(&entry.version(), |&(_, version, _)| version);
-            let Some(&(_, version, position)) = at.ok().and_then(|at| wanted.get(at)) else { continue };
-            if position != entry.position {
-                return Some(Conflict { partition, version, difference: "another key" });
+        // Records that come in the order of their files have close versions, so few entries need a search.
+        let span = wanted.first()?.1..=wanted.last()?.1;
+        let mut found = None;
+        core.keydir.visit(partition, |entry| {
+            let version = entry.version();
+            if span.contains(&version)
+                && let Ok(at) = wanted.binary_search_by_key(&version, |&(_, version, _)| version)
+                && wanted.get(at).is_some_and(|&(_, _, position)| position != entry.position)
+            {
+                found.get_or_insert(version);
             }
+        });
+        if let Some(version) = found {
+            return Some(Conflict { partition, version, difference: "another key" });
         }
     }
     None

@@ -50,6 +50,8 @@
 
 mod active_hints;
 mod background;
+#[doc(hidden)]
+pub mod backlog;
 mod budget;
 mod changes;
 mod clock;
@@ -62,6 +64,7 @@ mod embedded;
 mod engine;
 pub mod error;
 mod failure;
+pub mod file_order;
 mod file_scan;
 mod file_stats;
 mod file_system;

@@ -82,7 +82,9 @@ impl Node {
             p99_us,
             has_damage: !engine.damaged_files().is_empty(),
         });
-        let of_all = rates.map(|rates| rates.all).filter(|limit| configured == 0 || *limit < configured);
+        let of_restoring = self.plane.limit_restoring(rates.map(|rates| rates.copies));
+        let of_all = rates.map(|rates| rates.all.saturating_add(of_restoring));
+        let of_all = of_all.filter(|limit| configured == 0 || *limit < configured);
         let (of_all, of_copies) = (of_all.unwrap_or(configured), rates.map_or(0, |rates| rates.copies));
         for (budget, bytes_per_s, work) in [(all, of_all, "all"), (copies, of_copies, "copies")] {
             if bytes_per_s != budget.bytes_per_s() {

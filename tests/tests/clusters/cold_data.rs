@@ -15,7 +15,7 @@ const LIMIT: Duration = Duration::from_secs(240);
 const FALLBACK: &str = "io_uring is unavailable";
 
 /// Restarts all nodes, so that they have mapped no page, and drops their files from the page cache.
-async fn cool(cluster: &mut Cluster) -> Result<Client> {
+pub(super) async fn cool(cluster: &mut Cluster) -> Result<Client> {
     cluster.kill9_all()?;
     cluster.restart_all().await?;
     cluster.wait_converged(LIMIT).await?;

@@ -190,6 +190,13 @@ impl Plane {
         &self.shared.background
     }
 
+    /// Takes the pacer's limit of copies, at a steady interval. Returns the bytes a second that the copies
+    /// which restore redundancy need in the budget of all background work.
+    #[doc(hidden)]
+    pub fn limit_restoring(&self, limit: Option<u64>) -> u64 {
+        self.reconciler.pace.limit_restoring(limit)
+    }
+
     /// Returns this node's lease.
     #[doc(hidden)]
     pub fn lease(&self) -> &OwnLease {
@@ -568,6 +575,7 @@ impl Plane {
         self.look_back.maintain();
         self.moments.maintain();
         self.copier.resume_replicas();
+        self.copier.note_backlog();
         self.router.finish_transactions();
         self.shared.damage.give_up_lost_files(&self.shared.engine, &self.shared.notices);
     }

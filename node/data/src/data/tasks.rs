@@ -36,6 +36,8 @@ struct Progress {
     task: Task,
     /// Begin of the time over which the rate is measured, and the bytes done then.
     window: (Instant, u64),
+    /// Time of its begin or of its last progress.
+    advanced: Instant,
 }
 
 /// Progress of this node's background work, and of the backups and restores that report to it.
@@ -57,6 +59,23 @@ impl TaskBoard {
         self.advance(Work::Copies(node), keys, bytes);
     }
 
+    /// Counts it as progress of the copies that a part of the data files was read for them.
+    pub(super) fn note_reading(&self) {
+        let mut all = self.progress.lock();
+        let copies = all.iter_mut().filter(|(work, _)| matches!(work, Work::Copies(_)));
+        copies.for_each(|(_, progress)| progress.advanced = Instant::now());
+    }
+
+    /// Returns the bytes that the copies have yet to send, and the time for which none has made progress.
+    pub(super) fn state_of_copies(&self) -> (u64, Duration) {
+        let all = self.progress.lock();
+        let copies =
+            all.iter().filter(|(work, _)| matches!(work, Work::Copies(_))).map(|(_, progress)| progress);
+        let left = |Progress { task, .. }: &Progress| task.bytes_total.saturating_sub(task.bytes_done);
+        let stalled = copies.clone().map(|progress| progress.advanced.elapsed()).min();
+        (copies.map(left).sum(), stalled.unwrap_or_default())
+    }
+
     /// Counts a partition whose copy to `node` has ended; the last one ends the task.
     pub(super) fn finish(&self, node: NodeId) {
         self.finish_work(Work::Copies(node));
@@ -69,6 +88,7 @@ impl TaskBoard {
         let progress = all.entry(work).or_insert_with(|| Progress {
             task: Task { kind: kind.to_owned(), cause: cause.to_owned(), ..Task::default() },
             window: (Instant::now(), 0),
+            advanced: Instant::now(),
         });
         progress.task.partitions_total += 1;
         progress.task.keys_total += keys;
@@ -82,7 +102,8 @@ impl TaskBoard {
 
     /// Counts keys and bytes of the work that are done.
     pub(super) fn advance(&self, work: Work, keys: u64, bytes: u64) {
-        if let Some(Progress { task, window }) = self.progress.lock().get_mut(&work) {
+        if let Some(Progress { task, window, advanced }) = self.progress.lock().get_mut(&work) {
+            *advanced = Instant::now();
             task.keys_done += keys;
             task.bytes_done += bytes;
             let (since, bytes_then) = *window;
@@ -97,7 +118,8 @@ impl TaskBoard {
     /// Counts a part of the work that has ended; the last one ends the task.
     pub(super) fn finish_work(&self, work: Work) {
         let mut all = self.progress.lock();
-        if let Some(Progress { task, .. }) = all.get_mut(&work) {
+        if let Some(Progress { task, advanced, .. }) = all.get_mut(&work) {
+            *advanced = Instant::now();
             task.partitions_done += 1;
             if task.partitions_done >= task.partitions_total {
                 all.remove(&work);
@@ -211,6 +233,23 @@ mod tests {
         board.finish_work(Work::Scrub);
         board.finish(other);
         assert!(board.running(here).is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn copies_are_stalled_only_while_none_makes_progress() {
+        let node = NodeId::from_bytes([2; 32]);
+        let board = TaskBoard::default();
+        let minute = Duration::from_secs(60);
+        board.add_work(Work::Scrub, "scrub", "scrub_bytes_per_s", 0, 1000);
+        board.add(node, "migration", "join", 10, 100);
+        tokio::time::advance(minute).await;
+        board.advance(Work::Scrub, 0, 10);
+        assert_eq!(board.state_of_copies(), (100, minute));
+        board.copied(node, 1, 30);
+        assert_eq!(board.state_of_copies(), (70, Duration::ZERO));
+        board.finish(node);
+        tokio::time::advance(minute).await;
+        assert_eq!(board.state_of_copies(), (0, Duration::ZERO));
     }
 
     #[test]

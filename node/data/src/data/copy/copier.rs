@@ -9,8 +9,11 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::bequest::Bequest;
+use super::file_pass::Outcome;
+use super::gather::Gatherings;
 use super::reconciler::Reconciler;
 use super::transfer::{Compared, CopyError, RETRY_PAUSE, Sent};
+use crate::api::backlog::{Backlog, Job};
 use crate::cluster::state::{
     Change, ClusterState, PartitionState, PrimaryRef, Replica, ReplicaRef, ReplicaRole,
 };
@@ -21,6 +24,8 @@ use crate::id::{Epoch, NodeId, Partition, Term};
 
 /// Upper bound of the partitions that one node copies at once; a quarter as many at a limited rate.
 const COPIES_MAX: usize = 16;
+/// Upper bound of the passes over the data files in which one copy takes part; it reads the rest by position.
+const PASSES_MAX: u32 = 4;
 /// Time limit for the commit of a proposal, after which it is proposed again.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -31,8 +36,8 @@ const PAUSED_PAUSE: Duration = Duration::from_secs(1);
 
 /// A copy that the committed state asks for: it makes a replica equal to this primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct DueCopy {
-    partition: Partition,
+pub(super) struct DueCopy {
+    pub(super) partition: Partition,
     term: Term,
     /// The replica's node.
     node: NodeId,
@@ -49,6 +54,9 @@ pub(crate) struct Copier {
     running: Mutex<HashSet<DueCopy>>,
     /// Permits of the copies that send records.
     permits: Semaphore,
+    pub(super) gatherings: Gatherings,
+    /// Time since which one of the running copies restores redundancy.
+    restoring_since_ms: Mutex<Option<u64>>,
     /// Replicas that are away although their nodes are up, of partitions this node is primary of, with the
     /// time since when.
     away_since: Mutex<HashMap<(Partition, NodeId), u64>>,
@@ -64,6 +72,8 @@ impl Copier {
             tasks: Arc::clone(tasks),
             running: Mutex::default(),
             permits: Semaphore::new(COPIES_MAX),
+            gatherings: Gatherings::default(),
+            restoring_since_ms: Mutex::default(),
             away_since: Mutex::default(),
         })
     }
@@ -105,7 +115,7 @@ impl Copier {
     }
 
     /// Returns whether the committed state still asks for the copy.
-    fn is_due(&self, copy: DueCopy) -> bool {
+    pub(super) fn is_due(&self, copy: DueCopy) -> bool {
         let DueCopy { partition, term, node, syncing_since } = copy;
         let due = self.cells.with_primary(partition, term, |primary| {
             let replica = primary.copy_on(node)?;
@@ -115,28 +125,42 @@ impl Copier {
     }
 
     async fn copy(self: Arc<Self>, copy: DueCopy) {
-        let DueCopy { partition, term, node, .. } = copy;
+        let DueCopy { partition, node, .. } = copy;
         let (mut sent, mut bequest) = (Sent::default(), Bequest::default());
+        let mut passes_left = PASSES_MAX;
+        // Kept between attempts: the first ones often fail, because the replica's node has an older state.
+        let mut undecided = None;
         while self.is_due(copy) {
             if self.must_wait(copy) {
+                undecided = None;
                 // Waits without a permit, so that a paused plan does not block the copies of a returned node.
                 self.shared.progress.wait_until(PAUSED_PAUSE, || !self.must_wait(copy)).await;
                 continue;
             }
-            let permits = if self.reconciler.pace.is_free() { 1 } else { 4 };
-            let Ok(permit) = self.permits.acquire_many(permits).await else {
-                break;
-            };
-            let mut result = self.reconciler.catch_up(partition, term, node, &mut sent).await;
-            if let Ok(digests) = result {
-                // Before the flip: after it the copies that have the history may be released.
-                result =
-                    self.reconciler.bequeath(partition, term, node, &mut bequest).await.map(|()| digests);
+            if passes_left > 0 && undecided.is_none() {
+                undecided = Some(self.gatherings.expect());
             }
-            drop(permit);
+            let result = self.attempt(copy, &mut sent, &mut bequest, passes_left > 0).await;
+            if matches!(result, Ok(_) | Err(CopyError::Deferred(_) | CopyError::Damaged(_))) {
+                undecided = None;
+            }
             match result {
                 Ok(digests) => self.propose_caught_up(copy, digests, sent).await,
                 Err(CopyError::Paused) => {}
+                Err(CopyError::Deferred(deferred)) => {
+                    let (transfer, lacking) = *deferred;
+                    let (outcome, stored) = self.join_pass(copy, transfer, lacking).await;
+                    sent += stored;
+                    match outcome {
+                        Outcome::Passed => passes_left -= 1,
+                        Outcome::ByPosition => passes_left = 0,
+                        Outcome::Ended(CopyError::Paused) => {}
+                        Outcome::Ended(error) => {
+                            tracing::debug!(partition, %node, %error, "a copy has left its pass early");
+                            passes_left -= 1;
+                        }
+                    }
+                }
                 Err(error @ CopyError::Damaged(_)) => {
                     tracing::error!(partition, %node, %error, "cannot copy this partition: a record is \
                         damaged on this node; no data was changed; overwrite or delete the damaged keys (the \
@@ -149,6 +173,7 @@ impl Copier {
                 }
             }
         }
+        drop(undecided);
         self.tasks.finish(node);
         self.running.lock().remove(&copy);
         // If the copy became void, the committed state may ask for another one.
@@ -158,8 +183,43 @@ impl Copier {
         }
     }
 
+    /// Makes the replica equal and passes the history on, with a permit.
+    async fn attempt(
+        &self,
+        copy: DueCopy,
+        sent: &mut Sent,
+        bequest: &mut Bequest,
+        has_passes_left: bool,
+    ) -> Result<Compared, CopyError> {
+        let DueCopy { partition, term, node, .. } = copy;
+        let pace = &self.reconciler.pace;
+        let _permit = self.permits.acquire_many(if pace.is_free() { 1 } else { 4 }).await;
+        let may_defer = has_passes_left && pace.suits_passes();
+        let digests = self.reconciler.catch_up_or_defer(partition, term, node, sent, may_defer).await?;
+        // Before the flip: after it the copies that have the history may be released.
+        self.reconciler.bequeath(partition, term, node, bequest).await?;
+        Ok(digests)
+    }
+
+    /// Notes the backlog of the copies. Its age grows only while they restore redundancy or make no progress,
+    /// because a rebalance may take any time.
+    pub(crate) fn note_backlog(&self) {
+        let partitions = Vec::from_iter(self.running.lock().iter().map(|copy| copy.partition));
+        let restores = partitions.iter().any(|partition| self.reconciler.pace.restores(*partition));
+        let now_ms = self.shared.host.monotonic_ms();
+        let mut since_ms = self.restoring_since_ms.lock();
+        *since_ms = restores.then(|| since_ms.unwrap_or(now_ms));
+        let restoring_ms = since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
+        let (bytes_left, stalled) = self.tasks.state_of_copies();
+        // The tasks also count the unsent bytes of finished partitions, which a returned node had already.
+        let bytes_of = |partition: &Partition| self.shared.engine.partition_stats(*partition).live_bytes;
+        let amount = bytes_left.min(partitions.iter().map(bytes_of).sum());
+        let age_ms = restoring_ms.max(stalled.as_millis() as u64);
+        self.shared.backlogs.note(Job::Copies, Backlog { amount, age_ms });
+    }
+
     /// Returns whether the copy is paused, or its node has no room for it.
-    fn must_wait(&self, copy: DueCopy) -> bool {
+    pub(super) fn must_wait(&self, copy: DueCopy) -> bool {
         let DueCopy { partition, node, .. } = copy;
         let disks = &self.shared.disks;
         self.reconciler.pace.is_paused(partition, node)
@@ -194,7 +254,7 @@ impl Copier {
     }
 
     /// Proposes to resume suspended replicas that have been away for `RESUME_PAUSE_MS` while their nodes were
-    /// up, unless their nodes lack room or are on probation.
+    /// up, unless their nodes lack room or are on probation. Outdated ones resume at once.
     pub(crate) fn resume_replicas(&self) {
         let (now, state) = (self.shared.host.monotonic_ms(), self.shared.state());
         let mut away_since = self.away_since.lock();
@@ -212,7 +272,12 @@ impl Copier {
                 seen.insert((partition, replica.node), since);
                 let is_kept_out = self.shared.disks.awaits_room(replica.node)
                     || self.shared.probations.lock().keeps_out(replica.node);
-                if now >= since + RESUME_PAUSE_MS && !is_kept_out {
+                // An outdated copy was not slow. Resuming empties it, and a damaged copy could not fill it.
+                let is_due = match replica.is_outdated() {
+                    true => !self.shared.damage.is_in(partition),
+                    false => now >= since + RESUME_PAUSE_MS,
+                };
+                if is_due && !is_kept_out {
                     self.shared.propose(Change::ResumeReplica {
                         partition,
                         replica: ReplicaRef {

@@ -6,11 +6,17 @@
 //! [`restage`] the pages of its collections, and [`journals`] the slots of its transactions.
 //! [`transfer`] has the calls to the replica's node, [`listing`] the lists of records, [`pace`] the rate.
 //! [`newest`] shortens the lists of large in-sync copies. [`bequest`] passes the history on.
+//! [`gather`] collects the copies that are [`lacking`] a large share of the store, and [`file_pass`] sends
+//! them its files in their order. [`floor`] has the lowest rate of the copies that restore redundancy.
 
 mod bequest;
 mod copier;
 mod differences;
+mod file_pass;
+mod floor;
+mod gather;
 mod journals;
+mod lacking;
 mod listing;
 mod newest;
 mod pace;

@@ -15,6 +15,7 @@ use caskade_engine::Record;
 
 use super::bequest::LaterBequests;
 use super::differences::{Differences, compare};
+use super::lacking::Tally;
 use super::listing::{Stretch, scattered};
 use super::pace::Pace;
 use super::rejoin::Rejoiner;
@@ -72,6 +73,19 @@ impl Reconciler {
         node: NodeId,
         sent: &mut Sent,
     ) -> Result<Compared, CopyError> {
+        self.catch_up_or_defer(partition, term, node, sent, false).await
+    }
+
+    /// Does the same as [`Self::catch_up`]. With `may_defer`, it returns [`CopyError::Deferred`] instead of
+    /// sending a large share of the partition to a syncing replica.
+    pub(super) async fn catch_up_or_defer(
+        self: &Arc<Self>,
+        partition: Partition,
+        term: Term,
+        node: NodeId,
+        sent: &mut Sent,
+        may_defer: bool,
+    ) -> Result<Compared, CopyError> {
         // No frame carries the records of those appends: a copy that is equal before they end differs after.
         let awaits_appends = || self.cells.with_primary(partition, term, |it| it.awaits_former_appends());
         while awaits_appends().is_some_and(|awaits| awaits || self.look_back.awaits_time()) {
@@ -99,7 +113,9 @@ impl Reconciler {
             if compared.mine == compared.theirs && !may_lack_tombstones {
                 return Ok(compared);
             }
-            self.send_differences(transfer, compared, sent).await?;
+            // The attempt after a pass would merge the replica's records again.
+            let may_defer = may_defer && round == 0 && transfer.unmerged.is_none();
+            self.send_differences(transfer, compared, sent, may_defer).await?;
         }
         Err(CopyError::Differ)
     }
@@ -114,6 +130,7 @@ impl Reconciler {
         transfer: Transfer,
         digests: Compared,
         sent: &mut Sent,
+        may_defer: bool,
     ) -> Result<(), CopyError> {
         let Transfer { partition, term, node, .. } = transfer;
         let settled = self.cells.with_primary(partition, term, |primary| version(term, primary.published()));
@@ -125,11 +142,20 @@ impl Reconciler {
             return self.settle_differences(transfer, &compare(&mine, &theirs, settled)).await;
         }
         let (mut listing, mut differences) = (self.transfers.listing(transfer), Differences::default());
+        let mut tally =
+            may_defer.then(|| Tally::new(&self.shared.engine.partition_stats(partition), settled));
         while let Some(Stretch { mine, theirs }) = listing.next().await? {
-            differences.extend(compare(&mine, &theirs, settled));
+            let found = compare(&mine, &theirs, settled);
+            if let Some(tally) = &mut tally {
+                tally.add(&mine, &found);
+            }
+            differences.extend(found);
         }
         if self.is_in_sync(transfer) {
             return self.settle_differences(transfer, &differences).await;
+        }
+        if let Some(lacking) = tally.and_then(Tally::large_share) {
+            return Err(CopyError::Deferred(Box::new((transfer, lacking))));
         }
         self.send_records(transfer, &differences.send, sent).await?;
         self.send_records(transfer, &differences.tombstones, sent).await?;
@@ -173,32 +199,28 @@ impl Reconciler {
                 let (batch, count) = self.shared.readers.read(page).await?;
                 done += count;
                 if !batch.is_empty() {
-                    self.send_batch(transfer, batch, sent).await?;
+                    self.pace.wait(transfer.partition, transfer.node, size_of_batch(&batch).bytes).await?;
+                    *sent += self.send_batch(transfer, batch).await?;
                 }
             }
         }
     }
 
-    async fn send_batch(
-        self: &Arc<Self>,
+    /// Sends records with their times at once, and waits until the replica has stored them.
+    pub(super) async fn send_batch(
+        &self,
         transfer: Transfer,
         batch: Vec<(Record, u64)>,
-        sent: &mut Sent,
-    ) -> Result<(), CopyError> {
-        let keys = batch.len() as u64;
-        // Counted as in plan previews, so that the two can be compared.
-        let bytes: u64 = batch.iter().map(|(record, _)| record.stored_bytes()).sum();
-        self.pace.wait(transfer.partition, transfer.node, bytes).await?;
+    ) -> Result<Sent, CopyError> {
+        let sent = size_of_batch(&batch);
         let (records, times_ms): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
         let is_timed = times_ms.iter().any(|time_ms| *time_ms > 0) && self.shared.state().uses_protocol_2();
         let action =
             if is_timed { BulkAction::StoreTimed { records, times_ms } } else { BulkAction::Store(records) };
         match self.transfers.bulk(transfer, action).await? {
             BulkAnswer::Stored => {
-                self.tasks.copied(transfer.node, keys, bytes);
-                sent.keys += keys;
-                sent.bytes += bytes;
-                Ok(())
+                self.tasks.copied(transfer.node, sent.keys, sent.bytes);
+                Ok(sent)
             }
             other => Err(unexpected(&other)),
         }
@@ -217,4 +239,9 @@ impl Reconciler {
         });
         done.unwrap_or(Err(CopyError::Void))
     }
+}
+
+/// Counts records as plan previews do, so that the two can be compared.
+fn size_of_batch(batch: &[(Record, u64)]) -> Sent {
+    Sent { keys: batch.len() as u64, bytes: batch.iter().map(|(record, _)| record.stored_bytes()).sum() }
 }

@@ -12,6 +12,7 @@ use caskade_engine::slots::{PARTITIONS, all_partitions};
 
 use super::copier::Copier;
 use super::transfer::Sent;
+use crate::api::backlog::{Backlog, Job};
 use crate::cluster::events::Severity;
 use crate::data::cells::Role;
 use crate::data::tasks::Work;
@@ -22,13 +23,30 @@ impl Copier {
     /// Compares each partition once per `repair_interval_ms`; never returns.
     pub(crate) async fn run_repair(&self) {
         let pause = || Duration::from_millis(self.shared.live.repair_interval_ms()) / u32::from(PARTITIONS);
+        let host = &self.shared.host;
+        let mut compared_ms = vec![host.monotonic_ms(); usize::from(PARTITIONS)];
+        // The time chooses the first partition, so that a node that restarts often still reaches all (R27).
+        let interval_ms = self.shared.live.repair_interval_ms().max(1);
+        let mut skipped = (host.wall_ms() % interval_ms * u64::from(PARTITIONS) / interval_ms) as usize;
         loop {
-            for partition in all_partitions() {
+            for partition in all_partitions().skip(std::mem::take(&mut skipped)) {
                 self.shared.live.pause(pause).await;
-                self.repair(partition).await;
+                if self.repair(partition).await {
+                    compared_ms[usize::from(partition)] = host.monotonic_ms();
+                }
+                self.note_comparisons(&compared_ms);
             }
             tracing::debug!("compared the copies of all partitions");
         }
+    }
+
+    /// Reports the backlog by the time of each partition's last comparison.
+    fn note_comparisons(&self, compared_ms: &[u64]) {
+        let now_ms = self.shared.host.monotonic_ms();
+        let overdue_ms = 2 * self.shared.live.repair_interval_ms();
+        let ages_ms = compared_ms.iter().map(|compared_ms| now_ms - compared_ms);
+        let amount = ages_ms.clone().filter(|age_ms| *age_ms > overdue_ms).count() as u64;
+        self.shared.backlogs.note(Job::Repair, Backlog { amount, age_ms: ages_ms.max().unwrap_or(0) });
     }
 
     /// Begins to compare all partitions that this node serves now, without pauses. Returns `false` if such a
@@ -56,8 +74,9 @@ impl Copier {
         self.tasks.has(Work::Compare)
     }
 
-    /// Compares one partition with its in-sync followers, if this node serves it.
-    async fn repair(&self, partition: Partition) {
+    /// Compares one partition with its in-sync followers, if this node serves it. Returns `false` if a
+    /// comparison failed.
+    async fn repair(&self, partition: Partition) -> bool {
         let due = self.cells.with_role(partition, |role| match role {
             Role::Primary(primary) if primary.phase() == Phase::Serving => {
                 let in_sync = primary
@@ -68,15 +87,20 @@ impl Copier {
             }
             _ => None,
         });
-        let Some((term, followers)) = due.filter(|_| self.shared.lease.is_held()) else { return };
+        let Some((term, followers)) = due.filter(|_| self.shared.lease.is_held()) else { return true };
+        let mut is_compared = true;
         for node in followers {
             match self.reconciler.transfers.compare_digests(partition, term, node).await {
                 Ok(compared) if compared.mine == compared.theirs => {}
                 Ok(_) => self.repair_copy(partition, term, node).await,
                 // The node no longer has a copy; or it does not answer, and the primary suspends it.
-                Err(error) => tracing::debug!(partition, %node, %error, "cannot compare copies"),
+                Err(error) => {
+                    tracing::debug!(partition, %node, %error, "cannot compare copies");
+                    is_compared = false;
+                }
             }
         }
+        is_compared
     }
 
     async fn repair_copy(&self, partition: Partition, term: Term, node: NodeId) {

@@ -9,6 +9,7 @@ use caskade_engine::spaces::{Space, space_of};
 use caskade_engine::{ReadError, Record};
 use tokio::sync::oneshot;
 
+use super::lacking::Lacking;
 use crate::cluster::state::OlderGeneration;
 use crate::data::cells::{Cells, PrimaryState};
 use crate::data::message::{
@@ -56,6 +57,8 @@ pub(crate) enum CopyError {
     Paused,
     #[error("the copies differ in more records than one write can carry")]
     TooMuch,
+    #[error("the replica lacks a large share of the partition, which a pass over the files may send")]
+    Deferred(Box<(Transfer, Lacking)>),
 }
 
 impl From<ReadError> for CopyError {
@@ -70,6 +73,13 @@ impl From<ReadError> for CopyError {
 pub(crate) struct Sent {
     pub(crate) keys: u64,
     pub(crate) bytes: u64,
+}
+
+impl std::ops::AddAssign for Sent {
+    fn add_assign(&mut self, more: Self) {
+        self.keys += more.keys;
+        self.bytes += more.bytes;
+    }
 }
 
 /// Digests of the two copies after the same write.
