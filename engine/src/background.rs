@@ -1,15 +1,16 @@
 //! The engine's background thread: writes hint files and merges when there is work.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle, ThreadId};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
 use crate::clock::now_ms;
 use crate::core::Core;
 use crate::error::OpenError;
-use crate::merge::{look_at_space, run_once};
+use crate::merge::{do_chores, look_at_space, run_once};
 use crate::mutation;
 
 /// Name of the thread.
@@ -100,7 +101,15 @@ fn run(core: &Core, signal: &Signal) {
             continue;
         }
         let looked = look_at_space(core);
+        let checked = Cell::new(Instant::now());
         let merges = || {
+            // Under steady writes one merge follows the other, and this round never ends (R27).
+            if checked.get().elapsed() >= CHECK_EVERY {
+                // The next merge reports an error of the file system.
+                drop(look_at_space(core));
+                do_chores(core);
+                checked.set(Instant::now());
+            }
             core.merges.is_space_low()
                 || core.merges.policy().window.contains(now_ms()) && core.history.can_keep()
         };

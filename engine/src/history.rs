@@ -224,6 +224,13 @@ impl History {
         self.state.lock().files.clone()
     }
 
+    /// Returns the history files that the next [`Self::prune`] removes for their age or their size.
+    pub(crate) fn files_over_limits(&self) -> Vec<HistoryFile> {
+        let state = self.state.lock();
+        let count = state.over_limits(self.now_ms().unwrap_or(0));
+        state.files.iter().take(count).cloned().collect()
+    }
+
     /// Adds a complete history file.
     pub(crate) fn add(&self, file: HistoryFile) {
         let mut state = self.state.lock();

@@ -40,6 +40,7 @@ use std::sync::atomic::Ordering;
 use self::run::Run;
 pub(crate) use self::run::remove_files;
 use self::select::{Due, needing_no_hint, select};
+pub(crate) use self::select::{UNHINTED_BYTES_MAX, dead_bytes};
 use self::space::complete_dead_active;
 pub(crate) use self::space::{fit_file_limit, look_at_space};
 use crate::core::Core;
@@ -54,15 +55,20 @@ pub(crate) fn run_once(core: &Core, merges: &dyn Fn() -> bool) -> Result<Merged,
     if let Some(_idle) = core.merges.running.try_lock() {
         core.merges.stop.store(false, Ordering::Release);
     }
-    fit_file_limit(core);
-    core.active_hints.age();
-    core.history.prune(core.merges.is_space_low());
+    do_chores(core);
     let merged = if merges() { merge_while_due(core, merges) } else { Ok(Merged::default()) };
     // Also after a failed merge, whose inputs stay.
     let hints = write_hints(core, &[]);
     let mut done = merged?;
     done.hints += hints?;
     Ok(done)
+}
+
+/// Adapts the size of data files, frees unused hints, and trims the history.
+pub(crate) fn do_chores(core: &Core) {
+    fit_file_limit(core);
+    core.active_hints.age();
+    core.history.prune(core.merges.is_space_low());
 }
 
 /// Performs runs until no file is due. Before each run, which may be long, writes the hints of the files that

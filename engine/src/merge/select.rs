@@ -19,7 +19,7 @@ const INPUTS_MAX: usize = 64;
 const RUN_FILES: u64 = 4;
 
 /// Limit of the bytes of due files that get no hint. After a crash the start scans these files.
-const UNHINTED_BYTES_MAX: u64 = 1 << 30;
+pub(crate) const UNHINTED_BYTES_MAX: u64 = 1 << 30;
 
 /// Bytes of old files that are worth copying for each byte of the tombstones that wait for them.
 const COPIED_PER_TOMBSTONE_BYTE: u64 = 20;
@@ -39,6 +39,8 @@ struct Candidate {
     /// Bytes that would be copied.
     kept: u64,
     dead: u64,
+    /// Whether it is due whatever its dead bytes: it is healed, or tombstones wait for it.
+    is_awaited: bool,
 }
 
 impl Candidate {
@@ -70,6 +72,9 @@ pub(super) fn select(core: &Core, due: Due) -> Result<Vec<Arc<DataFile>>, MergeE
         dead.sort_unstable_by_key(|file| file.id);
         return Ok(dead);
     }
+    if !core.merges.is_space_low() {
+        prefer_oldest_awaited(&mut due_files);
+    }
     let space = core.space()?;
     let room = space::room_to_copy(core, space);
     let most = space::output_limit(core).saturating_mul(RUN_FILES);
@@ -95,6 +100,26 @@ pub(super) fn select(core: &Core, due: Due) -> Result<Vec<Arc<DataFile>>, MergeE
     Ok(inputs)
 }
 
+/// Moves the oldest awaited file to the front. Under steady writes, deader files would always precede it.
+fn prefer_oldest_awaited(due_files: &mut [Candidate]) {
+    let awaited = due_files.iter().enumerate().filter(|(_, candidate)| candidate.is_awaited);
+    let oldest = awaited.min_by_key(|(_, candidate)| candidate.file.reach()).map(|(place, _)| place);
+    if let Some(front) = oldest.and_then(|place| due_files.get_mut(..=place)) {
+        front.rotate_right(1);
+    }
+}
+
+/// Returns the bytes that a merge of a file frees, if it drops `dropped` bytes of tombstones.
+pub(crate) fn dead_bytes(core: &Core, file: &DataFile, dropped: u64) -> u64 {
+    let frame = (FILE_HEADER_LEN + MARK_LEN) as u64;
+    file.len().saturating_sub(kept_bytes(core, file, dropped) + frame)
+}
+
+fn kept_bytes(core: &Core, file: &DataFile, dropped: u64) -> u64 {
+    let figures = core.keydir.figures().of(file.slot);
+    figures.live_bytes + figures.tombstone_bytes.saturating_sub(dropped)
+}
+
 /// Returns the ids of files whose hints a merge would remove at once.
 pub(super) fn needing_no_hint(core: &Core) -> Vec<u64> {
     // A history keeps a dead file together with its hint.
@@ -118,12 +143,10 @@ fn due_files(core: &Core, due: Due) -> Vec<Candidate> {
     let files = core.files.all();
     let (collectable, waiting) = clean_tombstone_bytes(core, &files);
     let candidate = |file: &Arc<DataFile>| {
-        let figures = core.keydir.figures().of(file.slot);
         let dropped = collectable.get(&file.slot).copied().unwrap_or(0);
-        let kept = figures.live_bytes + figures.tombstone_bytes.saturating_sub(dropped);
-        let frame = (FILE_HEADER_LEN + MARK_LEN) as u64;
-        let dead = file.len().saturating_sub(kept + frame);
-        Candidate { file: file.clone(), kept, dead }
+        let kept = kept_bytes(core, file, dropped);
+        let dead = dead_bytes(core, file, dropped);
+        Candidate { file: file.clone(), kept, dead, is_awaited: file.is_healed() }
     };
     let all: Vec<Candidate> = files.iter().filter(is_free).map(candidate).collect();
     match due {
@@ -162,13 +185,14 @@ fn triggered(core: &Core, all: Vec<Candidate>, reach_in_the_way: Option<u64>) ->
     let trigger = u64::from(policy.trigger).min(if urgent { LOW_TRIGGER } else { 100 });
     // A single small file would only be copied.
     let several_small = all.iter().filter(|candidate| is_small(candidate)).count() > 1;
+    let is_in_the_way = |file: &DataFile| reach_in_the_way.is_some_and(|reach| file.reach() <= reach);
     all.into_iter()
+        .map(|it| Candidate { is_awaited: it.is_awaited || is_in_the_way(&it.file), ..it })
         .filter(|candidate| {
-            candidate.file.is_healed()
+            candidate.is_awaited
                 || candidate.dead > 0 && candidate.dead_percent() >= trigger
                 || candidate.dead >= policy.trigger_bytes
                 || several_small && is_small(candidate)
-                || reach_in_the_way.is_some_and(|reach| candidate.file.reach() <= reach)
         })
         .collect()
 }
