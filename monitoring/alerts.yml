@@ -134,3 +134,102 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot write its log"
           action: Check the disk or the reader of the log. The node itself is not affected.
+      # One rule for each background job of docs/monitoring.md. The node sets the limit of each age.
+      - alert: CaskadeExpiryBehind
+        expr: caskade_backlog_age_seconds{work="expiry"} > caskade_backlog_age_limit_seconds
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} removes expired keys late"
+          action: Check its processors and its disk. If they are busy, add a node or write fewer keys with a TTL.
+      - alert: CaskadeTombstonesBehind
+        expr: caskade_backlog_age_seconds{work="tombstones"} > caskade_backlog_age_limit_seconds
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps deleted keys in memory for a copy that is absent or incomplete"
+          action: Start or replace the nodes that are down, and let the copies end (`caskctl tasks`).
+      - alert: CaskadeCopiesBehind
+        expr: caskade_backlog_age_seconds{work="copies"} > caskade_backlog_age_limit_seconds
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} copies partitions to other nodes too slowly"
+          action: Continue a paused plan, or raise its throttle, migration_bytes_per_s and background_bytes_per_s.
+      - alert: CaskadeEvictionBehind
+        expr: caskade_backlog_age_seconds{work="eviction"} > caskade_backlog_age_limit_seconds
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} evicts too slowly, so a database stays above its limit"
+          action: Start or replace the nodes that are down. Raise the limit, or write less to that database.
+      - alert: CaskadeVotersBehind
+        expr: caskade_backlog_age_seconds{work="voters"} > caskade_backlog_age_limit_seconds
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has not spread the voters over the zones"
+          action: Check the network and the disks of the nodes in the zones with few voters (`caskctl status`).
+      - alert: CaskadeScrubBehind
+        expr: caskade_backlog_age_seconds{work="scrub"} > caskade_backlog_age_limit_seconds
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} verifies its data files too rarely"
+          action: Raise scrub_bytes_per_s and background_bytes_per_s.
+      - alert: CaskadeHealingBehind
+        expr: caskade_backlog_age_seconds{work="healing"} > caskade_backlog_age_limit_seconds
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has damaged data files that are not healed"
+          action: Start the nodes that are down, and check its free disk space. `caskctl events` names the records that no copy has.
+      - alert: CaskadeRepairBehind
+        expr: caskade_backlog_age_seconds{work="repair"} > caskade_backlog_age_limit_seconds
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has not compared some partitions with their copies"
+          action: Check its load and its network to the other nodes, or raise repair_interval_ms.
+      - alert: CaskadeMergesBehind
+        expr: caskade_backlog_age_seconds{work="merges"} > caskade_backlog_age_limit_seconds
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} merges its data files late"
+          action: Widen merge_window, or raise merge_bytes_per_s and background_bytes_per_s.
+      - alert: CaskadeHintsBehind
+        expr: caskade_backlog_age_seconds{work="hints"} > caskade_backlog_age_limit_seconds
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} lacks hint files, so its next start is slow"
+          action: Check its free disk space, and raise merge_bytes_per_s.
+      - alert: CaskadeHistoryBehind
+        expr: caskade_backlog_age_seconds{work="history"} > caskade_backlog_age_limit_seconds
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps history beyond history_keep_s or history_bytes"
+          action: Check its disk, and raise merge_bytes_per_s.
+      - alert: CaskadeSweepBehind
+        expr: caskade_backlog_age_seconds{work="sweep"} > caskade_backlog_age_limit_seconds
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} frees the pages of removed collections late"
+          action: Check its processors and its disk. If they are busy, add a node.
+      - alert: CaskadeReleaseBehind
+        expr: caskade_backlog_age_seconds{work="release"} > caskade_backlog_age_limit_seconds
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps the data of partitions that have moved to other nodes"
+          action: Check its lease and its free disk space. Its log has the reason.
+      - alert: CaskadeTransactionsBehind
+        expr: caskade_backlog_age_seconds{work="transactions"} > caskade_backlog_age_limit_seconds
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has unfinished transactions, whose keys stay locked"
+          action: Start or replace the nodes that are down. `caskctl events` names a node that they wait for.

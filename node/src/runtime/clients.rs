@@ -17,6 +17,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::Node;
 use crate::access::Access;
+use crate::api::backlog::{self, Job};
 use crate::api::{Event, HealStats, NodeRow, Nodes, PeerStats, Status};
 use crate::channels::{Channels, Message};
 use crate::cluster::state::{ClusterState, Member};
@@ -481,6 +482,10 @@ impl Keyspace for NodeKeyspace {
 
     fn healing(&self) -> HealStats {
         self.0.plane.healer().stats()
+    }
+
+    fn backlogs(&self) -> Vec<(Job, backlog::Reading)> {
+        self.0.plane.job_readings()
     }
 
     fn peers(&self) -> PeerStats {

@@ -8,6 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use caskade_api::backlog::Job;
 use caskade_api::capacity::{DatabaseLimit, Policy};
 use caskade_tests::{Builder, Client, Cluster, Faketime, Program, binary, eventually, run, with_cluster};
 use serde_json::{Value, json};
@@ -84,7 +85,7 @@ impl Answers {
     }
 
     /// Changes a line of INFO of the second node.
-    fn count(&mut self, name: &str, value: u64) -> Result<()> {
+    fn count(&mut self, name: &str, value: impl std::fmt::Display) -> Result<()> {
         let info = self.at(1, "INFO everything", "")?;
         let text = info.as_str().context("INFO is a text")?;
         let line = text.lines().find(|line| line.split_once(':').is_some_and(|(found, _)| found == name));
@@ -102,7 +103,7 @@ impl Answers {
 /// Changes the answers of a healthy cluster to those of one with a fault.
 type Plant = fn(&mut Answers) -> Result<()>;
 
-/// A fault for each check of the doctor.
+/// A fault for each check of the doctor, except those of the background jobs.
 const PLANTED: &[(&str, Plant)] = &[
     ("keys-unavailable", |of| of.status("/partitions_unavailable", &json!(1))),
     ("no-coordinator", |of| of.status("/coordinator", &Value::Null)),
@@ -143,7 +144,6 @@ const PLANTED: &[(&str, Plant)] = &[
     ("disk-slow", |of| of.row("disk_state", &json!("slow"))),
     ("disk-low", |of| of.row("disk_state", &json!("low"))),
     ("disk-full-soon", |of| of.row("disk_days_left", &json!(2.5))),
-    ("merges-behind", |of| of.row("disk_bytes", &json!(2_u64 << 30))),
     ("sync-differs", |of| of.set("sync", "never")),
     ("weak-sync-of-one-copy", |of| {
         (0..3).try_for_each(|node| of.set_at(node, "sync", "never"))?;
@@ -193,7 +193,7 @@ const PLANTED: &[(&str, Plant)] = &[
 ];
 
 /// Returns the names of the checks that found something, each once.
-async fn doctor(arguments: &[&str]) -> Result<Vec<String>> {
+pub(super) async fn doctor(arguments: &[&str]) -> Result<Vec<String>> {
     let mut command = Command::new(binary("caskctl")?);
     command.args(arguments).args(["--json", "doctor"]);
     let done = run(command).await?;
@@ -259,19 +259,27 @@ fn nothing_is_found_in_a_healthy_cluster_and_each_fault_in_its_answers() {
         let path = file.to_str().context("a path")?;
         ctl(cluster, &["debug", "collect", path]).await?;
         let healthy = std::fs::read(&file)?;
-        for (name, plant) in PLANTED {
+        let finds_only = async |name: &str, plant: &dyn Fn(&mut Answers) -> Result<()>| {
             let mut answers = Answers(serde_json::from_slice(&healthy)?);
             plant(&mut answers).with_context(|| format!("planting {name}"))?;
             std::fs::write(&file, answers.0.to_string())?;
             let found = doctor(&["--from", path]).await?;
-            ensure!(found == [*name], "{found:?} are found, and not {name}");
-            check_advised_commands(path).await.with_context(|| format!("the remedy of {name}"))?;
+            ensure!(found == [name], "{found:?} are found, and not {name}");
+            check_advised_commands(path).await.with_context(|| format!("the remedy of {name}"))
+        };
+        for (name, plant) in PLANTED {
+            finds_only(name, plant).await?;
+        }
+        for job in Job::ALL {
+            finds_only(job.check(), &|of| of.count(job.field(), "amount=7,age_ms=9000,limit_ms=5000"))
+                .await?;
         }
         std::fs::write(&file, healthy)?;
         let mut command = Command::new(binary("caskctl")?);
         command.args(["--from", path, "doctor"]);
         let shown = run(command).await?.success()?;
-        ensure!(shown.trim() == format!("{} checks found nothing", PLANTED.len()), "{shown}");
+        let checks = PLANTED.len() + Job::ALL.len();
+        ensure!(shown.trim() == format!("{checks} checks found nothing"), "{shown}");
         Ok(())
     });
 }

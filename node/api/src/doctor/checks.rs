@@ -14,10 +14,6 @@ use crate::{CLOCK_OFFSET_MS_MAX, DISK_OVERDUE, DISK_SLOW, NodeCondition};
 const RECENT_S: u64 = 60;
 /// Days until a disk reaches its minimum below which a finding is due.
 const DAYS_LEFT: f64 = 7.0;
-/// Bytes of the data files for each live byte from which on merges are behind.
-const BYTES_PER_LIVE: u64 = 4;
-/// Bytes that the data files may have beyond that.
-const DEAD_BYTES_FREE: u64 = 1 << 30;
 /// Share of its copies, in percent of the exact share, from which on a node holds too many.
 const SHARE_PERCENT: f64 = 130.0;
 /// Epochs that a node may be behind the asked one.
@@ -73,8 +69,6 @@ pub(super) const CHECKS: &[Check<Examined>] = checks! {
     "disk-low" Warning disk_low: FREE_SPACE;
     "disk-slow" Warning disk_slow: "look for other programs that use the disk, and check the device";
     "disk-full-soon" Warning disk_full_soon: "enlarge the file system or add a node";
-    "merges-behind" Warning merges_behind:
-        "widen merge_window, or raise merge_bytes_per_s and background_bytes_per_s";
 
     "database-near-limit" Warning database_near_limit;
     "cache-shortens-history" Warning cache_shortens_history:
@@ -197,13 +191,6 @@ fn rolled_back(of: &Examined) -> Vec<String> {
         Some(format!("node {} {}", of.status.name_of(id), member.info.get(super::examined::ROLLED_BACK)?))
     };
     of.members.iter().filter_map(cause).collect()
-}
-
-fn merges_behind(of: &Examined) -> Vec<String> {
-    let behind = |row: &crate::NodeRow| {
-        row.disk_bytes > row.live_bytes.saturating_mul(BYTES_PER_LIVE).saturating_add(DEAD_BYTES_FREE)
-    };
-    rows(of, "stores many more dead records than live ones: its merges are behind", behind)
 }
 
 fn node_silent(of: &Examined) -> Vec<String> {

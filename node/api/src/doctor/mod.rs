@@ -17,6 +17,7 @@ macro_rules! checks {
     };
 }
 
+mod backlogs;
 mod capacity;
 mod checks;
 mod examined;
@@ -32,6 +33,7 @@ use serde::Serialize;
 use self::examined::Advised;
 pub use self::examined::{Examined, Member};
 pub use self::machine::{Machine, PrivateFile, examine_machine, machine_checks};
+use crate::backlog::Job;
 
 /// Urgency of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -76,12 +78,15 @@ impl fmt::Display for Finding {
 
 /// Returns the number of checks of a cluster.
 pub fn checks() -> usize {
-    checks::CHECKS.len()
+    checks::CHECKS.len() + Job::ALL.len()
 }
 
 /// Runs all checks of a cluster. Returns what they found, the most urgent first.
 pub fn examine(examined: &Examined) -> Vec<Finding> {
-    run(checks::CHECKS, examined)
+    let mut found = run(checks::CHECKS, examined);
+    // These are warnings, so the order holds.
+    found.extend(backlogs::jobs_behind(examined));
+    found
 }
 
 /// One check of a `T`.

@@ -134,7 +134,6 @@ const PLANTED: &[(&str, Plant)] = &[
     ("disk-low", |of| row(of).disk_state = "low".into()),
     ("disk-slow", |of| row(of).disk_state = "slow".into()),
     ("disk-full-soon", |of| row(of).disk_days_left = Some(2.5)),
-    ("merges-behind", |of| row(of).disk_bytes = 2 << 30),
     ("database-near-limit", |of| of.status.limits[0].policy = Policy::NoEviction),
     ("cache-shortens-history", |of| set(of, "history_keep_s", "3600")),
     ("cache-enlarges-backups", |of| of.status.limits[0].evicted_keys = 5_000_000),
@@ -188,6 +187,30 @@ fn each_check_finds_the_fault_planted_for_it_and_no_other() {
     let planted: Vec<&str> = PLANTED.iter().map(|(name, _)| *name).collect();
     let all: Vec<&str> = checks::CHECKS.iter().map(|check| check.name).collect();
     assert_eq!(planted, all);
+}
+
+#[test]
+fn job_is_a_finding_only_beyond_its_limit() {
+    for job in Job::ALL {
+        for (figures, checks) in [
+            ("amount=7,age_ms=90000,limit_ms=60000", &[job.check()][..]),
+            ("amount=7,age_ms=60000,limit_ms=60000", &[]),
+            ("amount=7,age_ms=90000", &[]),
+        ] {
+            let mut cluster = healthy();
+            count(&mut cluster, job.field(), figures);
+            let found = examine(&cluster);
+            assert_eq!(Vec::from_iter(found.iter().map(|finding| finding.check)), checks, "{figures}");
+            assert!(found.iter().all(|finding| finding.cause.ends_with(": 7; age: 1 m 30 s, above 1 m")));
+        }
+    }
+}
+
+#[test]
+fn bloated_store_is_found_without_a_backlog() {
+    let mut cluster = healthy();
+    row(&mut cluster).disk_bytes = 2 << 30;
+    assert_eq!(Vec::from_iter(examine(&cluster).iter().map(|finding| finding.check)), ["merges-behind"]);
 }
 
 #[test]

@@ -17,6 +17,7 @@ use caskade_engine::task::TaskStatus;
 use futures::future::BoxFuture;
 
 use self::masters::{Candidates, Roster};
+use crate::api::backlog::{self, Job};
 use crate::api::{HealStats, NodeRow, Nodes, PeerStats, Status, Task, TaskOrder};
 use crate::channels::{Channels, Message};
 use crate::config::Settings;
@@ -527,6 +528,11 @@ pub trait Keyspace: Send + Sync + 'static {
 
     /// Returns counts of damage found in the node's store, and of restored records.
     fn healing(&self) -> HealStats;
+
+    /// Returns the backlog of each background job of the node.
+    fn backlogs(&self) -> Vec<(Job, backlog::Reading)> {
+        Vec::new()
+    }
 
     /// Returns statistics of the node's peer network.
     fn peers(&self) -> PeerStats {

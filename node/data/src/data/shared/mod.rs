@@ -194,7 +194,7 @@ impl Shared {
             heat: Heat::default(),
             ack_times: AckTimes::default(),
             background: engine.budget().whole().part(0),
-            backlogs: Backlogs::default(),
+            backlogs: Backlogs::new(&host),
             notices,
             roll_backs: RollBacks::default(),
             progress,

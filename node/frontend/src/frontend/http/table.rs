@@ -7,6 +7,7 @@ use caskade_engine::stats::Durations;
 
 use super::classes::{ClassTimes, by_class};
 use crate::access::Denials;
+use crate::api::backlog::{Job, Reading};
 use crate::api::capacity::DatabaseLimit;
 use crate::api::{HealStats, PeerStats};
 use crate::documents::DocumentName;
@@ -59,6 +60,7 @@ pub(super) struct Readings {
     node: NodeStats,
     peers: PeerStats,
     healing: HealStats,
+    backlogs: Vec<(Job, Reading)>,
     expired_keys: u64,
     databases: Vec<DatabaseLimit>,
     process: ProcessStats,
@@ -81,6 +83,7 @@ impl Readings {
             node: keyspace.node_stats(),
             peers: keyspace.peers(),
             healing: keyspace.healing(),
+            backlogs: keyspace.backlogs(),
             expired_keys: keyspace.expired_keys(),
             databases: crate::frontend::capacity::limits(keyspace),
             process: crate::machine::process_stats(),
@@ -119,6 +122,19 @@ fn by_database(readings: &Readings, read: fn(&DatabaseLimit) -> Option<u64>) -> 
     let labels =
         |it: &DatabaseLimit| vec![("database", it.database.to_string()), ("policy", it.policy.to_string())];
     readings.databases.iter().filter_map(|it| Some((labels(it), count(read(it)?)))).collect()
+}
+
+/// Returns a time of each background job that has one. Prometheus reserves the label `job`.
+fn seconds_by_job(readings: &Readings, read_ms: fn(&Reading) -> Option<u64>) -> Labelled {
+    let sample = |(job, reading): &(Job, Reading)| {
+        Some((vec![("work", job.name().to_owned())], count(read_ms(reading)?) / 1000.0))
+    };
+    readings.backlogs.iter().filter_map(sample).collect()
+}
+
+fn amounts_by_job(readings: &Readings) -> Labelled {
+    let labels = |job: &Job| vec![("work", job.name().to_owned()), ("unit", job.unit().to_owned())];
+    readings.backlogs.iter().map(|(job, reading)| (labels(job), count(reading.backlog.amount))).collect()
 }
 
 /// Metrics of the process, under the names that all programs use.
@@ -223,6 +239,11 @@ pub(super) static METRICS: &[Metric] = metrics! {
         ("restored", f.healing.restored_records),
         ("missing", f.healing.missing_records),
     ]);
+    "backlog", "Work that each background job has yet to do", Gauges amounts_by_job;
+    "backlog_age" / "seconds", "Age of the oldest part of that work; for scrub, of the oldest verification",
+        Gauges |f| seconds_by_job(f, |it| Some(it.backlog.age_ms));
+    "backlog_age_limit" / "seconds", "Age beyond which the job is behind; absent if it is switched off",
+        Gauges |f| seconds_by_job(f, |it| it.limit_ms);
 
     "replication_ack" / "seconds",
         "Time from ordering a write to the acknowledgement of its last follower, of 1 in 16 writes",

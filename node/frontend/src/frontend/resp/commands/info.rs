@@ -293,6 +293,9 @@ fn write_stats(
     field("caskade_deletes", &now.tally.deletes);
     field("caskade_latency_p50_us", &now.latency_p50_us);
     field("caskade_latency_p99_us", &now.latency_p99_us);
+    for (job, reading) in keyspace.backlogs() {
+        field(job.field(), &reading);
+    }
 }
 
 /// Writes the statistics of the node's peer network: connections, calls, and rejected peers by kind.
