@@ -368,6 +368,9 @@ async fn ask(mut dashboard: Dashboard, options: Options) -> anyhow::Result<Dashb
     if model.snapshot.is_none() {
         let each: Vec<String> =
             model.failures.iter().map(|failure| format!("{} ({})", failure.addr, failure.error)).collect();
+        if model.failures.iter().any(|failure| failure.error.contains(caskade_api::advice::STILL_STARTING)) {
+            bail!("no node serves yet: {}", each.join(", "));
+        }
         bail!(
             "no node answers: {}; start a local cluster with `caskctl playground`, or name the client \
              address of a running node with --addr HOST:PORT",

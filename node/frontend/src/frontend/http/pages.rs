@@ -15,6 +15,7 @@ use crate::api::{Nodes, Status};
 use crate::config::Hidden;
 use crate::frontend::context::FrontEndContext;
 use crate::frontend::keyspace::{AdminRequest, Keyspace};
+use crate::frontend::starting::Wait;
 
 /// Events that `/v1/events` returns.
 const EVENTS_MAX: usize = 1000;
@@ -111,10 +112,11 @@ impl Pages {
 }
 
 /// Answers a request to a node that still reads its store or seeks its cluster: it is alive, and not ready.
-pub(super) fn answer_while_starting<B>(request: &Request<B>) -> Answer {
+pub(super) fn answer_while_starting<B>(request: &Request<B>, wait: Wait) -> Answer {
     fixed_answer(request).unwrap_or_else(|| {
         let status = Status { state: "starting".to_owned(), ..Status::default() };
-        let not_ready = health::not_ready(&status);
+        let reason = format!("it is starting: {wait}");
+        let not_ready = Some(reason.as_str());
         match request.uri().path() {
             "/healthz" => {
                 health::describe(&status, &Nodes::default(), not_ready, false, accepts(request, JSON))
