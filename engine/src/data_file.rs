@@ -9,6 +9,7 @@
 
 mod cold;
 mod direct;
+mod header;
 mod unawaited;
 
 use std::path::PathBuf;

@@ -4,11 +4,13 @@
 //! these do not decide, the keydir compares the key with the one in the record on disk. It does so outside
 //! the lock and then rechecks under the lock, so that no lock is held across a disk access. Invariants: a key
 //! has at most one entry, that of the highest version published; whenever a partition's lock is free, its
-//! statistics, the byte counts of its files and its ordered keys match its entries.
+//! statistics, the byte counts of its files, its timers and its ordered keys match its entries.
 
+mod due;
 mod newer;
 mod steps;
 mod tables;
+mod timers;
 
 use std::borrow::Cow;
 
@@ -24,6 +26,8 @@ pub(crate) use self::newer::Following;
 use self::newer::Newer;
 use self::tables::Tables;
 pub(crate) use self::tables::{Listed, Sorted};
+pub use self::timers::DueCursor;
+use self::timers::Timers;
 use crate::data_file::{FileSlot, FileTable, Location};
 use crate::file_stats::FileStats;
 use crate::format::Era;
@@ -62,6 +66,8 @@ pub(crate) struct Candidate<'a> {
     pub(crate) era: Era,
     pub(crate) key: &'a [u8],
     pub(crate) entry: Entry,
+    /// Expiry of the record, in milliseconds since 1970, if its entry has one.
+    pub(crate) expiry_ms: u64,
 }
 
 /// Result of publishing a candidate.
@@ -96,6 +102,7 @@ struct Slice {
     keys: Option<OrderedKeys>,
     /// Entries in the order of their versions, if the partition is large and its changes are read.
     newer: Option<Box<Newer>>,
+    timers: Timers,
 }
 
 impl Slice {
@@ -127,6 +134,8 @@ pub(crate) struct Keydir {
     index: Index,
     /// Whether the store may have collections, whose pages the ordered index leaves out.
     has_collections: bool,
+    /// Whether an owner searches for due records. Otherwise there are no timers.
+    has_timers: bool,
     slices: Vec<Mutex<Slice>>,
     /// The era of each partition. It changes under the lock of its slice; an append reads it without.
     eras: Vec<AtomicU32>,
@@ -140,6 +149,7 @@ impl Keydir {
         Self {
             index,
             has_collections: false,
+            has_timers: false,
             slices,
             eras: eras.iter().copied().map(AtomicU32::new).collect(),
             figures: FileStats::new(),
@@ -148,6 +158,10 @@ impl Keydir {
 
     pub(crate) fn with_collections(self, has_collections: bool) -> Self {
         Self { has_collections, ..self }
+    }
+
+    pub(crate) fn with_timers(self, has_timers: bool) -> Self {
+        Self { has_timers, ..self }
     }
 
     pub(crate) fn index(&self) -> Index {
@@ -283,6 +297,9 @@ impl Keydir {
             loaded.stats.highest_version = loaded.stats.highest_version.max(entry.version());
         }
         loaded.stats.highest_version = loaded.stats.highest_version.max(highest_version);
+        for &(position, expiry_ms) in entries.expiries().iter().filter(|_| self.has_timers) {
+            loaded.timers.change(position, false, Some(expiry_ms));
+        }
         loaded.keys = loaded.keys.map(|_| keys.into_iter().collect());
         self.exchange(partition, loaded, None);
     }
@@ -421,7 +438,7 @@ impl Keydir {
             }
             Some((old, _)) if old.version() > new.version() => Published::Overtaken(old),
             Some((old, _)) => {
-                self.replace(slice, space, &old, new);
+                self.replace(slice, space, &old, new, candidate.expiry_ms);
                 self.note_key(slice, candidate);
                 Published::Replaced(old)
             }
@@ -429,18 +446,28 @@ impl Keydir {
                 slice.tables.insert(space, new);
                 slice.count(&new, 1);
                 self.figures.add(&new);
+                self.note_expiry(slice, false, &new, candidate.expiry_ms);
                 self.note_key(slice, candidate);
                 Published::New
             }
         })
     }
 
-    fn replace(&self, slice: &mut Slice, space: Space, old: &Entry, new: Entry) {
+    fn replace(&self, slice: &mut Slice, space: Space, old: &Entry, new: Entry, expiry_ms: u64) {
         if slice.tables.replace(space, old, new) {
             slice.count(&new, 1);
             slice.count(old, -1);
             self.figures.add(&new);
             self.figures.subtract(old);
+            self.note_expiry(slice, old.expires(), &new, expiry_ms);
+        }
+    }
+
+    /// Updates the timers for an entry that was inserted. `had_expiry`: the entry that it replaces had one.
+    #[inline]
+    fn note_expiry(&self, slice: &mut Slice, had_expiry: bool, new: &Entry, expiry_ms: u64) {
+        if (had_expiry || new.expires()) && self.has_timers {
+            slice.timers.change(new.position, had_expiry, new.expires().then_some(expiry_ms));
         }
     }
 }
@@ -493,7 +520,7 @@ impl Keydir {
         }
         let Some(old) = moved else { return Ok(false) };
         let new = old.fingerprint().map_or(copy.entry, |of_key| copy.entry.with_fingerprint(of_key));
-        self.replace(&mut slice, space, &old, new);
+        self.replace(&mut slice, space, &old, new, copy.expiry_ms);
         Ok(true)
     }
 
@@ -530,6 +557,9 @@ impl Keydir {
         }
         if let (Some(keys), Some(key)) = (&mut slice.keys, key) {
             keys.remove(&key);
+        }
+        if entry.expires() && self.has_timers {
+            slice.timers.change(entry.position, true, None);
         }
         slice.count(entry, -1);
         self.figures.subtract(entry);

@@ -55,11 +55,11 @@ fn at(file: FileSlot, offset: u32, len: u32) -> Location {
 }
 
 fn keydir(index: Index) -> Keydir {
-    Keydir::new(&[0; PARTITIONS as usize], index)
+    Keydir::new(&[0; PARTITIONS as usize], index).with_timers(true)
 }
 
 fn candidate<'a>(key: &'a [u8], position: u64, version: u64, at: Location) -> Candidate<'a> {
-    Candidate { partition: 1, era: 0, key, entry: Entry::new(position, version, at, false) }
+    Candidate { partition: 1, era: 0, key, entry: Entry::new(position, version, at, false), expiry_ms: 0 }
 }
 
 fn figure(live_bytes: u64, tombstone_bytes: u64) -> LiveBytes {
@@ -260,6 +260,11 @@ fn check_figures(keydir: &Keydir) {
     }
     let keys = keydir.keys_in(1, Bound::Unbounded, Bound::Unbounded, 1000).unwrap().keys;
     assert_eq!(keys.len() as u64, stats.live_keys);
+    // In these tests a record expires at the time of its version.
+    let mut timers = Vec::new();
+    keydir.due_step(1, u64::MAX, DueCursor::default(), 1000, |it| timers.push((it.position, it.due_ms)));
+    let expiring = entries.iter().filter(|entry| entry.expires());
+    assert_eq!(timers, Vec::from_iter(expiring.map(|entry| (entry.position, entry.version()))));
 }
 
 proptest! {
@@ -281,7 +286,8 @@ proptest! {
                     let entry = Entry::new(position, version, at(file, offset, len), tombstone)
                         .with_expiry(version.is_multiple_of(3));
                     // Its record cannot be read, so it counts as this key's.
-                    keydir.publish(&files, &Candidate { partition: 1, era, key: &[key], entry });
+                    let new = Candidate { partition: 1, era, key: &[key], entry, expiry_ms: version };
+                    keydir.publish(&files, &new);
                     let newest = keydir.entries_at(1, position).as_slice()[0];
                     prop_assert!(newest.version() >= version);
                 }
@@ -290,7 +296,8 @@ proptest! {
                     let to = Location { file, offset, ..old.location() };
                     let entry = Entry::new(old.position, old.version(), to, old.is_tombstone())
                         .with_expiry(old.expires());
-                    let copy = Candidate { partition: 1, era, key: &[(old.position >> 50) as u8], entry };
+                    let key = [(old.position >> 50) as u8];
+                    let copy = Candidate { partition: 1, era, key: &key, entry, expiry_ms: old.version() };
                     let moved = keydir.relocate(&files, &copy, |from| from < file);
                     prop_assert_eq!(moved, old.location().file < file);
                     prop_assert_eq!(keydir.is_at(1, era, old.position, (file, offset)), moved);

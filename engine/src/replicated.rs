@@ -6,6 +6,7 @@
 mod chained;
 mod cold;
 mod damage;
+mod due;
 mod newest;
 mod spaces;
 
@@ -17,6 +18,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+pub use self::due::{Due, DueCursor, DuePage};
 pub use self::spaces::LiveEntry;
 pub use crate::changes::Changes;
 use crate::changes::{changes, found_changes, readable_changes};
@@ -272,16 +274,6 @@ impl Store {
     /// empty without being the last.
     pub fn keys_page(&self, partition: Partition, from: u64, limit: usize) -> Result<KeysPage, ReadError> {
         scan::keys_page(&self.0, partition, from, limit, Listed::All, |_| true)
-    }
-
-    /// Returns a page like [`Store::keys_page`], of the keys that have an expiry.
-    pub fn expiring_page(
-        &self,
-        partition: Partition,
-        from: u64,
-        limit: usize,
-    ) -> Result<KeysPage, ReadError> {
-        scan::keys_page(&self.0, partition, from, limit, Listed::Expiring, |_| true)
     }
 
     /// Returns the first keys between these bounds, of the given partitions or of all, in key order. Examines

@@ -8,13 +8,15 @@
 //! section head
 //! | bytes 4 | entries 4 | crc 4 |
 //! entry
-//! | version 8 | era 4 | offset 4 | len 4 | kind 1 | key len 2 | key | tombstone: bound 8 | timed: time 8 |
+//! | version 8 | era 4 | offset 4 | len 4 | kind 1 | key len 2 | key | bound or expiry 8 | time 8 |
 //!
-//!   offset and len: of the record in the data file; kind: 0 a value, 1 a tombstone, 2 a value that expires,
-//!   and 4 more if the record has the time of its append
+//!   offset and len: of the record in the data file
+//!   kind: 0 a value, 1 a tombstone with its bound, 2 a value that expires (only releases write it), 3 such a
+//!   value with its expiry; and 4 more if the record has the time of its append
 //! ```
 //!
-//! A hint belongs to a data file only if the id, the salt and the length match.
+//! A hint belongs to a data file only if the id, the salt and the length match. A release that does not know
+//! a kind scans the data file instead.
 
 use super::{Bad, Salt, array_at, put, u32_at, u64_at};
 use crate::format::Era;
@@ -44,6 +46,7 @@ const KEY_AT: usize = KEY_LEN_AT + size_of::<u16>();
 const VALUE: u8 = 0;
 const TOMBSTONE: u8 = 1;
 const EXPIRING: u8 = 2;
+const DATED: u8 = 3;
 /// Added to the kind of a record that has a time.
 const TIMED: u8 = 4;
 
@@ -125,6 +128,8 @@ pub(crate) struct HintEntry<'a> {
     pub(crate) bound: Option<u64>,
     /// Whether the record is a value that expires.
     pub(crate) expires: bool,
+    /// Its expiry, in milliseconds since 1970; 0 if it has none, or the hint does not state it.
+    pub(crate) expiry_ms: u64,
     /// Time of the append, in milliseconds since 1970; 0 if the record has none.
     pub(crate) written_ms: u64,
     pub(crate) key: &'a [u8],
@@ -133,8 +138,12 @@ pub(crate) struct HintEntry<'a> {
 impl<'a> HintEntry<'a> {
     /// Returns the bytes of the encoded entry.
     pub(crate) fn encoded_len(&self) -> usize {
-        let numbers = usize::from(self.bound.is_some()) + usize::from(self.written_ms != 0);
+        let numbers = usize::from(self.bound_or_expiry().is_some()) + usize::from(self.written_ms != 0);
         KEY_AT + self.key.len() + numbers * size_of::<u64>()
+    }
+
+    fn bound_or_expiry(&self) -> Option<u64> {
+        self.bound.or((self.expires && self.expiry_ms != 0).then_some(self.expiry_ms))
     }
 
     /// Appends the entry to `buffer`; the key must be at most 65,535 bytes.
@@ -142,7 +151,8 @@ impl<'a> HintEntry<'a> {
         let mut fixed = [0; KEY_AT];
         let kind = match (self.bound, self.expires) {
             (Some(_), _) => TOMBSTONE,
-            (None, true) => EXPIRING,
+            (None, true) if self.expiry_ms == 0 => EXPIRING,
+            (None, true) => DATED,
             (None, false) => VALUE,
         };
         let kind = kind | if self.written_ms == 0 { 0 } else { TIMED };
@@ -154,8 +164,8 @@ impl<'a> HintEntry<'a> {
         put(&mut fixed, KEY_LEN_AT, (self.key.len() as u16).to_le_bytes());
         buffer.extend_from_slice(&fixed);
         buffer.extend_from_slice(self.key);
-        if let Some(bound) = self.bound {
-            buffer.extend_from_slice(&bound.to_le_bytes());
+        if let Some(number) = self.bound_or_expiry() {
+            buffer.extend_from_slice(&number.to_le_bytes());
         }
         if self.written_ms != 0 {
             buffer.extend_from_slice(&self.written_ms.to_le_bytes());
@@ -169,13 +179,14 @@ impl<'a> HintEntry<'a> {
         let key_len = array_at(fixed, KEY_LEN_AT).map(u16::from_le_bytes).ok_or(Bad::Short)?;
         let rest = bytes.get(KEY_AT..).ok_or(Bad::Short)?;
         let (key, rest) = rest.split_at_checked(key_len.into()).ok_or(Bad::Short)?;
-        let (bound, rest) = match kind & !TIMED {
-            VALUE | EXPIRING => (None, rest),
-            TOMBSTONE => number(rest).map(|(bound, rest)| (Some(bound), rest))?,
+        let (bound, expiry_ms, rest) = match kind & !TIMED {
+            VALUE | EXPIRING => (None, 0, rest),
+            TOMBSTONE => number(rest).map(|(bound, rest)| (Some(bound), 0, rest))?,
+            DATED => number(rest).map(|(expiry_ms, rest)| (None, expiry_ms, rest))?,
             _ => return Err(Bad::Fields),
         };
         let (written_ms, rest) = if kind & TIMED == 0 { (0, rest) } else { number(rest)? };
-        if kind & TIMED != 0 && written_ms == 0 {
+        if kind & TIMED != 0 && written_ms == 0 || kind & !TIMED == DATED && expiry_ms == 0 {
             return Err(Bad::Fields);
         }
         let entry = Self {
@@ -184,7 +195,8 @@ impl<'a> HintEntry<'a> {
             offset: u32_at(fixed, OFFSET_AT).ok_or(Bad::Short)?,
             len: u32_at(fixed, LEN_AT).ok_or(Bad::Short)?,
             bound,
-            expires: kind & !TIMED == EXPIRING,
+            expires: matches!(kind & !TIMED, EXPIRING | DATED),
+            expiry_ms,
             written_ms,
             key,
         };
@@ -241,11 +253,13 @@ mod tests {
         #[test]
         fn entries_read_back(
             version: u64, era: u32, offset: u32, len: u32, bound: Option<u64>, expires: bool, written_ms: u64,
-            timed: bool, key: Vec<u8>, more: Vec<u8>,
+            timed: bool, expiry_ms: Option<u64>, key: Vec<u8>, more: Vec<u8>,
         ) {
             let expires = expires && bound.is_none();
             let written_ms = if timed { written_ms } else { 0 };
-            let entry = HintEntry { version, era, offset, len, bound, expires, written_ms, key: &key };
+            let expiry_ms = expiry_ms.filter(|_| expires).unwrap_or(0);
+            let key = &key[..];
+            let entry = HintEntry { version, era, offset, len, bound, expires, expiry_ms, written_ms, key };
             let mut bytes = Vec::new();
             entry.encode(&mut bytes);
             prop_assert_eq!(bytes.len(), entry.encoded_len());

@@ -53,15 +53,25 @@ struct Scanned {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Digest {
     entries: u64,
+    /// Of the entries without their expiries.
     sum: u64,
+    /// Of the expiries; 0 for a hint of a release, which states none.
+    expiries: u64,
 }
 
 impl Digest {
     fn add(&mut self, entry: &HintEntry<'_>, buffer: &mut Vec<u8>) {
         buffer.clear();
-        entry.encode(buffer);
+        HintEntry { expiry_ms: 0, ..*entry }.encode(buffer);
+        let hash = xxh3_64(buffer);
         self.entries += 1;
-        self.sum = self.sum.wrapping_add(xxh3_64(buffer));
+        self.sum = self.sum.wrapping_add(hash);
+        self.expiries = self.expiries.wrapping_add(entry.expiry_ms.wrapping_mul(hash | 1));
+    }
+
+    /// Returns whether this digest of a hint matches that of its data file.
+    fn matches(self, data: Self) -> bool {
+        self == data || self == Self { expiries: 0, ..data }
     }
 }
 
@@ -160,7 +170,9 @@ fn check_hint(place: &Place<'_>, source: &HintSource, scanned: Option<&mut Scann
     damage.iter_mut().for_each(|damage| damage.keys.clear());
     match digest_of(place, source, damage) {
         Err(reason) => HintState::Unusable(reason),
-        Ok(digest) if comparable && wanted.is_some_and(|wanted| wanted != digest) => HintState::Misleading,
+        Ok(digest) if comparable && wanted.is_some_and(|wanted| !digest.matches(wanted)) => {
+            HintState::Misleading
+        }
         Ok(_) => HintState::Good,
     }
 }

@@ -19,15 +19,22 @@ const FIRST: Space = Space::Keys(0);
 pub(crate) struct Sorted {
     first: Vec<Entry>,
     others: BTreeMap<Space, Vec<Entry>>,
+    /// Position and expiry of the entries that have one.
+    expiries: Vec<(u64, u64)>,
 }
 
 impl Sorted {
-    /// Adds an entry whose position is not below any other of its space.
-    pub(crate) fn push(&mut self, space: Space, entry: Entry) {
+    /// Adds an entry whose position is not below any other of its space. `expiry_ms`: 0 if it is not known.
+    pub(crate) fn push(&mut self, space: Space, entry: Entry, expiry_ms: u64) {
+        self.expiries.extend(entry.expires().then_some((entry.position, expiry_ms)));
         match space {
             FIRST => self.first.push(entry),
             _ => self.others.entry(space).or_default().push(entry),
         }
+    }
+
+    pub(super) fn expiries(&self) -> &[(u64, u64)] {
+        &self.expiries
     }
 
     pub(super) fn entries(&self) -> impl Iterator<Item = &Entry> {
@@ -35,10 +42,10 @@ impl Sorted {
     }
 }
 
-/// Takes the entries for those of database 0.
+/// Takes the entries, which have no expiry, for those of database 0.
 impl From<Vec<Entry>> for Sorted {
     fn from(first: Vec<Entry>) -> Self {
-        Self { first, others: BTreeMap::new() }
+        Self { first, ..Self::default() }
     }
 }
 

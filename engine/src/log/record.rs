@@ -83,7 +83,7 @@ pub(crate) struct AppendedRecord {
     pub(crate) position: u64,
     pub(crate) version: u64,
     pub(crate) tombstone: bool,
-    pub(crate) expires: bool,
+    pub(crate) expiry_ms: u64,
     /// Place of the record. Until it is written: file 0, and the offset in its group.
     pub(crate) at: Location,
 }
@@ -99,16 +99,22 @@ impl AppendedRecord {
             position: position_of(&record.key),
             version: record.version,
             tombstone: record.value.is_none(),
-            expires: record.expiry_ms != 0,
+            expiry_ms: record.expiry_ms,
             at: UNWRITTEN,
         }
     }
 
     pub(crate) fn candidate(&self) -> Candidate<'_> {
         let entry = Entry::new(self.position, self.version, self.at, self.tombstone)
-            .with_expiry(self.expires)
+            .with_expiry(self.expiry_ms != 0)
             .with_fingerprint(Fingerprint::of(&self.key));
-        Candidate { partition: self.partition, era: self.era, key: &self.key, entry }
+        Candidate {
+            partition: self.partition,
+            era: self.era,
+            key: &self.key,
+            entry,
+            expiry_ms: self.expiry_ms,
+        }
     }
 
     /// Returns it with the content of the record that it was made of.
@@ -150,6 +156,12 @@ impl<'a> Unwritten<'a> {
         let entry = Entry::new(self.position, self.version, self.at, self.value.is_none())
             .with_expiry(self.expiry_ms != 0)
             .with_fingerprint(Fingerprint::of(self.key));
-        Candidate { partition: self.partition, era: self.era, key: self.key, entry }
+        Candidate {
+            partition: self.partition,
+            era: self.era,
+            key: self.key,
+            entry,
+            expiry_ms: self.expiry_ms,
+        }
     }
 }

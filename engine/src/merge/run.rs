@@ -323,6 +323,7 @@ fn relocate(
         era: record.header.era,
         key: record.key,
         entry: entry_at(output, offset, record),
+        expiry_ms: record.header.expiry_ms,
     };
     core.keydir.relocate(&core.files, &copy, is_input);
 }

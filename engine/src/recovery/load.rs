@@ -137,7 +137,7 @@ fn load_partition(
             None if keydir.orders(newest.entry.key) => keys.push(newest.entry.key.into()),
             None => {}
         }
-        entries.push(space_of(newest.entry.key), entry);
+        entries.push(space_of(newest.entry.key), entry, newest.entry.expiry_ms);
     }
     keydir.load(partition, &entries, highest_of_era, keys);
     Ok(highest_version)

@@ -8,6 +8,7 @@ mod crash;
 mod crash_points;
 mod descriptors;
 mod disk_full;
+mod due;
 mod embedded;
 mod file_errors;
 mod inheritance;

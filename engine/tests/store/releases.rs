@@ -5,11 +5,13 @@ mod embedded_engine;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use caskade_engine::slots::all_partitions;
 use caskade_engine::snapshot::restore_on;
 use caskade_engine::testing::{Fault, FaultyFileSystem, FileCall, FileSystem};
 use caskade_engine::{Engine, SyncPolicy};
 
-use crate::support::{STORE, open_on, quiet, value};
+use crate::due::due_keys;
+use crate::support::{STORE, open_on, open_store_on, quiet, value};
 
 const SNAPSHOT: &str = "/snapshot";
 
@@ -75,6 +77,18 @@ fn store_of_each_release_opens_takes_writes_and_is_merged() {
         engine.close().unwrap();
         assert_eq!(open_whole(&disk, release).get(b"later").unwrap().unwrap(), &b"written"[..]);
     }
+}
+
+#[test]
+fn expiring_keys_of_a_release_become_due() {
+    let disk = disk_with("4eb06182/node-0/store", STORE);
+    let (store, recovery) = open_store_on(&disk, &quiet(SyncPolicy::Always)).unwrap();
+    assert_eq!(recovery.scanned_files, 1, "only the active file is scanned");
+    let due = |until_ms| {
+        let keys = all_partitions().flat_map(|partition| due_keys(&store, partition, until_ms));
+        keys.filter(|key| key.starts_with(b"expiring:")).count()
+    };
+    assert_eq!([due(7_258_118_399_999), due(7_258_118_400_000)], [0, 10]);
 }
 
 #[test]

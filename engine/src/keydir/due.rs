@@ -1,0 +1,48 @@
+//! Searches the timers of a partition, in steps that hold its lock for a bounded time. Reads no disk.
+
+use parking_lot::MutexGuard;
+
+use super::Keydir;
+use super::timers::{DueCursor, Timer};
+use crate::record::Version;
+use crate::slots::Partition;
+
+impl Keydir {
+    /// Does one [step](super::Timers::step) of a search for due timers. `show` must be short.
+    pub(crate) fn due_step(
+        &self,
+        partition: Partition,
+        until_ms: u64,
+        from: DueCursor,
+        limit: usize,
+        show: impl FnMut(&Timer),
+    ) -> Option<DueCursor> {
+        let mut slice = self.slice(partition).lock();
+        let next = slice.timers.step(until_ms, from, limit, show);
+        // Otherwise the next step would take the lock again before a waiting thread wakes.
+        MutexGuard::unlock_fair(slice);
+        next
+    }
+
+    /// Returns the number of a partition's undated timers.
+    pub(crate) fn undated(&self, partition: Partition) -> usize {
+        self.slice(partition).lock().timers.undated()
+    }
+
+    /// Returns the positions of the next undated timers: about `limit`, or fewer.
+    pub(crate) fn next_undated(&self, partition: Partition, limit: usize) -> Vec<u64> {
+        self.slice(partition).lock().timers.next_undated(limit)
+    }
+
+    /// Sets the timer of a position by the versions and expiries that were read there, unless its expiring
+    /// records are others by now.
+    pub(crate) fn date(&self, partition: Partition, position: u64, read: &[(Version, u64)]) {
+        let mut slice = self.slice(partition).lock();
+        let expiry_of = |version| read.iter().find(|(other, _)| *other == version).map(|(_, ms)| *ms);
+        let expiring = slice.tables.at(position).filter(|entry| entry.expires());
+        // `None` is less than any expiry.
+        if let Some(Some(earliest_ms)) = expiring.map(|entry| expiry_of(entry.version())).min() {
+            slice.timers.date(position, earliest_ms);
+        }
+    }
+}
