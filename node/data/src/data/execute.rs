@@ -6,7 +6,8 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use caskade_engine::cold::Loaded;
-use caskade_engine::replicated::{PREFETCH_GROUP, prefetch_to_write};
+use caskade_engine::replicated::{PREFETCH_GROUP, position_of, prefetch_to_write};
+use caskade_engine::scan::KeyInfo;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{Space, is_internal, space_of};
 use caskade_engine::{ReadError, Record};
@@ -87,6 +88,12 @@ impl Surroundings for Here<'_> {
 
     fn is_live(&self, key: &[u8]) -> bool {
         self.shared.engine.is_live(key)
+    }
+
+    fn is_newest(&self, key: &[u8], version: u64) -> bool {
+        // A damaged store may lack the write that has removed a key's expiry (R4).
+        self.shared.engine.has_version(self.partition, position_of(key), version)
+            && self.shared.damage.proves(self.partition, Some(version))
     }
 
     fn horizon(&self) -> u64 {
@@ -372,6 +379,21 @@ impl Cells {
             let Role::Primary(primary) = role else { return None };
             let (here, now) = self.surroundings(partition);
             primary.sweep(&here, &now, partition, roots, reply)
+        })
+    }
+
+    /// Removes those of these keys that have expired, and returns their number; `None` unless this node can
+    /// write the partition. `reply` is answered when that write is published, or is dropped if there is none.
+    pub(super) fn expire(
+        self: &Arc<Self>,
+        partition: Partition,
+        keys: &[KeyInfo],
+        reply: Reply,
+    ) -> Option<usize> {
+        self.with_role(partition, |role| {
+            let Role::Primary(primary) = role else { return None };
+            let (here, now) = self.surroundings(partition);
+            primary.expire((&here, &now), partition, keys, reply)
         })
     }
 

@@ -1,123 +1,242 @@
-//! Removal of expired keys that no client reads: their space is freed, and subscribers are notified soon.
+//! Removal of the records that are due and that no client reads, in the partitions that this node serves.
 //!
-//! Only the primary expires a key (rule R13), so this reads the key like a client: the primary then orders
-//! the tombstone. An expired *alarm* stands for the due fields of a hash, and an expired *receipt* may have
-//! elements to put back.
+//! Each round of maintenance asks the store's timers what is due, reports that as the backlog, and gives each
+//! such partition a [`Pass`]. The passes take turns. A *worker* orders a *wave* of their steps, and waits for
+//! its publication, so the writes of clients never queue behind more than a wave of each worker. A backlog
+//! that keeps growing gets more workers (rule R27). A node with nothing due runs no task and reads no record.
 
-use bytes::Bytes;
+mod pass;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
 use caskade_engine::slots::{PARTITIONS, all_partitions};
-use caskade_engine::spaces::{is_alarm, is_receipt};
+use parking_lot::Mutex;
 
-use super::cells::Reply;
-use super::execute::Readable;
-use super::maintenance::Maintenance;
+use self::pass::{Pass, Wave};
+use super::cells::Cells;
+use crate::api::backlog::{Backlog, Job};
+use crate::host::blocking;
 use crate::id::Partition;
-use crate::kv::answer_alarm;
-use crate::kv::{Action, Once, Operation, Purpose, Tuning};
+use crate::mutation::{Mutation, planted};
 
-/// Longest time for which one round searches. The next one continues where it ended.
-const ROUND_MS_MAX: u64 = 10;
-/// Longest time of a round that finds much to remove: a quarter of the pause between rounds, as in Redis.
-const BUSY_ROUND_MS_MAX: u64 = 125;
-/// Removals after which a round gets no further time, so that they leave room for the writes of clients.
-const BUSY_ROUND_KEYS_MAX: usize = 4096;
-/// A page has much to remove if one in so many of its keys has expired.
-const KEYS_PER_EXPIRED: usize = 10;
-/// Keys that are examined between two looks at the clock.
-const PAGE_KEYS: usize = 64;
+/// Tombstones after which a wave takes no further step.
+const WAVE_RECORDS_MAX: u64 = 4096;
+/// Time after which a wave takes no further step.
+const WAVE_MS_MAX: u64 = 20;
+/// Upper bound of the workers. Each may keep a thread busy.
+const WORKERS_MAX: usize = 8;
+/// Age of a backlog from which on its growth adds a worker in each round.
+const LATE_MS: u64 = 1_000;
+/// Due records after which a round counts only the first ones of each further partition.
+const COUNTED_MAX: u64 = 4_000_000;
+/// Tombstones below which a wave is followed by a pause.
+const SMALL_WAVE_RECORDS: u64 = 64;
+/// Pause of a worker after a small wave, and between two steps that learn expiries.
+const PAUSE: Duration = Duration::from_millis(5);
+/// Records whose unknown expiries one step learns.
+const LEARNED_PER_STEP: usize = 128;
 /// Time for which a primary serves before it ends receipts. After an outage, the confirmations that have
 /// waited at their entry nodes arrive first (rule R21).
 const RECEIPT_GRACE_MS: u64 = 5_000;
+/// Keys that a round examines under [`Mutation::ExpireByWalk`].
+const WALKED_KEYS: usize = 64;
 
-/// The time of one round, in milliseconds of the monotonic clock.
-struct Round {
-    end_ms: u64,
-    latest_ms: u64,
-    removed: usize,
+/// The number of the workers, which follows the backlog.
+#[derive(Debug, Default)]
+struct Workers {
+    running: usize,
+    /// Number of those that may run beside the first one.
+    further: usize,
+    /// Due records at the last round.
+    former_amount: u64,
 }
 
-impl Round {
-    fn begin(now_ms: u64) -> Self {
-        Self { end_ms: now_ms + ROUND_MS_MAX, latest_ms: now_ms + BUSY_ROUND_MS_MAX, removed: 0 }
-    }
-
-    /// Gives back the time of a page that had much to remove: DBSIZE counts its keys until then.
-    fn note_page(&mut self, (examined, expired): (usize, usize), had_alarm: bool, took_ms: u64) {
-        self.removed += expired;
-        let was_worth_it = had_alarm || expired * KEYS_PER_EXPIRED >= examined.max(1);
-        if was_worth_it && self.removed < BUSY_ROUND_KEYS_MAX {
-            self.end_ms = (self.end_ms + took_ms).min(self.latest_ms);
+impl Workers {
+    /// Notes the backlog of a round. Keys that fall due at one moment add no worker, because their backlog
+    /// shrinks: more workers would only take time from clients.
+    fn note(&mut self, Backlog { amount, age_ms }: Backlog) {
+        let amount = amount.min(COUNTED_MAX);
+        if age_ms < LATE_MS || amount < WAVE_RECORDS_MAX {
+            self.further = self.further.saturating_sub(1);
+        } else if amount >= self.former_amount {
+            self.further = (self.further + 1).min(WORKERS_MAX - 1);
         }
+        self.former_amount = amount;
     }
 }
 
-impl Maintenance {
-    /// Removes the expired keys of the partitions that this node serves, as many as the time of a round
-    /// allows.
-    pub(super) fn remove_expired(&self) {
-        // Otherwise the round would pass its keys in vain. The pauses come each second, so the rounds that
-        // reach a key could all fall into one, and the elements of its receipt would never return.
-        if self.cells.pauses_writes() {
-            return;
+/// The state of the expiry. Nobody takes a partition's lock while holding its lock.
+#[derive(Default)]
+struct State {
+    /// For each partition with expiring records, the monotonic time since which the rounds find it served.
+    served_since_ms: BTreeMap<Partition, u64>,
+    /// The partitions with an unfinished pass.
+    in_pass: BTreeSet<Partition>,
+    /// Those passes in which no worker takes a step now.
+    waiting: VecDeque<Pass>,
+    workers: Workers,
+    /// Partition and position of the walk of [`Mutation::ExpireByWalk`].
+    walked_to: (Partition, u64),
+}
+
+/// The expiry of one node.
+pub(super) struct Expiry {
+    cells: Arc<Cells>,
+    state: Mutex<State>,
+    is_learning: AtomicBool,
+}
+
+impl Expiry {
+    /// Creates the expiry of a node that has made no pass.
+    pub(super) fn new(cells: &Arc<Cells>) -> Arc<Self> {
+        let cells = Arc::clone(cells);
+        Arc::new(Self { cells, state: Mutex::default(), is_learning: AtomicBool::new(false) })
+    }
+
+    /// Reports the backlog, and begins the passes that are due and the tasks for them. Reads no disk.
+    pub(super) fn start_if_due(self: &Arc<Self>) {
+        let shared = &self.cells.shared;
+        let served = self.note_served();
+        let now_ms = shared.time.now_ms();
+        let mut backlog = Backlog::default();
+        for (&partition, &served_ms) in &served {
+            let counted_max = COUNTED_MAX.saturating_sub(backlog.amount);
+            let Some(due) = shared.engine.due(partition, now_ms, counted_max) else { continue };
+            backlog.amount += due.records;
+            // A record that expired during an outage has not waited for this node.
+            backlog.age_ms = backlog.age_ms.max(now_ms.saturating_sub(due.since_ms).min(served_ms));
+            self.begin_pass(partition);
         }
-        let mut round = Round::begin(self.shared.host.monotonic_ms());
-        let mut place = self.expiring_from.lock();
-        for _ in all_partitions() {
-            let (partition, from) = *place;
-            let is_due = self.shared.engine.partition_stats(partition).expiring_keys > 0
-                && self.cells.serves(partition);
-            if !is_due {
-                self.served_since_ms.lock().remove(&partition);
+        shared.backlogs.note(Job::Expiry, backlog);
+        if planted(Mutation::ExpireByWalk) {
+            self.walk(&served);
+        }
+        for _ in 0..self.add_workers(backlog) {
+            shared.host.spawn(Arc::clone(self).work());
+        }
+        let is_unknown = |partition: &Partition| shared.engine.unknown_expiries(*partition) > 0;
+        let unknown: Vec<Partition> = served.into_keys().filter(is_unknown).collect();
+        if !unknown.is_empty() && !self.is_learning.swap(true, Ordering::AcqRel) {
+            shared.host.spawn(Arc::clone(self).learn(unknown));
+        }
+    }
+
+    /// Returns the partitions with expiring records that this node serves, each with the time for which it
+    /// has done so, in milliseconds.
+    fn note_served(&self) -> BTreeMap<Partition, u64> {
+        let shared = &self.cells.shared;
+        let is_served = |partition: &Partition| {
+            shared.engine.partition_stats(*partition).expiring_keys > 0 && self.cells.serves(*partition)
+        };
+        let served: Vec<Partition> = all_partitions().filter(is_served).collect();
+        let now_ms = shared.host.monotonic_ms();
+        let since_ms = &mut self.state.lock().served_since_ms;
+        *since_ms = served.into_iter().map(|it| (it, since_ms.get(&it).copied().unwrap_or(now_ms))).collect();
+        since_ms.iter().map(|(partition, since_ms)| (*partition, now_ms - since_ms)).collect()
+    }
+
+    /// Returns the number of the workers that have to start, and counts them as running.
+    fn add_workers(&self, backlog: Backlog) -> usize {
+        let mut state = self.state.lock();
+        state.workers.note(backlog);
+        let wanted = if state.in_pass.is_empty() { 0 } else { 1 + state.workers.further };
+        let added = wanted.saturating_sub(state.workers.running);
+        state.workers.running += added;
+        added
+    }
+
+    /// Begins a pass over the records of a partition that are due now, unless it has one.
+    fn begin_pass(&self, partition: Partition) {
+        if !planted(Mutation::ExpireByWalk) {
+            self.add_pass(partition, |ends_receipts| {
+                Pass::new(partition, self.cells.shared.time.now_ms(), ends_receipts)
+            });
+        }
+    }
+
+    fn add_pass(&self, partition: Partition, create: impl FnOnce(bool) -> Pass) {
+        let now_ms = self.cells.shared.host.monotonic_ms();
+        let mut state = self.state.lock();
+        let since_ms = state.served_since_ms.get(&partition).copied().unwrap_or(now_ms);
+        if state.in_pass.insert(partition) {
+            state.waiting.push_back(create(now_ms >= since_ms + RECEIPT_GRACE_MS));
+        }
+    }
+
+    async fn work(self: Arc<Self>) {
+        while self.continues() {
+            let wave = blocking(|| self.order_wave());
+            if wave.records < SMALL_WAVE_RECORDS {
+                tokio::time::sleep(PAUSE).await;
             }
-            let next = if is_due { self.remove_expired_of(partition, from, &mut round) } else { None };
-            *place = next.map_or(((partition + 1) % PARTITIONS, 0), |next| (partition, next));
-            if is_due && self.shared.host.monotonic_ms() >= round.end_ms {
+            // Otherwise a busy partition would rest until the next round.
+            wave.published().await.into_iter().for_each(|partition| self.begin_pass(partition));
+        }
+    }
+
+    /// Returns whether a worker is still needed. If not, it no longer counts as running.
+    fn continues(&self) -> bool {
+        let mut state = self.state.lock();
+        let continues = !state.in_pass.is_empty() && state.workers.running <= 1 + state.workers.further;
+        state.workers.running -= usize::from(!continues);
+        continues
+    }
+
+    /// Takes steps of the waiting passes, in turn. Blocks.
+    fn order_wave(&self) -> Wave {
+        let host = &self.cells.shared.host;
+        let end_ms = host.monotonic_ms() + WAVE_MS_MAX;
+        let mut wave = Wave::default();
+        // The passes wait for the end of a pause. Pauses come each second, so all rounds could fall into one.
+        while wave.records < WAVE_RECORDS_MAX && host.monotonic_ms() < end_ms && !self.cells.pauses_writes() {
+            let Some(mut pass) = self.state.lock().waiting.pop_front() else { break };
+            let continues = pass.step(&self.cells, &mut wave);
+            let mut state = self.state.lock();
+            if continues {
+                state.waiting.push_back(pass);
+            } else {
+                state.in_pass.remove(&pass.partition());
+            }
+        }
+        wave
+    }
+
+    /// Learns the expiries that the hints of a release do not state.
+    async fn learn(self: Arc<Self>, partitions: Vec<Partition>) {
+        let engine = &self.cells.shared.engine;
+        for partition in partitions {
+            let is_needed = || engine.unknown_expiries(partition) > 0 && self.cells.serves(partition);
+            while blocking(|| is_needed().then(|| engine.learn_expiries(partition, LEARNED_PER_STEP)))
+                .is_some()
+            {
+                tokio::time::sleep(PAUSE).await;
+            }
+        }
+        self.is_learning.store(false, Ordering::Release);
+    }
+
+    /// Examines the next keys with an expiry, due or not: see [`Mutation::ExpireByWalk`].
+    fn walk(&self, served: &BTreeMap<Partition, u64>) {
+        let shared = &self.cells.shared;
+        let mut left = WALKED_KEYS;
+        for _ in all_partitions() {
+            let (partition, from) = self.state.lock().walked_to;
+            let read = || shared.engine.expiring_page(partition, from, left).ok();
+            let page = served.contains_key(&partition).then(read).flatten().unwrap_or_default();
+            left = left.saturating_sub(page.keys.len());
+            if !page.keys.is_empty() {
+                let now_ms = shared.time.now_ms();
+                self.add_pass(partition, |ends| Pass::new(partition, now_ms, ends).only_of(page.keys));
+            }
+            let next = page.next.map_or(((partition + 1) % PARTITIONS, 0), |next| (partition, next));
+            self.state.lock().walked_to = next;
+            if left == 0 {
                 return;
             }
         }
-    }
-
-    /// Removes the expired keys of a page that begins at this position. Returns the position of the next
-    /// page.
-    fn remove_expired_of(&self, partition: Partition, from: u64, round: &mut Round) -> Option<u64> {
-        let began_ms = self.shared.host.monotonic_ms();
-        let ends_receipts =
-            began_ms >= *self.served_since_ms.lock().entry(partition).or_insert(began_ms) + RECEIPT_GRACE_MS;
-        // Of a damaged record, the healer takes care: the next pass finds it restored.
-        let mut page = self.shared.engine.expiring_page(partition, from, PAGE_KEYS).ok()?;
-        let (now_ms, mut has_answered) = (self.shared.time.now_ms(), false);
-        let examined = page.keys.len();
-        page.keys.retain(|key| key.expiry_ms != 0 && key.expiry_ms <= now_ms);
-        page.keys.retain(|key| ends_receipts || !is_receipt(&key.key));
-        let counts = (examined, page.keys.len());
-        for expired in page.keys {
-            let action = match is_alarm(&expired.key) {
-                false if is_receipt(&expired.key) => {
-                    let (key, purpose) = (expired.key.clone(), Purpose::Expire);
-                    Some(Action::Once(Box::new(Once { key, number: 0, until_ms: 0, purpose })))
-                }
-                false => Some(Action::Inspect),
-                // An alarm may cost hundreds of pages. The next pass finds those that this round has no time
-                // for.
-                true if has_answered && self.shared.host.monotonic_ms() >= round.latest_ms => None,
-                true => {
-                    has_answered = true;
-                    self.answer(&expired.key)
-                }
-            };
-            if let Some(action) = action {
-                let operation = Operation { key: expired.key, action };
-                drop(self.cells.execute_on(partition, &operation, Reply::Nobody, Readable::Disk));
-            }
-        }
-        round.note_page(counts, has_answered, self.shared.host.monotonic_ms() - began_ms);
-        page.next
-    }
-
-    /// Returns the action that removes the due fields of the hash that an alarm names.
-    fn answer(&self, alarm: &Bytes) -> Option<Action> {
-        let key = self.shared.engine.read(alarm).ok()??.value?;
-        Some(Action::Transaction(answer_alarm(alarm.clone(), key, Tuning::default())))
     }
 }
 
@@ -125,19 +244,22 @@ impl Maintenance {
 mod tests {
     use super::*;
 
-    /// Returns the number of such pages that one round handles if each takes a millisecond.
-    fn pages(expired: usize, has_alarm: bool) -> u64 {
-        let (mut round, mut now_ms) = (Round::begin(0), 0);
-        while now_ms < round.end_ms {
-            round.note_page((PAGE_KEYS, expired), has_alarm, 1);
-            now_ms += 1;
-        }
-        now_ms
+    /// Returns the number of the further workers after each round with these backlogs.
+    fn further(rounds: impl IntoIterator<Item = (u64, u64)>) -> Vec<usize> {
+        let mut workers = Workers::default();
+        let note = |(amount, age_ms)| {
+            workers.note(Backlog { amount, age_ms });
+            workers.further
+        };
+        rounds.into_iter().map(note).collect()
     }
 
     #[test]
-    fn round_lasts_longer_while_it_finds_expired_hashes_or_many_keys_and_stays_bounded() {
-        assert_eq!([pages(0, false), pages(1, false)], [10, 10]);
-        assert_eq!([pages(1, true), pages(8, false), pages(64, false)], [125, 125, 73]);
+    fn only_a_late_backlog_that_grows_adds_workers_and_they_leave_with_it() {
+        let growing = (0..12).map(|round| (10_000 * (round + 1), 500 * round));
+        assert_eq!(further(growing.chain([(0, 0); 2])), [0, 0, 1, 2, 3, 4, 5, 6, 7, 7, 7, 7, 6, 5]);
+        let at_one_moment = (0..5).map(|round| (1_000_000 - 1000 * round, 500 * round));
+        assert_eq!(further(at_one_moment), [0; 5]);
+        assert_eq!(further([(1, 60_000); 3]), [0; 3], "a damaged record stays due");
     }
 }

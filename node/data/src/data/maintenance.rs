@@ -1,19 +1,20 @@
 //! Periodic work on the partitions: suspends slow replicas, gives up partitions whose writes are stuck,
-//! removes expired keys, and starts the sweeper.
+//! and starts the expiry and the sweeper.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use caskade_engine::slots::all_partitions;
 use parking_lot::Mutex;
 
 use super::cells::{Cells, Reply, Role};
+use super::expire::Expiry;
 use super::retention::Retention;
 use super::shared::Shared;
 use super::sweeper::Sweeper;
 use crate::cluster::events::Severity;
 use crate::cluster::state::{Change, ClusterState, PrimaryRef};
-use crate::id::{NodeId, Partition};
+use crate::id::NodeId;
 use crate::kv::Failure;
 use crate::partition::{Follower, Phase};
 
@@ -25,24 +26,22 @@ const STUCK_MS: u64 = 1_000;
 pub(super) struct Maintenance {
     pub(super) shared: Arc<Shared>,
     pub(super) cells: Arc<Cells>,
-    /// Partition and position at which the next search for expired keys begins.
-    pub(super) expiring_from: Mutex<(Partition, u64)>,
-    /// For each partition with expiring keys, the monotonic time since which that search finds it served.
-    pub(super) served_since_ms: Mutex<BTreeMap<Partition, u64>>,
     /// Ages of versions, by which tombstones are kept.
     pub(super) retention: Mutex<Retention>,
+    expiry: Arc<Expiry>,
     sweeper: Arc<Sweeper>,
 }
 
 impl Maintenance {
     /// Creates the periodic work of a node.
     pub(super) fn new(cells: &Arc<Cells>) -> Self {
+        // Otherwise one old file without dead bytes would keep all later tombstones (rule R27).
+        cells.shared.engine.set_frees_tombstones(true);
         Self {
             shared: Arc::clone(&cells.shared),
             cells: Arc::clone(cells),
-            expiring_from: Mutex::default(),
-            served_since_ms: Mutex::default(),
             retention: Mutex::default(),
+            expiry: Expiry::new(cells),
             sweeper: Sweeper::new(cells),
         }
     }
@@ -53,7 +52,7 @@ impl Maintenance {
             self.mark_clean_partitions();
         }
         self.check_pending_writes();
-        self.remove_expired();
+        self.expiry.start_if_due();
         self.cells.expire_lines();
         self.sweeper.start_if_due();
         self.shared.attend_to_gaps();

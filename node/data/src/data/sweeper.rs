@@ -2,7 +2,8 @@
 //! for [`Primary::sweep`](crate::partition::Primary::sweep), and paces its writes.
 //!
 //! Any write may replace a head without reading it. So a partition gets a *pass* through its anchors after it
-//! was written, and none while it is idle. A node without collections starts no task.
+//! was written or one of its stages has ended, and none while it is idle. A node without collections starts
+//! no task.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use caskade_engine::spaces::Space;
 use parking_lot::Mutex;
 
 use super::cells::{Cells, Reply, Role};
+use crate::api::backlog::{Backlog, Job};
 use crate::exchange::AnswerSender;
 use crate::host::blocking;
 use crate::id::Partition;
@@ -30,27 +32,34 @@ const RECORD_PAUSE_US: u64 = 20;
 const PROBE_PAUSE_US: u64 = 1;
 /// Shortest pause, in microseconds. Shorter ones are added up.
 const PAUSE_US_MIN: u64 = 5_000;
+/// Age of a pass from which on its steps that free pages cost no pause: clients may make garbage faster than
+/// these rates (R27).
+const LATE_MS: u64 = 60_000;
 
 /// A walk through the anchors and scraps of one partition.
 struct Pass {
     partition: Partition,
     /// Version of the partition's newest published write when the pass began.
     began_at: u64,
+    /// Monotonic time at which it began.
+    began_ms: u64,
     /// Position of the next step.
     from: u64,
     /// Whether every root so far was judged.
     is_whole: bool,
+    /// Cluster time at which the first of the open stages that it has met ends.
+    until_ms: u64,
 }
 
 /// The need of a partition for a pass.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 enum Need {
     /// It needs one.
     Due,
-    /// It has one.
-    InPass,
-    /// It had no garbage after the write with this version.
-    CleanAt(u64),
+    /// It has one since this monotonic time.
+    InPass(u64),
+    /// It had no garbage after the write with this version, and gets none before this cluster time.
+    CleanAt(u64, u64),
 }
 
 /// The sweeper of one node.
@@ -74,18 +83,39 @@ impl Sweeper {
     /// Begins the passes that are due, and a task for them unless one runs.
     pub(super) fn start_if_due(self: &Arc<Self>) {
         let shared = &self.cells.shared;
+        let began_ms = shared.host.monotonic_ms();
         let has_roots = |partition: &_| shared.engine.space_stats(*partition, Space::Roots).live_keys > 0;
         for partition in all_partitions().filter(has_roots) {
             let Some(began_at) = self.published(partition) else { continue };
             let need = &mut self.needs.lock()[usize::from(partition)];
-            if *need != Need::InPass && *need != Need::CleanAt(began_at) {
-                *need = Need::InPass;
-                self.passes.lock().push_back(Pass { partition, began_at, from: 0, is_whole: true });
+            let is_due = match *need {
+                Need::Due => true,
+                Need::InPass(_) => false,
+                Need::CleanAt(version, until_ms) => version != began_at || until_ms <= shared.time.now_ms(),
+            };
+            if is_due {
+                *need = Need::InPass(began_ms);
+                let pass =
+                    Pass { partition, began_at, began_ms, from: 0, is_whole: true, until_ms: u64::MAX };
+                self.passes.lock().push_back(pass);
             }
         }
+        shared.backlogs.note(Job::Sweep, self.backlog(began_ms));
         if !self.passes.lock().is_empty() && !self.is_running.swap(true, Ordering::AcqRel) {
             shared.host.spawn(Arc::clone(self).run());
         }
+    }
+
+    /// Returns the number of unfinished passes, and the age of the oldest.
+    fn backlog(&self, now_ms: u64) -> Backlog {
+        let mut backlog = Backlog::default();
+        for need in self.needs.lock().iter() {
+            if let Need::InPass(began_ms) = need {
+                backlog.amount += 1;
+                backlog.age_ms = backlog.age_ms.max(now_ms.saturating_sub(*began_ms));
+            }
+        }
+        backlog
     }
 
     /// Returns the version of the newest published write of a partition that this node serves.
@@ -102,11 +132,16 @@ impl Sweeper {
         let (next, mut pause_us) = (|| self.passes.lock().pop_front(), 0);
         while let Some(mut pass) = next() {
             let (swept, goes_on) = self.step(&mut pass).await;
+            let is_late = self.cells.shared.host.monotonic_ms() >= pass.began_ms + LATE_MS;
             if goes_on {
                 self.passes.lock().push_back(pass);
             } else {
-                let need = if pass.is_whole { Need::CleanAt(pass.began_at) } else { Need::Due };
+                let need =
+                    if pass.is_whole { Need::CleanAt(pass.began_at, pass.until_ms) } else { Need::Due };
                 self.needs.lock()[usize::from(pass.partition)] = need;
+            }
+            if is_late && swept.records > 0 {
+                continue;
             }
             pause_us += swept.roots.max(1) as u64 * ROOT_PAUSE_US
                 + swept.records as u64 * RECORD_PAUSE_US
@@ -135,6 +170,7 @@ impl Sweeper {
             return (swept, false);
         };
         pass.is_whole &= !swept.has_undecided;
+        pass.until_ms = pass.until_ms.min(swept.stage_ends_ms.unwrap_or(u64::MAX));
         if !swept.has_more {
             pass.from = next.unwrap_or(pass.from);
         }

@@ -45,6 +45,11 @@ pub(crate) trait Surroundings {
         self.published(key).map_or(true, |found| found.is_some_and(|record| record.value.is_some()))
     }
 
+    /// Returns whether the newest published record of a key certainly has this version.
+    fn is_newest(&self, key: &[u8], version: u64) -> bool {
+        self.published(key).is_ok_and(|found| found.is_some_and(|record| record.version == version))
+    }
+
     /// Returns a version that no tombstone exceeds which the store has dropped.
     fn horizon(&self) -> u64 {
         0

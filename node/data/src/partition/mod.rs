@@ -29,6 +29,7 @@ mod doubt;
 mod empty;
 mod event;
 mod execute;
+mod expire;
 mod follower;
 mod grant;
 mod journal;
@@ -36,6 +37,7 @@ mod locks;
 mod look;
 mod merged_journal;
 mod need;
+mod open;
 mod pages;
 mod pending;
 mod primary;
@@ -55,7 +57,10 @@ mod waiters;
 
 pub(crate) use action::{PrimaryAction, ReplicaAction, Writes};
 pub(crate) use assignment::Assignment;
-pub(crate) use capacity::{Denial, Evicted, Gate, Victim};
+pub(crate) use capacity::{
+    Census, Denial, Evicted, Gate, OLDEST, RANKS, READ, Rank, Threshold, Unseen, Victim, WRITTEN, Wanted,
+    shifted,
+};
 pub(crate) use cut::Cut;
 #[cfg(test)]
 pub(crate) use doubt::early_denial;

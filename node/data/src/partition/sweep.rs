@@ -44,6 +44,8 @@ pub(crate) struct Swept {
     pub(crate) has_more: bool,
     /// Whether one of them could not be judged now.
     pub(crate) has_undecided: bool,
+    /// Cluster time at which the first of their open stages ends.
+    pub(crate) stage_ends_ms: Option<u64>,
 }
 
 /// State of an anchor or a scrap after a step.
@@ -64,6 +66,7 @@ struct Sweep<'a, N, A, R, D> {
     /// The values by key; `None`: a tombstone.
     records: BTreeMap<Bytes, Option<Bytes>>,
     probes: usize,
+    stage_ends_ms: Option<u64>,
 }
 
 impl<A, R, D> Primary<A, Waiter<R>, D> {
@@ -79,7 +82,8 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
     ) -> Option<Swept> {
         self.begin_removal(node, now, partition)?;
         let (records, cluster_ms) = (BTreeMap::new(), now.cluster_ms);
-        let mut sweep = Sweep { primary: self, node, partition, cluster_ms, records, probes: 0 };
+        let mut sweep =
+            Sweep { primary: self, node, partition, cluster_ms, records, probes: 0, stage_ends_ms: None };
         let mut swept = Swept::default();
         for root in roots {
             swept.roots += 1;
@@ -92,7 +96,8 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
                 }
             }
         }
-        let Sweep { records, probes, .. } = sweep;
+        let Sweep { records, probes, stage_ends_ms, .. } = sweep;
+        swept.stage_ends_ms = stage_ends_ms;
         (swept.records, swept.probes) = (records.len(), probes);
         if !records.is_empty() {
             let records = records.into_iter().map(|(key, value)| plain_record(key, value)).collect();
@@ -148,10 +153,12 @@ impl<N: Surroundings, A, R, D> Sweep<'_, N, A, R, D> {
 
     fn anchor(&mut self, key: &Bytes, id: TreeId, value: &Bytes) -> Option<Root> {
         let mut anchor = Anchor::decode(value)?;
-        if Stage::decode(value).is_some_and(|stage| stage.until_ms > self.cluster_ms)
+        if let Some(stage) = Stage::decode(value).filter(|stage| stage.until_ms > self.cluster_ms)
             && !planted(Mutation::SweepStage)
         {
-            return None;
+            // Only a write or its end changes a stage, and both bring the sweeper back.
+            self.stage_ends_ms = self.stage_ends_ms.into_iter().chain([stage.until_ms]).min();
+            return Some(Root::Settled);
         }
         let (owner, is_pending) = self.primary.newest(self.node, &anchor.owner).ok()?;
         let is_string = |owner: &Record| owner.value.is_some() && !is_head(owner.user_flags);

@@ -1,5 +1,6 @@
 //! Collections at a primary: the order of their appends, fetches under a lock, stages, and the sweeper.
 
+mod expiry;
 mod slots;
 mod votes;
 
