@@ -1,7 +1,7 @@
 //! Rate of all copies from this node, and their pause by an operator.
 //!
-//! Invariant: the limits of an operator hold for every copy. The latency of clients slows a copy that restores
-//! redundancy only down to its [floor](super::floor).
+//! Invariant: the limits of an operator hold for every copy. The latency of clients slows a copy that
+//! restores redundancy only down to its [floor](super::floor).
 
 use std::sync::Arc;
 use std::time::Duration;
