@@ -105,8 +105,11 @@ fn faults_that_show(planted: Option<&str>) -> Profile {
             | "OutrunEviction"
             | "SharesIgnoreLimit"
             | "LimitStopsReturn"
-            | "EndlessTombstones",
+            | "EndlessTombstones"
+            | "EvictUsedUnderPressure",
         ) => Profile::Caches,
+        Some("ExpireByWalk" | "ScrubFollowsWrites" | "TombstonesAwaitDeadNode") => Profile::Soak,
+        Some("KeepRebuiltCopy" | "VotersStayPut") => Profile::Absences,
         Some("AnyAssignment") => Profile::Membership,
         Some("ReconcileOlderGeneration" | "OverwriteUnmerged" | "TermsOfTheLostSide" | "ServeUncompared") => {
             Profile::Takeover

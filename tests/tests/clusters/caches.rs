@@ -119,6 +119,23 @@ fn limit_serves_memcached_and_survives_a_new_placement_a_kill_and_a_restore() {
 }
 
 #[test]
+fn limit_that_is_lowered_to_a_quarter_keeps_the_keys_that_were_read_last() {
+    with_cluster(Builder::new(1).sync("never"), LIMIT, async |cluster| {
+        let node = cluster.node(0)?;
+        let mut wire = Wire::connect(&node.addr())?;
+        set_limit(&node.addr(), "0 1G --policy allkeys-lru").await?;
+        until(node, |_| true).await?;
+        fill(&mut wire, "hot", 50)?;
+        fill(&mut wire, "cold", 950)?;
+        let hot = Vec::from_iter((0..50).map(|key| format!("hot{key}")));
+        node.client().await?.get_all(&hot).await?;
+        set_limit(&node.addr(), "0 256K").await?;
+        until(node, |it| it.evicted_keys > 700 && it.used_bytes <= Some(256 << 10)).await?;
+        talk(&mut wire, &[(&format!("EXISTS {}", hot.join(" ")), "50")])
+    });
+}
+
+#[test]
 fn full_database_answers_as_a_full_redis_does() {
     with_cluster(Builder::new(1).sync("never"), LIMIT, async |cluster| {
         let (redis, addr) = (Reference::start_alone().await?, cluster.node(0)?.addr());

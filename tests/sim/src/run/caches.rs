@@ -15,16 +15,21 @@ use crate::faults::{Attack, Fault, Profile};
 use crate::invariants;
 use crate::pace::{self, Pace};
 use crate::resp::caches::cache::Cache;
-use crate::resp::caches::{calm, churn, volatile};
+use crate::resp::caches::{calm, churn, pressure, volatile};
 use crate::schedule::draw;
 use crate::world::{Shape, World};
 
 const NODES: usize = 3;
+const SCENES: u64 = 7;
+/// The scene in which eviction must pause.
+const ABSENCE: u64 = 5;
 
 /// Runs one seed.
 pub(super) async fn simulate(seed: u64, mut rng: StdRng) -> Result<Report, Failed> {
     let (sync_pause, sync, takeovers, is_old) = (Shape::SYNC_PAUSE, SyncPolicy::Always, false, false);
-    let (nodes, rebuild_delay_ms) = (NODES, if rng.random() { 1_500 } else { 300_000 });
+    // Eviction pauses only until the copies of an absent node are rebuilt.
+    let rebuilds = rng.random::<bool>() && seed % SCENES != ABSENCE;
+    let (nodes, rebuild_delay_ms) = (NODES, if rebuilds { 1_500 } else { 300_000 });
     let shape =
         Shape { nodes, replicas: 2, formed: true, rebuild_delay_ms, sync_pause, sync, takeovers, is_old };
     let mut settings = Settings::default();
@@ -50,13 +55,17 @@ async fn play(seed: u64, rng: &mut StdRng, world: &Arc<Mutex<World>>, cache: &Ca
     let profile = if rng.random() { Profile::Mixed } else { Profile::Membership };
     let mut schedule = draw(rng, Attack { profile, scene: None }, NODES, LENGTH_MS);
     schedule.retain(|(due, _)| *due < 2 * LENGTH_MS);
-    match seed % 7 {
-        scene @ 3..=5 => {
+    match seed % SCENES {
+        scene @ 3..=6 => {
             schedule.clear();
             cache.stop();
             match scene {
                 3 => calm::quota(cache).await?,
                 4 => calm::recency(cache).await?,
+                6 => {
+                    let policy = if seed.is_multiple_of(2) { "allkeys-lru" } else { "volatile-lru" };
+                    pressure::run(cache, policy, &healed).await?;
+                }
                 _ => {
                     calm::absence(cache, rng.random_range(0..NODES)).await?;
                     world.lock().heal();

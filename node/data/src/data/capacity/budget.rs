@@ -36,6 +36,25 @@ fn sum(numbers: impl Iterator<Item = u64>) -> u64 {
     numbers.fold(0, u64::saturating_add)
 }
 
+/// Returns the bytes that a database with this limit may have while it evicts.
+pub(super) fn ceiling_of(limit: Limit) -> u64 {
+    share(limit.bytes, CEILING_PERCENT, 100)
+}
+
+/// Returns the weight of each node in the division of an excess: its evictable bytes, or 0 if its next
+/// victims are closer in age to the youngest than to the oldest. So no node evicts hot keys while another has
+/// cold ones, and yet several nodes evict at a time.
+fn weights(holdings: &[(NodeId, &Report, &Holding)]) -> Vec<u64> {
+    let able = holdings.iter().filter(|(.., holding)| holding.evictable > 0);
+    let times = able.filter_map(|(_, report, holding)| report.idle_ms(holding));
+    let middle_ms = times.clone().min().unwrap_or(0).midpoint(times.max().unwrap_or(0));
+    let weight = |(_, report, holding): &(NodeId, &Report, &Holding)| match report.idle_ms(holding) {
+        Some(idle_ms) if idle_ms < middle_ms => 0,
+        _ => holding.evictable,
+    };
+    holdings.iter().map(weight).collect()
+}
+
 /// The coordinator's knowledge of one database.
 #[derive(Debug, Default)]
 pub(super) struct Budget {
@@ -67,7 +86,7 @@ impl Budget {
             _ => Fill::Open,
         };
         let (evicts, percent) = (at_limit == Fill::Open, |percent| share(limit.bytes, percent, 100));
-        let ceiling = if evicts { percent(CEILING_PERCENT) } else { limit.bytes };
+        let ceiling = if evicts { ceiling_of(limit) } else { limit.bytes };
         let room = ceiling.saturating_sub(bytes).min(percent(STEP_PERCENT));
         let excess = match staying.saturating_sub(limit.bytes) {
             over @ 1.. if evicts => over.saturating_add(percent(1).min(SLACK_BYTES_MAX)),
@@ -79,12 +98,18 @@ impl Budget {
         let taken = of_all(|it| it.taken);
         let by_demand = if taken > 0 { room / 2 } else { 0 };
         let equal = share(room - by_demand, 1, holdings.len() as u64);
-        let grant = |holding: &Holding| Grant {
+        let weights = weights(&holdings);
+        let all_weights = sum(weights.iter().copied());
+        let grant = |holding: &Holding, weight: u64| Grant {
             total,
             allowance: equal + share(by_demand, holding.taken, taken),
-            excess: share(excess, holding.evictable, evictable),
+            excess: share(excess, weight, all_weights),
         };
-        holdings.iter().map(|(node, _, holding)| (*node, grant(holding))).collect()
+        holdings
+            .iter()
+            .zip(weights)
+            .map(|((node, _, holding), weight)| (*node, grant(holding, weight)))
+            .collect()
     }
 
     fn note(&mut self, holdings: &[(NodeId, &Report, &Holding)]) {
@@ -144,5 +169,18 @@ mod tests {
         let quarter = (1_024_000 + 10_240) / 4;
         let decided = Vec::from_iter(grants.iter().map(|(_, grant)| (grant.excess, grant.allowance)));
         assert_eq!(decided, [(3 * quarter, 0), (quarter, 0)]);
+    }
+
+    #[test]
+    fn node_with_recently_used_keys_evicts_none_while_others_have_older_ones() {
+        let mut reports = reports(&[(0..256, 2000), (256..512, 2000), (512..768, 2000), (768..1024, 2000)]);
+        // The last node is of an earlier release.
+        for (report, idle_ms) in reports.values_mut().zip([9_000, 5_100, 8_000]) {
+            report.databases.values_mut().for_each(|holding| holding.bytes.push(idle_ms));
+        }
+        let grants = Budget::default().decide(CACHE, &reports);
+        let third = (1_024_000_u64 + 10_240).div_ceil(3);
+        assert_eq!(Vec::from_iter(grants.iter().map(|(_, grant)| grant.excess)), [third, 0, third, third]);
+        assert_eq!(grants[0].1.total.bytes, 2_048_000);
     }
 }

@@ -1,4 +1,5 @@
-//! The hand of CLOCK: it walks the keys of one database through all partitions that this node serves.
+//! The *hand* walks the keys of one database through all partitions that this node serves, and evicts those
+//! of the lowest rank.
 //!
 //! It reads only the records of its victims, and holds no lock meanwhile.
 
@@ -11,7 +12,7 @@ use caskade_engine::spaces::{Database, Space};
 
 use crate::data::cells::{Cells, PrimaryState, Reply, Role};
 use crate::id::Partition;
-use crate::partition::{Evicted, Phase, Victim};
+use crate::partition::{Evicted, Phase, Threshold, Victim, Wanted};
 
 /// Keys that one step examines, and so the most that one write evicts.
 const STEP_KEYS: usize = 256;
@@ -60,23 +61,33 @@ impl Hand {
         &mut self,
         cells: &Arc<Cells>,
         (database, excess): (Database, u64),
+        threshold: &mut Threshold,
         until_ms: u64,
     ) -> u64 {
-        // Such a walk would clear the use bits, and evict nothing.
+        // Such a walk would raise the threshold, and evict nothing.
         if cells.pauses_writes() || !cells.shared.lease.is_held() {
             return 0;
         }
-        // One turn at most, so that clients can use a key again before the hand returns.
-        let (mut done, mut left) = (Evicted { keys: 0, bytes: self.ahead }, all_partitions().len());
-        while done.bytes < excess && done.keys < ROUND_VICTIMS_MAX && left > 0 {
-            let wanted = (excess - done.bytes).min(VICTIM_BYTES_MAX);
-            let (evicted, next) = self.step(cells, database, wanted).unwrap_or_default();
-            done = Evicted { keys: done.keys + evicted.keys, bytes: done.bytes + evicted.bytes };
+        let mut done = Evicted { keys: 0, bytes: self.ahead };
+        let mut now_ms = cells.shared.host.monotonic_ms();
+        while done.bytes < excess && done.keys < ROUND_VICTIMS_MAX {
+            let wanted = Wanted { database, bytes: (excess - done.bytes).min(VICTIM_BYTES_MAX), now_ms };
+            let (chosen, next) = self.choose(cells, wanted, threshold).unwrap_or_default();
+            if let Some(evicted) = self.remove(cells, &chosen).filter(|evicted| evicted.bytes > 0) {
+                done = Evicted { keys: done.keys + evicted.keys, bytes: done.bytes + evicted.bytes };
+                threshold.note_eviction();
+            }
             self.position = next.unwrap_or(0);
             if next.is_none() {
-                (self.partition, left) = ((self.partition + 1) % all_partitions().end, left - 1);
+                self.partition = (self.partition + 1) % all_partitions().end;
+                // Another node may have older keys than those of the next rank, so the coordinator decides.
+                if self.partition == 0 {
+                    threshold.end_turn();
+                    break;
+                }
             }
-            if cells.shared.host.monotonic_ms() >= until_ms {
+            now_ms = cells.shared.host.monotonic_ms();
+            if now_ms >= until_ms {
                 break;
             }
         }
@@ -84,26 +95,35 @@ impl Hand {
         done.keys
     }
 
-    /// Evicts among the next keys. Returns also the position after them; `None` at the end of the partition.
-    fn step(&self, cells: &Arc<Cells>, database: Database, wanted: u64) -> Option<(Evicted, Option<u64>)> {
-        let (shared, Self { partition, position, .. }) = (&cells.shared, *self);
+    /// Chooses among the next keys. Returns also the position after them; `None` at the end of the partition.
+    fn choose(
+        &self,
+        cells: &Arc<Cells>,
+        wanted: Wanted,
+        threshold: &mut Threshold,
+    ) -> Option<(Vec<LiveEntry>, Option<u64>)> {
+        let shared = &cells.shared;
         // A damaged store may lack the write that has removed a key's expiry (R4).
-        if shared.damage.is_in(partition) {
+        if shared.damage.is_in(self.partition) {
             return None;
         }
-        let (chosen, next) = with_serving(cells, partition, |primary| {
-            let (entries, next) =
-                shared.engine.live_entries(partition, Space::Keys(database), position, STEP_KEYS);
-            primary.choose_victims(&shared.allowances, (database, wanted), &entries, (position, next))
-        })??;
+        with_serving(cells, self.partition, |primary| {
+            let space = Space::Keys(wanted.database);
+            let (entries, next) = shared.engine.live_entries(self.partition, space, self.position, STEP_KEYS);
+            primary.choose_victims(&shared.allowances, (wanted, threshold), &entries, (self.position, next))
+        })?
+    }
+
+    /// Evicts those of the chosen keys that are unchanged.
+    fn remove(&self, cells: &Arc<Cells>, chosen: &[LiveEntry]) -> Option<Evicted> {
         if chosen.is_empty() {
-            return Some((Evicted::default(), next));
+            return None;
         }
-        let victims = Vec::from_iter(read_entries(&shared.engine, partition, &chosen).iter().map(Victim::of));
-        let evicted = with_serving(cells, partition, |primary| {
-            let (here, now) = cells.surroundings(partition);
-            primary.evict((&here, &now), partition, &victims, Reply::Nobody)
-        })??;
-        Some((evicted, next))
+        let records = read_entries(&cells.shared.engine, self.partition, chosen);
+        let victims = Vec::from_iter(records.into_iter().map(|record| Victim::of(&record)));
+        with_serving(cells, self.partition, |primary| {
+            let (here, now) = cells.surroundings(self.partition);
+            primary.evict((&here, &now), self.partition, &victims, Reply::Nobody)
+        })?
     }
 }

@@ -17,6 +17,7 @@ use super::hand::with_serving;
 use super::message::CapacityRequest;
 use super::rounds::Rounds;
 use super::steward::Steward;
+use crate::api::backlog::Job;
 use crate::api::capacity::DatabaseLimit;
 use crate::api::databases::Databases;
 use crate::cluster::state::ClusterState;
@@ -75,8 +76,10 @@ impl Capacity {
         self.start_rounds_if_due();
     }
 
-    /// Notes the coordinator that this node knows. Call it periodically.
+    /// Notes the coordinator that this node knows, and reports the backlog of eviction. Call it periodically.
     pub fn note_coordinator(self: &Arc<Self>, coordinator: Option<NodeId>) {
+        let shared = &self.cells.shared;
+        shared.backlogs.note(Job::Eviction, shared.allowances.backlog(shared.host.monotonic_ms()));
         *self.coordinator.lock() = coordinator;
         self.start_rounds_if_due();
     }

@@ -50,10 +50,19 @@ pub(crate) struct Report {
     pub(super) databases: BTreeMap<Database, Holding>,
 }
 
+impl Report {
+    /// Returns the time for which the node's next victims in a database have not been used. `None`: the node
+    /// is of an earlier release.
+    pub(super) fn idle_ms(&self, holding: &Holding) -> Option<u64> {
+        holding.bytes.get(self.partitions.len()).copied()
+    }
+}
+
 /// One database on one node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Holding {
-    /// Its bytes in each of the report's partitions.
+    /// Its bytes in each of the report's partitions. The number of [`Report::idle_ms`] may follow them, which
+    /// a coordinator of an earlier release skips.
     pub(super) bytes: Vec<u64>,
     /// Those of all that pending writes remove.
     pub(super) leaving: u64,

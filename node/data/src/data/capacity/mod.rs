@@ -2,10 +2,12 @@
 //!
 //! [`limits`] follows and changes them. The coordinator runs [`rounds`]: it sends each node a [`message`]
 //! with its allowance and its excess, and gets a count back. The [`budget`] decides these figures. On each
-//! node, the [`steward`] counts, and moves the [`hand`] that evicts. Without a limit none of this runs.
+//! node, the [`steward`] counts, keeps the order of use in a [`ladder`], and moves the [`hand`] that evicts.
+//! Without a limit none of this runs.
 
 mod budget;
 mod hand;
+mod ladder;
 mod limits;
 mod message;
 mod rounds;

@@ -13,8 +13,9 @@ use caskade_engine::slots::all_partitions;
 use caskade_engine::spaces::{Database, Space, space_of, tree_of};
 use parking_lot::Mutex;
 
-use super::budget::share;
+use super::budget::{ceiling_of, share};
 use super::hand::{Hand, read_entries, with_serving};
+use super::ladder::{Growth, Ladder};
 use super::message::{Holding, Report, Round};
 use crate::data::cells::{Cells, PrimaryState};
 use crate::data::clean::whole_copies;
@@ -22,18 +23,31 @@ use crate::data::shared::Accounts;
 use crate::host::blocking;
 use crate::id::Partition;
 use crate::kv::collection::Anchor;
-use crate::partition::Gate;
+use crate::mutation::{Mutation, planted};
+use crate::partition::{Census, Gate, OLDEST, READ, Rank, Unseen};
 
 /// Time after which a round begins no further step of its evictions, and the same for reading anchors.
 const STEWARD_MS_MAX: u64 = 50;
 /// Anchors and scraps of one step.
 const STEP_ROOTS: usize = 64;
+/// Time for which a new primary watches the use of its keys before it evicts one without a seen use.
+const WATCH_MS: u64 = 1_000;
+
+/// One limited database on this node.
+struct Tended {
+    hand: Hand,
+    ladder: Ladder,
+    /// The ranks of the partitions that the present round has counted.
+    census: Census,
+    /// Whether the present round had an excess.
+    evicts: bool,
+}
 
 #[derive(Default)]
 struct State {
     /// Number of the last report.
     reported: u64,
-    hands: BTreeMap<Database, Hand>,
+    tended: BTreeMap<Database, Tended>,
 }
 
 /// The performer of the rounds on one node.
@@ -57,35 +71,70 @@ impl Steward {
             return None;
         }
         blocking(|| {
-            if round.after == state.reported {
-                self.follow_grants(&accounts, round, &mut state.hands);
+            state.tended.retain(|database, _| accounts.all.contains_key(database));
+            for database in accounts.all.keys() {
+                state.tended.entry(*database).or_insert_with(|| Tended {
+                    hand: Hand::default(),
+                    ladder: Ladder::new(self.cells.shared.host.monotonic_ms()),
+                    census: Census::default(),
+                    evicts: false,
+                });
             }
+            if round.after == state.reported {
+                self.follow_grants(&accounts, round, &mut state.tended);
+            }
+            let mut report = self.count(&accounts, &mut state.tended);
+            self.rank(&mut report, &mut state.tended);
             state.reported += 1;
-            Some(Report { number: state.reported, ..self.count(&accounts) })
+            Some(Report { number: state.reported, ..report })
         })
     }
 
-    fn follow_grants(&self, accounts: &Accounts, round: &Round, hands: &mut BTreeMap<Database, Hand>) {
+    fn follow_grants(&self, accounts: &Accounts, round: &Round, tended: &mut BTreeMap<Database, Tended>) {
+        let host = &self.cells.shared.host;
         let evicting = round.grants.values().filter(|grant| grant.excess > 0).count() as u64;
-        hands.retain(|database, _| accounts.all.contains_key(database));
         for (&database, grant) in &round.grants {
-            let Some(account) = accounts.all.get(&database) else { continue };
-            {
-                let mut balance = account.balance.lock();
-                (balance.total, balance.room) =
-                    (Some(grant.total), grant.allowance.saturating_sub(balance.taken));
+            let Some((account, own)) = accounts.all.get(&database).zip(tended.get_mut(&database)) else {
+                continue;
+            };
+            let ceiling = ceiling_of(account.limit);
+            account.note_count(grant.total, grant.allowance, ceiling, host.monotonic_ms());
+            if planted(Mutation::EvictUsedUnderPressure) && grant.total.bytes > ceiling {
+                (OLDEST..READ).for_each(|_| self.shift(all_partitions(), database, OLDEST));
             }
-            if grant.excess > 0 {
-                let until_ms = self.cells.shared.host.monotonic_ms() + STEWARD_MS_MAX.div_ceil(evicting);
-                let hand = hands.entry(database).or_default();
-                let keys = hand.evict(&self.cells, (database, grant.excess), until_ms);
+            own.evicts = grant.excess > 0;
+            if own.evicts {
+                let until_ms = host.monotonic_ms() + STEWARD_MS_MAX.div_ceil(evicting);
+                let threshold = &mut own.ladder.threshold;
+                let keys = own.hand.evict(&self.cells, (database, grant.excess), threshold, until_ms);
                 account.balance.lock().evicted_keys += keys;
                 self.evicted_keys.fetch_add(keys, Ordering::Relaxed);
             }
         }
     }
 
-    fn count(&self, accounts: &Accounts) -> Report {
+    /// Performs the shifts that the counts make due, and adds the idle times to the report.
+    fn rank(&self, report: &mut Report, tended: &mut BTreeMap<Database, Tended>) {
+        let now_ms = self.cells.shared.host.monotonic_ms();
+        for ((&database, holding), own) in report.databases.iter_mut().zip(tended.values_mut()) {
+            // Under `volatile-lru` the candidates may be few, and turn over long before the database does.
+            let present =
+                if std::mem::take(&mut own.evicts) { holding.evictable } else { holding.bytes.iter().sum() };
+            let growth = Growth { added: holding.taken, present };
+            if let Some(kept) = own.ladder.note(&std::mem::take(&mut own.census), growth, now_ms) {
+                self.shift(report.partitions.iter().map(|(partition, _)| *partition), database, kept);
+            }
+            holding.bytes.push(own.ladder.idle_ms(now_ms));
+        }
+    }
+
+    fn shift(&self, partitions: impl Iterator<Item = Partition>, database: Database, kept: Rank) {
+        for partition in partitions {
+            with_serving(&self.cells, partition, |primary| primary.shift_ranks(database, kept));
+        }
+    }
+
+    fn count(&self, accounts: &Accounts, tended: &mut BTreeMap<Database, Tended>) -> Report {
         let (shared, mut report) = (&self.cells.shared, Report::default());
         for (database, account) in &accounts.all {
             let mut balance = account.balance.lock();
@@ -99,13 +148,16 @@ impl Steward {
             report.databases.insert(*database, holding);
         }
         let (view, databases) = (shared.view.load_full(), Vec::from_iter(accounts.all.keys().copied()));
-        let until_ms = shared.host.monotonic_ms() + STEWARD_MS_MAX;
+        let began_ms = shared.host.monotonic_ms();
+        let until_ms = began_ms + STEWARD_MS_MAX;
+        // Writes may wait meanwhile, and must not time out.
+        let watched_ms = began_ms + WATCH_MS.min(shared.live.request_timeout_ms() / 4);
         for partition in all_partitions().filter(|it| view.primaries[usize::from(*it)] == Some(shared.node)) {
             let is_whole = whole_copies(&view.state, partition).is_some();
             while let Some(Some((term, from))) = with_serving(&self.cells, partition, |primary| {
                 let unread = primary.track(&databases).filter(|_| shared.host.monotonic_ms() < until_ms);
                 if unread.is_none() {
-                    self.add(&mut report, accounts, (partition, is_whole), primary);
+                    self.add((&mut report, tended), accounts, (partition, is_whole), watched_ms, primary);
                 }
                 Some(primary.term()).zip(unread)
             }) {
@@ -117,17 +169,22 @@ impl Steward {
         report
     }
 
-    /// Adds a partition to a report, under its lock.
+    /// Adds a partition to a report and to the censuses, under its lock. `watched_ms`: the time until which a
+    /// new primary watches its keys.
     fn add(
         &self,
-        report: &mut Report,
+        (report, tended): (&mut Report, &mut BTreeMap<Database, Tended>),
         accounts: &Accounts,
         (partition, is_whole): (Partition, bool),
+        watched_ms: u64,
         primary: &mut PrimaryState,
     ) {
         let (shared, mut is_partial) = (&self.cells.shared, false);
-        for ((&database, holding), account) in report.databases.iter_mut().zip(accounts.all.values()) {
+        let databases = report.databases.iter_mut().zip(accounts.all.values()).zip(tended.values_mut());
+        for (((&database, holding), account), own) in databases {
             let stored = shared.engine.space_stats(partition, Space::Keys(database));
+            let unseen = Unseen { rank: own.ladder.rank_of_unseen(), spared_until_ms: watched_ms };
+            primary.count_ranks(database, stored.live_keys, unseen, &mut own.census);
             let count = primary.count(&shared.allowances, database, stored).unwrap_or_default();
             holding.bytes.push(count.bytes);
             holding.leaving += count.leaving;

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::limits::LiveLimits;
+use crate::api::backlog::Backlog;
 use crate::api::capacity::Policy;
 use crate::id::Epoch;
 use crate::kv::Failure;
@@ -70,6 +71,8 @@ pub(crate) struct Balance {
     short_since_ms: Option<u64>,
     /// Keys that this node has evicted.
     pub(crate) evicted_keys: u64,
+    /// Time of the last count by which eviction kept up, or else of the first one; by the monotonic clock.
+    kept_up_ms: u64,
 }
 
 /// One limited database.
@@ -77,6 +80,29 @@ pub(crate) struct Balance {
 pub(crate) struct Account {
     pub(crate) limit: Limit,
     pub(crate) balance: Mutex<Balance>,
+}
+
+impl Account {
+    /// Takes the coordinator's count, and the allowance that follows from it.
+    pub(crate) fn note_count(&self, total: Total, allowance: u64, ceiling: u64, now_ms: u64) {
+        let mut balance = self.balance.lock();
+        // Under steady writes a cache always has a small excess, but no part of that is old.
+        let keeps_up = |former: Total| {
+            self.excess(former) == 0 || total.bytes <= ceiling && total.evicted_keys > former.evicted_keys
+        };
+        if balance.total.replace(total).is_none_or(keeps_up) {
+            balance.kept_up_ms = now_ms;
+        }
+        balance.room = allowance.saturating_sub(balance.taken);
+    }
+
+    /// Returns the bytes that eviction has yet to free. A full database has no key that could be evicted.
+    fn excess(&self, total: Total) -> u64 {
+        match total.fill {
+            Fill::Open | Fill::Paused => total.bytes.saturating_sub(self.limit.bytes),
+            Fill::Full => 0,
+        }
+    }
 }
 
 /// The limits of one committed state.
@@ -114,6 +140,20 @@ impl Allowances {
         self.accounts.load_full()
     }
 
+    /// Returns the bytes above the limits in the whole cluster, and the longest time for which one of these
+    /// databases has been above its ceiling or has evicted nothing.
+    pub(crate) fn backlog(&self, now_ms: u64) -> Backlog {
+        let mut backlog = Backlog::default();
+        for account in self.accounts().all.values() {
+            let balance = account.balance.lock();
+            if let Some(excess @ 1..) = balance.total.map(|total| account.excess(total)) {
+                backlog.amount = backlog.amount.saturating_add(excess);
+                backlog.age_ms = backlog.age_ms.max(now_ms.saturating_sub(balance.kept_up_ms));
+            }
+        }
+        backlog
+    }
+
     /// Replaces the limits. An unchanged one keeps its allowance.
     pub(crate) fn adopt(&self, since: Epoch, limits: impl Iterator<Item = (Database, Limit)>) {
         let former = self.accounts();
@@ -126,7 +166,6 @@ impl Allowances {
             }
         };
         let all: BTreeMap<_, _> = limits.map(account).collect();
-        self.engine.set_frees_tombstones(all.values().any(|account| account.limit.policy.evicts()));
         self.is_any.store(!all.is_empty(), Ordering::Release);
         self.accounts.store(Arc::new(Accounts { since, all }));
     }
@@ -197,5 +236,24 @@ mod tests {
         grant();
         adopt(900);
         assert_eq!(allowances.take(1, 1, 0), refused());
+    }
+
+    #[test]
+    fn backlog_grows_old_only_above_the_ceiling_or_without_evictions() {
+        let (engine, _) = Store::open_on(Arc::new(FaultyFileSystem::new()), Options::new("/store")).unwrap();
+        let allowances = Allowances::new(&engine, &Arc::default());
+        allowances.adopt(1, [(1, Limit { bytes: 1000, policy: Policy::VolatileLru })].into_iter());
+        for (now_ms, bytes, evicted_keys, fill, amount, age_ms) in [
+            (100, 5000, 0, Fill::Open, 4000, 0),
+            (200, 3000, 1, Fill::Open, 2000, 100),
+            (300, 1030, 2, Fill::Open, 30, 0),
+            (400, 1020, 3, Fill::Open, 20, 0),
+            (500, 1020, 3, Fill::Paused, 20, 100),
+            (600, 1020, 3, Fill::Full, 0, 0),
+            (700, 2000, 3, Fill::Open, 1000, 0),
+        ] {
+            allowances.accounts().all[&1].note_count(Total { bytes, evicted_keys, fill }, 0, 1040, now_ms);
+            assert_eq!(allowances.backlog(now_ms), Backlog { amount, age_ms }, "at {now_ms}");
+        }
     }
 }

@@ -11,6 +11,7 @@ use caskade_engine::stats::SpaceStats;
 
 use super::admit::records_of;
 use super::gate::Gate;
+use super::recency::{Census, Rank, Unseen};
 use super::usage::{counted_bytes, database_of};
 use crate::partition::action::Writes;
 use crate::partition::primary::Primary;
@@ -53,22 +54,16 @@ impl<A, W, D> Primary<A, W, D> {
         usage.unread_from = next;
     }
 
-    /// Counts a tracked database, given the store's figures of its keys, and fits its use bits to them.
-    pub(crate) fn count(
-        &mut self,
-        gate: &dyn Gate,
-        database: Database,
-        stored: SpaceStats,
-    ) -> Option<Bytecount> {
+    /// Counts a tracked database, given the store's figures of its keys.
+    pub(crate) fn count(&self, gate: &dyn Gate, database: Database, stored: SpaceStats) -> Option<Bytecount> {
         let shares = self.locks.held.iter().filter_map(|held| held.stage.share()).flat_map(records_of);
         let pending = self.pending(Writes { first: 0, last: u64::MAX }).flat_map(|(_, records, _)| records);
         let mut newest = BTreeMap::new();
         for record in pending.cloned().chain(shares).filter(|it| database_of(&it.key) == Some(database)) {
             newest.insert(record.key.clone(), record);
         }
-        let usage = self.usage.as_mut()?;
-        let tracked = usage.databases.get_mut(&database)?;
-        tracked.used.fit(stored.live_keys);
+        let usage = self.usage.as_ref()?;
+        let tracked = usage.databases.get(&database)?;
         let (mut bytes, mut leaving) = (stored.live_bytes + tracked.page_bytes, 0);
         for (key, record) in newest {
             let old = gate.live_bytes(&key) + usage.page_bytes_of(&key).unwrap_or(0);
@@ -76,6 +71,21 @@ impl<A, W, D> Primary<A, W, D> {
             (bytes, leaving) = (bytes + new.saturating_sub(old), leaving + old.saturating_sub(new));
         }
         Some(Bytecount { bytes, leaving, is_partial: usage.unread_from.is_some() })
+    }
+
+    /// Adds the ranks of a tracked database with this many keys to a census. The first census of a term
+    /// adopts `unseen`.
+    pub(crate) fn count_ranks(&mut self, database: Database, keys: u64, unseen: Unseen, census: &mut Census) {
+        if let Some(tracked) = self.usage.as_mut().and_then(|usage| usage.databases.get_mut(&database)) {
+            tracked.ranks.count(keys, unseen, census);
+        }
+    }
+
+    /// Unites the rank `kept` of a tracked database with the one above it.
+    pub(crate) fn shift_ranks(&mut self, database: Database, kept: Rank) {
+        if let Some(tracked) = self.usage.as_mut().and_then(|usage| usage.databases.get_mut(&database)) {
+            tracked.ranks.shift(kept);
+        }
     }
 
     /// Returns how many of the partition's tombstones were added since it has lacked a copy. No merge can

@@ -1,4 +1,4 @@
-//! Chooses the victims of an eviction by their use bits, and orders their tombstones.
+//! Chooses the victims of an eviction by their ranks, and orders their tombstones.
 //!
 //! The keydir has no keys, so the caller reads the chosen records without the lock. Invariant (rule R24): a
 //! key is evicted only if it still has that record, no transaction has locked it, and the present policy of
@@ -10,6 +10,7 @@ use caskade_engine::replicated::LiveEntry;
 use caskade_engine::spaces::Database;
 
 use super::gate::Gate;
+use super::recency::{OLDEST, READ, Rank, shifted};
 use super::usage::{counted_bytes, database_of};
 use crate::id::Partition;
 use crate::kv::{Effect, Event, Outcome};
@@ -44,33 +45,90 @@ pub(crate) struct Evicted {
     pub(crate) bytes: u64,
 }
 
+/// The victims that a step of the hand looks for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Wanted {
+    pub(crate) database: Database,
+    pub(crate) bytes: u64,
+    /// A reading of the monotonic clock.
+    pub(crate) now_ms: u64,
+}
+
+/// The highest rank that the hand evicts. It rises only after a whole turn has chosen all keys of that rank.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Threshold {
+    rank: Rank,
+    /// The lowest rank of the keys that the present turn has passed and left.
+    lowest_left: Rank,
+    /// The lowest rank of the keys that the last step has chosen.
+    lowest_chosen: Rank,
+}
+
+impl Default for Threshold {
+    fn default() -> Self {
+        Self { rank: OLDEST, lowest_left: READ, lowest_chosen: READ }
+    }
+}
+
+impl Threshold {
+    pub(crate) fn rank(self) -> Rank {
+        self.rank
+    }
+
+    /// Notes that victims of the last step were evicted. If the threshold has risen while they could not be,
+    /// it returns to them. A key that can never be evicted does not hold it down.
+    pub(crate) fn note_eviction(&mut self) {
+        self.rank = self.rank.min(self.lowest_chosen);
+    }
+
+    /// Notes that the hand has passed the last partition.
+    pub(crate) fn end_turn(&mut self) {
+        self.rank = std::mem::replace(&mut self.lowest_left, READ);
+    }
+
+    /// Follows a shift of the ranks.
+    pub(crate) fn shift(&mut self, kept: Rank) {
+        self.rank = shifted(self.rank, kept);
+        self.lowest_left = shifted(self.lowest_left, kept);
+    }
+}
+
 fn allows(gate: &dyn Gate, database: Database, expires: bool) -> bool {
     gate.policy(database).is_some_and(|it| it.may_evict(expires || planted(Mutation::EvictPersistent)))
 }
 
 impl<A, R, D> Primary<A, Waiter<R>, D> {
-    /// Moves the hand over the entries between two positions, until it has found unused keys of `wanted`
-    /// bytes. Returns their entries, and the hand's position; `None` at the end of the partition.
+    /// Moves the hand over the entries between two positions, until it has found the wanted bytes in keys up
+    /// to the threshold. Returns their entries, and the hand's position; `None` at the end of the partition.
     pub(crate) fn choose_victims(
         &self,
         gate: &dyn Gate,
-        (database, wanted): (Database, u64),
+        (wanted, threshold): (Wanted, &mut Threshold),
         entries: &[LiveEntry],
         (from, mut next): (u64, Option<u64>),
     ) -> Option<(Vec<LiveEntry>, Option<u64>)> {
-        let tracked = self.usage.as_ref()?.databases.get(&database)?;
-        let (mut chosen, mut bytes) = (Vec::new(), 0);
-        for entry in entries {
-            if bytes >= wanted {
+        let tracked = self.usage.as_ref()?.databases.get(&wanted.database)?;
+        let allowed = [false, true].map(|expires| allows(gate, wanted.database, expires));
+        let candidates = entries.iter().filter(|entry| allowed[usize::from(entry.expires)]);
+        let ranked = candidates.map(|entry| (entry, tracked.ranks.of(entry.position, wanted.now_ms)));
+        let ranked = Vec::from_iter(ranked);
+        tracked.ranks.separate(&Vec::from_iter(entries.iter().map(|entry| entry.position)), (from, next));
+        let mut chosen = Vec::new();
+        let mut bytes = 0;
+        threshold.lowest_chosen = READ;
+        for (entry, (rank, is_spared)) in ranked {
+            if bytes >= wanted.bytes {
                 next = Some(entry.position);
                 break;
             }
-            if !tracked.used.is_set(entry.position) && allows(gate, database, entry.expires) {
+            if rank > threshold.rank || is_spared {
+                threshold.lowest_left = threshold.lowest_left.min(rank);
+            } else {
                 bytes += entry.bytes + tracked.page_bytes_at(entry.position).unwrap_or(0);
+                threshold.lowest_chosen = threshold.lowest_chosen.min(rank);
                 chosen.push(*entry);
             }
         }
-        tracked.used.clear(from, next);
         Some((chosen, next))
     }
 

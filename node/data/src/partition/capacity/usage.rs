@@ -1,4 +1,4 @@
-//! The state of a primary for each limited database: the bytes of its pages, and its recently used keys.
+//! The state of a primary for each limited database: the bytes of its pages, and the ranks of its keys.
 //!
 //! The store counts the pages of all databases together, and a write may replace a head without reading it.
 //! So the primary notes the pages of each head. Invariant: after one walk through the anchors, these notes
@@ -11,7 +11,7 @@ use caskade_engine::Record;
 use caskade_engine::replicated::position_of;
 use caskade_engine::spaces::{Database, Space, space_of};
 
-use super::recency::UseBits;
+use super::recency::{READ, Rank, Ranks, WRITTEN};
 use crate::kv::collection::bytes_in_pages;
 use crate::kv::{Action, Operation, Step, Transaction, TwoPhase, is_head};
 use crate::mutation::{Mutation, planted};
@@ -45,7 +45,7 @@ pub(super) struct Tracked {
     pages: BTreeMap<u64, u64>,
     /// Their sum.
     pub(super) page_bytes: u64,
-    pub(super) used: UseBits,
+    pub(super) ranks: Ranks,
 }
 
 impl Tracked {
@@ -109,7 +109,7 @@ impl Usage {
             let Some(tracked) = self.of_mut(&record.key) else { continue };
             let position = position_of(&record.key);
             if record.value.is_some() {
-                tracked.used.set(position);
+                tracked.ranks.note(position, WRITTEN);
             } else if planted(Mutation::CountEvictedPages) {
                 continue;
             }
@@ -117,16 +117,22 @@ impl Usage {
         }
     }
 
-    /// Notes that a client uses a key.
+    /// Notes that a client reads a key.
     pub(in crate::partition) fn note_use(&self, key: &[u8]) {
+        self.note(key, READ);
+    }
+
+    fn note(&self, key: &[u8], rank: Rank) {
         if let Some(tracked) = self.of(key).filter(|_| !planted(Mutation::ReadIsNoUse)) {
-            tracked.used.set(position_of(key));
+            tracked.ranks.note(position_of(key), rank);
         }
     }
 
     /// Notes the keys that an operation uses. EXISTS, TYPE, TTL and STRLEN use none.
     pub(in crate::partition) fn note_operation(&self, Operation { key, action }: &Operation) {
-        let note = |key: &Bytes| self.note_use(key);
+        // A lock does not show whether its transaction reads or writes the key.
+        let is_write = action.writes() || matches!(action, Action::TwoPhase(..));
+        let note = |key: &Bytes| self.note(key, if is_write { WRITTEN } else { READ });
         let note_steps = |transaction: &Transaction| {
             for step in &transaction.steps {
                 match step {

@@ -1,6 +1,7 @@
 //! Database 1 with its limit, and its true size by the stores of the primaries.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use caskade_engine::slots::partition_of;
@@ -26,11 +27,14 @@ const MEASURE_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) struct Cache {
     pub(super) site: Site,
     seeds: Mutex<StdRng>,
+    /// The limit by which its size is judged.
+    judged_by: AtomicU64,
 }
 
 impl Cache {
     pub(crate) fn new(world: &Arc<Mutex<World>>, seed: u64) -> Self {
-        Self { site: Site::new(world, Vec::new()), seeds: Mutex::new(StdRng::seed_from_u64(seed)) }
+        let seeds = Mutex::new(StdRng::seed_from_u64(seed));
+        Self { site: Site::new(world, Vec::new()), seeds, judged_by: LIMIT.into() }
     }
 
     /// Notes the end of the faults.
@@ -106,11 +110,17 @@ impl Cache {
         if has_copy || !together::is_on() { node } else { (node + 1) % world.nodes.len() }
     }
 
+    /// Judges the size by another limit from now on.
+    pub(super) fn judge_by(&self, limit: u64) {
+        self.judged_by.store(limit, Ordering::Relaxed);
+    }
+
     /// Checks that the database is within 110 % of its limit.
     pub(super) fn check_size(&self) -> Result<(), String> {
+        let limit = self.judged_by.load(Ordering::Relaxed);
         match self.bytes() {
-            bytes if bytes * 10 <= LIMIT * 11 => Ok(()),
-            bytes => Err(format!("the database has {bytes} bytes, and a limit of {LIMIT}")),
+            bytes if bytes * 10 <= limit * 11 => Ok(()),
+            bytes => Err(format!("the database has {bytes} bytes, and a limit of {limit}")),
         }
     }
 

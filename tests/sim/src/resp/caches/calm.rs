@@ -33,11 +33,8 @@ pub(crate) async fn recency(cache: &Cache) -> Result<(), String> {
     };
     try_join_all((0..100).map(write)).await?;
     cache.check_at_rest().await?;
-    for round in 0..160 {
-        // At first all keys count as used, so the hand takes any.
-        if round == 40 {
-            cache.insist(&format!("MSET {} 1", HOT.replace(' ', " 1 "))).await?;
-        }
+    cache.insist(&format!("MSET {} 1", HOT.replace(' ', " 1 "))).await?;
+    for _ in 0..120 {
         cache.insist(&cache.new_keys(2)).await?;
         for read in ["GET hot0", "MGET hot1 hot2", "MULTI; GET hot3; GET hot4; EXEC", "GETBIT hot5 0"] {
             cache.insist(read).await?;
