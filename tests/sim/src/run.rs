@@ -209,7 +209,7 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
         return caches::simulate(seed, rng).await;
     }
     if profile == Profile::Soak {
-        return soak::simulate(seed, rng).await;
+        return soak::simulate(rng).await;
     }
     if profile == Profile::Absences {
         return absences::simulate(seed, rng).await;

@@ -281,6 +281,17 @@ impl World {
         u64::from(rng.random::<u32>()) * kinds + if has_history { kinds - 1 } else { 0 }
     }
 
+    /// Draws the seed of a cluster that keeps its history and its tombstones for a few seconds at most.
+    pub(crate) fn draw_forgetful_seed(rng: &mut StdRng) -> u64 {
+        let is_short = |times: &[u64], seed: u64| times[(seed % times.len() as u64) as usize] < 10;
+        loop {
+            let seed = rng.random();
+            if is_short(&HISTORY_KEEP_S, seed) && is_short(&TOMBSTONE_KEEP_S, seed) {
+                return seed;
+            }
+        }
+    }
+
     /// Founds the cluster: with its first node alone, or with all of them, each with its empty share.
     fn found(&self, shape: &Shape, seed: u64) {
         let (replication_factor, lease_ms) = (shape.replicas, self.settings.lease_ms);
