@@ -17,7 +17,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::state::{
-    ClusterState, MemberStatus, OlderGeneration, PartitionState, Rejected, ReplicaRole, TakenOver, Takeover,
+    ClusterState, MemberStatus, OlderGeneration, PartitionState, Rejected, Replica, ReplicaRole, TakenOver,
+    Takeover,
 };
 use super::terms::TERM_MAX;
 use crate::id::{Epoch, NodeId, Term};
@@ -55,12 +56,35 @@ impl ClusterState {
         Generation { number: self.generation, by: self.taken_over.map(|taken| taken.by) }
     }
 
-    /// Returns whether a node may have taken over from this generation: it has copies, and it registered in
-    /// this generation. This state itself does not show such a takeover.
+    /// Returns whether a node may have taken over from this generation: it has copies, one of them may
+    /// have been complete, and it registered in this generation. This state itself does not show such a
+    /// takeover.
     pub fn may_have_taken_over(&self, node: NodeId) -> bool {
         let began = self.taken_over.map_or(0, |taken| taken.epoch);
         self.member(node).is_some_and(|member| member.since > began || self.taken_over.is_none())
             && self.replicas_on(node).next().is_some()
+            && !self.awaits_first_copy(node)
+    }
+
+    /// Returns whether a node has copies, and none has been in-sync in this state or an earlier one. Such a
+    /// node cannot take over ([`Self::prospect`]). In doubt, returns `false`.
+    #[doc(hidden)]
+    pub fn awaits_first_copy(&self, node: NodeId) -> bool {
+        let copies = || self.replicas_on(node).map(|(_, replica)| replica);
+        let Some(first) = copies().map(|replica| replica.assigned).min() else { return false };
+        // The state keeps only the last promotion of a partition, which may hide one of this node.
+        let is_promoted = self.promotions.values().any(|last| last.node == node || last.epoch >= first);
+        // An outdated copy has a new assignment, which it keeps when its node returns as a new incarnation.
+        let has_returned = self.member(node).is_some_and(|member| member.announcement.incarnation > 1);
+        let may_be_reassigned = copies().any(Replica::is_outdated) || has_returned;
+        if may_be_reassigned && !self.promotions.is_empty() {
+            return false;
+        }
+        // A founder is in-sync without a promotion, until another node's promotion or a takeover.
+        let may_be_complete = |replica: &Replica| {
+            replica.role == ReplicaRole::InSync || replica.complete || replica.unmerged.is_some()
+        };
+        !is_promoted && !copies().any(may_be_complete)
     }
 
     /// Returns the expected result of a takeover by `by`.
@@ -155,7 +179,7 @@ impl PartitionState {
 
 #[cfg(test)]
 mod tests {
-    use super::super::samples::{after, announcement, cluster_of, converge, node};
+    use super::super::samples::{after, announcement, caught_up, cluster_of, converge, founded, node};
     use super::super::state::{Change, Verdict};
     use super::*;
 
@@ -252,6 +276,32 @@ mod tests {
         assert!(void(&ClusterState::default(), 1).contains("no member"));
         let founded = cluster_of(1);
         assert!(matches!(founded.clone().apply(&[takeover(&founded, 1, &[])])[0], Verdict::Rejected(_)));
+    }
+
+    #[test]
+    fn joiner_may_have_taken_over_from_its_first_complete_copy_on() {
+        let down = || Change::DeclareDown { node: node(2), incarnation: 1 };
+        let joined = after(&founded(2), [Change::Register(announcement(2, 1))]);
+        assert!(joined.prospect(node(2), &BTreeSet::new()).is_err());
+        assert!(!joined.may_have_taken_over(node(2)) && joined.may_have_taken_over(node(1)));
+        assert!(!after(&joined, [down()]).may_have_taken_over(node(2)));
+        let copy = *joined.partition(7).unwrap().replica(node(2)).unwrap();
+        let copied = after(&joined, [caught_up(&joined, 7, &copy)]);
+        assert!(copied.prospect(node(2), &BTreeSet::new()).is_ok());
+        // The joiner may not know that it was declared down.
+        assert!(copied.may_have_taken_over(node(2)) && after(&copied, [down()]).may_have_taken_over(node(2)));
+    }
+
+    #[test]
+    fn node_whose_copies_were_assigned_again_may_have_taken_over() {
+        let mut state = after(&cluster_of(2), [Change::Register(announcement(1, 2))]);
+        let epoch = state.epoch;
+        for entry in state.partitions.iter_mut().map(Arc::make_mut) {
+            for replica in entry.replicas.iter_mut().filter(|replica| replica.node == node(1)) {
+                *replica = Replica::assigned(node(1), ReplicaRole::Syncing, epoch);
+            }
+        }
+        assert!(state.may_have_taken_over(node(1)));
     }
 
     #[test]
