@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use caskade_api::advice::STILL_STARTING;
 use caskade_api::escape;
 use caskade_client::login::Login;
 use caskade_client::stream;
@@ -49,6 +50,8 @@ const STREAM_CHECK_EVERY: Duration = Duration::from_secs(10);
 const GREETING: &[&str] = &["QUIT"];
 /// The command of a check that MONITOR does not show. Its rejection is a sign of life, too.
 const UNSEEN_GREETING: &[&str] = &["SLOWLOG", "LEN"];
+/// Bytes of the answer to a check that show whether the node is still starting.
+const CHECKED_BYTES: usize = 64;
 /// Maximum number of further nodes at which one read is repeated.
 pub(crate) const MOVES_MAX: u32 = 4;
 
@@ -187,13 +190,18 @@ impl Addr {
         })
     }
 
-    /// Checks that the node answers on a new connection. The system accepts one for a stopped process, too.
+    /// Checks that the node has started, and answers on a new connection. The system accepts one for a
+    /// stopped process, too.
     async fn check(&self, greeting: &[&str]) -> io::Result<()> {
         let asking = async {
             let mut stream = stream::open(&self.address, &self.login).await?;
             stream.write_all(&Cmd::new().arg(greeting).get_packed_command()).await?;
             stream.flush().await?;
-            stream.read_u8().await.map(drop)
+            let mut answer = Vec::with_capacity(CHECKED_BYTES);
+            if stream.read_buf(&mut answer).await? == 0 || is_starting(&String::from_utf8_lossy(&answer)) {
+                return Err(io::ErrorKind::NotConnected.into());
+            }
+            Ok(())
         };
         timeout(CONNECT_TIMEOUT, asking).await?
     }
@@ -288,9 +296,17 @@ pub(crate) enum ClientError {
     },
 }
 
+/// Returns whether a text begins with the error of a node that has not finished its start. Such a node
+/// executes nothing, and later closes the connection, so it counts as one that cannot be reached.
+pub(crate) fn is_starting(answer: &str) -> bool {
+    answer.split_once(' ').is_some_and(|(_, text)| text.starts_with(STILL_STARTING))
+}
+
 /// Returns what to do about a failed connection.
 fn remedy(addr: &Addr, cause: &str) -> String {
-    if addr.is_member {
+    if is_starting(cause) {
+        "`caskctl wait healthy` waits until the cluster serves".to_owned()
+    } else if addr.is_member {
         "check that this member runs and that this machine can reach it; `caskctl nodes` shows its state"
             .to_owned()
     } else if cause.contains(FOREIGN) {
@@ -417,6 +433,9 @@ impl ClientError {
             return Self::NoAnswer { addr, cause: words(error) };
         }
         let answer = words(error);
+        if is_starting(&answer) {
+            return Self::NoConnection { addr, cause: escape::line(&answer).into_owned() };
+        }
         let hint = if answer.to_ascii_lowercase().contains("unknown command 'cask.") {
             "; this server is not a Caskade node: name one with --addr"
         } else if answer.contains("NOAUTH") {
@@ -463,7 +482,18 @@ async fn log_in(addr: Addr) -> Result<(MultiplexedConnection, Addr), ClientError
         .set_connection_timeout(Some(CONNECT_TIMEOUT))
         .set_response_timeout(Some(ANSWER_TIMEOUT));
     // The library's own time limit does not include resolving the host name.
-    let connecting = addr.login.connect(&addr.address.host, addr.address.port, &config);
+    let connecting = async {
+        let mut connection = addr.login.connect(&addr.address.host, addr.address.port, &config).await?;
+        // The library ignores the replies to its greeting, so only AUTH would show that the node is starting.
+        if addr.login.password().is_none() {
+            let greeting = redis::cmd("CLIENT").arg(&["SETINFO", "LIB-NAME", "caskctl"]).to_owned();
+            let reply = connection.send_packed_command(&greeting).await?;
+            if let Some(error) = reply.extract_error().err().filter(|error| is_starting(&words(error))) {
+                return Err(error);
+            }
+        }
+        Ok(connection)
+    };
     match timeout(2 * CONNECT_TIMEOUT, connecting).await {
         Ok(Ok(connection)) => Ok((connection, addr)),
         Ok(Err(error)) => Err(not_let_in(&addr, &error)),
@@ -478,6 +508,9 @@ pub(crate) fn not_let_in(addr: &Addr, error: &RedisError) -> ClientError {
         return ClientError::NoConnection { addr: addr.clone(), cause };
     }
     let answer = words(error);
+    if is_starting(&answer) {
+        return ClientError::of(addr, error);
+    }
     let hint = if answer.contains("NOAUTH") || answer.contains("NOPERM") {
         LOG_IN
     } else if answer.contains("WRONGPASS") {

@@ -9,7 +9,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::advice;
-use crate::client::ClientError;
+use crate::client::{ClientError, is_starting};
 use crate::exit::{Exit, is_broken_pipe};
 use crate::output::Output;
 
@@ -52,6 +52,9 @@ pub(crate) async fn until(
     loop {
         let present = match ask().await {
             Ok(present) => present,
+            Err(ClientError::NoConnection { addr, cause }) if is_starting(&cause) => {
+                Present { text: format!("{addr} does not serve yet: {cause}"), ..Present::default() }
+            }
             // A node that restarts does not answer for a while.
             Err(ClientError::NoConnection { addr, cause } | ClientError::NoAnswer { addr, cause }) => {
                 let remedy = "if it is not starting, name another node with --addr, or start it if its data \

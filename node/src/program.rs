@@ -31,11 +31,13 @@ use tokio::task::JoinSet;
 use crate::config::{self, CommandLine, Loaded, LogFormat, Problem, ServerArgs, Settings};
 use crate::frontend::http;
 use crate::frontend::security::Security;
+use crate::frontend::starting::{Protocol, Start, WaitingRoom};
 use crate::frontend::threads::ClientThreads;
 use crate::lifecycle::Refusal;
 use crate::logging::{self, Level, Log};
 use crate::machine;
 use crate::runtime::check::examine;
+use crate::runtime::listener::listen;
 use crate::runtime::preflight::{self, NotStarted, Preflight};
 use crate::runtime::reload::Reload;
 use crate::runtime::{Node, note_last_words, service_manager};
@@ -372,11 +374,12 @@ async fn serve(
         return Err(preflight::reject(checks, &settings, &[], command_line).await.into());
     };
     reload.set_security(security.clone());
-    let ports = Ports::open(&settings, supervisor).await?;
-    let has_started = ports.show_signs_of_life(&security)?;
+    let ports = Ports::open(&settings, supervisor)?;
+    let start = Start::begin();
+    let waiting_rooms = ports.answer_while_starting(&start, &security, &settings)?;
     let starting = async {
         let secret = preflight::finish(checks, &settings, command_line).await?;
-        Node::start_with_secret(settings, secret, &ports.redis, supervisor).await
+        Node::start_with_secret(settings, secret, &ports.redis, supervisor, &start).await
     };
     let node = tokio::select! {
         started = starting => match started {
@@ -389,7 +392,9 @@ async fn serve(
         () = stop_signals.wait() => return Ok(End::Stopped),
     };
     node.wait_for_protocol().await;
-    has_started.send_replace(true);
+    start.end();
+    // From here on, only the front ends accept clients.
+    waiting_rooms.join_all().await;
     reload.set_node(node.clone());
     let (stop, stopping) = watch::channel(false);
     let mut front_ends = ports.serve(&node, &security, supervisor, &stopping);
@@ -454,16 +459,16 @@ struct Ports {
 }
 
 impl Ports {
-    async fn open(settings: &Settings, supervisor: &Supervisor) -> anyhow::Result<Self> {
-        let redis = TcpListener::bind(settings.listen).await.with_context(|| {
+    fn open(settings: &Settings, supervisor: &Supervisor) -> anyhow::Result<Self> {
+        let redis = listen(settings.listen, settings).with_context(|| {
             format!(
                 "cannot listen for clients on {}: if another node uses this address, stop it, or choose \
                  another --listen",
                 settings.listen
             )
         })?;
-        let memcached = listen_for_memcached(settings).await?;
-        let http = listen_for_http(settings).await?;
+        let memcached = listen_for_memcached(settings)?;
+        let http = listen_for_http(settings)?;
         let threads = match settings.worker_threads as usize {
             // The log and the peers need the other half.
             0 => thread::available_parallelism().map_or(1, NonZero::get).div_ceil(2),
@@ -474,18 +479,31 @@ impl Ports {
         Ok(Self { redis, memcached, http, threads })
     }
 
-    /// Answers health checks and reports to the service manager, until the returned flag is set. A task of
-    /// its own does that, because the start blocks its thread while it reads the store.
-    fn show_signs_of_life(&self, security: &Security) -> anyhow::Result<watch::Sender<bool>> {
+    /// Gives the reason of the wait to clients, health checks and the service manager, until the start ends.
+    /// Tasks of their own do that, because the start blocks its thread while it reads the store. Returns
+    /// those that accept Redis and memcached clients.
+    fn answer_while_starting(
+        &self,
+        start: &Start,
+        security: &Security,
+        settings: &Settings,
+    ) -> anyhow::Result<JoinSet<()>> {
         // A second handle of the same socket, so that no connection is refused when the node takes over.
-        let share = |http: &TcpListener| TcpListener::from_std(http.as_fd().try_clone_to_owned()?.into());
-        let listener = self.http.as_ref().map(share).transpose();
-        let listener = listener.context("cannot answer health checks during the start")?;
-        let (has_started, started) = watch::channel(false);
-        let checks = listener.map(|port| http::serve_while_starting(security.clone(), port, started.clone()));
-        let signs = join(OptionFuture::from(checks), service_manager::report_start(started));
+        let share = |port: &TcpListener| {
+            let second = port.as_fd().try_clone_to_owned().and_then(|fd| TcpListener::from_std(fd.into()));
+            second.context("cannot answer clients during the start")
+        };
+        let http = self.http.as_ref().map(share).transpose()?;
+        let checks = http.map(|port| http::serve_while_starting(security.clone(), port, start.clone()));
+        let signs = join(OptionFuture::from(checks), service_manager::report_start(start.clone()));
         tokio::spawn(contained(signs.map(drop)));
-        Ok(has_started)
+        let room = WaitingRoom::new(start.clone(), security.clone(), settings.max_clients as usize);
+        let mut rooms = JoinSet::new();
+        if let Some(port) = &self.memcached {
+            rooms.spawn(contained(room.clone().serve(Protocol::Memcached, share(port)?)));
+        }
+        rooms.spawn(contained(room.serve(Protocol::Redis, share(&self.redis)?)));
+        Ok(rooms)
     }
 
     /// Starts to serve all ports, until `stopping` is true. Each task ends when its clients have their
@@ -518,9 +536,9 @@ impl Ports {
 }
 
 /// Opens the port for memcached clients, if the settings name one.
-async fn listen_for_memcached(settings: &Settings) -> anyhow::Result<Option<TcpListener>> {
+fn listen_for_memcached(settings: &Settings) -> anyhow::Result<Option<TcpListener>> {
     let Some(address) = settings.memcached_listen else { return Ok(None) };
-    let listener = TcpListener::bind(address).await.with_context(|| {
+    let listener = listen(address, settings).with_context(|| {
         format!(
             "cannot listen for memcached clients on {address}: if memcached or another node uses this \
              address, stop it, or choose another --memcached-listen"
@@ -533,9 +551,9 @@ async fn listen_for_memcached(settings: &Settings) -> anyhow::Result<Option<TcpL
 
 /// Opens the HTTP port. Returns `None` if the default address is taken: several nodes of one machine must
 /// start without further settings.
-async fn listen_for_http(settings: &Settings) -> anyhow::Result<Option<TcpListener>> {
+fn listen_for_http(settings: &Settings) -> anyhow::Result<Option<TcpListener>> {
     let address = settings.http_listen;
-    match TcpListener::bind(address).await {
+    match listen(address, settings) {
         Ok(listener) => {
             let bound = listener.local_addr().unwrap_or(address);
             tracing::info!(target: LOG, address = %bound, "listening for HTTP clients");

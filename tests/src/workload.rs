@@ -267,7 +267,8 @@ impl Worker {
             }
             Err(error) => {
                 self.history.met(format!("{} from {client:?}: {error}", self.prefix));
-                if error.is_io_error() || error.is_timeout() || error.is_connection_dropped() {
+                let is_starting = matches!(error.code(), Some("LOADING" | "MASTERDOWN"));
+                if is_starting || error.is_io_error() || error.is_timeout() || error.is_connection_dropped() {
                     self.addr += 1;
                 } else {
                     self.client = Some(client);

@@ -11,6 +11,8 @@ use crate::{MemberStatus, NodeRow, Nodes, Status};
 /// The warning in [`Status::warnings`] of a node without a cluster secret.
 pub const NO_SECRET_WARNING: &str =
     "this node has no cluster secret: everyone who reaches its peer port is a peer";
+/// The first words of each error of a node that has not finished its start. Cause and remedy follow.
+pub const STILL_STARTING: &str = "this node is starting";
 /// The remedy for a node without a lease.
 pub const REGAIN_MAJORITY: &str = "start the voters that are down, and check the network between the nodes; \
     if a majority of the voters is lost for good, see docs/loss-of-majority.md";

@@ -70,11 +70,12 @@ async fn probe(addr: &str, request: &[u8]) -> Option<Vec<u8>> {
 }
 
 fn clients_of(answer: &[u8]) -> Option<&'static str> {
-    let known: [(&[u8], _); 6] = [
+    let known: [(&[u8], _); 7] = [
         (b"$", "Redis"),
         (b"-", "Redis"),
         (b"ERROR", "memcached"),
         (b"CLIENT_ERROR", "memcached"),
+        (b"SERVER_ERROR", "memcached"),
         (b"HTTP/", "HTTP"),
         (TLS_ALERT, "TLS"),
     ];

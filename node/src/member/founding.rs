@@ -4,13 +4,15 @@
 //! only after it claimed during whole rounds in which no bootstrap peer did. So of two nodes that ask each
 //! other, at least one sees the other's claim. The node with the higher id then stands back.
 //!
-//! A peer that may run and does not answer prevents the founding: it may claim, or have a cluster.
+//! A peer that may run and does not answer prevents the founding: it may claim, or have a cluster. A
+//! peer that does not run may have a cluster too, which only `bootstrap_expect` rules out.
 
 use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
 
 use crate::control::ControlAnswer;
+use crate::frontend::starting::Wait;
 use crate::id::NodeId;
 
 /// Consecutive rounds without an obstacle before a node founds a cluster.
@@ -38,12 +40,14 @@ pub(super) enum Peer {
     /// The node claims the founding.
     Claims(NodeId),
     /// The node waits for a cluster.
-    Waits,
+    Waits(NodeId),
 }
 
 /// One node's part in the choice.
 pub(super) struct Founding {
     own: NodeId,
+    /// Number of nodes that must answer in each round, including this one.
+    expected: usize,
     claims: bool,
     /// Consecutive rounds in which this node claimed and met no obstacle.
     clear_rounds: u32,
@@ -51,22 +55,48 @@ pub(super) struct Founding {
 
 impl Founding {
     /// Creates the part of a node that claims.
-    pub(super) fn new(own: NodeId) -> Self {
-        Self { own, claims: true, clear_rounds: 0 }
+    pub(super) fn new(own: NodeId, expected: usize) -> Self {
+        Self { own, expected, claims: true, clear_rounds: 0 }
     }
 
     /// Takes the results of a round in the order of the bootstrap list; returns whether this node founds.
     pub(super) fn founds_after(&mut self, peers: &[Peer]) -> bool {
         // Where no list begins with its own node, all would wait: a listed node steps in once all others do.
-        let all_wait = peers.iter().all(|peer| matches!(peer, Peer::Itself | Peer::Waits));
+        let all_wait = peers.iter().all(|peer| matches!(peer, Peer::Itself | Peer::Waits(_)));
         let is_candidate =
             peers.first() == Some(&Peer::Itself) || (all_wait && peers.contains(&Peer::Itself));
-        let is_clear = !peers.iter().any(|peer| matches!(peer, Peer::Silent | Peer::Claims(_)));
+        let are_enough = self.answering(peers) >= self.expected;
+        let is_clear = are_enough && !peers.iter().any(|peer| matches!(peer, Peer::Silent | Peer::Claims(_)));
         let yields = peers.iter().any(|peer| matches!(peer, Peer::Claims(other) if *other < self.own));
         // The claim counts only if the peers could see it before they were asked.
         self.clear_rounds = if self.claims && is_candidate && is_clear { self.clear_rounds + 1 } else { 0 };
         self.set_claim(is_candidate && !yields);
-        self.clear_rounds >= FOUNDING_ROUNDS || peers == [Peer::Itself]
+        self.clear_rounds >= FOUNDING_ROUNDS || (are_enough && peers == [Peer::Itself])
+    }
+
+    /// Returns the reason why a round with these results has not ended the search.
+    pub(super) fn obstacle(&self, peers: &[Peer]) -> Wait {
+        let answering = self.answering(peers);
+        let is_first = peers.first() == Some(&Peer::Itself);
+        let all_answer = !peers.iter().any(|peer| matches!(peer, Peer::Absent | Peer::Silent));
+        if peers.contains(&Peer::Itself) && answering < self.expected {
+            Wait::EmptyNodes { answering, expected: self.expected }
+        } else if is_first && peers.contains(&Peer::Silent) {
+            Wait::SilentPeer
+        } else if is_first || all_answer || peers.iter().any(|peer| matches!(peer, Peer::Claims(_))) {
+            Wait::Joining
+        } else {
+            Wait::Bootstrap
+        }
+    }
+
+    /// Returns the number of nodes that answered, including this one. Two addresses may lead to one node.
+    fn answering(&self, peers: &[Peer]) -> usize {
+        let others = peers.iter().filter_map(|peer| match peer {
+            Peer::Claims(node) | Peer::Waits(node) => Some(*node),
+            Peer::Itself | Peer::Absent | Peer::Silent => None,
+        });
+        others.chain([self.own]).collect::<BTreeSet<_>>().len()
     }
 
     fn set_claim(&mut self, claims: bool) {
@@ -111,6 +141,7 @@ mod tests {
             list.shuffle(rng);
             nodes.push(New { founding: None, list, round: Vec::new() });
         }
+        let expected = rng.random_range(0..=count);
         let mut founders = BTreeSet::new();
         for _ in 0..2000 {
             let at = rng.random_range(0..count);
@@ -118,7 +149,7 @@ mod tests {
                 continue;
             }
             if nodes[at].founding.is_none() {
-                nodes[at].founding = rng.random_ratio(1, 10).then(|| Founding::new(ids[at]));
+                nodes[at].founding = rng.random_ratio(1, 10).then(|| Founding::new(ids[at], expected));
                 continue;
             }
             let asked = nodes[at].list[nodes[at].round.len()];
@@ -126,7 +157,7 @@ mod tests {
                 _ if asked == at => Peer::Itself,
                 _ if nodes[asked].founding.is_none() => Peer::Absent,
                 ControlAnswer::Hello { coordinator: Some(node), .. } => Peer::Claims(node),
-                _ => Peer::Waits,
+                _ => Peer::Waits(ids[asked]),
             };
             let New { founding, round, .. } = &mut nodes[at];
             round.push(peer);
@@ -147,11 +178,28 @@ mod tests {
     #[test]
     fn first_node_founds_beside_absent_peers_and_never_beside_a_silent_one() {
         let founds = |peers: &[Peer]| {
-            let mut founding = Founding::new(NodeId::from_bytes([1; 32]));
+            let mut founding = Founding::new(NodeId::from_bytes([1; 32]), 0);
             (0..10).any(|_| founding.founds_after(peers))
         };
-        assert!(founds(&[Peer::Itself, Peer::Absent, Peer::Waits]));
+        assert!(founds(&[Peer::Itself, Peer::Absent, waits(2)]));
         assert!(!founds(&[Peer::Itself, Peer::Silent]));
-        assert!(!founds(&[Peer::Absent, Peer::Itself]) && !founds(&[Peer::Waits]));
+        assert!(!founds(&[Peer::Absent, Peer::Itself]) && !founds(&[waits(2)]));
+    }
+
+    fn waits(number: u8) -> Peer {
+        Peer::Waits(NodeId::from_bytes([number; 32]))
+    }
+
+    #[test]
+    fn founding_needs_the_expected_number_of_different_empty_nodes() {
+        let founds = |peers: &[Peer]| {
+            let mut founding = Founding::new(NodeId::from_bytes([9; 32]), 3);
+            (0..10).any(|_| founding.founds_after(peers))
+        };
+        assert!(founds(&[Peer::Itself, waits(2), waits(3), Peer::Absent]));
+        assert!(!founds(&[Peer::Itself]) && !founds(&[Peer::Itself, waits(2), Peer::Absent]));
+        assert!(!founds(&[Peer::Itself, Peer::Itself, waits(2), waits(2)]));
+        let starting_member = Peer::Claims(NodeId::from_bytes([10; 32]));
+        assert!(!founds(&[Peer::Itself, waits(2), starting_member]));
     }
 }

@@ -9,7 +9,9 @@ use futures::stream::FuturesUnordered;
 
 use super::client_port;
 use super::founding::{Founding, Peer};
+use crate::config::Settings;
 use crate::control::{ControlAnswer, ControlRequest, Envelope, ask};
+use crate::frontend::starting::{Start, Wait};
 use crate::id::{ClusterId, NodeId};
 use crate::net::{DialError, Network};
 
@@ -77,12 +79,15 @@ enum Round {
 /// A [`JoinError`], or all addresses are ports for clients.
 pub(crate) async fn find_cluster(
     network: &Network,
-    bootstrap: &[String],
+    settings: &Settings,
+    start: &Start,
 ) -> anyhow::Result<Option<Introduction>> {
+    let bootstrap = &settings.bootstrap;
     if bootstrap.is_empty() {
         return Ok(None);
     }
-    let (mut founding, mut rounds) = (Founding::new(network.local()), 0_u32);
+    let mut founding = Founding::new(network.local(), settings.bootstrap_expect as usize);
+    let mut rounds = 0_u32;
     loop {
         match ask_round(network, bootstrap).await? {
             Round::Found(introduction, _) => return Ok(Some(introduction)),
@@ -95,6 +100,8 @@ pub(crate) async fn find_cluster(
                 if founding.founds_after(&peers) {
                     return Ok(None);
                 }
+                let wait = founding.obstacle(&peers);
+                start.waits_for(wait);
                 let silent = bootstrap.iter().zip(&peers).filter(|(_, peer)| **peer == Peer::Silent);
                 let silent: Vec<&String> = silent.map(|(addr, _)| addr).collect();
                 if peers.first() == Some(&Peer::Itself) && !silent.is_empty() && rounds % 20 == 1 {
@@ -105,7 +112,9 @@ pub(crate) async fn find_cluster(
                     );
                 }
                 // Not for the first rounds: nodes that start together find each other within a second.
-                if rounds % 20 == 3 {
+                if rounds % 20 == 3 && matches!(wait, Wait::EmptyNodes { .. }) {
+                    tracing::warn!(?bootstrap, "this node waits: {wait}");
+                } else if rounds % 20 == 3 {
                     tracing::warn!(?bootstrap, "no bootstrap peer has answered yet; this node retries");
                 }
             }
@@ -132,6 +141,7 @@ async fn client_ports(bootstrap: &[String], peers: &[Peer]) -> anyhow::Result<Ve
 pub(crate) async fn find_cluster_again(
     network: &Network,
     addrs: &[String],
+    start: &Start,
 ) -> Result<Introduction, JoinError> {
     for round in 0_u32.. {
         match ask_round(network, addrs).await? {
@@ -141,6 +151,7 @@ pub(crate) async fn find_cluster_again(
             }
             Round::Nobody(_) => {}
         }
+        start.waits_for(Wait::Members);
         tokio::time::sleep(ROUND_PAUSE).await;
     }
     Err(JoinError::BadAddress(String::new()))
@@ -216,7 +227,7 @@ pub(crate) async fn greet(network: &Network, addr: &str) -> Result<Greeted, Join
     Ok(match ask_one(network, addr).await? {
         Asked::Found(introduction) => Greeted::Node(Some(introduction.cluster_id)),
         Asked::Nobody(Peer::Absent | Peer::Silent) => Greeted::Nobody,
-        Asked::Nobody(Peer::Itself | Peer::Claims(_) | Peer::Waits) => Greeted::Node(None),
+        Asked::Nobody(Peer::Itself | Peer::Claims(_) | Peer::Waits(_)) => Greeted::Node(None),
     })
 }
 
@@ -239,7 +250,7 @@ async fn ask_one(network: &Network, addr: &str) -> Result<Asked, JoinError> {
             Asked::Found(Introduction { cluster_id, coordinator, members })
         }
         Ok(ControlAnswer::Hello { coordinator, .. }) => {
-            Asked::Nobody(coordinator.map_or(Peer::Waits, Peer::Claims))
+            Asked::Nobody(coordinator.map_or(Peer::Waits(peer), Peer::Claims))
         }
         other => {
             tracing::debug!(addr, ?other, "the bootstrap peer did not introduce itself");

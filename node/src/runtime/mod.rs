@@ -8,6 +8,7 @@ pub(crate) mod fuzz;
 mod inbound;
 mod kept_load;
 mod last_words;
+pub(crate) mod listener;
 mod live_settings;
 mod maintenance;
 mod passwords;
@@ -236,6 +237,7 @@ impl Node {
             host.spawn_essential(Part::Scrub, plane.clone().run_scrub()),
             host.spawn_essential(Part::Repair, plane.clone().run_repair()),
             host.spawn_essential(Part::Measurements, plane.clone().run_measurements()),
+            host.spawn_essential(Part::Measurements, plane.clone().run_backlogs()),
             host.spawn_essential(Part::Measurements, member.clone().run_disk_watch()),
         ];
         self.tasks.lock().extend(tasks);

@@ -6,23 +6,25 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use sd_notify::NotifyState;
-use tokio::sync::watch;
 
 use super::Node;
 use crate::api::Health;
+use crate::frontend::starting::Start;
 
 /// Time between two reports; the unit's WatchdogSec must be longer.
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Time by which each report of a start extends the service manager's limit, in microseconds.
 const START_EXTENSION_US: u32 = 60_000_000;
 
-/// Reports that the node is starting, until `started` is `true`: a start may read a large store.
+/// Reports the reason of the wait until the start has ended: a start may read a large store.
 ///
 /// The watchdog is served too, because it already runs when a node has executed itself again.
-pub(crate) async fn report_start(mut started: watch::Receiver<bool>) {
+pub(crate) async fn report_start(start: Start) {
+    let mut started = start.has_ended();
     let reports = async {
         loop {
-            let status = NotifyState::Status("starting: it reads its store, or seeks its cluster");
+            let text = format!("starting: {}", start.wait());
+            let status = NotifyState::Status(&text);
             notify(&[status, NotifyState::ExtendTimeoutUsec(START_EXTENSION_US), NotifyState::Watchdog]);
             tokio::time::sleep(INTERVAL).await;
         }

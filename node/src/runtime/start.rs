@@ -12,10 +12,11 @@ use tokio::net::TcpListener;
 use super::from_settings::{engine_options, network_config, together_at_founding};
 use super::wiring::{Inbound, LogTransport};
 use super::{Node, Parts, passwords, private};
-use crate::cluster::state::Change;
+use crate::cluster::state::{Change, ClusterState};
 use crate::config::Settings;
 use crate::control::{NoteSuperseded, Returning};
 use crate::first_release;
+use crate::frontend::starting::{Start, Wait};
 use crate::host::Host;
 use crate::id::{ClusterId, NodeId};
 use crate::identity::{ClusterSecret, Identity};
@@ -47,27 +48,30 @@ impl Node {
         supervisor: &Supervisor,
     ) -> anyhow::Result<Arc<Self>> {
         let secret = settings.cluster_secret_file.as_deref().map(ClusterSecret::load).transpose()?;
-        Self::start_with_secret(settings, secret, listener, supervisor).await
+        Self::start_with_secret(settings, secret, listener, supervisor, &Start::begin()).await
     }
 
-    /// Starts a node as [`Node::start`] does, with the content of its `cluster_secret_file`.
+    /// Starts a node as [`Node::start`] does, with the content of its `cluster_secret_file`. Records the
+    /// reason of each wait in `start`.
     pub(crate) async fn start_with_secret(
         settings: Settings,
         secret: Option<ClusterSecret>,
         listener: &TcpListener,
         supervisor: &Supervisor,
+        start: &Start,
     ) -> anyhow::Result<Arc<Self>> {
         if !settings.join_afresh {
-            return Self::start_once(settings, secret, listener, supervisor).await;
+            return Self::start_once(settings, secret, listener, supervisor, start).await;
         }
         let (data_dir, bootstrap) = (settings.data_dir.clone(), settings.bootstrap.clone());
         rejoin_as_new::move_aside(&data_dir, &bootstrap)?;
-        match Self::start_once(settings.clone(), secret.clone(), listener, supervisor).await {
+        match Self::start_once(settings.clone(), secret.clone(), listener, supervisor, start).await {
             // The coordinator has only just reported the removal.
             Err(_) if rejoin_as_new::was_removed(&data_dir) => {
                 rejoin_as_new::move_aside(&data_dir, &bootstrap)?;
                 supervisor.watch_again();
-                Self::start_once(settings, secret, listener, supervisor).await
+                start.waits_for(Wait::Store);
+                Self::start_once(settings, secret, listener, supervisor, start).await
             }
             started => started,
         }
@@ -78,6 +82,7 @@ impl Node {
         secret: Option<ClusterSecret>,
         listener: &TcpListener,
         supervisor: &Supervisor,
+        start: &Start,
     ) -> anyhow::Result<Arc<Self>> {
         let data_dir = settings.data_dir.clone();
         let returning = prepare_data_dir(&data_dir)?;
@@ -99,8 +104,8 @@ impl Node {
         let client_addr = client_addr(&settings, listener)?;
         let peer_addrs = peer_addrs(&settings, &network).await;
         let addrs = (client_addr.as_str(), peer_addrs.as_slice());
-        let joined = join_cluster(&settings, &identity, &store, &network, &topology, addrs, returning).await;
-        let joined = match joined {
+        let search = Search { settings: &settings, network: &network, topology: &topology, start };
+        let joined = match join_cluster(search, &identity, &store, addrs, returning).await {
             Ok(joined) => joined,
             Err(error) => {
                 // Release the ports and files before another start.
@@ -142,7 +147,9 @@ impl Node {
         node.report_last_words(&data_dir);
         let reserve = node.host.spawn_essential(Part::Reserve, node.clone().run_reserve());
         node.tasks.lock().push(reserve);
+        start.waits_for(Wait::Majority);
         let node = node.wait_for_lease(supervisor).await?;
+        start.waits_for(Wait::Joining);
         node.plane.look_back().begin();
         Ok(node)
     }
@@ -203,35 +210,76 @@ fn prepare_data_dir(data_dir: &Path) -> anyhow::Result<Option<Returning>> {
     superseded_log::returning(data_dir)
 }
 
+/// The parts with which a node seeks its cluster.
+#[derive(Clone, Copy)]
+struct Search<'a> {
+    settings: &'a Settings,
+    network: &'a Network,
+    topology: &'a Topology,
+    start: &'a Start,
+}
+
+/// Returns the state by which the only voter decides which members may have taken over.
+///
+/// A crash can lose the note that the last entries are committed, although another member has applied them.
+/// They may complete its first copy, so they are committed again before such a member counts as harmless.
+async fn state_for_comparison(topology: &Topology) -> anyhow::Result<Arc<ClusterState>> {
+    let state = topology.state();
+    if !state.members.keys().any(|node| state.awaits_first_copy(*node)) {
+        return Ok(state);
+    }
+    while topology.confirm_leadership().await.is_err() {
+        if let Some(reason) = topology.stopped() {
+            anyhow::bail!("the topology log has stopped: {reason}");
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    Ok(topology.state())
+}
+
+/// Waits until no other member can have taken over from the only voter (rule R10).
+///
+/// # Errors
+/// [`Refusal::Restart`] if one has; or the errors of [`compare`].
+async fn rule_out_takeover(search: Search<'_>, own: NodeId) -> anyhow::Result<()> {
+    let Search { settings, network, topology, start } = search;
+    let state = state_for_comparison(topology).await?;
+    let data_dir = settings.data_dir.clone();
+    let note: NoteSuperseded = Box::new(move |returning| superseded_log::note(&data_dir, returning));
+    let peers = network.peers();
+    let seek_partner = async {
+        start.waits_for(Wait::Partner);
+        // The other member may have a new address.
+        keep_connected(network, &settings.bootstrap).await
+    };
+    let newer = tokio::select! {
+        biased;
+        compared = compare(&note, own, &peers, &state) => compared?,
+        never = seek_partner => match never {},
+    };
+    start.waits_for(Wait::Joining);
+    if newer {
+        let reason = "another node took over: this one returns under the newer generation";
+        return Err(Refusal::Restart(reason.to_owned()).into());
+    }
+    Ok(())
+}
+
 /// Founds, joins or returns to a cluster, depending on the data directory and the settings.
 async fn join_cluster(
-    settings: &Settings,
+    search: Search<'_>,
     identity: &Identity,
     store: &Store,
-    network: &Network,
-    topology: &Topology,
     addrs: (&str, &[String]),
     returning: Option<Returning>,
 ) -> anyhow::Result<Introduction> {
+    let Search { settings, network, topology, start } = search;
+    start.waits_for(Wait::Joining);
     let state = topology.state();
     if state.epoch > 0 {
         store.claim(state.cluster_id, Past::Member)?;
         if !settings.serve_alone && votes_alone(topology, identity.node).await {
-            let data_dir = settings.data_dir.clone();
-            let note: NoteSuperseded = Box::new(move |returning| superseded_log::note(&data_dir, returning));
-            let peers = network.peers();
-            let newer = tokio::select! {
-                biased;
-                compared = compare(&note, identity.node, &peers, &state) => compared?,
-                // The other member may have a new address.
-                never = keep_connected(network, &settings.bootstrap) => match never {},
-            };
-            if newer {
-                return Err(Refusal::Restart(
-                    "another node took over: this one returns under the newer generation".to_owned(),
-                )
-                .into());
-            }
+            rule_out_takeover(search, identity.node).await?;
         }
         let found = join::check_cluster(network, &settings.bootstrap, state.cluster_id).await?;
         return Ok(found.unwrap_or(Introduction {
@@ -247,12 +295,12 @@ async fn join_cluster(
     if let Some(returning) = returning {
         let addrs: Vec<String> =
             returning.addrs.into_iter().chain(settings.bootstrap.iter().cloned()).collect();
-        let introduction = join::find_cluster_again(network, &addrs).await?;
+        let introduction = join::find_cluster_again(network, &addrs, start).await?;
         store.claim(introduction.cluster_id, Past::Log)?;
         tracing::info!(cluster = %introduction.cluster_id, "this node returns under a newer generation");
         return Ok(introduction);
     }
-    if let Some(introduction) = join::find_cluster(network, &settings.bootstrap).await? {
+    if let Some(introduction) = join::find_cluster(network, settings, start).await? {
         store.claim(introduction.cluster_id, past)?;
         tracing::info!(cluster = %introduction.cluster_id, "this node joins a cluster");
         return Ok(introduction);

@@ -4,6 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use caskade_api::advice::STILL_STARTING;
 use caskade_tests::{
     Builder, Cluster, Node, binary, eventually, prometheus, run, wait_for_log, with_limit, with_own_nodes,
 };
@@ -34,8 +35,12 @@ async fn starts_closed(cluster: &mut Cluster, index: usize) -> Result<()> {
     let node = cluster.node_mut(index)?;
     let (redis, memcached) = (node.addr(), node.memcached_addr());
     node.spawn()?;
-    let first =
-        async |addr: &str| eventually("the port opens", SOON, async || say(addr, "get private").await).await;
+    let ask = async |addr: &str| {
+        let reply = say(addr, "get private").await?;
+        ensure!(!reply.is_empty() && !reply.contains(STILL_STARTING), "the start is slow: {reply}");
+        Ok(reply)
+    };
+    let first = async |addr: &str| eventually("the port opens", SOON, async || ask(addr).await).await;
     let (of_redis, of_memcached) = tokio::try_join!(first(&redis), first(&memcached))?;
     ensure!(of_redis.starts_with("-NOAUTH"), "{of_redis}");
     ensure!(of_memcached == "CLIENT_ERROR unauthenticated", "{of_memcached}");

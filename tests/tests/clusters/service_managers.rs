@@ -11,6 +11,8 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::net::UnixDatagram;
 
+use crate::waiting::wait_for_error;
+
 const LIMIT: Duration = Duration::from_secs(240);
 const SOON: Duration = Duration::from_secs(60);
 /// Keys that a node misses while it is stopped; at the lowest rate, their copy takes seconds.
@@ -141,6 +143,8 @@ fn node_is_alive_while_its_start_waits_for_a_file() {
         let mut manager = Manager::of(node)?;
         node.spawn()?;
         expect_starting(node, &mut manager).await?;
+        manager.receive("STATUS=starting: it reads its data directory").await?;
+        wait_for_error(&node.addr(), "-LOADING", "it reads its data directory").await?;
         std::fs::OpenOptions::new().write(true).open(&path)?.write_all(&secret)?;
         manager.receive("READY=1").await?;
         wait_for_probe(node, "/readyz").await

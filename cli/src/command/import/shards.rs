@@ -120,6 +120,9 @@ fn at(first: &Addr, host: &str, port: u16) -> Addr {
 pub(super) fn of_source(error: ClientError) -> anyhow::Error {
     let cause = shown(error.cause().as_bytes());
     match error {
+        ClientError::NoConnection { addr, .. } if crate::client::is_starting(&cause) => {
+            anyhow!("the source {addr} refused: {cause}")
+        }
         ClientError::NoConnection { addr, .. } => anyhow!(
             "cannot connect to the source {addr}: {cause}; check that Redis runs there, and that the URL \
              begins with rediss:// if it needs TLS"

@@ -133,7 +133,8 @@ fn build(config: &NetworkConfig) -> Result<Swarm<Behaviour>, String> {
     let admission = Admission::new(keypair, config.secret.clone()).map_err(|error| error.to_string())?;
     let mut multiplexer = yamux::Config::default();
     multiplexer.set_max_num_streams(SUBSTREAMS_MAX);
-    let transport = tcp::tokio::Transport::new(tcp::Config::new().nodelay(true))
+    let sockets = tcp::Config::new().nodelay(true).listen_backlog(config.listen_backlog);
+    let transport = tcp::tokio::Transport::new(sockets)
         .map(|socket, _| Metered::new(BufReader::with_capacity(SOCKET_READ_BYTES, socket)))
         .upgrade(Version::V1Lazy)
         .authenticate(admission)

@@ -12,6 +12,7 @@ pub(super) fn relations(settings: &Settings, problems: &mut Vec<Problem>, warnin
     open_ports(settings, problems, warnings);
     sizes(settings, problems);
     kept_together(settings, problems);
+    expected_nodes(settings, problems, warnings);
     certificates(settings, problems, warnings);
     if settings.request_timeout_ms <= u64::from(settings.lease_ms) {
         warnings.push(format!(
@@ -106,6 +107,24 @@ fn sizes(settings: &Settings, problems: &mut Vec<Problem>) {
             settings.max_value_bytes, settings.max_file_size
         );
         problems.push(Problem::new(source(settings, key), what));
+    }
+}
+
+/// Rejects a number of expected nodes without a list of them, and warns of a list that is too short.
+fn expected_nodes(settings: &Settings, problems: &mut Vec<Problem>, warnings: &mut Vec<String>) {
+    let expected = settings.bootstrap_expect as usize;
+    let listed = settings.bootstrap.len();
+    if listed == 0 && expected > 1 {
+        let what = format!(
+            "bootstrap_expect is {expected}, but bootstrap names no node; list the peer addresses of these \
+             nodes there, or remove bootstrap_expect"
+        );
+        problems.push(Problem::new(source(settings, "bootstrap_expect"), what));
+    } else if listed > 0 && expected > listed {
+        warnings.push(format!(
+            "bootstrap_expect is {expected}, but bootstrap names only {listed}: this node can join a \
+             cluster, and never founds one"
+        ));
     }
 }
 

@@ -35,6 +35,8 @@ pub mod resp;
 pub mod security;
 mod server;
 pub mod slowlog;
+#[doc(hidden)]
+pub mod starting;
 pub mod stats;
 #[cfg(test)]
 mod testing;

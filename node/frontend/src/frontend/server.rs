@@ -27,7 +27,7 @@ use crate::supervise::contained;
 /// Time that connections get, after the node has begun to stop, to answer the commands that they have read.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed accept.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Time a rejected client gets to read the reason.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Clients that are rejected at one time with [`REFUSAL_TIMEOUT`] to read the reason.
@@ -293,7 +293,7 @@ async fn serve<P: ClientProtocol>(
 }
 
 /// Sends the reason of a rejection and closes the connection. Waits at most [`REFUSAL_TIMEOUT`].
-async fn refuse(mut stream: impl AsyncRead + AsyncWrite + Unpin, why: &'static str) {
+pub(super) async fn refuse(mut stream: impl AsyncRead + AsyncWrite + Unpin, why: &str) {
     let written = async {
         stream.write_all(why.as_bytes()).await?;
         stream.flush().await?;

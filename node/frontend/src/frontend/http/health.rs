@@ -8,20 +8,20 @@ use crate::api::{Health, Nodes, Status};
 
 /// Health of the node and of its cluster, as `/healthz` answers it.
 #[derive(Serialize)]
-struct Checked {
+struct Checked<'a> {
     #[serde(flatten)]
     cluster: Health,
     /// Whether the node should receive requests.
     ready: bool,
     /// The reason why it should not.
     #[serde(skip_serializing_if = "Option::is_none")]
-    not_ready: Option<&'static str>,
+    not_ready: Option<&'a str>,
     /// Warnings for the operator.
     warnings: Vec<String>,
 }
 
 /// Answers whether the node should receive requests.
-pub(super) fn ready(not_ready: Option<&'static str>) -> Answer {
+pub(super) fn ready(not_ready: Option<&str>) -> Answer {
     match not_ready {
         None => text(StatusCode::OK, "ready\n"),
         Some(reason) => text(StatusCode::SERVICE_UNAVAILABLE, &format!("not ready: {reason}\n")),
@@ -41,7 +41,7 @@ pub(super) fn primary(is_primary: bool) -> Answer {
 pub(super) fn describe(
     status: &Status,
     nodes: &Nodes,
-    not_ready: Option<&'static str>,
+    not_ready: Option<&str>,
     permitted: bool,
     json: bool,
 ) -> Answer {
@@ -76,9 +76,10 @@ pub(super) fn not_ready(status: &Status) -> Option<&'static str> {
         "serving" if drained => Some("it is drained"),
         "serving" => None,
         "stopping" => Some("it is stopping"),
-        "no-lease" => {
-            Some("it has no lease and serves none of its partitions until it reaches the coordinator")
-        }
+        "no-lease" => Some(
+            "it has no lease and serves none of its partitions until it reaches the coordinator, which needs \
+             a majority of the voters; start the nodes that are down, and check the network",
+        ),
         _ => Some("it is starting"),
     }
 }

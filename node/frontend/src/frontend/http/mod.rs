@@ -32,6 +32,7 @@ use super::connection::stopped;
 use super::context::FrontEndContext;
 use super::keyspace::Keyspace;
 use super::security::Security;
+use super::starting::Start;
 use crate::config::Hidden;
 use crate::supervise::contained;
 
@@ -55,22 +56,29 @@ pub async fn serve(
     stopping: watch::Receiver<bool>,
 ) {
     let security = context.security.clone();
-    let site = Site { security, pages: Some(Pages::new(keyspace, context, token)) };
+    let site = Site { security, phase: Phase::Serving(Box::new(Pages::new(keyspace, context, token))) };
     drop(accept(Arc::new(site), listener, stopping).await);
 }
 
-/// Answers health checks on `listener` until `started` is `true`, and then those that it has accepted.
+/// Answers health checks on `listener` until the start has ended, and then those that it has accepted.
 #[doc(hidden)]
-pub async fn serve_while_starting(security: Security, listener: TcpListener, started: watch::Receiver<bool>) {
-    let mut connections = accept(Arc::new(Site { security, pages: None }), listener, started).await;
+pub async fn serve_while_starting(security: Security, listener: TcpListener, start: Start) {
+    let has_ended = start.has_ended();
+    let site = Site { security, phase: Phase::Starting(start) };
+    let mut connections = accept(Arc::new(site), listener, has_ended).await;
     while connections.join_next().await.is_some() {}
 }
 
 /// The parts that all connections of the port share.
 struct Site {
     security: Security,
-    /// `None` while the node starts.
-    pages: Option<Pages>,
+    phase: Phase,
+}
+
+/// The source of the answers.
+enum Phase {
+    Starting(Start),
+    Serving(Box<Pages>),
 }
 
 /// Accepts connections until `stopping` is `true`; returns the tasks of those that are still open.
@@ -108,14 +116,14 @@ async fn accept(site: Arc<Site>, listener: TcpListener, mut stopping: watch::Rec
 async fn converse(site: &Site, stream: TcpStream, peer: SocketAddr) -> anyhow::Result<()> {
     let stream = site.security.encrypt(stream).await?;
     let answer = service_fn(|request| async move {
-        Ok::<_, std::convert::Infallible>(match &site.pages {
-            Some(pages) => pages.answer(&request, peer).await,
-            None => answer_while_starting(&request),
+        Ok::<_, std::convert::Infallible>(match &site.phase {
+            Phase::Serving(pages) => pages.answer(&request, peer).await,
+            Phase::Starting(start) => answer_while_starting(&request, start.wait()),
         })
     });
     http1::Builder::new()
         // A connection that outlived the start would report a starting node for ever.
-        .keep_alive(site.pages.is_some())
+        .keep_alive(matches!(site.phase, Phase::Serving(_)))
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIMEOUT)
         .max_buf_size(HEADER_BYTES_MAX)

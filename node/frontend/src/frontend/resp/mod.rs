@@ -6,6 +6,7 @@
 mod caching;
 mod client;
 mod commands;
+mod counter;
 mod driver;
 mod encoder;
 #[cfg(any(test, feature = "internals"))]
@@ -36,6 +37,7 @@ mod written;
 #[cfg(feature = "internals")]
 #[doc(hidden)]
 pub use self::commands::parameter_of;
+pub(super) use self::counter::CommandCounter;
 pub use self::serve::serve;
 #[doc(hidden)]
 pub use self::serve::serve_streams;

@@ -1,0 +1,304 @@
+//! The ports for clients while the node starts: each request gets an error with the cause of the wait.
+//!
+//! Invariants: no request has an effect. The texts name no node, address or path, because no client can log
+//! in before the node has its users. A connection that was accepted here ends with the start: its AUTH,
+//! SELECT or MULTI may have failed, so its later commands must not run. During an ordinary short start
+//! nothing is accepted here, and the front ends serve the connections a moment later.
+
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use bytes::BytesMut;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::connection::stopped;
+use super::resp::CommandCounter;
+use super::security::{Security, Stream};
+use super::server::{ACCEPT_PAUSE, refuse};
+use crate::api::advice::STILL_STARTING;
+use crate::supervise::contained;
+
+/// Time from the opening of the ports for which connections wait for a start that makes progress. It covers
+/// an election, and is shorter than the time limit of `caskctl`.
+const HOLD_MAX: Duration = Duration::from_secs(4);
+/// The same time if the node waits for a node that is missing, and may have been started with it.
+const HOLD_FOR_OTHERS_MAX: Duration = Duration::from_secs(2);
+/// Time after the start in which a request that is on its way still gets its error.
+const LINGER: Duration = Duration::from_millis(250);
+/// Time that a client gets to read one error.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Bytes that are read at one time.
+const READ_BYTES: usize = 4096;
+
+/// The reason why a start has not ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wait {
+    /// The node checks its files and opens its store.
+    Store,
+    /// The node seeks, founds or joins a cluster, and knows of no obstacle.
+    Joining,
+    /// A new node has found no bootstrap peer that has a cluster or founds one.
+    Bootstrap,
+    /// A bootstrap peer that may have a cluster prevents the founding.
+    SilentPeer,
+    /// Fewer nodes answer than a founding needs.
+    EmptyNodes {
+        /// Number of nodes that answer, including this one.
+        answering: usize,
+        /// The setting `bootstrap_expect`.
+        expected: usize,
+    },
+    /// The only voter waits for the node that may have taken over (rule R10).
+    Partner,
+    /// The node has given up its topology log, and no member answers.
+    Members,
+    /// The node has no lease yet.
+    Majority,
+}
+
+impl Wait {
+    /// Returns the code that Redis has for such a state.
+    fn code(self) -> &'static str {
+        match self {
+            Self::Partner | Self::Members | Self::Majority => "MASTERDOWN",
+            _ => "LOADING",
+        }
+    }
+
+    fn hold(self) -> Duration {
+        match self {
+            Self::Store | Self::Joining | Self::Majority => HOLD_MAX,
+            _ => HOLD_FOR_OTHERS_MAX,
+        }
+    }
+}
+
+/// Cause and remedy, in one line.
+impl fmt::Display for Wait {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Store => "it reads its data directory, which takes longer with more keys; retry later",
+            Self::Joining => {
+                "it seeks its cluster; if this lasts, start the other nodes, and read the logs of its \
+                 bootstrap peers"
+            }
+            Self::Bootstrap => {
+                "it is new, and no bootstrap peer with a cluster answers; start the first node of its \
+                 bootstrap list, or correct that list"
+            }
+            Self::SilentPeer => {
+                "it founds no cluster while a bootstrap peer neither answers nor refuses the connection; \
+                 start the peer that its log names, or correct its bootstrap list"
+            }
+            Self::EmptyNodes { answering, expected } => {
+                return write!(
+                    f,
+                    "it is new, and has found no cluster and {answering} of the {expected} empty nodes that \
+                     a founding needs (bootstrap_expect); start the other nodes of its bootstrap list"
+                );
+            }
+            Self::Partner => {
+                "it waits for the other node of its pair, which may have taken over; start that node, or if \
+                 it is lost for good or has run no takeover, restart this node with --serve-alone"
+            }
+            Self::Members => {
+                "another node has taken over, and no member of the cluster answers; start them, and check \
+                 the network between the nodes"
+            }
+            Self::Majority => {
+                "it waits for its lease, which needs a majority of the voters; start the nodes that are \
+                 down, and check the network between the nodes"
+            }
+        })
+    }
+}
+
+/// The progress of one start. Its clones share it.
+#[derive(Clone, Debug)]
+pub struct Start {
+    began: Instant,
+    wait: watch::Sender<Wait>,
+    has_ended: watch::Sender<bool>,
+}
+
+impl Start {
+    /// Creates a start that begins now.
+    pub fn begin() -> Self {
+        Self {
+            began: Instant::now(),
+            wait: watch::Sender::new(Wait::Store),
+            has_ended: watch::Sender::new(false),
+        }
+    }
+
+    /// Records the present reason of the wait.
+    pub fn waits_for(&self, wait: Wait) {
+        self.wait.send_replace(wait);
+    }
+
+    /// Returns the present reason of the wait.
+    pub fn wait(&self) -> Wait {
+        *self.wait.borrow()
+    }
+
+    /// Records that the front ends take the ports over.
+    pub fn end(&self) {
+        self.has_ended.send_replace(true);
+    }
+
+    /// Returns a flag that [`Self::end`] sets.
+    pub fn has_ended(&self) -> watch::Receiver<bool> {
+        self.has_ended.subscribe()
+    }
+
+    /// Waits until the start has lasted longer than an ordinary one.
+    async fn has_lasted(&self) {
+        let mut waits = self.wait.subscribe();
+        loop {
+            let hold = waits.borrow_and_update().hold();
+            tokio::select! {
+                biased;
+                Ok(()) = waits.changed() => {}
+                () = sleep_until(self.began + hold) => return,
+            }
+        }
+    }
+
+    fn error_line(&self, protocol: Protocol) -> String {
+        let wait = self.wait();
+        let code = match protocol {
+            Protocol::Redis => format!("-{}", wait.code()),
+            Protocol::Memcached => "SERVER_ERROR".to_owned(),
+        };
+        format!("{code} {STILL_STARTING}: {wait}\r\n")
+    }
+}
+
+/// The protocol of a port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protocol {
+    /// RESP2 and RESP3, which have the same errors.
+    Redis,
+    /// The text protocol of memcached.
+    Memcached,
+}
+
+/// The parts that the ports share while the node starts.
+#[derive(Clone, Debug)]
+pub struct WaitingRoom {
+    start: Start,
+    security: Security,
+    /// One permit for each connection that may stay open.
+    places: Arc<Semaphore>,
+}
+
+impl WaitingRoom {
+    /// Creates one that keeps at most `connections_max` connections open.
+    pub fn new(start: Start, security: Security, connections_max: usize) -> Self {
+        Self { start, security, places: Arc::new(Semaphore::new(connections_max)) }
+    }
+
+    /// Answers the clients of a port until the start ends. Accepts no connection after it has returned.
+    pub async fn serve(self, protocol: Protocol, listener: TcpListener) {
+        let mut has_ended = self.start.has_ended();
+        let mut connections = JoinSet::new();
+        tokio::select! {
+            biased;
+            () = stopped(&mut has_ended) => {}
+            () = self.accept(protocol, &listener, &mut connections) => {}
+        }
+        connections.detach_all();
+    }
+
+    async fn accept(&self, protocol: Protocol, listener: &TcpListener, connections: &mut JoinSet<()>) {
+        self.start.has_lasted().await;
+        loop {
+            let accepted = listener.accept().await;
+            while connections.try_join_next().is_some() {}
+            let Ok((stream, _)) = accepted else {
+                sleep(ACCEPT_PAUSE).await;
+                continue;
+            };
+            let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
+                if self.security.tls.is_none() {
+                    // The error is sent if the socket's buffer has room for it; nothing waits.
+                    drop(socket2::SockRef::from(&stream).send(self.start.error_line(protocol).as_bytes()));
+                }
+                continue;
+            };
+            let room = self.clone();
+            connections.spawn(contained(async move {
+                let _place = place;
+                tokio::select! {
+                    biased;
+                    () = room.closes() => {}
+                    _ = room.converse(protocol, stream) => {}
+                }
+            }));
+        }
+    }
+
+    async fn closes(&self) {
+        stopped(&mut self.start.has_ended()).await;
+        sleep(LINGER).await;
+    }
+
+    async fn converse(&self, protocol: Protocol, stream: TcpStream) -> io::Result<()> {
+        stream.set_nodelay(true)?;
+        let mut stream = self.security.encrypt(stream).await?;
+        match protocol {
+            Protocol::Redis => self.answer_commands(&mut stream).await?,
+            // A request may ask for no reply. After an error that ends the connection, no client can take
+            // it for the reply to its next request.
+            Protocol::Memcached => drop(stream.read_u8().await?),
+        }
+        refuse(stream, &self.start.error_line(protocol)).await;
+        Ok(())
+    }
+
+    /// Answers each command with the error. Returns `Ok` at input that a client may not send before its
+    /// log-in, which needs one last error.
+    async fn answer_commands(&self, stream: &mut Stream) -> io::Result<()> {
+        let mut counter = CommandCounter::default();
+        let mut input = BytesMut::new();
+        loop {
+            match counter.take(&mut input) {
+                Some(0) => {
+                    input.reserve(READ_BYTES);
+                    if stream.read_buf(&mut input).await? == 0 {
+                        return Err(io::ErrorKind::UnexpectedEof.into());
+                    }
+                }
+                Some(commands) => {
+                    let errors = self.start.error_line(Protocol::Redis).repeat(commands);
+                    timeout(WRITE_TIMEOUT, stream.write_all(errors.as_bytes())).await??;
+                    timeout(WRITE_TIMEOUT, stream.flush()).await??;
+                }
+                None => return Ok(()),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn connections_wait_longer_for_an_ordinary_start_than_for_a_missing_node() {
+        for (wait, hold) in [(Wait::Majority, HOLD_MAX), (Wait::Partner, HOLD_FOR_OTHERS_MAX)] {
+            let start = Start::begin();
+            let progress = async {
+                sleep(Duration::from_secs(1)).await;
+                start.waits_for(wait);
+            };
+            tokio::join!(start.has_lasted(), progress);
+            assert!((hold..hold + LINGER).contains(&start.began.elapsed()), "{wait:?}");
+        }
+    }
+}
