@@ -7,10 +7,9 @@
 name: caskade
 
 x-node: &node
-  image: caskade
-  build:
-    context: ..
-    dockerfile: packaging/Dockerfile
+  # The service `secret` builds it.
+  image: caskade:0.3.0
+  pull_policy: never
   restart: unless-stopped
   stop_grace_period: 5m
   depends_on:
@@ -18,8 +17,9 @@ x-node: &node
       condition: service_completed_successfully
 
 x-environment: &environment
-  # The first of the list founds the cluster when none of the others answers.
   CASKADE_BOOTSTRAP: node1:7901,node2:7901,node3:7901
+  # A cluster is founded only if all three answer and are empty, so a node that has lost its volume founds none.
+  CASKADE_BOOTSTRAP_EXPECT: "3"
   CASKADE_CLUSTER_SECRET_FILE: /run/caskade/secret
   # Clients see a single Redis server. Cluster clients need "cluster" instead (docs/clients.md).
   CASKADE_REDIRECT: standalone
@@ -31,7 +31,10 @@ x-environment: &environment
 services:
   # Makes the cluster's secret once, readable by its owner only, as caskd demands.
   secret:
-    image: caskade
+    image: caskade:0.3.0
+    build:
+      context: ..
+      dockerfile: packaging/Dockerfile
     entrypoint: [bash, -c, "test -s secret || (umask 077 && head -c 32 /dev/urandom | base64 >secret)"]
     working_dir: /var/lib/caskade
     healthcheck:

@@ -1,4 +1,5 @@
-# A cluster of three nodes on Kubernetes. Begin with its secrets:
+# A cluster of three nodes on Kubernetes. Build the image of packaging/Dockerfile, and push it to where your machines
+# pull images. Then begin with the secrets:
 #
 #   kubectl create secret generic caskade --from-literal=cluster="$(head -c 32 /dev/urandom | base64)" \
 #       --from-literal=password="$(head -c 24 /dev/urandom | base64)" --from-literal=metrics="$(head -c 24 /dev/urandom | base64)"
@@ -6,7 +7,8 @@
 #   kubectl exec caskade-0 -- caskctl wait healthy --timeout 10m
 #
 # To add a node: kubectl scale statefulset caskade --replicas 4. Before you remove one, move its data away:
-# kubectl exec caskade-0 -- caskctl plan leave NODE --commit.
+# kubectl exec caskade-0 -- caskctl plan leave NODE --commit --wait. Its container then ends with code 78 until you scale
+# down. A new pod on its volume joins as a new node.
 apiVersion: v1
 kind: Service
 metadata:
@@ -60,6 +62,8 @@ spec:
       # A node hands its partitions over before it stops; it waits up to 4 minutes for copies that others still make.
       terminationGracePeriodSeconds: 300
       automountServiceAccountToken: false
+      # The variables that describe the services would begin with CASKADE_, like settings.
+      enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -87,6 +91,10 @@ spec:
             - |
               # Kubernetes lets the group read a secret; caskd demands a file that only its owner can read.
               install -m 600 /etc/caskade/cluster /run/caskade/secret
+              # A node that has left joins as a new one in a new pod. It must not when only its container restarts,
+              # because that happens before the scale-down. /run/caskade lasts as long as the pod.
+              test -e /run/caskade/started || export CASKADE_JOIN_AFRESH=true
+              touch /run/caskade/started
               exec env --unset=CASKADE_PASSWORD caskd
           env:
             - name: POD_NAME
@@ -97,9 +105,10 @@ spec:
             - name: NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             - {name: CASKADE_ADVERTISE, value: $(POD_NAME).caskade-nodes.$(NAMESPACE).svc}
-            # The first of the list founds the cluster when none of the others answers.
             - name: CASKADE_BOOTSTRAP
               value: caskade-0.caskade-nodes:7901,caskade-1.caskade-nodes:7901,caskade-2.caskade-nodes:7901
+            # A cluster is founded only if all three answer and are empty, so a pod that has lost its volume founds none.
+            - {name: CASKADE_BOOTSTRAP_EXPECT, value: "3"}
             - {name: CASKADE_CLUSTER_SECRET_FILE, value: /run/caskade/secret}
             # Clients see a single Redis server. Cluster clients need "cluster" instead (docs/clients.md).
             - {name: CASKADE_REDIRECT, value: standalone}
@@ -140,6 +149,7 @@ spec:
             - {name: data, mountPath: /var/lib/caskade}
             - {name: secret, mountPath: /etc/caskade, readOnly: true}
             - {name: run, mountPath: /run/caskade}
+            - {name: tmp, mountPath: /tmp}
       volumes:
         - name: secret
           secret:
@@ -147,6 +157,9 @@ spec:
             items: [{key: cluster, path: cluster}]
         - name: run
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
+        # caskctl keeps the keys of an export, an import or a restore here.
+        - name: tmp
+          emptyDir: {}
   volumeClaimTemplates:
     - metadata:
         name: data
