@@ -17,6 +17,7 @@ use crate::cluster::{plan, view};
 use crate::id::NodeId;
 use crate::logging;
 use crate::member::{BUILD, Heard, clock_text};
+use crate::topology::{Spread, may_vote};
 
 /// Age of a report, in milliseconds, above which it no longer counts as present.
 const REPORT_FRESH_MS: u64 = 10_000;
@@ -25,6 +26,17 @@ impl Admin {
     /// `CASK.STATUS`, for a caller in this process.
     pub fn status(&self) -> Status {
         self.status_for(None)
+    }
+
+    /// Returns the warning for a zone whose loss would stop the cluster, if other voters could avoid that.
+    fn voters_warning(&self, state: &ClusterState) -> Option<String> {
+        let spread = Spread { voters: &self.topology.voters(), members: &may_vote(state) };
+        spread.avoidable_majority().map(|zone| {
+            format!(
+                "zone '{zone}' has a majority of the voters, so its loss would stop the cluster. The \
+                 coordinator moves a vote to another zone once all voters are up: start those that are down"
+            )
+        })
     }
 
     /// `CASK.STATUS`, for a client that has connected to the address `local`.
@@ -52,6 +64,7 @@ impl Admin {
         if status.coordinator.is_none() && state.epoch > 0 {
             status.warnings.insert(0, view::no_coordinator_in(&state, &self.topology.voters()));
         }
+        status.warnings.extend(self.voters_warning(&state));
         status.fork = self.control.fork_text();
         status.warnings.splice(..0, status.fork.clone());
         if self.settings.cluster_secret_file.is_none() {

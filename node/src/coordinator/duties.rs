@@ -8,30 +8,32 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::Coordinator;
-use crate::cluster::state::{Announcement, Change, ClusterState, Member, MemberStatus};
-use crate::id::NodeId;
-use crate::topology::{Committed, Proposal, choose_voters};
+use crate::cluster::state::{Change, ClusterState, Member, MemberStatus};
+use crate::id::{Epoch, NodeId};
+use crate::topology::{Committed, Proposal};
 
 /// Interval of the coordinator's rounds.
 pub(super) const ROUND: Duration = Duration::from_millis(100);
 /// Longest pause between two rounds of a node that is not the coordinator: a duty never depends on a
 /// notification alone.
 const IDLE_ROUND: Duration = Duration::from_secs(1);
-/// Time for which a voter must be down before it is replaced.
-const VOTER_DOWN_MAX: Duration = Duration::from_secs(300);
+/// Longest time for which a node is down before its replaced copies become outdated. It applies if the
+/// rebuild delay is longer, and an operator has asked for the rebuild.
+const OUTDATE_DELAY_MAX: Duration = Duration::from_secs(300);
 
-/// Returns the members that may vote: all except those that leave, unless no other member exists. Their zones
-/// are those in use.
-fn may_vote(state: &ClusterState) -> BTreeMap<NodeId, Member> {
-    let leaving = &state.placement.leaving;
-    let staying = state.members.iter().filter(|(node, _)| !leaving.contains(node));
-    let with_zone = |(node, member): (&NodeId, &Member)| {
-        let mut member = member.clone();
-        member.announcement.zone = state.zone_of(&member).to_owned();
-        (*node, member)
-    };
-    let staying: BTreeMap<NodeId, Member> = staying.map(with_zone).collect();
-    if staying.is_empty() { state.members.as_ref().clone() } else { staying }
+/// The members of one state, as this node has observed them.
+#[derive(Debug, Default)]
+pub(super) struct Seen {
+    epoch: Epoch,
+    members: BTreeMap<NodeId, Standing>,
+}
+
+/// The status of a member, the epoch in which it began, and the monotonic time when this node learnt of it.
+#[derive(Clone, Copy, Debug)]
+struct Standing {
+    status: MemberStatus,
+    epoch: Epoch,
+    since_ms: u64,
 }
 
 /// Returns the changes that retire members without copies, except voters, so that the log loses a voter only
@@ -51,15 +53,16 @@ impl Coordinator {
                 () = self.next_round(&mut coordinators, ROUND) => {}
                 Ok(()) = states.changed(), if !self.control.is_coordinator() => {}
             }
-            // Every node does this, so that a new coordinator knows how long others have been down.
-            self.note_down();
+            // Every node does this, so that a new coordinator knows how long others have been up or down.
+            self.note_members();
+            self.note_misplaced_voters();
             if !self.control.is_coordinator() {
                 *self.leases.lock() = None;
                 continue;
             }
             self.ask_former_leases().await;
             self.declare_overdue().await;
-            self.rebuild_long_down().await;
+            self.replace_long_down().await;
             // A coordinator that is about to stop has chosen already.
             if !self.lifecycle.is_leaving() {
                 self.choose_members().await;
@@ -117,36 +120,25 @@ impl Coordinator {
         }
     }
 
-    /// Assigns every member its part in the topology log.
-    async fn choose_members(&self) {
+    /// Proposes to make the copies of nodes that stay away, and to stop counting on those that are replaced.
+    async fn replace_long_down(&self) {
         let state = self.topology.state();
-        let down_long = self.down_longer_than(VOTER_DOWN_MAX);
-        let mut voters = choose_voters(&self.topology.voters(), &may_vote(&state), Some(self.id), &down_long);
-        if !self.time_survives_with(&voters) {
-            // The chosen nodes stay learners until a lease has brought them cluster time.
-            voters = self.topology.voters();
+        let delay = Duration::from_millis(state.rebuild_delay_ms.into());
+        let named = |node: NodeId| Some((node, state.member(node)?.announcement.incarnation));
+        let mut rebuilt = BTreeSet::new();
+        for node in self.staying(MemberStatus::Down, delay) {
+            rebuilt.extend(state.awaits_rebuild(node).then_some(node));
+            rebuilt.extend(state.lending_stand_ins(node));
         }
-        let everyone: BTreeSet<NodeId> = state.members.keys().copied().collect();
-        let learners: BTreeSet<NodeId> = everyone.difference(&voters).copied().collect();
-        if voters == self.topology.voters() && learners == self.topology.learners() {
-            return;
+        let mut outdated = self.staying(MemberStatus::Down, delay.min(OUTDATE_DELAY_MAX));
+        outdated.retain(|node| state.can_outdate(*node));
+        let mut changes = Vec::new();
+        for (node, incarnation) in rebuilt.into_iter().filter_map(named) {
+            changes.push(Change::Rebuild { node, incarnation });
         }
-        if let Err(error) = self.topology.set_membership(voters, learners).await {
-            tracing::debug!(%error, "could not change the members of the topology log; this node retries");
+        for (node, incarnation) in outdated.into_iter().filter_map(named) {
+            changes.push(Change::Outdate { node, incarnation });
         }
-    }
-
-    /// Proposes to make the copies of nodes that stay away.
-    async fn rebuild_long_down(&self) {
-        let state = self.topology.state();
-        let long = self.down_longer_than(Duration::from_millis(state.rebuild_delay_ms.into()));
-        let due = long.into_iter().filter(|node| state.awaits_rebuild(*node));
-        let due = due.filter_map(|node| state.member(node));
-        let rebuild = |member: &Member| {
-            let Announcement { node, incarnation, .. } = member.announcement;
-            Change::Rebuild { node, incarnation }
-        };
-        let changes: Vec<_> = due.map(rebuild).collect();
         if changes.is_empty() {
             return;
         }
@@ -167,89 +159,38 @@ impl Coordinator {
         }
     }
 
-    /// Records since when members are down, and removes those that are no longer down.
-    fn note_down(&self) {
-        let (state, now) = (self.topology.state(), self.host.monotonic_ms());
-        let down = state.members.iter().filter(|(_, member)| member.status == MemberStatus::Down);
-        let mut seen = self.seen_down.lock();
-        let since = |node: &NodeId, epoch| match seen.get(node) {
-            Some((known, since_ms)) if *known == epoch => *since_ms,
-            _ => now,
+    /// Records since when each member has its status and its incarnation.
+    fn note_members(&self) {
+        let state = self.topology.state();
+        let now_ms = self.host.monotonic_ms();
+        let mut seen = self.seen.lock();
+        if seen.epoch == state.epoch {
+            return;
+        }
+        let note = |(node, member): (&NodeId, &Member)| {
+            let known = seen.members.get(node).copied().filter(|known| known.epoch == member.since);
+            let known = known.filter(|known| known.status == member.status);
+            (
+                *node,
+                known.unwrap_or(Standing { status: member.status, epoch: member.since, since_ms: now_ms }),
+            )
         };
-        *seen = down.map(|(node, m)| (*node, (m.since, since(node, m.since)))).collect();
+        *seen = Seen { epoch: state.epoch, members: state.members.iter().map(note).collect() };
     }
 
-    /// Returns the members that this node has seen down for at least `length`.
-    fn down_longer_than(&self, length: Duration) -> BTreeSet<NodeId> {
-        let (seen, now) = (self.seen_down.lock(), self.host.monotonic_ms());
-        let long = seen.iter().filter(|(_, (_, since_ms))| now >= since_ms + length.as_millis() as u64);
-        long.map(|(node, _)| *node).collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::cluster::operations::AdminOperation;
-    use crate::cluster::samples::announcement;
-    use crate::cluster::state::Verdict;
-    use crate::id::ClusterId;
-
-    fn announced(number: u8, weight: u32) -> Announcement {
-        Announcement { weight, ..announcement(number, 1) }
+    /// Returns the members that this node has seen with this status, and without a restart, for `length`.
+    pub(super) fn staying(&self, status: MemberStatus, length: Duration) -> BTreeSet<NodeId> {
+        // A duty earlier in this round may have waited for a commit.
+        self.note_members();
+        let now_ms = self.host.monotonic_ms();
+        let stays = |it: &Standing| it.status == status && now_ms >= it.since_ms + length.as_millis() as u64;
+        self.seen.lock().members.iter().filter(|(_, it)| stays(it)).map(|(node, _)| *node).collect()
     }
 
-    /// Returns a cluster of nodes 1, 2, and a witness.
-    fn cluster() -> ClusterState {
-        let mut state = ClusterState::default();
-        let found = Change::Found {
-            cluster_id: ClusterId::default(),
-            replication_factor: 2,
-            lease_ms: 2000,
-            rebuild_delay_ms: 1000,
-            founder: announced(1, 100),
-        };
-        state.apply(&[found]);
-        state.apply(&[Change::Register(announced(2, 100)), Change::Register(announced(3, 0))]);
-        state
-    }
-
-    fn voters(state: &ClusterState, present: &[u8], coordinator: u8) -> Vec<u8> {
-        let node = |number: u8| NodeId::from_bytes([number; 32]);
-        let present = present.iter().map(|number| node(*number)).collect();
-        let chosen = choose_voters(&present, &may_vote(state), Some(node(coordinator)), &BTreeSet::new());
-        chosen.iter().map(|node| node.as_bytes()[0]).collect()
-    }
-
-    #[test]
-    fn witness_votes_like_any_other() {
-        assert_eq!(voters(&cluster(), &[1], 1), [1, 2, 3]);
-    }
-
-    #[test]
-    fn node_that_leaves_does_not_vote_even_if_it_is_founder_and_coordinator() {
-        let mut state = cluster();
-        let operation = AdminOperation::Leave { node: NodeId::from_bytes([1; 32]) };
-        assert_eq!(
-            state.apply(&[Change::Operate { operations: vec![operation], basis: None }]),
-            [Verdict::Applied]
-        );
-        assert_eq!(voters(&state, &[1, 2, 3], 1), [2], "two voters are worse than one");
-        state.apply(&[Change::Register(announced(4, 100))]);
-        assert_eq!(voters(&state, &[1, 2, 3], 1), [2, 3, 4]);
-    }
-
-    #[test]
-    fn removed_node_stops_voting_at_once() {
-        let mut state = cluster();
-        let node = NodeId::from_bytes([2; 32]);
-        state.apply(&[Change::Register(announced(4, 100)), Change::DeclareDown { node, incarnation: 1 }]);
-        assert_eq!(voters(&state, &[1, 2, 3], 1), [1, 2, 3], "it may return");
-        let operation = AdminOperation::Remove { node, incarnation: 1, accept_loss: true };
-        assert_eq!(
-            state.apply(&[Change::Operate { operations: vec![operation], basis: None }]),
-            [Verdict::Applied]
-        );
-        assert_eq!(voters(&state, &[1, 2, 3], 1), [1, 3, 4]);
+    /// Lets the time for which a member has had its status begin again.
+    pub(super) fn restart_standing(&self, node: NodeId) {
+        if let Some(standing) = self.seen.lock().members.get_mut(&node) {
+            standing.since_ms = self.host.monotonic_ms();
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! The coordinator's role, performed by the node that leads the topology log: it admits nodes
-//! ([`admission`]), grants [`leases`], decides [cluster time](cluster_time), declares nodes down and chooses
-//! the voters ([`duties`]), and raises the [protocol version](protocol_version) in use. The ring and the
-//! moves follow from the committed changes.
+//! ([`admission`]), grants [`leases`], decides [cluster time](cluster_time), declares nodes down
+//! ([`duties`]), chooses the [`voters`], and raises the [protocol version](protocol_version) in use. The ring
+//! and the moves follow from the committed changes.
 //!
 //! Every node has this part, so that it knows what a new coordinator needs when it is elected.
 
@@ -11,6 +11,7 @@ mod contest;
 mod duties;
 mod leases;
 mod protocol_version;
+mod voters;
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use self::contest::Contest;
+use self::duties::Seen;
 pub use self::protocol_version::supported_versions;
 use crate::cluster::lease::LeaseTable;
 use crate::cluster::time::TimeKeeper;
@@ -25,7 +27,7 @@ use crate::context::Context;
 use crate::control::Control;
 use crate::data::Plane;
 use crate::host::Host;
-use crate::id::{Epoch, Incarnation, NodeId};
+use crate::id::{Incarnation, NodeId};
 use crate::lifecycle::Lifecycle;
 use crate::topology::Agreement;
 
@@ -44,8 +46,10 @@ pub struct Coordinator {
     time_keeper: Mutex<Option<(u64, TimeKeeper)>>,
     /// Incarnations whose registration is being committed.
     registering: Mutex<HashSet<(NodeId, Incarnation)>>,
-    /// Members that are down: the epoch in which they went down, and the time when this node learnt of it.
-    seen_down: Mutex<BTreeMap<NodeId, (Epoch, u64)>>,
+    /// Since when each member is up or down.
+    seen: Mutex<Seen>,
+    /// Monotonic time since which this coordinator could spread the voters better.
+    misplaced_since_ms: Mutex<Option<u64>>,
     /// Members for whose lease a second process asks.
     contests: Mutex<BTreeMap<NodeId, Contest>>,
 }
@@ -62,7 +66,8 @@ impl Coordinator {
             leases: Mutex::default(),
             time_keeper: Mutex::default(),
             registering: Mutex::default(),
-            seen_down: Mutex::default(),
+            seen: Mutex::default(),
+            misplaced_since_ms: Mutex::default(),
             contests: Mutex::default(),
         }
     }

@@ -3,7 +3,8 @@
 //! Invariants after the founding: the first replica of every partition is in-sync and is its primary. No node
 //! appears twice in a partition. Epochs and terms only grow. A replica on a down member is away, unless it is
 //! the last in-sync one, which is never given up. A copy is released only when all replicas that the ring
-//! names are in-sync. A partition that lacks a copy gets a stand-in in the same entry (`stand_in.rs`).
+//! names are in-sync, or replaced (`outdated.rs`). A partition that lacks a copy gets a stand-in in the same
+//! entry (`stand_in.rs`).
 //!
 //! A change is void, and changes nothing, when the facts it was decided on no longer hold.
 
@@ -55,6 +56,7 @@ impl ClusterState {
     /// Applies the consequences of a change, in the same entry.
     pub(super) fn after_change(&mut self, epoch: Epoch) {
         self.keep_branch_copies(epoch);
+        self.release_spare_stand_ins();
         self.name_stand_ins(epoch);
         self.finish_plan();
     }
@@ -105,12 +107,12 @@ impl ClusterState {
             }
             Change::ResumeReplica { partition, replica } => self.resume(*partition, replica, epoch),
             Change::Rebuild { node, incarnation } => self.rebuild(*node, *incarnation),
+            Change::Outdate { node, incarnation } => self.outdate(*node, *incarnation, epoch),
             Change::Drain { node, incarnation } => self.set_draining(*node, *incarnation, true),
             Change::Undrain { node, incarnation } => self.set_draining(*node, *incarnation, false),
             Change::RaiseProtocol(version) => self.raise_protocol(*version),
             Change::StepDown(primary) => {
-                self.check_primary(primary)?;
-                self.step_down(primary.partition)
+                self.check_primary(primary).and_then(|()| self.step_down(primary.partition))
             }
             Change::GiveUp(losses) => self.give_up(losses, epoch),
             Change::WriteDocument { name, replaces, text } => {
@@ -280,6 +282,7 @@ impl ClusterState {
         if replica.unmerged.take().is_some() && self.end_branch_copy(partition, named.node, epoch) {
             return Ok(false);
         }
+        self.partition_mut(partition)?.renew_outdated(epoch);
         self.arrange(partition);
         Ok(true)
     }
@@ -334,9 +337,13 @@ impl ClusterState {
 
     fn resume(&mut self, partition: Partition, named: &ReplicaRef, epoch: Epoch) -> Result<(), Rejected> {
         self.check_up(named.node, named.incarnation)?;
+        let has_source = self.is_live_primary(partition);
         let replica = self.partition_mut(partition)?.named(named)?;
         if replica.role != ReplicaRole::Away {
             return Err(format!("the replica is {}, not away", replica.role.word()));
+        }
+        if replica.is_outdated() && !has_source {
+            return Err("the primary is down, so the outdated copy may be the last one".to_owned());
         }
         replica.role = ReplicaRole::Syncing;
         replica.syncing_since = epoch;
@@ -485,7 +492,7 @@ impl Replica {
     #[doc(hidden)]
     pub fn is_new_since(&self, epoch: Epoch) -> bool {
         let never_made = self.role == ReplicaRole::Syncing && self.assigned == self.syncing_since;
-        let unmade = self.role != ReplicaRole::InSync && self.stand_in.is_none();
+        let unmade = self.role != ReplicaRole::InSync && self.stand_in.is_none() && !self.is_outdated();
         unmade && (self.assigned >= epoch || never_made)
     }
 }
@@ -521,6 +528,10 @@ impl PartitionState {
         members: &BTreeMap<NodeId, Member>,
         epoch: Epoch,
     ) {
+        // It waits for its primary, which may be lost although the state does not show that yet.
+        if self.replica(node).is_some_and(Replica::is_outdated) {
+            return;
+        }
         let is_whole = stores == (StoreCondition::Whole, StoreCondition::Whole);
         let replaced = stores.1 == StoreCondition::Damaged && self.replace_damaged(node, members);
         if self.is_last_in_sync(node) && !replaced {

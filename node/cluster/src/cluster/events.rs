@@ -40,6 +40,7 @@ pub fn with_details(old: &ClusterState, new: &ClusterState, time_ms: u64) -> (Ve
     news.partitions();
     news.operations();
     news.stand_ins();
+    news.outdated();
     news.plan();
     news.fully_replicated();
     (news.events, news.details)

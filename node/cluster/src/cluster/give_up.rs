@@ -158,7 +158,11 @@ impl PartitionState {
 
 impl Replica {
     /// Marks a copy whose writes the primary has to merge. A stand-in does not wait for its rebuild delay.
+    /// An outdated copy is not merged: that would bring deleted keys back.
     pub(super) fn mark_unmerged(&mut self, unmerged: OlderGeneration) {
+        if self.is_outdated() {
+            return;
+        }
         self.unmerged = self.unmerged.or(Some(unmerged));
         // Even if this copy was complete in earlier terms: it now has to match the new base.
         self.complete = false;

@@ -12,6 +12,7 @@ pub mod lease;
 pub mod lineage;
 pub mod names;
 pub mod operations;
+mod outdated;
 mod parts;
 pub mod plan;
 pub mod protocol;

@@ -31,7 +31,7 @@ impl Change {
             | Self::Started(_)
             | Self::WentBack { .. }
             | Self::Empty { .. } => 2,
-            Self::WeighHomes { .. } => 4,
+            Self::WeighHomes { .. } | Self::Outdate { .. } => 4,
             Self::Found { .. }
             | Self::Register(_)
             | Self::DeclareDown { .. }

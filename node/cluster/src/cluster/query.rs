@@ -122,7 +122,9 @@ impl ClusterState {
     pub fn is_moving(&self, partition: Partition) -> bool {
         let target = self.ring.replicas(partition);
         let on_its_way = |replica: &Replica| {
-            let moves = replica.role == ReplicaRole::Syncing || !target.contains(&replica.node);
+            let has_returned = replica.is_outdated() && self.is_up(replica.node);
+            let is_made = replica.role == ReplicaRole::Syncing || has_returned;
+            let moves = is_made || !target.contains(&replica.node);
             moves && replica.stand_in.is_none()
         };
         let state = self.partition(partition);

@@ -4,7 +4,8 @@
 //! writes from then on, so that an acknowledged write is on as many nodes as before. Older records are copied
 //! to it only when the node has been away for some time, or on request ([`Change::Rebuild`]): a node that
 //! returns earlier needs only the records it missed. A complete stand-in is in-sync like any other replica,
-//! and may become primary. It stays until all replicas that the ring names are in-sync.
+//! and may become primary. It stays until all replicas that the ring names are in-sync, or until it is spare
+//! beside an outdated copy.
 //!
 //! Invariants: a stand-in is on a node that was up and of weight above 0 when it was named, and is the
 //! partition's only replica there. A partition without a live primary gets no stand-in. Deterministic.
@@ -12,7 +13,7 @@
 //! [`Change::Rebuild`]: super::state::Change::Rebuild
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::state::{ClusterState, Member, MemberStatus, PartitionState, Replica, ReplicaRole, StandIn};
@@ -92,6 +93,24 @@ impl ClusterState {
     /// [`Change::Rebuild`](super::state::Change::Rebuild).
     pub fn awaits_rebuild(&self, node: NodeId) -> bool {
         self.partitions.iter().flat_map(|state| state.stand_ins()).any(|(_, stand_in)| waits(&stand_in, node))
+    }
+
+    /// Returns the members whose waiting stand-ins now replace a copy of this node. With three copies, a node
+    /// can go down while a stand-in of a returning one still receives the writes, and then gets none.
+    pub fn lending_stand_ins(&self, node: NodeId) -> BTreeSet<NodeId> {
+        let lacks = |(partition, entry): &(Partition, &PartitionState)| {
+            entry.replica(node).is_some_and(|replica| replica.role == ReplicaRole::Away)
+                && entry.stand_ins().all(|(_, stand_in)| stand_in.of != node)
+                && self.is_under_replicated(*partition)
+        };
+        let mut lending = BTreeSet::new();
+        for (_, entry) in self.partitions().filter(lacks) {
+            let is_back = |of: &NodeId| entry.replica(*of).is_none() || entry.is_in_sync(*of);
+            let waiting = entry.stand_ins().filter(|(replica, _)| replica.is_waiting_stand_in());
+            lending.extend(waiting.map(|(_, stand_in)| stand_in.of).filter(is_back));
+        }
+        lending.retain(|of| self.member(*of).is_some());
+        lending
     }
 
     /// Makes the stand-ins for the node's copies receive the older records from now on.

@@ -145,7 +145,7 @@ impl ClusterState {
             }
             let unmerged = entry.begin_merging(0);
             let others = entry.replicas.iter_mut().filter(|replica| replica.node != node);
-            for replica in others.filter(|replica| replica.role != ReplicaRole::InSync) {
+            for replica in others.filter(|it| it.role != ReplicaRole::InSync && !it.is_outdated()) {
                 replica.mark_unmerged(unmerged);
                 replica.syncing_since = epoch;
             }

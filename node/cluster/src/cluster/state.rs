@@ -92,7 +92,7 @@ pub enum ReplicaRole {
     InSync,
     /// The copy receives all new writes while older ones are copied to it.
     Syncing,
-    /// The node is down; its copy is kept for its return.
+    /// The copy receives nothing. It is kept for a return, unless it is [outdated](Replica::is_outdated).
     Away,
 }
 
@@ -149,6 +149,7 @@ impl fmt::Display for PartitionState {
             let Replica { node, role, assigned, syncing_since, stand_in, complete, unmerged } = replica;
             write!(f, ", {} {} assigned {assigned} since {syncing_since}", node.short(), role.word())?;
             f.write_str(if stand_in.is_some() { " stand-in" } else { "" })?;
+            f.write_str(if replica.is_outdated() { " outdated" } else { "" })?;
             f.write_str(if *complete { " complete" } else { "" })?;
             f.write_str(if unmerged.is_some() { " unmerged" } else { "" })?;
         }
@@ -419,6 +420,14 @@ pub enum Change {
         replaces: Epoch,
         /// Bytes of the database in each of these partitions.
         sizes: BTreeMap<Partition, u64>,
+    },
+    /// The copies of a node that stays down become outdated, where the partition has all its copies without
+    /// them. Rejected unless the node is down with this incarnation, and has such a copy.
+    Outdate {
+        /// The node.
+        node: NodeId,
+        /// Its last registered incarnation.
+        incarnation: Incarnation,
     },
 }
 

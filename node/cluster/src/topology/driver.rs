@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cluster::state::{Member, MemberStatus};
+use crate::cluster::state::{ClusterState, Member, MemberStatus};
 use crate::id::NodeId;
 
 /// Returns how many voters a cluster of this many members should have. Two voters are worse than one: a
@@ -14,6 +14,20 @@ pub const fn voters_wanted(members: usize) -> usize {
         3 | 4 => 3,
         _ => 5,
     }
+}
+
+/// Returns the members that may vote: all except those that leave, unless no other member exists. Their zones
+/// are those in use.
+pub fn may_vote(state: &ClusterState) -> BTreeMap<NodeId, Member> {
+    let leaving = &state.placement.leaving;
+    let staying = state.members.iter().filter(|(node, _)| !leaving.contains(node));
+    let with_zone = |(node, member): (&NodeId, &Member)| {
+        let mut member = member.clone();
+        member.announcement.zone = state.zone_of(&member).to_owned();
+        (*node, member)
+    };
+    let staying: BTreeMap<NodeId, Member> = staying.map(with_zone).collect();
+    if staying.is_empty() { state.members.as_ref().clone() } else { staying }
 }
 
 /// Chooses which of `members` vote, given the `present` voters.

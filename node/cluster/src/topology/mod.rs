@@ -21,6 +21,7 @@ mod log_store;
 mod membership;
 mod network;
 mod older_copy;
+mod spread;
 mod state_machine;
 mod succession;
 mod takeover;
@@ -45,9 +46,10 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, spawn_blocking};
 
 pub use self::agreement::Agreement;
-pub use self::driver::{choose_voters, voters_wanted};
+pub use self::driver::{choose_voters, may_vote, voters_wanted};
 pub use self::error::{ProposeError, TopologyError};
 pub use self::network::RaftTransport;
+pub use self::spread::Spread;
 pub use self::takeover::NEXT_FOLDER;
 
 /// Passes arbitrary bytes to the decoder of the log's messages: see `caskade_node::fuzz`.

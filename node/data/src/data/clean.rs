@@ -1,20 +1,21 @@
 //! Marks the version up to which a partition is clean, so that merges may drop tombstones (rule R12).
 //!
-//! A partition is clean up to V if three conditions hold. All copies that the ring names are in-sync, none is
-//! away, and no other copy is being made. All of them have acknowledged everything up to V. No transfer begun
-//! before can still bring an older record. The primary decides, and sends the mark to its followers in the
-//! replication stream, under its term and session. Each follower marks its own store and rejects further
-//! records of transfers begun before. It rejects the mark while such records are being appended.
+//! A partition is clean up to V if three conditions hold. All its copies are in-sync, except outdated ones.
+//! All of them have acknowledged everything up to V. No transfer begun before can still bring an older
+//! record. The primary decides, and sends the mark to its followers in the replication stream, under its term
+//! and session. Each follower marks its own store and rejects further records of transfers begun before. It
+//! rejects the mark while such records are being appended.
 //!
 //! A later change of the committed state does not invalidate a mark: a copy that held everything up to V
-//! still holds it when its node returns, and a newly assigned copy starts empty (rule R16).
+//! still holds it when its node returns, and an outdated or new copy starts empty (rule R16).
 
 use caskade_engine::slots::all_partitions;
 
 use super::cells::Role;
 use super::maintenance::Maintenance;
-use crate::cluster::state::{ClusterState, ReplicaRole};
-use crate::id::{NodeId, Partition};
+use crate::api::backlog::Job;
+use crate::cluster::state::{ClusterState, Replica, ReplicaRole};
+use crate::id::Partition;
 use crate::mutation::{Mutation, planted};
 
 /// Number of tombstones of one partition above which they are not kept for readers: each takes memory.
@@ -23,6 +24,7 @@ const TOMBSTONES_KEPT_MAX: u64 = 4096;
 impl Maintenance {
     /// Marks every partition that is clean and whose primary this node is.
     pub(super) fn mark_clean_partitions(&self) {
+        self.note_held_tombstones();
         if !self.shared.lease.is_held() {
             return;
         }
@@ -50,17 +52,34 @@ impl Maintenance {
             });
         }
     }
+
+    /// Reports the tombstones of this node's copies that wait for another copy, or for the end of a damage.
+    fn note_held_tombstones(&self) {
+        let state = self.shared.state();
+        let own = state.replicas_on(self.shared.node).filter(|(_, replica)| !replica.needs_no_tombstones());
+        let waits = |partition: &Partition| {
+            whole_copies(&state, *partition).is_none() || self.shared.damage.is_in(*partition)
+        };
+        let waiting = own.map(|(partition, _)| partition).filter(waits);
+        let held =
+            waiting.map(|partition| (partition, self.shared.engine.partition_stats(partition).tombstones));
+        let backlog = self.retention.lock().hold(self.shared.host.monotonic_ms(), held);
+        self.shared.backlogs.note(Job::Tombstones, backlog);
+    }
 }
 
-/// Returns the number of copies of a partition if all are in-sync, on nodes that are up, and exactly those
-/// the ring names; else `None`.
+/// Returns the number of a partition's in-sync copies if no other copy needs its tombstones; else `None`.
+/// They are on nodes that are up, and exactly those that the ring names, unless one of these is outdated.
 pub(super) fn whole_copies(state: &ClusterState, partition: Partition) -> Option<usize> {
     let replicas = &state.partitions.get(usize::from(partition))?.replicas;
     if planted(Mutation::CleanWhileAway) {
         return Some(replicas.iter().filter(|replica| replica.role == ReplicaRole::InSync).count());
     }
+    let counts = |it: &&Replica| !it.needs_no_tombstones() || planted(Mutation::TombstonesAwaitDeadNode);
+    let copies = || replicas.iter().filter(counts);
+    let count = copies().count();
     let target = state.ring.replicas(partition);
-    let is_right = |node: NodeId| target.contains(&node) && state.is_up(node);
-    let whole = replicas.iter().all(|r| r.role == ReplicaRole::InSync && is_right(r.node));
-    (whole && replicas.len() == target.len()).then_some(replicas.len())
+    let are_complete = copies().all(|copy| copy.role == ReplicaRole::InSync && state.is_up(copy.node));
+    let are_those_of_ring = count == target.len() && copies().all(|copy| target.contains(&copy.node));
+    (are_complete && (are_those_of_ring || count < replicas.len())).then_some(count)
 }

@@ -2,8 +2,11 @@
 //!
 //! The node samples the newest version of each partition once a period. A version of the sample before the
 //! last one is at least one period old. So a tombstone stays for one to two periods, whether or not a reader
-//! exists.
+//! exists. It also records since when a missing copy makes a partition keep them for longer.
 
+use std::collections::BTreeMap;
+
+use crate::api::backlog::Backlog;
 use crate::id::Partition;
 
 /// The newest versions of all partitions at two moments.
@@ -13,6 +16,8 @@ pub(super) struct Retention {
     newer: Vec<u64>,
     /// Time of the next sample, in milliseconds of the monotonic clock.
     due_ms: u64,
+    /// For each partition with tombstones that may not be dropped, the monotonic time since when.
+    held_since_ms: BTreeMap<Partition, u64>,
 }
 
 impl Retention {
@@ -28,11 +33,34 @@ impl Retention {
     pub(super) fn aged(&self, partition: Partition) -> u64 {
         self.older.get(usize::from(partition)).copied().unwrap_or(0)
     }
+
+    /// Records how many tombstones each partition that cannot become clean has now. Returns their sum, and
+    /// the longest time for which one of these partitions has had any.
+    pub(super) fn hold(&mut self, now_ms: u64, held: impl Iterator<Item = (Partition, u64)>) -> Backlog {
+        let former = std::mem::take(&mut self.held_since_ms);
+        let mut backlog = Backlog::default();
+        for (partition, tombstones) in held.filter(|(_, tombstones)| *tombstones > 0) {
+            let since_ms = former.get(&partition).copied().unwrap_or(now_ms);
+            self.held_since_ms.insert(partition, since_ms);
+            backlog.amount += tombstones;
+            backlog.age_ms = backlog.age_ms.max(now_ms.saturating_sub(since_ms));
+        }
+        backlog
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn age_of_held_tombstones_is_that_of_the_partition_which_has_waited_longest() {
+        let mut retention = Retention::default();
+        retention.hold(100, [(1, 5), (2, 0)].into_iter());
+        assert_eq!(retention.hold(300, [(1, 6), (2, 1)].into_iter()), Backlog { amount: 7, age_ms: 200 });
+        assert_eq!(retention.hold(400, [(2, 1)].into_iter()), Backlog { amount: 1, age_ms: 100 });
+        assert_eq!(retention.hold(500, [].into_iter()), Backlog::default());
+    }
 
     #[test]
     fn version_is_released_after_one_period_and_before_two() {

@@ -93,7 +93,8 @@ impl Differences<'_> {
             [(returned, "returned"), (restarted, "restarted or resumed before they were declared down")]
         {
             self.each(Severity::Info, nodes, what, |news, node| {
-                let syncing = news.new.replicas_on(node).filter(|(_, r)| r.role == ReplicaRole::Syncing);
+                let held = news.new.replicas_on(node);
+                let syncing = held.filter(|(_, r)| r.role == ReplicaRole::Syncing || r.is_outdated());
                 let behind = counted(syncing.count() as u32, "copy");
                 let incarnation = news.new.member(node).map_or(0, |member| member.announcement.incarnation);
                 let what = what.replace("they were", "it was");

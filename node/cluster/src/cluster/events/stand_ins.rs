@@ -1,6 +1,6 @@
-//! Events of stand-ins: they were named, or older records are being copied to them.
+//! Events of stand-ins: they were named, receive older records, or have replaced a copy.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::partitions::Group;
 use super::{Differences, Kind, Severity, counted};
@@ -36,6 +36,22 @@ impl Differences<'_> {
                 news.named(&group.nodes)
             )
         });
+    }
+
+    /// Reports the first outdated copy of a node. The others follow one by one, as they are rebuilt.
+    pub(super) fn outdated(&mut self) {
+        let replicas = self.changed_partitions().flat_map(|(_, placed)| &placed.replicas);
+        let mut nodes: BTreeSet<NodeId> = replicas.filter(|it| it.is_outdated()).map(|it| it.node).collect();
+        nodes.retain(|node| !self.old.replicas_on(*node).any(|(_, replica)| replica.is_outdated()));
+        if !nodes.is_empty() {
+            let message = format!(
+                "the rebuilt copies replace those on {}: after a return, each of these is emptied and copied \
+                 again, as soon as its partition has a primary",
+                self.named(&nodes)
+            );
+            let only = nodes.first().copied().filter(|_| nodes.len() == 1);
+            self.report(Severity::Info, Kind::Migration, only, message);
+        }
     }
 }
 

@@ -128,6 +128,17 @@ fn stand_in_that_is_lost_is_replaced_by_another() {
 }
 
 #[test]
+fn stand_in_of_a_returned_node_is_rebuilt_for_the_one_that_went_down_meanwhile() {
+    let three_copies = (2..=4).fold(founded(3), |state, number| converged(&joined(&state, number)));
+    let state = copied(&without(&restarted(&without(&three_copies, 2), 2), 3));
+    let state = copied(&rebuilt(&state, 3));
+    assert!(state.under_replicated() > 0 && !state.awaits_rebuild(node(3)));
+    assert_eq!(state.lending_stand_ins(node(3)), BTreeSet::from([node(2)]));
+    let state = copied(&rebuilt(&state, 2));
+    assert_eq!((state.under_replicated(), state.lending_stand_ins(node(3)).len()), (0, 0));
+}
+
+#[test]
 fn two_nodes_have_no_stand_in_until_a_third_joins() {
     let one = without(&cluster_of(2), 2);
     assert_eq!((one.with_stand_in(), one.copies_now(), one.under_replicated()), (0, 1, 1024));

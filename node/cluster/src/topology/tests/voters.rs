@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{announcement, node};
 use crate::cluster::state::{Member, MemberStatus};
 use crate::id::NodeId;
-use crate::topology::choose_voters;
+use crate::topology::{Spread, choose_voters, voters_wanted};
 
 /// Returns the members that `words` describes: `1a` is node 1 in zone a, `2b!` is node 2 in zone b, down.
 fn members(words: &str) -> BTreeMap<NodeId, Member> {
@@ -69,4 +69,77 @@ fn voters_are_few_odd_up_and_spread_over_zones() {
         let again = choose_voters(&chosen, &members(words), coordinator.map(node), &set(long_down));
         assert_eq!(again, chosen, "{why}: the choice is stable");
     }
+}
+
+/// Returns the sum of the squares of the zones' votes, which is lowest for the most even spread.
+fn unevenness(voters: &BTreeSet<NodeId>, members: &BTreeMap<NodeId, Member>) -> usize {
+    let zone = |node: &NodeId| &members[node].announcement.zone;
+    let pairs = voters.iter().flat_map(|a| voters.iter().map(move |b| (a, b)));
+    pairs.filter(|(a, b)| a == b || !zone(a).is_empty() && zone(a) == zone(b)).count()
+}
+
+/// Returns the lowest unevenness of all choices of so many voters among the members that are up.
+fn best_unevenness(count: usize, members: &BTreeMap<NodeId, Member>) -> usize {
+    let up: Vec<NodeId> =
+        members.keys().copied().filter(|it| members[it].status == MemberStatus::Up).collect();
+    let chosen = |bits: u32| (0..up.len()).filter(|at| bits >> at & 1 == 1).map(|at| up[at]).collect();
+    let choices = (0..1_u32 << up.len()).filter(|bits| bits.count_ones() as usize == count);
+    choices.map(|bits| unevenness(&chosen(bits), members)).min().unwrap()
+}
+
+/// Performs the coordinator's rounds until the voters stay, and checks each exchange and the result.
+fn settle(voters: &BTreeSet<NodeId>, members: &BTreeMap<NodeId, Member>) -> BTreeSet<NodeId> {
+    let is_up = |node: &NodeId| members[node].status == MemberStatus::Up;
+    let (steady, long_down): (BTreeSet<_>, BTreeSet<_>) = members.keys().copied().partition(is_up);
+    let coordinator = voters.iter().copied().find(is_up).unwrap();
+    let mut voters = choose_voters(voters, members, Some(coordinator), &long_down);
+    while let Some(next) = (Spread { voters: &voters, members }).next(coordinator, &steady) {
+        assert!(next.contains(&coordinator) && next.is_subset(&steady));
+        assert_eq!((next.len(), next.difference(&voters).count()), (voters.len(), 1));
+        let misplaced = |voters| Spread { voters, members }.misplaced();
+        assert_eq!(misplaced(&next) + 1, misplaced(&voters));
+        assert_eq!(choose_voters(&next, members, Some(coordinator), &long_down), next, "it is not undone");
+        voters = next;
+    }
+    if voters.is_subset(&steady) {
+        assert_eq!(unevenness(&voters, members), best_unevenness(voters.len(), members), "{members:?}");
+        assert_eq!(Spread { voters: &voters, members }.misplaced(), 0);
+    }
+    voters
+}
+
+#[test]
+fn voters_end_as_evenly_as_any_choice_for_every_order_of_joins_and_every_absent_zone() {
+    const ZONES: [&str; 4] = ["a", "b", "c", ""];
+    // The first node is in zone a in all layouts, because the names of zones are interchangeable.
+    for layout in 0..ZONES.len().pow(6) {
+        let zone = |at: u32| ZONES[layout * ZONES.len() / ZONES.len().pow(at) % ZONES.len()];
+        let words: Vec<String> = (0..7).map(|at| format!("{}{}", at + 1, zone(at))).collect();
+        let mut voters = set(&[1]);
+        for count in 1..=words.len() {
+            voters = settle(&voters, &members(&words[..count].join(" ")));
+            assert_eq!(voters.len(), voters_wanted(count));
+        }
+        let all = words.join(" ");
+        for absent in ["b", "c"] {
+            let without = settle(&voters, &members(&all.replace(absent, &format!("{absent}!"))));
+            settle(&without, &members(&all));
+        }
+    }
+}
+
+#[test]
+fn no_vote_moves_while_a_voter_is_down_or_to_a_node_that_is_not_steady() {
+    let voters = set(&[1, 2, 4, 5, 7]);
+    let next = |words: &str, steady: &[u64]| {
+        Spread { voters: &voters, members: &members(words) }.next(node(7), &set(steady))
+    };
+    assert_eq!(next("1a 2b 3c 4a 5b 6c 7a", &[]), None);
+    assert_eq!(next("1a 2b! 3c 4a 5b 6c 7a", &[3, 6]), None);
+    assert_eq!(next("1a 2b 3c 4a 5b 6c! 7a", &[6]), None);
+    let majority = |words: &str| Spread { voters: &voters, members: &members(words) }.avoidable_majority();
+    assert_eq!(majority("1a 2b! 3c 4a 5b 6c 7a").as_deref(), Some("a"));
+    assert_eq!(majority("1a 2b 3c! 4a 5b 6b 7a"), None);
+    let moved = next("1a 2b 3c 4a 5b 6c 7a", &[6]).unwrap();
+    assert!(moved.is_superset(&set(&[2, 5, 6, 7])), "{moved:?}");
 }

@@ -2,9 +2,9 @@
 //!
 //! A released copy misses all later writes, deletions and collections of tombstones. So when an entry of
 //! another epoch assigns the partition to this node again, the copy starts empty. A copy that is kept for a
-//! return keeps its assignment. Invariant: the node empties a partition first, then writes its new epoch, and
-//! only then accepts records of it. The epochs are on disk, so this holds after a crash at any point, and if
-//! this node missed committed states while it was down.
+//! return keeps its assignment, unless it becomes outdated. Invariant: the node empties a partition first,
+//! then writes its new epoch, and only then accepts records of it. The epochs are on disk, so this holds
+//! after a crash at any point, and if this node missed committed states while it was down.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -127,6 +127,11 @@ impl Roles {
         let assigned = |partition: Partition| {
             let replica = state.partitions.get(usize::from(partition))?.replica(self.shared.node)?;
             let Replica { role, assigned, syncing_since, .. } = *replica;
+            if replica.is_outdated() {
+                // Its records stay until a primary resumes it, because they may be the last ones.
+                let kept = Assigned { role: ReplicaRole::InSync, epoch: assigned, at_once: false };
+                return planted(Mutation::KeepRebuiltCopy).then_some(kept);
+            }
             let at_once = assigned == syncing_since && registered_in < assigned;
             Some(Assigned { role, epoch: assigned, at_once })
         };
