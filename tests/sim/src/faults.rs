@@ -317,6 +317,18 @@ impl World {
         });
     }
 
+    /// Has an operator put the first nodes into these zones, in one plan.
+    pub(crate) fn set_zones(&mut self, zones: &[&str]) {
+        let nodes = self.nodes.iter().zip(zones);
+        let operations = nodes
+            .map(|(node, zone)| AdminOperation::SetZone { node: node.id, zone: (*zone).into() })
+            .collect();
+        self.operate(&format!("the zones are to be {zones:?}"), |_| Change::Operate {
+            operations,
+            basis: None,
+        });
+    }
+
     /// Proposes an operator's change through some running node.
     fn operate(&mut self, what: &str, change: impl FnOnce(&dyn Fn(usize) -> Incarnation) -> Change) {
         self.note(what);
