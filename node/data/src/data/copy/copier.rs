@@ -140,7 +140,7 @@ impl Copier {
             if passes_left > 0 && undecided.is_none() {
                 undecided = Some(self.gatherings.expect());
             }
-            let result = self.attempt(copy, &mut sent, &mut bequest, passes_left > 0).await;
+            let result = self.attempt(copy, &mut sent, &mut bequest, passes_left).await;
             if matches!(result, Ok(_) | Err(CopyError::Deferred(_) | CopyError::Damaged(_))) {
                 undecided = None;
             }
@@ -189,12 +189,14 @@ impl Copier {
         copy: DueCopy,
         sent: &mut Sent,
         bequest: &mut Bequest,
-        has_passes_left: bool,
+        passes_left: u32,
     ) -> Result<Compared, CopyError> {
         let DueCopy { partition, term, node, .. } = copy;
         let pace = &self.reconciler.pace;
-        let _permit = self.permits.acquire_many(if pace.is_free() { 1 } else { 4 }).await;
-        let may_defer = has_passes_left && pace.suits_passes();
+        // A first attempt sends at most a small share, and the pass begins only after all such attempts.
+        let is_quick = pace.is_free() || passes_left == PASSES_MAX && pace.suits_passes();
+        let _permit = self.permits.acquire_many(if is_quick { 1 } else { 4 }).await;
+        let may_defer = passes_left > 0 && pace.suits_passes();
         let digests = self.reconciler.catch_up_or_defer(partition, term, node, sent, may_defer).await?;
         // Before the flip: after it the copies that have the history may be released.
         self.reconciler.bequeath(partition, term, node, bequest).await?;
