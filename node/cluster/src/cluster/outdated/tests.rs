@@ -1,9 +1,9 @@
 //! Tests of outdated copies: when they arise, and what a return, a give-up and a takeover make of them.
 
 use super::super::samples::{
-    after, cluster_of, converged, copied, incarnation_of, node, replica_ref, restarted, without,
+    after, announcement, cluster_of, converged, copied, incarnation_of, node, replica_ref, without,
 };
-use super::super::state::{Cause, Change, Loss, Takeover, Verdict};
+use super::super::state::{Announcement, Cause, Change, Loss, Takeover, Verdict};
 use super::*;
 
 /// The node that stays away.
@@ -15,6 +15,12 @@ fn outdate(state: &ClusterState) -> Change {
 
 fn is_void(state: &ClusterState, change: Change) -> bool {
     state.clone().apply(&[change]) != [Verdict::Applied]
+}
+
+/// Registers the node's next incarnation, which supports the version in use.
+fn restarted(state: &ClusterState, number: u8) -> ClusterState {
+    let next = announcement(number, incarnation_of(state, node(number)) + 1);
+    after(state, [Change::Register(Announcement { protocol: 4, ..next })])
 }
 
 fn rebuilt_without(state: &ClusterState, number: u8) -> ClusterState {
