@@ -6,7 +6,6 @@ use caskade_engine::history::HistoryLimits;
 use caskade_engine::options::{AroundReports, Budget, OnFailure};
 use caskade_engine::spaces::home_of;
 
-use super::listener::backlog;
 use crate::cluster::state::{Change, ClusterState, ProtocolVersion};
 use crate::config::{Settings, Source};
 use crate::data::DataLimits;
@@ -58,7 +57,6 @@ pub(super) fn network_config(
 ) -> NetworkConfig {
     let mut config = NetworkConfig::new(identity.keypair.clone(), vec![settings.peer_listen], secret);
     config.insecure = settings.insecure;
-    config.listen_backlog = backlog(settings);
     config.supervisor = supervisor.clone();
     config
 }

@@ -10,6 +10,7 @@ use caskade_engine::testing::RealFileSystem;
 use tokio::net::TcpListener;
 
 use super::from_settings::{engine_options, network_config, together_at_founding};
+use super::listener::backlog;
 use super::wiring::{Inbound, LogTransport};
 use super::{Node, Parts, passwords, private};
 use crate::cluster::state::{Change, ClusterState};
@@ -93,7 +94,7 @@ impl Node {
         let store = Store::new(&options, &data_dir, identity.node, &engine);
         let inbound = Arc::new(Inbound::default());
         let config = network_config(&settings, &identity, secret, supervisor);
-        let network = Network::start(config, inbound.clone()).await?;
+        let network = Network::start_with_backlog(config, inbound.clone(), backlog(&settings)).await?;
         let mut topology_config = TopologyConfig::new(data_dir.join("topology"), identity.node);
         topology_config.supervisor = supervisor.clone();
         let transport =

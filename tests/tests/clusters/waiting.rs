@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use caskade_tests::prometheus::fetch;
 use caskade_tests::{
-    Builder, Node, Program, binary, eventually, run, wait_for_log, with_cluster, with_own_nodes,
+    Builder, Client, Node, Program, binary, eventually, run, wait_for_log, with_cluster, with_own_nodes,
 };
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
@@ -71,6 +71,9 @@ fn new_node_without_its_bootstrap_peer_answers_with_the_cause_and_strands_no_con
         let error = wait_for_error(&addr, "-LOADING", CAUSE).await?;
         ensure!(!error.contains("127.0.0.1"), "a stranger learns an address: {error}");
         expect_cause_everywhere(cluster.node(1)?, CAUSE).await?;
+        // ioredis fails all its waiting commands if INFO fails.
+        let info: String = Client::connect(&addr).await?.ask(&redis::cmd("INFO")).await?;
+        ensure!(info.contains("\r\nloading:1\r\n") && info.contains(CAUSE), "{info}");
 
         // The last command is longer than a client may send before its log-in.
         let mut commands = redis::pipe();

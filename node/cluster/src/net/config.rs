@@ -40,8 +40,6 @@ pub struct NetworkConfig {
     pub keypair: Keypair,
     /// Addresses to listen on; port 0 lets the operating system choose.
     pub listen: Vec<SocketAddr>,
-    /// Connections that may wait at each of these addresses; the system lowers it to its own maximum.
-    pub listen_backlog: u32,
     /// Secret that admits peers; `None` admits every node that has no secret either.
     pub secret: Option<ClusterSecret>,
     /// Whether to listen beyond loopback without a secret.
@@ -58,7 +56,6 @@ impl NetworkConfig {
         Self {
             keypair,
             listen,
-            listen_backlog: i32::MAX.unsigned_abs(),
             secret,
             insecure: false,
             limits: NetLimits::default(),

@@ -99,7 +99,20 @@ impl Network {
     /// # Errors
     /// When an address is in use, is not of this machine, or is open to other machines without a secret.
     pub async fn start(config: NetworkConfig, handler: Arc<dyn Handler>) -> Result<Self, NetError> {
-        swarm::start(config, handler).await
+        Self::start_with_backlog(config, handler, i32::MAX.unsigned_abs()).await
+    }
+
+    /// Starts the network as [`Self::start`] does. At most `backlog` connections wait at each address, or
+    /// fewer if the system allows only these.
+    ///
+    /// # Errors
+    /// Those of [`Self::start`].
+    pub async fn start_with_backlog(
+        config: NetworkConfig,
+        handler: Arc<dyn Handler>,
+        backlog: u32,
+    ) -> Result<Self, NetError> {
+        swarm::start(config, handler, backlog).await
     }
 
     /// Returns the peers that this network reaches.

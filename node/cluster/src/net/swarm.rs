@@ -65,12 +65,16 @@ struct Behaviour {
 }
 
 /// Builds the swarm, listens, and starts its tasks.
-pub(super) async fn start(config: NetworkConfig, handler: Arc<dyn Handler>) -> Result<Network, NetError> {
+pub(super) async fn start(
+    config: NetworkConfig,
+    handler: Arc<dyn Handler>,
+    backlog: u32,
+) -> Result<Network, NetError> {
     check_exposure(&config)?;
     let setup = |error: String| NetError::Setup(error);
     let local = node_of(&config.keypair.public().to_peer_id())
         .ok_or_else(|| setup("the node's key is not an ed25519 key".to_owned()))?;
-    let mut swarm = build(&config).map_err(setup)?;
+    let mut swarm = build(&config, backlog).map_err(setup)?;
     let listening = listen(&mut swarm, &config.listen).await?;
     let mut control = swarm.behaviour().streams.new_control();
     let mut incoming = Vec::new();
@@ -128,12 +132,12 @@ fn check_exposure(config: &NetworkConfig) -> Result<(), NetError> {
     }
 }
 
-fn build(config: &NetworkConfig) -> Result<Swarm<Behaviour>, String> {
+fn build(config: &NetworkConfig, backlog: u32) -> Result<Swarm<Behaviour>, String> {
     let keypair = &config.keypair;
     let admission = Admission::new(keypair, config.secret.clone()).map_err(|error| error.to_string())?;
     let mut multiplexer = yamux::Config::default();
     multiplexer.set_max_num_streams(SUBSTREAMS_MAX);
-    let sockets = tcp::Config::new().nodelay(true).listen_backlog(config.listen_backlog);
+    let sockets = tcp::Config::new().nodelay(true).listen_backlog(backlog);
     let transport = tcp::tokio::Transport::new(sockets)
         .map(|socket, _| Metered::new(BufReader::with_capacity(SOCKET_READ_BYTES, socket)))
         .upgrade(Version::V1Lazy)

@@ -334,8 +334,8 @@ settings! {
     /// partitions, repair, verification of data files. Each has its own limit within this one. 0: no limit.
     background_bytes_per_s: u64, Size(0..=64 << 30, "bytes a second"), 0, Live;
     /// Slow background work down while the 99th percentile of clients' latency exceeds this percentage of its
-    /// value without such work. Merges still keep up with writes, and a node with a damaged file keeps 16
-    /// MiB a second. 0: only the rate limits apply.
+    /// value without such work. Merges still keep up with writes, copies that restore redundancy keep 32 MiB
+    /// a second or more, and a node with a damaged file keeps 16. 0: only the rate limits apply.
     background_p99_percent: u64, Int(0..=100_000, "percent"), 200, Live;
     /// Rate limit of this node for sending copies of partitions to other nodes, all copies together. 0: no
     /// fixed limit; copying slows down when the latency of clients rises. `caskctl plan throttle` sets

@@ -87,7 +87,7 @@ pub use route::{
     Sequencer, SharedWorkspace, Slice, Store, Together, TransactionCounts, Turn, Waiter, Work, Workspace,
     behind_failure, stops_pipeline,
 };
-pub use shared::{DamageFound, DataLimits, DiskStats, Notice, Parts, Proposals};
 #[doc(hidden)]
 pub use shared::{Backlogs, Limit, Waited};
+pub use shared::{DamageFound, DataLimits, DiskStats, Notice, Parts, Proposals};
 pub use walk::{KeysInOrder, Reach};

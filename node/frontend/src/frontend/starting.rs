@@ -169,6 +169,16 @@ impl Start {
         }
     }
 
+    /// Returns the reply to a command. Clients such as ioredis keep their commands while INFO has
+    /// `loading:1`, and fail them all if INFO fails.
+    fn reply(&self, is_info: bool) -> String {
+        if !is_info {
+            return self.error_line(Protocol::Redis);
+        }
+        let text = format!("# Persistence\r\nloading:1\r\ncaskade_starting:{}\r\n", self.wait());
+        format!("${}\r\n{text}\r\n", text.len())
+    }
+
     fn error_line(&self, protocol: Protocol) -> String {
         let wait = self.wait();
         let code = match protocol {
@@ -261,22 +271,23 @@ impl WaitingRoom {
         Ok(())
     }
 
-    /// Answers each command with the error. Returns `Ok` at input that a client may not send before its
+    /// Answers each command. Returns `Ok` at input that a client may not send before its
     /// log-in, which needs one last error.
     async fn answer_commands(&self, stream: &mut Stream) -> io::Result<()> {
         let mut counter = CommandCounter::default();
         let mut input = BytesMut::new();
         loop {
             match counter.take(&mut input) {
-                Some(0) => {
+                Some(commands) if commands.is_empty() => {
                     input.reserve(READ_BYTES);
                     if stream.read_buf(&mut input).await? == 0 {
                         return Err(io::ErrorKind::UnexpectedEof.into());
                     }
                 }
                 Some(commands) => {
-                    let errors = self.start.error_line(Protocol::Redis).repeat(commands);
-                    timeout(WRITE_TIMEOUT, stream.write_all(errors.as_bytes())).await??;
+                    let replies =
+                        String::from_iter(commands.into_iter().map(|is_info| self.start.reply(is_info)));
+                    timeout(WRITE_TIMEOUT, stream.write_all(replies.as_bytes())).await??;
                     timeout(WRITE_TIMEOUT, stream.flush()).await??;
                 }
                 None => return Ok(()),

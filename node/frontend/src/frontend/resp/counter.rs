@@ -19,11 +19,13 @@ impl Default for CommandCounter {
 }
 
 impl CommandCounter {
-    /// Removes the next complete commands from `input`, and returns their number; `None` if it is rejected.
-    pub(in crate::frontend) fn take(&mut self, input: &mut BytesMut) -> Option<usize> {
+    /// Removes the next complete commands from `input`, and returns for each whether it is INFO. Returns
+    /// `None` if the input is rejected.
+    pub(in crate::frontend) fn take(&mut self, input: &mut BytesMut) -> Option<Vec<bool>> {
         let mut batch = Batch::default();
         let parsed = self.0.parse(input, &mut batch);
-        let commands = batch.upcoming(usize::MAX).count();
-        (parsed.is_ok() || commands > 0).then_some(commands)
+        let commands =
+            Vec::from_iter(batch.upcoming(usize::MAX).map(|args| args.get(0).eq_ignore_ascii_case(b"INFO")));
+        (parsed.is_ok() || !commands.is_empty()).then_some(commands)
     }
 }
