@@ -67,18 +67,22 @@ async fn join(cluster: &mut Cluster, records: u64, limit: Duration) -> Result<()
     print_figures(&planned, &done, took, &idle, &during)?;
     cluster.wait_converged(limit).await?;
     let after = cluster.ring(joined).await?;
-    check(&planned, &done, copies_moved(&before, &after)?)?;
+    // Every second request of the load is a write.
+    let overwritten = during.count() as f64 / 2.0 / records as f64;
+    check(&planned, &done, copies_moved(&before, &after)?, overwritten)?;
     read_sample(&mut cluster.node(joined)?.client().await?, records).await?;
     ensure!(cluster.assert_copies_equal(2).await? == records, "every record is in both its copies");
     Ok(())
 }
 
 /// Compares the preview, the committed counts of the plan, and the difference of the rings.
-fn check(planned: &PlanPreview, done: &PlanDone, copies: usize) -> Result<()> {
+/// `overwritten`: the share of the keys that were written during the join, and so need no copy.
+fn check(planned: &PlanPreview, done: &PlanDone, copies: usize, overwritten: f64) -> Result<()> {
     ensure!(f64::from(done.copies_total) <= 1.05 * f64::from(done.copies_ideal), "needless copies: {done:?}");
     ensure!(copies == done.copies_total as usize, "{copies} copies moved, {} planned", done.copies_total);
     let ratio = done.moved_bytes as f64 / planned.bytes as f64;
-    ensure!((0.95..=1.05).contains(&ratio), "{} bytes moved, {} planned", done.moved_bytes, planned.bytes);
+    let least = f64::min(0.95, 0.98 - overwritten);
+    ensure!((least..=1.05).contains(&ratio), "{} bytes moved, {} planned", done.moved_bytes, planned.bytes);
     Ok(())
 }
 

@@ -16,8 +16,8 @@ const LATE_MAX: Duration = Duration::from_secs(1);
 const KEYS: usize = 200;
 /// Interval of the reads of each key.
 const LOOK_PAUSE: Duration = Duration::from_millis(40);
-/// Maximum difference of the nodes' answers for one key, in milliseconds.
-const TTL_APART_MAX_MS: i64 = 1_000;
+/// Maximum difference of the nodes' answers for one key.
+const TTL_APART_MAX: Duration = Duration::from_secs(1);
 
 fn with_wrong_clocks(test: impl AsyncFnOnce(&mut Cluster) -> Result<()>) {
     let mut builder = Builder::new(AHEAD_S.len());
@@ -159,18 +159,31 @@ async fn take_lock(mut nodes: Nodes, number: usize) -> Result<()> {
     Ok(())
 }
 
-/// Checks that all nodes agree on the time to live of a key, and that it is within `left_ms`.
-async fn ttls_agree(nodes: &mut Nodes, key: &str, left_ms: std::ops::Range<i64>) -> Result<()> {
-    let mut answers = Vec::new();
+/// Sets a key through one node, with a time to live of so many seconds.
+async fn set_for(nodes: &mut Nodes, node: usize, key: &str, seconds: u64) -> Result<Given> {
+    let set = redis::cmd("SET").arg(key).arg("v").arg("EX").arg(seconds).clone();
+    let called = Instant::now();
+    nodes.ask::<String>(node, &set).await.context("no answer to SET")?;
+    Ok(Given { called, answered: Instant::now(), length: Duration::from_secs(seconds) })
+}
+
+/// Checks that all nodes agree on the moment at which a key expires, and that it is at most `late_max` after
+/// the given one. An answer states that moment only as exactly as the request was quick.
+async fn ttls_agree(nodes: &mut Nodes, key: &str, given: Given, late_max: Duration) -> Result<()> {
+    let mut moments = Vec::new();
     for node in 0..nodes.addrs.len() {
+        let asked = given.called.elapsed();
         if let Some(ms) = nodes.ask::<i64>(node, redis::cmd("PTTL").arg(key)).await {
-            answers.push(ms);
+            let left = Duration::from_millis(ms.try_into().with_context(|| format!("{key}: PTTL is {ms}"))?);
+            moments.push((asked + left, given.called.elapsed() + left));
         }
     }
-    let (least, most) = (answers.iter().min().copied(), answers.iter().max().copied());
-    let (Some(least), Some(most)) = (least, most) else { bail!("no node answers") };
-    ensure!(most - least <= TTL_APART_MAX_MS, "{key}: {answers:?} ms");
-    ensure!(left_ms.contains(&least) && left_ms.contains(&most), "{key}: {answers:?} ms, not {left_ms:?}");
+    let not_before = moments.iter().map(|(earliest, _)| *earliest).max().context("no node answers")?;
+    let not_after = moments.iter().map(|(_, latest)| *latest).min().context("no node answers")?;
+    ensure!(not_before <= not_after + TTL_APART_MAX, "{key}: {moments:?}");
+    let latest = given.answered - given.called + given.length + late_max;
+    let is_right = given.length <= not_after + TTL_APART_MAX && not_before <= latest;
+    ensure!(is_right, "{key}: {moments:?}, not {:?}", given.length);
     Ok(())
 }
 
@@ -200,9 +213,8 @@ fn keys_expire_and_locks_are_freed_in_true_time_with_wrong_wall_clocks() {
         let mut nodes = nodes;
         for node in 0..AHEAD_S.len() {
             let key = format!("long-{node}");
-            let set = redis::cmd("SET").arg(&key).arg("v").arg("EX").arg(30).clone();
-            nodes.ask::<String>(node, &set).await.context("no answer to SET")?;
-            ttls_agree(&mut nodes, &key, 28_000..30_001).await?;
+            let given = set_for(&mut nodes, node, &key, 30).await?;
+            ttls_agree(&mut nodes, &key, given, EARLY_MAX).await?;
         }
         let mut times = BTreeSet::new();
         for node in 0..AHEAD_S.len() {
@@ -237,14 +249,11 @@ fn keys_expire_in_true_time_across_the_restart_of_all_nodes() {
     with_wrong_clocks(async |cluster| {
         let mut nodes = Nodes::new(cluster);
         let watching = set_keys(&nodes, "restart", &[12, 14, 16, 20]).await?;
-        let set = redis::cmd("SET").arg("long").arg("v").arg("EX").arg(100).clone();
-        let began = Instant::now();
-        nodes.ask::<String>(3, &set).await.context("no answer to SET")?;
+        let given = set_for(&mut nodes, 3, "long", 100).await?;
         cluster.kill9_all()?;
         tokio::time::sleep(Duration::from_secs(2)).await;
         cluster.restart_all().await?;
-        let left_ms = 100_000 - began.elapsed().as_millis() as i64;
-        ttls_agree(&mut Nodes::new(cluster), "long", left_ms - 1_000..left_ms + 1_000).await?;
+        ttls_agree(&mut Nodes::new(cluster), "long", given, LATE_MAX).await?;
         all_in_time(watching).await
     });
 }
