@@ -29,6 +29,8 @@ const COUNTS: u64 = 4;
 const STRANGERS: u64 = 32;
 const SENTINELS: u64 = 20;
 const DELIVERIES: u64 = 40;
+const SOAK: u64 = 3;
+const ABSENCES: u64 = 24;
 const TOGETHER: [(&str, u64); 6] =
     [("mixed", 16), ("membership", 8), ("resp", 8), ("caches", 7), ("collections", 6), ("order", 8)];
 /// Seeds within which every planted bug must be found.
@@ -193,6 +195,16 @@ fn all_nodes_name_one_live_master_to_a_host() {
 #[test]
 fn failure_of_another_node_fails_no_write_and_returns_no_delivered_job() {
     must_be_clean("deliveries", DELIVERIES);
+}
+
+#[test]
+fn background_work_keeps_up_with_a_steady_load_also_while_a_node_is_away() {
+    must_be_clean("soak", SOAK);
+}
+
+#[test]
+fn long_absence_keeps_no_tombstone_revives_no_key_and_leaves_the_voters_spread() {
+    must_be_clean("absences", ABSENCES);
 }
 
 #[test]
