@@ -10,11 +10,12 @@ use crate::host::Host;
 
 /// Files that start tasks and threads, and how many starts each has. Every start is a part, contained, or of
 /// a task whose end nothing depends on.
-const STARTS: [(&str, usize); 15] = [
+const STARTS: [(&str, usize); 16] = [
     ("engine/src/log.rs", 1),
     ("engine/src/background.rs", 1),
     ("node/frontend/src/frontend/http/mod.rs", 1),
     ("node/frontend/src/frontend/memcached/state.rs", 1),
+    ("node/frontend/src/frontend/starting.rs", 1),
     // The work of one request: if it ends without a reply, that client gets an error.
     ("node/data/src/data/route/driver/inputs.rs", 1),
     // Not contained: they end when their work is done, or by a panic, which ends the node.
