@@ -1,6 +1,7 @@
 //! The coordinator's decision about a node that announces itself. Pure.
 
-use crate::cluster::state::{Announcement, ClusterState, MemberStatus};
+use crate::cluster::state::{Announcement, ClusterState, MemberStatus, StoreCondition};
+use crate::id::NodeId;
 
 /// Registration of an announced incarnation in the committed state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,13 +66,33 @@ pub(super) fn registration(state: &ClusterState, announcement: &Announcement) ->
     Registration::New
 }
 
+/// Returns whether the registration of a restarted node must wait, because it would leave a partition only
+/// with in-sync copies on silent nodes. After a power failure these may never return. They are soon heard or
+/// declared down, and the node then keeps its copies in-sync as the last ones (rule R2). A store that may
+/// lack writes does not wait: the silent node's copy is the better one.
+pub(super) fn awaits_silent_node(
+    state: &ClusterState,
+    announcement: &Announcement,
+    is_silent: impl Fn(NodeId) -> bool,
+) -> bool {
+    let node = announcement.node;
+    let Some(former) = state.member(node).filter(|_| state.is_up(node)) else { return false };
+    if [former.announcement.store, announcement.store] != [StoreCondition::Whole; 2] {
+        return false;
+    }
+    state.partitions().filter(|(_, entry)| entry.is_in_sync(node)).any(|(_, entry)| {
+        let others = || entry.in_sync().map(|replica| replica.node).filter(|other| *other != node);
+        others().next().is_some() && others().all(|other| state.is_up(other) && is_silent(other))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::cluster::operations::AdminOperation;
     use crate::cluster::protocol::{PROTOCOL_MAX, PROTOCOL_MIN};
-    use crate::cluster::state::{Change, StoreCondition, Verdict};
-    use crate::id::{ClusterId, NodeId};
+    use crate::cluster::state::{Change, Verdict};
+    use crate::id::ClusterId;
 
     fn announcement(incarnation: u64) -> Announcement {
         Announcement {

@@ -78,3 +78,38 @@ async fn tombstones_after_merge(node: &Node) -> Result<usize> {
     let count = info.lines().find_map(|line| line.strip_prefix("caskade_tombstones:"));
     Ok(count.context("INFO shows no tombstones")?.trim().parse()?)
 }
+
+/// Kills all nodes at once, and starts all but the last one. They must serve every key without an operator.
+fn serves_without_the_last_node(nodes: usize, flags: &[&str]) {
+    // The long lease lets even a slow node speak up before the coordinator judges.
+    with_cluster(Builder::new(nodes).arg("--lease-ms", "6000"), LIMIT, async |cluster| {
+        let keys: Vec<String> = (0..KEPT).map(|number| format!("key:{number}")).collect();
+        let records: Vec<_> = keys.iter().map(|key| (key, "value")).collect();
+        cluster.node(0)?.client().await?.set_all(&records).await?;
+        cluster.kill9_all()?;
+        let returning = &mut cluster.nodes_mut()[..nodes - 1];
+        for node in returning.iter_mut() {
+            flags.iter().for_each(|flag| node.set_variable(flag, Some("true")));
+            node.spawn()?;
+        }
+        for node in returning {
+            node.wait_ready().await?;
+        }
+        eventually("every key is served", STEP_MAX, async || {
+            let mut client = cluster.node(0)?.client().await?;
+            ensure!(client.get_all(&keys).await?.iter().all(Option::is_some), "a key is lost");
+            client.set_all(&records).await
+        })
+        .await
+    });
+}
+
+#[test]
+fn majority_serves_every_key_after_a_power_failure_from_which_one_node_never_returns() {
+    serves_without_the_last_node(3, &[]);
+}
+
+#[test]
+fn voter_of_a_pair_serves_alone_after_both_have_died_together() {
+    serves_without_the_last_node(2, &["CASKADE_SERVE_ALONE"]);
+}

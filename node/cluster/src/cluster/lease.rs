@@ -118,7 +118,8 @@ impl LeaseTable {
     }
 
     /// Returns those of `up` whose lease has expired. They are condemned from now on, and are returned by
-    /// each call until they are no longer up.
+    /// each call until they are no longer up. Silent ones come first, because the last node that is declared
+    /// down keeps its copies in-sync, and another one is more likely to return.
     pub fn overdue(
         &mut self,
         up: impl IntoIterator<Item = (NodeId, Incarnation)>,
@@ -138,7 +139,13 @@ impl LeaseTable {
                 overdue.push((node, incarnation));
             }
         }
+        overdue.sort_by_key(|(node, _)| !self.is_silent(*node));
         overdue
+    }
+
+    /// Returns whether this coordinator has had no sign of a node since its election.
+    pub fn is_silent(&self, node: NodeId) -> bool {
+        self.granted.get(&node).is_none_or(|grant| grant.until_ms == 0)
     }
 
     /// Records that this coordinator heard from a node without a lease: the node is alive, and has half a
