@@ -270,6 +270,7 @@ fn nothing_is_found_in_a_healthy_cluster_and_each_fault_in_its_answers() {
         for (name, plant) in PLANTED {
             finds_only(name, plant).await?;
         }
+        finds_only(Job::Merges.check(), &|of| of.row("disk_bytes", &json!(2_u64 << 30))).await?;
         for job in Job::ALL {
             finds_only(job.check(), &|of| of.count(job.field(), "amount=7,age_ms=9000,limit_ms=5000"))
                 .await?;

@@ -4,7 +4,7 @@ use hyper::StatusCode;
 use serde::Serialize;
 
 use super::answer::{Answer, of_type, text};
-use crate::api::{Health, Nodes, Status};
+use crate::api::{Condition, Health, Nodes, Status};
 
 /// Health of the node and of its cluster, as `/healthz` answers it.
 #[derive(Serialize)]
@@ -47,6 +47,11 @@ pub(super) fn describe(
 ) -> Answer {
     let code = if not_ready.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let cluster = if permitted { Health::of(status, nodes) } else { health_without_names(status, nodes) };
+    let cluster = match cluster.condition {
+        // The node may have a cluster in a directory that it has not opened yet.
+        Condition::Starting => Health { text: "this node has not reached its cluster yet".into(), ..cluster },
+        _ => cluster,
+    };
     let warnings = if permitted { status.warnings.clone() } else { Vec::new() };
     let checked = Checked { cluster, ready: not_ready.is_none(), not_ready, warnings };
     if json && let Ok(body) = serde_json::to_string(&checked) {

@@ -42,7 +42,7 @@ async fn fetch(served: &Served, request: &str) -> String {
 #[tokio::test]
 async fn health_checks_answer_without_a_token() {
     let served = served("s3cret").await;
-    for (page, body) in [("livez", "ok\n"), ("readyz", "ready\n"), ("healthz", "no cluster yet\n")] {
+    for (page, body) in [("livez", "ok\n"), ("readyz", "ready\n"), ("healthz", "its cluster yet\n")] {
         let answer = fetch(&served, &format!("GET /{page} HTTP/1.1")).await;
         assert!(answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.ends_with(body), "{page}: {answer}");
     }
