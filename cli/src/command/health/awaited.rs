@@ -201,7 +201,13 @@ impl Answers {
             Some(plan) => {
                 let made = u64::from(plan.copies_made);
                 let total = u64::from(plan.copies_total);
-                let text = format!("plan {} has made {} of {} copies", plan.id, count(made), count(total));
+                let mut text =
+                    format!("plan {} has made {} of {} copies", plan.id, count(made), count(total));
+                // The copies of a pass over the files end together. Tenths keep the lines few.
+                if let Some(tenths @ 1..10) = plan.bytes_done.saturating_mul(10).checked_div(plan.bytes_total)
+                {
+                    text.push_str(&format!(", and sent {tenths}0 % of the bytes"));
+                }
                 (text, total.saturating_sub(made))
             }
             None if moving > 0 => {
@@ -466,6 +472,16 @@ mod tests {
         alone.nodes.nodes.pop();
         alone.status.members.push(MemberStatus { weight: 100, waiting: true, ..MemberStatus::default() });
         assert!(alone.judge(&WaitCommand::Healthy).remedy.contains("plan rebalance"));
+    }
+
+    #[test]
+    fn plan_without_a_finished_copy_shows_its_bytes() {
+        let mut answers = whole(3);
+        let plan =
+            PlanStatus { id: 1, copies_total: 9, bytes_done: 37, bytes_total: 100, ..PlanStatus::default() };
+        answers.status.plan = Some(plan);
+        let text = answers.judge(&WaitCommand::Plan).text;
+        assert_eq!(text, "plan 1 has made 0 of 9 copies, and sent 30 % of the bytes");
     }
 
     #[test]
