@@ -256,12 +256,15 @@ impl Scene {
         let began = Instant::now();
         let mut agreed = began;
         let masters = loop {
+            // Otherwise all nodes may still agree on the masters from before the change.
+            let is_known =
+                demand(self.is_known(victim), || format!("no node knows of the victim {victim:?}"));
             let named = self.survey().await;
             if named.iter().all(|masters| masters.len() <= 1) {
                 agreed = Instant::now();
             }
             demand(agreed.elapsed() <= DISAGREEMENT_MAX, || format!("the nodes keep naming {named:?}"))?;
-            match self.judge(&named, victim) {
+            match is_known.and_then(|()| self.judge(&named, victim)) {
                 Ok(masters) => break masters,
                 Err(why) if began.elapsed() > SETTLE_MAX => return Err(why),
                 Err(_) => sleep(PAUSE).await,
@@ -273,6 +276,18 @@ impl Scene {
         let is_calm = later == masters && self.clients.iter().map(Client::pools).eq(pools);
         demand(is_calm, || format!("a client switches while nothing fails: {:?}", self.clients))?;
         Ok(masters)
+    }
+
+    /// Returns whether a node other than the victim has a state in which only the victim is unfit.
+    fn is_known(&self, victim: Option<usize>) -> bool {
+        let world = self.site.world.lock();
+        let others = world.nodes.iter().enumerate().filter(|(node, _)| Some(*node) != victim);
+        others.filter_map(|(_, node)| node.process.as_ref()).any(|process| {
+            let state = process.node.plane.state();
+            let is_fit =
+                |node: usize| state.is_up(world.nodes[node].id) && !state.is_draining(world.nodes[node].id);
+            (0..self.nodes).all(|node| is_fit(node) == (victim != Some(node)))
+        })
     }
 
     /// Returns for each client the answers of the nodes that have a lease and answer.
