@@ -137,7 +137,10 @@ fn check_reach(world: &World, history: &History) -> Result<(), String> {
     let Some(&(_, first_ms)) = world.moments.first() else { return Ok(()) };
     let is_kept_whole = |plane: &Plane| {
         let status = plane.engine().history();
-        status.limits.keep_ms > plane.cluster_ms().saturating_sub(first_ms) && status.given_up_bytes == 0
+        // A node that has served most partitions may reach the size limit, and then removes its oldest files.
+        let is_cut = plane.engine().history_removed_ms() > 0 && status.bytes > status.limits.bytes_max / 2;
+        let is_long = status.limits.keep_ms > plane.cluster_ms().saturating_sub(first_ms);
+        is_long && status.given_up_bytes == 0 && !is_cut
     };
     if !planes().all(|plane| is_kept_whole(plane)) {
         return Ok(());

@@ -49,7 +49,7 @@ pub const DISK_MINIMUM: u64 = 96 << 10;
 /// Times for which the nodes keep a history, by seed, in seconds; 0: none. The short one ends parts of it
 /// during a run.
 const HISTORY_KEEP_S: [u64; 4] = [0, 8, 0, 3600];
-/// Limits of the history that no run reaches: without collections, and with their pages.
+/// Limits of the history that few runs reach: without collections, and with their pages.
 const HISTORY_BYTES_MAX: u64 = 1 << 20;
 const HISTORY_WITH_PAGES_BYTES_MAX: u64 = 256 << 20;
 /// Times for which the nodes keep tombstones, by seed, in seconds. The longest one outlasts every run.
