@@ -29,7 +29,8 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng) -> Result<Report, Faile
     let (sync_pause, sync, takeovers, is_old) = (Shape::SYNC_PAUSE, SyncPolicy::Always, false, false);
     // Eviction pauses only until the copies of an absent node are rebuilt.
     let rebuilds = rng.random::<bool>() && seed % SCENES != ABSENCE;
-    let (nodes, rebuild_delay_ms) = (NODES, if rebuilds { 1_500 } else { 300_000 });
+    let nodes = NODES;
+    let rebuild_delay_ms = if rebuilds { 1_500 } else { 300_000 };
     let shape =
         Shape { nodes, replicas: 2, formed: true, rebuild_delay_ms, sync_pause, sync, takeovers, is_old };
     let mut settings = Settings::default();

@@ -1,4 +1,4 @@
-//! What waits for a time at a primary: keys that expire together, and stages.
+//! Tests that a primary removes expired keys in one write, and ends stages whose time is over.
 
 use caskade_engine::scan::KeyInfo;
 
