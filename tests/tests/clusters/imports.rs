@@ -4,15 +4,21 @@ mod append_only;
 mod collections;
 mod contents;
 mod cutter;
+mod edges;
+mod elements;
 mod exports;
 mod files;
 mod follower;
 mod following;
 mod generated;
 mod memcached;
+mod patches;
 mod queue;
+mod redis_6;
 mod servers;
+mod sources;
 mod standby;
+mod way_back;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -153,7 +159,10 @@ impl Redis {
         let (folder, bus_port) = (Folder::new()?, free_port()?);
         let mut command = tools::command(program)?;
         command.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--save", ""]);
-        command.args(["--cluster-port", &bus_port.to_string()]).args(flags.split_whitespace());
+        if program != collections::REDIS_6 {
+            command.args(["--cluster-port", &bus_port.to_string()]);
+        }
+        command.args(flags.split_whitespace());
         command.current_dir(folder.0.path());
         let mut program = Program::start(command, folder.path("redis").as_ref())?;
         program.wait_for_line(LIMIT, |line| line.contains("Ready to accept")).await?;

@@ -76,6 +76,7 @@ mod packaged;
 mod pages;
 mod passwords;
 mod paused_subscriber;
+mod placement;
 mod plain_text;
 mod playground;
 mod pubsub;

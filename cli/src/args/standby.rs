@@ -1,0 +1,45 @@
+//! Arguments of `export --follow`.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use clap::Args as ClapArgs;
+
+use super::values::parse_ttl;
+
+/// The flags of an export into a file.
+const OF_FILES: [&str; 5] = ["format", "output", "prefix", "store", "exact"];
+
+#[derive(Debug, ClapArgs)]
+#[group(conflicts_with_all = OF_FILES)]
+pub(crate) struct StandbyArgs {
+    /// Keep the target of --to equal to a recent consistent snapshot, until --finish. This directory holds a
+    /// copy of the keys, with which the same command continues after an interruption.
+    #[arg(long, value_name = "DIR", requires = "to")]
+    pub(crate) follow: Option<PathBuf>,
+    /// The target of --follow, a Redis server or a node of a second cluster: redis://HOST:PORT or
+    /// rediss://USER:PASSWORD@HOST:PORT.
+    #[arg(long, value_name = "URL", requires = "follow")]
+    pub(crate) to: Option<String>,
+    /// Time from one snapshot of --follow to the next, such as 500ms or 1m.
+    #[arg(long = "every", value_name = "TIME", default_value = "5s", value_parser = parse_ttl)]
+    #[arg(requires = "follow")]
+    pub(crate) every_ms: u64,
+    /// Serve the age of the target's snapshot to Prometheus at this address.
+    #[arg(long, value_name = "IP:PORT", requires = "follow")]
+    pub(crate) metrics_listen: Option<SocketAddr>,
+    /// With --delete: accept a target that has keys, and overwrite them.
+    #[arg(long, requires_all = ["follow", "delete"])]
+    pub(crate) replace: bool,
+    /// With --replace: delete the keys that only the target has.
+    #[arg(long, requires = "replace")]
+    pub(crate) delete: bool,
+    /// End --follow for good, after the writers have stopped. Exit code 0: the target has every write; 1:
+    /// clients still write.
+    #[arg(long, requires = "follow")]
+    pub(crate) finish: bool,
+    /// Finish without asking the cluster. The target keeps the last complete snapshot, and lacks later
+    /// writes.
+    #[arg(long, requires = "finish")]
+    pub(crate) accept_loss: bool,
+}
