@@ -6,6 +6,7 @@
 
 mod answer;
 mod credentials;
+mod process;
 mod profiles;
 mod settings;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use caskade_tests::object_store::{Fault, Request};
-use caskade_tests::run;
+use caskade_tests::{run, tools};
 use serde_json::json;
 
 use super::{Scene, answer, refused, with_store};
@@ -224,6 +224,67 @@ fn profile_gives_its_identity_in_each_form_that_the_tools_of_aws_read() {
         ] {
             fs::write(scene.store.home().join("credentials"), text)?;
             refused(listing(scene, &[named])?, reason).await?;
+        }
+        Ok(())
+    });
+}
+
+/// Returns `backup list` on a machine that has a role, with the profile `it` of this text.
+fn listing_as(scene: &Scene, config: &str) -> Result<Command> {
+    let issued = AtomicUsize::new(0);
+    scene.store.disturb(move |request| issue_credentials(request, &issued));
+    scene.store.requests();
+    fs::write(scene.store.home().join("config"), format!("[profile it]\n{config}"))?;
+    listing(scene, &[("AWS_PROFILE", "it"), ("AWS_EC2_METADATA_DISABLED", "false")])
+}
+
+#[test]
+fn profile_that_cannot_be_used_is_refused_by_its_setting_before_any_request() {
+    with_store(async |scene| {
+        let role = "role_arn = arn:aws:iam::123456789012:role/backup\nsource_profile = base\n";
+        let keys = "[profile base]\naws_access_key_id = base\naws_secret_access_key = s";
+        for (config, reason) in [
+            ("login_session = arn:aws:iam::123456789012:user/ann".to_owned(), "it has login_session"),
+            (format!("{role}[profile base]\nlogin_session = ann"), "export-credentials --profile base"),
+            (format!("mfa_serial = arn:aws:iam::123456789012:mfa/ann\n{role}{keys}"), "it has mfa_serial"),
+            ("web_identity_token_file = token".to_owned(), "without role_arn"),
+            ("sso_role_name = backup".to_owned(), "without sso_session"),
+            ("credential_process = echo 'open".to_owned(), "a quote that is not closed"),
+        ] {
+            refused(listing_as(scene, &config)?, reason).await?;
+            ensure!(scene.store.requests().is_empty(), "{config}");
+        }
+        let mut command = listing_as(scene, "")?;
+        command.env("AWS_WEB_IDENTITY_TOKEN_FILE", "token");
+        refused(command, "set AWS_ROLE_ARN").await
+    });
+}
+
+#[test]
+fn source_profile_gives_its_keys_and_a_process_gets_the_words_of_a_shell() {
+    with_store(async |scene| {
+        scene.run(0, "upload old URL").await?;
+        let role = "role_arn = arn:aws:iam::123456789012:role/backup\n";
+        let base = "aws_access_key_id = base\naws_secret_access_key = s\nmfa_serial = unused\n";
+        let printf = tools::Tool::find("printf")?;
+        let process = format!(
+            r#"credential_process = '{}' '{{"Version": 1, "AccessKeyId": "%s", "SecretAccessKey": "s"}}'"#,
+            printf.path().display()
+        );
+        for (config, key, roles) in [
+            (
+                format!("{role}source_profile = base\n[profile base]\n{base}{role}source_profile = base"),
+                "=AssumeRole0",
+                1,
+            ),
+            (format!(r#"{process} 'a#'"b"\c"#), "=a#bc/", 0),
+            (format!("{role}source_profile = base\n[profile base]\n{process} base"), "=AssumeRole0", 1),
+        ] {
+            answer(0, run(listing_as(scene, &config)?).await?).context(config.clone())?;
+            let requests = scene.store.requests();
+            let signed = requests.last().and_then(|request| request.headers.get("authorization"));
+            ensure!(signed.is_some_and(|it| it.contains(key)), "{config}: {signed:?}");
+            ensure!(requests.iter().filter(|request| request.path == "/").count() == roles, "{config}");
         }
         Ok(())
     });

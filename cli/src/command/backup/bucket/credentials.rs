@@ -3,15 +3,13 @@
 //! The first source that is configured counts: variables, the profile, web identity, the container's role,
 //! the instance's role. If it fails, its error is reported. The library's own chain is not used: it continues
 //! with the next source, and so with another identity, and it sends the request for a profile's role to
-//! Amazon whatever the endpoint is.
+//! Amazon whatever the endpoint is. Rejects a source that it cannot use, or that is only half configured.
 
 use std::collections::HashMap;
-use std::io;
-use std::process::{Command, Stdio};
+use std::env;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
-use std::{env, thread};
+use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
@@ -23,9 +21,7 @@ use reqsign_aws_v4::{
     Profile, ProfileCredentialProvider, RequestSigner, SSOCredentialProvider, SharedConfig,
 };
 use reqsign_core::crypto::CryptoProvider;
-use reqsign_core::{
-    CommandExecute, CommandOutput, Context, Error, HttpSend, ProvideCredentialDyn, Signer, StaticEnv,
-};
+use reqsign_core::{Context, Error, HttpSend, ProvideCredentialDyn, Signer, StaticEnv};
 use sha1::Sha1;
 use sha2::{Digest as _, Sha256};
 use ureq::Agent;
@@ -33,6 +29,7 @@ use ureq::http::request::Parts;
 use ureq::http::{Request, Response};
 
 use super::answer::Fault;
+use super::process::Process;
 use super::profiles::Files;
 use super::settings::Settings;
 
@@ -40,14 +37,17 @@ use super::settings::Settings;
 pub(super) const TEXT_BYTES_MAX: u64 = 4 << 20;
 /// Longest wait for a connection to the metadata service, which most machines do not have.
 const METADATA_WAIT_MAX: Duration = Duration::from_secs(2);
-/// Longest run of a profile's `credential_process`.
-const PROCESS_TIME_MAX: Duration = Duration::from_secs(120);
 /// Maximum number of profiles that take their credentials from each other.
 const ROLES_MAX: u32 = 8;
-const POLL: Duration = Duration::from_millis(10);
 /// Name of this program in the logs of a role.
 const SESSION: &str = "caskctl";
 const INSTANCE: &str = "the role of the instance";
+/// Settings that ask for an identity, each with the one that it needs.
+const HALVES: [(&str, &str); 3] = [
+    ("web_identity_token_file", "role_arn"),
+    ("sso_account_id", "sso_session"),
+    ("sso_role_name", "sso_session"),
+];
 
 const ADVICE: &str =
     "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE, or give the machine a role";
@@ -65,7 +65,7 @@ pub(super) fn context() -> anyhow::Result<Context> {
     let context = Context::new().with_env(StaticEnv { home_dir: env::home_dir(), envs });
     let files = Files::of(&context);
     files.check()?;
-    Ok(context.with_file_read(files).with_command_execute(Machine).with_crypto(Machine))
+    Ok(context.with_file_read(files).with_crypto(Machine))
 }
 
 /// The signer of the requests to one bucket.
@@ -133,7 +133,11 @@ impl Sources<'_> {
         let name = profile.name();
         let is_known = name == "default" || Files::of(&self.remote).has_profile(name);
         ensure!(is_known, "there is no profile {name}; correct AWS_PROFILE, or add it to ~/.aws/config");
-        if has("AWS_WEB_IDENTITY_TOKEN_FILE") && has("AWS_ROLE_ARN") {
+        if has("AWS_WEB_IDENTITY_TOKEN_FILE") {
+            ensure!(
+                has("AWS_ROLE_ARN"),
+                "AWS_WEB_IDENTITY_TOKEN_FILE is set without a role; set AWS_ROLE_ARN"
+            );
             let session = self.remote.env_var("AWS_ROLE_SESSION_NAME");
             let provider = self.web_identity(session.as_deref().unwrap_or(SESSION));
             return Ok(self.source("the web identity", Arc::new(provider)));
@@ -146,7 +150,7 @@ impl Sources<'_> {
 
     /// Returns the source that a profile names, through at most `roles` roles.
     fn of_profile(&self, profile: &Profile, roles: u32) -> anyhow::Result<Option<Source>> {
-        let Some(role) = profile.get("role_arn") else { return Ok(self.without_role(profile)) };
+        let Some(role) = profile.get("role_arn") else { return self.without_role(profile) };
         let name = format!("the profile {}", profile.name());
         let session = profile.get("role_session_name").unwrap_or(SESSION);
         if let Some(file) = profile.get("web_identity_token_file") {
@@ -154,11 +158,16 @@ impl Sources<'_> {
             return Ok(Some(self.source(&name, Arc::new(provider))));
         }
         ensure!(roles > 0, "{name} takes its role through more than {ROLES_MAX} profiles, or through itself");
+        ensure!(profile.get("mfa_serial").is_none(), unusable(profile, "mfa_serial"));
         let base = match (profile.get("source_profile"), profile.get("credential_source")) {
-            (Some(own), None) if own == profile.name() => self.without_role(profile),
+            (Some(own), None) if own == profile.name() => self.without_role(profile)?,
             (Some(other), None) => {
                 let other = block_on(SharedConfig::new().with_profile(other).load(&self.remote))?;
-                self.of_profile(&other, roles - 1)?
+                // As a source, a profile gives its keys, and not the role that it takes by itself.
+                match has_keys(&other) && other.get("web_identity_token_file").is_none() {
+                    true => self.without_role(&other)?,
+                    false => self.of_profile(&other, roles - 1)?,
+                }
             }
             (None, Some("Environment")) => Some(self.variables()),
             (None, Some("EcsContainer")) => Some(self.container()),
@@ -182,16 +191,28 @@ impl Sources<'_> {
         Ok(Some(self.source(&name, Arc::new(provider))))
     }
 
-    fn without_role(&self, profile: &Profile) -> Option<Source> {
-        let (name, has) = (profile.name(), |key| profile.get(key).is_some());
-        let provider: Provider = if has("aws_access_key_id") || has("aws_secret_access_key") {
-            Arc::new(ProfileCredentialProvider::new().with_profile(name))
-        } else if has("sso_session") || has("sso_start_url") {
-            Arc::new(SSOCredentialProvider::new().with_profile(name))
-        } else {
-            Arc::new(ProcessCredentialProvider::new().with_command(profile.get("credential_process")?))
+    fn without_role(&self, profile: &Profile) -> anyhow::Result<Option<Source>> {
+        let name = format!("the profile {}", profile.name());
+        let has = |setting: &str| profile.get(setting).is_some();
+        if has_keys(profile) {
+            let provider = ProfileCredentialProvider::new().with_profile(profile.name());
+            return Ok(Some(self.source(&name, Arc::new(provider))));
+        }
+        if has("sso_session") || has("sso_start_url") {
+            let provider = SSOCredentialProvider::new().with_profile(profile.name());
+            return Ok(Some(self.source(&name, Arc::new(provider))));
+        }
+        ensure!(!has("login_session"), unusable(profile, "login_session"));
+        let Some(line) = profile.get("credential_process") else {
+            return match HALVES.into_iter().find(|(setting, _)| has(setting)) {
+                Some((setting, needed)) => bail!("{name} has {setting} without {needed}; add that setting"),
+                None => Ok(None),
+            };
         };
-        Some(self.source(&format!("the profile {name}"), provider))
+        let wrong = || format!("credential_process of {name} has no program, or a quote that is not closed");
+        let context = self.remote.clone().with_command_execute(Process::of(line).with_context(wrong)?);
+        let provider = ProcessCredentialProvider::new().with_command("credential_process");
+        Ok(Some(Source { context, ..self.source(&name, Arc::new(provider)) }))
     }
 
     fn web_identity(&self, session: &str) -> AssumeRoleWithWebIdentityCredentialProvider {
@@ -221,6 +242,21 @@ impl Sources<'_> {
     fn source(&self, name: &str, provider: Provider) -> Source {
         Source { name: name.to_owned(), provider, context: self.remote.clone() }
     }
+}
+
+fn has_keys(profile: &Profile) -> bool {
+    profile.get("aws_access_key_id").or(profile.get("aws_secret_access_key")).is_some()
+}
+
+/// Returns the refusal of a setting that needs a person, with the way by which AWS's own program serves it.
+fn unusable(profile: &Profile, setting: &str) -> String {
+    let name = profile.name();
+    let word = shlex::try_quote(name).unwrap_or(name.into());
+    format!(
+        "the profile {name} has {setting}, which caskctl cannot use; nothing was sent; set AWS_PROFILE to a \
+         new profile with the line: credential_process = aws configure export-credentials --profile {word} \
+         --format process"
+    )
 }
 
 /// The client for the requests of the library.
@@ -254,36 +290,9 @@ impl HttpSend for Sender {
     }
 }
 
-/// The programs and hash functions for the library.
+/// The hash functions for the library.
 #[derive(Debug)]
 struct Machine;
-
-impl CommandExecute for Machine {
-    async fn command_execute(&self, program: &str, args: &[&str]) -> reqsign_core::Result<CommandOutput> {
-        execute(program, args)
-            .map_err(|error| Error::config_invalid(format!("cannot run {program}: {error}")))
-    }
-}
-
-/// Runs a program, which may ask the user on the terminal.
-fn execute(program: &str, args: &[&str]) -> io::Result<CommandOutput> {
-    let (mut child, began) =
-        (Command::new(program).args(args).stdout(Stdio::piped()).spawn()?, Instant::now());
-    while child.try_wait()?.is_none() {
-        if began.elapsed() > PROCESS_TIME_MAX {
-            child.kill()?;
-            child.wait()?;
-            return Err(io::ErrorKind::TimedOut.into());
-        }
-        thread::sleep(POLL);
-    }
-    let output = child.wait_with_output()?;
-    Ok(CommandOutput {
-        status: output.status.code().unwrap_or(-1),
-        stdout: output.stdout,
-        stderr: Vec::new(),
-    })
-}
 
 impl CryptoProvider for Machine {
     fn sha1(&self, input: &[u8]) -> reqsign_core::Result<[u8; 20]> {
