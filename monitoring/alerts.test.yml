@@ -61,6 +61,30 @@ tests:
             exp_annotations:
               summary: The standby of ended gets no new snapshots
               action: The output of `caskctl export --follow` has the reason. If it has ended, start it again.
+  - name: a standby that other clients change fires, and so does one that stays in doubt
+    interval: 1m
+    input_series:
+      - {series: 'caskctl_standby_repaired_keys_total{instance="quiet"}', values: "0x30"}
+      - {series: 'caskctl_standby_repaired_keys_total{instance="flushed"}', values: "0x4 1000x25"}
+      - {series: 'caskctl_standby_age_seconds{instance="flushed"}', values: "5x3 Inf 5x25"}
+      - {series: 'caskctl_standby_age_seconds{instance="written"}', values: "5 5 Inf Inf Inf Inf Inf"}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: CaskadeStandbyChanged, exp_alerts: []}
+      - eval_time: 6m
+        alertname: CaskadeStandbyChanged
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: flushed}
+            exp_annotations:
+              summary: Keys have changed or vanished in the standby of flushed
+              action: The output of `caskctl export --follow` names them; it sets them back. Stop the client that writes there.
+      - {eval_time: 25m, alertname: CaskadeStandbyChanged, exp_alerts: []}
+      - eval_time: 6m
+        alertname: CaskadeStandbyOld
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: written}
+            exp_annotations:
+              summary: The standby of written gets no new snapshots
+              action: The output of `caskctl export --follow` has the reason. If it has ended, start it again.
   - name: a full database fires once for all nodes
     interval: 1m
     input_series:

@@ -128,6 +128,12 @@ groups:
         annotations:
           summary: "The standby of {{ $labels.instance }} gets no new snapshots"
           action: The output of `caskctl export --follow` has the reason. If it has ended, start it again.
+      - alert: CaskadeStandbyChanged
+        expr: increase(caskctl_standby_repaired_keys_total[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Keys have changed or vanished in the standby of {{ $labels.instance }}"
+          action: The output of `caskctl export --follow` names them; it sets them back. Stop the client that writes there.
       - alert: CaskadeLogLinesDropped
         expr: increase(caskade_log_lines_dropped_total[10m]) > 0
         labels: {severity: warning}

@@ -6,7 +6,9 @@
 
 mod audit;
 pub(crate) mod changes;
+pub(crate) mod circle;
 pub(crate) mod cluster;
+pub(crate) mod contents;
 pub(crate) mod directory;
 pub(crate) mod faults;
 pub(crate) mod push;

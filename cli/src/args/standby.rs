@@ -21,25 +21,30 @@ pub(crate) struct StandbyArgs {
     /// rediss://USER:PASSWORD@HOST:PORT.
     #[arg(long, value_name = "URL", requires = "follow")]
     pub(crate) to: Option<String>,
+    /// Follow only database 0 or that of --db, into this database of the target; /N after the URL does the
+    /// same. With --db alone, the database keeps its number. Without both, all databases are followed.
+    #[arg(long, value_name = "N", requires = "follow")]
+    pub(crate) database: Option<u16>,
     /// Time from one snapshot of --follow to the next, such as 500ms or 1m.
     #[arg(long = "every", value_name = "TIME", default_value = "5s", value_parser = parse_ttl)]
     #[arg(requires = "follow")]
     pub(crate) every_ms: u64,
-    /// Serve the age of the target's snapshot to Prometheus at this address.
+    /// Serve the age of the target's snapshot, and the number of its repairs, to Prometheus at this address.
     #[arg(long, value_name = "IP:PORT", requires = "follow")]
     pub(crate) metrics_listen: Option<SocketAddr>,
     /// With --delete: accept a target that has keys, and overwrite them.
     #[arg(long, requires_all = ["follow", "delete"])]
     pub(crate) replace: bool,
-    /// With --replace: delete the keys that only the target has.
+    /// With --replace: delete the keys that only the target has, except in databases in which the source has
+    /// none, and except for types that the cluster cannot hold.
     #[arg(long, requires = "replace")]
     pub(crate) delete: bool,
     /// End --follow for good, after the writers have stopped. Exit code 0: the target has every write; 1:
     /// clients still write.
     #[arg(long, requires = "follow")]
     pub(crate) finish: bool,
-    /// Finish without asking the cluster. The target keeps the last complete snapshot, and lacks later
-    /// writes.
+    /// Finish without asking the cluster. The target is compared with the last complete snapshot and set back
+    /// to it, and lacks later writes.
     #[arg(long, requires = "finish")]
     pub(crate) accept_loss: bool,
 }

@@ -3,35 +3,47 @@
 //! So the check of a push takes time for the changes only. It reads each pushed value back. It also finds the
 //! writes of other clients, and an earlier push whose outcome was unknown and that has landed late. A head
 //! has the checksums of its pages, so heads suffice.
+//!
+//! Where the feed may lack a change, all keys are compared: in a partition whose horizon has passed the last
+//! check, after a SWAPDB, and after a restart of all nodes, which may have started from older directories.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, HashSet};
 
 use caskade_api::databases::Databases;
 use caskade_engine::options::Budget;
 use caskade_engine::slots::{Partition, all_partitions, partition_of};
 use caskade_engine::{Record, Version};
 use futures::future::try_join_all;
+use redis::cmd;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::changes::Changes;
-use super::push::Origin;
-use super::time::expiry_explains;
+use super::contents::has_elements;
+use super::push::{Finding, Origin};
+use super::time::{expiry_explains, is_due};
+use crate::client::info::Info;
 use crate::client::{Addr, Client};
-use crate::collections::names::{Key, Keys};
+use crate::collections::names::Key;
 use crate::collections::present::content;
-use crate::output::{count, note};
+use crate::collections::{self, Routers};
+use crate::members;
+use crate::mirror::continuity;
 use crate::partitions::{Role, Source};
 
 /// Connections that read partitions concurrently.
 const CONNECTIONS: usize = 8;
 
-/// The point up to which the changes of a cluster are checked.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+/// The point up to which the changes of a cluster are checked. From the default, all keys are compared.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Audited {
     /// For each partition, the last checked version and the highest horizon so far.
     positions: Vec<(Version, Version)>,
     databases: Databases,
+    /// The `run_id` of nodes that ran before that point.
+    #[serde(default)]
+    runs: Vec<String>,
 }
 
 pub(super) struct Audit {
@@ -39,6 +51,15 @@ pub(super) struct Audit {
     sources: Vec<Source>,
     /// `None` before [`Audit::begin`].
     pub(super) audited: Option<Audited>,
+}
+
+/// The results of one run.
+struct Findings<'a> {
+    changes: &'a mut Changes,
+    /// The hashes that differ, and of which fields have expired.
+    expiring: Vec<Key>,
+    /// For each partition that was read from its beginning, the hashes of its stored keys.
+    listed: BTreeMap<Partition, HashSet<u64>>,
 }
 
 impl Audit {
@@ -50,11 +71,12 @@ impl Audit {
     pub(super) async fn begin(&mut self, client: &mut Client) -> anyhow::Result<()> {
         if self.audited.is_none() {
             let databases = client.databases().await?;
+            let runs = self.runs(client, &[]).await?;
             let newest = async |source: &mut Source, partition| {
                 let page = source.page(Role::Primary, partition, "$").await?;
                 Ok((page.up_to, page.horizon))
             };
-            self.audited = Some(Audited { positions: self.each_partition(newest).await?, databases });
+            self.audited = Some(Audited { positions: self.each_partition(newest).await?, databases, runs });
         }
         Ok(())
     }
@@ -67,48 +89,67 @@ impl Audit {
         origin: &impl Origin,
         changes: &mut Changes,
     ) -> anyhow::Result<()> {
+        let earlier = self.audited.clone().unwrap_or_default();
         let databases = client.databases().await?;
-        let Some(Audited { positions, .. }) =
-            self.audited.clone().filter(|it| it.databases.epoch == databases.epoch)
-        else {
-            // SWAPDB changes keys without any record.
-            (self.audited, *changes) = (None, Changes::all());
-            return self.begin(client).await;
-        };
-        let findings = RefCell::new((changes, Keys::default(), BTreeSet::new()));
+        let runs = self.runs(client, &earlier.runs).await?;
+        // SWAPDB changes keys without any record.
+        let is_continued =
+            earlier.databases.epoch == databases.epoch && runs.iter().any(|run| earlier.runs.contains(run));
+        let findings = RefCell::new(Findings { changes, expiring: Vec::new(), listed: BTreeMap::new() });
         let read = async |source: &mut Source, partition: Partition| {
-            let (mut after, mut horizon) = positions.get(usize::from(partition)).copied().unwrap_or_default();
+            let position = earlier.positions.get(usize::from(partition)).copied().filter(|_| is_continued);
+            let (mut after, mut horizon) = position.unwrap_or_default();
+            let mut listed = position.is_none().then(HashSet::new);
             loop {
+                if listed.is_some() {
+                    origin.observe(Finding::Gap);
+                }
                 let page = source.page(Role::Primary, partition, after).await?;
                 let has_gap = page.horizon > after.max(horizon) || page.up_to < after;
                 (after, horizon) = (if has_gap { 0 } else { page.up_to }, page.horizon.max(horizon));
                 if has_gap {
-                    findings.borrow_mut().2.insert(partition);
+                    listed = Some(HashSet::new());
                     continue;
                 }
-                for key in differing(origin, &databases, page.records, (source, partition)).await? {
-                    let (changes, named, _) = &mut *findings.borrow_mut();
-                    changes.note(key.database, &key.name);
-                    named.note(&key);
+                if let Some(listed) = &mut listed {
+                    listed.extend(page.records.iter().map(|record| xxh3_64(&record.key)));
+                }
+                let differences = differences(origin, &databases, page.records)?;
+                if !differences.is_empty() {
+                    // Asked after the page, so that it is later than each expiry in it.
+                    let now_ms = source.time_ms(partition).await?;
+                    for (key, wanted, found) in differences {
+                        findings.borrow_mut().judge(key, wanted.as_ref(), &found, now_ms);
+                    }
                 }
                 if page.digest.is_some() {
+                    findings.borrow_mut().listed.extend(listed.map(|listed| (partition, listed)));
                     return Ok((after, horizon));
                 }
             }
         };
         let positions = self.each_partition(read).await?;
-        let (changes, named, with_gaps) = findings.into_inner();
-        note_partitions(origin, &databases, &with_gaps, changes)?;
-        if named.count > 0 {
-            note(&format!(
-                "{} keys have changed in the target, and are set back to the source's state: {}; keep \
-                 clients from writing there until --finish",
-                count(named.count),
-                named.text()
-            ));
+        let mut findings = findings.into_inner();
+        if !findings.listed.is_empty() {
+            findings.judge_unlisted(origin, &databases, client.time_ms().await?)?;
         }
-        self.audited = Some(Audited { positions, databases });
+        findings.judge_expiring(origin, &self.addr).await?;
+        self.audited = Some(Audited { positions, databases, runs });
         Ok(())
+    }
+
+    /// Returns the `run_id` of the nodes. While the connected node is among the earlier ones, these suffice.
+    async fn runs(&self, client: &mut Client, earlier: &[String]) -> anyhow::Result<Vec<String>> {
+        let info = Info::parse(&client.ask::<String>(cmd("INFO").arg("server")).await?);
+        let own = info.text("run_id").to_owned();
+        if earlier.contains(&own) {
+            return Ok(earlier.to_vec());
+        }
+        let mut runs = continuity::runs(&self.addr, &members::status(client).await?).await;
+        if !runs.contains(&own) {
+            runs.push(own);
+        }
+        Ok(runs)
     }
 
     /// Returns the result of `read` for each partition, in their order.
@@ -132,52 +173,74 @@ impl Audit {
     }
 }
 
-/// Returns the keys of those records of a partition that differ from the origin, except by an expiry.
-async fn differing(
+/// Returns the records that differ from the origin, each after its key and the origin's record.
+fn differences(
     origin: &impl Origin,
     databases: &Databases,
     records: Vec<Record>,
-    (source, partition): (&mut Source, Partition),
-) -> anyhow::Result<Vec<Key>> {
-    let (mut keys, mut time_ms) = (Vec::new(), None);
+) -> anyhow::Result<Vec<(Key, Option<Record>, Record)>> {
+    let mut differences = Vec::new();
     for found in records {
         let Some(key) = Key::of(databases, &found.key).filter(|key| origin.covers(key.database)) else {
             continue;
         };
-        let is_equal = match origin.record(&key)?.map(|record| Record { key: found.key.clone(), ..record }) {
-            None => found.value.is_none(),
-            Some(wanted) if content(&wanted) == content(&found) => true,
-            Some(wanted) => {
-                // Asked after the page, so that it is later than each expiry in it.
-                let now_ms = match time_ms {
-                    Some(now_ms) => now_ms,
-                    None => *time_ms.insert(source.time_ms(partition).await?),
-                };
-                expiry_explains(&wanted, &found, now_ms)
-            }
-        };
-        keys.extend((!is_equal).then_some(key));
-    }
-    Ok(keys)
-}
-
-/// Notes all keys that the origin has for these partitions, whose deletions the nodes no longer know.
-fn note_partitions(
-    origin: &impl Origin,
-    databases: &Databases,
-    partitions: &BTreeSet<Partition>,
-    changes: &mut Changes,
-) -> anyhow::Result<()> {
-    if partitions.is_empty() {
-        return Ok(());
-    }
-    for (database, _) in origin.sizes() {
-        for name in origin.names(database) {
-            let key = Key { database, name: name? };
-            if partitions.contains(&partition_of(&key.stored(databases))) {
-                changes.note(database, &key.name);
-            }
+        let wanted = origin.record(&key)?.map(|record| Record { key: found.key.clone(), ..record });
+        if wanted.as_ref().map_or(found.value.is_some(), |wanted| content(wanted) != content(&found)) {
+            differences.push((key, wanted, found));
         }
     }
-    Ok(())
+    Ok(differences)
+}
+
+impl Findings<'_> {
+    /// Notes a key whose record differs from the origin's, unless it has expired.
+    fn judge(&mut self, key: Key, wanted: Option<&Record>, found: &Record, now_ms: u64) {
+        let is_gone = found.value.is_none();
+        match wanted {
+            Some(wanted) if is_gone && is_due(wanted.expiry_ms, now_ms) => {}
+            Some(wanted)
+                if expiry_explains(wanted, found, now_ms)
+                    && (is_gone || wanted.expiry_ms == found.expiry_ms) =>
+            {
+                self.expiring.push(key);
+            }
+            _ => self.changes.note_repair(key.database, &key.name),
+        }
+    }
+
+    /// Judges the origin's keys of which the listed partitions have not even a tombstone.
+    fn judge_unlisted(
+        &mut self,
+        origin: &impl Origin,
+        databases: &Databases,
+        now_ms: u64,
+    ) -> anyhow::Result<()> {
+        for (database, _) in origin.sizes() {
+            for name in origin.names(database) {
+                let key = Key { database, name: name? };
+                let stored = key.stored(databases);
+                let listed = self.listed.get(&partition_of(&stored));
+                if listed.is_some_and(|listed| !listed.contains(&xxh3_64(&stored)))
+                    && let Some(wanted) = origin.record(&key)?
+                {
+                    let found = Record { value: None, ..wanted.clone() };
+                    self.judge(key, Some(&wanted), &found, now_ms);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Compares the other fields of the hashes of which some have expired.
+    async fn judge_expiring(&mut self, origin: &impl Origin, cluster: &Addr) -> anyhow::Result<()> {
+        let mut routers = Routers::new(cluster);
+        for key in std::mem::take(&mut self.expiring) {
+            let Some(head) = origin.record(&key)? else { continue };
+            let wanted = collections::open(&head, origin.pages())?;
+            if !has_elements(routers.of(key.database).await?, &key.name, &wanted).await? {
+                self.changes.note_repair(key.database, &key.name);
+            }
+        }
+        Ok(())
+    }
 }

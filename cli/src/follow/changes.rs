@@ -25,6 +25,8 @@ pub(crate) struct Changes {
     pub(crate) databases: BTreeSet<Database>,
     /// The changed keys of the other databases.
     pub(crate) keys: BTreeMap<Database, BTreeSet<Bytes>>,
+    /// Further keys of those, of which the target may have any value.
+    pub(crate) repairs: BTreeMap<Database, BTreeSet<Bytes>>,
     /// Bytes of all names that were noted.
     bytes: usize,
 }
@@ -35,19 +37,40 @@ impl Changes {
         Self { is_all: true, ..Self::default() }
     }
 
+    /// Notes a key that has changed in the source.
     pub(crate) fn note(&mut self, database: Database, name: &[u8]) {
+        if !self.repairs.get(&database).is_some_and(|names| names.contains(name)) {
+            self.insert(database, name, |changes| &mut changes.keys);
+        }
+    }
+
+    /// Notes a key that has changed in the target.
+    pub(crate) fn note_repair(&mut self, database: Database, name: &[u8]) {
+        if let Some(names) = self.keys.get_mut(&database) {
+            names.remove(name);
+        }
+        self.insert(database, name, |changes| &mut changes.repairs);
+    }
+
+    fn insert(
+        &mut self,
+        database: Database,
+        name: &[u8],
+        list: fn(&mut Self) -> &mut BTreeMap<Database, BTreeSet<Bytes>>,
+    ) {
         if self.is_all || self.databases.contains(&database) {
             return;
         }
         if self.bytes > NAMES_BYTES_MAX {
             self.note_database(database);
-        } else if self.keys.entry(database).or_default().insert(Bytes::copy_from_slice(name)) {
+        } else if list(self).entry(database).or_default().insert(Bytes::copy_from_slice(name)) {
             self.bytes += name.len() + NAME_OVERHEAD_BYTES;
         }
     }
 
     pub(crate) fn note_database(&mut self, database: Database) {
         self.keys.remove(&database);
+        self.repairs.remove(&database);
         self.databases.insert(database);
     }
 
@@ -60,10 +83,15 @@ impl Changes {
                 names.into_iter().for_each(|name| self.note(database, &name));
             }
         }
+        for (database, names) in other.repairs {
+            if let Some(database) = number(database) {
+                names.into_iter().for_each(|name| self.note_repair(database, &name));
+            }
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        !self.is_all && self.databases.is_empty() && self.keys.is_empty()
+        !self.is_all && self.databases.is_empty() && self.keys.is_empty() && self.repairs.is_empty()
     }
 
     /// Returns whether the changes of so many shards like this one should be pushed before they grow further.

@@ -17,7 +17,7 @@ use super::changes::{Changes, narrowed};
 use super::faults::patiently;
 use crate::client::{Addr, Client};
 use crate::collections::head_of;
-use crate::collections::names::Key;
+use crate::collections::names::{Key, Keys};
 use crate::output::{count, note};
 
 /// Maximum number of keys that are written together.
@@ -48,10 +48,32 @@ pub(crate) trait Origin {
     fn record(&self, key: &Key) -> anyhow::Result<Option<Record>>;
 
     fn pages(&self) -> &dyn Source;
+
+    /// Receives a finding about the target at once, while the push continues.
+    fn observe(&self, _finding: Finding) {}
+}
+
+/// A reason to doubt that a target equals its origin.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Finding {
+    /// Changes of the target may have gone unnoticed.
+    Gap,
+    /// So many keys differ, and are written again.
+    Damage(u64),
 }
 
 /// The name of a key, and its record; `None`: the key is deleted.
 pub(crate) type Change = (Bytes, Option<Record>);
+
+/// The knowledge about the values that a target has for the keys of a batch, before they are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Former {
+    /// It got the values that the origin had at the end of the last push, and no other write of these keys is
+    /// known. They may have expired. The next check finds a write that is still unknown.
+    Pushed,
+    /// It may have any value: the batch is a repair, a repetition after an error, or of a whole database.
+    Unknown,
+}
 
 /// A server or cluster that is kept equal to an origin. It connects on first use.
 pub(crate) trait Target<O> {
@@ -63,7 +85,18 @@ pub(crate) trait Target<O> {
     /// Returns the next cursor and the keys of a SCAN.
     async fn scan(client: &mut Client, scan: &redis::Cmd) -> anyhow::Result<(String, Vec<Vec<u8>>)>;
 
-    async fn write(&mut self, origin: &O, database: Database, batch: &[Change]) -> anyhow::Result<()>;
+    /// Returns those of its keys that may be deleted if the origin lacks them.
+    async fn deletable(&mut self, _database: Database, names: Vec<Bytes>) -> anyhow::Result<Vec<Bytes>> {
+        Ok(names)
+    }
+
+    async fn write(
+        &mut self,
+        origin: &O,
+        database: Database,
+        batch: &[Change],
+        former: Former,
+    ) -> anyhow::Result<()>;
 
     /// Adds the keys in which it differs from the origin, although all changes are written.
     async fn check(&mut self, origin: &O, changes: &mut Changes) -> anyhow::Result<()>;
@@ -73,7 +106,10 @@ pub(crate) trait Target<O> {
 }
 
 /// Returns the databases of a target that have keys, and that `covers` accepts.
-async fn filled(target: &Addr, covers: impl Fn(Database) -> bool) -> anyhow::Result<BTreeSet<Database>> {
+pub(crate) async fn filled(
+    target: &Addr,
+    covers: impl Fn(Database) -> bool,
+) -> anyhow::Result<BTreeSet<Database>> {
     let sizes = Client::connect(target).await?.info().await?.sizes();
     Ok(sizes.into_keys().map(narrowed).filter(|database| covers(*database)).collect())
 }
@@ -104,6 +140,8 @@ pub(crate) async fn claim(
 pub(crate) struct Pushed {
     /// Number of keys that were written or deleted.
     pub(crate) keys: u64,
+    /// Number of keys that a check has found different.
+    pub(crate) repaired: u64,
     /// The bytes of the largest key, and that key.
     pub(crate) largest: Option<(u64, Key)>,
     /// Time that the checks took.
@@ -134,8 +172,13 @@ pub(crate) async fn push<O: Origin>(
 ) -> anyhow::Result<Pushed> {
     let what = format!("cannot write to {}", target.addr());
     let mut push = Push { origin, target, pushed: Pushed::default(), reported: Instant::now() };
-    patiently(&what, async || push.attempt(changes, checks).await.inspect_err(|_| push.target.disconnect()))
-        .await?;
+    let attempt = async || {
+        push.attempt(changes, checks).await.inspect_err(|_| {
+            origin.observe(Finding::Gap);
+            push.target.disconnect();
+        })
+    };
+    patiently(&what, attempt).await?;
     Ok(push.pushed)
 }
 
@@ -151,61 +194,132 @@ impl<O: Origin, T: Target<O>> Push<'_, O, T> {
                 self.pushed.is_equal = true;
                 break;
             }
+            self.report_damage(changes);
             self.write_changes(changes).await?;
         }
         Ok(())
     }
 
+    /// Names the keys that a check has found different.
+    fn report_damage(&mut self, changes: &Changes) {
+        let mut keys = Keys::default();
+        for (&database, names) in &changes.repairs {
+            names.iter().for_each(|name| keys.note(&Key { database, name: name.clone() }));
+        }
+        let mut named = keys.text();
+        for (database, size) in self.origin.sizes() {
+            if changes.databases.contains(&database) {
+                keys.count += size;
+                named += &format!("{}all of database {database}", if named.is_empty() { "" } else { ", " });
+            }
+        }
+        self.pushed.repaired += keys.count;
+        self.origin.observe(Finding::Damage(keys.count));
+        note(&format!(
+            "{} keys have changed in the target, and are set back to the source's state: {named}; keep \
+             clients from writing there until --finish",
+            count(keys.count)
+        ));
+    }
+
     async fn write_changes(&mut self, changes: &mut Changes) -> anyhow::Result<()> {
         let origin = self.origin;
         if changes.is_all || !changes.databases.is_empty() {
-            let filled = filled(self.target.addr(), |database| origin.covers(database)).await?;
-            if std::mem::take(&mut changes.is_all) {
+            let mut filled = filled(self.target.addr(), |database| origin.covers(database)).await?;
+            if changes.is_all {
                 let own = origin.sizes().into_iter().map(|(database, _)| database);
-                own.chain(filled.iter().copied()).for_each(|database| changes.note_database(database));
+                let all = BTreeSet::from_iter(own.chain(filled.iter().copied()));
+                filled = self.announce_surplus(filled).await?;
+                changes.is_all = false;
+                all.into_iter().for_each(|database| changes.note_database(database));
             }
             while let Some(&database) = changes.databases.first() {
                 if filled.contains(&database) {
-                    self.delete_surplus(database).await?;
+                    self.surplus(database, true).await?;
                 }
                 let size = origin.sizes().into_iter().find(|(other, _)| *other == database);
-                self.write_keys(database, origin.names(database), size.map_or(0, |(_, keys)| keys)).await?;
+                let total = size.map_or(0, |(_, keys)| keys);
+                self.write_keys(database, origin.names(database), total, Former::Unknown).await?;
                 changes.databases.remove(&database);
                 self.pushed.had_database = true;
             }
         }
-        while let Some(entry) = changes.keys.first_entry() {
-            let names = entry.get();
-            self.write_keys(*entry.key(), Box::new(names.iter().cloned().map(Ok)), names.len() as u64)
-                .await?;
+        while let Some(entry) = changes.repairs.first_entry() {
+            self.write_named(*entry.key(), entry.get(), Former::Unknown).await?;
             entry.remove();
+        }
+        while let Some((database, names)) = changes.keys.pop_first() {
+            if let Err(error) = self.write_named(database, &names, Former::Pushed).await {
+                // Any part of them may have arrived.
+                changes.repairs.insert(database, names);
+                return Err(error);
+            }
         }
         *changes = Changes::default();
         Ok(())
     }
 
-    /// Deletes the keys of a database that only the target has.
-    async fn delete_surplus(&mut self, database: Database) -> anyhow::Result<()> {
+    /// Prints for each database the number of keys that only the target has. Returns those that have any.
+    async fn announce_surplus(
+        &mut self,
+        databases: BTreeSet<Database>,
+    ) -> anyhow::Result<BTreeSet<Database>> {
+        let mut with_surplus = BTreeSet::new();
+        for database in databases {
+            let keys = self.surplus(database, false).await?;
+            let mut line = format!("database {database}: {} keys are only in the target", count(keys.count));
+            if keys.count > 0 {
+                line += &format!(", and will be deleted: {}", keys.text());
+                with_surplus.insert(database);
+            }
+            note(&line);
+        }
+        Ok(with_surplus)
+    }
+
+    /// Returns the keys of a database that only the target has and that may be deleted, and `deletes` them.
+    async fn surplus(&mut self, database: Database, deletes: bool) -> anyhow::Result<Keys> {
         let mut client = Client::connect(&self.target.addr().in_database(database)).await?;
         let mut cursor = "0".to_owned();
+        let mut keys = Keys::default();
         loop {
             let (next, names) =
                 T::scan(&mut client, cmd("SCAN").arg(&cursor).arg("COUNT").arg(SCANNED)).await?;
             let mut surplus = Vec::new();
             for key in names.into_iter().map(|name| Key { database, name: name.into() }) {
                 if self.origin.record(&key)?.is_none() {
-                    surplus.push((key.name, None));
+                    surplus.push(key.name);
                 }
             }
-            self.write(database, &surplus).await?;
+            let surplus = self.target.deletable(database, surplus).await?;
+            surplus.iter().for_each(|name| keys.note(&Key { database, name: name.clone() }));
+            if deletes {
+                let batch = Vec::from_iter(surplus.into_iter().map(|name| (name, None)));
+                self.write(database, &batch, Former::Unknown).await?;
+            }
             if next == "0" {
-                return Ok(());
+                return Ok(keys);
             }
             cursor = next;
         }
     }
 
-    async fn write_keys(&mut self, database: Database, names: Names<'_>, total: u64) -> anyhow::Result<()> {
+    async fn write_named(
+        &mut self,
+        database: Database,
+        names: &BTreeSet<Bytes>,
+        former: Former,
+    ) -> anyhow::Result<()> {
+        self.write_keys(database, Box::new(names.iter().cloned().map(Ok)), names.len() as u64, former).await
+    }
+
+    async fn write_keys(
+        &mut self,
+        database: Database,
+        names: Names<'_>,
+        total: u64,
+        former: Former,
+    ) -> anyhow::Result<()> {
         let (mut batch, mut batch_bytes) = (Vec::new(), 0);
         for (done, name) in (1..).zip(names) {
             let key = Key { database, name: name? };
@@ -217,7 +331,7 @@ impl<O: Origin, T: Target<O>> Push<'_, O, T> {
             batch.push((key.name, record));
             batch_bytes += bytes;
             if batch.len() >= BATCH_KEYS_MAX || batch_bytes >= BATCH_BYTES {
-                self.write(database, &std::mem::take(&mut batch)).await?;
+                self.write(database, &std::mem::take(&mut batch), former).await?;
                 batch_bytes = 0;
                 if self.reported.elapsed() > REPORT_EVERY && done < total {
                     note(&format!(
@@ -229,19 +343,19 @@ impl<O: Origin, T: Target<O>> Push<'_, O, T> {
                 }
             }
         }
-        self.write(database, &batch).await
+        self.write(database, &batch, former).await
     }
 
-    async fn write(&mut self, database: Database, batch: &[Change]) -> anyhow::Result<()> {
+    async fn write(&mut self, database: Database, batch: &[Change], former: Former) -> anyhow::Result<()> {
         if !batch.is_empty() {
-            self.target.write(self.origin, database, batch).await?;
+            self.target.write(self.origin, database, batch, former).await?;
             self.pushed.keys += batch.len() as u64;
         }
         Ok(())
     }
 }
 
-fn bytes_with_pages(record: &Record) -> u64 {
+pub(crate) fn bytes_with_pages(record: &Record) -> u64 {
     let pointers = head_of(record).and_then(|head| head.pointers()).unwrap_or_default();
     record.stored_bytes() + pointers.iter().map(|pointer| pointer.bytes).sum::<u64>()
 }

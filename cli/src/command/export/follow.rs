@@ -1,55 +1,54 @@
 //! `export --follow`: keeps a Redis server or a second cluster equal to a recent moment of the cluster.
 //!
-//! A pull brings the local copy to a moment, and a push writes its changes into the target. Invariant: after
-//! the first pull, the copy or the target is one whole moment, and the directory records which. So the target
-//! can be made whole without the source. The changed keys are in memory only: a process that ends within a
-//! pull or a push leaves the next one to push all keys.
+//! A pull brings the local copy to a moment, and a push writes its changes into the target and checks it.
+//! Invariant: after the first pull, the directory has one whole moment, in the copy or in its [`kept`] files.
+//! So the target can be checked and made whole without the source. The changed keys are in memory only: a
+//! process that ends within a pull or a push leaves the next one to push all keys.
 
+mod compare;
 mod copy;
 mod fence;
+mod finish;
+mod kept;
 mod metrics;
+mod patch;
 mod pull;
 mod server;
 mod state;
+mod view;
+mod watch;
+mod writer;
 
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use caskade_client::target::TargetArgs;
-use caskade_client::units;
 use serde_json::json;
+use tokio::task::block_in_place;
 
 use self::copy::LocalCopy;
+use self::metrics::Health;
 use self::pull::{Unfit, pull};
-use self::server::Server;
 use self::state::{Identity, Moment, Phase, State};
+use self::view::{Pair, View, described};
+use self::writer::Writer;
 use crate::args::StandbyArgs;
-use crate::client::{Addr, Client};
+use crate::client::Addr;
 use crate::clock::now_ms;
-use crate::command::backup::setup::Part;
 use crate::exit::Exit;
 use crate::follow::changes::Changes;
-use crate::follow::cluster::Cluster;
-use crate::follow::directory::{Directory, Job, Request, Verdict};
-use crate::follow::faults::{Outage, cause, is_denied, may_pass, patiently};
-use crate::follow::push::{Pushed, Target, push};
-use crate::follow::time::QUIET;
-use crate::output::{Output, count};
+use crate::follow::directory::{Directory, Job, Verdict};
+use crate::follow::faults::{Outage, is_denied, may_pass};
+use crate::follow::push::{Origin as _, Pushed, filled};
+use crate::output::{Output, count, note};
 
 /// The folder of the local copy, in the directory.
 const RECORDS: &str = "records";
 const NO_SNAPSHOT: &str = "neither the directory nor the target has a complete snapshot, so the target may \
     hold parts of transactions; follow the source again, or restore a backup";
-
-/// The target, with the login of the standby's own user.
-enum Writer {
-    Cluster(Box<Cluster>),
-    Server(Box<Server>),
-}
 
 struct Standby {
     source: Addr,
@@ -59,8 +58,11 @@ struct Standby {
     state: State,
     copy: LocalCopy,
     writer: Writer,
-    /// [`State::pushed_ms`], for the metrics.
-    pushed_ms: Arc<AtomicU64>,
+    /// The changes that a push has left, under the numbers of the target.
+    changes: Changes,
+    health: Arc<Health>,
+    /// Whether the files of the copy could not be kept at the last attempt.
+    is_unkept: bool,
     outage: Outage,
 }
 
@@ -74,20 +76,17 @@ pub(super) async fn run(
 ) -> anyhow::Result<Exit> {
     let (target, database) = Addr::of_url(url, "target").await?;
     let source = source.read()?;
-    ensure!(
-        database.unwrap_or(0) == 0 && source.login.database().is_none(),
-        "--follow copies all databases under their own numbers; nothing was written; name no database"
-    );
+    let only = Pair::of(source.login.database(), args.database, database)?;
     let job = Job {
         command: "export",
-        server: target.to_string(),
+        server: only.map_or_else(|| target.to_string(), |_| format!("{target} with {}", described(only))),
         finishes: args.finish,
         accepts_loss: args.accept_loss,
     };
     let mut standby = match Directory::open(path, job, out).await? {
         ControlFlow::Break(exit) => return Ok(exit),
         ControlFlow::Continue(directory) => {
-            Standby::open(directory, Addr::of(source).await, target, args).await?
+            Standby::open(directory, Addr::of(source).await.in_database(0), target, only, args).await?
         }
     };
     loop {
@@ -110,26 +109,33 @@ impl Standby {
         directory: Directory,
         source: Addr,
         target: Addr,
+        only: Option<Pair>,
         args: &StandbyArgs,
     ) -> anyhow::Result<Self> {
         let earlier = directory.state::<State>()?;
-        let pushed_ms = Arc::new(AtomicU64::new(earlier.as_ref().map_or(0, |state| state.pushed_ms)));
+        let health = Arc::new(Health::new(earlier.as_ref().map_or(0, |state| state.pushed_ms)));
         if let Some(addr) = args.metrics_listen.filter(|_| !args.finish) {
-            metrics::serve(addr, Arc::clone(&pushed_ms)).await?;
+            metrics::serve(addr, Arc::clone(&health)).await?;
         }
-        let (identity, name) = (Identity::of(&target).await?, directory.path.display());
+        let identity = Identity::of(&target).await?;
+        let name = directory.path.display();
         let mut state = match earlier {
             Some(state) => state,
             None if args.accept_loss => {
                 bail!("{name} has no snapshot; nothing was changed; name the directory of --follow")
             }
-            None => State::begin(&source, (&target, identity.clone()), args.delete).await?,
+            None => State::begin(&source, (&target, identity.clone()), only, args.delete).await?,
         };
         ensure!(
-            state.target == identity,
-            "{target} is another target than that of {name}, or a Redis server that has restarted; nothing \
-             was written; to overwrite it, follow with a new directory and --replace --delete"
+            state.scope.only == only,
+            "{name} follows {}; nothing was written; name the same databases, or a new directory",
+            described(state.scope.only)
         );
+        if state.target != identity {
+            state.accept_restart(&target, identity).await?;
+        }
+        state.address = target.to_string();
+        state.scope.notes().for_each(|line| note(&line));
         let databases = state.moment.as_ref().map(|moment| moment.databases.clone()).unwrap_or_default();
         let copy = LocalCopy::open(&directory.path.join(RECORDS), databases)?;
         // A copy that has lost records must not be pushed.
@@ -139,18 +145,29 @@ impl Standby {
             _ => {}
         }
         if state.phase != Phase::Rest {
-            (copy.noted.lock().changes, state.audited) = (Changes::all(), None);
+            copy.noted.lock().changes = Changes::all();
         }
+        copy.noted.lock().only = only.map(|pair| pair.source);
+        // Without a point, the audit trusts that all keys are written next. A promotion may write none.
+        let may_be_promoted = state.phase != Phase::Push && state.moment.is_some();
+        state.audited = may_be_promoted.then(|| state.audited.take().unwrap_or_default());
         directory.save(&state)?;
-        let own = |password| {
-            target.with_login(target.login().as_user(Some(fence::USER.to_owned()), Some(password)))
-        };
-        let addr = state.password.clone().map_or_else(|| target.clone(), own);
-        let writer = match &identity {
-            Identity::Cluster(id) => Writer::Cluster(Cluster::new(&addr, id, state.audited.clone()).into()),
-            Identity::Server(run_id) => Writer::Server(Server::new(&addr, run_id).into()),
-        };
-        Ok(Self { source, target, directory, state, copy, writer, pushed_ms, outage: Outage::default() })
+        Ok(Self {
+            writer: Writer::new(&state, &target),
+            source,
+            target,
+            directory,
+            state,
+            copy,
+            changes: Changes::default(),
+            health,
+            is_unkept: false,
+            outage: Outage::default(),
+        })
+    }
+
+    fn view(&self, copy: &LocalCopy) -> View {
+        View { copy: copy.clone(), scope: self.state.scope.clone(), health: Arc::clone(&self.health) }
     }
 
     async fn round(&mut self, every: Duration, out: &mut Output) -> anyhow::Result<()> {
@@ -172,8 +189,9 @@ impl Standby {
                 }
             }
         }
-        let written = self.push().await?.keys;
-        let (keys, time_ms) = (self.copy.store.client_keys(), self.state.pushed_ms);
+        let Pushed { keys: written, repaired, .. } = self.push().await?;
+        let keys = self.view(&self.copy).keys();
+        let time_ms = self.state.pushed_ms;
         let age_ms = now_ms().saturating_sub(time_ms);
         let text = format!(
             "following: {} keys, {} written, age {:.1}s",
@@ -187,6 +205,7 @@ impl Standby {
                 "following": true,
                 "keys": keys,
                 "written": written,
+                "repaired": repaired,
                 "moment_ms": time_ms,
                 "age_ms": age_ms,
             }),
@@ -198,6 +217,17 @@ impl Standby {
 
     /// Pulls a moment, unless the operator gives the source up meanwhile.
     async fn pull(&mut self) -> anyhow::Result<Moment> {
+        if self.state.phase == Phase::Rest {
+            let kept = block_in_place(|| kept::keep(&self.directory.path));
+            if let (Err(error), false) = (&kept, self.is_unkept) {
+                note(&format!(
+                    "cannot link the files in {}: {error}; if the source is lost within a pull, \
+                     --accept-loss cannot check the target; use a file system with hard links",
+                    self.directory.path.display()
+                ));
+            }
+            self.is_unkept = kept.is_err();
+        }
         tokio::select! {
             pulled = pull(&self.source, &mut self.copy, &mut self.state, &self.directory) => pulled,
             _ = self.directory.requested(|request| request.accepts_loss) => bail!("the source was given up"),
@@ -206,127 +236,88 @@ impl Standby {
 
     /// Makes a pulled moment the one to push. A target that cannot take it keeps its whole earlier one.
     async fn adopt(&mut self, moment: Moment) -> anyhow::Result<()> {
-        match &mut self.writer {
-            Writer::Cluster(cluster) => prepare(&mut **cluster, &self.copy).await?,
-            Writer::Server(server) => prepare(&mut **server, &self.copy).await?,
+        self.widen().await?;
+        let view = self.view(&self.copy);
+        while let Err(error) = self.writer.inspect(&view, None).await {
+            self.recover(error).await?;
+        }
+        if let (Writer::Server(server), true) = (&self.writer, self.state.scope.is_whole()) {
+            server.dialect.check_functions(&self.target, moment.functions.as_ref())?;
         }
         (self.state.phase, self.state.moment) = (Phase::Push, Some(moment));
         self.directory.save(&self.state)
     }
 
+    /// Begins to follow each spared database in which the source has got keys, if the target has none left.
+    async fn widen(&mut self) -> anyhow::Result<()> {
+        for (database, _) in self.copy.sizes() {
+            if self.state.scope.spared.contains(&database) {
+                ensure!(
+                    filled(&self.target, |other| other == database).await?.is_empty(),
+                    "the source has got keys in database {database}, in which {} has keys of its own; it \
+                     is not updated; empty that database on one side and repeat the command, or follow \
+                     single databases with --db",
+                    self.target
+                );
+                self.state.scope.spared.remove(&database);
+                self.copy.noted.lock().changes.note_database(database);
+            }
+        }
+        Ok(())
+    }
+
     /// Makes the target equal to the local copy, which has a whole moment.
     async fn push(&mut self) -> anyhow::Result<Pushed> {
-        let mut changes = std::mem::take(&mut self.copy.noted.lock().changes);
-        let (pushed, audited) = match &mut self.writer {
-            Writer::Cluster(cluster) => {
-                (push(&self.copy, &mut **cluster, &mut changes, true).await, cluster.audited())
-            }
-            Writer::Server(server) => (push(&self.copy, &mut **server, &mut changes, true).await, None),
-        };
-        self.copy.noted.lock().changes = changes;
-        let pushed = pushed.map_err(fence::explain)?;
-        let time_ms = self.state.moment.as_ref().context(NO_SNAPSHOT)?.time_ms;
-        (self.state.phase, self.state.pushed_ms, self.state.audited) = (Phase::Rest, time_ms, audited);
+        let pulled = std::mem::take(&mut self.copy.noted.lock().changes);
+        self.changes.add(pulled, |database| self.state.scope.target_of(database));
+        let pushed = self.write(&self.copy.clone()).await?;
+        if matches!(self.writer, Writer::Server(_)) {
+            self.copy.mark_pushed();
+        }
+        self.state.pushed_ms = self.state.moment.as_ref().context(NO_SNAPSHOT)?.time_ms;
+        self.state.phase = Phase::Rest;
         self.directory.save(&self.state)?;
-        self.pushed_ms.store(time_ms, Ordering::Relaxed);
         Ok(pushed)
     }
 
-    async fn finish(&mut self, request: &Request) -> anyhow::Result<Verdict> {
-        let mut is_equal = self.state.phase != Phase::Push || self.push().await?.is_equal;
-        let asks_source = self.state.phase != Phase::Promote && !request.accepts_loss;
-        if asks_source {
-            let write;
-            (is_equal, write) = self.take_last_writes().await?;
-            if let Some(write) = write {
-                return Ok(Verdict::Unequal(format!(
-                    "the source still takes writes, such as to {write}; stop its writers, and repeat --finish"
-                )));
+    /// Writes the changes from a copy that has the state's moment, and mends the target's other differences.
+    async fn write(&mut self, copy: &LocalCopy) -> anyhow::Result<Pushed> {
+        let view = self.view(copy);
+        let pushed = loop {
+            match self.writer.push(&view, &mut self.changes).await {
+                Ok(pushed) => break pushed,
+                Err(error) => self.recover(error).await?,
             }
-        }
-        if !is_equal {
-            return Ok(Verdict::Unequal(
-                "clients write to the target; stop them, and repeat --finish".to_owned(),
-            ));
-        }
-        let moment = self.state.moment.clone().context(NO_SNAPSHOT)?;
-        let notes = self.promote(&moment).await?;
-        let (keys, time) = (count(moment.keys), units::date_and_time(moment.time_ms));
-        let result = match asks_source {
-            true => format!("finished: the target equals the source, with {keys} keys"),
-            false => format!("finished: the target has {keys} keys, and lacks all writes after its snapshot"),
         };
-        let text =
-            [vec![result, format!("it has the state of {time} UTC")], notes.clone()].concat().join("\n");
-        let json = json!({
-            "finished": true,
-            "keys": moment.keys,
-            "moment_ms": moment.time_ms,
-            "has_all_writes": asks_source,
-            "notes": notes,
-        });
-        Ok(Verdict::Finished(text, json))
+        self.state.audited = self.writer.audited();
+        if pushed.is_equal {
+            self.health.confirm(self.state.moment.as_ref().context(NO_SNAPSHOT)?.time_ms);
+        }
+        Ok(pushed)
     }
 
-    /// Pushes two moments. Returns whether the target equals the second one, and a write between both.
-    async fn take_last_writes(&mut self) -> anyhow::Result<(bool, Option<String>)> {
-        let lost = |error: anyhow::Error| match error.is::<Unfit>() {
-            true => error,
-            false => anyhow::anyhow!(
-                "cannot take a last snapshot of the source: {}; the target may lack writes; if the source is \
-                 lost, add --accept-loss",
-                cause(&error)
-            ),
-        };
-        let source_ms = async { anyhow::Ok(Client::connect(&self.source).await?.time_ms().await?) };
-        let offset_ms = source_ms.await.map_err(lost)?.wrapping_sub(now_ms()).cast_signed();
-        let moment = self.pull().await.map_err(lost)?;
-        let began = Instant::now();
-        self.adopt(moment).await?;
-        self.push().await?;
-        tokio::time::sleep(QUIET.saturating_sub(began.elapsed())).await;
-        self.copy.watch(Some(offset_ms));
-        let (moment, write) = (self.pull().await, self.copy.watch(None));
-        self.adopt(moment.map_err(lost)?).await?;
-        Ok((self.push().await?.is_equal, write))
+    /// Continues with the new process of a Redis server whose restart has caused an error. Otherwise fails.
+    async fn recover(&mut self, error: anyhow::Error) -> anyhow::Result<()> {
+        let target = &self.target;
+        let user = self.state.user();
+        match Identity::ask(target).await {
+            Ok(identity) if identity != self.state.target && !self.state.target.is_cluster() => {
+                self.state.accept_restart(target, identity).await?;
+                self.writer = Writer::new(&self.state, target);
+                self.directory.save(&self.state)
+            }
+            // The server may have ended again, so the next attempt judges the error.
+            Err(silence) if silence.is_silence() && !self.state.target.is_cluster() => Err(silence.into()),
+            identity if fence::is_rejected(&error, &user) => {
+                self.state.is_locked_out |= identity.is_ok();
+                self.directory.save(&self.state)?;
+                bail!(
+                    "{target} no longer accepts the user {user}: it was promoted, or is written from \
+                     another directory; it is not updated; to overwrite it, follow with a new directory and \
+                     --replace --delete"
+                )
+            }
+            _ => Err(error),
+        }
     }
-
-    /// Gives the target the source's functions and users, and ends all pushes. Returns lines for the report.
-    async fn promote(&mut self, moment: &Moment) -> anyhow::Result<Vec<String>> {
-        let (target, is_cluster, mut notes) = (&self.target, self.state.target.is_cluster(), Vec::new());
-        let is_same = Identity::of(target).await? == self.state.target;
-        ensure!(is_same, "{target} has restarted or was replaced, and may have lost keys; check them first");
-        match &moment.functions {
-            Some(functions) => {
-                let different = Part::Functions.load(target, functions, true).await?;
-                ensure!(different.is_empty(), "the target has other functions in {}", different.join(", "));
-            }
-            None => {
-                notes.push("functions were not copied: the source's user lacks +function|list".to_owned())
-            }
-        }
-        self.state.phase = Phase::Promote;
-        self.directory.save(&self.state)?;
-        if self.state.password.is_some() {
-            fence::delete(target, is_cluster).await?;
-        }
-        // Last, because the users may lock this program out. Redis rejects rules that name Caskade's
-        // commands.
-        match &moment.users {
-            None => notes.push("users were not copied: the source's user lacks +acl|list".to_owned()),
-            Some(users) if users.is_empty() => {}
-            Some(users) if is_cluster && self.state.password.is_some() => {
-                let different = Part::Users.load(target, users, false).await?;
-                notes.extend(different.iter().map(|name| format!("the target keeps its own user {name}")));
-            }
-            Some(_) => notes.push("users were not copied: the target has its own".to_owned()),
-        }
-        Ok(notes)
-    }
-}
-
-async fn prepare(target: &mut impl Target<LocalCopy>, copy: &LocalCopy) -> anyhow::Result<()> {
-    let what = format!("cannot reach {}", target.addr());
-    let prepare = async || target.prepare(copy).await.inspect_err(|_| target.disconnect());
-    patiently(&what, prepare).await.map_err(fence::explain)
 }

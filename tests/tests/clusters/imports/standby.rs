@@ -16,11 +16,11 @@ use super::{LIMIT, Redis, Server, with_node};
 /// Accounts in each of the databases 0 and 1.
 const ACCOUNTS: u64 = 50;
 
-fn export(target: &Server) -> String {
+pub(super) fn export(target: &Server) -> String {
     format!("export --to redis://{} --every 100ms", target.addr)
 }
 
-async fn second_cluster() -> Result<(Cluster, Server)> {
+pub(super) async fn second_cluster() -> Result<(Cluster, Server)> {
     let cluster = Builder::new(1).sync("never").start().await?;
     let server = Server::connect(cluster.node(0)?.addr()).await?;
     Ok((cluster, server))
@@ -112,8 +112,8 @@ async fn planned_move(node: &mut Server, target: &mut Server) -> Result<()> {
     node.run("CASK.DATABASES TOGETHER 3; ACL SETUSER shop on >pw ~* +@read").await?;
     node.client.ask::<()>(cmd("FUNCTION").arg("LOAD").arg(LIBRARY)).await?;
     fill(node).await?;
-    target.run("SELECT 2; SET old 1; SELECT 0").await?;
-    Follower::new(&node.addr, &export(target))?.run("", 2, "is not empty: database 2").await?;
+    target.run("SELECT 1; SET old 1; SELECT 0").await?;
+    Follower::new(&node.addr, &export(target))?.run("", 2, "is not empty: database 1").await?;
     let metrics = format!("127.0.0.1:{}", free_port()?);
     let command = format!("{} --replace --delete --metrics-listen {metrics}", export(target));
     let mut follower = Follower::following(&node.addr, &command).await?;
@@ -273,7 +273,6 @@ fn target_that_cannot_be_a_standby_is_refused_with_a_remedy() {
             redis.server.has("a=1").await?;
             node.run("FLUSHDB; SELECT 0; SET a 1").await?;
         }
-        redis.restart_empty("").await?;
-        follower.run("--finish", 2, "has restarted").await.map(drop)
+        Ok(())
     });
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use caskade_tests::{Builder, Cluster, Node, Program, binary, with_own_nodes};
 use serde_json::Value;
 
@@ -90,20 +90,23 @@ fn stored_follower_of_4eb06182_continues_with_the_changes_alone() {
 }
 
 #[test]
-fn stored_follower_of_4eb06182_completes_a_push_without_its_source() {
+fn stored_follower_of_4eb06182_fills_a_flushed_target_without_its_source() {
     with_own_nodes(LIMIT, async || {
-        let folder = tempfile::tempdir()?;
-        let standby = stored_target(FOURTH, folder.path()).await?;
-        let target = standby.node(0)?;
-        // As if the follower had died before the first key of a push: all keys must come from its directory.
-        ask::<()>(&mut target.client().await?, "FLUSHALL").await?;
-        let path = folder.path().join(FOLLOWER).join("state.json");
-        let mut state: Value = serde_json::from_slice(&std::fs::read(&path)?)?;
-        state["content"]["phase"] = "push".into();
-        std::fs::write(path, state.to_string())?;
+        for phase in ["push", "rest", "pull"] {
+            let folder = tempfile::tempdir()?;
+            let standby = stored_target(FOURTH, folder.path()).await?;
+            let target = standby.node(0)?;
+            // As if the follower had died at the beginning of this phase.
+            let path = folder.path().join(FOLLOWER).join("state.json");
+            let mut state: Value = serde_json::from_slice(&std::fs::read(&path)?)?;
+            state["content"]["phase"] = phase.into();
+            std::fs::write(path, state.to_string())?;
+            ask::<()>(&mut target.client().await?, "FLUSHALL").await?;
 
-        let lost_source = format!("127.0.0.1:{}", caskade_tests::free_port()?);
-        finish(folder.path(), &lost_source, target, &["--accept-loss"]).await?;
-        check_keys(FOURTH, target).await
+            let lost_source = format!("127.0.0.1:{}", caskade_tests::free_port()?);
+            finish(folder.path(), &lost_source, target, &["--accept-loss"]).await?;
+            check_keys(FOURTH, target).await.context(phase)?;
+        }
+        Ok(())
     });
 }

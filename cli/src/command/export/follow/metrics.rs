@@ -1,10 +1,10 @@
-//! Serves the age of a standby to Prometheus. The source cannot report it: the source may be the part that
-//! is lost.
+//! Serves the age and the repairs of a standby to Prometheus. The source cannot report them: the source may
+//! be the part that is lost.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -17,6 +17,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
 use crate::clock::now_ms;
+use crate::follow::push::Finding;
 
 /// Maximum number of requests that are served at one time.
 const REQUESTS_MAX: usize = 16;
@@ -27,9 +28,37 @@ const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
 /// Pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Serves `GET /metrics` until the program ends. `snapshot_ms`: the time of the last snapshot that the target
-/// has got completely, in milliseconds since 1970; 0: none.
-pub(super) async fn serve(addr: SocketAddr, snapshot_ms: Arc<AtomicU64>) -> anyhow::Result<()> {
+/// The knowledge about the target, which its pushes and checks change.
+pub(super) struct Health {
+    /// Time of the last snapshot that the target has got completely, in milliseconds since 1970; 0: none.
+    snapshot_ms: AtomicU64,
+    /// Whether the target is known or suspected to differ from that snapshot.
+    is_in_doubt: AtomicBool,
+    repaired_keys: AtomicU64,
+}
+
+impl Health {
+    /// Creates that of a target that this process has not checked yet.
+    pub(super) fn new(snapshot_ms: u64) -> Self {
+        Self { snapshot_ms: snapshot_ms.into(), is_in_doubt: true.into(), repaired_keys: 0.into() }
+    }
+
+    pub(super) fn observe(&self, finding: Finding) {
+        self.is_in_doubt.store(true, Ordering::SeqCst);
+        if let Finding::Damage(keys) = finding {
+            self.repaired_keys.fetch_add(keys, Ordering::SeqCst);
+        }
+    }
+
+    /// Notes that a check has found the target equal to the snapshot of this time.
+    pub(super) fn confirm(&self, snapshot_ms: u64) {
+        self.snapshot_ms.store(snapshot_ms, Ordering::SeqCst);
+        self.is_in_doubt.store(false, Ordering::SeqCst);
+    }
+}
+
+/// Serves `GET /metrics` until the program ends.
+pub(super) async fn serve(addr: SocketAddr, health: Arc<Health>) -> anyhow::Result<()> {
     let failed = || format!("cannot listen on {addr}; nothing was written; change --metrics-listen");
     let listener = TcpListener::bind(addr).await.with_context(failed)?;
     let (started_ms, permits) = (now_ms(), Arc::new(Semaphore::new(REQUESTS_MAX)));
@@ -39,7 +68,7 @@ pub(super) async fn serve(addr: SocketAddr, snapshot_ms: Arc<AtomicU64>) -> anyh
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             };
-            let page = page(snapshot_ms.load(Ordering::Relaxed), started_ms);
+            let page = page(&health, started_ms);
             tokio::spawn(async move {
                 // The client notices a failure by itself.
                 drop((tokio::time::timeout(REQUEST_TIME_MAX, converse(stream, &page)).await, permit));
@@ -49,15 +78,26 @@ pub(super) async fn serve(addr: SocketAddr, snapshot_ms: Arc<AtomicU64>) -> anyh
     Ok(())
 }
 
-fn page(snapshot_ms: u64, started_ms: u64) -> String {
-    let gauge = |name: &str, help: &str, ms: u64| {
-        format!("# HELP {name} {help}\n# TYPE {name} gauge\n{name} {:.3}\n", ms as f64 / 1000.0)
+fn page(health: &Health, started_ms: u64) -> String {
+    let metric = |name: &str, kind: &str, help: &str, value: String| {
+        format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
     };
-    let age = "Age of the last snapshot that the target has got completely. Without one, of this process.";
-    let time = "Time of that snapshot, in seconds since 1970. 0: the target has none yet.";
-    let age_ms = now_ms().saturating_sub(if snapshot_ms == 0 { started_ms } else { snapshot_ms });
-    gauge("caskctl_standby_age_seconds", age, age_ms)
-        + &gauge("caskctl_standby_snapshot_timestamp_seconds", time, snapshot_ms)
+    let seconds = |ms: u64| format!("{:.3}", ms as f64 / 1000.0);
+    let is_in_doubt = health.is_in_doubt.load(Ordering::SeqCst);
+    let snapshot_ms = health.snapshot_ms.load(Ordering::SeqCst);
+    let age = match snapshot_ms {
+        0 => seconds(now_ms().saturating_sub(started_ms)),
+        _ if is_in_doubt => "+Inf".to_owned(),
+        _ => seconds(now_ms().saturating_sub(snapshot_ms)),
+    };
+    let of_age = "Age of the last snapshot that the target has got completely. Without one, of this process. \
+        Infinite while the target is known or suspected to differ from it.";
+    let of_time = "Time of that snapshot, in seconds since 1970. 0: the target has none yet.";
+    let of_repairs = "Keys that had changed in the target, and were written again. Since start.";
+    let repaired = health.repaired_keys.load(Ordering::SeqCst).to_string();
+    metric("caskctl_standby_age_seconds", "gauge", of_age, age)
+        + &metric("caskctl_standby_snapshot_timestamp_seconds", "gauge", of_time, seconds(snapshot_ms))
+        + &metric("caskctl_standby_repaired_keys_total", "counter", of_repairs, repaired)
 }
 
 /// Answers one request. An idle connection must not keep one of the few permits.

@@ -8,7 +8,6 @@ use caskade_engine::options::Budget;
 use caskade_engine::slots::all_partitions;
 
 use super::copy::LocalCopy;
-use super::fence::USER;
 use super::state::{Moment, Phase, State};
 use crate::client::{Addr, Client, ClientError};
 use crate::clock::now_ms;
@@ -63,9 +62,7 @@ pub(super) async fn pull(
     };
     let mut client = Client::connect(source).await?;
     let functions = unless_refused(Part::Functions.save(&mut client).await)?;
-    let mut users = unless_refused(Part::Users.save(&mut client).await)?;
-    // The source may be a standby itself.
-    users.iter_mut().for_each(|users| users.retain(|(name, _)| name != USER.as_bytes()));
+    let users = unless_refused(Part::Users.save(&mut client).await)?;
     let after = status(source, state).await?;
     let is_same =
         after.generation == before.generation && is_continued(&runs_before, &runs(source, &after).await);
