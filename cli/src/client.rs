@@ -8,6 +8,8 @@ mod databases;
 pub(crate) mod info;
 mod reads;
 mod scan;
+mod sentinels;
+mod url;
 pub(crate) mod wire;
 
 use std::fmt;
@@ -30,6 +32,7 @@ use tokio::time::{sleep, timeout};
 
 use self::choice::Choice;
 pub(crate) use self::reads::is_read;
+use self::sentinels::Sentinels;
 use crate::output::note;
 
 /// Time limit of a connection attempt.
@@ -64,6 +67,10 @@ pub(crate) struct Addr {
     choice: Option<Arc<Choice>>,
     /// Whether it is one member of a cluster that was reached at another address.
     is_member: bool,
+    /// Whether it has the certificates of a `rediss://` URL, and not those of the flags.
+    has_tls_of_url: bool,
+    /// The sentinels of a source that is named by them. Only [`Addr::primary`] leads to its server.
+    sentinels: Option<Arc<Sentinels>>,
 }
 
 impl PartialEq for Addr {
@@ -76,7 +83,8 @@ impl Eq for Addr {}
 
 impl Addr {
     pub(crate) fn new(address: Address, login: Login) -> Self {
-        Self { address, login: Arc::new(login), choice: None, is_member: false }
+        let login = Arc::new(login);
+        Self { address, login, choice: None, is_member: false, has_tls_of_url: false, sentinels: None }
     }
 
     /// Returns the address of any node of a cluster, beginning with the first one that answers.
@@ -94,26 +102,10 @@ impl Addr {
         Self { address, choice: Some(choice), ..first }
     }
 
-    /// Returns the Redis server or node of a URL, with the login in it, and the database that its path names.
-    /// `role` names the server in the error, which repeats no part of the URL.
-    pub(crate) async fn of_url(url: &str, role: &str) -> anyhow::Result<(Self, Option<u64>)> {
-        let wrong = || {
-            anyhow::anyhow!(
-                "the {role} is no URL such as redis://HOST:PORT or rediss://HOST:PORT/DATABASE; nothing was \
-                 written; write characters such as / and @ of a password as %2F and %40"
-            )
-        };
-        let (scheme, rest) = url.split_once("://").ok_or_else(wrong)?;
-        let (server, path) = rest.split_once('/').unwrap_or((rest, ""));
-        let path = path.split('?').next().filter(|path| !path.is_empty());
-        let database = path.map(str::parse).transpose().map_err(|_| wrong())?;
-        let target = Target::of_url(&format!("{}://{server}", scheme.replace("valkey", "redis")));
-        Ok((Self::of(target.map_err(|_| wrong())?).await, database))
-    }
-
     /// Returns the address of exactly one node, with the same login.
     pub(crate) fn at(&self, address: Address) -> Self {
-        Self { address, login: Arc::clone(&self.login), choice: None, is_member: true }
+        let login = Arc::clone(&self.login);
+        Self { address, login, choice: None, is_member: true, sentinels: None, ..*self }
     }
 
     /// Returns the same address for work whose latency is not that of clients.
@@ -247,7 +239,10 @@ impl Addr {
 
 impl fmt::Display for Addr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.present().address.fmt(f)
+        match &self.sentinels {
+            Some(sentinels) => sentinels.fmt(f),
+            None => self.present().address.fmt(f),
+        }
     }
 }
 
@@ -306,6 +301,8 @@ pub(crate) fn is_starting(answer: &str) -> bool {
 fn remedy(addr: &Addr, cause: &str) -> String {
     if is_starting(cause) {
         "`caskctl wait healthy` waits until the cluster serves".to_owned()
+    } else if let Some(remedy) = addr.remedy_in_url(cause) {
+        remedy.to_owned()
     } else if addr.is_member {
         "check that this member runs and that this machine can reach it; `caskctl nodes` shows its state"
             .to_owned()
@@ -496,7 +493,12 @@ async fn log_in(addr: Addr) -> Result<(MultiplexedConnection, Addr), ClientError
     };
     match timeout(2 * CONNECT_TIMEOUT, connecting).await {
         Ok(Ok(connection)) => Ok((connection, addr)),
-        Ok(Err(error)) => Err(not_let_in(&addr, &error)),
+        Ok(Err(error)) => match not_let_in(&addr, &error) {
+            failure if failure.is_silence() && !error.is_timeout() => {
+                Err(Box::pin(addr.demand_of_certificate()).await.unwrap_or(failure))
+            }
+            failure => Err(failure),
+        },
         Err(_) => Err(ClientError::NoConnection { addr, cause: "no connection within 10 s".to_owned() }),
     }
 }

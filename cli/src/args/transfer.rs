@@ -29,6 +29,10 @@ pub(crate) struct ExportArgs {
     /// formula begins with an added apostrophe.
     #[arg(long)]
     pub(crate) exact: bool,
+    /// With --format resp, write only commands that Redis 6.2 accepts. Streams then lack the counts from
+    /// which later versions compute the lag of a group.
+    #[arg(long = "redis-6", conflicts_with = "follow")]
+    pub(crate) redis_6: bool,
     #[command(flatten)]
     pub(crate) standby: StandbyArgs,
 }
@@ -50,12 +54,15 @@ pub(crate) enum Form {
 
 #[derive(Debug, ClapArgs)]
 pub(crate) struct ImportArgs {
-    /// A running server (redis://HOST:PORT, rediss://USER:PASSWORD@HOST:PORT, memcached://HOST:PORT), or a
-    /// file, also compressed by gzip: a dump (RDB), an append-only file or an `appendonlydir` of Redis or
-    /// Valkey, or JSON lines of `caskctl export`; - is standard input.
+    /// A running server (redis://HOST:PORT, rediss://USER:PASSWORD@HOST:PORT, memcached://HOST:PORT), its
+    /// sentinels (redis+sentinel://HOST:PORT,HOST:PORT/NAME), or a file, also compressed by gzip: a dump
+    /// (RDB), an append-only file or an `appendonlydir` of Redis or Valkey, or JSON lines of `caskctl
+    /// export`; - is standard input. A URL names its certificates by
+    /// ?ssl_ca_certs=FILE&ssl_certfile=FILE&ssl_keyfile=FILE.
     #[arg(value_name = "SOURCE")]
     pub(crate) source: String,
-    /// Overwrite keys that exist. Without this, they stay as they are.
+    /// Overwrite keys that exist. Without this, they stay as they are. Libraries of functions are overwritten
+    /// only if no prefix or database is named.
     #[arg(long)]
     pub(crate) replace: bool,
     /// Delete the keys of the cluster that the source does not have, if the whole source was read. Not for
@@ -65,8 +72,8 @@ pub(crate) struct ImportArgs {
     /// Write nothing: compare the keys of the source and of the cluster, both ways. Exit code 1: some differ.
     #[arg(long, conflicts_with = "replace")]
     pub(crate) verify: bool,
-    /// Accept that what the cluster cannot hold is left out: values of modules, functions, and further
-    /// databases of a file. Without this, the command fails at its end.
+    /// Accept that what the cluster cannot hold is left out: values of modules, functions that
+    /// cannot be copied, and further databases of a file. Without this, the command fails at its end.
     #[arg(long)]
     pub(crate) skip_types: bool,
     /// Import only this database of the source, into database 0 or that of --db. Without this, each database
@@ -88,7 +95,7 @@ pub(crate) struct ImportArgs {
     /// still write.
     #[arg(long, requires = "follow", conflicts_with_all = OF_PASSES)]
     pub(crate) finish: bool,
-    /// Name under which a hosted source of --follow offers PSYNC.
+    /// Name under which the source of --follow offers PSYNC.
     #[arg(long, value_name = "NAME", default_value = "PSYNC", requires = "follow")]
     #[arg(conflicts_with_all = OF_PASSES)]
     pub(crate) psync_command: String,

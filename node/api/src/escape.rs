@@ -65,8 +65,16 @@ pub fn without_logins(text: &str) -> String {
         // Without a password, a slash before the `@` means that it belongs to the path.
         (login.contains(':') || !login.contains('/')).then(|| format!("{scheme}://***@{place}"))
     };
+    // The end of such a parameter is unknown, because a password may contain an unescaped `&`.
+    let without_parameter = |part: &str| match part.split_once("password=") {
+        Some((url, rest)) if url.contains("://") => {
+            format!("{url}password=***{}", rest.trim_start_matches(|letter: char| !letter.is_whitespace()))
+        }
+        _ => part.to_owned(),
+    };
     text.split_inclusive(char::is_whitespace)
-        .map(|part| word(part).unwrap_or_else(|| part.to_owned()))
+        .map(without_parameter)
+        .map(|part| word(&part).unwrap_or(part))
         .collect()
 }
 
@@ -92,6 +100,7 @@ mod tests {
 
     #[test]
     fn logins_of_urls_are_left_out() {
+        assert_eq!(without_logins("a://u:p@h/n?x_password=p@&q now"), "a://***@h/n?x_password=*** now");
         assert_eq!(without_logins("at 'redis://u:p@/s@db:1/5' now"), "at 'redis://***@db:1/5' now");
         for text in ["user:ann@example.com", "s3://bucket/ann@example.com", "redis://db:1 a@b"] {
             assert_eq!(without_logins(text), text);

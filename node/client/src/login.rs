@@ -16,6 +16,9 @@ use redis::{
     AsyncConnectionConfig, ClientTlsConfig, ConnectionAddr, IntoConnectionInfo as _, RedisResult,
     TlsCertificates,
 };
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
 
 use crate::collected::Collected;
 use crate::target::{Address, CONNECTION};
@@ -79,6 +82,27 @@ pub(crate) struct Tls {
     pub(crate) own: Option<(Vec<u8>, Vec<u8>)>,
 }
 
+impl Tls {
+    /// Reads and checks the PEM files of a CA, and of a certificate and its key. No error repeats their text.
+    fn read(ca: Option<&Path>, own: Option<(&Path, &Path)>) -> anyhow::Result<Self> {
+        let ca = ca.map(read_certificates).transpose()?.map(|(pem, _)| pem);
+        let Some((chain_path, key_path)) = own else { return Ok(Self { ca, own: None }) };
+        let (chain_pem, chain) = read_certificates(chain_path)?;
+        let key_pem = read_pem(key_path)?;
+        let key = PrivateKeyDer::from_pem_slice(&key_pem).ok().with_context(|| {
+            format!(
+                "{} has no private key in PEM, or an encrypted one; name the key's file; `openssl pkey` \
+                 converts and decrypts a key",
+                key_path.display()
+            )
+        })?;
+        CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider()).with_context(|| {
+            format!("cannot use the certificate {} with the key {}", chain_path.display(), key_path.display())
+        })?;
+        Ok(Self { ca, own: Some((chain_pem, key_pem)) })
+    }
+}
+
 impl fmt::Debug for Login {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Login")
@@ -131,13 +155,13 @@ impl LoginArgs {
             "--user needs a password; use --askpass or CASKADE_PASSWORD"
         );
         let own = match (&self.tls_cert, &self.tls_key) {
-            (Some(cert), Some(key)) => Some((read(cert)?, read(key)?)),
+            (Some(cert), Some(key)) => Some((cert.as_path(), key.as_path())),
             (None, None) => None,
             _ => bail!("--cert and --key must be given together"),
         };
-        let ca = self.tls_ca.as_deref().map(read).transpose()?;
+        let ca = self.tls_ca.as_deref();
         ensure!(self.tls || (own.is_none() && ca.is_none()), "--cacert, --cert and --key need --tls");
-        let tls = self.tls.then_some(Tls { ca, own });
+        let tls = self.tls.then(|| Tls::read(ca, own)).transpose()?;
         Ok(Login { user: self.user.clone(), password, tls, database: self.db, ..Login::default() })
     }
 }
@@ -162,6 +186,14 @@ impl Login {
     #[must_use]
     pub fn as_user(&self, user: Option<String>, password: Option<String>) -> Self {
         Self { user, password, ..self.clone() }
+    }
+
+    /// Returns the same login with TLS, and with the PEM files of a CA, and of a certificate and its key.
+    ///
+    /// # Errors
+    /// A file cannot be read or has another content, or the key is not that of the certificate.
+    pub fn with_tls(&self, ca: Option<&Path>, own: Option<(&Path, &Path)>) -> anyhow::Result<Self> {
+        Ok(Self { tls: Some(Tls::read(ca, own)?), ..self.clone() })
     }
 
     /// Returns the database that connections select, if one was given.
@@ -235,8 +267,23 @@ impl Login {
     }
 }
 
-fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
-    std::fs::read(path).and_then(saved::decode).with_context(|| format!("cannot read {}", path.display()))
+/// Returns a PEM file without the blanks around its lines, which text that was copied from YAML has.
+fn read_pem(path: &Path) -> anyhow::Result<Vec<u8>> {
+    let text = std::fs::read(path).and_then(saved::decode);
+    let text = text.with_context(|| format!("cannot read {}", path.display()))?;
+    Ok(text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).collect::<Vec<_>>().join(&b'\n'))
+}
+
+/// Returns the text of a PEM file, and its certificates, of which there is at least one.
+fn read_certificates(path: &Path) -> anyhow::Result<(Vec<u8>, Vec<CertificateDer<'static>>)> {
+    let pem = read_pem(path)?;
+    let found = CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>().unwrap_or_default();
+    ensure!(
+        !found.is_empty(),
+        "{} has no certificate in PEM, or a damaged one; `openssl x509` converts other formats",
+        path.display()
+    );
+    Ok((pem, found))
 }
 
 /// Runs a command of the shell, and returns the first line that it prints.

@@ -57,6 +57,7 @@ impl FromStr for Address {
 
 /// Returns a rejected word of a command line, without the part that may be a login.
 fn shown(word: &str) -> String {
+    let word = &escape::without_logins(word);
     match word.rsplit_once('@') {
         Some((_, place)) => format!("***@{}", escape::line(place)),
         // A comma in a password cuts the URL before its `@`.

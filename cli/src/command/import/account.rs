@@ -11,6 +11,7 @@ use caskade_engine::spaces::Database;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
+use super::libraries::Libraries;
 use crate::args::ImportArgs;
 use crate::output::{count, json_bytes};
 
@@ -126,6 +127,7 @@ pub(super) struct Account {
     pub(super) is_shard: bool,
     /// Whether the source is JSON lines, which look whole if they are cut between two lines.
     pub(super) is_lines: bool,
+    pub(super) libraries: Libraries,
     /// Facts for the report that are no failure.
     pub(super) notes: Vec<String>,
 }

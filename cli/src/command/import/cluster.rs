@@ -154,6 +154,9 @@ impl Import {
     /// Returns whether the cluster can hold a record, and counts the key if not.
     pub(super) fn takes(&mut self, record: &Record) -> bool {
         let len = record.value.as_deref().map_or(0, <[u8]>::len);
+        if let Some(head) = record.value.as_ref().filter(|_| caskade_kv::paged::is_paged(record.user_flags)) {
+            return self.fits(&record.key, caskade_kv::paged::len(head) as usize);
+        }
         let Some(kind) = Kind::of(record.user_flags) else { return self.fits(&record.key, len) };
         if !(self.holds(&record.key, kind) && self.fits(&record.key, 0)) {
             return false;

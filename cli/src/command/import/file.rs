@@ -10,7 +10,7 @@ use std::path::Path;
 use anyhow::{Context as _, bail, ensure};
 use flate2::read::MultiGzDecoder;
 
-use super::account::{Account, Why};
+use super::account::Account;
 use super::cluster::Clock;
 use super::replay::Replay;
 use super::stage::Stage;
@@ -71,9 +71,6 @@ pub(super) fn load(
     if sum.len == 0 {
         account.notes.push("the file is empty, as the output of a program that was killed can be".to_owned());
     }
-    if replay.libraries > 0 {
-        account.kind(Why::NoKey, "library of functions").count = replay.libraries;
-    }
     Ok((replay.stage, format!("{} bytes, CRC-32 {:08x}", sum.len, sum.checksum.finalize())))
 }
 
@@ -89,7 +86,8 @@ fn read(input: impl Read, replay: &mut Replay, account: &mut Account) -> anyhow:
         bail!("it is {name}");
     }
     if head.starts_with(b"REDIS") || head.starts_with(b"VALKEY") {
-        replay.libraries += rdb::load(&mut input, &mut replay.stage, account)?;
+        replay.note_server(&head[..]);
+        rdb::load(&mut input, &mut replay.stage, account)?;
         (head, input) = peek(input)?;
         if head.is_empty() || (head.len() == END_MARK_LEN && head.iter().all(u8::is_ascii_hexdigit)) {
             return Ok(None);

@@ -13,6 +13,7 @@ mod elements;
 mod execute;
 mod file;
 mod follow;
+mod libraries;
 mod lines;
 mod live;
 mod manifest;
@@ -48,6 +49,9 @@ use crate::client::{Addr, Client};
 use crate::exit::Exit;
 use crate::output::{Output, count};
 
+/// The schemes of the URL of a Redis server.
+const SCHEMES: [&str; 4] = ["redis", "rediss", "valkey", "valkeys"];
+
 /// Imports the keys of the source.
 pub(crate) async fn run(args: &ImportArgs, target: &TargetArgs, out: &mut Output) -> anyhow::Result<Exit> {
     if let Some(path) = &args.follow {
@@ -56,6 +60,7 @@ pub(crate) async fn run(args: &ImportArgs, target: &TargetArgs, out: &mut Output
     let addr = Addr::of(target.read()?).await;
     let mut import = Import::connect(&addr, args).await?;
     read(&mut import, &addr, args).await?;
+    libraries::import(&addr, args, &mut import.account).await;
     let forbidden = import.account.forbids_deletion().filter(|_| args.delete);
     let treatment = match (args.delete, args.verify) {
         (true, _) if forbidden.is_none() => Treatment::Delete,
@@ -115,7 +120,7 @@ async fn read(import: &mut Import, addr: &Addr, args: &ImportArgs) -> anyhow::Re
             let reader = opened.map_err(|error| import.ended(&error))?;
             import.add_all(reader).await
         }
-        Some(("redis" | "rediss" | "valkey" | "valkeys", _)) => {
+        Some((scheme, _)) if SCHEMES.contains(&scheme.trim_end_matches("+sentinel")) => {
             let source = server::of_url(&args.source, &mut import.account).await?;
             resume(import, addr, args, format!("redis://{source}")).await?;
             server::read(import, &source).await
@@ -123,7 +128,7 @@ async fn read(import: &mut Import, addr: &Addr, args: &ImportArgs) -> anyhow::Re
         // A colon may begin a password.
         Some((scheme, _)) if !scheme.contains(':') => bail!(
             "{}:// is no known kind of source; nothing was written; name a file, redis://HOST:PORT, \
-             rediss://HOST:PORT or memcached://HOST:PORT",
+             rediss://HOST:PORT, redis+sentinel://HOST:PORT/NAME or memcached://HOST:PORT",
             shown(scheme.as_bytes())
         ),
         _ => {
@@ -228,6 +233,7 @@ fn report(import: &Import, (surplus, treatment): (&Counted, Treatment), out: &mu
         });
         text.push_str(&surplus.text());
     }
+    account.libraries.add_to(&mut text, &mut json);
     account.add_to(&mut json);
     out.either(&(text + &account.text()), &json)?;
     out.flush()

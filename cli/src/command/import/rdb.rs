@@ -9,10 +9,12 @@ use super::account::{Account, LONG_VALUE, Why};
 use super::build::{self, Decoded};
 use super::stage::{Content, Entry, Stage};
 
-/// Reads a dump to its checksum. Returns the number of its libraries of functions.
-pub(super) fn load(file: impl Read, stage: &mut Stage, account: &mut Account) -> anyhow::Result<u64> {
+/// Reads a dump to its checksum. Its libraries of functions are added to the account.
+pub(super) fn load(file: impl Read, stage: &mut Stage, account: &mut Account) -> anyhow::Result<()> {
     let mut file = RdbReader::open(file).map_err(explain)?;
-    while let Some(RdbKey { database, key, expiry_ms, encoding, .. }) = file.next_key().map_err(explain)? {
+    while let Some(RdbKey { database, key, expiry_ms, encoding, .. }) =
+        file.next_key_after_libraries(&mut |code| account.libraries.add(code)).map_err(explain)?
+    {
         let content = match build::decode(encoding, file.input(), &stage.spill)?.map_err(explain)? {
             Some(Decoded { kind, built, had_producers }) => {
                 if had_producers {
@@ -39,20 +41,27 @@ pub(super) fn load(file: impl Read, stage: &mut Stage, account: &mut Account) ->
     for (why, kind, count) in counts.into_iter().filter(|(_, _, count)| *count > 0) {
         account.kind(why, kind).count += count;
     }
-    Ok(extras.libraries)
+    Ok(())
 }
 
-/// Returns the database of the commands that follow a dump, which the first fields of a replica's dump name.
+/// Returns the database of the commands that follow a replica's dump.
 pub(super) fn stream_database(file: impl Read) -> io::Result<u64> {
+    Ok(field(file, "repl-stream-db")?.and_then(|number| number.parse().ok()).unwrap_or(0))
+}
+
+/// Returns one of the fields with which a dump begins.
+pub(super) fn field(file: impl Read, name: &str) -> io::Result<Option<String>> {
     const FIELD: u8 = 0xfa;
     let mut file = RdbReader::open(file)?;
     let input = file.input();
     while input.byte()? == FIELD {
-        if let (Some(b"repl-stream-db"), Some(value)) = (input.string()?.as_deref(), input.string()?) {
-            return Ok(String::from_utf8_lossy(&value).parse().unwrap_or(0));
+        if let (Some(found), Some(value)) = (input.string()?, input.string()?)
+            && found == name.as_bytes()
+        {
+            return Ok(Some(String::from_utf8_lossy(&value).into_owned()));
         }
     }
-    Ok(0)
+    Ok(None)
 }
 
 fn explain(error: io::Error) -> anyhow::Error {

@@ -11,6 +11,7 @@ use redis::{Cmd, FromRedisValue, Pipeline, Value, cmd};
 use super::account::{Account, NAMED_MAX, PRODUCERS, Why, record, shown};
 use super::build::{Built, Decoded};
 use super::cluster::{Import, STEP_BYTES, scan};
+use super::libraries;
 use super::live::{Failure, Live};
 use super::shards::{Shards, of_source};
 use crate::client::info::Info;
@@ -28,9 +29,9 @@ const UNKNOWN_BYTES: u64 = 64 << 10;
 /// The key of a collection, and its type.
 type Typed = (Vec<u8>, Kind);
 
-/// Returns the server of a URL, and limits the import to the database that its path names.
+/// Returns the server or the sentinels of a URL, and limits the import to the database that its path names.
 pub(super) async fn of_url(url: &str, account: &mut Account) -> anyhow::Result<Addr> {
-    let (addr, database) = Addr::of_url(url, "source").await?;
+    let (addr, database) = Addr::of_url_or_sentinels(url, "source").await?;
     if let Some(database) = database {
         let agrees = !account.has_chosen || database == account.database;
         ensure!(agrees, "the URL and --database name different databases; nothing was written");
@@ -40,7 +41,8 @@ pub(super) async fn of_url(url: &str, account: &mut Account) -> anyhow::Result<A
 }
 
 /// Imports the keys of a running server and, if it is a cluster, of its other primaries.
-pub(super) async fn read(import: &mut Import, first: &Addr) -> anyhow::Result<()> {
+pub(super) async fn read(import: &mut Import, source: &Addr) -> anyhow::Result<()> {
+    let first = &source.primary().await.map_err(|error| import.ended(&of_source(error)))?;
     let prefix = import.account.prefix.clone();
     let shards = Shards::of(first, &prefix).await.map_err(|error| import.ended(&error))?;
     if shards.unserved() > 0 {
@@ -60,6 +62,11 @@ pub(super) async fn read(import: &mut Import, first: &Addr) -> anyhow::Result<()
         import
             .account
             .gap("slots of the source that may have moved meanwhile; repeat the command".to_owned());
+    }
+    if source.has_sentinels() && source.primary().await.ok().as_ref() != Some(first) {
+        import
+            .account
+            .gap(format!("the newest writes: the sentinels no longer name {first}; repeat the command"));
     }
     Ok(())
 }
@@ -289,7 +296,7 @@ async fn copy(import: &mut Import, client: &mut Client, keys: Vec<Vec<u8>>) -> R
     import.add(records).await.map_err(Failure::Cluster)
 }
 
-/// Returns the number of keys in each further database that has some, and counts what a server has besides
+/// Returns the number of keys in each further database that has some, and reads what a server has besides
 /// keys. Changes the selected database.
 async fn other_databases(account: &mut Account, client: &mut Client) -> Result<Vec<(u64, u64)>, ClientError> {
     let info = match client.ask::<String>(&cmd("INFO")).await {
@@ -300,10 +307,7 @@ async fn other_databases(account: &mut Account, client: &mut Client) -> Result<V
     if fields.text("master_link_status") == "down" {
         account.gap(format!("the newest writes: {} is a replica that has lost its primary", client.addr()));
     }
-    if let Some(libraries @ 1..) = fields.number("number_of_libraries") {
-        // Each server of a cluster has all libraries.
-        account.kind(Why::NoKey, "library of functions").count = libraries;
-    }
+    libraries::read(client, fields.number("number_of_libraries"), account).await;
     let mut sizes: Vec<(u64, u64)> = match info.contains("# Keyspace") {
         true => fields.sizes().into_iter().map(|(database, size)| (database, size.keys)).collect(),
         false => sizes_by_trial(account, client).await?,

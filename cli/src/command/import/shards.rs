@@ -120,6 +120,7 @@ fn at(first: &Addr, host: &str, port: u16) -> Addr {
 pub(super) fn of_source(error: ClientError) -> anyhow::Error {
     let cause = shown(error.cause().as_bytes());
     match error {
+        error if error.concerns_url() => anyhow!("{error}"),
         ClientError::NoConnection { addr, .. } if crate::client::is_starting(&cause) => {
             anyhow!("the source {addr} refused: {cause}")
         }

@@ -95,6 +95,18 @@ impl<R: Read> RdbReader<R> {
     /// # Errors
     /// Those of [`RdbReader::next_entry`].
     pub fn next_key(&mut self) -> io::Result<Option<RdbKey>> {
+        self.next_key_after_libraries(&mut drop)
+    }
+
+    /// Returns as [`RdbReader::next_key`] does. Passes the code of each library of functions before that key
+    /// to `library`; `None` for one over 64 MiB.
+    ///
+    /// # Errors
+    /// Those of [`RdbReader::next_entry`].
+    pub fn next_key_after_libraries(
+        &mut self,
+        library: &mut dyn FnMut(Option<Vec<u8>>),
+    ) -> io::Result<Option<RdbKey>> {
         let mut expiry_ms = 0;
         loop {
             let input = &mut self.input;
@@ -111,7 +123,11 @@ impl<R: Read> RdbReader<R> {
                 }
                 0xf9 => input.skip(1)?,
                 0xf8 => input.skip_lengths(1)?,
-                kind @ (0xf3..=0xf5 | 0xf7) => self.skip_extra(kind)?,
+                0xf5 => {
+                    self.extras.libraries += 1;
+                    library(input.string()?);
+                }
+                kind @ (0xf3 | 0xf4 | 0xf7) => self.skip_extra(kind)?,
                 encoding if !input.is_known(encoding) => return Err(input.unknown(encoding)),
                 encoding => {
                     if let Some(key) = input.string()? {
@@ -149,10 +165,6 @@ impl<R: Read> RdbReader<R> {
                 extras.module_parts += 1;
                 input.skip_lengths(3)?;
                 input.skip_module()
-            }
-            0xf5 => {
-                extras.libraries += 1;
-                input.skip_strings(1)
             }
             0xf4 => {
                 extras.has_slots = true;

@@ -64,7 +64,8 @@ async fn relay(mut client: TcpStream, server: String, counts: Arc<Counts>) -> Re
                 } else if left.is_none() && (text.contains(PSYNC) || text.contains("ACK")) {
                     left = Some(random.random_range(1..COMMAND_BYTES_MAX));
                 }
-                server.write_all(text.replace(PSYNC, "PSYNC").as_bytes()).await?;
+                let renamed = text.contains(PSYNC).then(|| text.replace(PSYNC, "PSYNC").into_bytes());
+                server.write_all(renamed.as_deref().unwrap_or(&request[..len])).await?;
             }
             read = server.read(&mut reply[..piece]) => {
                 let len @ 1.. = read? else { return Ok(()) };

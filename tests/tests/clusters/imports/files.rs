@@ -21,18 +21,16 @@ async fn has_strings_of_the_dumps(node: &mut Server) -> Result<()> {
 #[test]
 fn dumps_of_redis_8_8_and_valkey_9_1_are_read() {
     with_node(async |node, folder| {
-        let report = node.import(0, &[&folder.file("valkey", VALKEY)?, "--skip-types"]).await?;
-        ensure!(
-            report["skipped"] == json!({ "library of functions": 1 }) && report["written"] == 15,
-            "{report}"
-        );
+        let report = node.import(0, &[&folder.file("valkey", VALKEY)?]).await?;
+        ensure!(report["libraries"] == 1 && report["written"] == 15, "{report}");
+        ensure!(node.ask::<u8>("FCALL one 0").await? == 1);
         ensure!(
             node.ask::<Vec<i64>>("HPEXPIRETIME expiring-hash FIELDS 2 a b").await? == [4_102_444_800_000, -1]
         );
         has_strings_of_the_dumps(node).await?;
         let report = node.import(2, &[&folder.file("redis", REDIS)?]).await?;
         let producers = "ids by which a stream recognises repeated entries (IDMP)";
-        let skipped = json!({ "array": 2, "module": 1, "library of functions": 1, producers: 1 });
+        let skipped = json!({ "array": 2, "module": 1, producers: 1 });
         ensure!(report["skipped"] == skipped && report["written"] == 15, "{report}");
         ensure!(report["skipped_examples"]["module"] == json!(["vectors"]), "{report}");
         has_strings_of_the_dumps(node).await?;

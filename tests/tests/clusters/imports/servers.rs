@@ -8,7 +8,7 @@ use serde_json::json;
 use super::{LIMIT, Redis, with_built, with_node};
 
 #[test]
-fn databases_that_are_not_imported_and_functions_of_a_server_are_named() {
+fn databases_and_functions_that_a_user_may_not_read_are_named() {
     with_node(async |node, _| {
         let Redis { server, url, .. } = &mut Redis::start("").await?;
         server.run("SET a 0; SELECT 1; SET b 1; ACL SETUSER reader on >pw ~* +@read").await?;
@@ -28,9 +28,10 @@ fn databases_that_are_not_imported_and_functions_of_a_server_are_named() {
 
         let code = "#!lua name=library\nredis.register_function('one', function() return 1 end)";
         server.client.ask::<String>(redis::cmd("FUNCTION").arg("LOAD").arg(code)).await?;
-        let report = node.import(1, &[url, "--database", "1"]).await?;
+        server.run("ACL SETUSER reader +info").await?;
+        let report = node.import(1, &[&reader, "--database", "1"]).await?;
         ensure!(report["skipped"]["library of functions"] == 1, "{report}");
-        node.import(0, &[url, "--database", "1", "--skip-types"]).await.map(drop)
+        node.import(0, &[&reader, "--database", "1", "--skip-types"]).await.map(drop)
     });
 }
 

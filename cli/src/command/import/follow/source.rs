@@ -3,13 +3,17 @@
 //! A shard is named by its slots, so it outlasts a failover. Rejects slots that move: the old shard's
 //! deletion of a key may arrive after the new shard's copy.
 
+mod failover;
+
 use anyhow::{Context as _, bail, ensure};
 use caskade_client::target::Address;
 use caskade_engine::slots::slot_of;
 use serde::{Deserialize, Serialize};
 
+use self::failover::Hellos;
 use crate::client::info::Info;
 use crate::client::{Addr, Client, ClientError};
+use crate::command::import::account::Account;
 use crate::command::import::shards::{Shards, of_source};
 
 /// Maximum number of replicas between the followed server and its primary.
@@ -29,6 +33,10 @@ pub(super) struct History {
     pub(super) offset: u64,
     /// The `run_id` of the server, if that was a primary.
     pub(super) primary: Option<String>,
+    /// The offset after the last applied write, or that of the dump. Only pings, messages, expiries and
+    /// writes of other databases were applied since. `None`: it is unknown.
+    #[serde(default)]
+    pub(super) written: Option<u64>,
 }
 
 impl History {
@@ -37,20 +45,31 @@ impl History {
         (info.text("role") == "master").then(|| info.text("run_id").to_owned()).filter(|id| !id.is_empty())
     }
 
-    /// Returns whether the data of a server follow from this point.
-    pub(super) fn continues_in(&self, info: &Info) -> bool {
-        // After a failover, or a restart from a dump, the former id holds up to an offset.
-        let is_heir =
-            info.text("master_replid2") == self.id && info.number("second_repl_offset") > Some(self.offset);
-        // A primary that has long had no replica takes a new id, and keeps its keys.
-        let is_same_process = self.primary.is_some() && self.primary == Self::primary_of(info);
-        info.text("master_replid") == self.id || is_heir || is_same_process
+    /// Returns the offset up to which a server must share this history, or else lacks an applied write.
+    pub(super) fn needed(&self) -> u64 {
+        self.written.unwrap_or(self.offset)
+    }
+
+    /// Returns whether the data of a server follow from this history up to an offset.
+    pub(super) fn continues_in(&self, info: &Info, offset: u64) -> bool {
+        if info.text("master_replid") == self.id {
+            return info.number("master_repl_offset").is_none_or(|own| own >= offset);
+        }
+        match info.number("second_repl_offset") {
+            // After a failover, or a restart from a dump, the former id holds up to an offset.
+            Some(parting) => info.text("master_replid2") == self.id && parting > offset,
+            // A primary that has long had no replica takes a new id, and keeps its keys.
+            None => self.primary.is_some() && self.primary == Self::primary_of(info),
+        }
     }
 }
 
 pub(super) struct Source {
-    /// The named server; in a cluster, any server that answers.
-    any: Addr,
+    /// The named server or sentinels; in a cluster, any server that answers.
+    pub(super) any: Addr,
+    /// The database that is followed; `None`: all are.
+    pub(super) database: Option<u64>,
+    pub(super) hellos: Hellos,
     pub(super) is_cluster: bool,
     /// The first slot of each shard, and the shard of each slot.
     layout: (Vec<u16>, Vec<u16>),
@@ -59,9 +78,9 @@ pub(super) struct Source {
 /// Returns the error of a request to the source, with advice for a follower.
 pub(super) fn explain(error: anyhow::Error) -> anyhow::Error {
     match error.downcast::<ClientError>() {
-        Ok(error) if error.cause().starts_with("NOPERM") => anyhow::anyhow!(
+        Ok(error) if error.cause().starts_with("NOPERM") && !error.concerns_url() => anyhow::anyhow!(
             "{error}; the user of the source needs +psync +replconf +info +time +cluster|slots \
-             +cluster|nodes +function|list; without these rights, {TWO_PASSES}"
+             +cluster|nodes, and from Redis 7.0 on +function|list; without these rights, {TWO_PASSES}"
         ),
         Ok(error) => of_source(error),
         Err(error) => error,
@@ -70,9 +89,16 @@ pub(super) fn explain(error: anyhow::Error) -> anyhow::Error {
 
 impl Source {
     pub(super) async fn discover(first: &Addr) -> anyhow::Result<Self> {
-        let mut client = Client::connect(first).await?;
-        if client.info().await?.text("cluster_enabled") != "1" {
-            return Ok(Self { any: first.clone(), is_cluster: false, layout: (vec![0], Vec::new()) });
+        let source = |is_cluster, layout| Self {
+            any: first.clone(),
+            database: None,
+            hellos: Hellos::default(),
+            is_cluster,
+            layout,
+        };
+        let mut client = Client::connect(&first.primary().await?).await?;
+        if first.has_sentinels() || client.info().await?.text("cluster_enabled") != "1" {
+            return Ok(source(false, (vec![0], Vec::new())));
         }
         let shards = Shards::of(first, b"").await?;
         ensure!(
@@ -84,7 +110,12 @@ impl Source {
         let nodes: String = client.ask(redis::cmd("CLUSTER").arg("NODES")).await.unwrap_or_default();
         first.learn(shards.servers().iter().map(|server| server.address().clone()));
         first.learn(nodes.lines().filter_map(|line| line.split([' ', '@']).nth(1)?.parse().ok()));
-        Ok(Self { any: first.clone(), is_cluster: true, layout: shards.layout() })
+        Ok(source(true, shards.layout()))
+    }
+
+    /// Returns the same source, of which the databases of this account are followed.
+    pub(super) fn limited_to(self, account: &Account) -> Self {
+        Self { database: (!account.takes_all).then_some(account.database), ..self }
     }
 
     pub(super) fn shards(&self) -> usize {
@@ -106,10 +137,15 @@ impl Source {
     /// Slots have moved; or, as an error that may pass, no server names them all.
     pub(super) async fn servers(&self) -> anyhow::Result<Vec<Addr>> {
         if !self.is_cluster {
-            return Ok(vec![self.any.clone()]);
+            return Ok(vec![self.any.primary().await?]);
         }
-        let unknown = |cause| ClientError::NoAnswer { addr: self.any.clone(), cause };
-        let shards = Shards::of(&self.any, b"").await.map_err(|error| unknown(format!("{error:#}")))?;
+        self.servers_known_to(&self.any).await
+    }
+
+    /// Returns as [`Self::servers`] does, by the answer of one server of a cluster.
+    pub(super) async fn servers_known_to(&self, asked: &Addr) -> anyhow::Result<Vec<Addr>> {
+        let unknown = |cause| ClientError::NoAnswer { addr: asked.clone(), cause };
+        let shards = Shards::of(asked, b"").await.map_err(|error| unknown(format!("{error:#}")))?;
         ensure!(shards.unserved() == 0, unknown("slots of the source have no server".to_owned()));
         ensure!(shards.layout() == self.layout, SLOTS_MOVE);
         Ok(self.layout.0.iter().filter_map(|slot| shards.server(*slot).cloned()).collect())
@@ -117,15 +153,24 @@ impl Source {
 
     /// Returns the INFO of each shard's primary, which alone has all writes.
     pub(super) async fn primaries(&self) -> anyhow::Result<Vec<Info>> {
-        futures::future::try_join_all(self.servers().await?.into_iter().map(primary_info)).await
+        let primaries =
+            futures::future::try_join_all(self.servers().await?.into_iter().map(primary_of)).await?;
+        Ok(primaries.into_iter().map(|(_, info)| info).collect())
+    }
+
+    /// Returns a connection to the primary of a shard, and its INFO.
+    pub(super) async fn primary(&self, shard: usize) -> anyhow::Result<(Client, Info)> {
+        primary_of(self.servers().await?.into_iter().nth(shard).context("a shard has no server")?).await
     }
 }
 
-async fn primary_info(mut server: Addr) -> anyhow::Result<Info> {
+/// Returns a connection to a server, or to the primary that it copies, and the INFO of that primary.
+pub(super) async fn primary_of(mut server: Addr) -> anyhow::Result<(Client, Info)> {
     for _ in 0..=HOPS_MAX {
-        let info = Client::connect(&server).await?.info().await?;
+        let mut client = Client::connect(&server).await?;
+        let info = client.info().await?;
         if info.text("role") == "master" {
-            return Ok(info);
+            return Ok((client, info));
         }
         let port = info.text("master_port").parse().with_context(|| format!("{server} names no primary"))?;
         server = server.at(Address { host: info.text("master_host").to_owned(), port });
@@ -139,9 +184,12 @@ mod tests {
 
     #[test]
     fn history_continues_only_in_a_server_that_has_all_its_writes() {
-        let history = History { id: "a".to_owned(), offset: 50, primary: Some("r".to_owned()) };
+        let history =
+            History { id: "a".to_owned(), offset: 50, primary: Some("r".to_owned()), written: None };
         for (fields, continues) in [
-            ("master_replid:a", true),
+            ("master_replid:a master_repl_offset:50", true),
+            ("master_replid:a master_repl_offset:49", false),
+            ("master_replid:c master_replid2:b second_repl_offset:70 role:master run_id:r", false),
             ("master_replid:b master_replid2:a second_repl_offset:51", true),
             ("master_replid:b master_replid2:a second_repl_offset:50", false),
             ("master_replid:b role:master run_id:r", true),
@@ -149,7 +197,7 @@ mod tests {
             ("master_replid:b role:master run_id:s second_repl_offset:-1", false),
         ] {
             assert_eq!(
-                history.continues_in(&Info::parse(&fields.replace(' ', "\r\n"))),
+                history.continues_in(&Info::parse(&fields.replace(' ', "\r\n")), history.needed()),
                 continues,
                 "{fields}"
             );
