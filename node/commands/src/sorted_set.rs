@@ -48,7 +48,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .runs(|args, view| change::zadd(args, view, true)),
     row("zinter", -3, READONLY | MOVABLEKEYS, COMBINE)
         .docs(
-            "numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
+            "numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]",
             "Returns the intersection of sorted sets.",
         )
         .runs(|args, view| combine(args, view, Operation::Intersection, Output::Reply)),
@@ -57,7 +57,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .runs(|args, view| combine(args, view, Operation::Intersection, Output::Count)),
     row("zinterstore", -4, WRITE | DENYOOM | MOVABLEKEYS, COMBINE_INTO)
         .docs(
-            "destination numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX]",
+            "destination numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX|COUNT]",
             "Stores the intersection of sorted sets.",
         )
         .runs(|args, view| combine(args, view, Operation::Intersection, Output::Store)),
@@ -133,13 +133,13 @@ pub(crate) const COMMANDS: &[Command] = &[
     row("zscore", 3, READONLY | FAST, READ).docs("key member", "Reads one member's score.").runs(zscore),
     row("zunion", -3, READONLY | MOVABLEKEYS, COMBINE)
         .docs(
-            "numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
+            "numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]",
             "Returns the union of sorted sets.",
         )
         .runs(|args, view| combine(args, view, Operation::Union, Output::Reply)),
     row("zunionstore", -4, WRITE | DENYOOM | MOVABLEKEYS, COMBINE_INTO)
         .docs(
-            "destination numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX]",
+            "destination numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX|COUNT]",
             "Stores the union of sorted sets.",
         )
         .runs(|args, view| combine(args, view, Operation::Union, Output::Store)),

@@ -86,15 +86,23 @@ fn or_zero(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
+#[derive(Clone, Copy)]
 struct Options {
     /// Joins a member's score so far with its next one.
     aggregate: fn(f64, f64) -> f64,
+    /// Whether each score counts as 1, so that a member gets the sum of the weights of its inputs.
+    counts: bool,
     with_scores: bool,
     /// The count at which ZINTERCARD stops.
     limit: Option<u64>,
 }
 
 impl Options {
+    /// Returns the share of one input in a member's score.
+    fn weighted(self, score: f64, weight: f64) -> f64 {
+        if self.counts { weight } else { score * weight }
+    }
+
     /// Reads the options, and sets the weights of the inputs.
     fn read(
         mut words: &[Bytes],
@@ -103,7 +111,7 @@ impl Options {
         output: Output,
     ) -> Result<Self, Stop> {
         let sum = |a: f64, b: f64| or_zero(a + b);
-        let mut options = Self { aggregate: sum, with_scores: false, limit: None };
+        let mut options = Self { aggregate: sum, counts: false, with_scores: false, limit: None };
         let has_scores = operation != Operation::Difference && output != Output::Count;
         loop {
             words = match words {
@@ -116,8 +124,9 @@ impl Options {
                     rest
                 }
                 [word, name, rest @ ..] if has_scores && is(word, "aggregate") => {
+                    options.counts = is(name, "count");
                     options.aggregate = match &name.to_ascii_lowercase()[..] {
-                        b"sum" => sum,
+                        b"sum" | b"count" => sum,
                         b"min" => |a, b| if b < a { b } else { a },
                         b"max" => |a, b| if b > a { b } else { a },
                         _ => return Err(syntax_error()),
@@ -167,8 +176,8 @@ pub(super) fn combine(
         view.announce(inputs.iter().map(|(input, _)| input.len()).sum::<u64>().saturating_mul(SORT_WEIGHT))?;
     }
     let (result, event) = match operation {
-        Operation::Union => (union(&inputs, options.aggregate)?, Event::ZUnionStore),
-        Operation::Intersection => (intersection(&inputs, options.aggregate), Event::ZInterStore),
+        Operation::Union => (union(&inputs, options)?, Event::ZUnionStore),
+        Operation::Intersection => (intersection(&inputs, options), Event::ZInterStore),
         Operation::Difference => (difference(&inputs), Event::ZDiffStore),
     };
     if output == Output::Count {
@@ -187,46 +196,49 @@ pub(super) fn combine(
     }
 }
 
-fn union(inputs: &[Weighted<'_>], aggregate: fn(f64, f64) -> f64) -> Result<Members<'static>, Stop> {
+fn union(inputs: &[Weighted<'_>], options: Options) -> Result<Members<'static>, Stop> {
     inputs.iter().try_for_each(|(input, _)| check_count(input.len()))?;
     let mut scores = IndexMap::with_capacity(inputs.last().map_or(0, |(input, _)| input.len() as usize));
     for (input, weight) in inputs {
         for scored in input.members() {
             let (member, score) = scored?;
-            let score = or_zero(score * weight);
-            scores.entry(member).and_modify(|joined| *joined = aggregate(*joined, score)).or_insert(score);
+            let score = or_zero(options.weighted(score, *weight));
+            let join = |joined: &mut f64| *joined = (options.aggregate)(*joined, score);
+            scores.entry(member).and_modify(join).or_insert(score);
             check_count(scores.len() as u64)?;
         }
     }
     Ok(Box::new(scores.into_iter().map(Ok)))
 }
 
-/// Returns the members of the first input for which `score` returns one, given the others.
+/// Returns the members of the first input for which `score` returns one, given their own score with its
+/// weight, and the other inputs.
 fn filtered<'i>(
     inputs: &'i [Weighted<'_>],
-    score: impl Fn(&[u8], f64, &[Weighted<'_>]) -> Result<Option<f64>, Stop> + 'i,
+    score: impl Fn(&[u8], (f64, f64), &[Weighted<'_>]) -> Result<Option<f64>, Stop> + 'i,
 ) -> Members<'i> {
     let [(first, weight), others @ ..] = inputs else { return Box::new(std::iter::empty()) };
     let judge = move |scored: Result<Scored, Stop>| {
         let (member, own) = scored?;
-        Ok(score(&member, or_zero(own * weight), others)?.map(|score| (member, score)))
+        Ok(score(&member, (own, *weight), others)?.map(|score| (member, score)))
     };
     let map = others.first().map(|(input, _)| input.map());
     Box::new(preloading(first.members(), |(member, _)| member, map).map(judge).filter_map(Result::transpose))
 }
 
-fn intersection<'i>(inputs: &'i [Weighted<'_>], aggregate: fn(f64, f64) -> f64) -> Members<'i> {
-    filtered(inputs, move |member, mut joined, others| {
+fn intersection<'i>(inputs: &'i [Weighted<'_>], options: Options) -> Members<'i> {
+    filtered(inputs, move |member, (own, weight), others| {
+        let mut joined = or_zero(options.weighted(own, weight));
         for (input, weight) in others {
             let Some(score) = input.score(member)? else { return Ok(None) };
-            joined = aggregate(joined, score * weight);
+            joined = (options.aggregate)(joined, options.weighted(score, *weight));
         }
         Ok(Some(joined))
     })
 }
 
 fn difference<'i>(inputs: &'i [Weighted<'_>]) -> Members<'i> {
-    filtered(inputs, |member, score, others| {
+    filtered(inputs, |member, (score, _), others| {
         for (input, _) in others {
             if input.score(member)?.is_some() {
                 return Ok(None);

@@ -151,6 +151,8 @@ fn ranges_of_names_and_combinations_work_with_and_without_pages() {
             "zintercard 2 z y limit 2 => 2",
             "zdiff 3 y z none withscores => {0: inf}",
             "zunion 2 y y weights 1 -1 withscores => {0: 0, x: 0, y: 0, z: 0}",
+            "zinter 2 z y weights 2 5 aggregate count withscores => {x: 7, y: 7, z: 7}",
+            "zunion 2 y y aggregate count withscores => {0: 2, x: 2, y: 2, z: 2}",
             "zunionstore z 2 z y aggregate max => 27",
             "zremrangebyrank z -1 -1 => 1",
             "zremrangebylex z [b (z => 24",
