@@ -65,7 +65,8 @@ impl<R: BufRead> Commands<R> {
             match (name.as_slice(), self.is_in_transaction) {
                 (b"multi", false) => self.is_in_transaction = true,
                 (b"discard", true) => return Ok(Some(Vec::new())),
-                (b"exec", true) => return Ok(Some(commands)),
+                // Redis 6.2 logs an EXEC without MULTI for a transaction that has only read pending entries.
+                (b"exec", _) => return Ok(Some(commands)),
                 (_, true) => commands.push(words),
                 (_, false) => return Ok(Some(vec![words])),
             }

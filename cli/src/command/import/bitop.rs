@@ -6,7 +6,7 @@ use caskade_commands::bits::bitwise;
 use caskade_kv::Bitwise::{self, And, Not, Or, Xor};
 use caskade_kv::combine_bits;
 
-use super::stage::{Content, Stage};
+use super::stage::{Content, Stage, strings};
 
 /// The strings of one database.
 pub(super) struct Sources<'a> {
@@ -33,9 +33,11 @@ impl Sources<'_> {
     }
 
     fn read(&mut self, key: &[u8]) -> anyhow::Result<Vec<u8>> {
-        match self.stage.get(self.database, key)?.map(|entry| entry.content) {
-            Some(Content::String(value)) => return Ok(value),
-            Some(content @ Content::Unknown(_)) => self.unknown = Some(content),
+        let Some(entry) = self.stage.get(self.database, key)? else { return Ok(Vec::new()) };
+        match entry.content {
+            Content::String(value) => return Ok(value),
+            Content::Paged(head) => return strings::whole(&self.stage.spill, head, entry.user_flags),
+            content @ Content::Unknown(_) => self.unknown = Some(content),
             // The command has succeeded, so a value of another type was emptied before.
             _ => {}
         }

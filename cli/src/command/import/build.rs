@@ -76,13 +76,18 @@ impl<'s> Builder<'s> {
             Ok(collection) => collection,
             Err(result) => return result,
         };
-        let mut writes = collection.finish(|| self.spill.new_id());
-        let head = writes.pop().and_then(|(_, head)| head);
-        for (key, entry) in writes {
-            self.spill.put(&key, entry.as_ref().map(|entry| &entry.value[..]))?;
-        }
-        Ok(head.map_or(Built::Empty, |head| Built::Head(head.value)))
+        Ok(store(collection, self.spill)?.map_or(Built::Empty, Built::Head))
     }
+}
+
+/// Stores the changed pages of a collection, and returns its head; `None` if it is empty.
+pub(super) fn store(collection: Collection<'_>, spill: &Spill) -> anyhow::Result<Option<Bytes>> {
+    let mut writes = collection.finish(|| spill.new_id());
+    let head = writes.pop().and_then(|(_, head)| head);
+    for (key, entry) in writes {
+        spill.put(&key, entry.as_ref().map(|entry| &entry.value[..]))?;
+    }
+    Ok(head.map(|head| head.value))
 }
 
 /// Opens a collection that was built.

@@ -4,21 +4,34 @@
 //! succeeded, so a string command on a value that is not computed shows that this value was emptied before.
 //! An unknown command is counted, and the keys that it names are left out instead of imported stale.
 //!
-//! The nodes' own code computes values, conditions and expiries.
+//! The nodes' own code computes values, conditions and expiries. It is as strict as Redis 8, so arguments
+//! that a source has read more leniently get another [`spelling`] first.
 
+mod collections;
+mod dialect;
+mod fields;
+mod ranges;
+mod sort;
+mod spelling;
+mod streams;
+
+use std::io::Read;
 use std::str::FromStr;
 
 use bytes::Bytes;
 use caskade_api::dump;
 use caskade_commands::arguments::{expire_condition, integer};
 use caskade_commands::bits;
-use caskade_kv::{Action, At, Comparison, Condition, Deadline, Effect, ExpiryPolicy, Stop, evaluate, paged};
+use caskade_kv::{
+    Action, At, Comparison, Condition, Deadline, Effect, ExpiryPolicy, Field, FieldAction, Overflow, Stop,
+    evaluate,
+};
 
-use super::account::{Account, Why};
+use self::dialect::Dialect;
+use super::account::{Account, Why, shown};
 use super::bitop::Sources;
 use super::build::{self, Decoded};
 use super::cluster::Clock;
-use super::execute::Machine;
 use super::other_types;
 use super::stage::{AFTER_UNKNOWN, Content, Entry, Stage};
 
@@ -57,6 +70,21 @@ fn lower(word: &[u8]) -> String {
     String::from_utf8_lossy(word).to_ascii_lowercase()
 }
 
+/// Returns the argument at which a command usually has its first key.
+fn first_key(words: &[Vec<u8>]) -> Option<&Vec<u8>> {
+    words.get(match lower(words.first()?).as_str() {
+        "bitop" | "pfdebug" | "xgroup" | "msetex" => 2,
+        "eval" | "evalsha" | "fcall" => 3,
+        _ => 1,
+    })
+}
+
+/// Returns the name and the first key of a command, for a message.
+pub(super) fn named(words: &[Vec<u8>]) -> String {
+    let name = words.first().map(|name| shown(&name.to_ascii_uppercase()));
+    Vec::from_iter(name.into_iter().chain(first_key(words).map(|key| shown(key)))).join(" ")
+}
+
 /// The options of SET and its relatives.
 struct SetOptions {
     condition: Condition,
@@ -69,23 +97,32 @@ const PLAIN: SetOptions = SetOptions { condition: Condition::Always, expiry: Exp
 pub(super) struct Replay {
     pub(super) stage: Stage,
     pub(super) database: u64,
-    /// Number of libraries of functions.
-    pub(super) libraries: u64,
     /// Whether an unknown command was skipped, which may have created keys.
     pub(super) has_skipped: bool,
     clock: Clock,
+    dialect: Dialect,
 }
 
 impl Replay {
     pub(super) fn new(stage: Stage, clock: Clock) -> Self {
-        Self { stage, database: 0, libraries: 0, has_skipped: false, clock }
+        Self { stage, database: 0, has_skipped: false, clock, dialect: Dialect::NODE }
+    }
+
+    /// Notes which server has written the next commands, given the start of the dump before them.
+    pub(super) fn note_server(&mut self, dump: impl Read) {
+        // The reading of the whole dump reports its damage.
+        self.dialect = Dialect::of_dump(dump).ok().flatten().unwrap_or(Dialect::NODE);
     }
 
     /// Applies a command, or counts it as unknown.
     pub(super) fn apply(&mut self, words: &[Vec<u8>], account: &mut Account) -> anyhow::Result<()> {
         let Some((name, args)) = words.split_first() else { return Ok(()) };
-        let name = lower(name);
-        let applied = self.on_strings(&name, args);
+        let name = lower(spelling::c_string(name));
+        if name == "function" {
+            account.libraries.apply(args);
+            return Ok(());
+        }
+        let applied = self.on_strings(&name, &spelling::respelled(&name, args));
         self.stage.reclaim();
         match applied {
             Ok(()) => return Ok(()),
@@ -94,10 +131,14 @@ impl Replay {
         }
         self.has_skipped = true;
         let name: String = name.chars().take(64).collect();
-        account.kind(Why::Command, &format!("command {}", name.to_ascii_uppercase())).count += 1;
+        let skipped = account.kind(Why::Command, &format!("command {}", name.to_ascii_uppercase()));
+        match first_key(words) {
+            Some(key) => skipped.add(key),
+            None => skipped.count += 1,
+        }
         for key in args {
             if let Some(mut entry) = self.stage.take(self.database, key)? {
-                if matches!(entry.content, Content::String(_) | Content::Collection(..)) {
+                if matches!(entry.content, Content::String(_) | Content::Paged(_) | Content::Collection(..)) {
                     entry.content = Content::Unknown(AFTER_UNKNOWN);
                 }
                 self.stage.put(self.database, &entry)?;
@@ -133,14 +174,15 @@ impl Replay {
             ("incr", [key]) => self.add(key, 1),
             ("decr", [key]) => self.add(key, -1),
             ("incrby", [key, step]) => self.add(key, integer(step)?),
-            ("decrby", [key, step]) => self.add(key, integer(step)?.checked_neg().ok_or(Fault::Unknown)?),
+            // Redis 6.2 lets the negation overflow.
+            ("decrby", [key, step]) => self.add(key, integer(step)?.wrapping_neg()),
             ("setbit", [key, offset, bit]) => {
                 self.edit(key, &Action::SetBit(bits::offset(offset, None, check_byte)?, bits::bit(bit)?))
             }
             ("bitfield", [key, operations @ ..]) => {
-                // Unlike a node, the source may accept a type in upper case.
-                let operations: Vec<String> = operations.iter().map(|word| lower(word)).collect();
-                self.edit(key, &Action::Fields(bits::fields(&operations[..], check_byte)?))
+                let mut fields = bits::fields(operations, check_byte)?;
+                fields.iter_mut().for_each(saturate_as_redis);
+                self.edit(key, &Action::Fields(fields))
             }
             ("bitop", [operation, key, sources @ ..]) => self.bitop(operation, key, sources),
             _ => self.on_keys(name, args),
@@ -171,7 +213,8 @@ impl Replay {
             }
             ("move", [key, database]) => self.transfer(key, (number(database)?, key), false, false)?,
             ("copy", [from, to, options @ ..]) => {
-                let named = options.iter().skip_while(|word| lower(word) != "db").nth(1);
+                let named =
+                    options.iter().rposition(|word| lower(word) == "db").and_then(|at| options.get(at + 1));
                 let database = named.map_or(Ok(here), |database| number(database))?;
                 let replaces = options.iter().any(|word| lower(word) == "replace");
                 self.transfer(from, (database, to), replaces, true)?;
@@ -179,15 +222,8 @@ impl Replay {
             ("restore" | "restore-asking", [key, time, payload, options @ ..]) => {
                 self.restore(key, time, payload, options)?;
             }
-            ("function", [action, rest @ ..]) => {
-                self.libraries = match lower(action).as_str() {
-                    "flush" => 0,
-                    "delete" => self.libraries.saturating_sub(1),
-                    "load" if rest.len() == 1 => self.libraries + 1,
-                    _ => self.libraries.max(1),
-                };
-            }
-            ("ping" | "publish" | "spublish" | "script", _) => {}
+            // Hosted services add OPINFO, which names the origin of a write.
+            ("ping" | "publish" | "spublish" | "script" | "opinfo", _) => {}
             _ => match other_types::written_by(name).zip(args.first()) {
                 Some(((kind, may_be_gone), key)) => {
                     self.on_other_type(key, Content::Other { kind, may_be_gone })?
@@ -196,13 +232,6 @@ impl Replay {
             },
         }
         Ok(())
-    }
-
-    fn on_collections(&mut self, name: &str, args: &[Vec<u8>]) -> Applied {
-        let words = [name.as_bytes()].into_iter().chain(args.iter().map(Vec::as_slice));
-        let now_ms = self.clock.now_or_own_ms();
-        let mut machine = Machine { stage: &mut self.stage, database: self.database, now_ms };
-        machine.apply(name, words.map(Bytes::copy_from_slice).collect())?.then_some(()).ok_or(Fault::Unknown)
     }
 
     fn on_other_type(&mut self, key: &[u8], content: Content) -> Applied {
@@ -233,6 +262,10 @@ impl Replay {
         let mut options = PLAIN;
         let mut words = words.iter();
         while let Some(word) = words.next().map(|word| lower(word)) {
+            // With the option GET, a server also leaves a compared value `get` out of its log.
+            if words.len() == 0 && (word == "ifeq" || word == "ifne") {
+                break;
+            }
             let mut argument = || words.next().ok_or(Fault::Unknown);
             match word.as_str() {
                 "nx" => options.condition = Condition::Absent,
@@ -294,14 +327,22 @@ impl Replay {
     /// Changes the string of a key, unless its content is unknown. `change` returns whether it has succeeded.
     fn change_string(&mut self, key: &[u8], change: impl FnOnce(&mut Vec<u8>) -> bool) -> Applied {
         let mut entry = self.take_string(key)?;
-        let is_done = if let Content::String(value) = &mut entry.content { change(value) } else { true };
+        let is_done = match &mut entry.content {
+            Content::String(value) => change(value),
+            // It is too long for a number.
+            Content::Paged(_) => false,
+            _ => true,
+        };
         self.put_back(entry)?;
         is_done.then_some(()).ok_or(Fault::Unknown)
     }
 
     /// Changes a part of a string in place: otherwise each SETBIT would copy a whole bitmap.
     fn edit(&mut self, key: &[u8], action: &Action) -> Applied {
-        self.change_string(key, |value| paged::edit(action, value, &AT))
+        let mut entry = self.take_string(key)?;
+        let is_done = entry.edit(action, &AT, &self.stage.spill)?;
+        self.put_back(entry)?;
+        is_done.then_some(()).ok_or(Fault::Unknown)
     }
 
     fn add(&mut self, key: &[u8], step: i64) -> Applied {
@@ -356,7 +397,7 @@ impl Replay {
         let Some(mut entry) = self.stage.take(self.database, from)?.or(unknown) else { return Ok(()) };
         if copies {
             self.put_back(entry.clone())?;
-            if let Content::Collection(_, head) = &mut entry.content {
+            if let Content::Collection(_, head) | Content::Paged(head) = &mut entry.content {
                 *head = self.stage.spill.copy(head)?;
             }
         }
@@ -397,6 +438,19 @@ fn until(expiry_ms: u64) -> ExpiryPolicy {
 
 fn record(value: Bytes, expiry_ms: u64) -> caskade_kv::Entry {
     caskade_kv::Entry { value, user_flags: 0, expiry_ms, version: 0 }
+}
+
+/// Lets a signed field saturate at its highest value where Redis does. Its check overflows for a value that
+/// is 2^63 or more below that one.
+fn saturate_as_redis(field: &mut Field) {
+    if let (true, bits @ 1..64, FieldAction::Set(value, Overflow::Saturate)) =
+        (field.signed, field.bits, &mut field.action)
+    {
+        let highest = (1i64 << (bits - 1)) - 1;
+        if highest.checked_sub(*value).is_none() {
+            *value = highest;
+        }
+    }
 }
 
 /// Checks that a string of Redis can have the byte with this index.
