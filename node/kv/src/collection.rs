@@ -9,6 +9,7 @@ mod copy;
 mod element;
 mod head;
 mod near;
+mod patch;
 mod records;
 mod scrap;
 pub(crate) mod string;
@@ -24,6 +25,8 @@ pub(crate) use self::copy::{NoPages, give, load};
 pub use self::element::{Element, EntryId};
 pub use self::head::{Anchor, Head, Kind, Paging, Stage};
 pub use self::near::pages_near;
+#[doc(hidden)]
+pub use self::patch::{PATCH_BYTES_MAX, PATCH_PAGES_MAX, Patch, Patched, patch};
 pub use self::records::{add_content, needs_types};
 #[doc(hidden)]
 pub use self::scrap::Scrap;

@@ -1,7 +1,8 @@
 //! Requests about the pages of a collection, to the primary of its key. Protocol 2.
 //!
-//! Reads take no lock, so their caller checks each page by its checksum. The other requests build a
-//! [`Stage`](crate::collection::Stage): a tree that no key has yet, and that one write gives to its key.
+//! Reads take no lock, so their caller checks each page by its checksum. A patch changes the key's tree. The
+//! other requests build a [`Stage`](crate::collection::Stage): a tree that no key has yet, and that one write
+//! gives to its key.
 
 use bytes::Bytes;
 use caskade_engine::spaces::TreeId;
@@ -55,6 +56,17 @@ pub enum PageRequest {
         /// Whether to overwrite a key that is present.
         replace: bool,
     },
+    /// Gives the key a head by one write, and keeps the pages that its tree has in common with the stored
+    /// one. Answers as a transaction of one [`Step::Load`](crate::Step::Load) does. Writes nothing if it
+    /// answers the numbers of further pages that it needs, [`Outcome::Integers`](crate::Outcome::Integers),
+    /// or [`Outcome::Unmet`](crate::Outcome::Unmet) because only a stage can make the change. Protocol 4.
+    #[doc(hidden)]
+    Patch {
+        /// The head.
+        entry: NewEntry,
+        /// Pages of its tree, by number.
+        pages: Vec<(u64, Bytes)>,
+    },
 }
 
 impl PageRequest {
@@ -65,10 +77,12 @@ impl PageRequest {
 
     /// Returns the bytes of its keys and values.
     pub fn bytes(&self) -> u64 {
+        let bytes_of = |pages: &[(u64, Bytes)]| pages.iter().map(|(_, page)| page.len() as u64).sum::<u64>();
         match self {
             Self::Near { page, .. } => page.len() as u64,
             Self::Read { numbers, .. } => size_of_val(&numbers[..]) as u64,
-            Self::Put { pages, .. } => pages.iter().map(|(_, page)| page.len() as u64).sum(),
+            Self::Put { pages, .. } => bytes_of(pages),
+            Self::Patch { entry, pages } => entry.value.len() as u64 + bytes_of(pages),
             Self::Attach { entry, .. } => entry.value.len() as u64,
             Self::Begin | Self::Abandon(_) => 0,
         }

@@ -1,9 +1,9 @@
-//! Decides [`PageRequest`]s at the primary: reads of pages, and the writes that build a stage. Also decides
-//! the writes of shadow pages. Pure: no I/O, no clock.
+//! Decides [`PageRequest`]s at the primary: reads of pages, patches, and the writes that build a stage. Also
+//! decides the writes of shadow pages. Pure: no I/O, no clock.
 //!
-//! Invariants: pages are added only to a stage of the request's key, so no request changes a collection that
-//! a key has. Each addition rewrites the stage's anchor, whose ceiling stays above all its pages. A stage
-//! that the sweeper has touched cannot be attached. Rejects internal keys as owners.
+//! Invariants: a patch writes its pages with their head (R19). All other pages are added only to a stage of
+//! the request's key. Each addition rewrites the stage's anchor, whose ceiling stays above all its pages. A
+//! stage that the sweeper has touched cannot be attached. Rejects internal keys as owners.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use super::need::Need;
 use super::primary::Primary;
 use super::transaction::{OUTCOME_BYTES_MAX, TOO_MUCH, check_write, refused};
 use crate::id::Partition;
-use crate::kv::collection::{Anchor, Head, Paging, Stage, pages_near};
+use crate::kv::collection::{Anchor, Head, Paging, Patch, Patched, Stage, pages_near, patch};
 use crate::kv::{
     ActionError, Entry, Failure, NewEntry, Outcome, PageRequest, Share, Step, Transaction, TransactionId,
     is_head,
@@ -40,7 +40,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             return Err(reserved().into());
         }
         // A stage may grow while its owner is locked.
-        let attaches = matches!(request, PageRequest::Attach { .. });
+        let attaches = matches!(request, PageRequest::Attach { .. } | PageRequest::Patch { .. });
         if (attaches || !request.writes()) && self.locks.blocks(None, [owner].into_iter(), attaches) {
             return Err(Stopped::Locked);
         }
@@ -75,6 +75,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
                 Some(_) => Decided { saw_pending: true, ..Decided::of(Outcome::Unmet, Vec::new()) },
                 None => no_stage(),
             },
+            PageRequest::Patch { entry, pages } => self.patch((node, now), owner, entry, pages)?,
         };
         check_write(&decided.records, now.value_bytes_max)?;
         Ok(decided)
@@ -190,14 +191,58 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         replace: bool,
     ) -> Result<Decided, Stopped<N::Damage>> {
         let (owner, mut head) = (&stage.anchor.owner, Head::decode(&entry.value).ok_or_else(impossible)?);
-        head.paging = Some(Paging::of_stage(id, stage));
+        let partition = partition_of(owner);
+        let has_page = |number| self.is_live(node, &page_key(partition, id, number));
+        let foreign = head.paging.take().unwrap_or_default();
+        head.paging = Some(Paging::of_stage(id, stage).with_free_of(&foreign, has_page));
         let entries = vec![(owner.clone(), NewEntry { value: head.encode(), ..*entry })];
         let load = Transaction::of(Step::Load { entries, replace });
-        let mut decided = self.decide_transaction(node, now, partition_of(owner), &load)?;
+        let mut decided = self.decide_transaction(node, now, partition, &load)?;
         // If the key keeps its value, the stage ends all the same.
         let anchor = anchor_record(owner, id, stage.anchor.encode());
         if decided.records.iter().all(|record| record.key != anchor.key) {
             decided.records.push(anchor);
+        }
+        Ok(decided)
+    }
+
+    fn patch<N: Surroundings>(
+        &self,
+        (node, now): (&N, &Conditions),
+        owner: &Bytes,
+        entry: &NewEntry,
+        pages: &[(u64, Bytes)],
+    ) -> Result<Decided, Stopped<N::Damage>> {
+        let new = Head::decode(&entry.value).filter(|_| is_head(entry.user_flags)).ok_or_else(impossible)?;
+        let mut saw_pending = false;
+        let stored = self.newest_entry(node, owner, &mut saw_pending)?.as_ref().and_then(head_of);
+        let answer = |outcome| Ok(Decided { saw_pending, ..Decided::of(outcome, Vec::new()) });
+        let Some((id, stored)) = stored.and_then(|head| Some((head.paging.as_ref()?.id, head))) else {
+            return answer(Outcome::Unmet);
+        };
+        let partition = partition_of(owner);
+        let key = |number| Bytes::from(page_key(partition, id, number));
+        // A pending write of a page is also one of its head.
+        let read = |number| {
+            self.newest_entry(node, &key(number), &mut false).map(|page| page.map(|page| page.value))
+        };
+        let Patch { head, written, removed } = match patch(&stored, new, pages, read)? {
+            Patched::Whole(patch) => patch,
+            Patched::Lacks(numbers) => {
+                let numbers = numbers.into_iter().map(|number| Some(number.cast_signed()));
+                return answer(Outcome::Integers(numbers.collect()));
+            }
+            Patched::Unfit => return answer(Outcome::Unmet),
+        };
+        let entries = vec![(owner.clone(), NewEntry { value: head.encode(), ..*entry })];
+        let load = Transaction::of(Step::Load { entries, replace: true });
+        let mut decided = self.decide_transaction(node, now, partition, &load)?;
+        // A head that has expired is not written.
+        if decided.records.iter().any(|record| record.key == *owner && record.value.is_some()) {
+            let removed = removed.into_iter().map(key).filter(|key| self.is_live(node, key));
+            decided.records.extend(removed.map(|key| plain_record(key, None)));
+            let written = written.into_iter().map(|(number, page)| plain_record(key(number), Some(page)));
+            decided.records.extend(written);
         }
         Ok(decided)
     }

@@ -26,8 +26,9 @@ rows! {
               "Returns settings with their sources, or changes the cluster's or the saved ones."),
     databases::databases => spec("cask.databases", -1, GROUP, 0)
         .acl(acl::KEYSPACE | acl::READ | acl::DANGEROUS).reading_forms(&["", "limits"])
-        .docs("[TOGETHER db|SPREAD db|LIMITS|LIMIT db size policy|LIMIT db OFF]",
-              "Describes the databases or their limits, or sets the placement or the limit of one."),
+        .docs("[TOGETHER db|SPREAD db|LIMITS|LIMIT db size policy|LIMIT db OFF|\
+               MOVE db spare|PAUSE pass|SWITCH pass versions|END pass]",
+              "Describes the databases or their limits, or changes the placement or the limit of one."),
     cask::digests => spec("cask.digests", 1, GROUP, OF_ADMIN)
         .docs("", "Returns role, keys and digest of every partition of which this node has a copy, as JSON."),
     cask::drain => spec("cask.drain", 2, GROUP, OF_ADMIN)
@@ -91,8 +92,9 @@ rows! {
               "Makes a snapshot of this node's store in a directory, and returns its size as JSON."),
     stage::stage => spec("cask.stage", -3, GROUP, WRITE | DENYOOM | NOSCRIPT).on(&[one(2, OW | UPDATE)])
         .acl(acl::KEYSPACE)
-        .docs("BEGIN key|PAGES key id (number page)...|ATTACH key id KEEP|REPLACE expiry_ms flags head",
-              "Loads a large collection page by page."),
+        .docs("BEGIN key|PAGES key id (number page)...|ATTACH key id KEEP|REPLACE expiry_ms flags head|\
+               PATCH key expiry_ms flags head [number page]...",
+              "Loads a large collection page by page, or only its changed pages."),
     cask::status => spec("cask.status", 1, GROUP, OF_ADMIN)
         .docs("", "Returns the state of the cluster as this node sees it, as JSON."),
     cask::takeover => spec("cask.takeover", -1, GROUP, OF_ADMIN)

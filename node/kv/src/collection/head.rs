@@ -27,6 +27,8 @@ const STAGE_LAYOUT: u8 = 2;
 const FREE_RANGES_MAX: usize = 16;
 /// Page numbers by which a ceiling grows at least.
 const CEILING_STEP: u64 = 16;
+/// Upper bound of the free numbers that a staged head keeps: each one is looked up.
+const ADOPTED_NUMBERS_MAX: u64 = 1 << 16;
 /// Upper bound of a stored page number or ceiling.
 const NUMBER_MAX: u64 = 1 << 56;
 
@@ -96,6 +98,48 @@ impl Paging {
         Self { next: stage.anchor.ceiling, ceiling: stage.anchor.ceiling, ..Self::new(id) }
     }
 
+    /// Adds those free numbers of the paging of a staged head that no page has. The sender's collection will
+    /// use them again, and only then can a [patch](super::patch()) write them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_free_of(mut self, foreign: &Self, mut has_page: impl FnMut(u64) -> bool) -> Self {
+        let mut room = ADOPTED_NUMBERS_MAX;
+        for range in united(foreign.free.iter().take(FREE_RANGES_MAX).cloned()) {
+            let range = range.start..range.end.min(self.next).min(range.start + room);
+            room -= range.end.saturating_sub(range.start);
+            if !range.is_empty() && !range.clone().any(&mut has_page) {
+                self.free.push(range);
+            }
+        }
+        self
+    }
+
+    /// Returns the paging after a patch that gives up the pages `dropped`, and writes the pages `written`,
+    /// which are in ascending order. It keeps the free numbers that `foreign` has, too.
+    ///
+    /// Returns `None` if a written number is neither dropped nor free.
+    pub(super) fn patched(&self, dropped: &[u64], written: &[u64], foreign: &Self) -> Option<Self> {
+        let dropped = dropped.iter().map(|number| *number..number + 1);
+        let available = united(self.free.iter().cloned().chain(dropped).chain(all_from(self.next)));
+        let highest_next = written.last().map_or(self.next, |last| self.next.max(last + 1));
+        let wanted = foreign.free.iter().take(FREE_RANGES_MAX).cloned();
+        let wanted = united(wanted.chain(all_from(foreign.next.min(highest_next))));
+        let mut written = written.iter().copied().peekable();
+        let mut unused = Vec::new();
+        for mut range in available {
+            while let Some(number) = written.next_if(|number| *number < range.end) {
+                unused.push(range.contains(&number).then_some(range.start..number)?);
+                range.start = number + 1;
+            }
+            unused.push(range);
+        }
+        let common = |a: &Range<u64>, b: &Range<u64>| a.start.max(b.start)..a.end.min(b.end);
+        let mut free = united(unused.iter().flat_map(|a| wanted.iter().map(move |b| common(a, b))));
+        let mut paging = Self { next: free.pop()?.start, free, ..*self };
+        paging.settle();
+        Some(paging)
+    }
+
     /// Returns the paging in which all numbers below this one are used up.
     pub(crate) fn continued_at(&self, next: u64) -> Self {
         let mut paging = Self { next, free: Vec::new(), ..*self };
@@ -114,13 +158,7 @@ impl Paging {
     }
 
     pub(super) fn release(&mut self, numbers: &[u64]) {
-        self.free.extend(numbers.iter().map(|number| *number..number + 1));
-        self.free.sort_unstable_by_key(|range| range.start);
-        self.free.dedup_by(|next, range| {
-            let is_adjacent = range.end == next.start;
-            range.end = if is_adjacent { next.end } else { range.end };
-            is_adjacent
-        });
+        self.free = united(self.free.drain(..).chain(numbers.iter().map(|number| *number..number + 1)));
     }
 
     /// Keeps the longest ranges of free numbers, and raises the ceiling above all numbers. Returns whether
@@ -146,6 +184,22 @@ impl Paging {
         let free = (0..ranges).map(|_| range()).collect::<Option<_>>()?;
         Some(Self { id, next, ceiling, free })
     }
+}
+
+fn all_from(first: u64) -> impl Iterator<Item = Range<u64>> {
+    std::iter::once(first..u64::MAX)
+}
+
+/// Returns the numbers of these ranges as ranges that do not touch each other, in ascending order.
+fn united(ranges: impl Iterator<Item = Range<u64>>) -> Vec<Range<u64>> {
+    let mut ranges = Vec::from_iter(ranges.filter(|range| !range.is_empty()));
+    ranges.sort_unstable_by_key(|range| range.start);
+    ranges.dedup_by(|next, range| {
+        let touches = next.start <= range.end;
+        range.end = if touches { range.end.max(next.end) } else { range.end };
+        touches
+    });
+    ranges
 }
 
 /// The value of a collection's key.

@@ -239,7 +239,7 @@ impl Client {
         answer.unwrap_or_else(|| Err(Failure::Unknown("no answer".into())))
     }
 
-    /// Builds a collection in a stage and attaches it, as the tools do.
+    /// Patches a collection, or builds it in a stage and attaches it, as the tools do.
     async fn load(&self, group: &Group, key: usize, elements: &[Element], route: Route) -> Answer {
         let mut store = Store { tuning: tuning(), now_ms: self.now_ms(), ..Store::default() };
         for command in adding(self.kind, key, elements) {
@@ -250,13 +250,19 @@ impl Client {
         let pages = store.entries.into_iter().filter(|(key, _)| space_of(key) == Space::Pages);
         let pages: Vec<_> = pages.filter_map(|(key, page)| Some((tree_of(&key)?.1?, page.value))).collect();
         let request = |request: PageRequest| self.submit(request.about(key.clone()), route);
+        let entry = NewEntry { value, user_flags, expiry_ms: 0 };
+        if elements.first().is_some_and(|element| element.0.is_multiple_of(2))
+            && let Some(outcome) = patch(&entry, &pages, &request).await?
+        {
+            return Ok(outcome);
+        }
         let not_begun = || Failure::Refused("the stage is incomplete".into());
         // A store takes back only those lost pages that a head reaches (rule R5), and a stage has none.
         let weak_losses = self.world.lock().weak_losses;
         let may_have_ended = || self.may_lose || self.world.lock().weak_losses > weak_losses;
         let Ok(Outcome::Value(Some(id))) = request(PageRequest::Begin).await else { return Err(not_begun()) };
         let id = id[..].try_into().map(TreeId::from_be_bytes).map_err(|_| impossible())?;
-        let (entry, count) = (NewEntry { value, user_flags, expiry_ms: 0 }, pages.len() as u64);
+        let count = pages.len() as u64;
         request(PageRequest::Put { id, pages, seals: true }).await.map_err(|_| not_begun())?;
         tokio::time::sleep(STAGE_PAUSE).await;
         match request(PageRequest::Attach { id, entry, pages: count, replace: true }).await? {
@@ -294,6 +300,29 @@ impl Client {
             replies.push(seen);
         }
         Ok(replies)
+    }
+}
+
+/// Sends the pages that the primary names, until it has written the head. Returns `None` if it needs a stage.
+async fn patch<F: Future<Output = Answer>>(
+    entry: &NewEntry,
+    pages: &[(u64, Bytes)],
+    request: impl Fn(PageRequest) -> F,
+) -> Result<Option<Outcome>, Failure> {
+    let mut sent = Vec::new();
+    loop {
+        match request(PageRequest::Patch { entry: entry.clone(), pages: sent.clone() }).await? {
+            Outcome::Unmet => return Ok(None),
+            Outcome::Integers(numbers) => {
+                let before = sent.len();
+                let is_named = |(number, _): &&(u64, Bytes)| numbers.contains(&Some(number.cast_signed()));
+                sent.extend(pages.iter().filter(is_named).cloned());
+                if sent.len() != before + numbers.len() {
+                    return Err(impossible());
+                }
+            }
+            outcome => return Ok(Some(outcome)),
+        }
     }
 }
 

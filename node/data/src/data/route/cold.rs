@@ -22,7 +22,7 @@ use crate::data::cells::Reply;
 use crate::data::execute::{Executed, Readable};
 use crate::exchange;
 use crate::id::Partition;
-use crate::kv::collection::{Head, pages_near};
+use crate::kv::collection::{Head, pages_near, patch};
 use crate::kv::{Action, At, Draft, Expected, Failure, Operation, PageRequest, SHORT_COST_MAX};
 use crate::mutation::{Mutation, planted};
 use crate::partition::{READ_BYTES_MAX, entry};
@@ -179,7 +179,17 @@ impl Router {
                 .and_then(entry)
         };
         match &operation.action {
-            Action::Pages(_) | Action::TwoPhase(..) => {}
+            Action::Pages(request) => {
+                if let PageRequest::Patch { entry, pages } = &**request
+                    && let Some(new) = Head::decode(&entry.value)
+                    && let Some(stored) = read(&operation.key).and_then(|found| Head::decode(&found.value))
+                    && let Some(id) = stored.paging.as_ref().map(|paging| paging.id)
+                {
+                    let read = |number| Ok::<_, Failure>(read(&page(id, number)).map(|found| found.value));
+                    drop(patch(&stored, new, pages, read));
+                }
+            }
+            Action::TwoPhase(..) => {}
             _ => {
                 let (now_ms, value_bytes_max) =
                     (self.shared.time.now_ms(), self.shared.limits.value_bytes_max);

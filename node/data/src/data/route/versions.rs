@@ -1,4 +1,5 @@
-//! Keeps calls, collections and databases out of a cluster that still uses version 1 of the peer protocol.
+//! Keeps calls, collections and databases out of a cluster that still uses version 1 of the peer protocol,
+//! and patches out of one below version 4.
 //!
 //! The entry node refuses them, so none of their records is written or sent. A primary takes them from any
 //! node, because its own committed state may lag.
@@ -7,7 +8,7 @@ use caskade_engine::slots::is_reserved;
 use caskade_engine::spaces::is_internal;
 
 use crate::cluster::state::ClusterState;
-use crate::kv::{Action, Failure, Operation, Step, is_head};
+use crate::kv::{Action, Failure, Operation, PageRequest, Step, is_head};
 use crate::mutation::{Mutation, planted};
 
 /// Returns whether a node of protocol 1 would misread the operation, or a record that it writes.
@@ -58,6 +59,13 @@ fn read_strings(action: &mut Action) {
 /// # Errors
 /// It has none.
 pub(super) fn fit_to_protocol(state: &ClusterState, operation: &mut Operation) -> Result<(), Failure> {
+    if let Action::Pages(request) = &operation.action
+        && matches!(**request, PageRequest::Patch { .. })
+        && !state.uses_protocol_4()
+    {
+        let text = "a patch needs version 4 of the peer protocol; nothing was done; upgrade all nodes";
+        return Err(Failure::Refused(text.into()));
+    }
     if state.uses_protocol_2() || planted(Mutation::HeadUnderProtocol1) {
         return Ok(());
     }

@@ -4,6 +4,8 @@
 //! - `CASK.STAGE PAGES key id number page ...` adds pages, in any order, and renews the stage.
 //! - `CASK.STAGE ATTACH key id KEEP|REPLACE expiry_ms flags head` gives the stage to the key in one write,
 //!   and returns whether it did. The stage takes no page after it.
+//! - `CASK.STAGE PATCH key expiry_ms flags head number page ...` needs no stage: it keeps the pages that the
+//!   key has already. It returns as ATTACH does, or writes nothing and returns the numbers of further pages.
 //!
 //! Rejects a head unless it reaches each page of its stage exactly once, with the right checksum and counts.
 //! The head gets the stage's tree id, so it cannot name the pages of another collection.
@@ -19,18 +21,20 @@ use super::errors::integer;
 use crate::frontend::keyspace::Keyspace;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
-use crate::kv::collection::{Head, Kind, PageWalk, Pointer, check_foreign};
+use crate::kv::collection::{Head, Kind, PATCH_BYTES_MAX, PageWalk, Pointer, check_foreign};
 use crate::kv::{Action, Failure, NewEntry, Operation, Outcome, PageRequest, is_head, paged};
 
 /// Upper bound of the bytes of the pages of one command, unless it has only one.
-const STAGED_BYTES_MAX: usize = 4 << 20;
+const STAGED_BYTES_MAX: u64 = 4 << 20;
 /// Upper bound of a staged page's number. The sweeper has to look up every lower one.
 const STAGED_NUMBER_MAX: u64 = 1 << 40;
 /// Batches of pages that are checked between two renewals of their stage.
 const RENEWAL_BATCHES: u64 = 8;
 
-const USAGE: &str = "ERR CASK.STAGE takes BEGIN key, PAGES key id number page ..., or ATTACH key id \
-                     KEEP|REPLACE expiry_ms flags head";
+const USAGE: &str = "ERR CASK.STAGE takes BEGIN key, PAGES key id number page ..., ATTACH key id \
+                     KEEP|REPLACE expiry_ms flags head, or PATCH key expiry_ms flags head number page ...";
+const NO_PATCH: &str = "ERR the head and its pages do not continue the collection of this key; the key was \
+                        not changed; load it through a stage";
 const NO_STAGE: &str = "ERR this key has no open stage with this id: it has ended, or was unused for too \
                         long; the key was not changed; begin a new stage";
 const NO_HEAD: &str = "ERR the value is not the head of a collection of this type; nothing was written";
@@ -73,7 +77,8 @@ struct Stages {
     key: Bytes,
 }
 
-/// `CASK.STAGE BEGIN key | PAGES key id (number page)... | ATTACH key id KEEP|REPLACE expiry_ms flags head`
+/// `CASK.STAGE BEGIN key | PAGES key id (number page)... | ATTACH key id KEEP|REPLACE expiry_ms flags head |
+/// PATCH key expiry_ms flags head (number page)...`
 pub(super) fn stage(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     if context.within.is_some() {
         return Err("ERR CASK.STAGE is not allowed in a transaction; send it alone".into());
@@ -83,7 +88,7 @@ pub(super) fn stage(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     match (&args.get(1).to_ascii_lowercase()[..], args.len()) {
         (b"begin", 3) => later(context, async move { stages.begin().await }, |id, to| to.bulk(&id)),
         (b"pages", count) if count >= 6 && count.is_multiple_of(2) => {
-            let (id, pages) = (id()?, pages(args)?);
+            let (id, pages) = (id()?, pages(args, 4, STAGED_BYTES_MAX)?);
             later(context, async move { stages.put(id, pages, false).await }, |(), to| to.ok())
         }
         (b"attach", 8) => {
@@ -91,25 +96,53 @@ pub(super) fn stage(context: &mut Context<'_>, args: Args<'_>) -> Handled {
             if !replace && !args.get(4).eq_ignore_ascii_case(b"keep") {
                 return Err(USAGE.into());
             }
-            let (id, expiry_ms, user_flags) = (id()?, number(args.get(5))?, number(args.get(6))?);
-            let entry = NewEntry { value: args.bytes(7), user_flags, expiry_ms };
-            if !has_pages(context, &entry)? {
-                return Err("ERR the collection has no pages; nothing was written; use CASK.LOAD".into());
-            }
+            let id = id()?;
+            let entry = head(context, args, 5)?;
             context.client.written.note(&stages.key);
             later(context, async move { stages.attach(id, entry, replace).await }, |count, to| {
                 to.integer(count)
+            })
+        }
+        (b"patch", count) if count >= 6 && count.is_multiple_of(2) => {
+            let entry = head(context, args, 3)?;
+            let pages = pages(args, 6, PATCH_BYTES_MAX)?;
+            context.client.written.note(&stages.key);
+            later(context, async move { stages.patch(entry, pages).await }, |patched, to| match patched {
+                Patched::Loaded(count) => to.integer(count),
+                Patched::Lacks(numbers) => {
+                    to.array(numbers.len());
+                    numbers.into_iter().for_each(|number| to.integer(number));
+                }
             })
         }
         _ => Err(USAGE.into()),
     }
 }
 
+/// The reply to PATCH.
+enum Patched {
+    /// The number of written keys.
+    Loaded(i64),
+    /// The numbers of the pages that it needs.
+    Lacks(Vec<i64>),
+}
+
+/// Reads the expiry, the flags and a head with pages, from this argument on.
+fn head(context: &Context<'_>, args: Args<'_>, at: usize) -> Result<NewEntry, Refusal> {
+    let expiry_ms = number(args.get(at))?;
+    let entry = NewEntry { value: args.bytes(at + 2), user_flags: number(args.get(at + 1))?, expiry_ms };
+    if !has_pages(context, &entry)? {
+        return Err("ERR the collection has no pages; nothing was written; use CASK.LOAD".into());
+    }
+    Ok(entry)
+}
+
 fn number(text: &[u8]) -> Result<u64, Refusal> {
     u64::try_from(integer(text)?).map_err(|_| "ERR numbers of CASK.STAGE are integers from 0 on".into())
 }
 
-fn pages(args: Args<'_>) -> Result<Vec<(u64, Bytes)>, Refusal> {
+/// Reads numbers and pages, from the argument `first` on.
+fn pages(args: Args<'_>, first: usize, bytes_max: u64) -> Result<Vec<(u64, Bytes)>, Refusal> {
     let page = |at| {
         let (number, page) = (number(args.get(at))?, args.bytes(at + 1));
         if number > STAGED_NUMBER_MAX || Pointer::all_in(&page).is_none() {
@@ -117,9 +150,10 @@ fn pages(args: Args<'_>) -> Result<Vec<(u64, Bytes)>, Refusal> {
         }
         Ok((number, page))
     };
-    let pages = (4..args.len()).step_by(2).map(page).collect::<Result<Vec<_>, Refusal>>()?;
-    if pages.len() > 1 && pages.iter().map(|(_, page)| page.len()).sum::<usize>() > STAGED_BYTES_MAX {
-        return Err("ERR the pages have more than 4 MiB; nothing was written; send fewer at a time".into());
+    let pages = (first..args.len()).step_by(2).map(page).collect::<Result<Vec<_>, Refusal>>()?;
+    if pages.len() > 1 && pages.iter().map(|(_, page)| page.len() as u64).sum::<u64>() > bytes_max {
+        let mib = bytes_max >> 20;
+        return Err(format!("ERR the pages have more than {mib} MiB; nothing was written; send fewer").into());
     }
     Ok(pages)
 }
@@ -157,6 +191,17 @@ impl Stages {
                 Err(Refusal(text.into_bytes().into()))
             }
             Err(failure) => Err(failure.into()),
+        }
+    }
+
+    async fn patch(&self, entry: NewEntry, pages: Vec<(u64, Bytes)>) -> Result<Patched, Refusal> {
+        match self.request(PageRequest::Patch { entry, pages }).await {
+            Ok(Outcome::Transaction(Some(loaded))) => {
+                Ok(Patched::Loaded((loaded == [Ok(Outcome::Integer(1))]).into()))
+            }
+            Ok(Outcome::Integers(numbers)) => Ok(Patched::Lacks(numbers.into_iter().flatten().collect())),
+            Ok(_) => Err(NO_PATCH.into()),
+            Err(failure) => Err(Refusal::of_write(&failure)),
         }
     }
 
