@@ -4,6 +4,8 @@
 //! that is abandoned. Each page is checked against its parent before it is sent. Memory holds one batch of
 //! pages, and the pointers of one batch for each level of the tree.
 
+mod patch;
+
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use caskade_api::escape;
@@ -133,6 +135,24 @@ pub(crate) async fn load<S: Source + ?Sized>(
     budget: &Budget,
 ) -> anyhow::Result<Loaded> {
     Load { router, name, head, replace, version: None, budget }.run(&mut pages).await
+}
+
+/// Replaces a key as [`load`] does, but sends only the pages that it lacks, if the nodes can do so.
+///
+/// # Errors
+/// Those of [`load`].
+pub(crate) async fn update<S: Source + ?Sized>(
+    router: &mut Router,
+    name: &[u8],
+    head: &Record,
+    mut pages: &S,
+) -> anyhow::Result<Loaded> {
+    let mut load = Load { router, name, head, replace: true, version: None, budget: &Budget::new(0) };
+    let patched = load.patch(&mut pages).await;
+    match patched.with_context(|| format!("cannot write the collection {}", escape::quoted(name)))? {
+        Some(loaded) => Ok(loaded),
+        None => load.run(&mut pages).await,
+    }
 }
 
 /// The loading of one collection: see [`load`].

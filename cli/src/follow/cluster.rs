@@ -1,4 +1,5 @@
 //! A Caskade cluster as the target of a push. Heads and pages are written as they are, whatever their type.
+//! Of a key that the cluster has, only the changed pages are sent.
 //!
 //! Rejects another cluster at the same address.
 
@@ -7,7 +8,6 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use caskade_engine::Record;
-use caskade_engine::options::Budget;
 use caskade_engine::spaces::Database;
 use caskade_kv::collection::Source;
 use futures::future::join_all;
@@ -15,7 +15,7 @@ use futures::future::join_all;
 use super::audit::Audit;
 pub(crate) use super::audit::Audited;
 use super::changes::Changes;
-use super::push::{Change, Origin, Target};
+use super::push::{Change, Former, Origin, Target};
 use super::time::is_due;
 use crate::client::{Addr, Client, ClientError};
 use crate::collections::names::Key;
@@ -25,7 +25,7 @@ use crate::members;
 use crate::router::Router;
 use crate::write::write;
 
-/// Collections with pages that are written concurrently: each takes several syncs, one after the other.
+/// Collections with pages that are written concurrently: each takes several requests, one after the other.
 const LANES: usize = 8;
 
 pub(crate) struct Cluster {
@@ -80,7 +80,7 @@ impl Cluster {
         let lanes = self.lanes.entry(database).or_insert_with(new).iter_mut().enumerate();
         let loads = lanes.map(async |(lane, router)| {
             for &(name, head) in heads.iter().skip(lane).step_by(LANES) {
-                match stage::load(router, name, head, pages, true, &Budget::new(0)).await? {
+                match stage::update(router, name, head, pages).await? {
                     Loaded::Written => {}
                     // It has expired.
                     Loaded::Left => write(router, &[tombstone(name)], true).await.map(drop)?,
@@ -126,7 +126,13 @@ impl<O: Origin> Target<O> for Cluster {
         Ok(client.scan(scan).await?)
     }
 
-    async fn write(&mut self, origin: &O, database: Database, batch: &[Change]) -> anyhow::Result<()> {
+    async fn write(
+        &mut self,
+        origin: &O,
+        database: Database,
+        batch: &[Change],
+        _former: Former,
+    ) -> anyhow::Result<()> {
         let (mut deleted, mut plain, mut paged) = (Vec::new(), Vec::new(), Vec::new());
         for (name, record) in batch {
             match record {
@@ -150,6 +156,6 @@ impl<O: Origin> Target<O> for Cluster {
     }
 }
 
-fn tombstone(name: &Bytes) -> Record {
+pub(crate) fn tombstone(name: &Bytes) -> Record {
     Record { key: name.clone(), version: 0, expiry_ms: 0, user_flags: 0, value: None }
 }

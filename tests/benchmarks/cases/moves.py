@@ -16,13 +16,20 @@ from typing import Any
 from ..case import Run, case
 from ..client import Command
 from ..load import fill, name, next_line, pipe, strings
-from ..processes import memory_bytes, new_folder, spawn
+from ..processes import cpu_s, memory_bytes, new_folder, spawn, wait_until
 from ..servers import Cluster, Servers
+from .types import written_bytes
 
 KEY_BYTES = 16
 VALUE_BYTES = 100
 BATCHES_PER_S = 100
 COMMAND_S_MAX = 1800
+BITMAPS = 3
+# The bounds of `large_changes`, which apply from this size on.
+JUDGED_MEMBERS = 200_000
+RANKING_BYTES_MAX = 20 << 20
+SETBIT_S_MAX = 0.001
+PAUSE_S_MAX = 1.5
 
 
 def new_value() -> str:
@@ -131,6 +138,68 @@ def moves(
     run.table("data", "first copy", "lag", "pause", "pause without PSYNC", "memory of `caskctl`", "directory ÷ data")
     move(run, nodes, keys, 0, rate, lines)
     move(run, nodes, max(1, keys // 10), list_mb, rate, lines)
+
+
+def send_followed(redis: Servers, cluster: Cluster, commands: list[Command], seconds: float) -> None:
+    """Spreads commands over `seconds`, and waits until the cluster has their effects."""
+    source = redis.connect()
+    target = cluster.servers().connect()
+    for command in commands:
+        source.ask(*command)
+        time.sleep(seconds / len(commands))
+    # Only a later push proves the end of the one before it.
+    for _ in range(2):
+        source.ask("INCR", "round")
+        wait_until("the push", lambda: target.ask("GET", "round") == source.ask("GET", "round"), COMMAND_S_MAX)
+
+
+@case("redis-server", members=2000, bitmap_mb=1, list_mb=1, seconds=1)
+def large_changes(
+    run: Run, *, members: int = 200_000, bitmap_mb: int = 10, list_mb: int = 100, seconds: int = 10
+) -> None:
+    """Small changes of large keys in a followed Redis, each kind for `seconds`."""
+    redis = run.redis(durable=False)
+    cluster = run.caskade(1)
+    node = cluster.servers()
+    node.connect().ask("DEL", "started")
+    pipe([redis], (("ZADD", "ranking", number, f"player:{name(number)}") for number in range(members)))
+    pipe([redis], (("SET", f"bitmap:{at}", random.randbytes(bitmap_mb * 500_000).hex()) for at in range(BITMAPS)))
+    redis.connect().ask("CONFIG", "SET", "repl-diskless-sync-delay", 0)
+    source = f"import redis://127.0.0.1:{redis.ports[0]}"
+    follower = Follower(run, cluster, source)
+    follower.lines(1)
+
+    players = (f"player:{name(random.randrange(members))}" for _ in range(200))
+    before_bytes = written_bytes(node)
+    send_followed(redis, cluster, [("ZINCRBY", "ranking", random.randrange(members), it) for it in players], seconds)
+    ranking_bytes = written_bytes(node) - before_bytes
+
+    # No hexadecimal digit has its highest bit set, so each command is a change.
+    offsets = [8 * byte for byte in random.sample(range(bitmap_mb * 1_000_000), 1500)]
+    before_s = cpu_s(follower.process.pid)
+    send_followed(redis, cluster, [("SETBIT", f"bitmap:{at % BITMAPS}", it, 1) for at, it in enumerate(offsets)], seconds)
+    setbit_s = (cpu_s(follower.process.pid) - before_s) / len(offsets)
+
+    pipe([redis], (["RPUSH", "list", *(new_value() for _ in range(1000))] for _ in range(list_mb * 1000 // VALUE_BYTES)))
+    send_followed(redis, cluster, [], 0)
+    with load(redis, 1000, BATCHES_PER_S, with_list=True):
+        # The end of the writers must not coincide with that of a round.
+        time.sleep(seconds + random.uniform(0, 2))
+    pause_s = follower.finish()
+    timed(cluster, f"{source} --verify")
+
+    run.table("change", "figure", "cost", labels=2)
+    run.row(f"200 ZINCRBY on {members:,} members", "bytes that the node writes", f"{ranking_bytes / 2**20:.1f} MiB")
+    run.row(f"SETBIT on {bitmap_mb} MB", "CPU of `caskctl`", f"{1000 * setbit_s:.2f} ms")
+    run.row(f"a busy list of {list_mb} MB", "pause", f"{pause_s:.1f} s")
+    if members < JUDGED_MEMBERS:
+        return
+    if ranking_bytes > RANKING_BYTES_MAX:
+        run.shortfalls.append(f"200 ZINCRBY make the node write more than {RANKING_BYTES_MAX >> 20} MiB")
+    if setbit_s > SETBIT_S_MAX:
+        run.shortfalls.append(f"a SETBIT costs caskctl more than {1000 * SETBIT_S_MAX:.0f} ms")
+    if pause_s > PAUSE_S_MAX:
+        run.shortfalls.append(f"the pause with a busy list is longer than {PAUSE_S_MAX} s")
 
 
 @case("redis-server", keys=2000, rate=200, lines=1)

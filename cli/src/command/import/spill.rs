@@ -4,14 +4,15 @@
 //! the place of each page.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::io;
 use std::path::Path;
 
 use anyhow::Context as _;
 use bytes::Bytes;
 use caskade_engine::spaces::{Space, TreeId, space_of, tree_of};
-use caskade_kv::Stop;
 use caskade_kv::collection::{Head, Pointer, Source};
+use caskade_kv::{Failure, Stop};
 use parking_lot::Mutex;
 
 use super::scratch::{Extent, Scratch};
@@ -20,6 +21,8 @@ use super::scratch::{Extent, Scratch};
 struct Pages {
     file: Scratch,
     places: BTreeMap<(TreeId, u64), Extent>,
+    /// The number of a tree's pages that have a length. Each push asks for the longest one.
+    lens: BTreeMap<(TreeId, u64), u64>,
     last_id: TreeId,
     read_bytes: u64,
     /// The first error of a read, which a [`Stop`] would make look like one of the source.
@@ -37,6 +40,7 @@ impl Pages {
         self.remove(name);
         if let Some(page) = page {
             self.places.insert(name, self.file.put(page)?);
+            *self.lens.entry((name.0, page.len() as u64)).or_default() += 1;
         }
         Ok(())
     }
@@ -44,6 +48,12 @@ impl Pages {
     fn remove(&mut self, name: (TreeId, u64)) {
         if let Some(place) = self.places.remove(&name) {
             self.file.free(place);
+            if let Entry::Occupied(mut count) = self.lens.entry((name.0, place.len)) {
+                *count.get_mut() -= 1;
+                if *count.get() == 0 {
+                    count.remove();
+                }
+            }
         }
     }
 
@@ -97,6 +107,12 @@ impl Spill {
         }
     }
 
+    /// Returns the record of a page, for an evaluation.
+    pub(super) fn record(&self, key: &Bytes) -> Result<Option<caskade_kv::Entry>, Failure> {
+        let page = self.page(key).map_err(|stop| Failure::Damaged(stop.to_string()))?;
+        Ok(page.map(|value| caskade_kv::Entry { value, user_flags: 0, expiry_ms: 0, version: 1 }))
+    }
+
     /// Removes the pages of a collection.
     pub(super) fn remove(&self, id: TreeId) {
         let mut pages = self.0.lock();
@@ -127,7 +143,12 @@ impl Spill {
 
     /// Returns the bytes of the longest page of a collection.
     pub(super) fn longest(&self, id: TreeId) -> usize {
-        self.0.lock().of_tree(id).map(|(_, place)| place.len as usize).max().unwrap_or(0)
+        self.0
+            .lock()
+            .lens
+            .range((id, 0)..=(id, u64::MAX))
+            .next_back()
+            .map_or(0, |((_, len), _)| *len as usize)
     }
 
     /// Returns the bytes of all pages that were read.

@@ -1,7 +1,9 @@
 //! The keys of a file, kept from its check until they are written; or those of a server that is followed.
 //!
 //! The entries are in a temporary file. Memory holds the place of each key, and the long values that commands
-//! change again and again. The pages of collections are in a [`Spill`].
+//! change again and again. The pages of collections and of long [`strings`] are in a [`Spill`].
+
+pub(super) mod strings;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::io;
@@ -11,9 +13,11 @@ use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::spaces::TreeId;
 use caskade_kv::collection::{Head, Kind};
+use caskade_kv::paged;
 
 use super::account::{Account, LONG_VALUE, Name, PRODUCERS, Why, name_of, record};
 use super::build::Built;
+use super::cluster::VALUE_BYTES_MAX;
 use super::scratch::{Extent, Scratch};
 use super::spill::Spill;
 use crate::follow::changes::{Changes, narrowed};
@@ -34,6 +38,8 @@ pub(super) const AFTER_UNKNOWN: &str = "an unknown command may have changed the 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Content {
     String(Vec<u8>),
+    /// A long string that was changed in part, by its head. Its entry has the flags of that head.
+    Paged(Vec<u8>),
     /// A collection, by its head.
     Collection(Kind, Vec<u8>),
     /// A value of a type that no node holds. Redis deletes it without a word in the append-only file if a
@@ -56,13 +62,18 @@ impl Content {
         }
     }
 
-    /// Returns the head of a collection.
+    /// Returns the head of a collection, or of a string in pages.
     pub(super) fn head(&self) -> Option<Head> {
-        if let Self::Collection(_, head) = self { Head::decode(&Bytes::copy_from_slice(head)) } else { None }
+        let (Self::Collection(_, head) | Self::Paged(head)) = self else { return None };
+        Head::decode(&Bytes::copy_from_slice(head))
     }
 
     fn bytes(&self) -> &[u8] {
-        if let Self::String(bytes) | Self::Collection(_, bytes) = self { bytes } else { &[] }
+        if let Self::String(bytes) | Self::Paged(bytes) | Self::Collection(_, bytes) = self {
+            bytes
+        } else {
+            &[]
+        }
     }
 }
 
@@ -80,6 +91,27 @@ impl Entry {
     pub(super) fn new(key: &[u8], content: Content) -> Self {
         Self { key: key.to_vec(), content, expiry_ms: 0, user_flags: 0 }
     }
+
+    /// Creates the entry of a record that an evaluation has written.
+    pub(super) fn of_record(key: &[u8], value: Bytes, user_flags: u64, expiry_ms: u64) -> Self {
+        let (content, user_flags) = match Kind::of(user_flags) {
+            Some(kind) => (Content::Collection(kind, value.into()), 0),
+            None if paged::is_paged(user_flags) => (Content::Paged(value.into()), user_flags),
+            None => (Content::String(value.into()), user_flags),
+        };
+        Self { key: key.to_vec(), content, expiry_ms, user_flags }
+    }
+
+    /// Returns its record for an evaluation; `None` if its content is unknown or of another type.
+    pub(super) fn to_record(&self) -> Option<caskade_kv::Entry> {
+        let (value, user_flags) = match &self.content {
+            Content::String(value) | Content::Paged(value) => (value, self.user_flags),
+            Content::Collection(kind, head) => (head, kind.flags()),
+            Content::Other { .. } | Content::Unknown(_) => return None,
+        };
+        let value = Bytes::copy_from_slice(value);
+        Some(caskade_kv::Entry { value, user_flags, expiry_ms: self.expiry_ms, version: 1 })
+    }
 }
 
 /// The databases of a file.
@@ -87,6 +119,8 @@ pub(super) struct Stage {
     pub(super) spill: Arc<Spill>,
     /// The keys that commands have changed; `None`: they are not recorded.
     pub(super) changes: Option<Changes>,
+    /// Whether [`Stage::record`] returns the head of a string in pages instead of its bytes.
+    pub(super) keeps_pages: bool,
     file: Scratch,
     /// Place of each key in the file. An offset above [`HELD`] is its number in `held`.
     databases: BTreeMap<u64, HashMap<Name, Extent>>,
@@ -109,6 +143,7 @@ impl Stage {
             file: spill.sibling(),
             spill,
             changes: None,
+            keeps_pages: false,
             with_producers: HashSet::new(),
             databases: BTreeMap::new(),
             trees: HashMap::new(),
@@ -216,6 +251,16 @@ impl Stage {
         let Entry { key, content, expiry_ms, user_flags } = entry;
         match content {
             Content::String(value) => return Some(record(key, value, expiry_ms, user_flags)),
+            Content::Paged(head) if paged::len(&head.clone().into()) > VALUE_BYTES_MAX as u64 => {
+                account.skip(Why::Type, LONG_VALUE, &key);
+            }
+            Content::Paged(head) if self.keeps_pages => {
+                return Some(record(key, head, expiry_ms, user_flags));
+            }
+            Content::Paged(head) => match strings::whole(&self.spill, head, user_flags) {
+                Ok(value) => return Some(record(key, value, expiry_ms, paged::plain_flags(user_flags))),
+                Err(error) => account.skip(Why::Key, &error.to_string(), &key),
+            },
             Content::Collection(kind, head) => {
                 if self.with_producers.contains(&(database, name_of(&key))) {
                     account.skip(Why::NoKey, PRODUCERS, &key);
@@ -238,7 +283,7 @@ impl Stage {
         let kind = match content {
             Content::Collection(kind, _) => kind.name(),
             Content::Other { kind, .. } => kind,
-            Content::String(_) | Content::Unknown(LONG_VALUE) => "string",
+            Content::String(_) | Content::Paged(_) | Content::Unknown(LONG_VALUE) => "string",
             Content::Unknown(_) => "any",
         };
         account.skip(Why::FileDatabase, &format!("{kind} in database {database}"), &key);
@@ -302,6 +347,7 @@ impl Stage {
     fn write(&mut self, entry: &Entry) -> io::Result<Extent> {
         let (value, other) = match &entry.content {
             Content::String(value) => (&value[..], None),
+            Content::Paged(head) => (&head[..], Some(Content::Paged(Vec::new()))),
             Content::Collection(kind, head) => (&head[..], Some(Content::Collection(*kind, Vec::new()))),
             other => (&[][..], Some(other.clone())),
         };
@@ -328,6 +374,7 @@ impl Stage {
         value.drain(..key_end);
         let content = match usize::from(first as u16).checked_sub(1).and_then(|at| self.kinds.get(at)) {
             None => Content::String(value),
+            Some(Content::Paged(_)) => Content::Paged(value),
             Some(Content::Collection(kind, _)) => Content::Collection(*kind, value),
             Some(other) => other.clone(),
         };
