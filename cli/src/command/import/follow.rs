@@ -4,11 +4,13 @@
 //! with the process, so the next one takes a new dump. Invariant: the directory names the source's history
 //! before a key of it is pushed, so no later process follows a source that has lost its data.
 
+mod expiries;
 mod link;
 mod progress;
 mod shadow;
 mod source;
 mod spool;
+mod timeline;
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -17,6 +19,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, ensure};
+use caskade_api::Status;
 use caskade_client::target::TargetArgs;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -26,6 +29,7 @@ use self::link::{Link, Received};
 use self::progress::Progress;
 use self::shadow::{Scope, Shadow, Shard};
 use self::source::{History, SLOTS_MOVE, Source, explain};
+use self::timeline::Timeline;
 use super::cluster::Import;
 use super::server;
 use super::spill::Spill;
@@ -37,7 +41,7 @@ use crate::exit::Exit;
 use crate::follow::changes::Changes;
 use crate::follow::cluster::Cluster;
 use crate::follow::directory::{Directory, Job, Verdict};
-use crate::follow::faults::{PATIENCE, may_pass, patiently};
+use crate::follow::faults::{PATIENCE, cause, is_denied, may_pass, patiently};
 use crate::follow::push::{Origin as _, Pushed, claim, push};
 use crate::follow::time::{QUIET, compare_clocks};
 use crate::members;
@@ -49,6 +53,10 @@ const ROUND_EVERY: Duration = Duration::from_millis(200);
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// Pause between two looks at a link that is behind.
 const POLL: Duration = Duration::from_millis(5);
+/// Time for which a round waits for the source's answers about expiries.
+const ASKING_TIME: Duration = Duration::from_secs(2);
+/// Time after which a round asks again, if the source has not answered them.
+const ASK_AGAIN_AFTER: Duration = Duration::from_secs(30);
 
 /// The facts with which a later process continues.
 #[derive(Clone, PartialEq, Deserialize, Serialize)]
@@ -72,6 +80,8 @@ struct Follower<'a> {
     progress: Progress,
     /// The end of the last check.
     checked: Instant,
+    /// The last time at which the source did not answer about expiries.
+    unanswered: Option<Instant>,
 }
 
 /// Follows the source until `--finish` succeeds.
@@ -81,7 +91,7 @@ pub(super) async fn run(
     target: &TargetArgs,
     out: &mut Output,
 ) -> anyhow::Result<Exit> {
-    let server = Addr::of_url(&args.source, "source of --follow").await?.0.to_string();
+    let server = Addr::of_url_or_sentinels(&args.source, "source of --follow").await?.0.to_string();
     let job = Job { command: "import", server, finishes: args.finish, accepts_loss: false };
     let mut follower = match Directory::open(path, job, out).await? {
         ControlFlow::Break(exit) => return Ok(exit),
@@ -111,8 +121,8 @@ impl<'a> Follower<'a> {
         let mut import = Import::connect(&addr, args).await?;
         import.spill = Arc::new(Spill::within(&directory.path));
         let first = server::of_url(&args.source, &mut import.account).await?;
-        let source = Arc::new(inspect(&first, &addr).await?);
-        let cluster_id = members::status(&mut Client::connect(&addr).await?).await?.cluster_id;
+        let source = Arc::new(inspect(&first, &addr).await?.limited_to(&import.account));
+        let Status { cluster_id, protocol, .. } = members::status(&mut Client::connect(&addr).await?).await?;
         let (scope, slots) = (Scope::of(&import.account), source.fingerprint());
         let new = State { cluster_id, scope, slots, histories: Vec::new() };
         let state = directory.state()?.unwrap_or_else(|| new.clone());
@@ -127,19 +137,30 @@ impl<'a> Follower<'a> {
             // This spares the source a dump. The check that counts precedes the first push.
             claim(&addr, |database| scope.covers(database), args.delete, true).await?;
         }
-        let link = |shard| {
-            Link::start(
-                &source,
-                shard,
-                &directory.path,
-                &args.psync_command,
-                state.histories.get(shard).cloned(),
-            )
-        };
-        let shadow = Shadow::new(Arc::clone(&source), (0..source.shards()).map(link).collect(), import);
+        let mut links = Vec::new();
+        for shard in 0..source.shards() {
+            let timeline = Timeline::start(&source, shard).await;
+            let history = state.histories.get(shard).cloned();
+            links
+                .push((Link::start(&source, shard, &directory.path, &args.psync_command, history), timeline));
+        }
+        let mut shadow = Shadow::new(source, links, import);
+        // Nodes take strings in pages from peer protocol 3 on.
+        shadow.shards.iter_mut().for_each(|shard| shard.replay.stage.keeps_pages = protocol >= 3);
         let (cluster, changes) = (Cluster::new(&addr, &state.cluster_id, None), Changes::all());
         let (progress, checked) = (Progress::new(), Instant::now());
-        Ok(Self { args, addr, directory, state, shadow, cluster, changes, progress, checked })
+        Ok(Self {
+            args,
+            addr,
+            directory,
+            state,
+            shadow,
+            cluster,
+            changes,
+            progress,
+            checked,
+            unanswered: None,
+        })
     }
 
     async fn round(&mut self, out: &mut Output) -> anyhow::Result<()> {
@@ -162,7 +183,22 @@ impl<'a> Follower<'a> {
         if is_done {
             links?;
         }
+        if is_done && is_linked {
+            self.ask_for_expiries().await;
+        }
         self.directory.rest(ROUND_EVERY.saturating_sub(began.elapsed())).await
+    }
+
+    /// Asks for expiries that are in doubt, ahead of `--finish`. Only warns if the source does not answer.
+    async fn ask_for_expiries(&mut self) {
+        if self.unanswered.is_some_and(|time| time.elapsed() < ASK_AGAIN_AFTER) {
+            return;
+        }
+        let asked = timeout(ASKING_TIME, self.shadow.ask_for_expiries()).await;
+        if let Err(error) = asked.unwrap_or_else(|_| Err(anyhow!("it does not answer in time"))) {
+            note(&expiries_unknown(&error));
+            self.unanswered = Some(Instant::now());
+        }
     }
 
     /// Pushes the changes of a complete shadow.
@@ -192,7 +228,7 @@ impl<'a> Follower<'a> {
 
     /// Pushes the source's last writes, and checks that both sides are equal and stay so.
     async fn finish(&mut self) -> anyhow::Result<Verdict> {
-        let primaries = match self.catch_up().await? {
+        let primaries = match self.catch_up_with_expiries().await? {
             Ok(primaries) => primaries,
             Err(verdict) => return Ok(verdict),
         };
@@ -233,6 +269,24 @@ impl<'a> Follower<'a> {
         ))
     }
 
+    /// Catches up as [`Follower::catch_up`] does, until no expiry is in doubt.
+    async fn catch_up_with_expiries(&mut self) -> anyhow::Result<Result<Vec<Info>, Verdict>> {
+        let began = Instant::now();
+        loop {
+            let caught_up = self.catch_up().await?;
+            if caught_up.is_err() {
+                return Ok(caught_up);
+            }
+            let error = match self.shadow.ask_for_expiries().await {
+                Ok(false) => return Ok(caught_up),
+                Ok(true) if began.elapsed() < PATIENCE => continue,
+                Ok(true) => anyhow!("they are too many, or it still takes writes"),
+                Err(error) => error,
+            };
+            return Ok(Err(Verdict::Failed(expiries_unknown(&error))));
+        }
+    }
+
     /// Applies all writes that the primaries have now. Returns their INFO, or the reason for which the source
     /// cannot be reached.
     async fn catch_up(&mut self) -> anyhow::Result<Result<Vec<Info>, Verdict>> {
@@ -246,13 +300,22 @@ impl<'a> Follower<'a> {
             };
             let applied = Vec::from_iter(self.shadow.shards.iter().map(Shard::applied));
             if primaries.is_empty() || !links.iter().zip(&primaries).all(fits) {
-                sleep(if primaries.is_empty() { Duration::ZERO } else { ROUND_EVERY }).await;
+                if !primaries.is_empty() {
+                    // After a failover, a link waits until the former primary's commands are applied.
+                    self.shadow.advance(&[], &mut self.changes)?;
+                    sleep(ROUND_EVERY).await;
+                }
                 primaries = match self.shadow.source.primaries().await {
                     Ok(primaries) => primaries,
                     Err(error) => return Ok(Err(Verdict::Failed(format!("{:#}", explain(error))))),
                 };
             } else if self.reach(&primaries).await? {
-                return Ok(Ok(primaries));
+                match self.shadow.source.confirms(&primaries).await {
+                    Ok(true) => return Ok(Ok(primaries)),
+                    Ok(false) => primaries.clear(),
+                    Err(error) => return Ok(Err(Verdict::Failed(format!("{:#}", explain(error))))),
+                }
+                sleep(ROUND_EVERY).await;
             } else {
                 sleep(POLL).await;
             }
@@ -290,11 +353,17 @@ impl<'a> Follower<'a> {
     }
 
     async fn copy_functions(&self, primaries: &[Info]) -> anyhow::Result<()> {
+        // A move of one database must not overwrite the library of another application.
+        let is_whole = self.shadow.import.borrow().account.takes_all;
         for (server, info) in self.shadow.source.servers().await?.iter().zip(primaries) {
             if info.number("number_of_libraries") > Some(0) {
                 let libraries = Part::Functions.save(&mut Client::connect(server).await?).await?;
-                let different = Part::Functions.load(&self.addr, &libraries, true).await?;
-                ensure!(different.is_empty(), "the cluster has other functions in {}", different.join(", "));
+                let different = Part::Functions.load(&self.addr, &libraries, is_whole).await?;
+                ensure!(
+                    different.is_empty(),
+                    "the cluster has other functions in {}; load them there by FUNCTION LOAD REPLACE",
+                    different.join(", ")
+                );
             }
         }
         Ok(())
@@ -309,6 +378,17 @@ impl<'a> Follower<'a> {
     fn keys(&self) -> u64 {
         self.shadow.sizes().iter().map(|(_, keys)| keys).sum()
     }
+}
+
+/// Returns the message for expiries in doubt that the source has not answered.
+fn expiries_unknown(error: &anyhow::Error) -> String {
+    let remedy = if is_denied(error) { "allow its user +pttl +select ~*" } else { "check its primary" };
+    format!(
+        "cannot ask the source for times to live that it sent while this program could not read its clock: \
+         {}; these keys would expire late in the cluster, so --finish fails; {remedy}, or start the import \
+         again, which takes a new dump",
+        cause(error)
+    )
 }
 
 /// Finds the servers of a source, and checks that the cluster can follow them.

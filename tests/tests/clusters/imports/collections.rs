@@ -10,8 +10,9 @@ use serde_json::json;
 
 use super::{Folder, LIMIT, Redis, Server, with_node};
 
-/// The name under which the gate installs Redis 8.8.
+/// The name under which the gate installs Redis 6.2.
 pub(super) const REDIS_6: &str = "redis-server-6";
+/// The name under which the gate installs Redis 8.8.
 pub(super) const REDIS_8: &str = "redis-server-8";
 const LATE_MS: u64 = 4_102_444_000_000;
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, ensure};
 use redis::{FromRedisValue, Value, cmd, from_redis_value};
 
 use super::Server;
@@ -17,9 +17,13 @@ pub(super) type Contents = BTreeMap<(u16, Vec<u8>), Vec<String>>;
 const ROUGH_MS: i64 = 1_000_000;
 /// Latest expiry that a command can give to a field of a node. Valkey accepts later ones.
 const FIELD_EXPIRY_MS_MAX: i64 = (1 << 46) - 1;
+/// Milliseconds by which an expiry may differ from that of Redis 6.2, which replicates times to live.
+const RELATIVE_OFF_MS: i64 = 1100;
+/// Stands for the counters of a stream that Redis 6.2 lacks, and agrees with every fact.
+const NOT_COUNTED: &str = "not counted";
 
 fn rounded(time_ms: i64, unit_ms: i64) -> String {
-    format!("expiry {}", (time_ms + unit_ms / 2) / unit_ms)
+    format!("expiry {}", time_ms.saturating_add(unit_ms / 2) / unit_ms)
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -34,17 +38,23 @@ impl Server {
         answer.with_context(|| format!("{names:?} {} at {}", text(key), self.addr))
     }
 
-    async fn of_stream(&mut self, key: &[u8]) -> Result<Vec<String>> {
+    async fn of_stream(&mut self, key: &[u8], is_old: bool) -> Result<Vec<String>> {
         let chosen = |facts: &HashMap<String, Value>, names: &str| {
             format!("{:?}", names.split(' ').map(|name| facts.get(name)).collect::<Vec<_>>())
         };
+        let counters = |facts: &HashMap<String, Value>, names: &str| match is_old {
+            true => NOT_COUNTED.to_owned(),
+            false => chosen(facts, names),
+        };
         let entries: Vec<Value> = self.about("XRANGE", key, &[b"-", b"+"]).await?;
         let mut facts: Vec<String> = entries.iter().map(|entry| format!("{entry:?}")).collect();
-        let past = "last-generated-id max-deleted-entry-id entries-added";
-        facts.push(chosen(&self.about("XINFO STREAM", key, &[]).await?, past));
+        let stream = self.about("XINFO STREAM", key, &[]).await?;
+        facts.push(chosen(&stream, "last-generated-id"));
+        facts.push(counters(&stream, "max-deleted-entry-id entries-added"));
         for group in self.about::<Vec<Value>>("XINFO GROUPS", key, &[]).await? {
             let group: HashMap<String, Value> = from_redis_value(group)?;
-            facts.push(chosen(&group, "name consumers pending last-delivered-id entries-read"));
+            facts.push(chosen(&group, "name consumers pending last-delivered-id"));
+            facts.push(counters(&group, "entries-read"));
             let name: Vec<u8> = from_redis_value(group["name"].clone())?;
             for entry in self.about::<Vec<Value>>("XPENDING", key, &[&name, b"-", b"+", b"100000"]).await? {
                 let (id, consumer, _, deliveries): (String, Vec<u8>, i64, i64) = from_redis_value(entry)?;
@@ -69,7 +79,21 @@ impl Server {
         Ok(fields.iter().zip(times_ms).map(fact).collect())
     }
 
-    async fn of_key(&mut self, key: &[u8], unit_ms: i64) -> Result<Vec<String>> {
+    /// Returns the reply of PEXPIRETIME without that command, which Redis 6.2 lacks.
+    pub(super) async fn expiry_by_ttl_ms(&mut self, key: &[u8]) -> Result<i64> {
+        let questions = redis::pipe().cmd("TIME").cmd("PTTL").arg(key).cmd("TIME").to_owned();
+        let in_ms = |(seconds, micros): (i64, i64)| seconds * 1000 + micros / 1000;
+        loop {
+            let (before, left_ms, after) = self.client.pipeline::<(_, i64, _)>(&questions).await?;
+            if left_ms < 0 {
+                return Ok(left_ms);
+            } else if in_ms(before) == in_ms(after) {
+                return Ok(left_ms.saturating_add(in_ms(before)));
+            }
+        }
+    }
+
+    async fn of_key(&mut self, key: &[u8], unit_ms: i64, is_old: bool) -> Result<Vec<String>> {
         let texts = |all: Vec<Vec<u8>>| all.iter().map(|one| text(one)).collect::<Vec<_>>();
         let kind: String = self.about("TYPE", key, &[]).await?;
         let mut facts = match kind.as_str() {
@@ -86,10 +110,18 @@ impl Server {
                 all.iter().map(|(member, score)| format!("{} {score:?}", text(member))).collect()
             }
             "hash" => self.of_hash(key, unit_ms).await?,
-            "stream" => self.of_stream(key).await?,
+            "stream" => self.of_stream(key, is_old).await?,
             _ => Vec::new(),
         };
-        facts.extend([kind, rounded(self.about("PEXPIRETIME", key, &[]).await?, unit_ms)]);
+        let expiry_ms = match is_old {
+            true => self.expiry_by_ttl_ms(key).await?,
+            false => self.about("PEXPIRETIME", key, &[]).await?,
+        };
+        let mut expiry = rounded(expiry_ms, unit_ms);
+        if is_old && expiry_ms > 0 {
+            expiry.push_str(&format!(" within {}", RELATIVE_OFF_MS / unit_ms + 1));
+        }
+        facts.extend([kind, expiry]);
         Ok(facts)
     }
 
@@ -99,10 +131,11 @@ impl Server {
 
     async fn contents_by(&self, unit_ms: i64) -> Result<Contents> {
         let (mut server, mut contents) = (Self::connect(self.addr.clone()).await?, Contents::new());
+        let is_old = server.ask::<Vec<Value>>("COMMAND INFO PEXPIRETIME").await? == [Value::Nil];
         for database in 0..DATABASES {
             server.run(&format!("SELECT {database}")).await?;
             for key in server.ask::<Vec<Vec<u8>>>("KEYS *").await? {
-                contents.insert((database, key.clone()), server.of_key(&key, unit_ms).await?);
+                contents.insert((database, key.clone()), server.of_key(&key, unit_ms, is_old).await?);
             }
         }
         Ok(contents)
@@ -113,23 +146,52 @@ impl Server {
         compare(&self.contents().await?, expected, after)
     }
 
-    /// Checks that both servers have the same keys, and the same expiries to the millisecond.
+    /// Checks that both servers have the same keys, and the same expiries to the millisecond; with Redis 6.2,
+    /// within [`RELATIVE_OFF_MS`].
     pub(super) async fn mirrors(&self, other: &Self) -> Result<()> {
         compare(&self.contents_by(1).await?, &other.contents_by(1).await?, "following")
+    }
+
+    /// Checks that the server has the keys of a replica of Redis 6.2, with the expiries of its primary: those
+    /// of the replica are late by its lag.
+    pub(super) async fn mirrors_replica(&self, replica: &Self, primary: &Self) -> Result<()> {
+        let mut expected = replica.contents_by(1).await?;
+        for (key, mut facts) in primary.contents_by(1).await? {
+            if let Some(copied) = expected.get_mut(&key) {
+                copied.pop();
+                copied.extend(facts.pop());
+            }
+        }
+        compare(&self.contents_by(1).await?, &expected, "following")
+    }
+}
+
+/// Returns the time of an expiry among the facts, and by how much it may differ.
+fn expiry_in(fact: &str) -> Option<(i64, u64)> {
+    let expiry = fact.strip_prefix("expiry ")?;
+    let (time, off) = expiry.split_once(" within ").unwrap_or((expiry, "0"));
+    Some((time.parse().ok()?, off.parse().ok()?))
+}
+
+fn agree(one: &str, other: &str) -> bool {
+    match expiry_in(one).zip(expiry_in(other)) {
+        Some(((one, one_off), (other, other_off))) => one.abs_diff(other) <= one_off.max(other_off),
+        None => one == other || one == NOT_COUNTED || other == NOT_COUNTED,
     }
 }
 
 fn compare(found: &Contents, expected: &Contents, after: &str) -> Result<()> {
-    let Some(key) = expected.keys().chain(found.keys()).find(|key| expected.get(*key) != found.get(*key))
-    else {
-        return Ok(());
-    };
-    let [found, expected] = [found, expected].map(|all| all.get(key).cloned().unwrap_or_default());
-    let at = found.iter().zip(&expected).take_while(|(one, other)| one == other).count();
-    let (database, name) = (key.0, text(&key.1));
-    bail!(
-        "after {after}, {name} of database {database} has {:?} instead of {:?}",
-        found.get(at),
-        expected.get(at)
-    )
+    for key in expected.keys().chain(found.keys()) {
+        let [found, expected] = [found, expected].map(|all| all.get(key).map_or(&[][..], Vec::as_slice));
+        let at = found.iter().zip(expected).take_while(|(one, other)| agree(one, other)).count();
+        ensure!(
+            at == found.len().max(expected.len()),
+            "after {after}, {} of database {} has {:?} instead of {:?}",
+            text(&key.1),
+            key.0,
+            found.get(at),
+            expected.get(at)
+        );
+    }
+    Ok(())
 }

@@ -1,5 +1,6 @@
 //! A cluster follows the commands of the conformance generator, under faults. The oracle is a real replica:
-//! a primary does not replicate every counter and idle consumer of a stream's groups.
+//! a primary does not replicate every counter and idle consumer of a stream's groups. Some servers then
+//! follow the cluster, while that gets such commands.
 
 use std::ops::Range;
 use std::sync::atomic::Ordering;
@@ -11,7 +12,7 @@ use caskade_tests::conformance::themed::Themes;
 use caskade_tests::conformance::wire::{Wire, encoded};
 use caskade_tests::{Builder, eventually, size, with_cluster};
 
-use super::collections::{REDIS_8, fill};
+use super::collections::{REDIS_6, REDIS_8, fill};
 use super::cutter::{Cutter, PSYNC};
 use super::follower::{Follower, PROMPT};
 use super::{LIMIT, Redis, Server};
@@ -29,21 +30,31 @@ const ARCHIVE: &str = "for _, number in ipairs({0, 1, 15}) do \
         end \
     end";
 
-/// Returns whether a command would empty the archive, or is an MSETEX with two expiries, which a primary
-/// accepts and its own replica does not.
-fn is_left_out(words: &[Vec<u8>]) -> bool {
-    let count = |name: &str| words.iter().filter(|word| word.eq_ignore_ascii_case(name.as_bytes())).count();
-    count("FLUSHALL") > 0 || count("MSETEX") > 0 && count("EX") + count("PXAT") > 1
-}
+/// The writes that give a field an expiry, which only Redis 8 and Valkey can hold.
+const FIELD_EXPIRIES: [&str; 6] = ["HEXPIRE", "HEXPIREAT", "HPEXPIRE", "HPEXPIREAT", "HGETEX", "HSETEX"];
 
-/// Sets each ENTRIESREAD to 0. As in Redis 8, a node caps it at the entries that were added; other servers
-/// accept any number.
-fn without_read_counts(words: &mut [Vec<u8>]) {
-    for at in 1..words.len() {
-        if words[at - 1].eq_ignore_ascii_case(b"ENTRIESREAD") {
-            words[at] = b"0".to_vec();
+/// Returns whether a command, or one of a script, would empty the archive or meets a bug of the server.
+fn is_left_out(words: &[Vec<u8>], program: &str) -> bool {
+    let count = |name: &str| words.iter().filter(|word| word.eq_ignore_ascii_case(name.as_bytes())).count();
+    let is_huge = |word: &Vec<u8>| word.iter().filter(|byte| byte.is_ascii_digit()).count() > 18;
+    let is_negative_limit =
+        |pair: &[Vec<u8>]| pair[0].eq_ignore_ascii_case(b"LIMIT") && pair[1].starts_with(b"-");
+    let meets_bug = match program {
+        // Version 6.2.6 crashes or hangs if these offsets and counts overflow.
+        REDIS_6 => {
+            let names = ["SETRANGE", "SORT", "SRANDMEMBER", "HRANDFIELD", "ZRANDMEMBER"];
+            names.iter().any(|name| count(name) > 0) && words.iter().any(is_huge)
         }
-    }
+        // The result depends on the encoding of the set.
+        "valkey-server" => count("ZRANGESTORE") > 0 && words.windows(2).any(is_negative_limit),
+        _ => false,
+    };
+    // A primary accepts an MSETEX with two expiries, and its own replica does not. A denormal score leaves an
+    // error in `errno`, by which a replica may fail the next SORT.
+    meets_bug
+        || count("5e-324") > 0
+        || count("FLUSHALL") > 0
+        || count("MSETEX") > 0 && count("EX") + count("PXAT") > 1
 }
 
 /// Sends the sequences of these seeds: for each, one on collections and one on strings.
@@ -54,17 +65,13 @@ async fn generate(addr: &str, seeds: Range<u64>, program: &'static str) -> Resul
         let plain = Vocabulary::new(|name| {
             !name.contains('|') && !["WAIT", "SWAPDB", "SELECT", "MOVE"].contains(&name)
         });
-        // Redis 7.0 sorts an empty text as 0. A node refuses that as Redis 8 does, so the follower stops.
-        let themes = Themes::new(|theme| theme != "sorts" || program != "redis-server", |_| true);
+        let themes = Themes::new(|_| true, |form| program != REDIS_6 || !FIELD_EXPIRIES.contains(&form));
         for seed in seeds {
             for (kind, steps) in
                 [("themed", themes.sequence(seed, STEPS)), ("plain", plain.sequence(seed, STEPS / 2))]
             {
                 let mut wires = (0..CONNECTIONS).map(|_| Wire::connect(&addr)).collect::<Result<Vec<_>>>()?;
-                for mut step in steps.into_iter().filter(|step| !is_left_out(&step.words)) {
-                    if program != REDIS_8 {
-                        without_read_counts(&mut step.words);
-                    }
+                for step in steps.into_iter().filter(|step| !is_left_out(&step.words, program)) {
                     let wire = &mut wires[step.connection];
                     wire.send(&encoded(&step.words))?;
                     wire.read().with_context(|| encoded(&step.words).escape_ascii().to_string())?;
@@ -88,8 +95,26 @@ async fn await_replica(source: &mut Server) -> Result<()> {
     .await
 }
 
-fn follow_under_faults(program: &'static str) {
-    with_cluster(Builder::new(3).sync("interval:20"), 2 * LIMIT, async |cluster| {
+/// Checks that the node has the keys of a replica.
+async fn mirrors(node: &Server, replica: &Redis, primary: &Server, program: &str) -> Result<()> {
+    match program {
+        REDIS_6 => node.mirrors_replica(&replica.server, primary).await,
+        _ => node.mirrors(&replica.server).await,
+    }
+}
+
+/// Makes the former source follow the cluster, while the node gets the sequences of these seeds.
+async fn go_back(node: &Server, former: &Server, seeds: Range<u64>, program: &'static str) -> Result<()> {
+    let command = format!("export --to redis://{} --replace --delete", former.addr);
+    let mut follower = Follower::following(&node.addr, &command).await?;
+    generate(&node.addr, seeds, program).await?;
+    follower.finish("").await?;
+    eventually("both are equal again", LIMIT / 4, async || former.mirrors(node).await).await
+}
+
+fn follow_under_faults(program: &'static str, goes_back: bool) {
+    let builder = Builder::new(3).sync("interval:20").arg("--max-value-bytes", "1048576");
+    with_cluster(builder, 2 * LIMIT, async |cluster| {
         let flags = format!("{PROMPT} --repl-backlog-size 256mb --proto-max-bulk-len 1mb");
         let Redis { server: source, .. } = &mut Redis::start_as(program, &flags).await?;
         let replica_flags = format!("--replicaof {}", source.addr.replace(':', " "));
@@ -120,31 +145,41 @@ fn follow_under_faults(program: &'static str) {
             cluster.node_mut(victim)?.restart().await?;
             cluster.wait_converged(LIMIT).await?;
             await_replica(source).await?;
-            follower.levels(&node, &replica.server).await?;
+            follower.achieves(async || mirrors(&node, replica, source, program).await).await?;
         }
         write(source).await?;
         await_replica(source).await?;
         let (report, replica) = (follower.finish("").await?, replica.context("no replica")?);
         // No follower runs any more, but a key may expire between the readings of both sides.
-        eventually("both are equal", LIMIT / 4, async || node.mirrors(&replica.server).await).await?;
+        eventually("both are equal", LIMIT / 4, async || mirrors(&node, &replica, source, program).await)
+            .await?;
         let [dumps, cuts] =
             [&cutter.counts.dumps, &cutter.counts.cuts].map(|count| count.load(Ordering::SeqCst));
         ensure!(dumps == 4 && cuts > 10 && report["keys"].as_u64() > Some(200), "{dumps} {cuts} {report}");
+        drop(replica);
+        if goes_back {
+            go_back(&node, source, seeds.next().unwrap_or_default(), program).await?;
+        }
         Ok(())
     });
 }
 
 #[test]
-fn cluster_equals_a_replica_of_redis_7_after_cuts_and_kills() {
-    follow_under_faults("redis-server");
+fn cluster_equals_a_replica_of_redis_6_after_cuts_and_kills_and_leads_back() {
+    follow_under_faults(REDIS_6, true);
 }
 
 #[test]
-fn cluster_equals_a_replica_of_redis_8_after_cuts_and_kills() {
-    follow_under_faults(REDIS_8);
+fn cluster_equals_a_replica_of_redis_7_after_cuts_and_kills() {
+    follow_under_faults("redis-server", false);
+}
+
+#[test]
+fn cluster_equals_a_replica_of_redis_8_after_cuts_and_kills_and_leads_back() {
+    follow_under_faults(REDIS_8, true);
 }
 
 #[test]
 fn cluster_equals_a_replica_of_valkey_9_after_cuts_and_kills() {
-    follow_under_faults("valkey-server");
+    follow_under_faults("valkey-server", false);
 }

@@ -5,6 +5,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
@@ -12,14 +13,16 @@ use caskade_engine::Record;
 use caskade_engine::spaces::Database;
 use parking_lot::Mutex;
 
+use super::expiries::Expiries;
 use super::link::{Feed, Received};
-use super::source::{SLOTS_MOVE, Source};
+use super::source::{History, SLOTS_MOVE, Source};
+use super::timeline::Timeline;
 use crate::collections::names::Key;
 use crate::command::import::account::{Account, shown};
 use crate::command::import::aof::Commands;
 use crate::command::import::cluster::Import;
 use crate::command::import::rdb;
-use crate::command::import::replay::Replay;
+use crate::command::import::replay::{self, Replay};
 use crate::command::import::spill::Spill;
 use crate::command::import::stage::{Entry, Stage};
 use crate::follow::changes::{Changes, narrowed};
@@ -44,6 +47,11 @@ impl Scope {
         self.0.is_none_or(|(_, into)| into == database)
     }
 
+    /// Returns the databases of the source that are followed.
+    fn followed(self) -> RangeInclusive<u64> {
+        self.0.map_or(0..=u64::MAX, |(from, _)| from..=from)
+    }
+
     fn source_of(self, database: Database) -> u64 {
         self.0.map_or(database.into(), |(from, _)| from)
     }
@@ -54,6 +62,7 @@ pub(super) struct Shard {
     /// The feed whose dump is loaded. Its spool holds the commands that are not applied.
     feed: Option<Arc<Feed>>,
     pub(super) replay: Replay,
+    expiries: Expiries,
 }
 
 impl Shard {
@@ -75,10 +84,20 @@ pub(super) struct Shadow {
 }
 
 impl Shadow {
-    pub(super) fn new(source: Arc<Source>, links: Vec<Arc<Mutex<Received>>>, import: Import) -> Self {
+    pub(super) fn new(
+        source: Arc<Source>,
+        links: Vec<(Arc<Mutex<Received>>, Timeline)>,
+        import: Import,
+    ) -> Self {
         let (spill, scope) = (Arc::clone(&import.spill), Scope::of(&import.account));
         let replay = || Replay::new(Stage::new(Arc::clone(&spill)), import.clock.clone());
-        let shards = links.into_iter().map(|link| Shard { link, feed: None, replay: replay() }).collect();
+        let shard = |(link, timeline)| Shard {
+            link,
+            feed: None,
+            replay: replay(),
+            expiries: Expiries::new(timeline),
+        };
+        let shards = links.into_iter().map(shard).collect();
         Self { source, shards, scope, import: import.into(), spill, first_write: None }
     }
 
@@ -105,11 +124,23 @@ impl Shadow {
         refuse_omissions(&self.import.get_mut().account).map(|()| is_done)
     }
 
+    /// Asks the primaries for a batch of the expiries that are in doubt, and returns whether any was left.
+    /// [`Shadow::advance`] adopts the answers.
+    pub(super) async fn ask_for_expiries(&mut self) -> anyhow::Result<bool> {
+        let mut had_doubts = false;
+        for (at, Shard { replay, expiries, .. }) in self.shards.iter_mut().enumerate() {
+            had_doubts |= expiries.ask((&self.source, at), &replay.stage, self.scope.followed()).await?;
+        }
+        Ok(had_doubts)
+    }
+
     fn load(&mut self, at: usize, feed: &Arc<Feed>) -> anyhow::Result<()> {
-        let Shard { replay, feed: loaded, .. } = &mut self.shards[at];
+        let Shard { replay, feed: loaded, expiries, .. } = &mut self.shards[at];
+        expiries.clear();
         (*loaded, replay.stage.changes) = (Some(Arc::clone(feed)), Some(Changes::all()));
         replay.stage.flush(None);
         replay.stage.reclaim();
+        replay.note_server(feed.dump.read_up_to(u64::MAX));
         replay.database = rdb::stream_database(feed.dump.read_up_to(u64::MAX))?;
         rdb::load(feed.dump.drain(), &mut replay.stage, &mut self.import.get_mut().account)?;
         self.first_write = Some("a new dump".to_owned());
@@ -117,43 +148,73 @@ impl Shadow {
     }
 
     fn apply_spooled(&mut self, at: usize, feed: &Feed, end: u64) -> anyhow::Result<bool> {
-        let (start, mut commands) =
-            (feed.commands.held().start, Commands::new(feed.commands.read_up_to(end)));
-        while let Some(unit) =
-            commands.next_unit().context("the source has sent bytes that are no commands")?
+        let start = feed.commands.held().start;
+        let mut commands = Commands::new(feed.commands.read_up_to(end));
+        // Read after the end of the commands, so that it includes a failover among them.
+        let history = self.shards[at].link.lock().history.clone().context("a feed has no history")?;
+        let mut is_done = true;
+        while is_done
+            && let Some(unit) =
+                commands.next_unit().context("the source has sent bytes that are no commands")?
         {
-            unit.iter().try_for_each(|words| self.apply(at, words))?;
-            feed.commands.release(start + commands.offset);
-            let changes = self.shards[at].replay.stage.changes.as_ref();
-            if changes.is_some_and(|changes| changes.is_large(self.shards.len())) {
-                return Ok(false);
+            let offset = start + commands.offset;
+            let mut has_write = false;
+            for words in unit {
+                has_write |= self.apply(at, words, (&history, offset))?;
             }
+            if has_write {
+                self.shards[at].link.lock().note_write(feed, offset);
+            }
+            feed.commands.release(offset);
+            let changes = self.shards[at].replay.stage.changes.as_ref();
+            is_done = !changes.is_some_and(|changes| changes.is_large(self.shards.len()));
         }
-        Ok(true)
+        let Shard { replay, expiries, .. } = &mut self.shards[at];
+        let applied = feed.commands.held().start;
+        expiries.timeline.release(applied);
+        expiries.adopt(&mut replay.stage, &history, applied)?;
+        Ok(is_done)
     }
 
-    fn apply(&mut self, at: usize, words: &[Vec<u8>]) -> anyhow::Result<()> {
-        let Some((name, args)) = words.split_first() else { return Ok(()) };
-        let (name, replay, import) =
-            (name.to_ascii_uppercase(), &mut self.shards[at].replay, self.import.get_mut());
+    /// Applies a command whose transaction ends at this offset of a history. Returns whether it may be a
+    /// client's write.
+    fn apply(
+        &mut self,
+        at: usize,
+        mut words: Vec<Vec<u8>>,
+        (history, offset): (&History, u64),
+    ) -> anyhow::Result<bool> {
+        self.source.hellos.hear(&words);
+        let Some((name, args)) = words.split_first() else { return Ok(false) };
+        let name = name.to_ascii_uppercase();
+        let Shard { replay, expiries, .. } = &mut self.shards[at];
+        let import = self.import.get_mut();
         match &name[..] {
-            b"REPLCONF" => return Ok(()),
+            // Hosted services add these: ElastiCache sends its time, and Alibaba the origin of each write.
+            b"REPLCONF" | b"OPINFO" => return Ok(false),
             b"RESTORE-ASKING" | b"CLUSTER" | b"TRIMSLOTS" if self.source.is_cluster => bail!(SLOTS_MOVE),
+            b"EVAL" | b"EVALSHA" => bail!(
+                "the source has sent a script in place of its writes; the cluster lacks them and all later \
+                 writes; run CONFIG SET lua-replicate-commands yes at the source, and repeat the command"
+            ),
             _ => {}
         }
-        if self.first_write.is_none()
-            && is_write((&name, args), replay, self.scope, import.clock.now_or_own_ms())?
-        {
+        let due_ms = import.clock.now_or_own_ms() + expiries.late_ms;
+        let is_write = is_write((&name, args), replay, self.scope, due_ms)?;
+        if is_write && self.first_write.is_none() {
             self.first_write = Some(shown(&words.iter().take(2).cloned().collect::<Vec<_>>().join(&b' ')));
         }
-        replay.apply(words, &mut import.account)?;
+        expiries.pin(replay.database, (&name, &mut words), |timeline| {
+            timeline.executed_ms(history, offset).unwrap_or_else(|| 0..=import.clock.now_or_own_ms())
+        })?;
+        replay.apply(&words, &mut import.account)?;
         ensure!(
             !replay.has_skipped,
             "the source has sent a command whose effect is unknown: {}; the cluster lacks it and all later \
              writes; repeat the command when clients no longer send it, or import without --follow",
-            shown(&name)
+            replay::named(&words)
         );
-        Ok(())
+        Ok(is_write)
     }
 }
 
