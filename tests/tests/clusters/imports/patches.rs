@@ -28,10 +28,10 @@ const WIDTH: usize = 100;
 const CHANGED_PAGES_MAX: usize = 60;
 const ROUNDS: u32 = 8;
 /// Commands that meet strings in pages: with pages, with a head only, and with zeros only.
-const ON_STRINGS: &str = "SETRANGE a 20000 first; SETBIT a 9 1; SETRANGE a 9000 more; COPY a b; APPEND b end; \
-    PEXPIREAT b 9999999999000; SETBIT b 77 1; RENAME b c; BITOP XOR d a c; BITFIELD d SET u16 #20000 7; \
-    SETBIT e 400000 1; SETBIT f 400000 0; SADD names a c; SORT names ALPHA GET * STORE g; COPY c h; \
-    SET h short KEEPTTL";
+const ON_STRINGS: &str = "SETRANGE a 20000 first; SETBIT a 9 1; SETRANGE a 9000 more; COPY a b; \
+    APPEND b end; PEXPIREAT b 9999999999000; SETBIT b 77 1; RENAME b c; BITOP XOR d a c; \
+    BITFIELD d SET u16 #20000 7; SETBIT e 400000 1; SETBIT f 400000 0; SADD names a c; \
+    SORT names ALPHA GET * STORE g; COPY c h; SET h short KEEPTTL";
 
 /// Key, value, version, expiry and flags.
 type Record = (Vec<u8>, Option<Vec<u8>>, u64, u64, u64);
