@@ -35,7 +35,7 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 pub(crate) use self::backup::{BackupCommand, BucketUrl, CreateArgs, Place, RestoreArgs, TransferArgs};
 pub(crate) use self::bench::{BenchArgs, Distribution, Load};
 pub(crate) use self::cluster::{ClusterCommand, OrderArgs, PartitionCommand, WholeCommand};
-pub(crate) use self::database::DatabaseCommand;
+pub(crate) use self::database::{DatabaseCommand, PlacementArgs};
 pub(crate) use self::health::{Awaited, UpgradeCommand, WaitCommand};
 pub(crate) use self::inspection::{CallArgs, ConfigCommand, DebugCommand, EventsArgs, Severity, SlowlogArgs};
 pub(crate) use self::keys::{KeyCommand, KeysCommand, OutlierArgs, ScanArgs, SetArgs, UndoArgs};

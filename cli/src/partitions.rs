@@ -19,6 +19,9 @@ const ATTEMPTS_MAX: u32 = 10;
 /// Pause before a page is requested again, from the next node.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
+/// Records of each page of [`Source::first_pages`], so that all of them together stay small.
+const FIRST_PAGE_RECORDS: u32 = 100;
+
 /// Bytes that each record counts more than it has, in the rate of a backup or restore: for the work that does
 /// not depend on its size.
 pub(crate) const RECORD_COST: u64 = 256;
@@ -132,6 +135,27 @@ impl Source {
         Ok(page)
     }
 
+    /// Returns a first, short page of each of these partitions, with one round trip to each primary. Each has
+    /// the version after which its page begins, or `$`. Makes one attempt, and needs nodes that know PAGES:
+    /// where it returns `None`, ask by [`Source::page`].
+    pub(crate) async fn first_pages(&mut self, asked: &[(Partition, String)]) -> Vec<Option<Page>> {
+        let mut by_node = BTreeMap::<usize, (Vec<usize>, redis::Pipeline)>::new();
+        for (place, (partition, after)) in asked.iter().enumerate() {
+            let (places, commands) = by_node.entry(self.node_for(Role::Primary, *partition)).or_default();
+            places.push(place);
+            commands.cmd("CASK.CHANGES").arg(partition).arg("FROM").arg(after);
+            commands.arg("COUNT").arg(FIRST_PAGE_RECORDS).arg(STORED[0]);
+        }
+        let mut pages = Vec::from_iter(asked.iter().map(|_| None));
+        for (node, (places, commands)) in by_node {
+            let answers = async { self.client(node, Role::Primary).await?.ask_all(&commands).await };
+            for (place, answer) in places.into_iter().zip(answers.await.unwrap_or_default()) {
+                pages[place] = read_page(answer);
+            }
+        }
+        pages
+    }
+
     /// Returns number and hash of the live keys of a partition. The reading is not of one moment.
     ///
     /// # Errors
@@ -198,13 +222,9 @@ impl Source {
         order.find(|node| !self.failed.contains(node)).unwrap_or(0)
     }
 
-    async fn try_node<T>(
-        &mut self,
-        (node, role): (usize, Role),
-        (command, takes_types): (&Cmd, bool),
-        read: impl Fn(Value) -> Option<T>,
-    ) -> Result<T, ClientError> {
-        let client = match self.clients.entry((node, role)) {
+    /// Returns the connection to a node, which it opens on first use.
+    async fn client(&mut self, node: usize, role: Role) -> Result<&mut Client, ClientError> {
+        Ok(match self.clients.entry((node, role)) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(place) => {
                 let mut client = Client::connect(&self.cluster.nodes[node]).await?;
@@ -213,10 +233,19 @@ impl Source {
                 }
                 place.insert(client)
             }
-        };
+        })
+    }
+
+    async fn try_node<T>(
+        &mut self,
+        (node, role): (usize, Role),
+        (command, takes_types): (&Cmd, bool),
+        read: impl Fn(Value) -> Option<T>,
+    ) -> Result<T, ClientError> {
+        let mut client = self.client(node, role).await?.clone();
         let options = if takes_types { self.options } else { &[] };
         let answer = ask_with_first_known(
-            client,
+            &mut client,
             command,
             options,
             self.unknown_options.entry((node, role)).or_default(),

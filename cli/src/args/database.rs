@@ -1,7 +1,7 @@
 //! Arguments of `database`.
 
 use caskade_api::capacity::Policy;
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DatabaseCommand {
@@ -25,19 +25,30 @@ pub(crate) enum DatabaseCommand {
         #[arg(long)]
         policy: Option<Policy>,
     },
-    /// Keep all keys of an empty database in one partition.
+    /// Keep all keys of a database in one partition.
     ///
     /// Its transactions and scripts are then faster, but it lives on one set of replicas, however large it
-    /// grows. All nodes must be up.
-    #[command(after_help = examples!("database together 1", "database together 1 --json"))]
-    Together {
-        /// Number of the database.
-        number: u16,
-    },
-    /// Spread the keys of an empty database over all partitions again.
-    #[command(after_help = examples!("database spread 1", "database spread 1 --json"))]
-    Spread {
-        /// Number of the database.
-        number: u16,
-    },
+    /// grows. All nodes must be up. A database that has keys needs --move.
+    #[command(after_help = examples!("database together 1", "database together 0 --move"))]
+    Together(PlacementArgs),
+    /// Spread the keys of a database over all partitions again.
+    ///
+    /// All nodes must be up. A database that has keys needs --move.
+    #[command(after_help = examples!("database spread 1", "database spread 0 --move --spare 9"))]
+    Spread(PlacementArgs),
+}
+
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct PlacementArgs {
+    /// Number of the database.
+    pub(crate) number: u16,
+    /// Copy its keys while its clients continue; they pause once, for at most a few seconds. The nodes need
+    /// room for a second copy, and TMPDIR on this machine for a third one. After an interruption, repeat the
+    /// command.
+    #[arg(long = "move")]
+    pub(crate) moves: bool,
+    /// The empty database that takes the copy. Its clients get errors until the move ends. Default: the
+    /// highest one without keys, clients and a limit.
+    #[arg(long, value_name = "NUMBER", requires = "moves")]
+    pub(crate) spare: Option<u16>,
 }

@@ -1,34 +1,52 @@
 //! `database`: the numbered databases, their limits, and the placement of their keys.
 
+mod checks;
+mod copy;
+mod feed;
+mod mover;
+mod spare;
+
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use caskade_api::capacity::{DatabaseLimit, Policy, read_limit};
+use caskade_api::databases::Move;
 use caskade_api::{KeptTogether, Status, show_size};
 use caskade_client::units;
 use redis::cmd;
 use serde_json::json;
 
-use crate::args::DatabaseCommand;
+use crate::args::{DatabaseCommand, PlacementArgs};
 use crate::client::{Addr, Client, ClientError};
 use crate::exit::Exit;
+use crate::follow::as_text;
 use crate::output::{Output, count, table};
 
 /// Runs one command.
 pub(crate) async fn run(addr: &Addr, command: &DatabaseCommand, out: &mut Output) -> anyhow::Result<Exit> {
     let mut client = Client::connect(addr).await?;
-    let (number, is_together) = match *command {
+    let (args, is_together) = match *command {
         DatabaseCommand::List => return list(&mut client, out).await,
         DatabaseCommand::Limit { number, ref size, policy } => {
             return limit(&mut client, number, (size, policy), out).await;
         }
-        DatabaseCommand::Together { number } => (number, true),
-        DatabaseCommand::Spread { number } => (number, false),
+        DatabaseCommand::Together(args) => (args, true),
+        DatabaseCommand::Spread(args) => (args, false),
     };
+    let PlacementArgs { number, moves, spare } = args;
     let placement = placement(is_together);
-    client.ask::<()>(cmd("CASK.DATABASES").arg(placement).arg(number)).await?;
-    let done = format!("the placement of database {number} is: {placement}");
-    out.either(&done, &json!({ "database": number, "placement": placement }))?;
+    let moved = match moves {
+        true => Box::pin(mover::run(addr, number, is_together, spare)).await.map_err(as_text)?,
+        false => client.ask(cmd("CASK.DATABASES").arg(placement).arg(number)).await.map(|()| None)?,
+    };
+    let mut text = format!("the placement of database {number} is: {placement}");
+    let mut json = json!({ "database": number, "placement": placement });
+    if let Some(mover::Moved { keys, pause }) = moved {
+        text += &format!("\n{} keys were moved, with a pause of {:.1}s", count(keys), pause.as_secs_f64());
+        json["keys"] = json!(keys);
+        json["pause_ms"] = json!(pause.as_millis() as u64);
+    }
+    out.either(&text, &json)?;
     Ok(Exit::Done)
 }
 
@@ -82,7 +100,23 @@ fn cells_of(limit: Option<&DatabaseLimit>) -> [String; 4] {
     [used, size(limit.limit_bytes), limit.policy.to_string(), count(limit.evicted_keys)]
 }
 
-/// Prints the databases that have keys or a limit, or are kept together.
+/// Returns the line about a move that has not ended.
+fn line_of(Move { database, spare, is_switched, .. }: Move, is_together: bool) -> String {
+    let present = placement(is_together);
+    let other = placement(!is_together);
+    match is_switched {
+        true => format!(
+            "database {spare} has the former copy of database {database}; if no caskctl removes it, run \
+             `caskctl database {present} {database} --move`"
+        ),
+        false => format!(
+            "database {database} is being copied into database {spare}; if no caskctl does that, `caskctl \
+             database {other} {database} --move` begins again, and `{present} {database} --move` gives up"
+        ),
+    }
+}
+
+/// Prints the databases that have keys or a limit, are kept together, or take part in a move.
 async fn list(client: &mut Client, out: &mut Output) -> anyhow::Result<Exit> {
     let databases = client.databases().await?;
     let info: String = client.ask(cmd("INFO").arg("keyspace")).await?;
@@ -98,7 +132,9 @@ async fn list(client: &mut Client, out: &mut Output) -> anyhow::Result<Exit> {
         Some(_) => status_if_permitted(client).await?,
         None => Status::default(),
     };
-    let listed = databases.together().chain(limits.iter().map(|limit| limit.database));
+    let moving = databases.moving();
+    let moved = Vec::from_iter(moving.iter().flat_map(|moving| [moving.database, moving.spare]));
+    let listed = databases.together().chain(limits.iter().map(|limit| limit.database)).chain(moved.clone());
     let mut sizes: BTreeMap<u16, (u64, u64)> = listed.map(|number| (number, (0, 0))).collect();
     sizes.extend(info.lines().filter_map(size_of_line));
     let mut titles = vec![">DATABASE", ">KEYS", ">EXPIRING", "PLACEMENT"];
@@ -132,9 +168,16 @@ async fn list(client: &mut Client, out: &mut Output) -> anyhow::Result<Exit> {
             row["primary_name"] = json!(kept.primary.as_deref().map(|id| status.name_of(id)));
             row["bytes"] = json!(kept.bytes);
         }
+        if let Some(Move { database, spare, is_switched, .. }) = moving.filter(|_| moved.contains(&number)) {
+            row["move"] = json!({ "database": database, "spare": spare, "switched": is_switched });
+        }
         objects.push(row);
     }
-    out.either(&table(&titles, texts), &objects.into())?;
+    let mut text = table(&titles, texts);
+    if let Some(moving) = moving {
+        text = format!("{}\n{}", text.trim_end(), line_of(moving, databases.is_together(moving.database)));
+    }
+    out.either(&text, &objects.into())?;
     Ok(Exit::Done)
 }
 

@@ -23,7 +23,7 @@ use redis::cmd;
 
 pub(crate) use self::key::{history, restore_key, stored_key};
 use self::outcome::{Undone, has_expired, known_since};
-use crate::args::UndoArgs;
+use crate::args::{UndoArgs, time_with_zone};
 use crate::client::{Addr, Client};
 use crate::collections::names::Key;
 use crate::collections::stage::Loaded;
@@ -283,6 +283,26 @@ async fn settle(addr: &Addr, args: &UndoArgs) -> anyhow::Result<Option<String>> 
     }
 }
 
+/// Checks that no move has replaced the keys of a database since a time; `None`: of any database. In the
+/// history, all keys of a moved database are new, so a restore would delete them.
+fn check_unmoved(databases: &Databases, only: Option<Database>, time_ms: u64) -> anyhow::Result<()> {
+    let counts = |number| only.is_none_or(|only| only == number);
+    if let Some(moving) = databases.moving().filter(|moving| counts(moving.spare)) {
+        bail!(
+            "database {} has a copy of database {}, whose placement is changing; nothing was changed; name \
+             another database with --db, or wait",
+            moving.spare,
+            moving.database
+        );
+    }
+    let Some((number, moved_ms)) = databases.moved_after(time_ms, counts) else { return Ok(()) };
+    bail!(
+        "the history of database {number} begins with a change of placement at {}; nothing was changed; \
+         choose a later time, name another database with --db, or restore a backup",
+        time_with_zone(moved_ms)
+    )
+}
+
 /// Runs `restore`.
 pub(crate) async fn restore(addr: &Addr, args: UndoArgs, out: &mut Output) -> anyhow::Result<Exit> {
     let (addr, budget) = &crate::pace::begin(addr, args.rate.pace);
@@ -291,6 +311,7 @@ pub(crate) async fn restore(addr: &Addr, args: UndoArgs, out: &mut Output) -> an
     let mut unsettled = settle(addr, &args).await?;
     let until_ms = Client::connect(addr).await?.time_ms().await?.max(after_ms);
     let databases = Client::connect(addr).await?.databases().await?;
+    check_unmoved(&databases, addr.database(), after_ms)?;
     let undo = |execution| {
         let (prefix, span) = (args.prefix.as_encoded_bytes().to_vec(), Span { after_ms, until_ms });
         let (database, databases) = (addr.database(), databases.clone());

@@ -13,6 +13,23 @@ pub const DATABASES_MAX: u16 = 1024;
 /// always spread, while its former number is kept together.
 const SPARE: u16 = u16::MAX;
 
+/// Number of the different passes of moves. They lie between [`DATABASES_MAX`] and [`SPARE`].
+const PASSES: u64 = 60_000;
+
+/// A database that `caskctl` copies into a spare one with the other placement.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Move {
+    /// Number of the database.
+    pub database: u16,
+    /// Number of the spare database, whose keys other clients cannot use.
+    pub spare: u16,
+    /// The number by which the mover selects the spare database. A mover that takes over gets another one.
+    pub pass: u16,
+    /// Whether clients use the new copy, so that the spare database has the former one.
+    pub is_switched: bool,
+}
+
 /// `CASK.DATABASES`: the stored database of each number, and which are kept together in one partition. The
 /// default is that of a new cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +45,15 @@ pub struct Databases {
     stored: BTreeMap<u16, u16>,
     /// The numbers that are kept together.
     together: BTreeSet<u16>,
+    /// The move that has begun and not ended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    moving: Option<Move>,
+    /// The lasting name of each stored database that a move has given the keys of another one.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    renamed: BTreeMap<u16, u16>,
+    /// By lasting name, the cluster time at which a move last replaced all keys, in milliseconds since 1970.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    moved_ms: BTreeMap<u16, u64>,
 }
 
 impl Databases {
@@ -43,13 +69,21 @@ impl Databases {
 
     /// Returns the name of a number's database that neither a swap nor a change of its placement changes.
     pub fn lasting(&self, number: u16) -> u16 {
+        let first = self.first_name(number);
+        self.renamed.get(&first).copied().unwrap_or(first)
+    }
+
+    /// Returns the lasting name that a number's stored database had before any move.
+    fn first_name(&self, number: u16) -> u16 {
         // Clients can select only one of these two at a time.
         Some(self.stored(number)).filter(|stored| *stored != SPARE).unwrap_or(0)
     }
 
     /// Returns the stored database with such a name.
     pub fn stored_of_lasting(&self, lasting: u16) -> u16 {
-        if self.stored(SPARE) == lasting { SPARE } else { lasting }
+        let renamed = self.renamed.iter().find(|(_, name)| **name == lasting);
+        let first = renamed.map_or(lasting, |(first, _)| *first);
+        if self.stored(SPARE) == first { SPARE } else { first }
     }
 
     /// Returns whether all keys of the database with this number are in one partition.
@@ -83,6 +117,54 @@ impl Databases {
         self.set_together(number, is_together);
     }
 
+    /// Returns the move that has begun and not ended.
+    pub fn moving(&self) -> Option<Move> {
+        self.moving
+    }
+
+    /// Returns the number of a database whose keys a move has replaced after a time, among those that
+    /// `counts` accepts, and the time of that move. Times are milliseconds since 1970.
+    pub fn moved_after(&self, time_ms: u64, counts: impl Fn(u16) -> bool) -> Option<(u16, u64)> {
+        let by_number = |(name, at_ms): (&u16, &u64)| (self.number_of(self.stored_of_lasting(*name)), *at_ms);
+        let all = self.moved_ms.iter().map(by_number);
+        all.filter(|(number, at_ms)| *at_ms > time_ms && counts(*number)).max_by_key(|(_, at_ms)| *at_ms)
+    }
+
+    /// Begins to move a database into an empty spare one. If a move has begun, only gives it a new pass.
+    #[doc(hidden)]
+    pub fn begin_move(&mut self, database: u16, spare: u16) {
+        if self.moving.is_none() {
+            self.place(spare, !self.is_together(database));
+        }
+        let begun = self.moving.unwrap_or(Move { database, spare, ..Move::default() });
+        // Each change raises the epoch.
+        self.moving = Some(Move { pass: DATABASES_MAX + (self.epoch % PASSES) as u16, ..begun });
+    }
+
+    /// Gives the clients of the moving database its new copy. Both numbers keep their lasting names.
+    #[doc(hidden)]
+    pub fn switch_move(&mut self, now_ms: u64) {
+        let Some(moving) = self.moving.filter(|moving| !moving.is_switched) else { return };
+        let names = [moving.database, moving.spare].map(|number| (number, self.lasting(number)));
+        self.swap(moving.database, moving.spare);
+        for (number, name) in names {
+            self.renamed.insert(self.first_name(number), name);
+            self.moved_ms.insert(name, now_ms);
+        }
+        self.renamed.retain(|first, name| first != name);
+        self.swapped_ms = now_ms;
+        self.moving = Some(Move { is_switched: true, ..moving });
+    }
+
+    /// Ends the move, and spreads its spare database, which is empty.
+    #[doc(hidden)]
+    pub fn end_move(&mut self, now_ms: u64) {
+        if let Some(moving) = self.moving.take() {
+            self.place(moving.spare, false);
+            self.moved_ms.insert(self.lasting(moving.spare), now_ms);
+        }
+    }
+
     fn set_together(&mut self, number: u16, is_together: bool) {
         match is_together {
             true => self.together.insert(number),
@@ -111,6 +193,29 @@ mod tests {
         databases.swap(1, 0);
         databases.place(1, false);
         assert_eq!(databases, Databases::default());
+    }
+
+    #[test]
+    fn move_changes_the_placement_and_leaves_each_number_its_lasting_name() {
+        for is_first_together in [false, true] {
+            let mut databases = Databases::default();
+            databases.place(0, is_first_together);
+            for (round, spare) in (1..).zip([15, 15, 14, 15, 14]) {
+                let was_together = databases.is_together(0);
+                databases.begin_move(0, spare);
+                let copy = databases.stored(spare);
+                databases.switch_move(round);
+                databases.end_move(round);
+                assert_eq!((databases.stored(0), databases.is_together(0)), (copy, !was_together));
+                assert!(databases.moving().is_none() && databases.together().all(|number| number == 0));
+                for number in [0, 14, 15] {
+                    assert_eq!(databases.lasting(number), number);
+                    assert_eq!(databases.stored_of_lasting(number), databases.stored(number));
+                }
+                assert_eq!(databases.moved_after(round - 1, |number| number == 0), Some((0, round)));
+                assert_eq!(databases.moved_after(round, |_| true), None);
+            }
+        }
     }
 
     #[test]

@@ -102,6 +102,9 @@ pub struct Numbering {
     pub databases: Databases,
     /// Whether commands on keys wait, because a change is under way.
     pub is_held: bool,
+    /// Whether the clients of the moving database wait, so that its mover can catch up.
+    #[serde(default)]
+    pub is_paused: bool,
     /// Epoch of the text that this one replaced, by which its author recognizes it.
     pub replaces: Epoch,
     /// Epoch in which the document was written.
@@ -137,6 +140,12 @@ impl Numbering {
     /// Returns the stored keys of a number.
     pub fn namespace(&self, number: u16) -> Namespace {
         Namespace { stored: self.databases.stored(number), is_together: self.databases.is_together(number) }
+    }
+
+    /// Returns the number of the database whose clients wait for its mover.
+    #[inline]
+    pub fn paused(&self) -> Option<u16> {
+        if self.is_paused { self.databases.moving().map(|moving| moving.database) } else { None }
     }
 
     /// Returns the number of a stored key's database, and the client's name of the key; `None` if it is
@@ -276,10 +285,17 @@ impl DirectoryUser {
         self.inside.store(OUTSIDE, Ordering::Release);
     }
 
-    /// Leaves, and waits for a numbering that is not held, without a time limit. Cancel safe.
-    pub async fn renew(&mut self) -> Arc<Numbering> {
+    /// Returns whether the present numbering pauses the database with this number.
+    pub fn is_paused(&self, number: u16) -> bool {
+        self.directory.present().paused() == Some(number)
+    }
+
+    /// Leaves, and waits for a numbering that is not held and does not pause this database, without a time
+    /// limit. Cancel safe.
+    pub async fn renew(&mut self, number: u16) -> Arc<Numbering> {
         self.leave();
-        let (numbering, stamp) = self.directory.stamped(|numbering| !numbering.is_held).await;
+        let is_open = |numbering: &Numbering| !numbering.is_held && numbering.paused() != Some(number);
+        let (numbering, stamp) = self.directory.stamped(is_open).await;
         self.known = stamp;
         numbering
     }
@@ -306,12 +322,12 @@ mod tests {
         assert!(settles(5).await.is_err(), "the node lacks the hold");
         assert!(!directory.adopt(Numbering { is_held: true, since: 5, ..Numbering::default() }));
         assert!(settles(5).await.is_err() && !busy.enter());
-        assert!(busy.renew().now_or_never().is_none() && !DirectoryUser::new(&directory).0.enter());
+        assert!(busy.renew(0).now_or_never().is_none() && !DirectoryUser::new(&directory).0.enter());
         assert!(settles(5).await.is_ok());
         let mut swapped = Numbering { since: 7, ..Numbering::default() };
         swapped.databases.swap(0, 1);
         assert!(directory.adopt(Numbering::read(&Document { since: 7, text: swapped.encode() })));
-        assert_eq!(*busy.renew().await, swapped);
+        assert_eq!(*busy.renew(0).await, swapped);
         assert!(busy.enter() && !idle.enter());
     }
 

@@ -257,11 +257,15 @@ pub enum Mutation {
     VotersStayPut,
     /// R24: when much must go at once, keys that are in use go with the others.
     EvictUsedUnderPressure,
+    /// R28: clients get the new copy of a moving database although a write has reached the former one.
+    SwitchPastWrite,
+    /// R28: they get it while a popped element may still return to the former one.
+    SwitchPastPop,
 }
 
 impl Mutation {
     /// Every planted bug.
-    pub const ALL: [Self; 124] = [
+    pub const ALL: [Self; 126] = [
         Self::OldTermAfterRestart,
         Self::Gaps,
         Self::AcknowledgePastFailure,
@@ -386,6 +390,8 @@ impl Mutation {
         Self::KeepRebuiltCopy,
         Self::VotersStayPut,
         Self::EvictUsedUnderPressure,
+        Self::SwitchPastWrite,
+        Self::SwitchPastPop,
     ];
 }
 

@@ -12,7 +12,8 @@ from typing import Any
 
 from ..case import Run, case, span
 from ..client import Connection, ReplyError
-from ..load import fill, name, pipe, strings
+from ..load import CLIENTS as SCRIPTS
+from ..load import Jobs, fill, name, pipe, strings
 from ..processes import RUN_S_MAX, Failure
 from ..servers import Cluster
 
@@ -23,12 +24,15 @@ PAUSE_S = 0.002
 DOWN_S = 6.0
 # A copy yields to the clients.
 COPIED_KEYS_PER_S_MIN = 20_000
+MOVED_KEYS_PER_S_MIN = 2_000
+DRAIN_S_MAX = 180
 EVENTS = ("a node is killed", "it returns", "a fourth node joins")
 
 
-def work(port: int, keys: int, stop: Event) -> tuple[float, int]:
+def work(port: int, keys: int, stop: Event, database: int = 0) -> tuple[float, int]:
     """Writes and reads random keys. Returns the longest time without a success, and the number of errors."""
     connection = Connection(port)
+    connection.ask("SELECT", database)
     longest_s = 0.0
     errors = 0
     last = time.monotonic()
@@ -128,3 +132,50 @@ def together(run: Run, *, rounds: int = 3, keys: int = 10_000_000, copies: int =
     run.table("longest wait of a client", "spread", "together")
     for index, event in enumerate(EVENTS):
         run.row(event, *(f"{span((waited[index] for waited in side), 2)} s" for side in (spread, kept)))
+
+
+def move(run: Run, cluster: Cluster, placement: str, keys: int) -> list[float]:
+    """Moves database 0. Returns the duration, and the longest waits of a client of it and of database 1."""
+    stop = Event()
+    with ThreadPoolExecutor(2) as pool:
+        clients = [pool.submit(work, cluster.ports[1], keys, stop, database) for database in (0, 1)]
+        began = time.monotonic()
+        try:
+            cluster.caskctl(f"database {placement} 0 --move", limit_s=RUN_S_MAX + keys / MOVED_KEYS_PER_S_MIN)
+        finally:
+            stop.set()
+    took_s = time.monotonic() - began
+    results = [client.result() for client in clients]
+    if errors := sum(errors for _, errors in results):
+        run.shortfalls.append(f"{errors} requests have failed")
+    return [took_s, *(longest_s for longest_s, _ in results)]
+
+
+def finish(jobs: Jobs) -> int:
+    """Ends BullMQ, and returns the number of its jobs. Fails if one is lost, or if it has seen an error."""
+    _, errors = jobs.counts()
+    report = jobs.process.communicate(timeout=DRAIN_S_MAX)[0].decode()
+    if jobs.process.returncode or errors:
+        raise Failure(f"BullMQ has lost jobs or seen errors: {report}")
+    return int(report.splitlines()[-1].split()[0])
+
+
+@case("node:bullmq", keys=10_000)
+def placement(run: Run, *, keys: int = 1_000_000) -> None:
+    """A database on three nodes moves from together to spread and back under BullMQ, also with a fifth of the keys."""
+    run.table("keys", "to", "duration", "longest wait of its client", "of another database", labels=2)
+    acknowledged = 0
+    for count in (keys // 5, keys):
+        cluster = run.caskade(3, "--together 0")
+        pipe([cluster.servers(entry=primary(cluster))], strings(range(count), VALUE_BYTES, batch=500))
+        jobs = Jobs(run.stack, "node", SCRIPTS / "load/bullmq_ledger.js", *cluster.ports)
+        while not jobs.counts()[0]:
+            time.sleep(0.1)
+        for wanted in ("spread", "together"):
+            took_s, *waits_s = move(run, cluster, wanted, count)
+            run.row(f"{count:,}", wanted, f"{took_s:.0f} s", *(f"{wait_s:.2f} s" for wait_s in waits_s))
+        acknowledged += finish(jobs)
+        if (left := Connection(cluster.ports[0]).ask("DBSIZE")) < count:
+            raise Failure(f"only {left} keys are left")
+        run.stack.close()
+    run.note(f"BullMQ has seen no error, and lost none of its {acknowledged:,} jobs.")

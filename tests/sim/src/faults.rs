@@ -71,6 +71,8 @@ pub enum Profile {
     Sentinels,
     /// Writes and blocking pops in flight while other nodes than the client's fail.
     Deliveries,
+    /// A database changes its placement under its clients, with faults between the steps.
+    Moves,
     /// A lasting load, small files and a node that stays away: all background work must level off.
     Soak,
     /// Nodes and whole zones that stay away until their copies are rebuilt and their votes replaced.

@@ -110,6 +110,7 @@ fn faults_that_show(planted: Option<&str>) -> Profile {
         ) => Profile::Caches,
         Some("ExpireByWalk" | "ScrubFollowsWrites" | "TombstonesAwaitDeadNode") => Profile::Soak,
         Some("KeepRebuiltCopy" | "VotersStayPut") => Profile::Absences,
+        Some("SwitchPastWrite" | "SwitchPastPop") => Profile::Moves,
         Some("AnyAssignment") => Profile::Membership,
         Some("ReconcileOlderGeneration" | "OverwriteUnmerged" | "TermsOfTheLostSide" | "ServeUncompared") => {
             Profile::Takeover

@@ -13,6 +13,7 @@ mod early_reads;
 pub(crate) mod full;
 mod messages;
 mod model;
+pub(crate) mod moves;
 pub(crate) mod pipelines;
 mod queue;
 mod reply;

@@ -227,6 +227,7 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
             | Profile::Full
             | Profile::Sentinels
             | Profile::Deliveries
+            | Profile::Moves
     ) {
         return commits::simulate(seed, rng, profile).await;
     }

@@ -1,6 +1,6 @@
 //! Limits of databases: what operators and clients see of a cache and of a quota.
 
-mod beside_queue;
+pub(crate) mod beside_queue;
 mod hit_rate;
 
 use std::process::Command;

@@ -16,7 +16,7 @@ use caskade_tests::{Builder, Cluster, binary, eventually, run, with_cluster};
 const LIMIT: Duration = Duration::from_secs(240);
 
 /// Returns the texts and numbers of a reply, separated by blanks.
-fn shown(reply: &Reply) -> String {
+pub(crate) fn shown(reply: &Reply) -> String {
     match reply {
         Reply::Status(text) | Reply::Error(text) | Reply::Bulk(text) => String::from_utf8_lossy(text).into(),
         Reply::Integer(number) => number.to_string(),

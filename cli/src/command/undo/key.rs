@@ -165,6 +165,8 @@ pub(crate) async fn restore_key(
         }
         time => time.resolve(now_ms)?,
     };
+    let databases = Client::connect(addr).await?.databases().await?;
+    super::check_unmoved(&databases, Some(addr.database().unwrap_or(0)), time_ms)?;
     let missing = "an acknowledged transaction may be missing in the history; nothing was changed; retry";
     wait_for_key(addr, key).await.context(missing)?;
     let versions = Versions::read(&mut copies, &stored).await?;

@@ -402,7 +402,7 @@ settings! {
     /// does not delete them.
     databases: u32, Int(1..=1024, "databases"), 16;
     /// Databases that a new cluster keeps together: one primary serves all keys of each. Used when a cluster
-    /// is founded; later `caskctl database together` changes an empty database.
+    /// is founded; later `caskctl database together` changes a database.
     together: Vec<u16>, DatabaseNumbers, Vec::new(), AtFounding;
     /// MSET, MGET, DEL, UNLINK, EXISTS and TOUCH are atomic over all their keys. false: they run key by key,
     /// which is faster.

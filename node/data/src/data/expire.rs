@@ -190,6 +190,10 @@ impl Expiry {
         let host = &self.cells.shared.host;
         let end_ms = host.monotonic_ms() + WAVE_MS_MAX;
         let mut wave = Wave::default();
+        // The mover of a database needs an instant in which no key of it changes.
+        if self.cells.shared.databases.present().is_paused {
+            return wave;
+        }
         // The passes wait for the end of a pause. Pauses come each second, so all rounds could fall into one.
         while wave.records < WAVE_RECORDS_MAX && host.monotonic_ms() < end_ms && !self.cells.pauses_writes() {
             let Some(mut pass) = self.state.lock().waiting.pop_front() else { break };

@@ -76,6 +76,10 @@ impl Shared {
             else {
                 continue;
             };
+            // Neither the copy of a moving database nor its removal is the work of an application.
+            if numbering.databases.moving().is_some_and(|moving| moving.spare == number) {
+                continue;
+            }
             let name = Bytes::from_static(event.name().as_bytes());
             let by_key = classes.by_key().then(|| (channel("keyspace", number, &key), name.clone()));
             let by_event = classes.by_event().then(|| (channel("keyevent", number, &name), key));

@@ -1,13 +1,17 @@
 //! Follows the numbering of the databases, and confirms its changes to other nodes.
 //!
 //! Invariant: a node that has confirmed a numbering never uses an earlier one, although its committed state
-//! may be older after a restart. It notes the epoch in its store first.
+//! may be older after a restart. It notes the epoch in its store first. It confirms the pause of a database
+//! only when its copies have no popped element that may still return there (rule R28).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use caskade_engine::Record;
 use caskade_engine::replicated::Store;
+use caskade_engine::slots::all_partitions;
+use caskade_engine::spaces::{Database, Space, space_of};
 use futures::future::join_all;
 use parking_lot::Mutex;
 
@@ -19,8 +23,10 @@ use crate::cluster::state::ClusterState;
 use crate::databases::{Directory, Numbering};
 use crate::documents::DocumentName;
 use crate::host::blocking;
-use crate::id::{Epoch, Incarnation, NodeId};
+use crate::id::{Epoch, Incarnation, NodeId, Partition};
 use crate::kv::Failure;
+use crate::mutation::{Mutation, planted};
+use crate::partition::returns_to;
 use crate::tracking::Invalidation;
 
 /// Name of the store's metadata with the epoch of the last confirmed numbering, in decimal.
@@ -28,6 +34,10 @@ const CONFIRMED: &str = "databases";
 /// Longest wait for the nodes to finish their commands under an earlier numbering. All clients wait
 /// meanwhile.
 const SETTLE_MS_MAX: u64 = 1_500;
+/// Pause between two searches for popped elements that are not confirmed.
+const POPS_PAUSE: Duration = Duration::from_millis(10);
+/// Records that one step of such a search reads.
+const POPS_STEP: usize = 1024;
 
 /// The numbering of the databases on this node.
 #[doc(hidden)]
@@ -98,6 +108,22 @@ impl Numberings {
         ))
     }
 
+    /// Checks that all members know moves of databases.
+    ///
+    /// # Errors
+    /// The text names the remedy.
+    pub fn check_moves(&self) -> Result<(), String> {
+        let state = self.shared.state();
+        if state.uses_protocol_4() {
+            return Ok(());
+        }
+        Err(format!(
+            "moving a database needs version 4 of the peer protocol, and the cluster uses version {}; \
+             nothing was changed; upgrade all nodes, and remove their setting protocol_max",
+            state.protocol_version
+        ))
+    }
+
     /// Waits until every member has the numbering of this epoch, and has finished its commands under earlier
     /// ones. Members that are down count too: one that is cut off from the coordinator may still serve
     /// clients.
@@ -152,12 +178,31 @@ impl Numberings {
 
     /// Answers [`Request::Settle`].
     pub(super) async fn settle(&self, since: Epoch) -> Answer {
-        let settled =
-            tokio::time::timeout(Duration::from_millis(SETTLE_MS_MAX), self.directory().settle(since));
+        let settled = tokio::time::timeout(Duration::from_millis(SETTLE_MS_MAX), async {
+            self.directory().settle(since).await;
+            while self.has_open_pop().await {
+                tokio::time::sleep(POPS_PAUSE).await;
+            }
+        });
         match settled.await.is_ok() && blocking(|| self.confirm(since)) {
             true => Answer::Count(since),
             false => self.shared.not_primary(),
         }
+    }
+
+    /// Returns whether an element of the paused database is popped, and may still return. A hold needs no
+    /// search, which would delay all clients: it begins only after one, and no pop starts in between.
+    async fn has_open_pop(&self) -> bool {
+        let numbering = self.directory().present();
+        let paused = numbering.paused().filter(|_| !numbering.is_held && !planted(Mutation::SwitchPastPop));
+        let Some(stored) = paused.map(|number| numbering.databases.stored(number)) else { return false };
+        let shared = Arc::clone(&self.shared);
+        let search = move || {
+            let state = shared.state();
+            let is_here = |partition| state.partition(partition).is_some_and(|it| it.is_in_sync(shared.node));
+            all_partitions().any(|partition| is_here(partition) && has_pop(&shared.engine, partition, stored))
+        };
+        self.shared.readers.run(search).await
     }
 
     /// Notes an epoch durably. Returns whether that has succeeded. Blocks.
@@ -171,6 +216,19 @@ impl Numberings {
         }
         since <= *confirmed
     }
+}
+
+/// Returns whether a partition may have the receipt of an unconfirmed pop from this stored database. Blocks.
+fn has_pop(engine: &Store, partition: Partition, stored: Database) -> bool {
+    let is_open = |record: &Record| returns_to(record).is_some_and(|it| space_of(&it) == Space::Keys(stored));
+    let mut next = Some(0);
+    while let Some(from) = next {
+        match engine.space_page(partition, Space::Other, from, POPS_STEP, is_open) {
+            Ok(page) if page.keys.is_empty() => next = page.next,
+            _ => return true,
+        }
+    }
+    false
 }
 
 /// Returns the epoch that an earlier process has confirmed; the highest one if that cannot be read.

@@ -82,7 +82,7 @@ pub(crate) use merged_journal::{
 pub(crate) use need::{KeptRoom, Need};
 pub(crate) use pending::records_bytes;
 pub(crate) use primary::{Phase, Primary};
-pub(crate) use receipts::popped;
+pub(crate) use receipts::{popped, returns_to};
 pub(crate) use recovery::{RecoveryStep, StepFailure};
 pub(crate) use replica::ReplicaLog;
 pub(crate) use role::{LocalCopy, Role};

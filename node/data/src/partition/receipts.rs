@@ -81,6 +81,12 @@ impl Receipt {
     }
 }
 
+/// Returns the key to which the elements in a record may still return, if it is the receipt of a pop.
+pub(crate) fn returns_to(record: &Record) -> Option<Bytes> {
+    let value = record.value.as_ref().filter(|_| is_receipt(&record.key))?;
+    Receipt::decode(value)?.undo.map(|(key, _)| key)
+}
+
 /// Returns the reply of a blocking pop that has found something: the name of the key, then the elements.
 pub(crate) fn popped(outcome: &Outcome) -> Option<&[Reply]> {
     let Outcome::Transaction(Some(outcomes)) = outcome else { return None };

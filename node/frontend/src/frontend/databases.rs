@@ -3,21 +3,26 @@
 //! A change takes three entries of the topology log: it holds the old numbering, holds the new one, and
 //! releases it. Each hold ends only when all members have confirmed it. So no two nodes ever run commands
 //! under different numberings. Any node releases a hold that its author has abandoned. A flush holds the
-//! numbering without a change, so that no other command runs beside it.
+//! numbering without a change, so that no other command runs beside it. The steps of [`moves`] are changes,
+//! too.
+
+pub(super) mod moves;
 
 use std::convert::Infallible;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout, timeout_at};
 
+use self::moves::{Bar, Step};
 use super::keyspace::Keyspace;
-use crate::api::databases::Databases;
+use crate::api::databases::{Databases, Move};
 use crate::databases::{Directory, DirectoryUser, Namespace, Numbering};
 use crate::documents::DocumentName;
 use crate::kv::Failure;
 
-/// Time after which a hold counts as abandoned.
+/// Time after which a hold, or the pause of a database, counts as abandoned.
 const HOLD_MAX: Duration = Duration::from_secs(4);
 /// Longest wait of a command for the end of a hold.
 const WAIT_MAX: Duration = Duration::from_secs(8);
@@ -30,6 +35,10 @@ pub(super) struct Selected {
     /// Whether the client has asked for another database, which the cluster cannot offer yet. Many clients
     /// ignore that error, so their commands on keys are rejected.
     is_refused: bool,
+    /// The pass by which the mover of a database has selected the spare one.
+    pass: Option<u16>,
+    /// Whether a move keeps the connection from the keys, by `numbering`.
+    is_barred: bool,
     numbering: Arc<Numbering>,
 }
 
@@ -37,7 +46,9 @@ impl Selected {
     /// Registers a connection, which begins in database 0.
     pub(super) fn new(directory: &Arc<Directory>) -> (Self, DirectoryUser) {
         let (user, numbering) = DirectoryUser::new(directory);
-        (Self { number: 0, namespace: numbering.namespace(0), is_refused: false, numbering }, user)
+        let namespace = numbering.namespace(0);
+        // Database 0 is never the spare one.
+        (Self { number: 0, namespace, is_refused: false, pass: None, is_barred: false, numbering }, user)
     }
 
     pub(super) fn number(&self) -> u16 {
@@ -59,24 +70,60 @@ impl Selected {
     /// Returns whether the client's keys are stored keys as they are.
     #[inline]
     pub(super) fn is_plain(&self) -> bool {
-        self.namespace.stored == 0 && !self.is_refused
+        self.namespace.stored == 0 && self.is_usable()
+    }
+
+    /// Returns whether commands on keys are accepted.
+    #[inline]
+    pub(super) fn is_usable(&self) -> bool {
+        !self.is_refused && !self.is_barred
+    }
+
+    /// Checks that no move keeps the connection from the keys under this numbering.
+    ///
+    /// # Errors
+    /// The reason.
+    pub(super) fn check_in(&self, numbering: &Numbering) -> Result<(), Bar> {
+        moves::check_access(&numbering.databases, self.number, self.pass)
     }
 
     pub(super) fn select(&mut self, number: u16) {
-        (self.number, self.namespace, self.is_refused) = (number, self.numbering.namespace(number), false);
+        (self.number, self.is_refused, self.pass) = (number, false, None);
+        self.follow();
+    }
+
+    /// Selects the spare database, as the mover.
+    pub(super) fn select_spare(&mut self, moving: Move) {
+        (self.number, self.is_refused, self.pass) = (moving.spare, false, Some(moving.pass));
+        self.follow();
+    }
+
+    fn follow(&mut self) {
+        self.namespace = self.numbering.namespace(self.number);
+        self.is_barred = self.check_in(&self.numbering).is_err();
+    }
+
+    /// Returns whether a command on keys may start. If not, the connection must finish its commands, and call
+    /// [`Selected::renew`].
+    #[inline]
+    pub(super) fn enter(&self, user: &DirectoryUser) -> bool {
+        user.enter() && self.numbering.paused() != Some(self.number)
     }
 
     pub(super) fn refuse(&mut self) {
         self.is_refused = true;
     }
 
-    /// Waits for the present numbering. The connection has no command in flight.
+    /// Waits for the present numbering, and for the end of its database's pause. The connection has no
+    /// command in flight.
     ///
     /// # Errors
     /// The numbering stays held.
     pub(super) async fn renew(&mut self, user: &mut DirectoryUser) -> Result<(), Failure> {
-        self.numbering = timeout(WAIT_MAX, user.renew()).await.map_err(|_| held())?;
-        self.namespace = self.numbering.namespace(self.number);
+        // A pause ends with a hold.
+        let limit = if user.is_paused(self.number) { HOLD_MAX + WAIT_MAX } else { WAIT_MAX };
+        self.numbering = timeout(limit, user.renew(self.number)).await.map_err(|_| held())?;
+        self.follow();
         Ok(())
     }
 }
@@ -95,34 +142,46 @@ pub(super) fn directory_of(keyspace: &dyn Keyspace) -> Arc<Directory> {
 }
 
 /// A change of the numbering.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) enum Change {
     /// Exchanges the keys of two numbers.
     Swap(u16, u16),
     /// Keeps an empty database together, or spreads it.
     Place { number: u16, is_together: bool },
+    /// Takes a step in the move of a database that has keys.
+    Move(Step),
 }
 
 impl Change {
     /// Returns the databases after the change.
     ///
     /// # Errors
-    /// The database has keys, or they cannot be counted.
-    async fn apply(self, keyspace: &dyn Keyspace, before: &Databases) -> Result<Databases, ChangeError> {
+    /// The database has keys or is moving, or a condition of the change cannot be checked.
+    async fn apply(&mut self, keyspace: &dyn Keyspace, former: &Numbering) -> Result<Databases, ChangeError> {
+        let before = &former.databases;
         let mut after = before.clone();
-        match self {
-            Self::Swap(one, other) => after.swap(one, other),
+        match *self {
+            Self::Swap(one, other) => {
+                moves::check_unmoved(before, &[one, other])?;
+                after.swap(one, other);
+            }
             Self::Place { number, is_together } if before.is_together(number) != is_together => {
-                let sizes = keyspace.count_databases().await?;
-                if let Some(size) = sizes.get(&before.stored(number)).filter(|size| size.keys > 0) {
-                    return Err(ChangeError::NotEmpty(number, size.keys));
+                moves::check_unmoved(before, &[number])?;
+                if let keys @ 1.. = keys_of(keyspace, before.stored(number)).await? {
+                    return Err(ChangeError::NotEmpty(number, keys));
                 }
                 after.place(number, is_together);
             }
             Self::Place { .. } => {}
+            Self::Move(ref mut step) => step.apply(keyspace, former, &mut after).await?,
         }
         Ok(after)
     }
+}
+
+/// Returns the number of the keys of a stored database.
+async fn keys_of(keyspace: &dyn Keyspace, stored: u16) -> Result<u64, Failure> {
+    Ok(keyspace.count_databases().await?.get(&stored).map_or(0, |size| size.keys))
 }
 
 /// Failure of a change.
@@ -130,6 +189,8 @@ impl Change {
 pub(super) enum ChangeError {
     /// The database with this number has so many keys.
     NotEmpty(u16, u64),
+    /// No repetition can succeed, for this reason.
+    Unfit(String),
     Failed(Failure),
 }
 
@@ -139,33 +200,35 @@ impl From<Failure> for ChangeError {
     }
 }
 
-/// Changes the numbering on all nodes. The caller has no command on keys in flight.
+/// Changes the numbering on all nodes, and returns the new databases. The caller has no command on keys in
+/// flight.
 ///
 /// # Errors
 /// Nothing was changed, unless the failure is [`Failure::Unknown`].
-pub(super) async fn change(keyspace: &dyn Keyspace, change: Change) -> Result<(), ChangeError> {
+pub(super) async fn change(keyspace: &dyn Keyspace, mut change: Change) -> Result<Databases, ChangeError> {
     let numberings = keyspace.numberings().ok_or_else(|| unchanged("this server has one database"))?;
     let held = timeout(WAIT_MAX, async {
         loop {
             let free = numberings.directory().wait_for(|numbering| !numbering.is_held).await;
             // First without a hold, so that no client waits for a change that cannot succeed.
-            if change.apply(keyspace, &free.databases).await? == free.databases {
-                return Ok(None);
+            if change.apply(keyspace, &free).await? == free.databases {
+                return Ok(ControlFlow::Break(free.databases.clone()));
             }
             numberings.settle_all(free.since).await?;
             match write(keyspace, &free, free.databases.clone(), true).await {
-                Ok(Some(held)) => return Ok(Some(held)),
+                Ok(Some(held)) => return Ok(ControlFlow::Continue(held)),
                 Ok(None) => drop(numberings.directory().wait_for(|found| found.since > free.since).await),
                 Err(why) => return Err(ChangeError::from(unchanged(&why))),
             }
         }
     });
-    let Some(held) = held.await.map_err(|_| unchanged("other changes of the databases take long"))?? else {
-        return Ok(());
+    let held = match held.await.map_err(|_| unchanged("other changes of the databases take long"))?? {
+        ControlFlow::Continue(held) => held,
+        ControlFlow::Break(present) => return Ok(present),
     };
     let prepared = async {
         numberings.settle_all(held.since).await?;
-        change.apply(keyspace, &held.databases).await
+        change.apply(keyspace, &held).await
     };
     let mut databases = match prepared.await {
         Ok(databases) => databases,
@@ -185,7 +248,7 @@ pub(super) async fn change(keyspace: &dyn Keyspace, change: Change) -> Result<()
         tracing::warn!(%failure, "a node is late for a change of the databases; its clients wait");
     }
     release(keyspace, &changed).await;
-    Ok(())
+    Ok(changed.databases)
 }
 
 /// A hold during which only its author uses keys.
@@ -226,14 +289,24 @@ impl Standstill {
     }
 }
 
-/// Replaces a numbering. Returns the new one; `None` if another has replaced it.
+/// Holds or releases a numbering, as [`replace`] does. A pause lasts through a hold, and ends with it.
 async fn write(
     keyspace: &dyn Keyspace,
     former: &Numbering,
     databases: Databases,
     is_held: bool,
 ) -> Result<Option<Numbering>, String> {
-    let new = Numbering { databases, is_held, replaces: former.since, since: former.since };
+    let is_paused = former.is_paused && is_held;
+    replace(keyspace, former, Numbering { databases, is_held, is_paused, ..Numbering::default() }).await
+}
+
+/// Replaces a numbering. Returns the new one; `None` if another has replaced it.
+async fn replace(
+    keyspace: &dyn Keyspace,
+    former: &Numbering,
+    new: Numbering,
+) -> Result<Option<Numbering>, String> {
+    let new = Numbering { replaces: former.since, since: former.since, ..new };
     if !keyspace.write_document(DocumentName::DATABASES, former.since, new.encode()).await? {
         return Ok(None);
     }
@@ -242,18 +315,18 @@ async fn write(
     Ok(Some(if found.replaces == former.since { found } else { new }))
 }
 
-/// Ends a hold. If that fails, [`release_abandoned`] does it.
+/// Ends a hold or a pause. If that fails, [`release_abandoned`] does it.
 async fn release(keyspace: &dyn Keyspace, held: &Numbering) {
     if let Err(error) = write(keyspace, held, held.databases.clone(), false).await {
         tracing::warn!(error, "cannot end a change of the databases; commands on keys wait; retrying");
     }
 }
 
-/// Ends each hold that lasts for [`HOLD_MAX`], because its author may have died.
+/// Ends each hold or pause that lasts for [`HOLD_MAX`], because its author may have died.
 pub(super) async fn release_abandoned(keyspace: &dyn Keyspace) -> Infallible {
     let directory = directory_of(keyspace);
     loop {
-        let held = directory.wait_for(|numbering| numbering.is_held).await;
+        let held = directory.wait_for(|numbering| numbering.is_held || numbering.is_paused).await;
         let ended = directory.wait_for(|numbering| *numbering != *held);
         if timeout(HOLD_MAX, ended).await.is_err() {
             // After a restart, this node may hold a numbering by itself.

@@ -120,7 +120,7 @@ async fn connect(addr: &str) -> Result<Client> {
 }
 
 /// Starts producers and workers. After the end of its input, the program succeeds if all jobs are done.
-async fn start_bullmq(cluster: &Cluster, folder: &Path) -> Result<Child> {
+pub(crate) async fn start_bullmq(cluster: &Cluster, folder: &Path) -> Result<Child> {
     let (mut npm, mut node) = (tools::command("npm")?, Command::from(tools::command("node")?));
     npm.args(["install", "--no-audit", "--no-fund", "--silent", "bullmq@5", "--prefix"]).arg(folder);
     run_for(npm, LIMIT).await?.success().context("npm cannot install BullMQ").map_err(tools::missing)?;

@@ -64,6 +64,11 @@ impl Hand {
         threshold: &mut Threshold,
         until_ms: u64,
     ) -> u64 {
+        let numbering = cells.shared.databases.present();
+        // The mover of this database needs an instant in which no key of it changes.
+        if numbering.paused().is_some_and(|number| numbering.databases.stored(number) == database) {
+            return 0;
+        }
         // Such a walk would raise the threshold, and evict nothing.
         if cells.pauses_writes() || !cells.shared.lease.is_held() {
             return 0;

@@ -298,7 +298,7 @@ impl Memcached {
 
     /// Returns whether the next request needs a newer numbering of the databases.
     fn waits_for_numbering(&self) -> bool {
-        self.has_operation() && self.unready.is_none() && !self.user.enter()
+        self.has_operation() && self.unready.is_none() && !self.database.enter(&self.user)
     }
 
     /// Starts an operation on the stored key of its key.

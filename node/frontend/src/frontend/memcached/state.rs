@@ -69,7 +69,7 @@ impl ServerState {
 /// Only a part of the keys is removed.
 pub(super) async fn flush(keyspace: &dyn Keyspace, directory: &Arc<Directory>) -> Result<u64, Failure> {
     let (mut database, mut user) = Selected::new(directory);
-    while !user.enter() {
+    while !database.enter(&user) {
         database.renew(&mut user).await?;
     }
     flush_database(keyspace, database.namespace().stored, &HashSet::new()).await

@@ -272,7 +272,7 @@ impl ClientProtocol for Resp {
         if is_paused {
             return ControlFlow::Break(Halt::Paused);
         }
-        if command.is_some_and(|command| command.uses_databases) && !self.user.enter() {
+        if command.is_some_and(|command| command.uses_databases) && !self.client.database.enter(&self.user) {
             return ControlFlow::Break(if pipeline.is_empty() { Halt::Alone } else { Halt::MustWait });
         }
         self.client.is_untouched = commands::is_untouched(&self.server, &self.client, command);
@@ -312,7 +312,7 @@ impl ClientProtocol for Resp {
         let mut unready = None;
         if command.is_none_or(|command| !command.uses_databases) {
             self.user.leave();
-        } else if !self.user.enter() {
+        } else if !self.client.database.enter(&self.user) {
             // The command starts again under the current numbering.
             let Err(failure) = commands::renew(&mut self.client, &mut self.user).await else { return };
             unready = Some(failure);

@@ -150,9 +150,10 @@ impl Task {
 
     /// Gives the call the stored keys of its database under the present numbering.
     async fn enter_database(&mut self) -> Result<(), Refusal> {
-        while !self.user.enter() {
+        while !self.database.enter(&self.user) {
             self.database.renew(&mut self.user).await?;
         }
+        self.database.check_in(self.database.numbering())?;
         for place in &self.call.key_places {
             if let Some(key) = self.call.args.get_mut(*place as usize) {
                 *key = self.database.namespace().stored_key(name_of(key))?;

@@ -8,14 +8,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caskade_commands::flags;
+use caskade_engine::slots::all_partitions;
 
 use super::command::Command;
 use super::context::{Context, Handled, Reply, later};
 use super::errors::{integer, syntax_error};
 use crate::api::capacity::read_limit;
+use crate::api::databases::Databases;
 use crate::data::{Limit, Numberings};
 use crate::databases::{DirectoryUser, KeyError, Namespace, Numbering, name_of};
 use crate::frontend::capacity::{limits, set_limit};
+use crate::frontend::databases::moves::{self, Bar};
 use crate::frontend::databases::{Change, ChangeError, Selected, change};
 use crate::frontend::resp::client::Client;
 use crate::frontend::resp::parser::{Args, OwnedArgs};
@@ -36,14 +39,21 @@ impl From<KeyError> for Refusal {
     }
 }
 
+impl From<Bar> for Refusal {
+    fn from(bar: Bar) -> Self {
+        format!("ERR {bar}").into()
+    }
+}
+
 impl From<ChangeError> for Refusal {
     fn from(error: ChangeError) -> Self {
         match error {
             ChangeError::NotEmpty(number, keys) => format!(
-                "ERR database {number} is not empty (keys: {keys}); nothing was changed; only an empty \
-                 database can change its placement"
+                "ERR database {number} is not empty (keys: {keys}); nothing was changed; with --move, \
+                 `caskctl database together` and `spread` copy its keys while its clients continue"
             )
             .into(),
+            ChangeError::Unfit(why) => format!("ERR {why}").into(),
             ChangeError::Failed(failure) => Self::of_write(&failure),
         }
     }
@@ -52,15 +62,15 @@ impl From<ChangeError> for Refusal {
 /// Returns the arguments with stored keys in place of the client's; `None` if they stay as they are.
 ///
 /// # Errors
-/// The connection's SELECT was refused, or a key does not fit into its database.
+/// The connection's SELECT was refused, a move bars it, or a key does not fit into its database.
 pub(super) fn with_stored_keys(
     selected: &Selected,
     command: &Command,
     args: Args<'_>,
 ) -> Result<Option<OwnedArgs>, Refusal> {
     let has_keys = command.keys.of(args).next().is_some();
-    if selected.is_refused() && (has_keys || command.has(flags::ALL_KEYS)) {
-        return Err(REFUSED.into());
+    if !selected.is_usable() && (has_keys || command.has(flags::ALL_KEYS)) {
+        check(selected, selected.numbering())?;
     }
     if !has_keys {
         return Ok(None);
@@ -78,12 +88,15 @@ pub(super) fn with_stored_keys(
 /// the numbering waiting.
 ///
 /// # Errors
-/// The connection's SELECT was refused.
+/// The connection's SELECT was refused, or a move bars it.
 pub(super) fn present(context: &Context<'_>) -> Result<Namespace, Refusal> {
-    match context.client.database.is_refused() {
-        true => Err(REFUSED.into()),
-        false => Ok(context.server.directory.present().namespace(context.client.database.number())),
-    }
+    let numbering = context.server.directory.present();
+    check(&context.client.database, &numbering)?;
+    Ok(numbering.namespace(context.client.database.number()))
+}
+
+fn check(selected: &Selected, numbering: &Numbering) -> Result<(), Refusal> {
+    if selected.is_refused() { Err(REFUSED.into()) } else { Ok(selected.check_in(numbering)?) }
 }
 
 /// Returns the stored keys that a command uses, in other databases too, and follows a SELECT. Leaves out
@@ -172,8 +185,9 @@ fn in_database(context: &Context<'_>, number: u16, key: &[u8]) -> Result<Bytes, 
     if number != 0 {
         check_offered(context.server).map_err(|refusal| context.abort(refusal))?;
     }
-    let namespace = context.client.database.numbering().namespace(number);
-    namespace.stored_key(name_of(key)).map_err(|error| context.abort(error))
+    let numbering = context.client.database.numbering();
+    moves::check_access(&numbering.databases, number, None).map_err(|bar| context.abort(bar))?;
+    numbering.namespace(number).stored_key(name_of(key)).map_err(|error| context.abort(error))
 }
 
 /// `SELECT db`
@@ -184,7 +198,14 @@ pub(super) fn select(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 }
 
 fn select_in(server: &ServerState, selected: &mut Selected, text: &[u8]) -> Result<(), Refusal> {
-    let number = number(server, text)?;
+    let number = match number(server, text) {
+        Ok(number) => number,
+        Err(refusal) => {
+            let moving = server.directory.present().databases.moving();
+            selected.select_spare(moving.filter(|it| pass(text).ok() == Some(it.pass)).ok_or(refusal)?);
+            return Ok(());
+        }
+    };
     if number != 0 {
         check_offered(server).inspect_err(|_| selected.refuse())?;
     }
@@ -241,7 +262,8 @@ pub(super) fn swap(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     renumber(context, Change::Swap(one, other))
 }
 
-/// `CASK.DATABASES [TOGETHER db | SPREAD db | LIMITS | LIMIT db size policy | LIMIT db OFF]`
+/// `CASK.DATABASES [TOGETHER db | SPREAD db | LIMITS | LIMIT db size policy | LIMIT db OFF]`, or a step of
+/// a move
 pub(super) fn databases(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let is = |word: &str| args.get(1).eq_ignore_ascii_case(word.as_bytes());
     let json = match args.len() {
@@ -256,10 +278,51 @@ pub(super) fn databases(context: &mut Context<'_>, args: Args<'_>) -> Handled {
             return renumber(context, Change::Place { number, is_together: is("together") });
         }
         4 | 5 if is("limit") => return limit(context, args),
-        _ => return Err(syntax_error()),
+        _ => return step_of_move(context, args),
     };
     context.to.bulk(json.map_err(|error| format!("ERR {error}"))?.as_bytes());
     Ok(Reply::Written)
+}
+
+/// `CASK.DATABASES MOVE db spare | PAUSE pass | SWITCH pass versions | END pass`
+fn step_of_move(context: &Context<'_>, args: Args<'_>) -> Handled {
+    let keyspace = context.server.keyspace.clone();
+    let step = match (&args.get(1).to_ascii_lowercase()[..], args.len()) {
+        (b"move", 4) => {
+            let database = number(context.server, args.get(2))?;
+            let spare = number(context.server, args.get(3))?;
+            check_alone(context)?;
+            let begin = Change::Move(moves::Step::Begin { database, spare });
+            let begun = async move { Ok(change(keyspace.as_ref(), begin).await?) };
+            return later(context, begun, |after: Databases, to| {
+                to.integer(after.moving().map_or(0, |moving| i64::from(moving.pass)));
+            });
+        }
+        (b"pause", 3) => {
+            let pass = pass(args.get(2))?;
+            check_alone(context)?;
+            let paused = async move { Ok(moves::pause(keyspace.as_ref(), pass).await?) };
+            return later(context, paused, |(), to| to.ok());
+        }
+        (b"switch", 4) => moves::Step::Switch { pass: pass(args.get(2))?, versions: versions(args.get(3))? },
+        (b"end", 3) => moves::Step::End { pass: pass(args.get(2))? },
+        _ => return Err(syntax_error()),
+    };
+    renumber(context, Change::Move(step))
+}
+
+fn pass(text: &[u8]) -> Result<u16, Refusal> {
+    u16::try_from(integer(text)?).map_err(|_| Bar::Ended.into())
+}
+
+/// Reads a version of each partition, with commas between them.
+fn versions(text: &[u8]) -> Result<Vec<u64>, Refusal> {
+    let count = all_partitions().len();
+    let read = |version: &[u8]| u64::try_from(integer(version).ok()?).ok();
+    let versions: Option<Vec<u64>> = text.split(|byte| *byte == b',').take(count + 1).map(read).collect();
+    versions.filter(|versions| versions.len() == count).ok_or_else(|| {
+        format!("ERR SWITCH takes {count} versions with commas between them; nothing was changed").into()
+    })
 }
 
 fn limit(context: &Context<'_>, args: Args<'_>) -> Handled {
@@ -283,13 +346,18 @@ fn limit(context: &Context<'_>, args: Args<'_>) -> Handled {
     later(context, set, |(), to| to.ok())
 }
 
-fn renumber(context: &Context<'_>, wanted: Change) -> Handled {
+/// Checks that a command may change the numbering.
+fn check_alone(context: &Context<'_>) -> Result<(), Refusal> {
     if context.within.is_some() {
         return Err(context.abort(
             "ERR this command waits for all transactions and scripts, so it cannot be a part of one",
         ));
     }
-    check_offered(context.server)?;
+    check_offered(context.server)
+}
+
+fn renumber(context: &Context<'_>, wanted: Change) -> Handled {
+    check_alone(context)?;
     let keyspace = context.server.keyspace.clone();
-    later(context, async move { Ok(change(keyspace.as_ref(), wanted).await?) }, |(), to| to.ok())
+    later(context, async move { Ok(change(keyspace.as_ref(), wanted).await?) }, |_, to| to.ok())
 }

@@ -91,7 +91,7 @@ fn is_plain(get: &Command, context: &Context<'_>, args: Args<'_>) -> bool {
         && client.subscriber.is_none()
         && client.caching.is_none()
         && client.replies == Replies::On
-        && !client.database.is_refused()
+        && client.database.is_usable()
         && !client.is_untouched
         && !client.order.is_broken
         && client.order.slice.is_empty()

@@ -1,0 +1,112 @@
+//! The conditions under which a database with keys may move: the nodes, the spare database, and the room.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context as _, bail, ensure};
+use caskade_api::databases::Databases;
+use caskade_api::{NodeRow, Nodes, Status};
+use caskade_client::units;
+use redis::cmd;
+
+use crate::client::{Addr, Client};
+use crate::members;
+
+/// Version of the peer protocol that has moves.
+const PROTOCOL: u16 = 4;
+/// Room that a copy needs in percent of its bytes: it also gets the writes of the move's time.
+const ROOM_PERCENT: u64 = 125;
+
+/// Returns the status of the cluster, if all its nodes are up and know moves.
+pub(super) async fn nodes(addr: &Addr, client: &mut Client) -> anyhow::Result<Status> {
+    let status = members::status(client).await?;
+    ensure!(
+        status.protocol >= PROTOCOL,
+        "moving a database needs version {PROTOCOL} of the peer protocol, and the cluster uses version {}; \
+         nothing was changed; upgrade all nodes, and remove their setting protocol_max",
+        status.protocol
+    );
+    if let Some(absent) = status.members.iter().find(|member| member.state != "up") {
+        bail!(
+            "node {} is {}, and a move needs all nodes; nothing was changed; start it, or remove it",
+            absent.label(),
+            absent.state
+        );
+    }
+    addr.learn(status.members.iter().filter_map(|member| member.client_addr.parse().ok()));
+    Ok(status)
+}
+
+/// Returns the named spare database, or the highest one that nobody uses. The nodes check that it is empty.
+pub(super) async fn spare(
+    addr: &Addr,
+    client: &mut Client,
+    databases: &Databases,
+    named: Option<u16>,
+) -> anyhow::Result<u16> {
+    let limits = client.limits().await?.unwrap_or_default();
+    let mut used: BTreeSet<u64> = limits.iter().map(|limit| limit.database.into()).collect();
+    if let Some(spare) = named {
+        ensure!(
+            !used.contains(&spare.into()),
+            "database {spare} cannot be the spare one: it has a limit; nothing was changed; choose another"
+        );
+        return Ok(spare);
+    }
+    used.extend(databases.together().map(u64::from));
+    used.extend(client.info().await?.sizes().into_keys());
+    for listed in members::send::<String>(addr, cmd("CLIENT").arg("LIST").to_owned()).await? {
+        let clients = listed.answer.map_err(|why| {
+            anyhow::anyhow!(
+                "cannot list the clients of node {}: {why}; nothing was changed; name an unused database \
+                 with --spare",
+                listed.member.label()
+            )
+        })?;
+        used.extend(clients.split(' ').filter_map(|field| field.strip_prefix("db=")?.parse::<u64>().ok()));
+    }
+    (1..databases.count).rev().find(|number| !used.contains(&u64::from(*number))).context(
+        "every database has keys, a client or a limit, or is kept together, so none can take the copy; \
+         nothing was changed; raise the setting `databases`, or name an empty one with --spare",
+    )
+}
+
+/// Checks that the nodes have room for a second copy of a database with so many bytes.
+pub(super) async fn room(addr: &Addr, status: &Status, bytes: u64, is_together: bool) -> anyhow::Result<()> {
+    let mut client = Client::connect(addr).await?;
+    let answer = client.question(&cmd("CASK.NODES")).await?;
+    let Nodes { nodes, .. } = client.read(&answer)?;
+    let copies = (!is_together).then_some(status.replication_factor);
+    for node in &nodes {
+        let needed = needed_bytes(node, bytes, copies);
+        let free = node.disk_free_bytes.saturating_sub(node.disk_minimum_bytes);
+        ensure!(
+            needed <= free || node.disk_total_bytes == 0,
+            "node {} may need {} for the copy, and has room for {}; free its disk, and repeat the command",
+            status.name_of(&node.id),
+            units::bytes(needed as f64),
+            units::bytes(free as f64)
+        );
+    }
+    Ok(())
+}
+
+/// Returns the room that a node needs. `copies`: their number for spread keys. `None`: the keys are kept
+/// together, and the ring may give them to any node with data.
+fn needed_bytes(node: &NodeRow, bytes: u64, copies: Option<u8>) -> u64 {
+    let share = copies.map_or(node.ring_share.ceil(), |copies| node.ring_share * f64::from(copies));
+    (bytes as f64 * share.min(1.0)) as u64 * ROOM_PERCENT / 100
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_needs_room_for_its_share_of_spread_keys_and_for_all_that_are_kept_together() {
+        let node = |ring_share| NodeRow { ring_share, ..NodeRow::default() };
+        assert_eq!(needed_bytes(&node(0.25), 800, Some(2)), 500);
+        assert_eq!(needed_bytes(&node(0.25), 800, None), 1000);
+        assert_eq!(needed_bytes(&node(1.0), 800, Some(2)), 1000);
+        assert_eq!(needed_bytes(&node(0.0), 800, None), 0);
+    }
+}

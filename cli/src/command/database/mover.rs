@@ -1,0 +1,266 @@
+//! `database together --move` and `spread --move`: changes the placement of a database that has keys and
+//! clients (docs/decisions/0047-moving-databases.md).
+//!
+//! The mover follows the database into a spare one, pauses its clients, pushes the rest, and asks the nodes
+//! to switch. They do that only if no key has changed since the comparison. Invariant: whatever step fails,
+//! clients have one whole copy, and the spare database has the other one, which is never needed again.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use caskade_api::Status;
+use caskade_api::databases::{Databases, Move};
+use redis::{Cmd, cmd};
+
+use super::copy::LocalKeys;
+use super::feed::Feed;
+use super::spare::Spare;
+use super::{checks, placement};
+use crate::client::{Addr, Client, ClientError};
+use crate::command::export::interruption;
+use crate::follow::changes::Changes;
+use crate::follow::faults::{cause, may_pass, patiently};
+use crate::follow::push::push;
+use crate::output::{count, note};
+
+/// Duration of a round after which the spare database is near enough for a pause.
+const NEAR: Duration = Duration::from_millis(200);
+/// Time of a pause within which its rounds must begin. The nodes end it after 4 s.
+const PAUSE_MAX: Duration = Duration::from_secs(3);
+/// Time for which the clients work between two attempts to switch.
+const BETWEEN_ATTEMPTS: Duration = Duration::from_secs(2);
+/// Maximum number of attempts to switch.
+const SWITCHES_MAX: u32 = 20;
+const TAKEN_OVER: &str = "another caskctl has taken this move over";
+
+/// The result of a move.
+pub(super) struct Moved {
+    pub(super) keys: u64,
+    /// The longest time for which the clients of the database may have waited.
+    pub(super) pause: Duration,
+}
+
+/// A move of which this process has the pass.
+struct Mover {
+    addr: Addr,
+    /// The databases at the begin.
+    databases: Databases,
+    moving: Move,
+    spare: Spare,
+}
+
+/// The state of the copying.
+struct Copying {
+    copy: LocalKeys,
+    feed: Feed,
+    /// The keys that the spare database must still get.
+    changes: Changes,
+    /// The longest pause so far.
+    pause: Duration,
+}
+
+fn command(step: &str, number: u16) -> Cmd {
+    cmd("CASK.DATABASES").arg(step).arg(number).to_owned()
+}
+
+/// Gives a database a placement. Returns `None` if no key had to be copied.
+pub(super) async fn run(
+    addr: &Addr,
+    number: u16,
+    is_together: bool,
+    spare: Option<u16>,
+) -> anyhow::Result<Option<Moved>> {
+    let addr = &addr.in_database(0).in_background();
+    let mut client = Client::connect(addr).await?;
+    let status = checks::nodes(addr, &mut client).await?;
+    let again = format!("repeat `caskctl database {} {number} --move`", placement(is_together));
+    if let Some(left) = client.databases().await?.moving().filter(|left| left.database == number) {
+        note(&format!("removing the keys that an unfinished move has left in database {}", left.spare));
+        let ended = async { Mover::begin(addr, &status, number, left.spare).await?.end().await };
+        ended
+            .await
+            .map_err(|error| anyhow!("{}; database {number} has all its keys; {again}", cause(&error)))?;
+        client = Client::connect(addr).await?;
+    }
+    match client.ask::<()>(&command(placement(is_together), number)).await {
+        Err(ClientError::Refused { answer, .. }) if answer.contains(" is not empty ") => {}
+        done => return Ok(done.map(|()| None)?),
+    }
+    let databases = client.databases().await?;
+    let spare = checks::spare(addr, &mut client, &databases, spare).await?;
+    let left = |error: anyhow::Error| {
+        anyhow!(
+            "{}; database {number} has all its keys, and database {spare} may stay reserved for a copy; see \
+             `caskctl database list`, and {again}",
+            cause(&error)
+        )
+    };
+    let mut mover = match Mover::begin(addr, &status, number, spare).await {
+        Err(error) if may_pass(&error) => return Err(left(error)),
+        begun => begun?,
+    };
+    let (moved, after) = tokio::select! {
+        finished = mover.finish(&status, is_together) => finished.map_err(left)?,
+        error = interruption() => return Err(left(error)),
+    };
+    // The nodes know best: the reply to a switch may have been lost.
+    if after.is_together(number) == is_together {
+        return Ok(moved.ok());
+    }
+    let why = moved.err().map_or_else(|| "the switch was taken back".to_owned(), |error| cause(&error));
+    bail!("database {number} keeps its keys and its placement, and its copy is removed: {why}")
+}
+
+impl Mover {
+    /// Begins a move, or takes it over.
+    async fn begin(addr: &Addr, status: &Status, number: u16, spare: u16) -> anyhow::Result<Self> {
+        let begin = async || {
+            let mut client = Client::connect(addr).await?;
+            let pass: u16 = client.ask(command("MOVE", number).arg(spare)).await?;
+            Ok((pass, client.databases().await?))
+        };
+        let (pass, databases) = patiently("cannot begin the move", begin).await?;
+        let moving = databases.moving().filter(|moving| moving.pass == pass).context(TAKEN_OVER)?;
+        Ok(Self { addr: addr.clone(), databases, moving, spare: Spare::new(addr, &status.cluster_id, pass) })
+    }
+
+    /// Tries to switch, and ends the move in any case. Returns the outcome, and the databases after it.
+    async fn finish(
+        &mut self,
+        status: &Status,
+        is_together: bool,
+    ) -> anyhow::Result<(anyhow::Result<Moved>, Databases)> {
+        let moved = self.copy_and_switch(status, is_together).await;
+        match &moved {
+            Ok(_) => note(&format!("removing the former copy from database {}", self.moving.spare)),
+            Err(error) => note(&format!("{}; emptying database {}", cause(error), self.moving.spare)),
+        }
+        Ok((moved, self.end().await?))
+    }
+
+    async fn copy_and_switch(&mut self, status: &Status, is_together: bool) -> anyhow::Result<Moved> {
+        let Move { database, spare, is_switched, .. } = self.moving;
+        ensure!(!is_switched && self.databases.is_together(spare) == is_together, TAKEN_OVER);
+        let mut work = Copying {
+            copy: LocalKeys::new(self.databases.clone(), self.moving)?,
+            feed: patiently("cannot read the keys", async || Feed::new(&self.addr).await).await?,
+            changes: Changes::default(),
+            pause: Duration::ZERO,
+        };
+        work.changes.note_database(spare);
+        note(&format!("reading database {database}"));
+        work.pull().await?;
+        let bytes = work.feed.bytes.get();
+        patiently("cannot ask the nodes", async || {
+            checks::room(&self.addr, status, bytes, is_together).await
+        })
+        .await?;
+        note(&format!("copying {} keys into database {spare}", count(work.copy.count())));
+        self.push(&mut work).await?;
+        let mut attempts = 1;
+        while let Some(why) = self.try_switch(&mut work).await? {
+            ensure!(
+                attempts < SWITCHES_MAX,
+                "{attempts} attempts to switch have failed, the last because {why}"
+            );
+            note(&format!("cannot switch yet: {why}; trying again"));
+            tokio::time::sleep(BETWEEN_ATTEMPTS).await;
+            attempts += 1;
+        }
+        Ok(Moved { keys: work.copy.count(), pause: work.pause })
+    }
+
+    async fn push(&mut self, work: &mut Copying) -> anyhow::Result<()> {
+        if !work.changes.databases.is_empty() {
+            // The names of the deleted keys are unknown.
+            patiently("cannot empty the spare database", async || self.spare.empty().await).await?;
+        }
+        push(&work.copy, &mut self.spare, &mut work.changes, false).await.map(drop)
+    }
+
+    /// Catches up, and tries to switch in one pause. Returns an obstacle that may pass.
+    async fn try_switch(&mut self, work: &mut Copying) -> anyhow::Result<Option<String>> {
+        let attempt = async {
+            if self.present().await?.1.moving().context(TAKEN_OVER)?.is_switched {
+                return Ok(None);
+            }
+            if self.catch_up(work).await? > PAUSE_MAX {
+                return Ok(Some("clients write faster than their keys are copied".to_owned()));
+            }
+            note(&format!("pausing the clients of database {}", self.moving.database));
+            let began = Instant::now();
+            let obstacle = self.switch_in_pause(work, began + PAUSE_MAX).await;
+            work.pause = work.pause.max(began.elapsed());
+            obstacle
+        };
+        attempt.await.or_else(|error| if may_pass(&error) { Ok(Some(cause(&error))) } else { Err(error) })
+    }
+
+    /// Pushes the changes in rounds while these become shorter. Returns the duration of the last one.
+    async fn catch_up(&mut self, work: &mut Copying) -> anyhow::Result<Duration> {
+        let mut last = Duration::MAX;
+        loop {
+            let began = Instant::now();
+            work.pull().await?;
+            self.push(work).await?;
+            let took = began.elapsed();
+            if took <= NEAR || took > last / 4 * 3 {
+                return Ok(took);
+            }
+            last = took;
+        }
+    }
+
+    async fn switch_in_pause(&mut self, work: &mut Copying, end: Instant) -> anyhow::Result<Option<String>> {
+        let mut client = Client::connect(&self.addr).await?;
+        client.ask::<()>(&command("PAUSE", self.moving.pass)).await?;
+        loop {
+            work.pull().await?;
+            if work.changes.is_empty() {
+                match client.ask(command("SWITCH", self.moving.pass).arg(work.feed.versions())).await {
+                    // A popped element has returned, or a client of another database has written to this one.
+                    Err(error) if error.cause().contains("keys have changed") => {}
+                    switched => return Ok(switched.map(|()| None)?),
+                }
+            }
+            if Instant::now() > end {
+                return Ok(Some("the last changes take longer than a pause".to_owned()));
+            }
+            self.push(work).await?;
+        }
+    }
+
+    /// Returns a connection, and the databases at its node. Fails if another process has the move.
+    async fn present(&self) -> anyhow::Result<(Client, Databases)> {
+        let mut client = Client::connect(&self.addr).await?;
+        let databases = client.databases().await?;
+        if databases.epoch < self.databases.epoch {
+            let answer = "TRYAGAIN this node does not know the move yet".to_owned();
+            bail!(ClientError::Refused { addr: client.addr().clone(), answer, hint: "" });
+        }
+        ensure!(databases.moving().is_none_or(|moving| moving.pass == self.moving.pass), TAKEN_OVER);
+        Ok((client, databases))
+    }
+
+    /// Empties and frees the spare database, whichever copy it has. Returns the databases after that.
+    async fn end(&self) -> anyhow::Result<Databases> {
+        let end = async || {
+            let (mut client, databases) = self.present().await?;
+            // The reply to an earlier attempt may have been lost.
+            if databases.moving().is_none() {
+                return Ok(databases);
+            }
+            self.spare.empty().await?;
+            client.ask::<()>(&command("END", self.moving.pass)).await?;
+            Ok(client.databases().await?)
+        };
+        patiently("cannot free the spare database", end).await
+    }
+}
+
+impl Copying {
+    /// Reads the new changes of both databases.
+    async fn pull(&mut self) -> anyhow::Result<()> {
+        patiently("cannot read the keys", async || self.feed.pull(&self.copy, &mut self.changes).await).await
+    }
+}
