@@ -111,6 +111,10 @@ fn finish_brings_flushed_sessions_and_taken_jobs_back() {
             let command = format!("export --to redis://{} --every 1h", target.addr);
             let mut follower = Follower::following(&node.addr, &command).await?;
             target.run(damage).await?;
+            if damage == "FLUSHALL" {
+                // The only key without an expiry is pushed again, so no count of such keys shows the flush.
+                node.run("LSET jobs 0 first; LSET jobs 0 0").await?;
+            }
             ensure!(follower.finish(flags).await?["keys"] == 1001);
             target.equals(&expected, damage).await?;
         }
@@ -161,7 +165,7 @@ fn worker_that_waits_in_the_target_fails_the_finish_and_the_age() {
         let mut follower = Follower::following(&node.addr, &command).await?;
         // Each write of the list serves two of them.
         let mut workers = Vec::new();
-        for _ in 0..20 {
+        for _ in 0..40 {
             let mut worker = tokio::net::TcpStream::connect(&server.addr).await?;
             tokio::io::AsyncWriteExt::write_all(
                 &mut worker,
@@ -178,7 +182,7 @@ fn worker_that_waits_in_the_target_fails_the_finish_and_the_age() {
             })
             .await
         };
-        await_workers(server, 20).await?;
+        await_workers(server, 40).await?;
         node.run("RPUSH jobs one two").await?;
         follower.run("--finish", 1, "clients write to the target").await?;
         ensure!(metric(&metrics, "caskctl_standby_age_seconds")?.is_infinite());
