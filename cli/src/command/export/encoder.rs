@@ -1,5 +1,6 @@
 //! The formats of an export.
 
+use anyhow::ensure;
 use caskade_api::rdb::{self, RdbEncoder};
 use caskade_commands::{content, dump};
 use caskade_engine::Record;
@@ -18,7 +19,7 @@ const FORMULA: [&str; 8] = ["=", "+", "-", "@", "\u{ff1d}", "\u{ff0b}", "\u{ff0d
 /// Upper bound of the elements of a collection in one line, row or command.
 const PART_ELEMENTS_MAX: usize = 1000;
 /// Bytes of elements after which such a part ends.
-const PART_BYTES: u64 = 64 << 10;
+pub(super) const PART_BYTES: u64 = 64 << 10;
 
 /// The receiver of the output. Each call has a record, or another part that is only valid as a whole.
 pub(super) type Out<'a> = &'a mut dyn FnMut(Vec<u8>) -> anyhow::Result<()>;
@@ -35,6 +36,10 @@ impl Survey {
     fn is_plain(self) -> bool {
         !self.has_databases && self.version.is_none()
     }
+
+    fn has_expiring_fields(self) -> bool {
+        self.version == Some(dump::version_for(Kind::Hash, true))
+    }
 }
 
 /// Turns records into bytes, and counts what the format changes.
@@ -46,6 +51,9 @@ pub(super) struct Encoder {
     survey: Survey,
     /// The database that a reader of the output has selected; `None`: unknown.
     selected: Option<Database>,
+    /// Whether commands set the counters of streams, which Redis 6.2 lacks.
+    has_counters: bool,
+    has_streams: bool,
     pub(super) keys: u64,
     guarded_cells: u64,
     dropped_flags: u64,
@@ -65,7 +73,34 @@ impl Encoder {
         };
         // Commands without SELECT go to the database that their reader has chosen.
         let selected = (!survey.has_databases).then_some(0);
-        (Self { form, is_exact, rdb, survey, selected, keys: 0, guarded_cells: 0, dropped_flags: 0 }, first)
+        let encoder = Self {
+            form,
+            is_exact,
+            rdb,
+            survey,
+            selected,
+            has_counters: true,
+            has_streams: false,
+            keys: 0,
+            guarded_cells: 0,
+            dropped_flags: 0,
+        };
+        (encoder, first)
+    }
+
+    /// Leaves out the commands that Redis 6.2 refuses.
+    ///
+    /// # Errors
+    /// The output has no commands, or Redis 6.2 cannot hold the keys.
+    pub(super) fn restrict_to_redis_6(&mut self) -> anyhow::Result<()> {
+        ensure!(self.form == Form::Resp, "--redis-6 needs --format resp; no key was exported");
+        ensure!(
+            !self.survey.has_expiring_fields(),
+            "fields of hashes expire, which Redis 6.2 cannot hold; no key was exported; use Redis 7.4 or \
+             Valkey 9, without --redis-6"
+        );
+        self.has_counters = false;
+        Ok(())
     }
 
     fn select(&mut self, database: Database, out: Out<'_>) -> anyhow::Result<()> {
@@ -123,6 +158,7 @@ impl Encoder {
             return value.try_for_each(|part| out(file.count(part?)));
         }
         let kind = collection.kind();
+        self.has_streams |= kind == Kind::Stream;
         let mut commands =
             (self.form == Form::Resp).then(|| Commands::new(&head.key, collection)).transpose()?;
         let mut number = 0;
@@ -138,7 +174,7 @@ impl Encoder {
             let value = || part.iter().map(json::element).collect::<Value>();
             match &mut commands {
                 Some(commands) => {
-                    commands.of(kind, &part).iter().try_for_each(|one| out(one.get_packed_command()))?
+                    commands.of(&part).iter().try_for_each(|one| out(one.get_packed_command()))?
                 }
                 None if self.form == Form::Csv => {
                     out(self.row(database, head, value().to_string().as_bytes()))?
@@ -152,7 +188,7 @@ impl Encoder {
             }
             number += 1;
         }
-        let last = commands.map(|commands| commands.end(head.expiry_ms));
+        let last = commands.map(|commands| commands.end(head.expiry_ms, self.has_counters));
         last.iter().flatten().try_for_each(|one| out(one.get_packed_command()))
     }
 
@@ -185,12 +221,17 @@ impl Encoder {
         let rows =
             "the value of a collection is an array of JSON, and a large one has several rows".to_owned();
         let fields = "fields of hashes expire, so the file needs Redis 7.4; for Valkey 9 use --format resp";
-        let has_fields = self.survey.version == Some(dump::version_for(Kind::Hash, true));
+        let has_fields = self.survey.has_expiring_fields();
+        let expiries = "fields of hashes expire, so the commands need Redis 7.4 or Valkey 9";
+        let counters = "the commands for streams need Redis 7.0; for Redis 6.2 add --redis-6";
+        let is_resp = self.form == Form::Resp;
         let sentences = [
             (self.guarded_cells > 0, guarded),
             (self.dropped_flags > 0, dropped),
             (self.form == Form::Csv && self.survey.version.is_some(), rows),
             (self.form == Form::Rdb && has_fields, fields.to_owned()),
+            (is_resp && has_fields, expiries.to_owned()),
+            (is_resp && !has_fields && self.has_streams && self.has_counters, counters.to_owned()),
         ];
         sentences.into_iter().filter_map(|(applies, sentence)| applies.then_some(sentence)).collect()
     }

@@ -185,7 +185,7 @@ pub(crate) async fn run(args: &ExportArgs, target: &TargetArgs, out: &mut Output
 }
 
 /// Returns when a signal asks the program to end, so that it removes its temporary directory.
-async fn interruption() -> anyhow::Error {
+pub(super) async fn interruption() -> anyhow::Error {
     match (signal(SignalKind::interrupt()), signal(SignalKind::terminate())) {
         (Ok(mut interrupt), Ok(mut terminate)) => tokio::select! {
             _ = interrupt.recv() => anyhow!("interrupted"),
@@ -241,7 +241,7 @@ async fn export(
         None => File::from(io::stdout().as_fd().try_clone_to_owned()?),
     };
     progress.is_writing = true;
-    let format = (args.format, args.exact);
+    let format = (args.format, args.exact, args.redis_6);
     let (is_file, (done, written)) = (beside.is_some(), oneshot::channel());
     // The runtime would wait for a thread of its own at the end, also while a pipe blocks it.
     std::thread::spawn(move || {
@@ -311,7 +311,7 @@ async fn collect(
 /// Encodes all keys. Blocks.
 fn write(
     keys: &mut Keys,
-    (form, is_exact): (Form, bool),
+    (form, is_exact, is_for_redis_6): (Form, bool, bool),
     out: File,
     is_file: bool,
 ) -> anyhow::Result<Encoder> {
@@ -323,6 +323,9 @@ fn write(
     };
     let survey = if form == Form::Jsonl { Survey::default() } else { keys.survey()? };
     let (mut encoder, first) = Encoder::begin(form, is_exact, survey);
+    if is_for_redis_6 {
+        encoder.restrict_to_redis_6()?;
+    }
     add(first)?;
     let (pages, mut lacks_pages) = (StoredPages(&keys.store), false);
     let is_whole = keys.each("write", |database, stored| {

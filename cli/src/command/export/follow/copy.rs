@@ -3,6 +3,8 @@
 //! Versions cannot name these keys afterwards: merges drop tombstones, a partition may be copied again as a
 //! whole, and the records that complete a moment have the version of its cut.
 
+mod former;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
@@ -13,12 +15,13 @@ use bytes::Bytes;
 use caskade_api::databases::{DATABASES_MAX, Databases};
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::{Partition, all_partitions};
-use caskade_engine::spaces::{Database, Space, is_alarm};
+use caskade_engine::spaces::{Database, Space, client_key, is_alarm};
 use caskade_engine::{OpenError, Options, Record, SyncPolicy, Version};
 use caskade_kv::Stop;
 use caskade_kv::collection::{Source, name_of};
 use parking_lot::Mutex;
 
+use self::former::Formers;
 use crate::client::info::Size;
 use crate::collections::names::Key;
 use crate::collections::present::content;
@@ -41,6 +44,15 @@ pub(super) struct Noted {
     watch_offset_ms: Option<i64>,
     /// A change since the watch began that is no expiry, for a message.
     write: Option<String>,
+    /// The one database in which writes are watched for; `None`: all.
+    pub(super) only: Option<Database>,
+}
+
+impl Noted {
+    /// Returns whether the next write of a database would be the first one of the watch.
+    fn awaits_write(&self, database: Database) -> bool {
+        self.write.is_none() && self.only.is_none_or(|only| only == database)
+    }
 }
 
 #[derive(Clone)]
@@ -49,6 +61,33 @@ pub(super) struct LocalCopy {
     /// The numbers of the databases at the last moment.
     databases: Databases,
     pub(super) noted: Arc<Mutex<Noted>>,
+    /// `None` until the first call of [`LocalCopy::mark_pushed`].
+    formers: Arc<Mutex<Option<Formers>>>,
+    /// For each stored database with fields that expire, a time before which none does; `None`: unknown.
+    alarms: Arc<Mutex<Option<Alarms>>>,
+}
+
+/// A time in milliseconds since 1970, by stored database.
+type Alarms = BTreeMap<Database, u64>;
+
+/// Lowers the time of a key's database to the first expiry of a field of that key.
+fn note_alarm(alarms: &mut Alarms, record: &Record) {
+    if let Some((stored, ..)) = client_key(&record.key)
+        && let Some(head) = head_of(record).filter(|head| head.alarm_ms != 0)
+    {
+        let time_ms = alarms.entry(stored).or_insert(u64::MAX);
+        *time_ms = head.alarm_ms.min(*time_ms);
+    }
+}
+
+/// The pages of a copy as they were at the last push. A page that was not kept may be of a later time.
+pub(super) struct FormerPages<'a>(pub(super) &'a LocalCopy);
+
+impl Source for FormerPages<'_> {
+    fn page(&self, key: &Bytes) -> Result<Option<Bytes>, Stop> {
+        let kept = self.0.formers.lock().as_ref().and_then(|formers| formers.page(key));
+        kept.map_or_else(|| self.0.page(key), |page| Ok(Some(page)))
+    }
 }
 
 impl LocalCopy {
@@ -73,7 +112,7 @@ impl LocalCopy {
                 Store::open(options).with_context(failed)?.0
             }
         };
-        Ok(Self { store, databases, noted: Arc::default() })
+        Ok(Self { store, databases, noted: Arc::default(), formers: Arc::default(), alarms: Arc::default() })
     }
 
     /// Returns a checksum of all keys and versions.
@@ -92,7 +131,9 @@ impl LocalCopy {
         let mut noted = self.noted.lock();
         for number in (0..DATABASES_MAX).filter(|it| databases.stored(*it) != self.databases.stored(*it)) {
             noted.changes.note_database(number);
-            noted.write = Some(format!("database {number}"));
+            if noted.awaits_write(number) {
+                noted.write = Some(format!("database {number}"));
+            }
         }
         // Keys may have been noted under a number that no client can select.
         noted.changes.keys.retain(|number, _| *number < DATABASES_MAX);
@@ -106,16 +147,45 @@ impl LocalCopy {
         noted.write.take()
     }
 
+    /// Notes that the target has the present values. Until the next call, the copy keeps those of the large
+    /// keys that change.
+    pub(super) fn mark_pushed(&self) {
+        *self.formers.lock() = Some(Formers::default());
+    }
+
+    /// Returns the head that a large key had at the last push, if the key has changed and the head was kept.
+    /// Forgets that head, because the target is about to get another value.
+    pub(super) fn take_former_head(&self, stored: &[u8]) -> Option<Record> {
+        self.formers.lock().as_mut()?.take_head(stored)
+    }
+
+    /// Keeps the record of a key that is about to be replaced by `next`, or to be forgotten.
+    fn keep_former(&self, stored: &[u8], next: Option<&Record>) -> anyhow::Result<()> {
+        if let Some(formers) = self.formers.lock().as_mut().filter(|formers| formers.wants(stored)) {
+            formers.keep(stored, self.live(stored)?, next);
+        }
+        Ok(())
+    }
+
     /// Removes the records of these partitions.
     pub(super) fn forget(&self, partitions: &[Partition]) -> anyhow::Result<()> {
         for &partition in partitions {
+            // Most records return unchanged, so large keys can still get patches.
+            if self.formers.lock().is_some() {
+                self.stored_keys(partition, Space::Pages)
+                    .try_for_each(|key| self.keep_former(&key?, None))?;
+            }
             for (space, _) in self.store.spaces(partition) {
                 let Space::Keys(stored) = space else { continue };
-                for name in self.names_in(partition, space) {
-                    let (key, mut noted) =
-                        (Key { database: self.databases.number_of(stored), name: name? }, self.noted.lock());
+                for stored_key in self.stored_keys(partition, space) {
+                    let stored_key = stored_key?;
+                    self.keep_former(&stored_key, None)?;
+                    let key = Key { database: self.databases.number_of(stored), name: name_of(&stored_key) };
+                    let mut noted = self.noted.lock();
                     noted.changes.note(key.database, &key.name);
-                    noted.write.get_or_insert_with(|| key.to_string());
+                    if noted.awaits_write(key.database) {
+                        noted.write = Some(key.to_string());
+                    }
                 }
             }
         }
@@ -141,20 +211,30 @@ impl LocalCopy {
         database: Option<Database>,
         up_to_ms: u64,
     ) -> anyhow::Result<bool> {
+        let is_due = |alarms: &Alarms| {
+            alarms.iter().any(|(stored, time_ms)| {
+                *time_ms <= up_to_ms && database.is_none_or(|it| it == self.databases.number_of(*stored))
+            })
+        };
+        let mut known = self.alarms.lock();
+        if known.as_ref().is_some_and(|alarms| !is_due(alarms)) {
+            return Ok(false);
+        }
+        let mut alarms = Alarms::new();
         for key in all_partitions().flat_map(|partition| self.stored_keys(partition, Space::Other)) {
             let key = key?;
             // An alarm names its hash, and may outlive it.
             if is_alarm(&key)
                 && let Some(owner) = self.live(&key)?.and_then(|alarm| alarm.value)
-                && (database.is_none() || Key::of(&self.databases, &owner).map(|it| it.database) == database)
-                && self
-                    .live(&owner)?
-                    .and_then(|hash| head_of(&hash))
-                    .is_some_and(|head| (1..=up_to_ms).contains(&head.alarm_ms))
+                && let Some(hash) = self.live(&owner)?
             {
-                return Ok(true);
+                note_alarm(&mut alarms, &hash);
+                if is_due(&alarms) {
+                    return Ok(true);
+                }
             }
         }
+        *known = Some(alarms);
         Ok(false)
     }
 
@@ -205,12 +285,16 @@ impl Mirror for LocalCopy {
     }
 
     fn apply(&self, records: Vec<Record>) -> anyhow::Result<()> {
-        // Pages need no note: each change of a collection rewrites its head.
+        if let Some(alarms) = self.alarms.lock().as_mut() {
+            records.iter().for_each(|record| note_alarm(alarms, record));
+        }
         for record in &records {
+            self.keep_former(&record.key, Some(record))?;
+            // Pages need no note: each change of a collection rewrites its head.
             let Some(key) = Key::of(&self.databases, &record.key) else { continue };
             let mut noted = self.noted.lock();
             noted.changes.note(key.database, &key.name);
-            if let (Some(offset_ms), None) = (noted.watch_offset_ms, &noted.write)
+            if let Some(offset_ms) = noted.watch_offset_ms.filter(|_| noted.awaits_write(key.database))
                 && self.is_write(record, crate::clock::now_ms().saturating_add_signed(offset_ms))?
             {
                 noted.write = Some(key.to_string());
