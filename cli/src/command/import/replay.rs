@@ -253,7 +253,9 @@ impl Replay {
     fn expiry_ms(&self, unit: &str, time: &[u8]) -> Applied<u64> {
         let factor = if unit.starts_with("ex") { 1000 } else { 1 };
         let since_ms = if unit.ends_with("at") { 0 } else { self.clock.now_ms()? };
-        let expiry_ms = number::<i64>(time)?.saturating_mul(factor).saturating_add_unsigned(since_ms);
+        let multiply =
+            if self.dialect.lets_seconds_overflow() { i64::wrapping_mul } else { i64::saturating_mul };
+        let expiry_ms = multiply(number(time)?, factor).saturating_add_unsigned(since_ms);
         Ok(expiry_ms.max(1).unsigned_abs())
     }
 

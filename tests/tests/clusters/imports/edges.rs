@@ -230,6 +230,25 @@ fn writes_of_valkey_9_are_replayed_at_the_edges_of_their_arguments() {
     replay_edges(VALKEY);
 }
 
+/// Redis 6.2 computes the expiries that it writes to its file, but sends its replicas the client's seconds.
+#[test]
+fn follower_computes_as_the_version_of_its_source() {
+    with_node(async |node, _| {
+        let Redis { server, url, .. } = &mut Redis::start_as(REDIS_6, PROMPT).await?;
+        let mut follower = Follower::following(&node.addr, &format!("import {url}")).await?;
+        server
+            .run(
+                "SET late 1; EXPIREAT late 18446748176153552; XADD jobs 1 a b; XGROUP CREATE jobs g 0; \
+                 XREADGROUP GROUP g one STREAMS jobs >; XDEL jobs 1; XCLAIM jobs g other 0 1 JUSTID",
+            )
+            .await?;
+        follower.finish("").await?;
+        ensure!(node.ask::<u64>("PEXPIRETIME late").await? == 4_102_444_000_384);
+        ensure!(node.ask::<Vec<redis::Value>>("XPENDING jobs g - + 9 other").await?.len() == 1);
+        Ok(())
+    });
+}
+
 #[test]
 fn write_whose_result_only_the_source_knows_is_named_with_its_key() {
     with_node(async |node, _| {

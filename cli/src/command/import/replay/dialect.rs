@@ -51,6 +51,11 @@ impl Dialect {
         matches!(self, Self::Redis(..7, _))
     }
 
+    /// Returns whether an expiry in seconds counts by the lowest 64 bits of its milliseconds.
+    pub(super) fn lets_seconds_overflow(self) -> bool {
+        matches!(self, Self::Redis(..7, _))
+    }
+
     /// Returns whether XGROUP lowers ENTRIESREAD to the number of the entries that were added.
     pub(super) fn caps_entries_read(self) -> bool {
         self.is_redis_from((8, 4))
