@@ -38,6 +38,7 @@ use self::workplace::{Job, Workplace};
 use crate::args::{ExportArgs, Form};
 use crate::client::{Addr, Client};
 use crate::collections::{self, StoredPages, head_of};
+use crate::command::backup::setup::Part;
 use crate::command::store::store_in;
 use crate::exit::Exit;
 use crate::mirror::{self, Mirror};
@@ -148,6 +149,8 @@ struct Progress {
     workplace: Option<Workplace>,
     /// Whether the output has begun.
     is_writing: bool,
+    /// Number of the cluster's libraries of functions, which no format has.
+    libraries: usize,
 }
 
 /// Exports the records.
@@ -166,6 +169,13 @@ pub(crate) async fn run(args: &ExportArgs, target: &TargetArgs, out: &mut Output
     let say = |text: &str| drop(writeln!(io::stderr(), "{}", escape::line(text)));
     say(&format!("{} keys exported", count(encoder.keys)));
     encoder.changes().iter().for_each(|change| say(&format!("caskctl: {change}")));
+    if progress.libraries > 0 && matches!(args.format, Form::Resp | Form::Rdb) {
+        say(&format!(
+            "caskctl: the output lacks {} libraries of functions; FUNCTION LIST WITHCODE has their code, and \
+             `export --follow` copies them",
+            progress.libraries
+        ));
+    }
     let extension = args.output.as_ref().and_then(|output| output.extension()?.to_str());
     let named = extension.unwrap_or_default().to_ascii_lowercase();
     if args.format == Form::Jsonl && ["csv", "resp", "rdb"].contains(&named.as_str()) {
@@ -233,7 +243,7 @@ async fn export(
     target: &TargetArgs,
     progress: &mut Progress,
 ) -> anyhow::Result<(Encoder, bool)> {
-    let mut keys = collect(args, target, &mut progress.workplace).await?;
+    let mut keys = collect(args, target, progress).await?;
     let beside = progress.workplace.as_ref().filter(|_| args.output.is_some());
     let out = match beside {
         Some(workplace) => workplace.create_output()?,
@@ -256,11 +266,8 @@ async fn export(
 }
 
 /// Opens the store to export, or copies the cluster into one.
-async fn collect(
-    args: &ExportArgs,
-    target: &TargetArgs,
-    place: &mut Option<Workplace>,
-) -> anyhow::Result<Keys> {
+async fn collect(args: &ExportArgs, target: &TargetArgs, progress: &mut Progress) -> anyhow::Result<Keys> {
+    let place = &mut progress.workplace;
     let prefix = args.prefix.as_encoded_bytes();
     let job = |cluster_id| Job { cluster_id, prefix: prefix.to_vec() };
     if let Some(directory) = &args.store {
@@ -283,6 +290,8 @@ async fn collect(
     let addr = Addr::of(target.read()?).await;
     let mut client = Client::connect(&addr).await?;
     let status = client.question(&redis::cmd("CASK.STATUS")).await?;
+    // A user who may only read keys can still export them.
+    progress.libraries = Part::Functions.save(&mut client).await.map_or(0, |libraries| libraries.len());
     let workplace = place.insert(match &args.output {
         Some(output) => Workplace::beside(output, &job(Some(client.read::<Status>(&status)?.cluster_id)))?,
         None => Workplace::temporary()?,

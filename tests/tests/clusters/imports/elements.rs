@@ -121,6 +121,21 @@ fn snapshot_that_redis_6_cannot_hold_is_refused_before_its_first_write() {
     });
 }
 
+#[test]
+fn server_without_the_commands_of_redis_6_2_gets_the_keys_that_need_none() {
+    with_node(async |node, _| {
+        let Redis { server, url, .. } =
+            &mut Redis::start_as(REDIS_6, "--rename-command GETEX hidden").await?;
+        node.run("SET a 1; RPUSH list x; EXPIRE list 9000").await?;
+        let mut follower =
+            Follower::following(&node.addr, &format!("export --to {url} --every 100ms")).await?;
+        node.run("SET a 2 EX 9000").await?;
+        follower.ends(2, "use Redis 6.2 or later").await?;
+        ensure!(server.ask::<String>("GET a").await? == "1" && server.ask::<u8>("LLEN list").await? == 1);
+        Ok(())
+    });
+}
+
 /// Follows seeded changes: first those that all have a patch, and then any.
 fn follow_random_changes(program: &'static str) {
     with_small_pages(async |node| {

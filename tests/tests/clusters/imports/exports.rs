@@ -149,3 +149,13 @@ fn export_of_a_store_writes_nothing_to_it() {
         Ok(())
     });
 }
+
+#[test]
+fn export_for_redis_names_the_functions_that_it_lacks() {
+    with_node(async |node, _| {
+        node.client.ask::<()>(redis::cmd("FUNCTION").arg("LOAD").arg(super::following::LIBRARY)).await?;
+        let report = node.caskctl(0, &["export", "--format", "resp"]).await?.stderr;
+        ensure!(report.contains("lacks 1 libraries of functions"), "{report}");
+        Ok(())
+    });
+}

@@ -53,6 +53,9 @@ impl Dialect {
         batch: &'b [Change],
         former: Former,
     ) -> anyhow::Result<Sent> {
+        for (name, record) in batch {
+            record.iter().try_for_each(|record| self.check_key(name, record))?;
+        }
         let patch = |(name, record): &'b Change| {
             let present = record.as_ref()?;
             let head = copy.take_former_head(&present.key).filter(|_| former == Former::Pushed)?;

@@ -4,7 +4,10 @@
 //! Rejects a snapshot that the server cannot hold, so that no refusal follows the deletion of a key.
 
 use anyhow::ensure;
+use caskade_api::escape;
+use caskade_engine::Record;
 use caskade_engine::spaces::Database;
+use caskade_kv::collection::Kind;
 use redis::{Cmd, cmd};
 
 use crate::client::wire::Wire;
@@ -18,7 +21,7 @@ const WITH_COUNTER: [&str; 5] = ["XSETID", "caskade-probe", "invalid", "ENTRIESA
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Dialect {
     /// Whether the server has the commands of Redis 6.2.
-    is_supported: bool,
+    is_from_6_2: bool,
     /// Whether streams have the counts of their added and read entries, and a highest deleted id.
     pub(crate) has_counters: bool,
     has_functions: bool,
@@ -52,7 +55,7 @@ impl Dialect {
     pub(crate) async fn of(wire: &mut Wire) -> Result<Self, ClientError> {
         Ok(Self {
             // It came together with SET's PXAT and XGROUP CREATECONSUMER.
-            is_supported: has(wire, "GETEX").await?,
+            is_from_6_2: has(wire, "GETEX").await?,
             has_counters: has_counters(wire).await?,
             has_functions: has(wire, "FUNCTION").await?,
             fields_expire: has(wire, "HPEXPIREAT").await?,
@@ -67,13 +70,24 @@ impl Dialect {
         database: Option<Database>,
     ) -> anyhow::Result<()> {
         ensure!(
-            self.is_supported,
-            "{addr} lacks commands of Redis 6.2, such as GETEX; it is not updated; use Redis 6.2 or later"
-        );
-        ensure!(
             self.fields_expire || !copy.has_expiring_fields(database, u64::MAX)?,
             "the source has hashes whose fields expire, which {addr} cannot hold; it is not updated; use \
              Redis 7.4 or Valkey 9"
+        );
+        Ok(())
+    }
+
+    /// Checks that a server older than Redis 6.2 has the commands for a key.
+    pub(super) fn check_key(self, name: &[u8], record: &Record) -> anyhow::Result<()> {
+        let needs_6_2 = match Kind::of(record.user_flags) {
+            None => record.expiry_ms != 0,
+            Some(kind) => kind == Kind::Stream,
+        };
+        ensure!(
+            self.is_from_6_2 || !needs_6_2,
+            "{} is a stream or a string that expires, for which the target lacks the commands; the key was \
+             not changed there, and the target is not updated; use Redis 6.2 or later",
+            escape::quoted(name)
         );
         Ok(())
     }
