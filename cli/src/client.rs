@@ -71,6 +71,8 @@ pub(crate) struct Addr {
     has_tls_of_url: bool,
     /// The sentinels of a source that is named by them. Only [`Addr::primary`] leads to its server.
     sentinels: Option<Arc<Sentinels>>,
+    /// Set by a router of this address when the outcome of a command is unknown; `None`: nobody asks.
+    doubt: Option<Arc<AtomicBool>>,
 }
 
 impl PartialEq for Addr {
@@ -84,7 +86,15 @@ impl Eq for Addr {}
 impl Addr {
     pub(crate) fn new(address: Address, login: Login) -> Self {
         let login = Arc::new(login);
-        Self { address, login, choice: None, is_member: false, has_tls_of_url: false, sentinels: None }
+        Self {
+            address,
+            login,
+            choice: None,
+            is_member: false,
+            has_tls_of_url: false,
+            sentinels: None,
+            doubt: None,
+        }
     }
 
     /// Returns the address of any node of a cluster, beginning with the first one that answers.
@@ -105,12 +115,29 @@ impl Addr {
     /// Returns the address of exactly one node, with the same login.
     pub(crate) fn at(&self, address: Address) -> Self {
         let login = Arc::clone(&self.login);
-        Self { address, login, choice: None, is_member: true, sentinels: None, ..*self }
+        Self { address, login, choice: None, is_member: true, sentinels: None, doubt: None, ..*self }
     }
 
     /// Returns the same address for work whose latency is not that of clients.
     pub(crate) fn in_background(&self) -> Self {
         Self { login: Arc::new(self.login.in_background()), ..self.clone() }
+    }
+
+    /// Returns the same nodes, with a new record for [`Addr::has_doubt`].
+    pub(crate) fn noting_doubts(&self) -> Self {
+        Self { doubt: Some(Arc::default()), ..self.clone() }
+    }
+
+    /// Notes a failed command, if it may have been executed or may still be.
+    pub(crate) fn note_failure(&self, error: &ClientError) {
+        if let Some(doubt) = self.doubt.as_ref().filter(|_| error.is_unknown()) {
+            doubt.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns whether a router has sent a command whose outcome is unknown, even if a repetition succeeded.
+    pub(crate) fn has_doubt(&self) -> bool {
+        self.doubt.as_ref().is_some_and(|doubt| doubt.load(Ordering::Relaxed))
     }
 
     /// Returns the address of exactly the node that is tried first.

@@ -207,6 +207,7 @@ impl Router {
         let values = match outcome {
             Ok(values) => values,
             Err(error) => {
+                self.any.note_failure(&error);
                 self.nodes.remove(&addr.to_string());
                 if error.is_silence() && (self.slots.is_some() || self.any.has_others()) {
                     // The node may have executed the commands: do not send a write again (R7).
@@ -227,6 +228,9 @@ impl Router {
                 Ok(value) => Ok(value),
                 Err(error) => Err(ClientError::of(&addr, &error)),
             };
+            if let Err(error) = &answer {
+                self.any.note_failure(error);
+            }
             if let Err(ClientError::Refused { answer, .. }) = &answer {
                 if let Some((slot, host, port)) = moved(answer) {
                     again.map_is_old |= self.slots.is_none();
@@ -349,6 +353,22 @@ pub(crate) fn ranges(answer: &Value) -> Vec<(std::ops::RangeInclusive<u16>, Stri
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_command_with_an_unknown_outcome_leaves_a_doubt() {
+        let plain = Addr::new("127.0.0.1:7900".parse().unwrap(), Default::default());
+        let has_doubt = |outcome| {
+            let addr = plain.noting_doubts();
+            let batch = Batch { slots: vec![None], command: &|_| redis::cmd("DEL") };
+            let sent = (plain.clone(), vec![0], outcome);
+            Router::new(&addr.in_database(1)).note(&batch, sent, &mut BTreeMap::new(), &mut Again::default());
+            addr.has_doubt()
+        };
+        let reply = |line: &[u8]| Ok(vec![redis::parse_redis_value(line).unwrap()]);
+        assert!(has_doubt(reply(b"-UNKNOWN the outcome of this write is not known\r\n")));
+        assert!(has_doubt(Err(ClientError::NoAnswer { addr: plain.clone(), cause: String::new() })));
+        assert!(!has_doubt(reply(b"-TRYAGAIN nothing was done\r\n")) && !has_doubt(reply(b":1\r\n")));
+    }
 
     #[test]
     fn redirections_name_slot_and_node_also_by_name_and_by_ipv6_address() {

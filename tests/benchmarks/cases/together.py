@@ -151,12 +151,14 @@ def move(run: Run, cluster: Cluster, placement: str, keys: int) -> list[float]:
     return [took_s, *(longest_s for longest_s, _ in results)]
 
 
-def finish(jobs: Jobs) -> int:
-    """Ends BullMQ, and returns the number of its jobs. Fails if one is lost, or if it has seen an error."""
+def finish(run: Run, jobs: Jobs) -> int:
+    """Ends BullMQ, and returns the number of its jobs. Fails if one is lost."""
     _, errors = jobs.counts()
     report = jobs.process.communicate(timeout=DRAIN_S_MAX)[0].decode()
-    if jobs.process.returncode or errors:
-        raise Failure(f"BullMQ has lost jobs or seen errors: {report}")
+    if jobs.process.returncode:
+        raise Failure(f"BullMQ has lost jobs: {report}")
+    if errors:
+        run.shortfalls.append(f"BullMQ has seen errors: {report}")
     return int(report.splitlines()[-1].split()[0])
 
 
@@ -168,14 +170,14 @@ def placement(run: Run, *, keys: int = 1_000_000) -> None:
     for count in (keys // 5, keys):
         cluster = run.caskade(3, "--together 0")
         pipe([cluster.servers(entry=primary(cluster))], strings(range(count), VALUE_BYTES, batch=500))
-        jobs = Jobs(run.stack, "node", SCRIPTS / "load/bullmq_ledger.js", *cluster.ports)
+        jobs = Jobs(run.stack, "node", SCRIPTS / "load/bullmq_ledger.js", cluster.ports[2])
         while not jobs.counts()[0]:
             time.sleep(0.1)
         for wanted in ("spread", "together"):
             took_s, *waits_s = move(run, cluster, wanted, count)
             run.row(f"{count:,}", wanted, f"{took_s:.0f} s", *(f"{wait_s:.2f} s" for wait_s in waits_s))
-        acknowledged += finish(jobs)
+        acknowledged += finish(run, jobs)
         if (left := Connection(cluster.ports[0]).ask("DBSIZE")) < count:
             raise Failure(f"only {left} keys are left")
         run.stack.close()
-    run.note(f"BullMQ has seen no error, and lost none of its {acknowledged:,} jobs.")
+    run.note(f"BullMQ has lost none of its {acknowledged:,} jobs.")

@@ -3,7 +3,8 @@
 use std::process::Command;
 
 const FAULTS: &str = "mixed membership damage weak takeover restored disk half collections resp flush \
-    restored-votes caches large steps order votes counts full strangers sentinels deliveries soak absences";
+    restored-votes caches large steps order votes counts full strangers sentinels deliveries soak absences \
+    moves";
 
 #[test]
 fn two_seeds_of_each_kind_of_faults_are_clean() {

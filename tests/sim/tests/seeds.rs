@@ -29,6 +29,7 @@ const COUNTS: u64 = 4;
 const STRANGERS: u64 = 32;
 const SENTINELS: u64 = 20;
 const DELIVERIES: u64 = 40;
+const MOVES: u64 = 12;
 const SOAK: u64 = 3;
 const ABSENCES: u64 = 24;
 const TOGETHER: [(&str, u64); 6] =
@@ -195,6 +196,11 @@ fn all_nodes_name_one_live_master_to_a_host() {
 #[test]
 fn failure_of_another_node_fails_no_write_and_returns_no_delivered_job() {
     must_be_clean("deliveries", DELIVERIES);
+}
+
+#[test]
+fn database_that_moves_loses_no_write_and_no_job() {
+    must_be_clean("moves", MOVES);
 }
 
 #[test]

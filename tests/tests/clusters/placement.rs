@@ -97,23 +97,28 @@ fn database_moves_both_ways_with_its_keys_its_limit_and_every_acknowledged_write
         let before = contents(cluster).await?;
         ensure!(before.len() == STRINGS + 12, "{} keys", before.len());
         succeeds(cluster, "database limit 0 1G").await?;
-        // Database 15 has a key and 14 a client, so 13 is the spare one.
+        // Database 15 has a key and 14 a client, so 13 is the first spare one.
         let addr = cluster.node(1)?.addr();
         let mut other = Wire::connect(&addr)?;
         talk(&mut other, &[("SELECT 15", "OK"), ("SET foreign 1", "OK"), ("SELECT 14", "OK")])?;
         talk(&mut other, &[("CONFIG SET notify-keyspace-events KA", "OK")])?;
         let mut events = Wire::connect(&addr)?;
-        ask(&mut events, "PSUBSCRIBE __keyspace@13__:*")?;
+        ask(&mut events, "PSUBSCRIBE __keyspace@1[23]__:*")?;
         is_refused(cluster, "database together 0", "with --move").await?;
         is_refused(cluster, "database together 0 --move --spare 15", "it has keys").await?;
 
         let load = Load::default();
         let moves = async {
-            for placement in ["together", "spread"] {
+            let mut has_restarted = false;
+            for (placement, spare) in [("together", 13), ("spread", 12)] {
                 let moved = succeeds(cluster, &format!("database {placement} 0 --move --json")).await?;
+                has_restarted |= moved.stderr.contains("did not confirm");
                 let report: Value = serde_json::from_str(&moved.stdout)?;
                 ensure!(report["keys"].as_u64() > Some(before.len() as u64), "{moved:?}");
-                ensure!(moved.stderr.contains("into database 13"), "{moved:?}");
+                ensure!(
+                    moved.stderr.contains(&format!("into database {spare}")) || has_restarted,
+                    "{moved:?}"
+                );
                 check_placed(cluster, placement, &[0, 15]).await?;
                 ensure!(listed(cluster).await?[0]["limit"]["limit_bytes"] == 1 << 30, "the limit is gone");
                 ensure!(contents(cluster).await? == before, "the keys have changed");
@@ -122,6 +127,7 @@ fn database_moves_both_ways_with_its_keys_its_limit_and_every_acknowledged_write
             Ok(())
         };
         load.during(&cluster.addrs(), moves).await?;
+        is_refused(cluster, "database together 0 --move --spare 13", "in the last 15 minutes").await?;
         let errors = load.errors.take();
         ensure!(!errors.iter().any(|error| error.contains("database")), "{errors:?}");
 
@@ -140,7 +146,7 @@ fn database_moves_both_ways_with_its_keys_its_limit_and_every_acknowledged_write
 
 #[test]
 fn move_loses_no_write_when_caskctl_or_a_node_is_killed_at_any_step() {
-    with_cluster(Builder::new(3), LIMIT, async |cluster| {
+    with_cluster(Builder::new(3).arg("--databases", "64"), LIMIT, async |cluster| {
         fill(cluster).await?;
         let before = contents(cluster).await?;
         let folder = tempfile::tempdir()?;

@@ -13,6 +13,9 @@ use crate::members;
 
 /// Version of the peer protocol that has moves.
 const PROTOCOL: u16 = 4;
+/// Time after a move for which its spare database is not used for another one, in milliseconds. A write of
+/// the former mover may still be on its way: this is longer than any `request_timeout_ms`.
+const REST_MS: u64 = 15 * 60_000;
 /// Room that a copy needs in percent of its bytes: it also gets the writes of the move's time.
 const ROOM_PERCENT: u64 = 125;
 
@@ -45,7 +48,14 @@ pub(super) async fn spare(
 ) -> anyhow::Result<u16> {
     let limits = client.limits().await?.unwrap_or_default();
     let mut used: BTreeSet<u64> = limits.iter().map(|limit| limit.database.into()).collect();
+    let rested_ms = client.time_ms().await?.saturating_sub(REST_MS);
+    let rests = |spare: u16| databases.moved_after(rested_ms, |number| number == spare).is_some();
     if let Some(spare) = named {
+        ensure!(
+            !rests(spare),
+            "database {spare} cannot be the spare one: a move has used it in the last 15 minutes, and a late \
+             write may still arrive; nothing was changed; choose another, or wait"
+        );
         ensure!(
             !used.contains(&spare.into()),
             "database {spare} cannot be the spare one: it has a limit; nothing was changed; choose another"
@@ -64,9 +74,10 @@ pub(super) async fn spare(
         })?;
         used.extend(clients.split(' ').filter_map(|field| field.strip_prefix("db=")?.parse::<u64>().ok()));
     }
-    (1..databases.count).rev().find(|number| !used.contains(&u64::from(*number))).context(
-        "every database has keys, a client or a limit, or is kept together, so none can take the copy; \
-         nothing was changed; raise the setting `databases`, or name an empty one with --spare",
+    (1..databases.count).rev().find(|number| !used.contains(&u64::from(*number)) && !rests(*number)).context(
+        "every database has keys, a client or a limit, is kept together, or was used by a move in the last \
+         15 minutes, so none can take the copy; nothing was changed; raise the setting `databases`, or name \
+         an empty one with --spare",
     )
 }
 

@@ -3,7 +3,9 @@
 //!
 //! The mover follows the database into a spare one, pauses its clients, pushes the rest, and asks the nodes
 //! to switch. They do that only if no key has changed since the comparison. Invariant: whatever step fails,
-//! clients have one whole copy, and the spare database has the other one, which is never needed again.
+//! clients have one whole copy, and the spare database has the other one, which is never needed again. It
+//! never switches to a copy that got a write with an unknown outcome: that write could arrive later, and
+//! replace a client's value.
 
 use std::time::{Duration, Instant};
 
@@ -31,7 +33,14 @@ const PAUSE_MAX: Duration = Duration::from_secs(3);
 const BETWEEN_ATTEMPTS: Duration = Duration::from_secs(2);
 /// Maximum number of attempts to switch.
 const SWITCHES_MAX: u32 = 20;
+/// Maximum number of spare databases that one command tries.
+const STARTS_MAX: u32 = 3;
 const TAKEN_OVER: &str = "another caskctl has taken this move over";
+
+/// The reason to give a copy up, and to begin again in another database.
+#[derive(Debug, thiserror::Error)]
+#[error("a node did not confirm a write to the copy, which may still arrive there")]
+struct Doubt;
 
 /// The result of a move.
 pub(super) struct Moved {
@@ -86,8 +95,31 @@ pub(super) async fn run(
         Err(ClientError::Refused { answer, .. }) if answer.contains(" is not empty ") => {}
         done => return Ok(done.map(|()| None)?),
     }
-    let databases = client.databases().await?;
-    let spare = checks::spare(addr, &mut client, &databases, spare).await?;
+    let mut starts = 1;
+    loop {
+        let databases = client.databases().await?;
+        let chosen = checks::spare(addr, &mut client, &databases, spare).await?;
+        match move_through(&addr.noting_doubts(), &status, (number, is_together), chosen, &again).await? {
+            Err(error) if error.is::<Doubt>() && spare.is_none() && starts < STARTS_MAX => starts += 1,
+            Err(error) => bail!(
+                "database {number} keeps its keys and its placement, and its copy is removed: {}",
+                cause(&error)
+            ),
+            moved => return moved,
+        }
+        client = Client::connect(addr).await?;
+    }
+}
+
+/// Moves a database by way of one spare database. The inner error: the move has ended without a switch.
+/// `again` is the advice after any other one.
+async fn move_through(
+    addr: &Addr,
+    status: &Status,
+    (number, is_together): (u16, bool),
+    spare: u16,
+    again: &str,
+) -> anyhow::Result<anyhow::Result<Option<Moved>>> {
     let left = |error: anyhow::Error| {
         anyhow!(
             "{}; database {number} has all its keys, and database {spare} may stay reserved for a copy; see \
@@ -95,20 +127,19 @@ pub(super) async fn run(
             cause(&error)
         )
     };
-    let mut mover = match Mover::begin(addr, &status, number, spare).await {
+    let mut mover = match Mover::begin(addr, status, number, spare).await {
         Err(error) if may_pass(&error) => return Err(left(error)),
         begun => begun?,
     };
     let (moved, after) = tokio::select! {
-        finished = mover.finish(&status, is_together) => finished.map_err(left)?,
+        finished = mover.finish(status, is_together) => finished.map_err(left)?,
         error = interruption() => return Err(left(error)),
     };
-    // The nodes know best: the reply to a switch may have been lost.
-    if after.is_together(number) == is_together {
-        return Ok(moved.ok());
-    }
-    let why = moved.err().map_or_else(|| "the switch was taken back".to_owned(), |error| cause(&error));
-    bail!("database {number} keeps its keys and its placement, and its copy is removed: {why}")
+    // The reply to a switch may have been lost.
+    Ok(match after.is_together(number) == is_together {
+        true => Ok(moved.ok()),
+        false => moved.and_then(|_| bail!(TAKEN_OVER)),
+    })
 }
 
 impl Mover {
@@ -175,7 +206,10 @@ impl Mover {
             // The names of the deleted keys are unknown.
             patiently("cannot empty the spare database", async || self.spare.empty().await).await?;
         }
-        push(&work.copy, &mut self.spare, &mut work.changes, false).await.map(drop)
+        push(&work.copy, &mut self.spare, &mut work.changes, false).await?;
+        // Each switch follows a call of this function, with no write in between.
+        ensure!(!self.addr.has_doubt(), Doubt);
+        Ok(())
     }
 
     /// Catches up, and tries to switch in one pause. Returns an obstacle that may pass.
