@@ -62,7 +62,7 @@ pub(crate) struct ImportArgs {
     #[arg(value_name = "SOURCE")]
     pub(crate) source: String,
     /// Overwrite keys that exist. Without this, they stay as they are. Libraries of functions are overwritten
-    /// only if no prefix or database is named.
+    /// only without --prefix and --database.
     #[arg(long)]
     pub(crate) replace: bool,
     /// Delete the keys of the cluster that the source does not have, if the whole source was read. Not for

@@ -10,7 +10,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use caskade_client::login::Login;
 use caskade_client::stream;
 use caskade_client::target::{Address, Target};
@@ -81,7 +81,12 @@ impl Parameters {
             (None, Some(_)) => bail!("ssl_keyfile needs ssl_certfile"),
             (None, None) => None,
         };
-        login.with_tls(self.ca.as_deref().map(Path::new), own)
+        login.with_tls(self.ca.as_deref().map(Path::new), own).map_err(|error| {
+            match format!("{error:#}").contains("UnsupportedCertVersion") {
+                true => anyhow!("{error}: it is not of X.509 version 3; sign it again, with an extension"),
+                false => error,
+            }
+        })
     }
 }
 

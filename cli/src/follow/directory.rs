@@ -14,7 +14,7 @@ use std::io::{self, Read as _, Write as _};
 use std::ops::ControlFlow;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use caskade_client::private;
@@ -35,6 +35,8 @@ const FORMAT: u32 = 1;
 const DOCUMENT_BYTES_MAX: u64 = 256 << 20;
 /// Pause between two looks for a request or an answer.
 const POLL: Duration = Duration::from_millis(10);
+/// Time after which `--finish` says what it waits for.
+const NOTE_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Deserialize, Serialize)]
 struct Document<T> {
@@ -48,6 +50,9 @@ pub(crate) struct Request {
     id: u64,
     /// The address in the URL of its command.
     server: String,
+    /// [`Job::databases`].
+    #[serde(default)]
+    databases: Option<String>,
     pub(crate) accepts_loss: bool,
 }
 
@@ -83,6 +88,8 @@ pub(crate) struct Job {
     pub(crate) command: &'static str,
     /// The address in its URL.
     pub(crate) server: String,
+    /// The flags that name its databases. A `--finish` without any ends the move of whichever databases.
+    pub(crate) databases: Option<String>,
     pub(crate) finishes: bool,
     pub(crate) accepts_loss: bool,
 }
@@ -92,6 +99,7 @@ pub(crate) struct Directory {
     pub(crate) path: PathBuf,
     lock: File,
     server: String,
+    databases: Option<String>,
     /// The request of this process.
     own: Option<Request>,
 }
@@ -104,7 +112,8 @@ impl Directory {
         job: Job,
         out: &mut Output,
     ) -> anyhow::Result<ControlFlow<Exit, Self>> {
-        let (name, Job { command, server, finishes, accepts_loss }) = (path.display(), job);
+        let Job { command, server, databases, finishes, accepts_loss } = job;
+        let name = path.display();
         ensure!(
             !finishes || marker_path(path, command).try_exists().unwrap_or(true),
             "no {command} has followed with {name}, so there is nothing to finish; nothing was written; name \
@@ -112,8 +121,15 @@ impl Directory {
         );
         let lock =
             marker(path, command).with_context(|| format!("cannot use {name}; nothing was written"))?;
-        let own = finishes.then(|| Request { id: rand::random(), server: server.clone(), accepts_loss });
-        let (directory, mut _posted) = (Self { path: path.to_owned(), lock, server, own }, None);
+        let own = finishes.then(|| Request {
+            id: rand::random(),
+            server: server.clone(),
+            databases: databases.clone(),
+            accepts_loss,
+        });
+        let directory = Self { path: path.to_owned(), lock, server, databases, own };
+        let mut _posted = None;
+        let mut note_due = Some(Instant::now() + NOTE_AFTER);
         loop {
             // Before the answer is read: the other process writes it, and then ends.
             let is_free = match directory.lock.try_lock() {
@@ -133,6 +149,10 @@ impl Directory {
                 (_, Some(own)) if directory.posted().is_none() => {
                     _posted = Some(directory.write(REQUEST, own)?)
                 }
+                _ if note_due.take_if(|due| Instant::now() > *due).is_some() => note(&format!(
+                    "waiting for the caskctl that follows with {name}; its output shows the progress; if it is \
+                     suspended or hangs, end it, and this command finishes in its place"
+                )),
                 _ => tokio::time::sleep(POLL).await,
             }
         }
@@ -148,16 +168,21 @@ impl Directory {
         self.write(STATE, state).map(drop)
     }
 
-    /// Returns the request that awaits an answer. Rejects one that names another server: with several moves
+    /// Returns the request that awaits an answer. Rejects one that names other data: with several moves
     /// at a time, its success would be taken for that of another move.
     pub(crate) fn request(&self) -> anyhow::Result<Option<Request>> {
         let Some(request) = self.own.clone().or_else(|| self.posted()) else { return Ok(None) };
         if self.read::<(Request, Verdict)>(ANSWER)?.is_some_and(|(last, _)| last.id == request.id) {
             return Ok(None);
         }
-        if request.server != self.server {
-            let reason =
-                format!("{} is in use for {}; name the same server", self.path.display(), self.server);
+        if request.server != self.server || request.databases.is_some() && request.databases != self.databases
+        {
+            let flags = self.databases.as_ref().map_or_else(String::new, |flags| format!(" with {flags}"));
+            let reason = format!(
+                "{} is in use for {}{flags}; name the same server and databases",
+                self.path.display(),
+                self.server
+            );
             return self.write(ANSWER, &(request, Verdict::Failed(reason))).map(|_| None);
         }
         Ok(Some(request))

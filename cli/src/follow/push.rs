@@ -125,7 +125,8 @@ pub(crate) async fn claim(
     ensure!(
         may_replace,
         "{target} is not empty: database {database} has keys; nothing was written; --replace --delete \
-         overwrites its keys, and deletes those that the source does not have"
+         overwrites its keys, and deletes those that the source does not have; if another application \
+         uses it, follow one database with --database N --db M"
     );
     ensure!(
         source_has_keys,

@@ -43,6 +43,7 @@ use crate::follow::changes::Changes;
 use crate::follow::directory::{Directory, Job, Verdict};
 use crate::follow::faults::{Outage, is_denied, may_pass};
 use crate::follow::push::{Origin as _, Pushed, filled};
+use crate::follow::repairs::Repairs;
 use crate::output::{Output, count, note};
 
 /// The folder of the local copy, in the directory.
@@ -61,6 +62,7 @@ struct Standby {
     /// The changes that a push has left, under the numbers of the target.
     changes: Changes,
     health: Arc<Health>,
+    repairs: Repairs,
     /// Whether the files of the copy could not be kept at the last attempt.
     is_unkept: bool,
     outage: Outage,
@@ -80,6 +82,7 @@ pub(super) async fn run(
     let job = Job {
         command: "export",
         server: only.map_or_else(|| target.to_string(), |_| format!("{target} with {}", described(only))),
+        databases: None,
         finishes: args.finish,
         accepts_loss: args.accept_loss,
     };
@@ -161,6 +164,7 @@ impl Standby {
             copy,
             changes: Changes::default(),
             health,
+            repairs: Repairs::default(),
             is_unkept: false,
             outage: Outage::default(),
         })
@@ -248,10 +252,10 @@ impl Standby {
         self.directory.save(&self.state)
     }
 
-    /// Begins to follow each spared database in which the source has got keys, if the target has none left.
+    /// Begins to follow each further database in which the source has got keys, if the target has none left.
     async fn widen(&mut self) -> anyhow::Result<()> {
         for (database, _) in self.copy.sizes() {
-            if self.state.scope.spared.contains(&database) {
+            if self.state.scope.used.as_ref().is_some_and(|used| !used.contains(&database)) {
                 ensure!(
                     filled(&self.target, |other| other == database).await?.is_empty(),
                     "the source has got keys in database {database}, in which {} has keys of its own; it \
@@ -260,6 +264,7 @@ impl Standby {
                     self.target
                 );
                 self.state.scope.spared.remove(&database);
+                self.state.scope.used.get_or_insert_default().insert(database);
                 self.copy.noted.lock().changes.note_database(database);
             }
         }
@@ -290,6 +295,7 @@ impl Standby {
             }
         };
         self.state.audited = self.writer.audited();
+        self.repairs.add(pushed.repaired);
         if pushed.is_equal {
             self.health.confirm(self.state.moment.as_ref().context(NO_SNAPSHOT)?.time_ms);
         }

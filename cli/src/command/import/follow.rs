@@ -43,6 +43,7 @@ use crate::follow::cluster::Cluster;
 use crate::follow::directory::{Directory, Job, Verdict};
 use crate::follow::faults::{PATIENCE, cause, is_denied, may_pass, patiently};
 use crate::follow::push::{Origin as _, Pushed, claim, push};
+use crate::follow::repairs::Repairs;
 use crate::follow::time::{QUIET, compare_clocks};
 use crate::members;
 use crate::output::{Output, count, note};
@@ -78,6 +79,7 @@ struct Follower<'a> {
     cluster: Cluster,
     changes: Changes,
     progress: Progress,
+    repairs: Repairs,
     /// The end of the last check.
     checked: Instant,
     /// The last time at which the source did not answer about expiries.
@@ -91,13 +93,18 @@ pub(super) async fn run(
     target: &TargetArgs,
     out: &mut Output,
 ) -> anyhow::Result<Exit> {
-    let server = Addr::of_url_or_sentinels(&args.source, "source of --follow").await?.0.to_string();
-    let job = Job { command: "import", server, finishes: args.finish, accepts_loss: false };
+    let (source, database) = Addr::of_url_or_sentinels(&args.source, "source of --follow").await?;
+    let target = target.read()?;
+    let job = Job {
+        command: "import",
+        server: source.to_string(),
+        databases: Scope::named(args.database.or(database), target.login.database()).flags(),
+        finishes: args.finish,
+        accepts_loss: false,
+    };
     let mut follower = match Directory::open(path, job, out).await? {
         ControlFlow::Break(exit) => return Ok(exit),
-        ControlFlow::Continue(directory) => {
-            Follower::start(directory, args, Addr::of(target.read()?).await).await?
-        }
+        ControlFlow::Continue(directory) => Follower::start(directory, args, Addr::of(target).await).await?,
     };
     loop {
         let Some(request) = follower.directory.request()? else {
@@ -128,9 +135,10 @@ impl<'a> Follower<'a> {
         let state = directory.state()?.unwrap_or_else(|| new.clone());
         ensure!(
             (&state.cluster_id, state.scope) == (&new.cluster_id, scope),
-            "{} is of an import into another cluster, or of other databases; nothing was written; name a new \
-             directory",
-            directory.path.display()
+            "{} is of an import into another cluster, or of other databases; nothing was written; name its \
+             cluster and {}, or a new directory",
+            directory.path.display(),
+            state.scope.flags().unwrap_or_else(|| "no database".to_owned())
         );
         ensure!(state.slots == slots, SLOTS_MOVE);
         if state.histories.is_empty() {
@@ -158,6 +166,7 @@ impl<'a> Follower<'a> {
             cluster,
             changes,
             progress,
+            repairs: Repairs::default(),
             checked,
             unanswered: None,
         })
@@ -220,6 +229,7 @@ impl<'a> Follower<'a> {
             self.directory.save(&self.state)?;
         }
         let pushed = push(&self.shadow, &mut self.cluster, &mut self.changes, checks).await?;
+        self.repairs.add(pushed.repaired);
         if checks {
             self.checked = Instant::now();
         }
@@ -234,7 +244,7 @@ impl<'a> Follower<'a> {
         };
         let began = Instant::now();
         self.shadow.first_write = None;
-        if !self.push(true).await?.is_equal {
+        if !self.stays_equal().await? {
             return Ok(Verdict::Unequal(
                 "clients write to the cluster; stop them, and repeat --finish".to_owned(),
             ));
@@ -267,6 +277,14 @@ impl<'a> Follower<'a> {
             format!("finished: the cluster equals the source, with {} keys{but}{omissions}", count(keys)),
             json,
         ))
+    }
+
+    /// Pushes the changes, and returns whether the cluster is equal and no client changes it again.
+    async fn stays_equal(&mut self) -> anyhow::Result<bool> {
+        if !self.push(true).await?.is_equal {
+            return Ok(false);
+        }
+        Ok(!self.repairs.await_quiet().await || self.push(true).await?.repaired == 0)
     }
 
     /// Catches up as [`Follower::catch_up`] does, until no expiry is in doubt.

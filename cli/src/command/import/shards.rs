@@ -126,11 +126,11 @@ pub(super) fn of_source(error: ClientError) -> anyhow::Error {
         }
         ClientError::NoConnection { addr, .. } => anyhow!(
             "cannot connect to the source {addr}: {cause}; check that Redis runs there, and that the URL \
-             begins with rediss:// if it needs TLS"
+             begins with rediss:// if it needs TLS, and with redis:// otherwise"
         ),
         ClientError::NoAnswer { addr, .. } | ClientError::Unreadable { addr, .. } => anyhow!(
             "the source {addr} did not answer as Redis does: {cause}; check that server, and that the URL \
-             begins with rediss:// if it needs TLS"
+             begins with rediss:// if it needs TLS, and with redis:// otherwise"
         ),
         ClientError::Refused { addr, .. } => {
             let remedy = if ["NOAUTH", "WRONGPASS", "AUTH"].iter().any(|word| cause.contains(word)) {

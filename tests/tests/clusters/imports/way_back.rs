@@ -124,9 +124,10 @@ fn way_back_of_all_databases_deletes_nothing_that_has_not_moved() {
         node.run("SELECT 1; DEL gone").await?;
         let mut follower =
             Follower::following(&node.addr, &format!("{} --replace --delete", export(server))).await?;
-        server.run("SELECT 0; SET other:1 later; SET new 1; SELECT 1").await?;
+        // Database 2 was empty at the start.
+        server.run("SELECT 0; SET other:1 later; SET new 1; SELECT 2; RPUSH jobs a; SELECT 1").await?;
         let expected = server.contents().await?;
-        ensure!(expected.len() == 1004, "{} keys are left", expected.len());
+        ensure!(expected.len() == 1005, "{} keys are left", expected.len());
         node.run("SET vectors 1").await?;
         follower.ends(2, "it was not overwritten").await?;
         node.run("DEL vectors").await?;
@@ -156,6 +157,9 @@ fn only_an_import_or_export_of_the_same_database_is_in_the_way() {
             Follower::new(&node.addr, &export(server))?.run(scope, 2, "finish that import first").await?;
         }
         let mut narrow = Follower::following(&node.addr, &format!("{} --db 1", export(server))).await?;
+        let directory = import.folder.path("follow");
+        let other = ["import", &source, "--database", "4", "--follow", &directory, "--finish"];
+        node.refuses(&other, "--database 0 --db 5").await?;
         import.finish("").await?;
         Follower::new(&node.addr, &export(server))?.run("--replace --delete", 2, "caskade-standby-1").await?;
         Follower::new(&node.addr, &export(server))?.run("--db 1 --database 99", 2, "database 99").await?;

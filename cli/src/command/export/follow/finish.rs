@@ -21,6 +21,7 @@ use crate::command::backup::setup::Part;
 use crate::follow::changes::Changes;
 use crate::follow::directory::{Request, Verdict};
 use crate::follow::faults::{cause, may_pass};
+use crate::follow::repairs::CLIENTS_WRITE;
 use crate::follow::time::QUIET;
 use crate::output::count;
 
@@ -30,8 +31,7 @@ impl Standby {
             self.push().await?;
         }
         let asks_source = self.state.phase != Phase::Promote && !request.accepts_loss;
-        let checked =
-            if asks_source { self.take_last_writes().await } else { self.check_last_moment().await };
+        let checked = self.check(asks_source).await;
         // The next attempt removes the files if this one cannot.
         drop(kept::discard(&self.directory.path));
         let keys = match checked? {
@@ -40,7 +40,7 @@ impl Standby {
         };
         let moment = self.state.moment.clone().context(NO_SNAPSHOT)?;
         let mut notes = self.promote(&moment).await?;
-        notes.extend(self.state.scope.notes());
+        notes.extend(self.state.scope.notes().chain(self.repairs.note()));
         if let Writer::Server(server) = &self.writer {
             notes.extend(server.known.note());
         }
@@ -66,6 +66,22 @@ impl Standby {
             "notes": notes,
         });
         Ok(Verdict::Finished(text, json))
+    }
+
+    /// Makes the target equal to the source or to the last moment. Returns the number of keys if it stays so,
+    /// or else the reason.
+    async fn check(&mut self, asks_source: bool) -> anyhow::Result<Result<u64, String>> {
+        let once = async |standby: &mut Self| match asks_source {
+            true => standby.take_last_writes().await,
+            false => standby.check_last_moment().await,
+        };
+        let checked = once(self).await?;
+        let repairs = self.repairs;
+        if checked.is_err() || !repairs.await_quiet().await {
+            return Ok(checked);
+        }
+        let checked = once(self).await?;
+        Ok(if self.repairs == repairs { checked } else { Err(CLIENTS_WRITE.to_owned()) })
     }
 
     /// Pushes two moments. Returns the number of keys if both are the same and the target equals them, or
@@ -124,7 +140,7 @@ impl Standby {
     fn keys_if(&self, is_equal: bool, copy: &LocalCopy) -> Result<u64, String> {
         match is_equal {
             true => Ok(self.view(copy).keys()),
-            false => Err("clients write to the target; stop them, and repeat --finish".to_owned()),
+            false => Err(CLIENTS_WRITE.to_owned()),
         }
     }
 

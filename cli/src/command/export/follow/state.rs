@@ -143,6 +143,7 @@ impl State {
         if only.is_none() {
             // No move has taken these keys, so they are of another application.
             scope.spared = filled(addr, |database| !used.contains(&database)).await?;
+            scope.used = (!scope.spared.is_empty()).then_some(used);
         }
         fence::refuse_overlap(addr, &scope).await?;
         Ok(Self {
@@ -200,9 +201,10 @@ impl State {
             ensure!(
                 filled.is_empty(),
                 "{addr} has restarted with keys and without the user {}, so it may have been promoted; \
-                 it is not updated; if no application uses its databases {filled:?}, empty them, and repeat \
-                 the command",
-                self.user()
+                 it is not updated; if no application uses its databases {}, empty them, and repeat the \
+                 command",
+                self.user(),
+                Vec::from_iter(filled.iter().map(u16::to_string)).join(", ")
             );
             self.password = fence::create(addr, false, &self.user()).await?;
         }

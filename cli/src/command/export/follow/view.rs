@@ -50,6 +50,9 @@ pub(super) struct Scope {
     pub(super) only: Option<Pair>,
     /// The exceptions from all: at the beginning, only the target had keys in them.
     pub(super) spared: BTreeSet<Database>,
+    /// With such exceptions, the databases in which the source has had keys. Another application uses the
+    /// target, so its other databases may only happen to be empty.
+    pub(super) used: Option<BTreeSet<Database>>,
 }
 
 impl Scope {
@@ -57,7 +60,7 @@ impl Scope {
     pub(super) fn target_of(&self, database: Database) -> Option<Database> {
         match self.only {
             Some(pair) => (pair.source == database).then_some(pair.target),
-            None => (!self.spared.contains(&database)).then_some(database),
+            None => self.used.as_ref().is_none_or(|used| used.contains(&database)).then_some(database),
         }
     }
 
@@ -75,7 +78,7 @@ impl Scope {
 
     /// Returns whether the target has no database of its own.
     pub(super) fn is_whole(&self) -> bool {
-        self.only.is_none() && self.spared.is_empty()
+        self.only.is_none() && self.used.is_none()
     }
 
     /// Returns a line for each spared database.

@@ -38,6 +38,17 @@ impl Scope {
         Self((!account.takes_all).then_some((account.database, account.into)))
     }
 
+    /// Returns the scope of a command that names these databases of the source and of the cluster.
+    pub(super) fn named(from: Option<u64>, into: Option<Database>) -> Self {
+        let into = into.unwrap_or(0);
+        Self((from.is_some() || into != 0).then_some((from.unwrap_or(0), into)))
+    }
+
+    /// Returns the flags that name it; `None`: it has all databases.
+    pub(super) fn flags(self) -> Option<String> {
+        self.0.map(|(from, into)| format!("--database {from} --db {into}"))
+    }
+
     /// Returns the number that a database of the source has in the cluster, if it is followed.
     fn target_of(self, database: u64) -> Option<Database> {
         self.0.map_or(Some(narrowed(database)), |(from, into)| (from == database).then_some(into))

@@ -1,8 +1,10 @@
 //! Exit code 0 of `--finish` means that the target was checked, whatever has happened to it.
 
+use std::time::{Duration, Instant};
+
 use anyhow::{Context as _, Result, ensure};
 use caskade_tests::prometheus::fetch;
-use caskade_tests::{Builder, Node, eventually, free_port, run, tools, with_cluster};
+use caskade_tests::{Builder, Node, Program, eventually, free_port, run, tools, with_cluster};
 use redis::cmd;
 use rustix::process::Signal;
 
@@ -190,6 +192,66 @@ fn worker_that_waits_in_the_target_fails_the_finish_and_the_age() {
         await_workers(server, 0).await?;
         follower.finish("").await?;
         server.mirrors(node).await
+    });
+}
+
+/// Finishes while a worker polls the queue of the target, and again without it.
+async fn finish_beside_a_poller(follower: &mut Follower, target: &mut Server) -> Result<()> {
+    target.run("DEL jobs").await?;
+    let mut polled = Instant::now();
+    let mut longest_gap = Duration::ZERO;
+    let poller = async {
+        loop {
+            target.run("LPOP jobs 3").await?;
+            longest_gap = longest_gap.max(std::mem::replace(&mut polled, Instant::now()).elapsed());
+            tokio::time::sleep(Duration::from_millis(700)).await;
+        }
+    };
+    let refused = tokio::select! {
+        refused = follower.run("--finish", 1, "clients write to the") => refused,
+        failed = poller => return failed,
+    };
+    // On a starved machine the worker may rest for as long as the target is watched.
+    if refused.is_err() && longest_gap.max(polled.elapsed()) > Duration::from_millis(2500) {
+        return Ok(());
+    }
+    refused?;
+    follower.finish("").await?;
+    ensure!(target.ask::<u8>("LLEN jobs").await? == 3);
+    Ok(())
+}
+
+#[test]
+fn worker_that_polls_the_target_fails_the_finish_in_both_directions() {
+    with_node(async |node, _| {
+        let Redis { server, url, .. } = &mut Redis::start(PROMPT).await?;
+        server.run("RPUSH jobs a b c").await?;
+        let mut import = Follower::following(&node.addr, &format!("import {url}")).await?;
+        finish_beside_a_poller(&mut import, node).await?;
+        node.run("DEL jobs; RPUSH jobs a b c").await?;
+        let command = format!("export --to {url} --replace --delete --every 1h");
+        finish_beside_a_poller(&mut Follower::following(&node.addr, &command).await?, server).await
+    });
+}
+
+#[test]
+fn finish_names_a_follower_that_does_not_answer_and_finishes_in_its_place() {
+    with_node(async |node, folder| {
+        let Redis { server, url, .. } = &mut Redis::start("").await?;
+        node.run("SET a 1").await?;
+        let mut follower = Follower::following(&node.addr, &export(server)).await?;
+        follower.program()?.signal(Signal::STOP)?;
+        let directory = follower.folder.path("follow");
+        let command = node.command(&["export", "--to", url, "--follow", &directory, "--finish"])?;
+        let mut finish = Program::start(command, folder.path("finish").as_ref())?;
+        eventually("the note", LIMIT, async || {
+            ensure!(finish.output().contains("waiting for the caskctl that follows"));
+            Ok(())
+        })
+        .await?;
+        follower.kill9();
+        ensure!(finish.wait(LIMIT).await?.success(), "{}", finish.output());
+        server.has("a=1").await
     });
 }
 
