@@ -143,9 +143,15 @@ fn watched_keys_belong_to_their_database(addr: &str) -> Result<()> {
         ("0", "SWAPDB 1 2", "null"),
         ("0", "SWAPDB 1 2", "null"),
         ("1", "FLUSHDB", "null"),
+        ("1", "SWAPDB 1 2;SET w 1;DEL w", "null"),
+        ("1", "SWAPDB 1 2;SET w 1;DEL w;SWAPDB 1 2", "null"),
+        ("1", "CASK.DATABASES TOGETHER 1;SET w 1;DEL w", "null"),
+        ("1", "CASK.DATABASES SPREAD 1;SET w 1;DEL w", "null"),
+        ("1", "SWAPDB 1 2", "PONG"),
     ] {
         talk(&mut wire, &[("SELECT 1", "OK"), ("WATCH w", "OK"), ("SELECT 0", "OK")])?;
-        talk(&mut other, &[(&format!("SELECT {database}"), "OK"), (change, "~")])?;
+        talk(&mut other, &[(&format!("SELECT {database}"), "OK")])?;
+        change.split(';').try_for_each(|line| talk(&mut other, &[(line, "~")]))?;
         talk(&mut wire, &[("MULTI", "OK"), ("PING", "QUEUED"), ("EXEC", executed)]).context(change)?;
     }
     Ok(())

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::databases::directory_of;
+use super::databases::{directory_of, moves};
 use super::keyspace::Keyspace;
 use crate::api::capacity::DatabaseLimit;
 use crate::data::{Capacity, Limit};
@@ -38,6 +38,10 @@ pub(super) async fn set_limit(
         // Under a hold, another node may have acknowledged a swap that this one lacks.
         let free = tokio::time::timeout(HOLD_WAIT, directory.wait_for(|numbering| !numbering.is_held));
         let Ok(numbering) = free.await else { continue };
+        // A limit of the spare database would reject or evict the writes of the mover.
+        if limit.is_some() {
+            moves::check_access(&numbering.databases, number, None).map_err(|bar| bar.to_string())?;
+        }
         let document = keyspace.document(DocumentName::LIMITS);
         let text = capacity.with_limit(&document, (&numbering.databases, number), limit)?;
         let written = keyspace.write_document(DocumentName::LIMITS, document.since, text.into()).await;

@@ -4,11 +4,12 @@
 //! handler sees stored keys.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use caskade_commands::flags;
-use caskade_engine::slots::all_partitions;
+use caskade_engine::slots::{all_partitions, partition_of};
 
 use super::command::Command;
 use super::context::{Context, Handled, Reply, later};
@@ -24,6 +25,7 @@ use crate::frontend::resp::client::Client;
 use crate::frontend::resp::parser::{Args, OwnedArgs};
 use crate::frontend::resp::reply::{Refusal, Shape};
 use crate::frontend::resp::state::ServerState;
+use crate::frontend::resp::watched::Watches;
 use crate::kv::{Failure, KEYS_MAX, Step};
 
 const REFUSED: &str = "ERR the last SELECT of this connection was refused, so its commands on keys are too; \
@@ -143,24 +145,47 @@ pub(in crate::frontend::resp) async fn renew(
 }
 
 /// Makes the watched keys follow a change of the numbering. As in Redis, a key counts as changed if it exists
-/// in its former database or in its new one.
+/// in its former database or in its new one. An absent key must stay absent in the new one, which its stamp
+/// can prove only in the same partition, because each partition counts its own versions.
 fn follow_watched(client: &Client, former: &Numbering) {
-    let watched = &mut client.watched.lock().versions;
+    let present = client.database.numbering();
+    let Watches { versions, absences, .. } = &mut *client.watched.lock();
+    let stamps: BTreeMap<_, _> = absences.iter().cloned().collect();
     let mut added = Vec::new();
-    for (key, version) in watched.iter_mut() {
+    for (key, version) in versions.iter_mut() {
         let Some((number, name)) = former.place_of(key) else { continue };
-        match client.database.numbering().namespace(number).stored_key(name) {
-            Ok(new) if new == *key => {}
-            Ok(new) if *version == 0 => added.push(new),
+        match (present.namespace(number).stored_key(name), stamps.get(key)) {
+            _ if was_replaced(&former.databases, &present.databases, number) => *version = CHANGED,
+            (Ok(new), _) if new == *key => {}
+            (Ok(new), Some(stamp)) if *version == 0 && partition_of(&new) == partition_of(key) => {
+                added.push((new, stamp.clone()));
+            }
             _ => *version = CHANGED,
         }
     }
-    for key in added {
-        watched.entry(key).or_insert(0);
+    for (key, stamp) in added {
+        if !versions.contains_key(&key) {
+            versions.insert(key.clone(), 0);
+            absences.push((key, stamp));
+        }
     }
-    if watched.len() > KEYS_MAX {
-        *watched = watched.pop_first().map(|(key, _)| (key, CHANGED)).into_iter().collect();
+    if versions.len() > KEYS_MAX {
+        *versions = versions.pop_first().map(|(key, _)| (key, CHANGED)).into_iter().collect();
+        absences.clear();
     }
+}
+
+/// Returns whether a number may have stood for keys that neither numbering shows: after a move, or after a
+/// change that another one has reversed.
+fn was_replaced(former: &Databases, present: &Databases, number: u16) -> bool {
+    if former.epoch == present.epoch {
+        return false;
+    }
+    let moved_ms = |databases: &Databases| databases.moved_after(0, |moved| moved == number);
+    let mut unchanged = former.clone();
+    unchanged.epoch = present.epoch;
+    unchanged.swapped_ms = present.swapped_ms;
+    moved_ms(former) != moved_ms(present) || unchanged == *present
 }
 
 /// Reads the number of a database.
