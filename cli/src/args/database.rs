@@ -47,8 +47,8 @@ pub(crate) struct PlacementArgs {
     /// command.
     #[arg(long = "move")]
     pub(crate) moves: bool,
-    /// The empty database that takes the copy. Its clients get errors until the move ends. Default: the
-    /// highest one without keys, clients and a limit.
+    /// The empty, spread database that takes the copy. Its clients get errors until the move ends.
+    /// Default: the highest one without keys, clients and a limit.
     #[arg(long, value_name = "NUMBER", requires = "moves")]
     pub(crate) spare: Option<u16>,
 }

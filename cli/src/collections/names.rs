@@ -25,10 +25,10 @@ pub(crate) struct Key {
 }
 
 impl Key {
-    /// Returns the key that is stored so; `None` for a record of the nodes.
+    /// Returns the key that is stored so; `None` for a record of the nodes, or of a move's spare database.
     pub(crate) fn of(databases: &Databases, stored: &Bytes) -> Option<Self> {
         let (database, ..) = client_key(stored)?;
-        Some(Self { database: databases.number_of(database), name: name_of(stored) })
+        Some(Self { database: number_of(databases, database)?, name: name_of(stored) })
     }
 
     /// Returns the key under which a cluster with these databases stores it.
@@ -89,6 +89,13 @@ impl Keys {
     pub(crate) fn examples(&self) -> String {
         if self.named.is_empty() { String::new() } else { format!("\namong them: {}", self.text()) }
     }
+}
+
+/// Returns the number by which clients select a stored database; `None` for the spare database of a move,
+/// whose keys are only a second copy.
+pub(crate) fn number_of(databases: &Databases, stored: Database) -> Option<Database> {
+    let number = databases.number_of(stored);
+    databases.moving().is_none_or(|moving| moving.spare != number).then_some(number)
 }
 
 /// Returns whether two clusters store each key under the same bytes.

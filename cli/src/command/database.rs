@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use caskade_api::capacity::{DatabaseLimit, Policy, read_limit};
-use caskade_api::databases::Move;
+use caskade_api::databases::{Databases, Move};
 use caskade_api::{KeptTogether, Status, show_size};
 use caskade_client::units;
 use redis::cmd;
@@ -100,20 +100,25 @@ fn cells_of(limit: Option<&DatabaseLimit>) -> [String; 4] {
     [used, size(limit.limit_bytes), limit.policy.to_string(), count(limit.evicted_keys)]
 }
 
-/// Returns the line about a move that has not ended.
-fn line_of(Move { database, spare, is_switched, .. }: Move, is_together: bool) -> String {
+/// Returns the state of a move that has not ended, and what to do about it.
+pub(super) fn about_move(databases: &Databases) -> Option<(String, String)> {
+    let Move { database, spare, is_switched, .. } = databases.moving()?;
+    let is_together = databases.is_together(database);
     let present = placement(is_together);
     let other = placement(!is_together);
-    match is_switched {
-        true => format!(
-            "database {spare} has the former copy of database {database}; if no caskctl removes it, run \
-             `caskctl database {present} {database} --move`"
+    Some(match is_switched {
+        true => (
+            format!("database {spare} has the former copy of database {database}"),
+            format!("if no caskctl removes it, run `caskctl database {present} {database} --move`"),
         ),
-        false => format!(
-            "database {database} is being copied into database {spare}; if no caskctl does that, `caskctl \
-             database {other} {database} --move` begins again, and `{present} {database} --move` gives up"
+        false => (
+            format!("database {database} is being copied into database {spare}"),
+            format!(
+                "if no caskctl does that, `caskctl database {other} {database} --move` begins again, and \
+                 `{present} {database} --move` gives up"
+            ),
         ),
-    }
+    })
 }
 
 /// Prints the databases that have keys or a limit, are kept together, or take part in a move.
@@ -174,8 +179,8 @@ async fn list(client: &mut Client, out: &mut Output) -> anyhow::Result<Exit> {
         objects.push(row);
     }
     let mut text = table(&titles, texts);
-    if let Some(moving) = moving {
-        text = format!("{}\n{}", text.trim_end(), line_of(moving, databases.is_together(moving.database)));
+    if let Some((state, advice)) = about_move(&databases) {
+        text = format!("{}\n{state}; {advice}", text.trim_end());
     }
     out.either(&text, &objects.into())?;
     Ok(Exit::Done)

@@ -8,6 +8,7 @@ use caskade_api::doctor::{self, Examined, Finding, Member, Severity};
 use caskade_api::{MemberStatus, Status, machine};
 use redis::cmd;
 
+use super::database::about_move;
 use crate::advice;
 use crate::client::{Addr, Client, ClientError};
 use crate::exit::Exit;
@@ -23,7 +24,12 @@ pub(crate) async fn cluster(addr: &Addr, out: &mut Output) -> anyhow::Result<Exi
     let status: Status = client.read(&status)?;
     let members = ask_members(addr, &status.members).await;
     let (nodes, ring) = (client.read(&nodes)?, client.read(&ring)?);
-    report(doctor::examine(&Examined { status, nodes, ring, members }), doctor::checks(), out)
+    let mut found = doctor::examine(&Examined { status, nodes, ring, members });
+    // The other findings must not depend on this answer, which a user's rights or a recording may lack.
+    if let Some((cause, remedy)) = client.databases().await.ok().as_ref().and_then(about_move) {
+        found.push(Finding { check: "database-move", severity: Severity::Warning, cause, remedy });
+    }
+    report(found, doctor::checks(), out)
 }
 
 /// Runs `caskctl doctor --local`: examines this machine, on which the asked node runs.

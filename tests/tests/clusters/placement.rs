@@ -1,6 +1,7 @@
 //! `database together --move` and `spread --move`: a database changes its placement under its clients.
 
 mod load;
+mod tools;
 
 use std::path::Path;
 use std::time::Duration;
@@ -211,6 +212,16 @@ fn unfinished_move_takes_no_foreign_write_switches_past_none_and_can_be_given_up
         for line in ["SWAPDB 0 1", "SWAPDB 1 15", "CASK.DATABASES SPREAD 15", "CASK.DATABASES MOVE 1 14"] {
             talk(&mut wire, &[(line, "~is changing its placement")])?;
         }
+        is_refused(cluster, "database limit 15 1M", "holds a copy of database 0").await?;
+        is_refused(
+            cluster,
+            "database together 99 --move",
+            "no database 99; nothing was changed; name one from 0 to 15",
+        )
+        .await?;
+        is_refused(cluster, "database together 0 --move --spare 16", "--spare 16 names no database").await?;
+        let found = finished(cluster, "doctor").await?;
+        ensure!(found.stdout.contains("copied into database 15 (database-move)"), "{found:?}");
         talk(&mut wire, &[("SELECT 15", "OK")])?;
         for line in ["SET k 2", "GET k", "FLUSHDB", "SCAN 0", "BLPOP q 0"] {
             talk(&mut wire, &[(line, "~holds a copy of database 0")])?;

@@ -110,11 +110,13 @@ pub(super) async fn run(
 
 /// Returns lines about the databases, as far as the cluster does not get them as the backup has them.
 fn about_databases(only: Option<u16>, then: &Databases, now: &Databases) -> String {
-    let is_restored = |number: &u16| only.is_none_or(|only| only == *number);
+    let spare = then.moving().map(|moving| moving.spare);
+    let is_restored = |number: &u16| only.is_none_or(|only| only == *number) && spare != Some(*number);
     let spread = then.together().filter(is_restored).filter(|number| !now.is_together(*number));
     let spread = spread.map(|number| format!("\ndatabase {number} was kept together, and is spread here"));
     let only = only.map(|number| format!("\nthis concerns only the keys of database {number}"));
-    only.into_iter().chain(spread).collect()
+    let spare = spare.map(|number| format!("\ndatabase {number} had the copy of a move, and is left out"));
+    only.into_iter().chain(spread).chain(spare).collect()
 }
 
 /// Returns the number of existing keys that a restore overwrites.

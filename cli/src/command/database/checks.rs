@@ -39,6 +39,25 @@ pub(super) async fn nodes(addr: &Addr, client: &mut Client) -> anyhow::Result<St
     Ok(status)
 }
 
+/// Checks that the cluster has the databases that the arguments name.
+pub(super) fn numbers(databases: &Databases, number: u16, spare: Option<u16>) -> anyhow::Result<()> {
+    let last = databases.count.saturating_sub(1);
+    ensure!(number <= last, "there is no database {number}; nothing was changed; name one from 0 to {last}");
+    if let Some(spare) = spare.filter(|spare| *spare > last) {
+        bail!("--spare {spare} names no database; nothing was changed; name an empty one from 1 to {last}");
+    }
+    Ok(())
+}
+
+/// Returns the end of a message, with the advice for a node that is not up; nothing if none is known.
+pub(super) async fn about_absent_node(addr: &Addr) -> String {
+    let status = async { members::status(&mut Client::connect(addr).await.ok()?).await.ok() };
+    let members = status.await.map(|status| status.members).unwrap_or_default();
+    members.iter().find(|member| member.state != "up").map_or_else(String::new, |absent| {
+        format!("; node {} is {}, and a move needs all nodes, so start it", absent.label(), absent.state)
+    })
+}
+
 /// Returns the named spare database, or the highest one that nobody uses. The nodes check that it is empty.
 pub(super) async fn spare(
     addr: &Addr,

@@ -35,7 +35,19 @@ const BETWEEN_ATTEMPTS: Duration = Duration::from_secs(2);
 const SWITCHES_MAX: u32 = 20;
 /// Maximum number of spare databases that one command tries.
 const STARTS_MAX: u32 = 3;
-const TAKEN_OVER: &str = "another caskctl has taken this move over";
+
+/// The reason why the pass of this process is no longer valid.
+#[derive(Debug, thiserror::Error)]
+#[error("another caskctl has taken this move over")]
+struct TakenOver;
+
+/// Replaces the errors by which a node rejects a former pass. To SELECT, it is a number like any other.
+fn or_taken_over(error: anyhow::Error) -> anyhow::Error {
+    let cause = cause(&error);
+    let is_rejected =
+        ["DB index is out of range", "another caskctl continues"].iter().any(|it| cause.contains(it));
+    if is_rejected { TakenOver.into() } else { error }
+}
 
 /// The reason to give a copy up, and to begin again in another database.
 #[derive(Debug, thiserror::Error)]
@@ -83,7 +95,9 @@ pub(super) async fn run(
     let mut client = Client::connect(addr).await?;
     let status = checks::nodes(addr, &mut client).await?;
     let again = format!("repeat `caskctl database {} {number} --move`", placement(is_together));
-    if let Some(left) = client.databases().await?.moving().filter(|left| left.database == number) {
+    let databases = client.databases().await?;
+    checks::numbers(&databases, number, spare)?;
+    if let Some(left) = databases.moving().filter(|left| left.database == number) {
         note(&format!("removing the keys that an unfinished move has left in database {}", left.spare));
         let ended = async { Mover::begin(addr, &status, number, left.spare).await?.end().await };
         ended
@@ -131,14 +145,27 @@ async fn move_through(
         Err(error) if may_pass(&error) => return Err(left(error)),
         begun => begun?,
     };
-    let (moved, after) = tokio::select! {
-        finished = mover.finish(status, is_together) => finished.map_err(left)?,
-        error = interruption() => return Err(left(error)),
+    let finished = tokio::select! {
+        finished = mover.finish(status, is_together) => finished,
+        error = interruption() => Err(error),
+    };
+    let (moved, after) = match finished {
+        Ok(finished) => finished,
+        Err(error) if error.is::<TakenOver>() => bail!(
+            "{TakenOver}; database {number} has all its keys; `caskctl database list` shows when that move \
+             has ended"
+        ),
+        Err(error) if mover.moving.is_switched => bail!(
+            "{}; the new placement of database {number} is in force, and database {spare} may stay reserved \
+             for the former copy; to remove that, {again}",
+            cause(&error)
+        ),
+        Err(error) => return Err(left(error)),
     };
     // The reply to a switch may have been lost.
     Ok(match after.is_together(number) == is_together {
         true => Ok(moved.ok()),
-        false => moved.and_then(|_| bail!(TAKEN_OVER)),
+        false => moved.and_then(|_| bail!(TakenOver)),
     })
 }
 
@@ -151,7 +178,7 @@ impl Mover {
             Ok((pass, client.databases().await?))
         };
         let (pass, databases) = patiently("cannot begin the move", begin).await?;
-        let moving = databases.moving().filter(|moving| moving.pass == pass).context(TAKEN_OVER)?;
+        let moving = databases.moving().filter(|moving| moving.pass == pass).context(TakenOver)?;
         Ok(Self { addr: addr.clone(), databases, moving, spare: Spare::new(addr, &status.cluster_id, pass) })
     }
 
@@ -161,9 +188,11 @@ impl Mover {
         status: &Status,
         is_together: bool,
     ) -> anyhow::Result<(anyhow::Result<Moved>, Databases)> {
-        let moved = self.copy_and_switch(status, is_together).await;
+        let moved = self.copy_and_switch(status, is_together).await.map_err(or_taken_over);
+        self.moving.is_switched |= moved.is_ok();
         match &moved {
             Ok(_) => note(&format!("removing the former copy from database {}", self.moving.spare)),
+            Err(error) if error.is::<TakenOver>() => {}
             Err(error) => note(&format!("{}; emptying database {}", cause(error), self.moving.spare)),
         }
         Ok((moved, self.end().await?))
@@ -171,7 +200,7 @@ impl Mover {
 
     async fn copy_and_switch(&mut self, status: &Status, is_together: bool) -> anyhow::Result<Moved> {
         let Move { database, spare, is_switched, .. } = self.moving;
-        ensure!(!is_switched && self.databases.is_together(spare) == is_together, TAKEN_OVER);
+        ensure!(!is_switched && self.databases.is_together(spare) == is_together, TakenOver);
         let mut work = Copying {
             copy: LocalKeys::new(self.databases.clone(), self.moving)?,
             feed: patiently("cannot read the keys", async || Feed::new(&self.addr).await).await?,
@@ -190,11 +219,13 @@ impl Mover {
         self.push(&mut work).await?;
         let mut attempts = 1;
         while let Some(why) = self.try_switch(&mut work).await? {
+            let why =
+                why.trim_end_matches("; retry").to_owned() + &checks::about_absent_node(&self.addr).await;
             ensure!(
                 attempts < SWITCHES_MAX,
                 "{attempts} attempts to switch have failed, the last because {why}"
             );
-            note(&format!("cannot switch yet: {why}; trying again"));
+            note(&format!("cannot switch yet (attempt {attempts} of {SWITCHES_MAX}): {why}; trying again"));
             tokio::time::sleep(BETWEEN_ATTEMPTS).await;
             attempts += 1;
         }
@@ -215,7 +246,7 @@ impl Mover {
     /// Catches up, and tries to switch in one pause. Returns an obstacle that may pass.
     async fn try_switch(&mut self, work: &mut Copying) -> anyhow::Result<Option<String>> {
         let attempt = async {
-            if self.present().await?.1.moving().context(TAKEN_OVER)?.is_switched {
+            if self.present().await?.1.moving().context(TakenOver)?.is_switched {
                 return Ok(None);
             }
             if self.catch_up(work).await? > PAUSE_MAX {
@@ -272,7 +303,7 @@ impl Mover {
             let answer = "TRYAGAIN this node does not know the move yet".to_owned();
             bail!(ClientError::Refused { addr: client.addr().clone(), answer, hint: "" });
         }
-        ensure!(databases.moving().is_none_or(|moving| moving.pass == self.moving.pass), TAKEN_OVER);
+        ensure!(databases.moving().is_none_or(|moving| moving.pass == self.moving.pass), TakenOver);
         Ok((client, databases))
     }
 
@@ -288,7 +319,7 @@ impl Mover {
             client.ask::<()>(&command("END", self.moving.pass)).await?;
             Ok(client.databases().await?)
         };
-        patiently("cannot free the spare database", end).await
+        patiently("cannot free the spare database", end).await.map_err(or_taken_over)
     }
 }
 

@@ -37,6 +37,7 @@ use self::sink::Sink;
 use self::workplace::{Job, Workplace};
 use crate::args::{ExportArgs, Form};
 use crate::client::{Addr, Client};
+use crate::collections::names::number_of;
 use crate::collections::{self, StoredPages, head_of};
 use crate::command::backup::setup::Part;
 use crate::command::store::store_in;
@@ -71,7 +72,7 @@ impl Keys {
     /// Returns the database that a stored key has in the output; `None` if it is not exported.
     fn database_of(&self, key: &[u8]) -> Option<Database> {
         let (stored, ..) = client_key(key).filter(|(.., name)| name.starts_with(&self.prefix))?;
-        let number = self.databases.number_of(stored);
+        let number = number_of(&self.databases, stored)?;
         self.only.map_or(Some(number), |only| (only == number).then_some(0))
     }
 

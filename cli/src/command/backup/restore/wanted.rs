@@ -13,7 +13,7 @@ use caskade_engine::spaces::{Database, client_key};
 use tokio::task::block_in_place;
 
 use super::super::records::{Pages, Records};
-use crate::collections::names::Key;
+use crate::collections::names::{Key, number_of};
 use crate::partitions::cost;
 
 /// The records to restore.
@@ -36,7 +36,8 @@ pub(super) struct Wanted {
 impl Wanted {
     /// Returns whether all keys are wanted, under their own names.
     pub(super) fn is_whole_backup(&self) -> bool {
-        self.prefix.is_empty() && self.pattern == b"*" && self.under.is_empty() && self.database.is_none()
+        let has_all_databases = self.database.is_none() && self.databases.moving().is_none();
+        self.prefix.is_empty() && self.pattern == b"*" && self.under.is_empty() && has_all_databases
     }
 
     /// Returns the pages of a partition, for [`Wanted::next`].
@@ -53,7 +54,8 @@ impl Wanted {
 
     fn has(&self, stored: &[u8]) -> bool {
         let Some((database, _, name)) = client_key(stored) else { return false };
-        self.database.is_none_or(|only| only == self.databases.number_of(database))
+        let Some(number) = number_of(&self.databases, database) else { return false };
+        self.database.is_none_or(|only| only == number)
             && name.starts_with(&self.prefix)
             && glob::matches(&self.pattern, name, false)
             && !self.broken.contains(stored)

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 
 use self::former::Formers;
 use crate::client::info::Size;
-use crate::collections::names::Key;
+use crate::collections::names::{Key, number_of};
 use crate::collections::present::content;
 use crate::collections::{StoredPages, head_of};
 use crate::follow::changes::Changes;
@@ -80,6 +80,11 @@ fn note_alarm(alarms: &mut Alarms, record: &Record) {
     }
 }
 
+/// Returns the stored database of a number; `None` for the spare database of a move, which counts as empty.
+fn stored_of(databases: &Databases, number: Database) -> Option<Database> {
+    Some(databases.stored(number)).filter(|stored| number_of(databases, *stored).is_some())
+}
+
 /// The pages of a copy as they were at the last push. A page that was not kept may be of a later time.
 pub(super) struct FormerPages<'a>(pub(super) &'a LocalCopy);
 
@@ -126,10 +131,13 @@ impl LocalCopy {
         self.store.sync().context("cannot keep the keys on this machine")
     }
 
-    /// Adopts the numbers of a new moment. SWAPDB changes all keys of two databases, and no record.
+    /// Adopts the numbers of a new moment. SWAPDB changes all keys of two databases, and no record. So does
+    /// the begin or the end of a move for its spare database, whose changes are not noted in between.
     pub(super) fn renumber(&mut self, databases: Databases) {
         let mut noted = self.noted.lock();
-        for number in (0..DATABASES_MAX).filter(|it| databases.stored(*it) != self.databases.stored(*it)) {
+        let is_replaced =
+            |number: &Database| stored_of(&databases, *number) != stored_of(&self.databases, *number);
+        for number in (0..DATABASES_MAX).filter(is_replaced) {
             noted.changes.note_database(number);
             if noted.awaits_write(number) {
                 noted.write = Some(format!("database {number}"));
@@ -177,10 +185,11 @@ impl LocalCopy {
             }
             for (space, _) in self.store.spaces(partition) {
                 let Space::Keys(stored) = space else { continue };
+                let Some(database) = number_of(&self.databases, stored) else { continue };
                 for stored_key in self.stored_keys(partition, space) {
                     let stored_key = stored_key?;
                     self.keep_former(&stored_key, None)?;
-                    let key = Key { database: self.databases.number_of(stored), name: name_of(&stored_key) };
+                    let key = Key { database, name: name_of(&stored_key) };
                     let mut noted = self.noted.lock();
                     noted.changes.note(key.database, &key.name);
                     if noted.awaits_write(key.database) {
@@ -196,8 +205,10 @@ impl LocalCopy {
     pub(super) fn keyspace(&self) -> BTreeMap<Database, Size> {
         let mut sizes = BTreeMap::<_, Size>::new();
         for (space, stats) in all_partitions().flat_map(|partition| self.store.spaces(partition)) {
-            if let Space::Keys(stored) = space {
-                let size = sizes.entry(self.databases.number_of(stored)).or_default();
+            if let Space::Keys(stored) = space
+                && let Some(number) = number_of(&self.databases, stored)
+            {
+                let size = sizes.entry(number).or_default();
                 (size.keys, size.expiring) =
                     (size.keys + stats.live_keys, size.expiring + stats.expiring_keys);
             }
@@ -213,7 +224,8 @@ impl LocalCopy {
     ) -> anyhow::Result<bool> {
         let is_due = |alarms: &Alarms| {
             alarms.iter().any(|(stored, time_ms)| {
-                *time_ms <= up_to_ms && database.is_none_or(|it| it == self.databases.number_of(*stored))
+                let number = number_of(&self.databases, *stored);
+                *time_ms <= up_to_ms && number.is_some() && (database.is_none() || database == number)
             })
         };
         let mut known = self.alarms.lock();
@@ -328,12 +340,13 @@ impl Origin for LocalCopy {
     }
 
     fn names(&self, database: Database) -> Names<'_> {
-        let space = Space::Keys(self.databases.stored(database));
+        let Some(stored) = stored_of(&self.databases, database) else { return Box::new(std::iter::empty()) };
+        let space = Space::Keys(stored);
         Box::new(all_partitions().flat_map(move |partition| self.names_in(partition, space)))
     }
 
     fn record(&self, key: &Key) -> anyhow::Result<Option<Record>> {
-        self.live(&key.stored(&self.databases))
+        stored_of(&self.databases, key.database).map_or(Ok(None), |_| self.live(&key.stored(&self.databases)))
     }
 
     fn pages(&self) -> &dyn Source {

@@ -70,7 +70,8 @@ pub(super) async fn pull(
     copy.settle()?;
     copy.renumber(updated.databases.clone());
     state.runs = runs_before;
-    let (keys, checksum) = (copy.store.client_keys(), copy.checksum());
+    let keys = copy.keyspace().values().map(|size| size.keys).sum();
+    let checksum = copy.checksum();
     Ok(Moment { time_ms, keys, checksum, databases: updated.databases, functions, users })
 }
 
