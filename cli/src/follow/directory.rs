@@ -150,8 +150,8 @@ impl Directory {
                     _posted = Some(directory.write(REQUEST, own)?)
                 }
                 _ if note_due.take_if(|due| Instant::now() > *due).is_some() => note(&format!(
-                    "waiting for the caskctl that follows with {name}; its output shows the progress; if it is \
-                     suspended or hangs, end it, and this command finishes in its place"
+                    "waiting for the caskctl that follows with {name}; its output shows the progress; if it \
+                     is suspended or hangs, end it, and this command finishes in its place"
                 )),
                 _ => tokio::time::sleep(POLL).await,
             }
