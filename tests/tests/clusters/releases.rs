@@ -180,8 +180,31 @@ fn stored_cluster_comes_up_whole(release: &str) {
     with_own_nodes(LIMIT, async || {
         let mut cluster = stored_cluster(release)?;
         let outcome = start_twice(&mut cluster, release).await;
-        outcome.inspect_err(|_| cluster.print_logs())
+        outcome.inspect_err(|_| cluster.print_logs())?;
+        drop(cluster);
+        if !is_since(release, THIRD) {
+            return Ok(());
+        }
+        let mut cluster = stored_cluster(release)?;
+        undo_after_a_start_in_place(&mut cluster, release).await.inspect_err(|_| cluster.print_logs())
     });
+}
+
+/// Checks the history as an upgrade finds it. By their marks the nodes would take their directories for
+/// restored copies, after which the history may begin again.
+async fn undo_after_a_start_in_place(cluster: &mut Cluster, release: &str) -> Result<()> {
+    for node in cluster.nodes() {
+        // An absent file would count as the lowest mark; an unreadable one counts as none.
+        fs::write(node.data_dir().join("store/marks.kept"), "")?;
+    }
+    cluster.restart_all().await?;
+    cluster.wait_converged(STEP_MAX).await?;
+    for node in cluster.nodes() {
+        check_keys(release, node).await?;
+        collections::check_transaction(node).await?;
+    }
+    let moment = fs::read_to_string(stored(release).join("moment"))?;
+    collections::check_history(cluster.node(0)?, &moment).await
 }
 
 async fn start_twice(cluster: &mut Cluster, release: &str) -> Result<()> {
@@ -197,8 +220,6 @@ async fn start_twice(cluster: &mut Cluster, release: &str) -> Result<()> {
             check_keys(release, node).await?;
             collections::check_transaction(node).await?;
         }
-        let moment = fs::read_to_string(stored(release).join("moment"))?;
-        collections::check_history(cluster.node(0)?, &moment).await?;
     }
     cluster.node(1)?.client().await?.set("later", "written").await?;
     cluster.kill9_all()?;
