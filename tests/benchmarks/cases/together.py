@@ -135,20 +135,22 @@ def together(run: Run, *, rounds: int = 3, keys: int = 10_000_000, copies: int =
 
 
 def move(run: Run, cluster: Cluster, placement: str, keys: int) -> list[float]:
-    """Moves database 0. Returns the duration, and the longest waits of a client of it and of database 1."""
+    """Moves database 0. Returns the duration, the pause, and the longest waits of a client of it and of database 1."""
     stop = Event()
     with ThreadPoolExecutor(2) as pool:
         clients = [pool.submit(work, cluster.ports[1], keys, stop, database) for database in (0, 1)]
         began = time.monotonic()
         try:
-            cluster.caskctl(f"database {placement} 0 --move", limit_s=RUN_S_MAX + keys / MOVED_KEYS_PER_S_MIN)
+            limit_s = RUN_S_MAX + keys / MOVED_KEYS_PER_S_MIN
+            report = cluster.caskctl(f"--json database {placement} 0 --move", limit_s=limit_s)
         finally:
             stop.set()
     took_s = time.monotonic() - began
     results = [client.result() for client in clients]
     if errors := sum(errors for _, errors in results):
         run.shortfalls.append(f"{errors} requests have failed")
-    return [took_s, *(longest_s for longest_s, _ in results)]
+    pause_s = json.loads(report.splitlines()[-1])["pause_ms"] / 1000
+    return [took_s, pause_s, *(longest_s for longest_s, _ in results)]
 
 
 def finish(run: Run, jobs: Jobs) -> int:
@@ -165,7 +167,7 @@ def finish(run: Run, jobs: Jobs) -> int:
 @case("node:bullmq", keys=10_000)
 def placement(run: Run, *, keys: int = 1_000_000) -> None:
     """A database on three nodes moves from together to spread and back under BullMQ, also with a fifth of the keys."""
-    run.table("keys", "to", "duration", "longest wait of its client", "of another database", labels=2)
+    run.table("keys", "to", "duration", "pause", "longest wait of its client", "of another database", labels=2)
     acknowledged = 0
     for count in (keys // 5, keys):
         cluster = run.caskade(3, "--together 0")
