@@ -13,6 +13,7 @@ pub(crate) mod directory;
 pub(crate) mod faults;
 pub(crate) mod push;
 pub(crate) mod repairs;
+pub(crate) mod store;
 pub(crate) mod time;
 
 /// Returns an error as text only: a broken connection must not count as a closed standard output, whose exit

@@ -13,7 +13,7 @@ use caskade_api::databases::{Databases, Move};
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::{Partition, all_partitions};
 use caskade_engine::spaces::{Database, Space};
-use caskade_engine::{Options, Record, SyncPolicy, Version};
+use caskade_engine::{Record, Version};
 use caskade_kv::Stop;
 use caskade_kv::collection::{Source, name_of};
 use tempfile::TempDir;
@@ -21,11 +21,8 @@ use tempfile::TempDir;
 use crate::collections::StoredPages;
 use crate::collections::names::Key;
 use crate::follow::push::{Names, Origin};
+use crate::follow::store;
 
-/// Keys that are listed together.
-const LISTED: usize = 1000;
-/// Size at which the store begins a new file. Only complete files are merged, so this bounds the dead bytes.
-const FILE_BYTES: u64 = 32 << 20;
 const NO_PLACE: &str = "cannot keep the keys in a temporary directory; TMPDIR selects another place";
 
 pub(super) struct LocalKeys {
@@ -45,13 +42,7 @@ impl LocalKeys {
         let mut builder = tempfile::Builder::new();
         builder.prefix("caskade-move-").permissions(Permissions::from_mode(0o700));
         let directory = builder.tempdir().context(NO_PLACE)?;
-        let options = Options {
-            sync: SyncPolicy::Never,
-            max_file_size: FILE_BYTES,
-            reserve_bytes: 0,
-            map_files: false,
-            ..Options::new(directory.path())
-        };
+        let options = store::options(directory.path());
         let (store, _) = Store::open(options).context(NO_PLACE)?;
         Ok(Self { store, databases, moving, version: Cell::new(0), _directory: directory })
     }
@@ -94,17 +85,7 @@ impl LocalKeys {
 
     fn names_in(&self, partition: Partition) -> impl Iterator<Item = anyhow::Result<Bytes>> {
         let space = self.space(self.moving.database);
-        let mut next = Some(0);
-        let page = move || {
-            Some(match self.store.space_page(partition, space, next.take()?, LISTED, |_| true) {
-                Ok(page) => {
-                    next = page.next;
-                    page.keys.into_iter().map(|found| Ok(name_of(&found.key))).collect()
-                }
-                Err(error) => vec![Err(anyhow::Error::new(error).context(NO_PLACE))],
-            })
-        };
-        std::iter::from_fn(page).flatten()
+        store::keys(&self.store, partition, space).map(|key| Ok(name_of(&key.context(NO_PLACE)?)))
     }
 }
 

@@ -16,7 +16,7 @@ use caskade_api::databases::{DATABASES_MAX, Databases};
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::{Partition, all_partitions};
 use caskade_engine::spaces::{Database, Space, client_key, is_alarm};
-use caskade_engine::{OpenError, Options, Record, SyncPolicy, Version};
+use caskade_engine::{OpenError, Record, Version};
 use caskade_kv::Stop;
 use caskade_kv::collection::{Source, name_of};
 use parking_lot::Mutex;
@@ -28,13 +28,9 @@ use crate::collections::present::content;
 use crate::collections::{StoredPages, head_of};
 use crate::follow::changes::Changes;
 use crate::follow::push::{Names, Origin};
+use crate::follow::store;
 use crate::follow::time::expiry_explains;
 use crate::mirror::Mirror;
-
-/// Keys that are listed together.
-const LISTED: usize = 1000;
-/// Size at which the store begins a new file. Only complete files are merged, so this bounds the dead bytes.
-const FILE_BYTES: u64 = 32 << 20;
 
 /// The effects of the pulls since the last push.
 #[derive(Default)]
@@ -98,13 +94,7 @@ impl Source for FormerPages<'_> {
 impl LocalCopy {
     /// Opens the store at this path. A damaged one is replaced by an empty one.
     pub(super) fn open(path: &Path, databases: Databases) -> anyhow::Result<Self> {
-        let options = Options {
-            sync: SyncPolicy::Never,
-            max_file_size: FILE_BYTES,
-            reserve_bytes: 0,
-            map_files: false,
-            ..Options::new(path)
-        };
+        let options = store::options(path);
         let failed = || format!("cannot keep the keys in {}", path.display());
         let store = match Store::open(options.clone()) {
             Ok((store, recovery)) if !recovery.is_damaged() => store,
@@ -255,17 +245,7 @@ impl LocalCopy {
     }
 
     fn stored_keys(&self, partition: Partition, space: Space) -> impl Iterator<Item = anyhow::Result<Bytes>> {
-        let mut next = (self.store.space_stats(partition, space).live_keys > 0).then_some(0);
-        let page = move || {
-            Some(match self.store.space_page(partition, space, next.take()?, LISTED, |_| true) {
-                Ok(page) => {
-                    next = page.next;
-                    page.keys.into_iter().map(|found| Ok(found.key)).collect()
-                }
-                Err(error) => vec![Err(unreadable(error))],
-            })
-        };
-        std::iter::from_fn(page).flatten()
+        store::keys(&self.store, partition, space).map(|key| key.map_err(unreadable))
     }
 
     fn live(&self, stored: &[u8]) -> anyhow::Result<Option<Record>> {
