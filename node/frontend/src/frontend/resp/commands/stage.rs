@@ -88,7 +88,8 @@ pub(super) fn stage(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     match (&args.get(1).to_ascii_lowercase()[..], args.len()) {
         (b"begin", 3) => later(context, async move { stages.begin().await }, |id, to| to.bulk(&id)),
         (b"pages", count) if count >= 6 && count.is_multiple_of(2) => {
-            let (id, pages) = (id()?, pages(args, 4, STAGED_BYTES_MAX)?);
+            let id = id()?;
+            let pages = pages(args, 4, STAGED_BYTES_MAX)?;
             later(context, async move { stages.put(id, pages, false).await }, |(), to| to.ok())
         }
         (b"attach", 8) => {
