@@ -85,7 +85,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: caskade}
       containers:
         - name: caskd
-          image: caskade:0.3.0
+          image: caskade:0.4.0
           command: [bash, -ec]
           args:
             - |
