@@ -7,6 +7,7 @@
 //! RESP stay outside: they are behind the trait [`Body`].
 
 mod execution;
+mod extent;
 mod groups;
 mod inputs;
 mod locking;
