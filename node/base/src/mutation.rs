@@ -261,11 +261,13 @@ pub enum Mutation {
     SwitchPastWrite,
     /// R28: they get it while a popped element may still return to the former one.
     SwitchPastPop,
+    /// A store that removes its oldest history file at the size limit claims no past at all.
+    HistoryEndsAtLimit,
 }
 
 impl Mutation {
     /// Every planted bug.
-    pub const ALL: [Self; 126] = [
+    pub const ALL: [Self; 127] = [
         Self::OldTermAfterRestart,
         Self::Gaps,
         Self::AcknowledgePastFailure,
@@ -392,6 +394,7 @@ impl Mutation {
         Self::EvictUsedUnderPressure,
         Self::SwitchPastWrite,
         Self::SwitchPastPop,
+        Self::HistoryEndsAtLimit,
     ];
 }
 

@@ -77,6 +77,8 @@ pub enum Profile {
     Soak,
     /// Nodes and whole zones that stay away until their copies are rebuilt and their votes replaced.
     Absences,
+    /// The faults of `membership`, while the histories reach their size limit.
+    History,
 }
 
 impl Profile {

@@ -111,6 +111,7 @@ fn faults_that_show(planted: Option<&str>) -> Profile {
         Some("ExpireByWalk" | "ScrubFollowsWrites" | "TombstonesAwaitDeadNode") => Profile::Soak,
         Some("KeepRebuiltCopy" | "VotersStayPut") => Profile::Absences,
         Some("SwitchPastWrite" | "SwitchPastPop") => Profile::Moves,
+        Some("HistoryEndsAtLimit") => Profile::History,
         Some("AnyAssignment") => Profile::Membership,
         Some("ReconcileOlderGeneration" | "OverwriteUnmerged" | "TermsOfTheLostSide" | "ServeUncompared") => {
             Profile::Takeover

@@ -25,6 +25,27 @@ const MOMENTS: usize = 4;
 /// Thousandths of a microsecond, the unit of the clients' stamps, in a millisecond.
 const STAMPS_PER_MS: u64 = 1_000_000;
 
+/// The history that nodes have removed at their size limit. Any copy may have inherited from such a node,
+/// also from one that has left since.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Cut {
+    /// Whether a history has had half of its limit. Until then no removal is justified.
+    is_near_limit: bool,
+    /// Cluster time up to which files were removed.
+    until_ms: u64,
+}
+
+impl Cut {
+    /// Adds the present state of a node.
+    pub(crate) fn note(&mut self, plane: &Plane) {
+        let status = plane.engine().history();
+        self.is_near_limit |= status.bytes > status.limits.bytes_max / 2;
+        if self.is_near_limit {
+            self.until_ms = self.until_ms.max(plane.engine().history_removed_ms());
+        }
+    }
+}
+
 /// Runs all checks, and returns the number of values compared with the clients' operations. `must_reach`: the
 /// faults of the run are no reason to lose history.
 ///
@@ -128,7 +149,8 @@ fn check_agreement(rng: &mut StdRng, world: &World, history: &History) -> Result
     Ok(())
 }
 
-/// Checks that each partition has a copy whose history reaches back to the first moment.
+/// Checks that each partition has a copy whose history reaches back to the first moment, or to the newest
+/// file that a node has removed at its size limit.
 ///
 /// # Errors
 /// The history of a partition was interrupted.
@@ -137,14 +159,14 @@ fn check_reach(world: &World, history: &History) -> Result<(), String> {
     let Some(&(_, first_ms)) = world.moments.first() else { return Ok(()) };
     let is_kept_whole = |plane: &Plane| {
         let status = plane.engine().history();
-        // A node that has served most partitions may reach the size limit, and then removes its oldest files.
-        let is_cut = plane.engine().history_removed_ms() > 0 && status.bytes > status.limits.bytes_max / 2;
-        let is_long = status.limits.keep_ms > plane.cluster_ms().saturating_sub(first_ms);
-        is_long && status.given_up_bytes == 0 && !is_cut
+        status.limits.keep_ms > plane.cluster_ms().saturating_sub(first_ms) && status.given_up_bytes == 0
     };
     if !planes().all(|plane| is_kept_whole(plane)) {
         return Ok(());
     }
+    let mut cut = world.history_cut;
+    planes().for_each(|plane| cut.note(plane));
+    let first_ms = first_ms.max(cut.until_ms);
     for partition in history.of_keys().map(|(key, _)| partition_of(key)) {
         let since_ms = planes().filter_map(|plane| plane.look_back().complete_since_ms(partition)).min();
         if since_ms.is_none_or(|since_ms| since_ms > first_ms + WRONG_MS) {

@@ -195,8 +195,8 @@ fn run_here(seed: u64, attack: Attack) -> Result<Report, Failed> {
 }
 
 async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
-    let (asked, has_collections) = (attack.profile, attack.profile.has_collections());
-    let attack = if has_collections { collections::attack(seed, attack) } else { attack };
+    let asked = attack.profile;
+    let attack = faults_of(seed, attack);
     let (profile, mut rng) = (attack.profile, StdRng::seed_from_u64(seed));
     use_small_sizes(has_slots(seed, asked));
     if profile == Profile::Restored {
@@ -268,6 +268,15 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
     result.map_err(|why| Failed { why, trace: trace.lines() })
 }
 
+/// Returns the faults of a profile that names only its clients or its settings; else those that were asked.
+fn faults_of(seed: u64, asked: Attack) -> Attack {
+    match asked.profile {
+        Profile::History => Attack { profile: Profile::Membership, ..asked },
+        profile if profile.has_collections() => collections::attack(seed, asked),
+        _ => asked,
+    }
+}
+
 /// Returns whether a seed has small sizes, so that the faults meet shares in the slots of journals.
 fn has_slots(seed: u64, profile: Profile) -> bool {
     use Profile::{Damage, Disk, Restored, RestoredVotes, Takeover, Votes, Weak};
@@ -282,6 +291,9 @@ async fn phases(
     world: &Arc<Mutex<World>>,
 ) -> Result<Report, String> {
     let (mut watched, has_collections) = (invariants::watched(), asked.has_collections());
+    if asked == Profile::History {
+        world.lock().keep_small_histories();
+    }
     let mut collections = begin(rng, asked, shape, world, &mut watched).await?;
     let clients = Clients::new(world.clone(), !shape.takeovers);
     clients.start(rng.random(), if has_collections { 1 } else { rng.random_range(3..=8) });

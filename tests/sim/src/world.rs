@@ -51,6 +51,7 @@ pub const DISK_MINIMUM: u64 = 96 << 10;
 const HISTORY_KEEP_S: [u64; 4] = [0, 8, 0, 3600];
 /// Limits of the history that few runs reach: without collections, and with their pages.
 const HISTORY_BYTES_MAX: u64 = 1 << 20;
+const SMALL_HISTORY_BYTES_MAX: u64 = 128 << 10;
 const HISTORY_WITH_PAGES_BYTES_MAX: u64 = 256 << 20;
 /// Times for which the nodes keep tombstones, by seed, in seconds. The longest one outlasts every run.
 const TOMBSTONE_KEEP_S: [u64; 5] = [0, 0, 0, 3, 3600];
@@ -189,6 +190,9 @@ pub struct World {
     pub collections: Vec<Bytes>,
     /// Whether most writes of collections are followed by another one while they are on their way to disk.
     pub overlaps_writes: bool,
+    history_bytes_max: u64,
+    /// The history that the nodes have removed at that limit.
+    pub(crate) history_cut: crate::past::Cut,
     /// Number of the power losses under weak sync so far.
     pub weak_losses: u64,
     pub(crate) settings: Settings,
@@ -258,6 +262,8 @@ impl World {
             moments: Vec::new(),
             collections: Vec::new(),
             overlaps_writes: false,
+            history_bytes_max: HISTORY_BYTES_MAX,
+            history_cut: crate::past::Cut::default(),
             weak_losses: 0,
             settings,
             reserve_bytes: 0,
@@ -462,14 +468,24 @@ impl World {
         self.settings.history_keep_s = 0;
     }
 
+    /// Lets the histories reach their size limit within seconds. Call it before the cluster has formed.
+    pub(crate) fn keep_small_histories(&mut self) {
+        self.settings.history_keep_s = 3600;
+        self.history_bytes_max = SMALL_HISTORY_BYTES_MAX;
+    }
+
     /// Has each node that serves keep a history: a node applies this setting when it is ready for clients.
-    pub fn keep_histories(&self) {
+    pub fn keep_histories(&mut self) {
         let keep_ms = self.settings.history_keep_s * 1000;
         let has_pages = !self.collections.is_empty();
-        let bytes_max = if has_pages { HISTORY_WITH_PAGES_BYTES_MAX } else { HISTORY_BYTES_MAX };
+        let bytes_max = if has_pages { HISTORY_WITH_PAGES_BYTES_MAX } else { self.history_bytes_max };
         let limits = HistoryLimits { keep_ms, bytes_max };
         for Process { node, machine, .. } in self.nodes.iter().filter_map(|node| node.process.as_ref()) {
-            if node.member.is_serving() && node.plane.look_back().limits() != limits {
+            if !node.member.is_serving() {
+                continue;
+            }
+            self.history_cut.note(&node.plane);
+            if node.plane.look_back().limits() != limits {
                 machine.step(|| node.plane.look_back().set_limits(limits));
             }
         }

@@ -9,6 +9,7 @@ use std::process::Command;
 /// Numbers of seeds with all kinds of faults, and with each kind alone.
 const MIXED: u64 = 200;
 const MEMBERSHIP: u64 = 80;
+const HISTORY: u64 = 8;
 const DAMAGE: u64 = 30;
 const WEAK: u64 = 30;
 const TAKEOVER: u64 = 30;
@@ -85,6 +86,11 @@ fn nothing_is_lost_or_split_whatever_goes_wrong() {
 #[test]
 fn nothing_is_lost_or_split_while_nodes_come_and_go() {
     must_be_clean("membership", MEMBERSHIP);
+}
+
+#[test]
+fn history_at_its_size_limit_loses_only_its_oldest_files() {
+    must_be_clean("history", HISTORY);
 }
 
 #[test]

@@ -25,8 +25,8 @@ use caskade_engine::{ReadError, Record, SyncPolicy, Version};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
-use self::returned::Returned;
-use super::numbers;
+use self::returned::{Returned, as_registered, registration_between};
+use super::numbers::{self, read_metadata};
 use super::shared::Shared;
 use crate::api::{KeyHistory, KeyVersion};
 use crate::cluster::events::Severity;
@@ -34,6 +34,7 @@ use crate::cluster::state::{ClusterState, Replica, ReplicaRole};
 use crate::host::blocking;
 use crate::id::{Epoch, NodeId, Partition};
 use crate::kv::Failure;
+use crate::mutation::{Mutation, planted};
 
 /// Name of the engine's metadata entry with the periods.
 const NAME: &str = "history";
@@ -168,12 +169,12 @@ pub struct LookBack {
 impl LookBack {
     /// Creates it with the periods that were noted last. `is_damaged`: the store was found damaged.
     pub(super) fn new(shared: &Arc<Shared>, is_damaged: bool) -> Self {
-        let noted = shared.engine.read_metadata(NAME).unwrap_or_else(|error| {
+        let noted = read_metadata(&shared.engine, NAME, decode).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot read since when the copies are complete: it is from now on");
             None
         });
         let none = || vec![Period { since_ms: NOT_YET, ..Period::default() }; PARTITIONS.into()];
-        let of = noted.and_then(|bytes| decode(&bytes)).unwrap_or_else(none);
+        let of = noted.unwrap_or_else(none);
         shared.engine.set_clock(clock_of(shared));
         // With weaker sync, a reboot may have taken records that were not synced.
         let has_rebooted = shared.time.with_clock(|clock, _| clock.is_guess());
@@ -245,13 +246,17 @@ impl LookBack {
         let mut has_new = false;
         let Periods { of, returned, .. } = &mut *periods;
         let can_inherit = state.uses_protocol_2();
+        // A node follows no state between its registration and the check of its directory.
+        let registration = registration_between(&self.shared.state(), state, self.shared.node);
         for ((partition, entry), period) in state.partitions().zip(of) {
             let Some(replica) = entry.replica(self.shared.node) else { continue };
             let digest = || self.shared.engine.partition_stats(partition).digest;
-            has_new |= match can_inherit {
-                true => returned.follow((partition, period), replica, now_ms, digest),
-                false => period.follow(replica, now_ms),
-            };
+            for replica in as_registered(replica, registration).iter().chain([replica]) {
+                has_new |= match can_inherit {
+                    true => returned.follow((partition, period), replica, now_ms, digest),
+                    false => period.follow(replica, now_ms),
+                };
+            }
         }
         periods.is_unsaved |= periods.of != before;
         // The state may make an heir the only copy that has the history.
@@ -318,7 +323,11 @@ impl LookBack {
     /// Returns the time from which on the store still has every change of a period.
     fn claim_of(&self, period: &Period) -> Option<u64> {
         let since_ms = period.complete_since_ms(self.shared.engine.history().complete_since_ms?)?;
-        Some(since_ms.max(self.shared.engine.history_removed_ms()))
+        let removed_ms = self.shared.engine.history_removed_ms();
+        if planted(Mutation::HistoryEndsAtLimit) && removed_ms > 0 {
+            return Some(self.shared.time.now_ms());
+        }
+        Some(since_ms.max(removed_ms))
     }
 
     /// Returns whether a history is kept, and cluster time is not known yet. Until then this node can pass no

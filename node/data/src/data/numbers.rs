@@ -4,6 +4,21 @@
 //! | magic 8 | number 8 x n | crc 4 |
 //! ```
 
+use caskade_engine::replicated::Store;
+
+/// Reads and decodes a metadata entry of the store; `None` if the store has no such entry. Blocks.
+///
+/// # Errors
+/// The disk failed, or `decode` rejects the bytes.
+pub(super) fn read_metadata<T>(
+    engine: &Store,
+    name: &str,
+    decode: impl FnOnce(&[u8]) -> Option<T>,
+) -> Result<Option<T>, String> {
+    let bytes = engine.read_metadata(name).map_err(|error| error.to_string())?;
+    bytes.map(|bytes| decode(&bytes).ok_or_else(|| format!("`{name}.kept` is not valid"))).transpose()
+}
+
 /// Encodes the numbers, little-endian. The magic names the kind of the entry.
 pub(super) fn encode(magic: [u8; 8], numbers: impl IntoIterator<Item = u64>) -> Vec<u8> {
     let mut bytes = magic.to_vec();

@@ -8,13 +8,33 @@
 use std::collections::BTreeMap;
 
 use super::{AT_ONCE, NOT_YET, Period};
-use crate::cluster::state::{Replica, ReplicaRole};
-use crate::id::Partition;
+use crate::cluster::state::{ClusterState, Replica, ReplicaRole};
+use crate::id::{Epoch, NodeId, Partition};
 
 /// The former periods of the returned copies that are not in-sync yet, each with the copy's digest at its
 /// return.
 #[derive(Default)]
 pub(super) struct Returned(BTreeMap<Partition, (Period, u64)>);
+
+/// Returns the epoch of the node's registration, if that lies between the two states.
+pub(super) fn registration_between(
+    former: &ClusterState,
+    state: &ClusterState,
+    node: NodeId,
+) -> Option<Epoch> {
+    let since = state.member(node).filter(|_| state.is_up(node))?.since;
+    let continues = former.member(node).is_some() && former.generation == state.generation;
+    (continues && former.epoch < since).then_some(since)
+}
+
+/// Returns the state of a copy at that registration, if it has become in-sync since.
+///
+/// No primary can have reconciled it, because its node had no role. A give-up would have begun another
+/// period. So the copy was complete, and has replaced a last copy that was damaged or went back.
+pub(super) fn as_registered(replica: &Replica, registration: Option<Epoch>) -> Option<Replica> {
+    let is_promoted = replica.role == ReplicaRole::InSync && Some(replica.syncing_since) == registration;
+    is_promoted.then_some(Replica { role: ReplicaRole::Syncing, complete: true, ..*replica })
+}
 
 impl Returned {
     /// Follows the committed state of a copy that can inherit, as [`Period::follow`] does for others.

@@ -41,14 +41,12 @@ impl Assignments {
     /// Loads the epochs that were written last. If they cannot be read, no data belong to any assignment:
     /// copies that are not in-sync start empty, which is always safe.
     pub(super) fn load(engine: &Store) -> Self {
-        let epochs = match engine.read_metadata(NAME) {
-            Ok(bytes) => bytes.and_then(|bytes| numbers::decode(MAGIC, &bytes, PARTITIONS.into())),
-            Err(error) => {
-                tracing::warn!(%error, "cannot read the assignments of this node's data; copies that are not \
-                    in-sync start empty");
-                None
-            }
-        };
+        let decode = |bytes: &[u8]| numbers::decode(MAGIC, bytes, PARTITIONS.into());
+        let epochs = numbers::read_metadata(engine, NAME, decode).unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot read the assignments of this node's data; copies that are not \
+                in-sync start empty");
+            None
+        });
         let epochs = Mutex::new(epochs.unwrap_or_else(|| vec![0; usize::from(PARTITIONS)]));
         Self { epochs, unadopted: Mutex::default() }
     }

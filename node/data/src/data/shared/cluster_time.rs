@@ -5,6 +5,7 @@ use parking_lot::Mutex;
 
 use super::Shared;
 use crate::cluster::time::{ClusterClock, TimeRecord, TimeReport};
+use crate::data::numbers::read_metadata;
 use crate::host::{Host, blocking};
 
 /// Name of the engine's metadata entry with the record.
@@ -22,13 +23,10 @@ impl ClusterTime {
     /// Restores the clock from the record on disk. A record that cannot be read counts as absent: the node
     /// then learns cluster time from the others.
     pub(crate) fn restore(engine: &Store, host: &Host) -> Self {
-        let record = match engine.read_metadata(NAME) {
-            Ok(bytes) => bytes.and_then(|bytes| TimeRecord::decode(&bytes)),
-            Err(error) => {
-                tracing::warn!(%error, "cannot read the record of cluster time; the other nodes send it");
-                None
-            }
-        };
+        let record = read_metadata(engine, NAME, TimeRecord::decode).unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot read the record of cluster time; the other nodes send it");
+            None
+        });
         let clock = ClusterClock::restore(record.as_ref(), host.boot(), host.monotonic_ms(), host.wall_ms());
         Self { clock: Mutex::new(clock), engine: engine.clone(), host: host.clone() }
     }
