@@ -241,6 +241,12 @@ impl fmt::Display for Bad {
             Self::Former => {
                 f.write_str("a build before the first release wrote it; this build cannot read it")
             }
+            Self::FormatVersion(version) if *version > FORMAT_VERSION => {
+                write!(
+                    f,
+                    "a newer release wrote it: its format version is {version}, which this build cannot read"
+                )
+            }
             Self::FormatVersion(version) => {
                 write!(f, "its format version is {version}, which this build cannot read")
             }

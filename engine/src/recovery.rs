@@ -28,7 +28,7 @@ use crate::directory::{Directory, Doubt, Listing, data_name};
 use crate::error::{IoError, OpenError};
 use crate::file_scan::{Bounds, End};
 use crate::file_system::{FileHandle, FileSystem, OpenMode};
-use crate::format::{Bad, FILE_HEADER_LEN, FileHeader, FileKind};
+use crate::format::{Bad, FILE_HEADER_LEN, FileHeader, FileKind, first_release};
 use crate::hint_file::{HintSource, Sections, Visited, entry_of, scanner_of, visit};
 use crate::keydir::Keydir;
 use crate::log::{Writer, random_salt};
@@ -401,6 +401,7 @@ fn read_file(
                 file.file.set_has_hint();
                 return Ok(FileRead { hint, scanned: false, quarantined: Vec::new(), end: None });
             }
+            Err(_) if is_hint_of_first_release(directory, &path) => {}
             Err(reason) => {
                 tracing::warn!(
                     file = %path.display(), reason, "a hint file is invalid; scanning its data file"
@@ -409,6 +410,13 @@ fn read_file(
         }
     }
     read_sealed(directory, file)
+}
+
+/// Returns whether release 13ac6ed wrote a hint, which its migration replaces without a warning.
+fn is_hint_of_first_release(directory: &Directory, path: &Path) -> bool {
+    let mut bytes = [0; FILE_HEADER_LEN];
+    let file = open_to_read(&**directory.file_system(), path);
+    file.is_ok_and(|file| file.read_exact_at(&mut bytes, 0).is_ok()) && first_release::wrote_hint(&bytes)
 }
 
 /// Scans a sealed file; writes its hint if the whole file is valid.

@@ -16,6 +16,7 @@ const VERSION: u32 = 2;
 
 pub(super) const FILE_MAGIC: [u8; 8] = *b"CASKDATA";
 pub(super) const ERAS_MAGIC: [u8; 8] = *b"CASKERAS";
+const HINT_MAGIC: [u8; 8] = *b"CASKHINT";
 pub(super) const MARKER_MAGIC: [u8; 8] = *b"CASKSNAP";
 
 /// Returns whether the bytes begin with this magic and the version of that release.
@@ -26,4 +27,9 @@ pub(super) fn begins(bytes: &[u8], magic: [u8; 8]) -> bool {
 /// Returns whether the bytes begin like a data file, an eras file or a marker of that release.
 pub(crate) fn wrote(bytes: &[u8]) -> bool {
     [FILE_MAGIC, ERAS_MAGIC, MARKER_MAGIC].into_iter().any(|magic| begins(bytes, magic))
+}
+
+/// Returns whether the bytes begin like a hint file of that release.
+pub(crate) fn wrote_hint(bytes: &[u8]) -> bool {
+    begins(bytes, HINT_MAGIC)
 }

@@ -183,7 +183,7 @@ impl<'a> HintEntry<'a> {
             VALUE | EXPIRING => (None, 0, rest),
             TOMBSTONE => number(rest).map(|(bound, rest)| (Some(bound), 0, rest))?,
             DATED => number(rest).map(|(expiry_ms, rest)| (None, expiry_ms, rest))?,
-            _ => return Err(Bad::Fields),
+            _ => return Err(Bad::Kind(kind.into())),
         };
         let (written_ms, rest) = if kind & TIMED == 0 { (0, rest) } else { number(rest)? };
         if kind & TIMED != 0 && written_ms == 0 || kind & !TIMED == DATED && expiry_ms == 0 {

@@ -115,9 +115,14 @@ fn load_partition(
         let bounds = found.iter().skip(before).filter_map(|found| found.entry.bound);
         source.file.raise_bound(bounds.max().unwrap_or(0));
         if let Err(reason) = collected {
-            tracing::warn!(
-                file = %source.file.path.display(), %reason, "a hint file is damaged; scanning its data file"
-            );
+            let file = source.file.path.display();
+            match reason {
+                // The checksum of its section holds.
+                Bad::Kind(_) => {
+                    tracing::info!(%file, "a newer release wrote a hint file; scanning its data file")
+                }
+                _ => tracing::warn!(%file, %reason, "a hint file is damaged; scanning its data file"),
+            }
             bad.push(source.index);
         }
     }

@@ -43,19 +43,28 @@ fn batch_is_made_whole_and_of_each_key_the_last_operation_counts() {
 
 #[test]
 fn store_of_a_build_before_the_first_release_is_rejected_and_not_changed() {
+    assert_rejected_and_not_changed(b"CASKDATA", 1, "a build before the first release wrote it");
+}
+
+#[test]
+fn store_of_a_newer_release_is_rejected_and_not_changed() {
+    assert_rejected_and_not_changed(b"CKADDATA", 99, "a newer release wrote it");
+}
+
+fn assert_rejected_and_not_changed(magic: &[u8; 8], version: u32, reason: &str) {
     let directory = fast_directory();
     let options = small(directory.path(), SyncPolicy::Always);
     open(&options).put(b"key", b"value").unwrap();
     let path = data_files(directory.path()).remove(0);
     let mut bytes = std::fs::read(&path).unwrap();
-    bytes[..8].copy_from_slice(b"CASKDATA");
-    bytes[8..12].copy_from_slice(&1_u32.to_le_bytes());
+    bytes[..8].copy_from_slice(magic);
+    bytes[8..12].copy_from_slice(&version.to_le_bytes());
     let sum = crc32fast::hash(&bytes[..32]).to_le_bytes();
     bytes[32..36].copy_from_slice(&sum);
     std::fs::write(&path, &bytes).unwrap();
     let error = Engine::open(options).err().unwrap();
     assert!(matches!(error, OpenError::Format { .. }), "{error}");
-    assert!(error.to_string().contains("a build before the first release wrote it"), "{error}");
+    assert!(error.to_string().contains(reason), "{error}");
     assert_eq!(std::fs::read(&path).unwrap(), bytes, "the file was changed");
 }
 

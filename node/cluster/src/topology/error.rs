@@ -46,11 +46,8 @@ pub enum TopologyError {
         /// The file.
         path: PathBuf,
     },
-    /// A file of another format version.
-    #[error(
-        "'{}' has format {found}, this build reads {expected}: start a build that reads format {found}",
-        path.display()
-    )]
+    /// A file of another format version, or with intact contents that only a newer release can read.
+    #[error("'{}' {}", path.display(), other_format(*found, *expected))]
     Format {
         /// The file.
         path: PathBuf,
@@ -85,9 +82,25 @@ impl TopologyError {
         Self::Io { doing, path: path.to_owned(), source }
     }
 
+    /// Creates the error of a file of a known `version` whose checksums hold, but whose contents this build
+    /// does not know.
+    pub(super) fn newer(path: &Path, version: u32) -> Self {
+        Self::Format { path: path.to_owned(), found: version, expected: version }
+    }
+
     pub(super) fn damaged(path: &Path, offset: u64, what: impl Into<String>) -> Self {
         Self::Damaged { path: path.to_owned(), offset, what: what.into() }
     }
+}
+
+fn other_format(found: u32, expected: u32) -> String {
+    if found < expected {
+        return format!(
+            "has format {found}, this build reads {expected}: start a build that reads format {found}"
+        );
+    }
+    "was written by a newer release; no data was changed; start the node with that release, or a later one"
+        .to_owned()
 }
 
 /// Reason why a proposal got no verdict.

@@ -164,7 +164,7 @@ pub(super) fn replay(path: &Path, bytes: &[u8]) -> Result<(Log, usize), Topology
             }
         };
         let damaged = |what: String| TopologyError::damaged(path, offset as u64, what);
-        let record = codec::decode(frame.body).map_err(damaged)?;
+        let record = codec::decode(frame.body).map_err(|_| TopologyError::newer(path, FORMAT))?;
         log.perform(record, frame.body.len()).map_err(damaged)?;
         offset += RECORD_HEADER_BYTES + frame.body.len();
     }

@@ -32,8 +32,8 @@ use crate::id::NodeId;
 use crate::supervise::Supervisor;
 use crate::supervise::{Part, ThreadGuard};
 
-const LOG_NAME: &str = "log";
-const VOTE_NAME: &str = "vote";
+pub(super) const LOG_NAME: &str = "log";
+pub(super) const VOTE_NAME: &str = "vote";
 const LOCK_NAME: &str = "LOCK";
 const VOTE: Kind = Kind { magic: *b"CASKVOTE", former: None, version: 1 };
 
@@ -187,11 +187,11 @@ fn lock(path: &Path) -> Result<File, TopologyError> {
     }
 }
 
-fn read_vote(path: &Path) -> Result<Option<Vote>, TopologyError> {
+pub(super) fn read_vote(path: &Path) -> Result<Option<Vote>, TopologyError> {
     let Some(body) = files::read(path, VOTE)? else {
         return Ok(None);
     };
-    codec::decode(&body).map(Some).map_err(|what| TopologyError::damaged(path, 0, what))
+    codec::decode(&body).map(Some).map_err(|_| TopologyError::newer(path, VOTE.version))
 }
 
 /// State of the thread that performs all writes.

@@ -20,6 +20,7 @@ mod log_file;
 mod log_store;
 mod membership;
 mod network;
+mod newer_release;
 mod older_copy;
 mod spread;
 mod state_machine;
@@ -49,6 +50,8 @@ pub use self::agreement::Agreement;
 pub use self::driver::{choose_voters, may_vote, voters_wanted};
 pub use self::error::{ProposeError, TopologyError};
 pub use self::network::RaftTransport;
+#[doc(hidden)]
+pub use self::newer_release::is_of_newer_release;
 pub use self::spread::Spread;
 pub use self::takeover::NEXT_FOLDER;
 

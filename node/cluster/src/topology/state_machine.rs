@@ -67,19 +67,24 @@ pub(crate) struct StateMachine {
 }
 
 impl StateMachine {
+    /// Returns the index of the first entry that is not applied.
+    pub(super) fn next_index(&self) -> u64 {
+        self.view.lock().applied.map_or(0, |id| id.index + 1)
+    }
+
     /// Restores the state of the snapshot in `dir`, if it exists. Blocks.
     ///
     /// # Errors
     /// [`TopologyError::Damaged`] if the snapshot's bytes are not those that were written.
     pub(crate) fn open(dir: &Path) -> Result<Self, TopologyError> {
         let path = dir.join(SNAPSHOT_NAME);
-        let damaged = |what: String| TopologyError::damaged(&path, 0, what);
+        let newer = |_: String| TopologyError::newer(&path, SNAPSHOT.version);
         let snapshot: Option<StoredSnapshot> = match files::read(&path, SNAPSHOT)? {
-            Some(body) => Some(codec::decode(&body).map_err(damaged)?),
+            Some(body) => Some(codec::decode(&body).map_err(newer)?),
             None => None,
         };
         let view =
-            snapshot.as_ref().map(StoredSnapshot::view).transpose().map_err(damaged)?.unwrap_or_default();
+            snapshot.as_ref().map(StoredSnapshot::view).transpose().map_err(newer)?.unwrap_or_default();
         let published = Arc::new(watch::Sender::new(Arc::clone(&view.state)));
         Ok(Self {
             path: Arc::new(path),

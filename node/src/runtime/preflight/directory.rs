@@ -9,16 +9,25 @@ use rustix::fs::{Access, AtFlags, CWD, accessat};
 
 use super::obstacle::{Fix, Obstacle};
 use crate::config::Settings;
+use crate::coordinator::supported_versions;
+use crate::topology::is_of_newer_release;
 
 /// The file that the engine locks while the store is open. It holds the id of that process.
 const LOCK_FILE: &str = "lock";
 
-/// Returns the obstacle, if the node cannot write to the directory, or another process has it open.
+/// Returns the obstacle, if the node cannot write to the directory or read its files, or another process has
+/// it open.
 pub(super) fn examine(data_dir: &Path) -> Option<Obstacle> {
     let shown = data_dir.display();
     if let Err(error) = check_writable(data_dir) {
         let cause = format!("cannot use the data directory {shown}: {error}");
         let remedy = "give it to the user of the node (chown), or choose another --data-dir";
+        return Some(Obstacle::error("data-dir", cause, remedy, Fix::ByHand));
+    }
+    if is_of_newer_release(&data_dir.join("topology"), *supported_versions().end()) {
+        let version = env!("CARGO_PKG_VERSION");
+        let cause = format!("the data directory {shown} was written by a newer release than {version}");
+        let remedy = "keep the directory as it is, and start the node with that release or a later one";
         return Some(Obstacle::error("data-dir", cause, remedy, Fix::ByHand));
     }
     let cause = format!("the data directory {shown} is in use by {}", holder(data_dir)?);

@@ -11,10 +11,10 @@ use super::{announcement, found, node};
 use crate::cluster::state::{Change, Verdict};
 use crate::supervise::{Part, Supervisor, ThreadGuard};
 use crate::topology::error::TopologyError;
-use crate::topology::log_file;
 use crate::topology::log_store::LogStore;
 use crate::topology::state_machine::StateMachine;
 use crate::topology::types::{Entry, LogId, Proposal, StorageError, TypeConfig};
+use crate::topology::{files, is_of_newer_release, log_file};
 
 struct OnDisk;
 
@@ -276,4 +276,44 @@ async fn files_of_builds_before_the_first_release_are_rejected_as_such() {
     *bytes.last_mut().unwrap() ^= 1;
     std::fs::write(&snapshot, &bytes).unwrap();
     assert!(matches!(StateMachine::open(dir.path()), Err(TopologyError::Damaged { .. })));
+}
+
+#[tokio::test]
+async fn intact_files_with_unknown_contents_are_of_a_newer_release_and_not_damaged() {
+    for (name, later_version) in [("log", 0), ("vote", 0), ("vote", 1), ("snapshot", 0), ("snapshot", 1)] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = open(dir.path());
+        log.save_vote(&Vote::new(3, node(2))).await.unwrap();
+        log.close().await;
+        drop(log);
+        let mut machine = StateMachine::open(dir.path()).unwrap();
+        let founding = Entry { log_id: log_id(1), payload: EntryPayload::Normal(vec![found(1)].into()) };
+        machine.apply([founding]).await.unwrap();
+        machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
+        let used = machine.watch().borrow().protocol_version;
+        assert!(!is_of_newer_release(dir.path(), used) && is_of_newer_release(dir.path(), used - 1));
+
+        let path = dir.path().join(name);
+        let unknown = vec![200];
+        if name == "log" {
+            log_file::LogFile::open(&path).unwrap().0.rewrite(&[unknown]).unwrap();
+        } else {
+            let bytes = std::fs::read(&path).unwrap();
+            let version = u32::from(bytes[8]) + later_version;
+            let kind = files::Kind { magic: *bytes.first_chunk().unwrap(), former: None, version };
+            files::replace(&path, kind, &unknown).unwrap();
+        }
+        assert!(is_of_newer_release(dir.path(), used), "{name}");
+        let opened = StateMachine::open(dir.path()).and_then(|_| LogStore::open(dir.path(), guard()));
+        let text = opened.err().unwrap().to_string();
+        assert!(
+            text.contains("newer release") && !text.contains("damaged") && !text.contains("empty"),
+            "{text}"
+        );
+
+        let mut bytes = std::fs::read(&path).unwrap();
+        *bytes.last_mut().unwrap() ^= 1;
+        std::fs::write(&path, bytes).unwrap();
+        assert!(!is_of_newer_release(dir.path(), used), "{name} is damaged");
+    }
 }
