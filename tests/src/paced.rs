@@ -21,6 +21,8 @@ pub struct Paced {
     pub per_s: u32,
     /// Number of keys: `key_of(0)` and following.
     pub keys: u64,
+    /// Number of the first keys, to which the writes are confined.
+    pub written_keys: u64,
 }
 
 /// Latencies of the requests in an interval.
@@ -66,7 +68,7 @@ impl PacedLoad {
     /// A client cannot connect.
     pub async fn start(addrs: &[String], paced: Paced) -> Result<Self> {
         ensure!(
-            !addrs.is_empty() && paced.per_s > 0 && paced.keys > 0,
+            !addrs.is_empty() && paced.per_s > 0 && (1..=paced.keys).contains(&paced.written_keys),
             "a paced load needs an address, a rate and keys"
         );
         let times = Arc::new(Mutex::new(Times::default()));
@@ -74,7 +76,7 @@ impl PacedLoad {
         let period = Duration::from_secs_f64(addrs.len() as f64 / f64::from(paced.per_s));
         for (number, addr) in addrs.iter().enumerate() {
             let client = Client::connect(addr).await?;
-            clients.spawn(one_client(client, number as u64, period, paced.keys, Arc::clone(&times)));
+            clients.spawn(one_client(client, number as u64, period, paced, Arc::clone(&times)));
         }
         Ok(Self { times, clients })
     }
@@ -102,7 +104,7 @@ async fn one_client(
     client: Client,
     number: u64,
     period: Duration,
-    keys: u64,
+    paced: Paced,
     times: Arc<Mutex<Times>>,
 ) -> Result<()> {
     let mut rng = StdRng::seed_from_u64(number);
@@ -111,8 +113,8 @@ async fn one_client(
     for count in 0_u64.. {
         due += period;
         tokio::time::sleep_until(due.into()).await;
-        let (client, key) = (client.clone(), rng.random_range(0..keys));
-        requests.spawn(one_request(client, key, count, due));
+        let keys = if is_write(count) { paced.written_keys } else { paced.keys };
+        requests.spawn(one_request(client.clone(), rng.random_range(0..keys), count, due));
         while let Some(answered) = requests.try_join_next() {
             let taken = answered.context("a request of the load")??;
             lock(&times).0.push(taken);
@@ -121,9 +123,13 @@ async fn one_client(
     Ok(())
 }
 
+fn is_write(count: u64) -> bool {
+    count.is_multiple_of(2)
+}
+
 async fn one_request(mut client: Client, number: u64, count: u64, due: Instant) -> Result<Duration> {
     let key = key_of(number);
-    if count.is_multiple_of(2) {
+    if is_write(count) {
         client.set(&key, &value_of(number, count)).await?;
     } else {
         let found = client.get(&key).await?.unwrap_or_default();

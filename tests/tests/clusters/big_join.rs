@@ -23,6 +23,8 @@ const CHUNK: u64 = 5_000;
 /// Duration of the measurement before the join.
 const IDLE: Duration = Duration::from_secs(10);
 const REQUESTS_PER_S: u32 = 500;
+/// The load overwrites only one in so many records, however long the join takes.
+const OVERWRITTEN_ONE_IN: u64 = 100;
 /// Number of records read back at the end.
 const SAMPLE: u64 = 20_000;
 
@@ -47,7 +49,8 @@ async fn join(cluster: &mut Cluster, records: u64, limit: Duration) -> Result<()
     })
     .await?;
 
-    let load = PacedLoad::start(&cluster.addrs(), Paced { per_s: REQUESTS_PER_S, keys: records }).await?;
+    let paced = Paced { per_s: REQUESTS_PER_S, keys: records, written_keys: records / OVERWRITTEN_ONE_IN };
+    let load = PacedLoad::start(&cluster.addrs(), paced).await?;
     tokio::time::sleep(IDLE / 5).await;
     load.take();
     tokio::time::sleep(IDLE).await;
@@ -67,22 +70,20 @@ async fn join(cluster: &mut Cluster, records: u64, limit: Duration) -> Result<()
     print_figures(&planned, &done, took, &idle, &during)?;
     cluster.wait_converged(limit).await?;
     let after = cluster.ring(joined).await?;
-    // Every second request of the load is a write.
-    let overwritten = during.count() as f64 / 2.0 / records as f64;
-    check(&planned, &done, copies_moved(&before, &after)?, overwritten)?;
+    check(&planned, &done, copies_moved(&before, &after)?)?;
     read_sample(&mut cluster.node(joined)?.client().await?, records).await?;
     ensure!(cluster.assert_copies_equal(2).await? == records, "every record is in both its copies");
     Ok(())
 }
 
 /// Compares the preview, the committed counts of the plan, and the difference of the rings.
-/// `overwritten`: the share of the keys that were written during the join, and so need no copy.
-fn check(planned: &PlanPreview, done: &PlanDone, copies: usize, overwritten: f64) -> Result<()> {
+fn check(planned: &PlanPreview, done: &PlanDone, copies: usize) -> Result<()> {
     ensure!(f64::from(done.copies_total) <= 1.05 * f64::from(done.copies_ideal), "needless copies: {done:?}");
     ensure!(copies == done.copies_total as usize, "{copies} copies moved, {} planned", done.copies_total);
-    let ratio = done.moved_bytes as f64 / planned.bytes as f64;
-    let least = f64::min(0.95, 0.98 - overwritten);
-    ensure!((least..=1.05).contains(&ratio), "{} bytes moved, {} planned", done.moved_bytes, planned.bytes);
+    // All records have one size. An overwritten one arrives as a write, and needs no copy.
+    let overwritten = planned.bytes / OVERWRITTEN_ONE_IN;
+    let expected = planned.bytes * 96 / 100 - overwritten..=planned.bytes * 105 / 100;
+    ensure!(expected.contains(&done.moved_bytes), "{} bytes moved, not {expected:?}", done.moved_bytes);
     Ok(())
 }
 

@@ -443,6 +443,17 @@ fn disk_that_runs_full_without_marks_loses_nothing_that_was_acknowledged() {
     });
 }
 
+/// Waits until the node has taken the space of its reserves.
+async fn wait_for_reserves(node: &Node) -> Result<()> {
+    eventually("the reserves are filled", WHOLE_MAX, async || {
+        for name in ["notes.reserve", "store/reserve"] {
+            ensure!(std::fs::metadata(node.data_dir().join(name))?.len() > 0, "{name} is empty");
+        }
+        Ok(())
+    })
+    .await
+}
+
 #[test]
 fn msets_that_fill_the_disk_can_be_read_counted_and_deleted() {
     on_small_disks_with(1, ("0", "0"), async |cluster, disks| {
@@ -452,6 +463,7 @@ fn msets_that_fill_the_disk_can_be_read_counted_and_deleted() {
             |from: usize| Vec::from_iter((from..from + batch).map(|number| (key(number), value(number))));
         client.ask::<()>(redis::cmd("MSET").arg(pairs(0))).await?;
         read_all(cluster, 0..batch).await?;
+        wait_for_reserves(cluster.node(0)?).await?;
         // Each MSET exceeds the store's reserve. One of them has room for its votes, but not for its records.
         disks[0].leave_free((batch * VALUE_BYTES * 7 / 2) as u64)?;
         eventually("the node has measured its disk", ROOM_MAX, async || {
@@ -468,6 +480,7 @@ fn msets_that_fill_the_disk_can_be_read_counted_and_deleted() {
                 Err(error) => bail!("an MSET failed otherwise: {error}"),
             }
         }
+        ensure!(count > batch, "the nearly full disk has refused an MSET for which it has room");
         let counted: usize = client.ask(&redis::cmd("DBSIZE")).await?;
         ensure!(counted == count, "{counted} keys of {count} are counted");
         read_all(cluster, 0..count).await?;
@@ -518,14 +531,7 @@ fn node_starts_reads_and_deletes_on_a_disk_without_one_free_byte() {
         let mut client = cluster.node(0)?.client().await?;
         write_keys(&mut client, KEYS).await?;
         client.ask::<()>(redis::cmd("RPUSH").arg("list").arg(&[1, 2])).await?;
-        let directory = cluster.node(0)?.data_dir();
-        eventually("the reserves are filled", WHOLE_MAX, async || {
-            for name in ["notes.reserve", "store/reserve"] {
-                ensure!(std::fs::metadata(directory.join(name))?.len() > 0, "{name} is empty");
-            }
-            Ok(())
-        })
-        .await?;
+        wait_for_reserves(cluster.node(0)?).await?;
         cluster.node_mut(0)?.kill9()?;
         disks[0].leave_free(0)?;
         let free = disks[0].free_bytes()?;

@@ -47,7 +47,9 @@ async fn storm(cluster: &mut Cluster) -> Result<()> {
     let mut watcher = node.client().await?;
     fill(&mut watcher).await?;
 
-    let load = PacedLoad::start(&vec![addrs.redis.clone(); 8], Paced { per_s: 500, keys: KEYS }).await?;
+    let load =
+        PacedLoad::start(&vec![addrs.redis.clone(); 8], Paced { per_s: 500, keys: KEYS, written_keys: KEYS })
+            .await?;
     tokio::time::sleep(Duration::from_secs(2)).await;
     load.take();
     let asked = asked_time()?;

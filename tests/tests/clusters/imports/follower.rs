@@ -45,7 +45,7 @@ impl Follower {
         Ok(follower)
     }
 
-    fn command(&self, flags: &str) -> Result<Command> {
+    pub(super) fn command(&self, flags: &str) -> Result<Command> {
         let mut command = Command::new(binary("caskctl")?);
         command
             .args(&self.args)

@@ -1,7 +1,5 @@
 //! Exit code 0 of `--finish` means that the target was checked, whatever has happened to it.
 
-use std::time::{Duration, Instant};
-
 use anyhow::{Context as _, Result, ensure};
 use caskade_tests::prometheus::fetch;
 use caskade_tests::{Builder, Node, Program, eventually, free_port, run, tools, with_cluster};
@@ -197,25 +195,28 @@ fn worker_that_waits_in_the_target_fails_the_finish_and_the_age() {
 
 /// Finishes while a worker polls the queue of the target, and again without it.
 async fn finish_beside_a_poller(follower: &mut Follower, target: &mut Server) -> Result<()> {
-    target.run("DEL jobs").await?;
-    let mut polled = Instant::now();
-    let mut longest_gap = Duration::ZERO;
-    let poller = async {
-        loop {
-            target.run("LPOP jobs 3").await?;
-            longest_gap = longest_gap.max(std::mem::replace(&mut polled, Instant::now()).elapsed());
-            tokio::time::sleep(Duration::from_millis(700)).await;
-        }
-    };
-    let refused = tokio::select! {
-        refused = follower.run("--finish", 1, "clients write to the") => refused,
-        failed = poller => return failed,
-    };
-    // On a starved machine the worker may rest for as long as the target is watched.
-    if refused.is_err() && longest_gap.max(polled.elapsed()) > Duration::from_millis(2500) {
-        return Ok(());
-    }
-    refused?;
+    // The follower stands still during each poll, so it meets the first one together with the request.
+    follower.program()?.signal(Signal::STOP)?;
+    target.run("LPOP jobs 3").await?;
+    let mut finish = Program::start(follower.command("--finish")?, follower.folder.path("finish").as_ref())?;
+    let request = follower.folder.path("follow/request.json");
+    follower.achieves(async || Ok(std::fs::metadata(&request).map(drop)?)).await?;
+    let program = follower.program()?;
+    program.signal(Signal::CONT)?;
+
+    // The worker rests until the repaired target has passed its check.
+    let is_watching = eventually("the follower watches the target, or finishes", LIMIT, async || {
+        let is_watching = program.output().contains("watching whether a client");
+        ensure!(is_watching || finish.ended()?.is_some());
+        Ok(is_watching)
+    });
+    ensure!(is_watching.await?, "the repaired target was not watched: {}", finish.output());
+    program.signal(Signal::STOP)?;
+    ensure!(target.ask::<Vec<String>>("LPOP jobs 3").await? == ["a", "b", "c"]);
+    program.signal(Signal::CONT)?;
+    let code = finish.wait(LIMIT).await?.code();
+    ensure!(code == Some(1) && finish.output().contains("clients write to the"), "{}", finish.output());
+
     follower.finish("").await?;
     ensure!(target.ask::<u8>("LLEN jobs").await? == 3);
     Ok(())
