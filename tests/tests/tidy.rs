@@ -22,6 +22,8 @@ mod programs;
 mod replay;
 #[path = "tidy/source.rs"]
 mod source;
+#[path = "tidy/stored.rs"]
+mod stored;
 #[path = "tidy/tiers.rs"]
 mod tiers;
 

@@ -130,10 +130,10 @@ impl Folder {
 }
 
 /// A `redis-server`, which ends when it is dropped.
-struct Redis {
+pub(crate) struct Redis {
     program: Program,
     server: Server,
-    url: String,
+    pub(crate) url: String,
     bus_port: u16,
     folder: Folder,
 }
@@ -144,7 +144,7 @@ impl Redis {
         Self::start_as("redis-server", flags).await
     }
 
-    async fn start_as(program: &str, flags: &str) -> Result<Self> {
+    pub(crate) async fn start_as(program: &str, flags: &str) -> Result<Self> {
         Self::start_at(program, free_port()?, flags).await
     }
 

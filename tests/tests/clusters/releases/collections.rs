@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use caskade_tests::{Client, Node, binary};
 use redis::Value;
 
-use super::caskctl;
+use super::{FIFTH, caskctl, is_since};
 use crate::backup_types::moment;
 use crate::backup_types::state::{ask, client_in};
 
@@ -21,9 +21,12 @@ pub(super) const OPEN: [(&str, &str); 2] = [("open:a", "one-share"), ("open:b", 
 
 /// Returns the words of a pattern for each of `count` elements: `#` stands for its number, `@` for its text.
 pub(super) fn each(count: usize, pattern: &str) -> String {
-    let words =
-        |number: usize| pattern.replace('#', &number.to_string()).replace('@', &format!("e{number:069}"));
-    Vec::from_iter((1..=count).map(words)).join(" ")
+    Vec::from_iter((1..=count).map(|number| nth(number, pattern))).join(" ")
+}
+
+/// Returns the words of such a pattern for one element.
+pub(super) fn nth(number: usize, pattern: &str) -> String {
+    pattern.replace('#', &number.to_string()).replace('@', &format!("e{number:069}"))
 }
 
 fn words(value: Value) -> Result<String> {
@@ -107,17 +110,23 @@ pub(super) async fn check_history(node: &Node, moment: &str) -> Result<()> {
     expect(&mut client, "LRANGE former:list 0 -1", &each(60, "@")).await
 }
 
-pub(super) async fn run_transaction(node: &Node) -> Result<()> {
+/// Returns [`OPEN`] as a release writes it. From 20c9f0b0 on, one share is so large that it gets a slot.
+fn open_lists(release: &str) -> [(&'static str, String); 2] {
+    let [(one, small), (other, large)] = OPEN;
+    [(one, small.to_owned()), (other, large.repeat(if is_since(release, FIFTH) { 120 } else { 1 }))]
+}
+
+pub(super) async fn run_transaction(release: &str, node: &Node) -> Result<()> {
     let mut transaction = redis::pipe();
-    for (key, element) in OPEN {
+    for (key, element) in open_lists(release) {
         transaction.atomic().rpush(key, element);
     }
     node.client().await?.pipeline(&transaction).await
 }
 
-pub(super) async fn check_transaction(node: &Node) -> Result<()> {
-    for (key, element) in OPEN {
-        expect(&mut node.client().await?, &format!("LRANGE {key} 0 -1"), element).await?;
+pub(super) async fn check_transaction(release: &str, node: &Node) -> Result<()> {
+    for (key, element) in open_lists(release) {
+        expect(&mut node.client().await?, &format!("LRANGE {key} 0 -1"), &element).await?;
     }
     Ok(())
 }

@@ -1,8 +1,8 @@
 //! Makes the files of `tests/releases/stored` with the programs of the releases.
 //!
 //! Each release leaves the directories of two nodes, the identity of their cluster, payloads of DUMP, and a
-//! backup, or a snapshot if it has no backups. From 4eb06182 on it also leaves a standby. Fails if a file
-//! contains a path of the machine.
+//! backup, or a snapshot if it has no backups. From 4eb06182 on it also leaves a standby, and from 20c9f0b0
+//! on an import and a cluster with an absent node. Fails if a file contains a path of the machine.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,8 +16,9 @@ use caskade_tests::{Cluster, SlowDisks, eventually, with_own_nodes};
 use redis::cmd;
 
 use super::{
-    FIRST, FOURTH, RELEASES, STEP_MAX, STORED_HOST, THIRD, UPGRADE_LIMIT, caskctl, collections, copy_folder,
-    databases, identity, is_since, keys, program_of, standby, stored, stored_settings, use_release,
+    FIFTH, FIRST, FOURTH, RELEASES, STEP_MAX, THIRD, UPGRADE_LIMIT, absence, at_stored_host, caskctl,
+    collections, copy_folder, databases, identity, importer, is_since, keys, program_of, standby, stored,
+    stored_settings, use_release,
 };
 
 /// Entries after which a node has a snapshot of its topology log.
@@ -29,7 +30,7 @@ fn stored_files_are_made_by_the_releases() {
     for release in RELEASES.into_iter().filter(|release| !stored(release).exists()) {
         with_own_nodes(UPGRADE_LIMIT, async || {
             let disks = SlowDisks::new().await?;
-            let mut cluster = disks.under(stored_settings(release)).prepare()?;
+            let mut cluster = at_stored_host(disks.under(stored_settings(release, 2)))?;
             remake(&mut cluster, release, &disks).await.inspect_err(|_| cluster.print_logs())
         });
     }
@@ -79,6 +80,10 @@ async fn remake(cluster: &mut Cluster, release: &str, disks: &SlowDisks) -> Resu
         }
         fs::rename(node.data_dir(), made.path().join(format!("node-{index}")))?;
     }
+    if is_since(release, FIFTH) {
+        importer::make(release, made.path()).await?;
+        absence::make(release, made.path()).await?;
+    }
     // Reserves are megabytes of zeros, and events name the folders of snapshots.
     let left_out = ["reserve", "notes.reserve", "events.jsonl", "load.jsonl"];
     let is_kept = |path: &Path| !left_out.iter().any(|name| path.ends_with(name));
@@ -109,14 +114,12 @@ async fn kill_within_transaction(cluster: &mut Cluster, release: &str, disks: &S
         Ok(())
     });
     tokio::select! {
-        ended = collections::run_transaction(cluster.node(0)?) => ended?,
+        ended = collections::run_transaction(release, cluster.node(0)?) => ended?,
         decided = decided => decided?,
     }
     cluster.kill9_all()?;
-    for (store, file) in stores.iter().zip(files) {
-        // A page of the preallocated zeros is enough.
-        let end = fs::read(&file)?.iter().rposition(|byte| *byte != 0).context("an empty file")?;
-        fs::File::options().write(true).open(file)?.set_len(end as u64 + 4096)?;
+    for store in &stores {
+        cut_preallocation(store)?;
         let copy = tempfile::tempdir()?;
         copy_folder(store, copy.path(), &|_| true)?;
         let (store, _) = Store::open(Options::new(copy.path()))?;
@@ -129,15 +132,23 @@ async fn kill_within_transaction(cluster: &mut Cluster, release: &str, disks: &S
     Ok(())
 }
 
+/// Shortens the active file of a killed node: a page of the preallocated zeros is enough.
+pub(super) fn cut_preallocation(store: &Path) -> Result<()> {
+    let file = active_file(store)?;
+    let end = fs::read(&file)?.iter().rposition(|byte| *byte != 0).context("an empty file")?;
+    Ok(fs::File::options().write(true).open(file)?.set_len(end as u64 + 4096)?)
+}
+
 fn active_file(store: &Path) -> Result<PathBuf> {
     let paths = fs::read_dir(store)?.flatten().map(|entry| entry.path());
-    paths.filter(|path| path.extension().is_some_and(|end| end == "data")).max().context("no data file")
+    let files = paths.filter(|path| path.extension().is_some_and(|end| end == "data"));
+    // The output of a merge has a higher number.
+    files.filter(|path| !path.with_extension("hint").exists()).max().context("no data file")
 }
 
 /// Starts a founder whose log gets a snapshot, and then a second node, whose weight an operator changes.
 async fn start(cluster: &mut Cluster, release: &str) -> Result<()> {
     use_release(cluster, Some(release))?;
-    cluster.nodes_mut().iter_mut().for_each(|node| node.set_host(STORED_HOST.into()));
     let founder = cluster.node_mut(0)?;
     founder.restart().await?;
     let (mut client, bootstrap) = (founder.client().await?, founder.peer_addr());

@@ -7,13 +7,27 @@ use anyhow::{Context, Result, ensure};
 use caskade_tests::{Cluster, binary, run, tools, with_own_nodes};
 use serde_json::Value;
 
-use super::{FOURTH, LIMIT};
+use super::{FIFTH, FOURTH, LIMIT, SECOND, THIRD};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Returns the version that a release reports.
 fn version_of(release: &str) -> &str {
-    if release == FOURTH { "0.2.0" } else { "0.1.0" }
+    match release {
+        FIFTH => "0.3.0",
+        FOURTH => "0.2.0",
+        _ => "0.1.0",
+    }
+}
+
+/// Returns the peer protocol of a release that can be upgraded node by node.
+pub(super) fn protocol_of(release: &str) -> u16 {
+    match release {
+        SECOND => 1,
+        THIRD => 2,
+        FOURTH => 3,
+        _ => 4,
+    }
 }
 
 async fn output(program: &str, args: &[&str]) -> Result<String> {

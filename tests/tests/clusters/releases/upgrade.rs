@@ -1,0 +1,227 @@
+//! Upgrades of running clusters, with the programs of the releases. The gate runs that of the last release.
+
+use std::cell::Cell;
+
+use anyhow::{Context, Result, ensure};
+use caskade_api::PROTOCOL_MAX;
+use caskade_tests::oracle::History;
+use caskade_tests::{Builder, Cluster, Load, Workload, run_for, tools, with_cluster, with_prepared};
+
+use super::rounds::Rounds;
+use super::{
+    FIRST, FOURTH, LAST, SECOND, STEP_MAX, THIRD, UPGRADE_LIMIT, check_keys, collections, databases,
+    ensure_protocol, ensure_whole, files_of, identity, is_since, keys, program_of, use_release, versions,
+};
+
+/// The program with which a node starts again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Build {
+    Old,
+    /// This build, with the `protocol_max` of the release.
+    HeldBack,
+    New,
+}
+
+/// Two nodes are upgraded, one of them returns to the release, and then all are upgraded.
+const PARTLY_BACK: [(usize, Build); 5] =
+    [(0, Build::New), (1, Build::New), (0, Build::Old), (0, Build::New), (2, Build::New)];
+
+/// Waits until the load has 200 more acknowledged writes.
+async fn progress(load: &Load) -> Result<()> {
+    load.wait_for(200, STEP_MAX).await
+}
+
+#[test]
+#[ignore = "needs the programs of a release: bash tests/releases/run"]
+fn upgrade_of_13ac6ed_after_a_kill_of_all_nodes_under_load_loses_nothing() {
+    let builder = Builder::new(3).zones(&["a", "b", "c"]);
+    let prepare = |cluster: &mut Cluster| use_release(cluster, Some(FIRST));
+    with_prepared(builder, UPGRADE_LIMIT, prepare, async |cluster| {
+        keys::write(cluster.node(0)?, async || Ok(())).await?;
+        // The log gets a plan, stand-ins and a return.
+        let id = cluster.node(2)?.status().await?.node_id;
+        cluster.node(0)?.client().await?.plan_and_commit(&["WEIGHT", &id, "70"]).await?;
+        cluster.node_mut(1)?.restart().await?;
+        cluster.wait_converged(STEP_MAX).await?;
+        let before = identity(cluster).await?;
+        // One node lacks the last entries, and the last writes.
+        let load = Workload::new(cluster.addrs(), 4).start();
+        progress(&load).await?;
+        cluster.node_mut(2)?.kill9()?;
+        cluster.wait_member_state(&id, "down", STEP_MAX).await?;
+        progress(&load).await?;
+        cluster.node_mut(0)?.kill9()?;
+        cluster.node_mut(1)?.kill9()?;
+        let history = load.stop().await?;
+
+        use_release(cluster, None)?;
+        cluster.restart_all().await?;
+        ensure_whole(cluster, &before).await?;
+        history.check(&mut cluster.node(2)?.client().await?).await
+    });
+}
+
+#[test]
+#[ignore = "needs the programs of a release: bash tests/releases/run"]
+fn upgrade_of_8164da6_node_by_node_and_back_under_load_fails_no_request() {
+    upgrade_node_by_node(SECOND, &PARTLY_BACK);
+}
+
+#[test]
+#[ignore = "needs the programs of a release: bash tests/releases/run"]
+fn upgrade_of_9eda546e_node_by_node_and_back_under_load_fails_no_request() {
+    upgrade_node_by_node(THIRD, &PARTLY_BACK);
+}
+
+#[test]
+#[ignore = "needs the programs of a release: bash tests/releases/run"]
+fn upgrade_of_4eb06182_node_by_node_and_back_under_load_fails_no_request() {
+    upgrade_node_by_node(FOURTH, &PARTLY_BACK);
+}
+
+#[test]
+fn last_release_is_upgraded_downgraded_and_upgraded_under_all_kinds_of_writes() -> Result<()> {
+    if let Err(missing) = program_of(LAST, "caskd") {
+        let Some(mut git) = tools::optional(tools::command("git"))? else { return Ok(()) };
+        git.current_dir(env!("CARGO_MANIFEST_DIR")).args(["cat-file", "-e", LAST]);
+        if git.output()?.status.success() {
+            return tools::optional::<()>(Err(tools::missing(missing))).map(drop);
+        }
+        tools::skip(&format!("this clone lacks the commit {LAST}; run: git fetch --unshallow"));
+        return Ok(());
+    }
+    let passes = [Build::HeldBack, Build::Old, Build::New].map(|build| [0, 1, 2].map(|node| (node, build)));
+    upgrade_node_by_node(LAST, passes.as_flattened());
+    Ok(())
+}
+
+fn upgrade_node_by_node(old: &str, steps: &[(usize, Build)]) {
+    let prepare = |cluster: &mut Cluster| use_release(cluster, Some(old));
+    with_prepared(Builder::new(3), UPGRADE_LIMIT, prepare, async |cluster| {
+        keys::write(cluster.node(0)?, async || Ok(())).await?;
+        if is_since(old, THIRD) {
+            collections::write(cluster.node(0)?).await?;
+        }
+        if is_since(old, FOURTH) {
+            databases::write(cluster.node(0)?).await?;
+        }
+        let mut rounds = if old == LAST { Some(Rounds::begin(cluster.node(0)?).await?) } else { None };
+        let before = identity(cluster).await?;
+        let protocol = versions::protocol_of(old);
+        let mut history = History::default();
+        for (seed, &(index, build)) in (1..).zip(steps) {
+            ensure_protocol(cluster, protocol).await?;
+            let node = cluster.node_mut(index)?;
+            node.set_caskd((build == Build::Old).then(|| program_of(old, "caskd")).transpose()?);
+            let protocol_max = (build == Build::HeldBack).then(|| protocol.to_string());
+            node.set_variable("CASKADE_PROTOCOL_MAX", protocol_max.as_deref());
+            let restarted = restart_under_load(cluster, index, seed, rounds.as_mut()).await;
+            history.merge(restarted.with_context(|| format!("step {seed}: node {index} becomes {build:?}"))?);
+            keys::check(cluster.node(index)?).await?;
+            for node in cluster.nodes().iter().filter(|_| is_since(old, THIRD)) {
+                check_keys(old, node).await?;
+                collections::use_and_flush(node).await?;
+            }
+            if seed == 1 {
+                versions::ensure_only_first_node_is_new(cluster, old).await?;
+            }
+        }
+        ensure_whole(cluster, &before).await?;
+        history.check(&mut cluster.node(0)?.client().await?).await
+    });
+}
+
+/// Restarts a node while clients write through the others. Fails if any request does.
+async fn restart_under_load(
+    cluster: &mut Cluster,
+    index: usize,
+    seed: u64,
+    mut rounds: Option<&mut Rounds>,
+) -> Result<History> {
+    // A client of the stopped node would lose its connection, which is no error of the cluster.
+    let mut others = cluster.addrs();
+    others.remove(index);
+    let load = Workload::new(others.clone(), 4).seed(seed).start();
+    let is_done = Cell::new(false);
+    let restart = async {
+        progress(&load).await?;
+        cluster.node_mut(index)?.restart().await?;
+        cluster.wait_converged(STEP_MAX).await?;
+        progress(&load).await?;
+        is_done.set(true);
+        Ok(())
+    };
+    let write = async {
+        while let Some(rounds) = rounds.as_mut().filter(|_| !is_done.get()) {
+            rounds.write(&others).await?;
+        }
+        anyhow::Ok(())
+    };
+    tokio::try_join!(restart, write)?;
+    let history = load.stop().await?;
+    ensure!(history.errors().is_empty(), "requests failed: {:#?}", history.errors());
+    if let Some(rounds) = rounds {
+        rounds.check(cluster.node(index)?).await?;
+    }
+    Ok(history)
+}
+
+#[test]
+fn directory_of_a_newer_release_is_refused_as_such_and_stays_unchanged() {
+    const NEWER_BUILD: &str = "CASKADE_TEST_PROTOCOL_MAX";
+    let newer = (PROTOCOL_MAX + 1).to_string();
+    with_cluster(Builder::new(1), UPGRADE_LIMIT, async |cluster| {
+        cluster.node_mut(0)?.set_variable(NEWER_BUILD, Some(&newer));
+        cluster.node_mut(0)?.restart().await?;
+        let raised = async || ensure_protocol(cluster, PROTOCOL_MAX + 1).await;
+        caskade_tests::eventually("the newer protocol is in use", STEP_MAX, raised).await?;
+        let node = cluster.node_mut(0)?;
+        keys::write(node, async || Ok(())).await?;
+        node.stop().await?;
+
+        let before = files_of(&node.data_dir())?;
+        node.set_variable(NEWER_BUILD, None);
+        node.spawn()?;
+        let refusal = node.wait_end(STEP_MAX).await?.refusal()?;
+        ensure!(refusal.contains("was written by a newer release"), "{refusal}");
+        ensure!(!["damaged", "empty", "--data-dir"].iter().any(|word| refusal.contains(word)), "{refusal}");
+        ensure!(files_of(&node.data_dir())? == before, "the refused start has changed the directory");
+
+        node.set_variable(NEWER_BUILD, Some(&newer));
+        node.restart().await?;
+        keys::check(node).await
+    });
+}
+
+#[test]
+#[ignore = "needs the programs of a release: bash tests/releases/run"]
+fn upgrade_leaves_a_store_to_8164da6_until_its_first_collection() {
+    with_cluster(Builder::new(1), UPGRADE_LIMIT, async |cluster| {
+        let node = cluster.node_mut(0)?;
+        let store = node.data_dir().join("store");
+        let inspect = async || {
+            let mut command = program_of(SECOND, "caskctl")?.command();
+            command.args(["store", "inspect", "--verify"]).arg(&store);
+            run_for(command, STEP_MAX).await
+        };
+        node.client().await?.set("string", "value").await?;
+        node.stop().await?;
+        inspect().await?.success()?;
+
+        node.restart().await?;
+        node.client().await?.ask::<u64>(redis::cmd("RPUSH").arg("list").arg("element")).await?;
+        node.stop().await?;
+        let before = files_of(&store)?;
+        node.set_caskd(Some(program_of(SECOND, "caskd")?));
+        node.spawn()?;
+        for refusal in [node.wait_end(STEP_MAX).await?.refusal()?, inspect().await?.refusal()?] {
+            ensure!(refusal.contains("its format version is 2") && !refusal.contains("damaged"), "{refusal}");
+        }
+        ensure!(files_of(&store)? == before, "the release has changed the store");
+
+        node.set_caskd(None);
+        node.restart().await?;
+        ensure!(node.client().await?.ask::<u64>(redis::cmd("LLEN").arg("list")).await? == 1);
+        Ok(())
+    });
+}
