@@ -11,10 +11,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use tempfile::TempDir;
 
+use crate::demand::Demand;
 use crate::network::Network;
 use crate::node::Node;
 
 const CONVERGE_MAX: Duration = Duration::from_secs(30);
+/// Lease of the nodes of a test without faults, so that no stall of the machine causes a failover.
+const CALM_LEASE_MS: &str = "20000";
 
 /// Parameters of a cluster: `Builder::new(3).sync("interval:10").start()`.
 #[derive(Clone, Debug, Default)]
@@ -80,13 +83,18 @@ impl Builder {
     ///
     /// # Errors
     /// One of them cannot be created, or no port is free.
-    pub fn prepare(self) -> Result<Cluster> {
+    pub fn prepare(mut self) -> Result<Cluster> {
         if self.nodes == 0 {
             bail!("a cluster has at least one node");
         }
+        let demand = Demand::of_this_test();
+        if demand.is_calm {
+            // The test's own flags and variables come later, and win.
+            self.variables.insert(0, ("CASKADE_LEASE_MS".to_owned(), CALM_LEASE_MS.to_owned()));
+        }
         let folder = tempfile::Builder::new()
             .prefix("caskade-")
-            .tempdir()
+            .tempdir_in(demand.parent_folder())
             .context("creating a temporary directory")?;
         let secret = folder.path().join("secret");
         write_secret(&secret, &format!("{:032x}", rand::random::<u128>()))?;

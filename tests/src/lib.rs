@@ -11,6 +11,7 @@ mod binaries;
 mod client;
 mod cluster;
 pub mod conformance;
+mod demand;
 mod faketime;
 pub mod hostile;
 pub mod memcached;
@@ -20,6 +21,7 @@ pub mod object_store;
 mod observe;
 pub mod oracle;
 pub mod paced;
+mod packages;
 mod permit;
 mod ports;
 pub mod preload;
@@ -48,6 +50,7 @@ pub use faketime::Faketime;
 pub use network::Network;
 pub use node::Node;
 pub use observe::{Digest, copies_moved, keys_led_by};
+pub use packages::NodeJs;
 use permit::Permit;
 pub use ports::free_port;
 pub use preload::without_io_uring;
@@ -79,7 +82,7 @@ pub fn with_prepared(
     test: impl AsyncFnOnce(&mut Cluster) -> Result<()>,
 ) {
     in_runtime(async {
-        let _permit = Permit::acquire(builder.nodes == 1).await?;
+        let _permit = Permit::acquire(builder.nodes > 1)?;
         binary("caskd")?;
         // Owned here and not by the timed part, so that the logs still exist after a failure.
         let mut cluster = builder.prepare()?;
@@ -130,7 +133,7 @@ pub fn with_prepared_network(
 /// The test fails or the time limit passes.
 pub fn with_own_nodes(limit: Duration, test: impl AsyncFnOnce() -> Result<()>) {
     in_runtime(async {
-        let _permit = Permit::acquire(false).await?;
+        let _permit = Permit::acquire(true)?;
         binary("caskd")?;
         within(limit, test()).await
     });
@@ -142,6 +145,7 @@ pub fn with_own_nodes(limit: Duration, test: impl AsyncFnOnce() -> Result<()>) {
 /// The test fails or the time limit passes.
 pub fn with_limit(limit: Duration, test: impl AsyncFnOnce() -> Result<()>) {
     in_runtime(async {
+        let _permit = Permit::acquire(false)?;
         binary("caskd")?;
         within(limit, test()).await
     });

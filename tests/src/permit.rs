@@ -1,50 +1,81 @@
-//! Limits the clusters that run concurrently, over all test processes of one target directory.
+//! Shares the processors among the tests of all test processes of one target directory.
+//!
+//! Each fifth of a processor is a lock file. Only one test at a time collects fifths, so light tests
+//! never starve a heavy one, and no two tests wait for each other.
 
-use std::fs::{File, OpenOptions, TryLockError};
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::fs::{File, TryLockError};
+use std::path::Path;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 
 use crate::binaries::profile_folder;
+use crate::demand::Demand;
 
-/// Maximum number of clusters. Every node syncs each batch of writes: more clusters would disturb each
-/// other's timing. One single node may run beside them.
-const CLUSTERS_MAX: usize = 4;
-const RETRY: Duration = Duration::from_millis(50);
-/// Longer than the time limits of all tests that can be ahead.
+/// Maximum of the processors that count. More clusters would wait for the syncs of one disk.
+const PROCESSORS_MAX: usize = 3;
+const RETRY: Duration = Duration::from_millis(20);
+/// Longer than the time limit of any test.
 const WAIT_MAX: Duration = Duration::from_secs(900);
 
-/// Permission to run one cluster. Dropping it, or the end of the process, releases it.
+/// Permission to run one test. Dropping it, or the end of the process, releases it.
 #[derive(Debug)]
 pub(crate) struct Permit {
-    _locked: File,
+    _fifths: BTreeMap<usize, File>,
 }
 
 impl Permit {
-    /// Waits for a free permit. `is_single`: the test begins with one node.
+    /// Blocks until the machine has room for the running test. `has_cluster`: it starts several nodes.
     ///
     /// # Errors
-    /// The lock files cannot be opened, or no permit was free for 15 minutes.
-    pub(crate) async fn acquire(is_single: bool) -> Result<Self> {
-        let folder = profile_folder()?;
-        // A cluster under test uses a third of a processor on average, and all of them at times.
+    /// The lock files cannot be opened, or other tests have kept their permits for 15 minutes.
+    pub(crate) fn acquire(has_cluster: bool) -> Result<Self> {
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
-        let clusters = (processors + 1).min(CLUSTERS_MAX);
-        for _ in 0..(WAIT_MAX.as_millis() / RETRY.as_millis()) {
-            for place in (0..clusters + usize::from(is_single)).rev() {
-                let path = folder.join(format!("caskade-tests-{place}.lock"));
-                let file = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
-                let file = file.with_context(|| format!("opening {}", path.display()))?;
+        let wanted = Demand::of_this_test().fifths(has_cluster);
+        Self::collect(&profile_folder()?, wanted, 5 * processors.min(PROCESSORS_MAX), WAIT_MAX)
+    }
+
+    fn collect(folder: &Path, wanted: usize, total: usize, wait_max: Duration) -> Result<Self> {
+        let open = |name: &str| {
+            let path = folder.join(format!("caskade-tests-{name}.lock"));
+            File::create(&path).with_context(|| format!("opening {}", path.display()))
+        };
+        let turn = open("turn")?;
+        turn.lock().context("waiting for the turn to take a permit")?;
+        let began = Instant::now();
+        let mut fifths = BTreeMap::new();
+        loop {
+            for number in 0..total {
+                let file = open(&number.to_string())?;
                 match file.try_lock() {
-                    Ok(()) => return Ok(Self { _locked: file }),
+                    Ok(()) => drop(fifths.insert(number, file)),
                     Err(TryLockError::WouldBlock) => {}
-                    Err(TryLockError::Error(error)) => {
-                        return Err(error).with_context(|| format!("locking {}", path.display()));
-                    }
+                    Err(TryLockError::Error(error)) => return Err(error).context("locking a permit"),
+                }
+                if fifths.len() >= wanted.min(total) {
+                    return Ok(Self { _fifths: fifths });
                 }
             }
-            tokio::time::sleep(RETRY).await;
+            ensure!(began.elapsed() < wait_max, "other tests have kept their permits for {wait_max:?}");
+            std::thread::sleep(RETRY);
         }
-        bail!("clusters of other tests have held all permits for {WAIT_MAX:?}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn permits_never_exceed_the_machine_and_the_largest_one_excludes_all_others() {
+        let folder = tempfile::tempdir().unwrap();
+        let take = |wanted| Permit::collect(folder.path(), wanted, 8, WAIT_MAX).unwrap();
+        let is_refused = |wanted| Permit::collect(folder.path(), wanted, 8, Duration::ZERO).is_err();
+        let running = [take(3), take(3)];
+        assert!(is_refused(3) && is_refused(usize::MAX));
+        drop((take(2), running));
+        let _alone = take(usize::MAX);
+        assert!(is_refused(1));
     }
 }

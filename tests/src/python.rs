@@ -1,22 +1,18 @@
 //! A Python virtual environment with packages.
 
-use std::fs::File;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use crate::binaries::profile_folder;
+use crate::packages::{self, INSTALL_MAX};
 use crate::program::run_for;
 use crate::tools;
 
-const INSTALL_MAX: Duration = Duration::from_secs(120);
 const SCRIPT_MAX: Duration = Duration::from_secs(120);
 
-/// The folder of the environments, in the directory of the profile; `.ci/run` removes it at its start.
-const FOLDER: &str = "caskade-tests-python";
+const PROGRAM: &str = "bin/python";
 const RUN_PIP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/run_pip.py");
 
 /// A virtual environment. All tests that name the same packages share it, also in later runs.
@@ -36,32 +32,30 @@ impl Python {
         tools::optional(Self::find_or_make(python, packages).await.map_err(tools::missing))
     }
 
-    async fn find_or_make(mut make: Command, packages: &[&str]) -> Result<Self> {
-        let folder = profile_folder()?.join(FOLDER);
-        let mut hasher = DefaultHasher::new();
-        (make.get_program(), packages).hash(&mut hasher);
-        let place = folder.join(format!("{:016x}", hasher.finish()));
-        let program = place.join("bin/python");
-        let marker = place.join("complete");
-        let is_complete = || marker.exists() && program.exists();
-        if is_complete() {
-            return Ok(Self { program });
-        }
-        std::fs::create_dir_all(&folder)?;
-        let _lock = lock(&place.with_extension("lock")).await?;
-        if is_complete() {
-            return Ok(Self { program });
-        }
-        make.args(["-m", "venv", "--without-pip", "--clear"]).arg(&place);
-        let made = run_for(make, INSTALL_MAX).await.and_then(|finished| finished.success());
-        made.context("python3 cannot create an environment (Debian: python3-venv)")?;
-        let mut install = interpreter(&program);
-        install.arg(RUN_PIP).arg(&folder);
-        install.args(["install", "--quiet", "--disable-pip-version-check", "--no-compile"]).args(packages);
-        let installed = run_for(install, INSTALL_MAX).await.and_then(|finished| finished.success());
-        installed.with_context(|| format!("pip cannot install {}", packages.join(" ")))?;
-        File::create(&marker)?;
-        Ok(Self { program })
+    async fn find_or_make(mut make: Command, wanted: &[&str]) -> Result<Self> {
+        // The first package names the file: `redis~=6.4` has `redis-6.4.txt`.
+        let first = wanted.first().context("no package is named")?;
+        let pins = packages::pins(&format!("{}.txt", first.replace(['[', '~'], "-").replace([']', '='], "")));
+        let python = make.get_program().to_owned();
+        let install = async |folder: &Path| {
+            make.args(["-m", "venv", "--without-pip", "--clear"]).arg(folder);
+            let made = run_for(make, INSTALL_MAX).await.and_then(|finished| finished.success());
+            made.context("python3 cannot create an environment (Debian: python3-venv)")?;
+            let mut install = pip(folder)?;
+            install.args(["install", "--quiet", "--no-compile"]).args(wanted);
+            if !packages::is_fresh() {
+                install.arg("--constraint").arg(&pins);
+            }
+            let installed = run_for(install, INSTALL_MAX).await.and_then(|finished| finished.success());
+            installed.with_context(|| format!("pip cannot install {}", wanted.join(" ")))?;
+            if packages::rewrites_pins() {
+                let mut freeze = pip(folder)?;
+                freeze.arg("freeze");
+                std::fs::write(&pins, run_for(freeze, INSTALL_MAX).await?.success()?)?;
+            }
+            Ok(())
+        };
+        Ok(Self { program: packages::shared_folder((python, wanted), &pins, install).await?.join(PROGRAM) })
     }
 
     /// Returns a command that runs a script.
@@ -90,9 +84,9 @@ fn interpreter(program: &Path) -> Command {
     command
 }
 
-/// Waits until no other test holds the lock of this file. Dropping the file releases it.
-async fn lock(path: &Path) -> Result<File> {
-    let file = File::create(path).with_context(|| format!("creating {}", path.display()))?;
-    let locking = tokio::task::spawn_blocking(move || file.lock().map(|()| file));
-    locking.await?.with_context(|| format!("locking {}", path.display()))
+/// Returns a command that runs pip in the environment of this folder.
+fn pip(folder: &Path) -> Result<Command> {
+    let mut command = interpreter(&folder.join(PROGRAM));
+    command.arg(RUN_PIP).arg(packages::root()?).arg("--disable-pip-version-check");
+    Ok(command)
 }

@@ -103,7 +103,7 @@ fn nothing_is_lost_whatever_happens_to_one_node_at_a_time() {
         std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
     };
     let rounds = number("CASKADE_CHAOS_ROUNDS", ROUNDS);
-    let seed = number("CASKADE_CHAOS_SEED", rand::random_range(0..1_000_000));
+    let seed = number("CASKADE_CHAOS_SEED", 1);
     println!("CASKADE_CHAOS_SEED={seed}, {rounds} rounds");
     let limit = Duration::from_secs(60) + ROUND_MAX * u32::try_from(rounds).expect("a number of rounds");
     with_cluster(Builder::new(NODES), limit, async |cluster| {

@@ -7,16 +7,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use caskade_tests::conformance::wire::Wire;
-use caskade_tests::{Builder, Python, run_for, tools, with_cluster};
+use caskade_tests::{Builder, NodeJs, Python, run_for, tools, with_cluster};
 use futures::future::try_join_all;
-use tempfile::TempDir;
 
 use super::queues;
 use super::redis_clients::kill_one;
 
 /// Includes the time to install all packages.
 const LIMIT: Duration = Duration::from_secs(400);
-const INSTALL_MAX: Duration = Duration::from_secs(150);
 const SCRIPT_MAX: Duration = Duration::from_secs(90);
 /// Seconds for which each script works: a node is killed and comes back meanwhile.
 const LOAD_S: u32 = 10;
@@ -150,7 +148,7 @@ fn folder() -> PathBuf {
 /// Packages of all scripts.
 struct Packages {
     python: Python,
-    node: TempDir,
+    node: NodeJs,
 }
 
 impl Packages {
@@ -165,7 +163,11 @@ impl Packages {
             "redlock-py~=1.0",
             "redis~=6.4",
         ];
-        let (python, node) = tokio::try_join!(Python::with(&wanted), install_for_node())?;
+        let php = tools::command("php")?.args(["-r", "exit(extension_loaded('redis') ? 0 : 1);"]).status();
+        if !php.is_ok_and(|status| status.success()) {
+            return Err(tools::missing(anyhow::anyhow!("no PHP with phpredis (Debian: php-cli, php-redis)")));
+        }
+        let (python, node) = tokio::try_join!(Python::with(&wanted), NodeJs::install())?;
         Ok(python.map(|python| Self { python, node }))
     }
 
@@ -175,8 +177,8 @@ impl Packages {
         let output = match framework.language {
             Language::Python => self.python.run(&script, args).await,
             Language::Node => {
-                let mut command = tools::command("node")?;
-                command.env("NODE_PATH", self.node.path().join("node_modules")).arg(script).args(args);
+                let mut command = self.node.command(&script);
+                command.args(args);
                 run_for(command, SCRIPT_MAX).await?.success()
             }
             Language::Php => {
@@ -189,33 +191,6 @@ impl Packages {
         ensure!(output.trim() == "ok", "{}: {output}", framework.name);
         Ok(())
     }
-}
-
-async fn install_for_node() -> Result<TempDir> {
-    let folder = tempfile::tempdir()?;
-    let packages = [
-        "express-session@1",
-        "connect-redis@9",
-        "redis@5",
-        "ioredis@5",
-        "redlock@4",
-        "rate-limiter-flexible@7",
-    ];
-    let mut command = tools::command("npm")?;
-    command
-        .args(["install", "--no-audit", "--no-fund", "--silent", "--prefix"])
-        .arg(folder.path())
-        .args(packages);
-    let php = tools::command("php")?.args(["-r", "exit(extension_loaded('redis') ? 0 : 1);"]).status();
-    let installed = async {
-        ensure!(
-            php.is_ok_and(|status| status.success()),
-            "no PHP with phpredis (Debian: php-cli, php-redis)"
-        );
-        run_for(command, INSTALL_MAX).await?.success().context("npm cannot install the packages")
-    };
-    installed.await.map_err(tools::missing)?;
-    Ok(folder)
 }
 
 /// Runs all scripts at one time, through one node.

@@ -295,8 +295,7 @@ fn keys_stay_deleted_although_the_nodes_forget_their_deletion_during_a_move() {
 #[test]
 fn bullmq_loses_no_job_while_its_database_moves_both_ways() {
     with_cluster(Builder::new(3).arg("--together", "0"), LIMIT, async |cluster| {
-        let folder = tempfile::tempdir()?;
-        let queue = start_bullmq(cluster, folder.path()).await?;
+        let queue = start_bullmq(cluster).await?;
         let mut client = cluster.node(0)?.client().await?;
         let mut completed = 0;
         for placement in [None, Some("spread"), Some("together")] {

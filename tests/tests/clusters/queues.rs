@@ -5,8 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use caskade_tests::{Builder, Python, run_for, size, tools, with_cluster};
-use tempfile::TempDir;
+use caskade_tests::{Builder, NodeJs, Python, run_for, size, tools, with_cluster};
 
 /// Includes the time to install all packages.
 const LIMIT: Duration = Duration::from_secs(900);
@@ -25,36 +24,29 @@ pub(crate) const FRAMEWORKS: [(&str, &str, &str); 6] = [
 /// Packages of all scripts.
 struct Packages {
     python: Python,
-    node: TempDir,
+    node: NodeJs,
 }
 
 impl Packages {
     /// Installs them; returns `None` if that is not possible here.
     async fn install() -> Result<Option<Self>> {
-        let node = tempfile::tempdir()?;
-        let (mut npm, mut ruby) = (tools::command("npm")?, tools::command("ruby")?);
-        npm.args(["install", "--no-audit", "--no-fund", "--silent", "--prefix"]).arg(node.path());
-        npm.args(["bullmq@5", "ioredis@5", "socket.io@4", "socket.io-client@4"]);
-        npm.args(["@socket.io/redis-adapter@8", "@socket.io/redis-streams-adapter@0.2"]);
+        let mut ruby = tools::command("ruby")?;
         ruby.args(["-e", "require 'sidekiq'"]);
-        let others = async {
-            run_for(ruby, SCRIPT_MAX).await?.success().context("no Sidekiq (Debian: ruby-sidekiq)")?;
-            run_for(npm, SCRIPT_MAX).await?.success().context("npm cannot install the packages")
-        };
-        let (python, others) =
-            tokio::join!(Python::with(&["celery[redis]~=5.5", "rq~=2.6", "channels-redis~=4.3"]), others);
-        others.map_err(tools::missing)?;
-        Ok(python?.map(|python| Self { python, node }))
+        let sidekiq = run_for(ruby, SCRIPT_MAX).await?.success();
+        sidekiq.context("no Sidekiq (Debian: ruby-sidekiq)").map_err(tools::missing)?;
+        let wanted = ["celery[redis]~=5.5", "rq~=2.6", "channels-redis~=4.3"];
+        let (python, node) = tokio::try_join!(Python::with(&wanted), NodeJs::install())?;
+        Ok(python.map(|python| Self { python, node }))
     }
 
     fn command(&self, script: &str) -> Result<Command> {
         let path: PathBuf = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/queues").join(script);
         let mut command = match script.rsplit('.').next() {
             Some("py") => return Ok(self.python.command(&path)),
-            Some("js") => tools::command("node")?,
+            Some("js") => return Ok(self.node.command(&path)),
             _ => tools::command("ruby")?,
         };
-        command.env("NODE_PATH", self.node.path().join("node_modules")).arg(path);
+        command.arg(path);
         Ok(command)
     }
 

@@ -62,3 +62,21 @@ fn the_gate_names_every_ignored_test() -> Result<()> {
     ensure!(named("tests")? == ignored, "the tests of {GATE} must be {ignored:#?}");
     Ok(())
 }
+
+#[test]
+fn every_row_of_the_demands_names_a_test() -> Result<()> {
+    let mut tests = Vec::new();
+    for source in SOURCES.iter() {
+        let file = source.path.strip_prefix("tests/tests/").and_then(|path| path.split_once('/'));
+        let Some((_, file)) = file else { continue };
+        let module = file.trim_end_matches(".rs").replace('/', "::");
+        let names = source.text.split("#[test]").skip(1).filter_map(|it| it.lines().find_map(function_name));
+        tests.extend(names.map(|name| format!("{module}::{name}")));
+    }
+    for row in read("tests/demands.txt")?.lines().filter(|row| !row.is_empty() && !row.starts_with('#')) {
+        let (kind, start) = row.split_once(' ').unwrap_or_default();
+        ensure!(["alone", "heavy", "calm", "faults"].contains(&kind), "{row}: the kind is unknown");
+        ensure!(tests.iter().any(|test| test.starts_with(start)), "{row}: no test has such a name");
+    }
+    Ok(())
+}

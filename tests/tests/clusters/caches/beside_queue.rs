@@ -9,7 +9,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use caskade_tests::{Builder, Client, Cluster, eventually, run_for, size, tools, with_cluster};
+use caskade_tests::{Builder, Client, Cluster, NodeJs, eventually, size, with_cluster};
 use futures::future::{try_join, try_join_all};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -120,12 +120,10 @@ async fn connect(addr: &str) -> Result<Client> {
 }
 
 /// Starts producers and workers. After the end of its input, the program succeeds if all jobs are done.
-pub(crate) async fn start_bullmq(cluster: &Cluster, folder: &Path) -> Result<Child> {
-    let (mut npm, mut node) = (tools::command("npm")?, Command::from(tools::command("node")?));
-    npm.args(["install", "--no-audit", "--no-fund", "--silent", "bullmq@5", "--prefix"]).arg(folder);
-    run_for(npm, LIMIT).await?.success().context("npm cannot install BullMQ").map_err(tools::missing)?;
-    node.env("NODE_PATH", folder.join("node_modules")).stdin(Stdio::piped()).stdout(Stdio::piped());
-    node.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/load/bullmq_ledger.js"));
+pub(crate) async fn start_bullmq(cluster: &Cluster) -> Result<Child> {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/load/bullmq_ledger.js");
+    let mut node = Command::from(NodeJs::install().await?.command(&script));
+    node.stdin(Stdio::piped()).stdout(Stdio::piped());
     Ok(node.arg(cluster.node(2)?.port().to_string()).stderr(Stdio::piped()).kill_on_drop(true).spawn()?)
 }
 
@@ -155,14 +153,14 @@ async fn check_freed(cluster: &Cluster, load: &Load) -> Result<String> {
 fn cache_keeps_its_limit_and_the_queue_its_jobs_through_kills_and_a_join() {
     let builder = Builder::new(WRITERS).arg("--max-file-size", "1M").arg("--tombstone-keep-s", "0");
     with_cluster(builder.arg("--max-value-bytes", "512K"), LIMIT, async |cluster| {
-        let (addrs, folder) = (cluster.addrs(), tempfile::tempdir()?);
+        let addrs = cluster.addrs();
         let load = Load { limit_bytes: size("CASKADE_CACHE_MIB", 3) << 20, ..Load::default() };
         let idle = Vec::from_iter((0..IDLE_KEYS).map(|key| format!("0:{key:08}")));
         let records = Vec::from_iter(idle.iter().map(|key| (key, [b'i'; VALUE_BYTES])));
         let store = async || cluster.node(0)?.client().await?.set_all(&records).await;
         eventually("the idle keys are written", WAIT, store).await?;
         set_limit(&addrs[0], &format!("1 {} --policy allkeys-lru", load.limit_bytes)).await?;
-        let queue = start_bullmq(cluster, folder.path()).await?;
+        let queue = start_bullmq(cluster).await?;
         let writers = try_join_all(addrs.iter().enumerate().map(|(writer, addr)| load.write(writer, addr)));
         try_join(writers, load.disturb(cluster)).await?;
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use caskade_tests::{Builder, Program, eventually, run_for, tools};
+use caskade_tests::{Builder, NodeJs, Program, eventually, run_for};
 use rustix::process::Signal;
 
 use super::follower::{Follower, PROMPT};
@@ -32,29 +32,19 @@ async fn await_more_jobs(shift: &Program) -> Result<()> {
 #[test]
 fn every_job_of_a_queue_that_moves_in_and_back_is_done_once() {
     with_built(Builder::new(3), async |node, folder| {
-        let mut npm = tools::command("npm")?;
-        npm.args([
-            "install",
-            "--no-audit",
-            "--no-fund",
-            "--silent",
-            "--prefix",
-            &folder.path(""),
-            "bullmq@5",
-        ]);
-        run_for(npm, LIMIT).await?.success().map_err(tools::missing)?;
+        let node_js = NodeJs::install().await?;
+        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/queues/bullmq_shift.js");
         let application = |args: &[&str]| {
-            let mut command = tools::command("node")?;
-            command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/queues/bullmq_shift.js"));
-            command.args(args).env("NODE_PATH", folder.path("node_modules"));
-            anyhow::Ok(command)
+            let mut command = node_js.command(&script);
+            command.args(args);
+            command
         };
         let (redis, mut output) = (Redis::start(PROMPT).await?, String::new());
         for (name, addr, command) in [
             ("in", &redis.server.addr, format!("import {}", redis.url)),
             ("back", &node.addr, format!("export --to {} --every 500ms --replace --delete", redis.url)),
         ] {
-            let mut shift = Program::start(application(&[addr, name])?, folder.path(name).as_ref())?;
+            let mut shift = Program::start(application(&[addr, name]), folder.path(name).as_ref())?;
             await_more_jobs(&shift).await?;
             let mut follower = Follower::following(&node.addr, &command).await?;
             await_more_jobs(&shift).await?;
@@ -64,7 +54,7 @@ fn every_job_of_a_queue_that_moves_in_and_back_is_done_once() {
             output += &shift.stdout();
             ensure!(jobs(&output, "added ").len() > jobs(&output, "done ").len(), "no job has moved {name}");
         }
-        output += &run_for(application(&[&redis.server.addr])?, LIMIT).await?.success()?;
+        output += &run_for(application(&[&redis.server.addr]), LIMIT).await?.success()?;
         let added = jobs(&output, "added ");
         ensure!(added == jobs(&output, "done ") && added == jobs(&output, "stored "), "{output}");
         Ok(())

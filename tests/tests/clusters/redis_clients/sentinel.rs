@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use caskade_tests::conformance::wire::Wire;
 use caskade_tests::prometheus::fetch;
-use caskade_tests::{Builder, Cluster, Program, Python, eventually, run_for, tools, with_cluster};
+use caskade_tests::{Builder, Cluster, NodeJs, Program, Python, eventually, with_cluster};
 use tempfile::TempDir;
 use tokio::task::block_in_place;
 
@@ -16,7 +16,6 @@ use crate::calls::{ask, shown, talk};
 
 const LIMIT: Duration = Duration::from_secs(400);
 const STEP: Duration = Duration::from_secs(60);
-const INSTALL_MAX: Duration = Duration::from_secs(150);
 const WHO: &str = "SENTINEL GET-MASTER-ADDR-BY-NAME jobs";
 /// The database that is kept together, and the name of its master.
 const TOGETHER: (u16, &str) = (1, "mymaster-1");
@@ -56,6 +55,7 @@ async fn wait_passing(cluster: &Cluster, path: &str, expected: &[usize]) -> Resu
 /// redis-py and ioredis.
 struct Libraries {
     python: Python,
+    node: NodeJs,
     folder: TempDir,
 }
 
@@ -63,17 +63,12 @@ impl Libraries {
     /// Installs them; returns `None` if that is not possible here.
     async fn install() -> Result<Option<Self>> {
         let folder = tempfile::tempdir()?;
-        let mut npm = tools::command("npm")?;
-        npm.args(["install", "--no-audit", "--no-fund", "--silent", "--prefix"]).arg(folder.path());
-        npm.arg("ioredis@5");
-        let installed = run_for(npm, INSTALL_MAX).await.and_then(|finished| finished.success());
-        installed.context("npm cannot install ioredis").map_err(tools::missing)?;
-        Ok(Python::with(&["redis"]).await?.map(|python| Self { python, folder }))
+        let node = NodeJs::install().await?;
+        Ok(Python::with(&["redis"]).await?.map(|python| Self { python, node, folder }))
     }
 
     fn start(&self, cluster: &Cluster, (database, name): (u16, &str)) -> Result<Vec<Program>> {
-        let mut node = tools::command("node")?;
-        node.env("NODE_PATH", self.folder.path().join("node_modules")).arg(script("with_sentinel.js"));
+        let node = self.node.command(&script("with_sentinel.js"));
         let commands = [("redis-py", self.python.command(&script("with_sentinel.py"))), ("ioredis", node)];
         let started = commands.into_iter().map(|(library, mut command)| {
             command.arg(name).arg(database.to_string()).args(cluster.addrs());
