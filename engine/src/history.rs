@@ -79,6 +79,8 @@ struct State {
     since_ms: u64,
     /// Time up to which the history files were removed: an interrupted removal leaves some on disk.
     gone_ms: u64,
+    /// Whether files up to `gone_ms` may still exist, because their removal has failed.
+    has_remains: bool,
     /// The history files, oldest first.
     files: Vec<HistoryFile>,
     given_up_bytes: u64,
@@ -246,6 +248,11 @@ impl History {
             state.gone_ms = state.files.last().map_or(0, |last| last.id.until_ms).max(state.gone_ms);
             self.raise_since(&mut state, self.now_ms().unwrap_or(NOT_YET_MS));
             state.given_up_bytes += remove_oldest(&self.directory, &mut state, count);
+            // Files of the same period can be inherited again, unless they would mix with remains.
+            if !state.has_remains {
+                state.gone_ms = 0;
+                self.raise_since(&mut state, 0);
+            }
         }
     }
 
@@ -305,6 +312,7 @@ fn remove_oldest(directory: &Directory, state: &mut State, count: usize) -> u64 
         gone.iter().flat_map(|file| [directory.past_hint_path(file.id), directory.past_path(file.id)]);
     if let Err(error) = directory.remove_all(paths) {
         tracing::warn!(%error, "cannot remove history files; the next start tries it again");
+        state.has_remains = true;
     }
     let bytes = gone.iter().map(|file| file.bytes).sum();
     tracing::info!(files = gone.len(), bytes, "removed history files");
