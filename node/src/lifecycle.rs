@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use crate::cluster::standing::STANDING_NOTE;
+use crate::cluster::state::ClusterState;
 use crate::data::Plane;
 use crate::host::{Host, blocking};
 
@@ -103,6 +105,12 @@ impl Lifecycle {
             Some(bytes) => engine.write_metadata(name, bytes),
             None => engine.remove_metadata(name),
         })?)
+    }
+
+    /// Keeps the standing of this node's copies in its store, because the surviving log may not know them.
+    /// Blocks.
+    pub(crate) fn keep_standing(&self, state: &ClusterState) -> anyhow::Result<()> {
+        self.plane.standing_in(state).map_or(Ok(()), |it| self.keep_note(STANDING_NOTE, Some(&it.encode())))
     }
 
     /// Records that this process can never get a lease again: it serves nothing from now on, and should stop.

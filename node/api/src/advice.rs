@@ -55,6 +55,9 @@ pub fn for_down_node(lost: &MemberStatus, status: &Status, nodes: &Nodes) -> Str
     if status.lacks_lease() {
         return format!("{restart}\nno node can take its place until a majority of the voters runs");
     }
+    if let Some(new) = successor_of(lost, status) {
+        return format!("node {} is taking its place: wait with `caskctl wait healthy`", new.label());
+    }
     if lost.leaving {
         return format!("{restart}\nif it is lost for good, remove it: {remove}");
     }
@@ -74,10 +77,21 @@ pub fn for_down_node(lost: &MemberStatus, status: &Status, nodes: &Nodes) -> Str
         "{restart}\nif it is lost for good, {start}\nwhen the new node is ready, give it the place of the \
          lost one: {command}"
     );
+    if status.protocol >= 5 {
+        steps.push_str(
+            "\nor start it as before with an empty data directory: it then takes its place without a command",
+        );
+    }
     if data_nodes(status) > usize::from(status.replication_factor) {
         steps.push_str(&format!("\nor continue with one node fewer: {remove}"));
     }
     steps
+}
+
+/// Returns the running node that is replacing a member at its address, unless keys wait for that member.
+fn successor_of<'a>(lost: &MemberStatus, status: &'a Status) -> Option<&'a MemberStatus> {
+    let is_replaced = lost.leaving && status.protocol >= 5 && status.partitions_unavailable == 0;
+    status.members.iter().find(|new| is_replaced && new.state == "up" && new.client_addr == lost.client_addr)
 }
 
 /// Returns the remedy if fewer members take data than each key should have copies.
@@ -198,6 +212,15 @@ impl Ports {
         let next = |of: SocketAddr| Some(SocketAddr::new(of.ip(), of.port().checked_add(PORT_STEP)?));
         Some(Self { clients: next(self.clients)?, peers: next(self.peers)? })
     }
+}
+
+/// Returns the cause and the remedy for a bootstrap list of so many nodes without `bootstrap_expect`.
+pub fn for_unguarded_founding(listed: usize) -> (String, String) {
+    let cause = format!(
+        "bootstrap lists {listed} nodes, but bootstrap_expect is not set: if the first of them loses its \
+         disk while the others are down, it founds a second cluster"
+    );
+    (cause, format!("set bootstrap_expect = {listed} on all nodes"))
 }
 
 #[cfg(test)]

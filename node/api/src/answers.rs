@@ -251,8 +251,10 @@ pub struct GivenUpPartition {
     pub heard_ms_ago: Option<u64>,
     /// The node whose copy counts then; empty if it is a copy without data that is named by the commit.
     pub successor: String,
-    /// Whether that copy holds every acknowledged write, so that none is lost.
+    /// Whether the remaining copies hold every acknowledged write, so that none is lost.
     pub is_complete: bool,
+    /// If the holder is down: which acknowledged writes may be lost, as a sentence.
+    pub at_stake: String,
     /// Live keys of the copy that counts then; absent if its node does not answer.
     pub keys_left: Option<u64>,
     /// Of those: keys that may be older than they should be.

@@ -14,6 +14,8 @@ use crate::id::{Epoch, NodeId};
 
 /// Maximum length of a document, in bytes. Each state that a node saves or sends contains all documents.
 pub const DOCUMENT_BYTES_MAX: usize = 1 << 20;
+/// Name of the setting `min_replicas_to_write` in Redis, and among the shared settings.
+pub const MIN_REPLICAS: &str = "min-replicas-to-write";
 
 /// Name of a document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

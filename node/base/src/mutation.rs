@@ -263,11 +263,39 @@ pub enum Mutation {
     SwitchPastPop,
     /// A store that removes its oldest history file at the size limit claims no past at all.
     HistoryEndsAtLimit,
+    /// R29: a stand-in whose node goes down leaves the committed state.
+    ForgetStandIn,
+    /// R29: a stand-in that a new ring names starts empty.
+    EmptyAdoptedStandIn,
+    /// R29: a new ring releases the incomplete copies that it does not name.
+    ReleaseUnreplaced,
+    /// R30: a primary without followers acknowledges writes before the committed state shows that.
+    AloneUnrecorded,
+    /// R30: a primary acknowledges alone after a planned stop has ended the majority.
+    AloneWithoutMajority,
+    /// R30: a new follower does not receive the writes that are pending when it is named.
+    PendingPastStandIn,
+    /// R30: a new primary only claims to have sent a follower the last writes of the former one.
+    UnsharedTail,
+    /// R31: a base needs only the stand-in that took the last writes.
+    LastStandInOnly,
+    /// R31: a base that receives writes again needs no stand-in.
+    TrustReturnedBase,
+    /// R31: a base whose directory went back still proves a partition complete.
+    TrustOlderBase,
+    /// R31: a base is promoted with writes that the next primary never had.
+    IgnoreStrays,
+    /// R31: a stand-in lets merges drop its tombstones.
+    StandInDropsTombstones,
+    /// R31: a base keeps its own journal, although a stand-in has a newer one.
+    ReassembleWithoutJournal,
+    /// R32: a merge deletes only the keys whose tombstones are left.
+    OlderBaseDecides,
 }
 
 impl Mutation {
     /// Every planted bug.
-    pub const ALL: [Self; 127] = [
+    pub const ALL: [Self; 141] = [
         Self::OldTermAfterRestart,
         Self::Gaps,
         Self::AcknowledgePastFailure,
@@ -395,6 +423,20 @@ impl Mutation {
         Self::SwitchPastWrite,
         Self::SwitchPastPop,
         Self::HistoryEndsAtLimit,
+        Self::ForgetStandIn,
+        Self::EmptyAdoptedStandIn,
+        Self::ReleaseUnreplaced,
+        Self::AloneUnrecorded,
+        Self::AloneWithoutMajority,
+        Self::PendingPastStandIn,
+        Self::UnsharedTail,
+        Self::LastStandInOnly,
+        Self::TrustReturnedBase,
+        Self::TrustOlderBase,
+        Self::IgnoreStrays,
+        Self::StandInDropsTombstones,
+        Self::ReassembleWithoutJournal,
+        Self::OlderBaseDecides,
     ];
 }
 

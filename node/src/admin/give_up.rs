@@ -11,7 +11,8 @@ use std::time::Duration;
 use caskade_engine::slots::all_partitions;
 
 use super::Admin;
-use crate::api::{GiveUpAnswer, GivenUpPartition};
+use crate::api::{GiveUpAnswer, GivenUpPartition, seconds};
+use crate::cluster::absence::Absence;
 use crate::cluster::state::{Cause, Change, ClusterState, Loss, Verdict};
 use crate::data::{DamagedPartition, DamagedRecord};
 use crate::id::{NodeId, Partition};
@@ -131,7 +132,11 @@ impl Admin {
         keys.extend(damages.iter().map(|(partition, damage)| (*partition, damage.keys)));
         let heard = self.member.heard();
         let now_ms = self.host.monotonic_ms();
+        let absences = state.absences();
+        let now_s = self.plane.cluster_ms() / 1000;
         let row = |loss: &Loss| GivenUpPartition {
+            is_complete: has_all_writes(state, &after, loss, absences.of(loss.partition)),
+            at_stake: at_stake(state, &after, loss, absences.of(loss.partition), now_s),
             heard_ms_ago: heard.get(&loss.holder).map(|heard| now_ms.saturating_sub(heard.at_ms)),
             keys_left: keys.get(&loss.partition).copied(),
             ..row(state, &after, loss, damages.get(&loss.partition))
@@ -279,6 +284,59 @@ fn losses(
     Ok(losses)
 }
 
+/// Returns whether the running copies of a partition are known to have every acknowledged write.
+fn has_all_writes(
+    state: &ClusterState,
+    after: &ClusterState,
+    loss: &Loss,
+    absence: Option<&Absence>,
+) -> bool {
+    let successor = || state.partition(loss.partition)?.replica(after.primary(loss.partition)?);
+    match absence.and_then(|absence| state.reassembly(loss.partition, absence)) {
+        Some(copies) => copies.unshared.is_empty(),
+        None => successor().is_some_and(|replica| replica.complete),
+    }
+}
+
+/// Returns the sentence on the acknowledged writes of a partition whose last complete copy is down.
+fn at_stake(
+    state: &ClusterState,
+    after: &ClusterState,
+    loss: &Loss,
+    absence: Option<&Absence>,
+    now_s: u64,
+) -> String {
+    let Some(absence) = absence.filter(|_| loss.cause == Cause::Down) else { return String::new() };
+    if has_all_writes(state, after, loss, Some(absence)) {
+        return "The running nodes have every acknowledged write. A write that was in flight at a crash may \
+                take effect, also in part. A large collection that it has changed may keep an older \
+                state"
+            .to_owned();
+    }
+    if state.reassembly(loss.partition, absence).is_some() {
+        return "The running nodes have every acknowledged write, except perhaps those that were in flight \
+                when that node became the primary"
+            .to_owned();
+    }
+    if let Some((base, needs)) =
+        absence.bases.iter().rev().find_map(|base| Some((base.node, base.needs.as_ref()?)))
+    {
+        let down = needs.iter().copied().chain([base]).filter(|node| !state.is_up(*node));
+        let names = Vec::from_iter(down.map(|node| state.name_of(node))).join(" and ");
+        return format!(
+            "Acknowledged writes are at stake. Start {names} instead: the other copies are there"
+        );
+    }
+    match absence.alone_since_s {
+Some(since_s) if absence.bases.iter().any(|base| state.is_up(base.node)) => {
+let period = seconds(now_s.saturating_sub(since_s) + 1);
+format!("Acknowledged writes of the last {period} are at stake: that node had no second one to take them")
+}
+_ => "Acknowledged writes are at stake. Keys that only its copy has are absent afterwards, or as old as \
+              the copies that are left".to_owned(),
+}
+}
+
 /// Returns what the states before and after say about one partition.
 fn row(
     state: &ClusterState,
@@ -291,7 +349,12 @@ fn row(
     let held = |node: NodeId| before.is_some_and(|placed| placed.replica(node).is_some());
     let down = before.into_iter().flat_map(|placed| &placed.replicas).map(|replica| replica.node);
     let merged = next.into_iter().flat_map(|placed| &placed.replicas);
-    let merged = merged.filter(|replica| replica.unmerged.is_some() && after.is_up(replica.node));
+    let merged = merged.filter(|replica| replica.unmerged.is_some());
+    let mut merged = Vec::from_iter(merged.map(|replica| replica.node));
+    // Rule R32: each node that returns after a takeover offers its copies.
+    let returning = state.not_returned().into_iter().filter(|node| held(*node) && !merged.contains(node));
+    let returning = Vec::from_iter(returning);
+    merged.extend(returning);
     let successor = next.and_then(|placed| placed.primary()).filter(|node| held(*node));
     let key = |key: &Option<bytes::Bytes>| key.as_ref().map(|key| key.escape_ascii().to_string());
     GivenUpPartition {
@@ -305,16 +368,13 @@ fn row(
         holder: loss.holder.to_string(),
         since_epoch: state.member(loss.holder).map_or(0, |member| member.since),
         successor: successor.map(|node| node.to_string()).unwrap_or_default(),
-        is_complete: before
-            .zip(successor)
-            .is_some_and(|(placed, node)| placed.replica(node).is_some_and(|replica| replica.complete)),
         uncertain_keys: damage.map_or(0, |damage| damage.uncertain_keys),
         damaged_records: damage.map_or(0, |damage| damage.records_total),
         damaged_keys: damage
             .map(|damage| damage.records.iter().filter_map(|(_, _, found)| key(found)).collect())
             .unwrap_or_default(),
-        merged: names(merged.map(|replica| replica.node).collect()),
-        discarded: names(down.filter(|node| !state.is_up(*node)).collect()),
+        discarded: names(down.filter(|node| !state.is_up(*node) && !merged.contains(node)).collect()),
+        merged: names(merged),
         ..GivenUpPartition::default()
     }
 }

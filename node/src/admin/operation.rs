@@ -123,7 +123,7 @@ fn parse_operations(state: &ClusterState, mut words: &[&str]) -> Result<Vec<Admi
             }
             ("REPLACE", [old, new, rest @ ..]) => {
                 let (accept_loss, rest) = accept_loss(rest);
-                let (old, new) = (member(state, old)?, member(state, new)?);
+                let (old, new) = (member_or_replaced(state, old)?, member(state, new)?);
                 (AdminOperation::Replace { old, new, accept_loss }, rest)
             }
             ("WEIGHT", [node, weight, rest @ ..]) => {
@@ -166,7 +166,7 @@ fn parse_join(options: &[&str]) -> Result<Request, String> {
 }
 
 fn removal(state: &ClusterState, node: &str, accept_loss: bool) -> Result<AdminOperation, String> {
-    let node = member(state, node)?;
+    let node = member_or_replaced(state, node)?;
     let incarnation = state.member(node).map_or(0, |member| member.announcement.incarnation);
     Ok(AdminOperation::Remove { node, incarnation, accept_loss })
 }
@@ -177,6 +177,15 @@ fn number<T: FromStr>(word: &str) -> Result<T, String> {
 
 fn member(state: &ClusterState, name: &str) -> Result<NodeId, String> {
     Ok(state.find_member(name)?.node)
+}
+
+/// Also finds, by its id, a node whose place an empty one has taken. A script may still remove or replace it.
+fn member_or_replaced(state: &ClusterState, name: &str) -> Result<NodeId, String> {
+    let is_meant = |old: &NodeId| {
+        name.ends_with(&old.short()) && old.to_string().ends_with(name.rsplit('@').next().unwrap_or(name))
+    };
+    member(state, name)
+        .or_else(|reason| state.predecessors().map(|(old, _)| old).find(is_meant).ok_or(reason))
 }
 
 #[cfg(test)]

@@ -132,6 +132,7 @@ impl Control {
     fn keep_branch(&self, state: &ClusterState, fork: Epoch) -> anyhow::Result<()> {
         let mut noted = self.forks.noted.lock();
         if *noted != Some(state.epoch) {
+            self.lifecycle.keep_standing(state)?;
             self.lifecycle.keep_note(BRANCH_NOTE, Some(&encode_bounded(state.branch(self.id, fork))))?;
             *noted = Some(state.epoch);
         }

@@ -15,6 +15,7 @@ use bytes::Bytes;
 
 use super::Control;
 use super::message::{ControlAnswer, ControlRequest, Envelope};
+
 use crate::cluster::state::ClusterState;
 use crate::cluster::takeover::Generation;
 use crate::id::NodeId;
@@ -133,7 +134,9 @@ impl Control {
             self.give_up_generation(theirs, from);
         }
         // These requests serve to find out the generation.
-        if relation == Relation::Same || matches!(question, ControlRequest::Hello | ControlRequest::Compare) {
+        if relation == Relation::Same
+            || matches!(question, ControlRequest::Hello | ControlRequest::Compare | ControlRequest::Moved(_))
+        {
             return Ok(());
         }
         let reason = refusal(mine, theirs, relation);
@@ -177,7 +180,12 @@ impl Control {
             newer.number,
             self.followed_generation().number
         );
-        match record_superseded(&self.note_superseded, &self.topology.state(), newer, Some(from)) {
+        let state = self.topology.state();
+        match self
+            .lifecycle
+            .keep_standing(&state)
+            .and_then(|()| record_superseded(&self.note_superseded, &state, newer, Some(from)))
+        {
             Ok(()) => Refusal::Restart(reason),
             Err(error) => Refusal::Final(format!("{reason}. But this cannot be recorded on disk: {error:#}")),
         }

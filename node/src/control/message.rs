@@ -85,12 +85,25 @@ pub(crate) enum ControlRequest {
     Descended { descent: Descent, question: Bytes },
     /// Version 2: a starting member asks for the last mark that it reported.
     LastMark,
+    /// Version 5: a member at a new address asks under a temporary key whether its directory is a copy.
+    Moved(Moved),
+}
+
+/// A start of a member at another address than the registered one.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Moved {
+    pub(crate) node: NodeId,
+    /// Its new address for peers.
+    pub(crate) addr: String,
+    /// Its incarnation and the mark of its directory, if its bootstrap list names only other nodes than the
+    /// cluster's.
+    pub(crate) apart: Option<Mark>,
 }
 
 impl ControlRequest {
     /// Returns whether a node without a committed state may send the request: it leads to such a state.
     pub(crate) fn leads_to_state(&self) -> bool {
-        matches!(self, Self::Hello | Self::Compare | Self::Lease(..))
+        matches!(self, Self::Hello | Self::Compare | Self::Lease(..) | Self::Moved(_))
     }
 }
 

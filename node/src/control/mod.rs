@@ -22,7 +22,7 @@ pub(crate) use self::fork::{BRANCH_BYTES_MAX, BRANCH_NOTE};
 pub use self::generation::{NoteSuperseded, Returning};
 pub(crate) use self::generation::{Relation, envelope, record_superseded, refusal, relation};
 pub(crate) use self::message::{
-    CONTROL_BYTES_MAX, ControlAnswer, ControlRequest, Descent, Envelope, GenerationReport, ask,
+    CONTROL_BYTES_MAX, ControlAnswer, ControlRequest, Descent, Envelope, GenerationReport, Moved, ask,
 };
 pub(crate) use self::proposer::{Batch, QUEUE_MAX};
 use crate::cluster::started::Run;

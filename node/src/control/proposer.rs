@@ -93,7 +93,13 @@ impl Control {
         }
     }
 
-    async fn bring(&self, changes: Vec<Change>) {
+    async fn bring(&self, mut changes: Vec<Change>) {
+        // Each partition asks for the whole node.
+        let mut may_ask = self.topology.state().may_write_alone(&self.topology.voters());
+        changes.retain(|change| !matches!(change, Change::WriteAlone { .. }) || std::mem::take(&mut may_ask));
+        if changes.is_empty() {
+            return;
+        }
         if let Err(error) = self.propose(changes).await {
             tracing::debug!(error, "proposals did not reach the coordinator");
             tokio::time::sleep(RETRY_PAUSE).await;

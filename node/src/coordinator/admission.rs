@@ -69,14 +69,17 @@ pub(super) fn registration(state: &ClusterState, announcement: &Announcement) ->
 /// Returns whether the registration of a restarted node must wait, because it would leave a partition only
 /// with in-sync copies on silent nodes. After a power failure these may never return. They are soon heard or
 /// declared down, and the node then keeps its copies in-sync as the last ones (rule R2). A store that may
-/// lack writes does not wait: the silent node's copy is the better one.
+/// lack writes does not wait: the silent node's copy is the better one. From peer protocol 5 on, a reassembly
+/// serves such a partition instead.
 pub(super) fn awaits_silent_node(
     state: &ClusterState,
     announcement: &Announcement,
     is_silent: impl Fn(NodeId) -> bool,
 ) -> bool {
     let node = announcement.node;
-    let Some(former) = state.member(node).filter(|_| state.is_up(node)) else { return false };
+    let Some(former) = state.member(node).filter(|_| state.is_up(node) && !state.uses_protocol_5()) else {
+        return false;
+    };
     if [former.announcement.store, announcement.store] != [StoreCondition::Whole; 2] {
         return false;
     }

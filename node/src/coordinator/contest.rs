@@ -5,7 +5,7 @@
 //! its start shows that the directory went back ([`crate::cluster::starts`]).
 
 use super::Coordinator;
-use crate::cluster::state::Announcement;
+use crate::cluster::state::{Announcement, ClusterState};
 use crate::control::ControlAnswer;
 use crate::id::NodeId;
 
@@ -21,7 +21,7 @@ pub(super) struct Contest {
 impl Coordinator {
     /// Answers an announcement that cannot be registered, for this reason.
     pub(super) fn answer_refused(&self, announcement: &Announcement, reason: String) -> ControlAnswer {
-        let (state, now_ms) = (self.topology.state(), self.host.monotonic_ms());
+        let state = self.topology.state();
         let Announcement { node, incarnation, .. } = *announcement;
         let is_taken =
             state.member(node).is_some_and(|member| member.announcement.incarnation >= incarnation);
@@ -32,17 +32,32 @@ impl Coordinator {
         if !state.is_up(node) {
             return ControlAnswer::DeclaredDown;
         }
-        let mut contests = self.contests.lock();
-        contests.retain(|_, contest| now_ms < contest.asked_ms + u64::from(state.lease_ms));
-        let contest = contests.entry(node).or_insert(Contest { asked_ms: now_ms, is_alive: false });
-        contest.asked_ms = now_ms;
-        if !contest.is_alive {
+        if !self.has_proved_alive(&state, node) {
             return ControlAnswer::NotYet(
                 "another start of this node is registered, and may still run".into(),
             );
         }
-        contests.remove(&node);
         ControlAnswer::Refused(reason)
+    }
+
+    /// Returns whether a new node must wait until the member with its name and addresses is declared down, so
+    /// that it can take that member's place.
+    pub(super) fn awaits_predecessor(&self, announcement: &Announcement) -> bool {
+        let state = self.topology.state();
+        let old = state.predecessor_of(announcement).filter(|_| state.lacks_place(announcement.node));
+        old.map(|old| old.announcement.node)
+            .is_some_and(|old| state.is_up(old) && !self.has_proved_alive(&state, old))
+    }
+
+    /// Begins or continues a contest for a member. Returns whether its registered process has ended the
+    /// contest.
+    fn has_proved_alive(&self, state: &ClusterState, node: NodeId) -> bool {
+        let now_ms = self.host.monotonic_ms();
+        let mut contests = self.contests.lock();
+        contests.retain(|_, contest| now_ms < contest.asked_ms + u64::from(state.lease_ms));
+        let contest = contests.entry(node).or_insert(Contest { asked_ms: now_ms, is_alive: false });
+        contest.asked_ms = now_ms;
+        contest.is_alive && contests.remove(&node).is_some()
     }
 
     /// Records that the registered process of a member has asked for its lease.

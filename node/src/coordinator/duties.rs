@@ -124,21 +124,9 @@ impl Coordinator {
     async fn replace_long_down(&self) {
         let state = self.topology.state();
         let delay = Duration::from_millis(state.rebuild_delay_ms.into());
-        let named = |node: NodeId| Some((node, state.member(node)?.announcement.incarnation));
-        let mut rebuilt = BTreeSet::new();
-        for node in self.staying(MemberStatus::Down, delay) {
-            rebuilt.extend(state.awaits_rebuild(node).then_some(node));
-            rebuilt.extend(state.lending_stand_ins(node));
-        }
-        let mut outdated = self.staying(MemberStatus::Down, delay.min(OUTDATE_DELAY_MAX));
-        outdated.retain(|node| state.can_outdate(*node));
-        let mut changes = Vec::new();
-        for (node, incarnation) in rebuilt.into_iter().filter_map(named) {
-            changes.push(Change::Rebuild { node, incarnation });
-        }
-        for (node, incarnation) in outdated.into_iter().filter_map(named) {
-            changes.push(Change::Outdate { node, incarnation });
-        }
+        let rebuilt = self.staying(MemberStatus::Down, delay);
+        let outdated = self.staying(MemberStatus::Down, delay.min(OUTDATE_DELAY_MAX));
+        let changes = state.changes_for_absent(&rebuilt, &outdated);
         if changes.is_empty() {
             return;
         }

@@ -184,7 +184,10 @@ impl Coordinator {
     /// Registers a node that announced itself; one registration of an incarnation at a time.
     fn register(self: &Arc<Self>, announcement: Announcement) {
         let key = (announcement.node, announcement.incarnation);
-        if self.defers(&announcement) || !self.registering.lock().insert(key) {
+        if self.defers(&announcement)
+            || self.awaits_predecessor(&announcement)
+            || !self.registering.lock().insert(key)
+        {
             return;
         }
         let coordinator = Arc::clone(self);

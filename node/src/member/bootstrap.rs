@@ -11,9 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Member;
+use super::join::{founded_by_mistake, is_second_cluster};
 use crate::control::{ControlAnswer, ControlRequest, Envelope, ask};
 use crate::host::Host;
 use crate::id::NodeId;
+use crate::lifecycle::Refusal;
 use crate::net::{DialError, Network, Refused};
 use crate::supervise::Supervisor;
 
@@ -113,7 +115,9 @@ impl Member {
 
     async fn follow(&self, network: &Network, place: &mut Place<'_>) {
         let serving = self.is_serving();
-        if serving && !network.misses_peers() {
+        // A listed node that is no member may be of the cluster that this one should have joined.
+        let lacks_listed = self.topology.state().members.len() < self.settings.bootstrap.len();
+        if serving && !network.misses_peers() && !lacks_listed {
             place.pause = PAUSE_MIN;
             return;
         }
@@ -122,16 +126,22 @@ impl Member {
         // The peer may in the meantime know of further members that this node must reach.
         let pause = if serving { RECHECK } else { PAUSE_MAX };
         if place.met_ms.is_none_or(|met_ms| is_over(&self.host, met_ms, pause)) {
-            place.met_ms = self.meet(peer).await.then(|| self.host.monotonic_ms());
+            place.met_ms = self.meet(peer, place.addr).await.then(|| self.host.monotonic_ms());
             place.pause = if place.met_ms.is_some() { PAUSE_MIN } else { (2 * place.pause).min(PAUSE_MAX) };
         }
     }
 
     /// Asks a peer to introduce itself; returns whether it did.
-    async fn meet(&self, peer: NodeId) -> bool {
+    async fn meet(&self, peer: NodeId, addr: &str) -> bool {
         let hello = Envelope::without_state(ControlRequest::Hello);
         match ask(&self.peers, peer, &hello, HELLO_TIMEOUT).await {
-            Ok(ControlAnswer::Hello { cluster_id: Some(theirs), .. }) if theirs != self.cluster_id => {
+            Ok(ControlAnswer::Hello { cluster_id: Some(theirs), members, .. })
+                if theirs != self.cluster_id =>
+            {
+                let state = self.topology.state();
+                if is_second_cluster(&state, peer, &members) {
+                    self.lifecycle.refuse(Refusal::Final(founded_by_mistake(addr, theirs)));
+                }
                 let why = format_args!("a bootstrap peer is of cluster {theirs}");
                 self.control.note_refused(Refused::OtherCluster, peer, &why);
                 true

@@ -9,6 +9,7 @@ use futures::stream::FuturesUnordered;
 
 use super::client_port;
 use super::founding::{Founding, Peer};
+use crate::cluster::state::ClusterState;
 use crate::config::Settings;
 use crate::control::{ControlAnswer, ControlRequest, Envelope, ask};
 use crate::frontend::starting::{Start, Wait};
@@ -162,10 +163,30 @@ pub(crate) async fn find_cluster_again(
 pub(crate) async fn check_cluster(
     network: &Network,
     bootstrap: &[String],
-    own: ClusterId,
+    state: &ClusterState,
 ) -> Result<Option<Introduction>, JoinError> {
+    let own = state.cluster_id;
     match tokio::time::timeout(CHECK_MAX, ask_round(network, bootstrap)).await {
         Ok(Ok(Round::Found(introduction, addr))) if introduction.cluster_id != own => {
+            let is_smaller = introduction.members.len() < state.members.len();
+            // The empty node may have a new IP address behind its name. Its cluster lacks the other listed
+            // nodes.
+            if is_smaller
+                && (shares_address(state, &introduction.members)
+                    || introduction.members.len() < bootstrap.len())
+            {
+                tracing::warn!(
+                    addr,
+                    "a node at the address of a member has founded another cluster, probably after the loss \
+                     of its disk; this node ignores it; set bootstrap_expect to prevent that"
+                );
+                return Ok(None);
+            }
+            if introduction.members.len() > state.members.len()
+                && shares_address(state, &introduction.members)
+            {
+                tracing::error!("{}", founded_by_mistake(&addr, introduction.cluster_id));
+            }
             Err(JoinError::OtherCluster { own, addr, other: introduction.cluster_id })
         }
         Ok(Ok(Round::Found(introduction, _))) => Ok(Some(introduction)),
@@ -173,6 +194,36 @@ pub(crate) async fn check_cluster(
         // The node dials them as long as it runs: see `bootstrap`.
         Ok(Ok(Round::Nobody(_))) | Err(_) => Ok(None),
     }
+}
+
+/// Returns whether one of these nodes of another cluster has an address of a member.
+fn shares_address(state: &ClusterState, others: &[(NodeId, Vec<String>)]) -> bool {
+    let mut own = state.members.values().flat_map(|member| &member.announcement.peer_addrs);
+    own.any(|addr| others.iter().any(|(_, addrs)| addrs.contains(addr)))
+}
+
+/// Returns whether this state was founded by mistake beside the cluster of a bootstrap peer, with these
+/// members. A cluster that knows the peer's address, or has ever lost a member, may be the real one.
+pub(super) fn is_second_cluster(
+    state: &ClusterState,
+    peer: NodeId,
+    members: &[(NodeId, Vec<String>)],
+) -> bool {
+    let of_peer = Vec::from_iter(members.iter().filter(|(node, _)| *node == peer).cloned());
+    let is_young = state.removed.is_empty() && (1..members.len()).contains(&state.members.len());
+    is_young
+        && !shares_address(state, &of_peer)
+        && (state.members.len() == 1 || shares_address(state, members))
+}
+
+/// Returns the cause and the remedy for a node whose bootstrap peer at `addr` is of the real cluster.
+pub(super) fn founded_by_mistake(addr: &str, real: ClusterId) -> String {
+    format!(
+        "this node is of a second cluster, which was founded while the nodes of cluster {real} were down; \
+         one of them runs at {addr}. This node stops, and keeps its files with the writes that it has taken. \
+         Move its data directory away and start it again: it then joins that cluster. Set bootstrap_expect \
+         on all nodes to prevent this"
+    )
 }
 
 /// Result of asking one bootstrap peer.

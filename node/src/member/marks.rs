@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! store/marks.kept | "CASKMRK1" 8 | crc u32 of the rest, little-endian | bincode of `Kept` |
+//! from protocol 5  | "CASKMRK2" 8 | the same | bincode of `Confirmed` |
 //! ```
 //! Invariant: a mark is reported only once it is durable, so that no crash makes a directory look older. A
 //! damaged file is evidence of nothing. The file exists from version 2 of the peer protocol on.
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::starts::Mark;
 use crate::cluster::state::ClusterState;
+use crate::data::{Confirmed, Plane};
 use crate::host::blocking;
 use crate::id::NodeId;
 use crate::net::wire;
@@ -24,6 +26,9 @@ use crate::net::wire;
 /// Name of the store's metadata entry.
 const NAME: &str = "marks";
 const MAGIC: [u8; 8] = *b"CASKMRK1";
+const MAGIC_CONFIRMED: [u8; 8] = *b"CASKMRK2";
+/// Time for which an idle node does not record that it still serves, in milliseconds.
+const SERVED_STEP_MS: u64 = 60_000;
 /// Maximum of bytes that the decoded file takes.
 const KEPT_BYTES_MAX: usize = 1 << 20;
 
@@ -36,18 +41,32 @@ struct Kept {
     born: Option<Duration>,
     /// The last mark of each other member.
     reported: BTreeMap<NodeId, Mark>,
+    /// The progress of the data plane. It shares this file, so that it needs no sync of its own.
+    #[serde(skip)]
+    confirmed: Option<Confirmed>,
 }
 
 impl Kept {
     fn encode(&self) -> Vec<u8> {
-        let body = wire::encode(self);
-        [&MAGIC[..], &crc32fast::hash(&body).to_le_bytes(), &body].concat()
+        let (magic, body) = match &self.confirmed {
+            None => (MAGIC, wire::encode(self)),
+            Some(confirmed) => (MAGIC_CONFIRMED, wire::encode(&(self, confirmed))),
+        };
+        [&magic[..], &crc32fast::hash(&body).to_le_bytes(), &body].concat()
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let (crc, body) = bytes.strip_prefix(&MAGIC)?.split_first_chunk::<4>()?;
-        let is_whole = crc32fast::hash(body) == u32::from_le_bytes(*crc);
-        is_whole.then(|| wire::decode::<Self, KEPT_BYTES_MAX>(body).ok()).flatten()
+        let (magic, rest) = bytes.split_first_chunk::<8>()?;
+        let (crc, body) = rest.split_first_chunk::<4>()?;
+        match *magic {
+            _ if crc32fast::hash(body) != u32::from_le_bytes(*crc) => None,
+            MAGIC => wire::decode::<Self, KEPT_BYTES_MAX>(body).ok(),
+            MAGIC_CONFIRMED => {
+                let (kept, confirmed) = wire::decode::<(Self, Confirmed), KEPT_BYTES_MAX>(body).ok()?;
+                Some(Self { confirmed: Some(confirmed), ..kept })
+            }
+            _ => None,
+        }
     }
 }
 
@@ -80,6 +99,13 @@ impl Marks {
         let born = created.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
         let kept = kept.unwrap_or_default();
         Self { written: Mutex::new((kept.clone(), 0)), kept: Mutex::new(kept), is_readable, born }
+    }
+
+    /// Reads the file, and gives the data plane its former progress. Blocks.
+    pub(super) fn restore(plane: &Plane, data_dir: &Path) -> Self {
+        let marks = Self::load(plane.engine(), data_dir);
+        marks.kept.lock().confirmed.take().iter().for_each(|former| plane.redundancy().restore(former));
+        marks
     }
 
     /// Returns the durable mark of this directory.
@@ -121,14 +147,28 @@ impl Marks {
 
     /// Writes the file if anything has changed. The own mark grows if the store has, or with `advance`.
     /// Blocks; after a failure the next call tries again.
-    pub(super) fn save(&self, engine: &Store, advance: bool) {
+    pub(super) fn save(&self, plane: &Plane, advance: bool) {
+        let progress = || plane.state().uses_protocol_5().then(|| plane.redundancy().progress());
+        self.save_with(plane.engine(), advance, progress);
+    }
+
+    fn save_with(&self, engine: &Store, advance: bool, progress: impl FnOnce() -> Option<Confirmed>) {
         blocking(|| {
             let mut written = self.written.lock();
             let (mut next, appends) = (self.kept.lock().clone(), engine.stats().appends);
             next.own += u64::from(advance || appends != written.1);
-            if next == written.0 {
+            let progress = progress();
+            let is_known = |(new, old): (&Confirmed, &Confirmed)| {
+                new.versions == old.versions && new.served_ms.abs_diff(old.served_ms) < SERVED_STEP_MS
+            };
+            next.confirmed.clone_from(&written.0.confirmed);
+            if next == written.0
+                && (progress.is_none()
+                    || progress.as_ref().zip(next.confirmed.as_ref()).is_some_and(is_known))
+            {
                 return;
             }
+            next.confirmed = progress.or(next.confirmed);
             match engine.write_metadata(NAME, &next.encode()) {
                 Ok(()) => {
                     self.kept.lock().own = next.own;
@@ -151,8 +191,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (engine, _) = Store::open(Options::new(dir.path())).unwrap();
         let marks = Marks::load(&engine, dir.path());
-        marks.save(&engine, true);
-        marks.save(&engine, false);
+        marks.save_with(&engine, true, || None);
+        marks.save_with(&engine, false, || Some(Confirmed::default()));
         assert_eq!(Marks::load(&engine, dir.path()).found(), Some(1), "an idle store keeps its mark");
         let mut bytes = engine.read_metadata(NAME).unwrap().unwrap();
         *bytes.last_mut().unwrap() ^= 1;

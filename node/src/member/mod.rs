@@ -7,7 +7,7 @@
 //! [`bootstrap`] (found again after all nodes have moved), [`client_port`] (given by mistake). Also
 //! [`clocks`] (cluster time, wrong wall clocks), [`overdue_disk`], [`events`], [`row`]. New nodes choose one
 //! founder ([`founding`]). Each [`start`] is compared with the [`marks`] of its directory. The reports
-//! also carry the sizes of the [`homes`].
+//! also carry the sizes of the [`homes`]. A node at a new address first looks for its [`original`].
 
 mod address_book;
 mod addresses;
@@ -25,6 +25,7 @@ mod lease;
 mod leaving;
 mod load;
 mod marks;
+pub(crate) mod original;
 mod overdue_disk;
 pub(crate) mod rejoin_as_new;
 mod reports;
@@ -141,7 +142,7 @@ impl Member {
             stats: parts.stats,
             client_addr: parts.client_addr,
             incarnations: Incarnations::new(parts.incarnation, parts.next_incarnation),
-            marks: Marks::load(context.plane.engine(), &context.settings.data_dir),
+            marks: Marks::restore(&context.plane, &context.settings.data_dir),
             checks: Checks::default(),
             coordinator_hint: Mutex::new(parts.coordinator_hint),
             resigned: AtomicBool::new(false),

@@ -114,7 +114,7 @@ impl Member {
         if is_due && !self.checks.saving.swap(true, Ordering::AcqRel) {
             let member = Arc::clone(self);
             self.host.spawn(async move {
-                member.marks.save(member.plane.engine(), false);
+                member.marks.save(&member.plane, false);
                 member.checks.saving.store(false, Ordering::Release);
             });
         }
@@ -170,7 +170,10 @@ impl Member {
     async fn state_start(&self, state: &ClusterState, incarnation: Incarnation) -> Result<Started, String> {
         let (mut found, mut is_copy, mut lost) = (None, false, None);
         if !self.is_admitted(incarnation) {
-            lost = self.bring_branch(state).await?;
+            lost = self
+                .bring_branch(state)
+                .await?
+                .or_else(|| self.plane.standing()?.unknown_copies(state, self.id));
             found = self.marks.found();
             let reported = self.highest_reported_mark(state, incarnation).await;
             is_copy = self.marks.is_copy() || found.is_some_and(|found| found < reported);
@@ -178,7 +181,7 @@ impl Member {
         if !is_copy {
             self.marks.adopt_files();
         }
-        self.marks.save(self.plane.engine(), true);
+        self.marks.save(&self.plane, true);
         let (node, run, saved) = (self.id, self.control.run(), self.marks.own());
         Ok(Started { node, incarnation, run, found, saved, is_copy, lost })
     }
@@ -186,8 +189,12 @@ impl Member {
     /// Asks the members whose copies would be made equal to this node's for its last mark; 0 without one.
     async fn highest_reported_mark(&self, state: &ClusterState, incarnation: Incarnation) -> u64 {
         let replicas = state.trusted_alone(self.id).flat_map(|(_, entry)| &entry.replicas);
-        let others =
-            replicas.map(|replica| replica.node).filter(|node| *node != self.id && state.is_up(*node));
+        // Any copy may become the base of a reassembly.
+        let voters = self.topology.voters().into_iter().filter(|_| state.uses_protocol_5());
+        let others = replicas
+            .map(|replica| replica.node)
+            .chain(voters)
+            .filter(|node| *node != self.id && state.is_up(*node));
         let others: BTreeSet<NodeId> = others.collect();
         let asked =
             others.into_iter().map(|node| self.control.ask(node, ControlRequest::LastMark, MARK_TIMEOUT));

@@ -56,6 +56,7 @@ impl Node {
                 ControlAnswer::Raft(answer)
             }
             ControlRequest::Descended { .. } => ControlAnswer::Failed("a request names one descent".into()),
+            ControlRequest::Moved(moved) => self.member.answer_moved(&moved),
             ControlRequest::LastMark => self.member.answer_last_mark(from),
             ControlRequest::Lease(announcement, time) if announcement.node == from => {
                 let is_over = self.control.is_over(&announcement);

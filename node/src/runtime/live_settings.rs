@@ -109,6 +109,7 @@ impl Node {
                 engine.budget().release_waiters();
             }
             self.plane.change_limits(&limits(new));
+            self.plane.redundancy().set_followers_min(new.min_replicas_to_write);
             self.member.set_disk_timeout_ms(new.disk_timeout_ms);
         }
         *self.live.in_effect.lock() = Arc::new(new.clone());

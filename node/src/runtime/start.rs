@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use caskade_engine::replicated;
 use caskade_engine::testing::RealFileSystem;
 use tokio::net::TcpListener;
 
 use super::from_settings::{engine_options, network_config, together_at_founding};
 use super::listener::backlog;
-use super::wiring::{Inbound, LogTransport};
+use super::wiring::{Inbound, LogTransport, temporary_network};
 use super::{Node, Parts, passwords, private};
 use crate::cluster::state::{Change, ClusterState};
 use crate::config::Settings;
@@ -24,7 +25,7 @@ use crate::identity::{ClusterSecret, Identity};
 use crate::lifecycle::Refusal;
 use crate::member::join::{self, Introduction};
 use crate::member::store::{self, Past, Store};
-use crate::member::{announcement, client_addr, keep_connected, peer_addrs, rejoin_as_new};
+use crate::member::{announcement, client_addr, keep_connected, original, peer_addrs, rejoin_as_new};
 use crate::net::Network;
 use crate::supervise::{Part, Supervisor};
 use crate::takeover::{compare, superseded_log};
@@ -93,7 +94,7 @@ impl Node {
         let mut identity = Identity::load_or_create(&data_dir)?;
         let store = Store::new(&options, &data_dir, identity.node, &engine);
         let inbound = Arc::new(Inbound::default());
-        let config = network_config(&settings, &identity, secret, supervisor);
+        let config = network_config(&settings, &identity, secret.clone(), supervisor);
         let network = Network::start_with_backlog(config, inbound.clone(), backlog(&settings)).await?;
         let mut topology_config = TopologyConfig::new(data_dir.join("topology"), identity.node);
         topology_config.supervisor = supervisor.clone();
@@ -106,16 +107,17 @@ impl Node {
         let peer_addrs = peer_addrs(&settings, &network).await;
         let addrs = (client_addr.as_str(), peer_addrs.as_slice());
         let search = Search { settings: &settings, network: &network, topology: &topology, start };
-        let joined = match join_cluster(search, &identity, &store, addrs, returning).await {
-            Ok(joined) => joined,
-            Err(error) => {
-                // Release the ports and files before another start.
-                topology.shutdown().await;
-                network.peers().shutdown().await;
-                drop(engine.close());
-                return Err(error);
-            }
-        };
+        let joined =
+            match join_cluster(search, (&identity, secret), (&store, &engine), addrs, returning).await {
+                Ok(joined) => joined,
+                Err(error) => {
+                    // Release the ports and files before another start.
+                    topology.shutdown().await;
+                    network.peers().shutdown().await;
+                    drop(engine.close());
+                    return Err(error);
+                }
+            };
         let id = identity.node;
         network.subscribe(&format!("caskade/1/{}", joined.cluster_id));
         let parts = Parts {
@@ -143,16 +145,21 @@ impl Node {
         let bootstrap =
             node.host.spawn_essential(Part::Bootstrap, node.member.clone().run_bootstrap(network));
         node.tasks.lock().push(bootstrap);
-        node.keep_events(&data_dir);
-        node.keep_load(&data_dir);
-        node.report_last_words(&data_dir);
-        let reserve = node.host.spawn_essential(Part::Reserve, node.clone().run_reserve());
-        node.tasks.lock().push(reserve);
+        node.keep_own_files(&data_dir);
         start.waits_for(Wait::Majority);
         let node = node.wait_for_lease(supervisor).await?;
         start.waits_for(Wait::Joining);
         node.plane.look_back().begin();
         Ok(node)
+    }
+
+    /// Reads the files that former processes have left beside the store, and keeps them from now on.
+    fn keep_own_files(self: &Arc<Self>, data_dir: &Path) {
+        self.keep_events(data_dir);
+        self.keep_load(data_dir);
+        self.report_last_words(data_dir);
+        let reserve = self.host.spawn_essential(Part::Reserve, self.clone().run_reserve());
+        self.tasks.lock().push(reserve);
     }
 
     /// Waits for the first lease, at most [`STRANDED_AFTER`] if the node is a member. Stops the node if it
@@ -269,8 +276,8 @@ async fn rule_out_takeover(search: Search<'_>, own: NodeId) -> anyhow::Result<()
 /// Founds, joins or returns to a cluster, depending on the data directory and the settings.
 async fn join_cluster(
     search: Search<'_>,
-    identity: &Identity,
-    store: &Store,
+    (identity, secret): (&Identity, Option<ClusterSecret>),
+    (store, engine): (&Store, &replicated::Store),
     addrs: (&str, &[String]),
     returning: Option<Returning>,
 ) -> anyhow::Result<Introduction> {
@@ -279,10 +286,16 @@ async fn join_cluster(
     let state = topology.state();
     if state.epoch > 0 {
         store.claim(state.cluster_id, Past::Member)?;
+        if original::has_moved(&state, identity.node, addrs.1) {
+            let temporary = temporary_network(secret).await?;
+            let checked = original::check(&temporary, (settings, engine), &state, (identity, addrs.1)).await;
+            temporary.peers().shutdown().await;
+            checked?;
+        }
         if !settings.serve_alone && votes_alone(topology, identity.node).await {
             rule_out_takeover(search, identity.node).await?;
         }
-        let found = join::check_cluster(network, &settings.bootstrap, state.cluster_id).await?;
+        let found = join::check_cluster(network, &settings.bootstrap, &state).await?;
         return Ok(found.unwrap_or(Introduction {
             cluster_id: state.cluster_id,
             coordinator: None,

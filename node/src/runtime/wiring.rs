@@ -4,12 +4,15 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use tracing::Dispatch;
+use tracing::instrument::WithSubscriber as _;
 
 use super::Node;
 use crate::control::{CONTROL_BYTES_MAX, ControlAnswer, ControlRequest, Descent, Envelope, envelope};
 use crate::id::NodeId;
+use crate::identity::ClusterSecret;
 use crate::member::introduce_early;
-use crate::net::{Class, Handler, Peers, Responder, wire};
+use crate::net::{Class, Handler, NetError, Network, NetworkConfig, Peers, Responder, wire};
 use crate::takeover::answer_early;
 use crate::topology::{RaftTransport, Topology};
 
@@ -92,4 +95,11 @@ impl RaftTransport for LogTransport {
             }
         })
     }
+}
+
+/// Starts a network with a random key that listens nowhere, for questions before this node takes part.
+pub(super) async fn temporary_network(secret: Option<ClusterSecret>) -> Result<Network, NetError> {
+    let starting = Network::start(NetworkConfig::for_dialing(secret), Arc::new(Inbound::default()));
+    // libp2p logs the id of the random key, which an operator would take for that of the node.
+    starting.with_subscriber(Dispatch::none()).await
 }

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 pub use self::compare::{answer_early, compare};
-use crate::api::TakeoverAnswer;
+use crate::api::{TakeoverAnswer, seconds};
 use crate::cluster::state::{Change, ClusterState, Takeover};
 use crate::cluster::takeover::Prospect;
 use crate::config::PairTakeover;
@@ -147,7 +147,7 @@ impl Takeovers {
         check_answers(&state, &self.topology.voters(), self.id, &answers)?;
         let reachable: BTreeSet<NodeId> = answers.keys().copied().collect();
         let prospect = state.prospect(self.id, &reachable)?;
-        let mut answer = answer(&state, self.id, &reachable, prospect);
+        let mut answer = answer(&state, self.id, &reachable, prospect, &self.age_of_data());
         if !confirmed {
             return Ok(answer);
         }
@@ -166,6 +166,17 @@ impl Takeovers {
         });
         answer.done = true;
         Ok(answer)
+    }
+
+    /// Returns a sentence on the time since this node last had a lease.
+    fn age_of_data(&self) -> String {
+        match self.plane.redundancy().progress().served_ms {
+            0 => "The age of this node's data is not known".to_owned(),
+            served_ms => {
+                let age = seconds(self.host.wall_ms().saturating_sub(served_ms) / 1000);
+                format!("This node's data are up to {age} old: it has no record of a later lease")
+            }
+        }
     }
 
     fn check_no_coordinator(&self) -> Result<(), String> {
@@ -284,6 +295,7 @@ fn answer(
     own: NodeId,
     reachable: &BTreeSet<NodeId>,
     prospect: Prospect,
+    age: &str,
 ) -> TakeoverAnswer {
     let others = state.members.keys().copied().filter(|node| *node != own);
     let (answering, lost): (Vec<NodeId>, Vec<NodeId>) = others.partition(|node| reachable.contains(node));
@@ -310,6 +322,7 @@ fn answer(
     if waiting > 0 {
         message.push_str(&format!(", {waiting} wait for a lost node, which has their only complete copy"));
     }
+    message.push_str(&format!(". {age}"));
     message.push_str(
         ". At risk: writes that the lost nodes acknowledged after this node last heard from them. They are \
          missing from now on. If such a node returns, it is no longer a voter or primary: it gives up its \

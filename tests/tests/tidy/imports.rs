@@ -77,7 +77,7 @@ const MAY_IMPORT: [(&str, &[&str]); 25] = [
     ("config", &["disk"]),
     ("logging", &["config", "supervise"]),
     ("supervise", &[]),
-    ("lifecycle", &["data"]),
+    ("lifecycle", &["cluster", "data"]),
     ("context", &["config", "data", "lifecycle", "net", "topology"]),
     ("control", &["context", "cluster", "lifecycle", "net", "topology"]),
     ("coordinator", &["context", "cluster", "control", "data", "lifecycle", "topology"]),

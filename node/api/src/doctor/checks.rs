@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Severity::{Error, Warning};
 use super::capacity::{cache_enlarges_backups, cache_shortens_history, database_full, database_near_limit};
-use super::members::{drained, node_down, node_unreachable, one_voter, too_few_nodes, under_replicated};
+use super::members::{
+    drained, node_down, node_unreachable, one_voter, too_few_nodes, under_replicated, unguarded_founding,
+    writes_refused,
+};
 use super::{Check, Examined, Member};
 use crate::advice::{FREE_SPACE, REGAIN_MAJORITY, REGAIN_PRIMARIES, REGAIN_RECORDS, SET_CLOCK};
 use crate::text::seconds;
@@ -47,6 +50,7 @@ pub(super) const CHECKS: &[Check<Examined>] = checks! {
     "transactions-rolled-back" Warning rolled_back:
         "check these keys, and write them again if necessary; this finding ends after a day, or when the \
          node restarts";
+    "writes-refused" Error writes_refused;
     "node-down" Warning node_down;
     "node-silent" Warning node_silent: "check its machine and its network to the other nodes";
     "node-unreachable" Warning node_unreachable;
@@ -55,6 +59,7 @@ pub(super) const CHECKS: &[Check<Examined>] = checks! {
     "under-replicated" Warning under_replicated;
     "too-few-nodes" Warning too_few_nodes;
     "one-voter" Warning one_voter;
+    "bootstrap-expect" Warning unguarded_founding;
     "one-zone" Warning one_zone:
         "add nodes in other zones, or correct the zones; see `caskctl plan zone --help`";
     "unbalanced" Warning unbalanced: "run `caskctl plan rebalance --commit`";

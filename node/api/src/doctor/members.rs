@@ -113,3 +113,35 @@ pub(super) fn one_voter(of: &Examined) -> Vec<Advised> {
         ),
     }]
 }
+
+/// A list that all members share begins with one of them. A node that lists only others founds no cluster.
+pub(super) fn unguarded_founding(of: &Examined) -> Vec<Advised> {
+    let is_unguarded = |id: &str| of.setting("bootstrap_expect").any(|setting| setting == (id, "0"));
+    let lists = Vec::from_iter(of.setting("bootstrap"));
+    // A lone member may be the founder of a second cluster.
+    let is_common = (lists.len() > 1 || of.status.members.len() == 1)
+        && lists.iter().all(|(_, list)| *list == lists[0].1);
+    let unguarded = lists.iter().filter(|(id, _)| is_common && is_unguarded(id));
+    let listed = unguarded.map(|(_, list)| list.split(',').count()).find(|listed| *listed > 1);
+    listed
+        .map(advice::for_unguarded_founding)
+        .map(|(cause, remedy)| Advised { cause, remedy })
+        .into_iter()
+        .collect()
+}
+
+pub(super) fn writes_refused(of: &Examined) -> Vec<Advised> {
+    let demanded = of.setting("min_replicas_to_write").filter_map(|(_, count)| count.parse::<usize>().ok());
+    let running = of.status.members.iter().filter(|member| member.state == "up" && member.weight > 0).count();
+    let followers = running.min(of.status.replication_factor.into()).saturating_sub(1);
+    let Some(demanded) = demanded.max().filter(|demanded| *demanded > followers) else { return Vec::new() };
+    let cause = format!(
+        "writes fail with NOREPLICAS: min_replicas_to_write is {demanded}, but the cluster can meet only \
+         {followers}"
+    );
+    let remedy = format!(
+        "start the data nodes that are down, and keep the setting below the number of copies\nor accept \
+         fewer copies: `caskctl config set min_replicas_to_write {followers} --all`"
+    );
+    vec![Advised { cause, remedy }]
+}

@@ -114,6 +114,7 @@ const PLANTED: &[(&str, Plant)] = &[
     ("value-limits-differ", |of| set(of, "max_value_bytes", "1024")),
     ("two-generations", |of| row(of).epoch = (1 << 32) + 700),
     ("transactions-rolled-back", |of| roll_back(of, "\"key\"")),
+    ("writes-refused", |of| set(of, "min_replicas_to_write", "2")),
     ("node-down", |of| of.status.members[1].state = "down".into()),
     ("node-silent", |of| row(of).report_age_ms = Some(60_000)),
     ("node-unreachable", |of| member(of).unreachable = Some("connection refused".into())),
@@ -124,6 +125,12 @@ const PLANTED: &[(&str, Plant)] = &[
         of.status.copies_now = 3;
     }),
     ("one-voter", |of| drop(of.status.members.pop())),
+    ("bootstrap-expect", |of| {
+        for member in of.members.values_mut() {
+            member.settings.insert("bootstrap".into(), "a:7901,b:7901,c:7901".into());
+            member.settings.insert("bootstrap_expect".into(), "0".into());
+        }
+    }),
     ("one-zone", |of| of.ring.shares[2].zone = "b".into()),
     ("unbalanced", |of| of.ring.shares[1].copies = 1000),
     ("drained", |of| of.status.members[1].draining = true),

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::absence::{Absences, Former};
 use super::operations::Promotion;
 use super::ring::{self, Ring, RingMember};
 use super::state::{
@@ -39,26 +40,29 @@ impl ClusterState {
             _ => None,
         });
         let epoch = lost.fold(self.epoch, Epoch::max).saturating_add(1);
-        let verdicts: Vec<Verdict> = changes
-            .iter()
-            .map(|change| match self.apply_one(change, epoch) {
-                Ok(()) => Verdict::Applied,
-                Err(reason) => Verdict::Rejected(reason),
-            })
-            .collect();
+        let former = self.former();
+        let early = self.apply_to_absences(changes, epoch);
+        let apply = |(change, early): (&Change, Option<Result<(), Rejected>>)| {
+            early
+                .unwrap_or_else(|| self.apply_one(change, epoch))
+                .map_or_else(Verdict::Rejected, |()| Verdict::Applied)
+        };
+        let verdicts: Vec<Verdict> = changes.iter().zip(early).map(apply).collect();
         if verdicts.contains(&Verdict::Applied) {
             self.epoch = epoch;
-            self.after_change(epoch);
+            self.after_change(&former, epoch);
         }
         verdicts
     }
 
     /// Applies the consequences of a change, in the same entry.
-    pub(super) fn after_change(&mut self, epoch: Epoch) {
+    pub(super) fn after_change(&mut self, former: &Former, epoch: Epoch) {
         self.keep_branch_copies(epoch);
         self.release_spare_stand_ins();
+        self.release_replaced();
         self.name_stand_ins(epoch);
-        self.finish_plan();
+        let absences = self.follow_absences(former, epoch);
+        self.finish_plan(&absences);
     }
 
     fn apply_one(&mut self, change: &Change, epoch: Epoch) -> Result<(), Rejected> {
@@ -110,7 +114,7 @@ impl ClusterState {
             Change::Outdate { node, incarnation } => self.outdate(*node, *incarnation, epoch),
             Change::Drain { node, incarnation } => self.set_draining(*node, *incarnation, true),
             Change::Undrain { node, incarnation } => self.set_draining(*node, *incarnation, false),
-            Change::RaiseProtocol(version) => self.raise_protocol(*version),
+            Change::RaiseProtocol(version) => self.raise_protocol(*version, epoch),
             Change::StepDown(primary) => {
                 self.check_primary(primary).and_then(|()| self.step_down(primary.partition))
             }
@@ -124,13 +128,7 @@ impl ClusterState {
             Change::Empty { primary, receipts_until_ms } => self.empty(primary, *receipts_until_ms, epoch),
             Change::WeighHomes { replaces, sizes } => self.weigh_homes(*replaces, sizes, epoch),
             Change::TakeOver(_) => Err("a takeover must be the only change of its entry".to_owned()),
-            Change::Operate { .. }
-            | Change::Retire { .. }
-            | Change::PausePlan { .. }
-            | Change::ResumePlan { .. }
-            | Change::AbortPlan { .. }
-            | Change::SetThrottle { .. }
-            | Change::SetAutoRebalance { .. } => self.apply_operation(change, epoch),
+            _ => self.apply_operation(change, epoch),
         }
     }
 
@@ -205,6 +203,7 @@ impl ClusterState {
         let (before, had_plan) = (self.before(), self.plans.running.is_some());
         Arc::make_mut(&mut self.members).insert(node, admitted(announcement, epoch));
         match former {
+            None if self.replace_predecessor(announcement, epoch) => {}
             None => self.place_new(announcement, epoch),
             Some(former) => {
                 let stores = (former.announcement.store, announcement.store);
@@ -214,6 +213,7 @@ impl ClusterState {
                     .map(Arc::make_mut)
                     .for_each(|partition| partition.restart_of(node, stores, members, epoch));
                 self.follow_announced(&former, announcement, epoch);
+                self.replace_successor(announcement, epoch);
             }
         }
         self.note_before(before, had_plan);
@@ -261,7 +261,8 @@ impl ClusterState {
             member.status = MemberStatus::Down;
             member.since = epoch;
         }
-        self.partitions.iter_mut().map(Arc::make_mut).for_each(|partition| partition.loss_of(node));
+        let keeps = self.uses_protocol_5();
+        self.partitions.iter_mut().map(Arc::make_mut).for_each(|partition| partition.loss_of(node, keeps));
         Ok(())
     }
 
@@ -352,9 +353,10 @@ impl ClusterState {
 
     /// Releases surplus copies and sorts the others; the primary does not change.
     pub(super) fn arrange(&mut self, partition: Partition) {
+        let keeps = self.uses_protocol_5();
         if let Some(state) = self.partitions.get_mut(usize::from(partition)).map(Arc::make_mut) {
             let primary = state.replicas.first().map(|replica| replica.node);
-            state.release_and_sort(self.ring.replicas(partition), primary);
+            state.release_and_sort(self.ring.replicas(partition), primary, keeps);
         }
     }
 
@@ -369,9 +371,15 @@ impl ClusterState {
         // The new plan also finishes the copies that an unfinished plan still had to make.
         let carried = self.copies_in_the_making(&ring);
         self.ring = ring;
+        let keeps = self.uses_protocol_5();
         let mut added = 0;
         for (partition, state) in (0..).zip(&mut self.partitions) {
-            added += Arc::make_mut(state).retarget(self.ring.replicas(partition), &self.members, epoch);
+            let target = self.ring.replicas(partition);
+            let state = Arc::make_mut(state);
+            if keeps {
+                added += state.keep_for(target);
+            }
+            added += state.retarget(target, &self.members, epoch);
         }
         all_partitions().for_each(|partition| self.arrange(partition));
         if added + carried > 0 {
@@ -404,13 +412,15 @@ impl ClusterState {
     }
 
     /// Clears the plan when its copies are complete and those they replace are released.
-    fn finish_plan(&mut self) {
+    fn finish_plan(&mut self, absences: &Absences) {
         let Some(plan) = &self.plans.running else { return };
         let done = |(partition, state): (Partition, &PartitionState)| {
             let target = self.ring.replicas(partition);
             state.replicas.iter().filter(|replica| replica.stand_in.is_none()).all(|replica| {
                 target.contains(&replica.node)
                     && !(replica.role == ReplicaRole::Syncing && replica.is_new_since(plan.epoch))
+                    && !(self.uses_protocol_5()
+                        && replica.is_owed(plan, absences.is_base(partition, replica.node)))
             })
         };
         if self.partitions().all(done) {
@@ -430,7 +440,7 @@ impl ClusterState {
         self.members.values().map(member).collect()
     }
 
-    fn partition_mut(&mut self, partition: Partition) -> Result<&mut PartitionState, Rejected> {
+    pub(super) fn partition_mut(&mut self, partition: Partition) -> Result<&mut PartitionState, Rejected> {
         let state = self.partitions.get_mut(usize::from(partition)).map(Arc::make_mut);
         state.ok_or_else(|| format!("partition {partition} does not exist"))
     }
@@ -487,6 +497,15 @@ impl Replica {
         }
     }
 
+    /// Returns whether a plan has yet to make this copy, also if its node is down. `is_base`: it was in-sync.
+    fn is_owed(&self, plan: &Plan, is_base: bool) -> bool {
+        match self.role {
+            ReplicaRole::InSync => false,
+            _ if self.is_outdated() => self.syncing_since >= plan.epoch,
+            _ => !is_base && self.unmerged.is_none(),
+        }
+    }
+
     /// Returns whether this is an incomplete copy that was assigned in this epoch or later. A copy that has
     /// been syncing since its assignment was never complete: it counts for any epoch.
     #[doc(hidden)]
@@ -499,7 +518,7 @@ impl Replica {
 
 impl PartitionState {
     /// Returns the named replica, if it is still the same assignment in the same role.
-    fn named(&mut self, named: &ReplicaRef) -> Result<&mut Replica, Rejected> {
+    pub(super) fn named(&mut self, named: &ReplicaRef) -> Result<&mut Replica, Rejected> {
         let replica = self.replicas.iter_mut().find(|replica| replica.node == named.node);
         let replica = replica
             .ok_or_else(|| format!("node {} holds no replica of this partition", named.node.short()))?;
@@ -567,8 +586,8 @@ impl PartitionState {
     }
 
     /// Handles a node that is down. The last in-sync replica waits for its return: no other copy has every
-    /// write.
-    fn loss_of(&mut self, node: NodeId) {
+    /// write. `keeps`: peer protocol 5 is in use.
+    fn loss_of(&mut self, node: NodeId, keeps: bool) {
         if planted(Mutation::PromoteSyncing)
             && self.is_last_in_sync(node)
             && let Some(other) = self.replicas.iter_mut().find(|replica| replica.role == ReplicaRole::Syncing)
@@ -577,8 +596,12 @@ impl PartitionState {
         }
         if !self.is_last_in_sync(node) {
             self.demote(node, ReplicaRole::Away);
-            // A stand-in does not wait for the return of its node: another stand-in replaces it.
-            self.replicas.retain(|replica| replica.node != node || replica.stand_in.is_none());
+            if !keeps || planted(Mutation::ForgetStandIn) {
+                self.replicas.retain(|replica| replica.node != node || replica.stand_in.is_none());
+            }
+        } else if keeps && self.replicas.len() > 1 && !self.has_used_its_terms() {
+            // The node may only be cut off. Its followers must reject it before a base reads them (R31).
+            self.begin_term(false);
         }
     }
 
@@ -621,15 +644,17 @@ impl PartitionState {
 
     /// Releases the copies outside `target` if all of `target` is in-sync. Then sorts the others: first the
     /// given primary, then the target, then the rest. A primary outside the target is released only if
-    /// `primary` is `None`.
-    pub(super) fn release_and_sort(&mut self, target: &[NodeId], primary: Option<NodeId>) {
+    /// `primary` is `None`. `keeps`: peer protocol 5 is in use.
+    pub(super) fn release_and_sort(&mut self, target: &[NodeId], primary: Option<NodeId>, keeps: bool) {
         let whole = target.iter().all(|node| self.is_in_sync(*node)) || planted(Mutation::EarlyRelease);
-        if !target.is_empty() && whole {
-            // A live copy whose writes are still to be merged stays until they are.
-            let merges =
-                |replica: &Replica| replica.role == ReplicaRole::Syncing && replica.unmerged.is_some();
+        if !target.is_empty() && whole && self.replicas.iter().any(|it| !target.contains(&it.node)) {
+            let entry = self.clone();
+            let is_needed = |replica: &Replica| match keeps && !planted(Mutation::EarlyRelease) {
+                true => !entry.may_erase(replica, target),
+                false => replica.role == ReplicaRole::Syncing && replica.unmerged.is_some(),
+            };
             self.replicas.retain(|replica| {
-                Some(replica.node) == primary || target.contains(&replica.node) || merges(replica)
+                Some(replica.node) == primary || target.contains(&replica.node) || is_needed(replica)
             });
         }
         let place = |node: NodeId| target.iter().position(|named| *named == node).unwrap_or(target.len());

@@ -116,9 +116,14 @@ impl ClusterState {
     /// replicas, in the same entry.
     pub(super) fn admit_branch(&mut self, node: NodeId, lost: &LostBranch, epoch: Epoch) {
         let mut pending: Pending = self.part(BRANCH_COPIES, Some(node));
+        let given_up = self.given_up();
         for copy in &lost.copies {
             let Some(entry) = self.partitions.get_mut(usize::from(copy.partition)) else { continue };
             let unmerged = Arc::make_mut(entry).begin_merging(copy.term);
+            // The takeover would have given the copy these bounds if it had known it.
+            let is_older = |it: &&OlderGeneration| copy.common_term.is_none() && copy.term < it.first_term;
+            let unmerged =
+                given_up.get(usize::from(copy.partition)).filter(is_older).copied().unwrap_or(unmerged);
             pending.insert(copy.partition, (*copy, unmerged));
         }
         self.set_pending(node, &pending, epoch);

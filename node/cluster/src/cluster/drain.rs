@@ -69,11 +69,12 @@ impl ClusterState {
     /// it.
     pub(super) fn hand_over(&mut self, partition: Partition) {
         let successor = self.successor(partition);
+        let keeps = self.uses_protocol_5();
         let Some(state) = self.partitions.get_mut(usize::from(partition)).map(Arc::make_mut) else {
             return;
         };
         if let Some(next) = successor {
-            state.release_and_sort(self.ring.replicas(partition), None);
+            state.release_and_sort(self.ring.replicas(partition), None, keeps);
             if let Some(at) = state.replicas.iter().position(|replica| replica.node == next) {
                 state.replicas[..=at].rotate_right(1);
             }

@@ -4,20 +4,22 @@
 //! Two cases, as [`Cause`] names them:
 //!
 //! - The copy is on a node that is down, and stays down. The best of the other copies on nodes that are up,
-//!   or an empty one, becomes the partition's in-sync set under a new term. The replicas of nodes that are
-//!   down are assigned again: a store from before starts empty when its node returns (R16), so nobody serves
-//!   or spreads it, and its frames are of an older term.
+//!   or an empty one, becomes the partition's in-sync set under a new term. The lost copy is assigned again:
+//!   it starts empty when its node returns (R16). Before peer protocol 5, so do those of other nodes that are
+//!   down.
 //! - The copy is on a node that is up, and its store is damaged. The copy stays the partition's base and
 //!   counts as complete from now on: its node answers for every key with the records that its store still
 //!   has.
 //!
-//! Other copies on nodes that are up become [`OlderGeneration`]: the primary orders what only they hold
+//! All other copies become [`OlderGeneration`]: the primary orders what only they hold
 //! again, before it makes them equal to itself. Pure and deterministic. Rejects a partition whose last
 //! complete copy can still serve.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::absence::Absences;
 use super::state::{
     Cause, ClusterState, Loss, Member, MemberStatus, OlderGeneration, PartitionState, Rejected, Replica,
     ReplicaRole, StandIn,
@@ -34,9 +36,10 @@ impl ClusterState {
             self.check_loss(loss)?;
         }
         let former = self.partitions.clone();
+        let absences = self.absences();
         for loss in losses {
             let done = match loss.cause {
-                Cause::Down => self.give_up_lost(loss, epoch),
+                Cause::Down => self.give_up_lost(loss, &absences, epoch),
                 Cause::Damaged => self.give_up_damaged(loss, epoch),
                 Cause::Records => Ok(()),
             };
@@ -81,17 +84,18 @@ impl ClusterState {
     }
 
     /// Makes the best of the other copies the primary, in place of the lost one.
-    fn give_up_lost(&mut self, loss: &Loss, epoch: Epoch) -> Result<(), Rejected> {
+    fn give_up_lost(&mut self, loss: &Loss, absences: &Absences, epoch: Epoch) -> Result<(), Rejected> {
         let Loss { partition, holder, .. } = *loss;
         let target = self.ring.replicas(partition).to_vec();
         let spare = self.spare_for(partition, holder, epoch)?;
+        let keeps = self.uses_protocol_5();
         let members = Arc::clone(&self.members);
         if let Some(state) = self.partitions.get_mut(usize::from(partition)).map(Arc::make_mut) {
-            state.replicas.retain(|replica| is_up(&members, replica.node));
-            if state.replicas.is_empty() {
+            state.replicas.retain(|replica| is_up(&members, replica.node) || keeps && replica.node != holder);
+            if !state.replicas.iter().any(|replica| is_up(&members, replica.node)) {
                 state.replicas.push(spare);
             }
-            state.promote(|node| is_up(&members, node), epoch);
+            state.promote(|node| is_up(&members, node), |node| absences.rank(partition, node), keeps, epoch);
             for node in target {
                 if state.replica(node).is_none() {
                     let role = if is_up(&members, node) { ReplicaRole::Syncing } else { ReplicaRole::Away };
@@ -117,6 +121,7 @@ impl ClusterState {
 
     /// Makes the damaged copy count as complete.
     fn give_up_damaged(&mut self, loss: &Loss, epoch: Epoch) -> Result<(), Rejected> {
+        let keeps = self.uses_protocol_5();
         let members = Arc::clone(&self.members);
         let Some(state) = self.partitions.get_mut(usize::from(loss.partition)).map(Arc::make_mut) else {
             return Ok(());
@@ -125,7 +130,7 @@ impl ClusterState {
         for replica in &mut state.replicas {
             if replica.node == loss.holder {
                 replica.syncing_since = epoch;
-            } else if is_up(&members, replica.node) && replica.assigned != epoch {
+            } else if (keeps || is_up(&members, replica.node)) && replica.assigned != epoch {
                 replica.mark_unmerged(OlderGeneration { first_term, seen: None });
             }
         }
@@ -137,12 +142,27 @@ impl PartitionState {
     /// Makes the best of the replicas, none of which is in-sync, the primary, under a new term. The best one
     /// is on a node that is up and holds the most, as far as the state shows. The other copies on nodes that
     /// are up are merged by value before they are made equal to it: they may hold writes that it lacks.
-    pub(super) fn promote(&mut self, up: impl Fn(NodeId) -> bool, epoch: Epoch) {
+    /// With `keeps`, so are those on nodes that are down, at their return.
+    pub(super) fn promote(
+        &mut self,
+        up: impl Fn(NodeId) -> bool,
+        rank_of_base: impl Fn(NodeId) -> Option<usize>,
+        keeps: bool,
+        epoch: Epoch,
+    ) {
         let rank = |at: &usize| {
             let replica = &self.replicas[*at];
             let empty = replica.assigned == epoch;
             let (waits, away) = (replica.is_waiting_stand_in(), replica.role != ReplicaRole::Syncing);
-            (!up(replica.node), !replica.complete, empty, waits, replica.assigned, away)
+            (
+                !up(replica.node),
+                !replica.complete,
+                Reverse(rank_of_base(replica.node)),
+                empty,
+                waits,
+                replica.assigned,
+                away,
+            )
         };
         let Some(best) = (0..self.replicas.len()).min_by_key(rank) else { return };
         (self.replicas[best].role, self.replicas[best].complete) = (ReplicaRole::InSync, false);
@@ -152,7 +172,9 @@ impl PartitionState {
         self.lossy_term = self.term;
         let unmerged = OlderGeneration { first_term: self.term, seen: None };
         let others = self.replicas.iter_mut().skip(1).filter(|replica| replica.assigned != epoch);
-        others.filter(|replica| up(replica.node)).for_each(|replica| replica.mark_unmerged(unmerged));
+        others
+            .filter(|replica| keeps || up(replica.node))
+            .for_each(|replica| replica.mark_unmerged(unmerged));
     }
 }
 

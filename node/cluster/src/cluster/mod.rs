@@ -1,6 +1,7 @@
 //! Decisions about the cluster, apart from their execution: pure functions and state machines, without I/O or
 //! clock.
 
+pub mod absence;
 mod apply;
 pub mod branch;
 mod drain;
@@ -8,6 +9,7 @@ pub mod emptied;
 pub mod events;
 pub mod give_up;
 pub mod homes;
+mod kept;
 pub mod lease;
 pub mod lineage;
 pub mod names;
@@ -17,12 +19,15 @@ mod parts;
 pub mod plan;
 pub mod protocol;
 mod query;
+pub mod reassembly;
+mod replacement;
 pub mod report;
 pub mod ring;
 #[cfg(any(test, feature = "internals"))]
 #[doc(hidden)]
 pub mod samples;
 mod stand_in;
+pub mod standing;
 pub mod started;
 pub mod starts;
 pub mod state;

@@ -4,7 +4,7 @@
 //! its announcement, so every node knows the name of every member. A given name has no colon.
 //!
 //! Invariants: no two members are shown alike; those that share a name have the end of their id behind it. A
-//! text that could mean several members is rejected. The cluster decides nothing by a name.
+//! text that could mean several members is rejected. A name alone decides nothing.
 
 use super::state::{Announcement, ClusterState};
 use crate::id::NodeId;

@@ -330,6 +330,20 @@ impl ClusterState {
     ) -> Result<String, Rejected> {
         match operation {
             AdminOperation::Leave { node } => self.leave(*node),
+            AdminOperation::Remove { node, .. }
+                if self.member(*node).is_none() && self.predecessors().any(|(old, _)| old == *node) =>
+            {
+                Ok(format!("node {} was removed", node.short()))
+            }
+            AdminOperation::Replace { old, new, accept_loss }
+                if self.predecessors().any(|it| it == (*old, *new)) =>
+            {
+                if *accept_loss && self.member(*old).is_some() && !self.is_up(*old) {
+                    self.forget(*old, epoch);
+                    self.promote_best_remaining(epoch);
+                }
+                Ok(format!("node {} replaces node {}", self.name_of(*new), self.name_of(*old)))
+            }
             AdminOperation::Remove { node, incarnation, accept_loss } => {
                 self.remove(*node, *incarnation, *accept_loss, epoch)
             }
@@ -608,13 +622,15 @@ impl ClusterState {
     /// Called twice: before the ring changes, so that no live copy is released unmerged, and afterwards for
     /// partitions that had no copy left.
     fn promote_best_remaining(&mut self, epoch: Epoch) {
+        let absences = self.absences();
+        let keeps = self.uses_protocol_5();
         for partition in all_partitions() {
             let members = &self.members;
             let up = |node| members.get(&node).is_some_and(|member| member.status == MemberStatus::Up);
             if let Some(state) = self.partitions.get_mut(usize::from(partition)).map(Arc::make_mut)
                 && state.primary().is_none()
             {
-                state.promote(up, epoch);
+                state.promote(up, |node| absences.rank(partition, node), keeps, epoch);
                 self.arrange(partition);
             }
         }

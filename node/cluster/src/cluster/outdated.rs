@@ -56,7 +56,9 @@ impl ClusterState {
     fn replaced_copies(&self, node: NodeId) -> impl Iterator<Item = Partition> {
         self.replicas_on(node).filter_map(|(partition, replica)| {
             let is_kept = replica.role == ReplicaRole::Away && !replica.is_outdated();
-            let is_replaced = is_kept && replica.unmerged.is_none() && !self.is_under_replicated(partition);
+            let is_replaced = is_kept
+                && self.is_live_primary(partition)
+                && self.partition(partition)?.may_erase(replica, self.ring.replicas(partition));
             is_replaced.then_some(partition)
         })
     }

@@ -27,6 +27,14 @@ pub(super) const BRANCH_COPIES: u16 = 4;
 pub(super) const EMPTIED: u16 = 5;
 /// Number of the sizes of the homes.
 pub(super) const HOMES: u16 = 6;
+/// Number of the absences of copies.
+pub(super) const ABSENCES: u16 = 7;
+/// Number of the versions from which the last failovers continued.
+pub(super) const FAILOVERS: u16 = 8;
+/// Number of the bounds with which the last takeover gave copies up.
+pub(super) const GIVEN_UP: u16 = 9;
+/// Number of the former member whose place a member has taken.
+pub(super) const PREDECESSOR: u16 = 10;
 // `DocumentName::DATABASES` has number 16. The front ends write it, in JSON.
 // `DocumentName::LIMITS` has number 17.
 

@@ -11,6 +11,7 @@ pub use caskade_api::{PROTOCOL_MAX, PROTOCOL_MIN};
 
 use super::state::{Announcement, Change, ClusterState, ProtocolVersion, Rejected};
 use crate::documents::DocumentName;
+use crate::id::Epoch;
 
 /// Highest version that tests of upgrades may announce. Its messages are those of [`PROTOCOL_MAX`].
 const PROTOCOL_OF_TESTS: ProtocolVersion = PROTOCOL_MAX + 1;
@@ -32,6 +33,7 @@ impl Change {
             | Self::WentBack { .. }
             | Self::Empty { .. } => 2,
             Self::WeighHomes { .. } | Self::Outdate { .. } => 4,
+            Self::BeginTerm { .. } | Self::WriteAlone { .. } | Self::Reassembled { .. } => 5,
             Self::Found { .. }
             | Self::Register(_)
             | Self::DeclareDown { .. }
@@ -97,6 +99,12 @@ impl ClusterState {
         self.protocol_version >= 4
     }
 
+    /// Returns whether all members keep copies until they are replaced, and record absences.
+    #[doc(hidden)]
+    pub fn uses_protocol_5(&self) -> bool {
+        self.protocol_version >= 5
+    }
+
     /// Returns the names of the members that do not support version 2.
     pub fn names_without_protocol_2(&self) -> Vec<String> {
         let old = self.members.iter().filter(|(_, member)| member.announcement.protocol < 2);
@@ -137,13 +145,16 @@ impl ClusterState {
         ))
     }
 
-    pub(super) fn raise_protocol(&mut self, wanted: ProtocolVersion) -> Result<(), Rejected> {
+    pub(super) fn raise_protocol(&mut self, wanted: ProtocolVersion, epoch: Epoch) -> Result<(), Rejected> {
         match self.version_to_raise() {
             None => Err("the members have no higher version in common than the one in use".to_owned()),
             Some(raised) if raised != wanted => {
                 Err(format!("the members now have version {raised} in common, not {wanted}"))
             }
             Some(raised) => {
+                if raised >= 5 && !self.uses_protocol_5() {
+                    self.begin_failovers(epoch);
+                }
                 self.protocol_version = raised;
                 Ok(())
             }

@@ -9,14 +9,14 @@
 //!
 //! Invariants: a stand-in is on a node that was up and of weight above 0 when it was named, and is the
 //! partition's only replica there. A partition without a live primary gets no stand-in. Deterministic.
-//!
-//! [`Change::Rebuild`]: super::state::Change::Rebuild
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::state::{ClusterState, Member, MemberStatus, PartitionState, Replica, ReplicaRole, StandIn};
+use super::state::{
+    Change, ClusterState, Member, MemberStatus, PartitionState, Replica, ReplicaRole, StandIn,
+};
 use crate::id::{Epoch, Incarnation, NodeId, Partition};
 use caskade_engine::slots::all_partitions;
 
@@ -67,20 +67,22 @@ impl PartitionState {
 
     /// Returns the node whose copy the next stand-in replaces: preferably one that is away and has no
     /// stand-in yet.
-    fn lacking(&self) -> Option<NodeId> {
+    fn lacking(&self, is_up: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let away = || {
             let away = self.replicas.iter().filter(|replica| replica.role == ReplicaRole::Away);
             away.filter(|replica| replica.stand_in.is_none()).map(|replica| replica.node)
         };
-        let has_one = |node: &NodeId| self.stand_ins().any(|(_, stand_in)| stand_in.of == *node);
+        let has_one =
+            |node: &NodeId| self.stand_ins().any(|(it, stand_in)| stand_in.of == *node && is_up(it.node));
         away().find(|node| !has_one(node)).or_else(|| away().next())
     }
 }
 
 impl ClusterState {
-    /// Returns how many partitions have a stand-in.
+    /// Returns how many partitions have a stand-in on a node that is up.
     pub fn with_stand_in(&self) -> u32 {
-        self.partitions.iter().filter(|state| state.stand_ins().next().is_some()).count() as u32
+        let has_one = |state: &&Arc<PartitionState>| state.stand_ins().any(|(it, _)| self.is_up(it.node));
+        self.partitions.iter().filter(has_one).count() as u32
     }
 
     /// Returns how many partitions have a stand-in to which older records are being copied.
@@ -90,7 +92,7 @@ impl ClusterState {
     }
 
     /// Returns whether a stand-in for this node's copies waits for
-    /// [`Change::Rebuild`](super::state::Change::Rebuild).
+    /// [`Change::Rebuild`].
     pub fn awaits_rebuild(&self, node: NodeId) -> bool {
         self.partitions.iter().flat_map(|state| state.stand_ins()).any(|(_, stand_in)| waits(&stand_in, node))
     }
@@ -100,7 +102,9 @@ impl ClusterState {
     pub fn lending_stand_ins(&self, node: NodeId) -> BTreeSet<NodeId> {
         let lacks = |(partition, entry): &(Partition, &PartitionState)| {
             entry.replica(node).is_some_and(|replica| replica.role == ReplicaRole::Away)
-                && entry.stand_ins().all(|(_, stand_in)| stand_in.of != node)
+                && entry
+                    .stand_ins()
+                    .all(|(replica, stand_in)| stand_in.of != node || !self.is_up(replica.node))
                 && self.is_under_replicated(*partition)
         };
         let mut lending = BTreeSet::new();
@@ -111,6 +115,23 @@ impl ClusterState {
         }
         lending.retain(|of| self.member(*of).is_some());
         lending
+    }
+
+    /// Returns the coordinator's changes for nodes that stay down: the copies of the `rebuilt` ones are made
+    /// elsewhere, and the replaced copies of the `outdated` ones stop counting.
+    pub fn changes_for_absent(&self, rebuilt: &BTreeSet<NodeId>, outdated: &BTreeSet<NodeId>) -> Vec<Change> {
+        let named = |node: NodeId| Some((node, self.member(node)?.announcement.incarnation));
+        let mut awaited = BTreeSet::new();
+        for &node in rebuilt {
+            awaited.extend(self.awaits_rebuild(node).then_some(node));
+            awaited.extend(self.lending_stand_ins(node));
+        }
+        let rebuilds = awaited
+            .into_iter()
+            .filter_map(named)
+            .map(|(node, incarnation)| Change::Rebuild { node, incarnation });
+        let outdated = outdated.iter().copied().filter(|node| self.can_outdate(*node)).filter_map(named);
+        rebuilds.chain(outdated.map(|(node, incarnation)| Change::Outdate { node, incarnation })).collect()
     }
 
     /// Makes the stand-ins for the node's copies receive the older records from now on.
@@ -196,7 +217,7 @@ impl ClusterState {
     /// Prefers zones without a copy, then the candidate with the least to hold.
     fn choose(&self, partition: Partition, candidates: &[Candidate]) -> Option<(usize, NodeId)> {
         let state = self.partition(partition)?;
-        let of = state.lacking()?;
+        let of = state.lacking(|node| self.is_up(node) || !self.uses_protocol_5())?;
         let zone = |node: NodeId| self.member(node).map_or("", |member| self.zone_of(member));
         let taken: Vec<&str> = self.receiving(partition).map(|replica| zone(replica.node)).collect();
         // A node without a zone is a zone of its own.

@@ -122,6 +122,17 @@ impl ClusterState {
         Ok(())
     }
 
+    /// Records that a reassembly has relied on a node's directory, which may yet be found to have gone back.
+    pub(super) fn trust(&mut self, node: NodeId, partitions: &[Partition], epoch: Epoch) {
+        let mut starts = self.starts(node);
+        for start in &mut starts {
+            start.trusted.extend(partitions);
+            start.trusted.sort_unstable();
+            start.trusted.dedup();
+        }
+        self.set_part(STARTS, Some(node), &starts, epoch);
+    }
+
     /// Makes complete replicas in-sync in the place of the node's. The node has no role yet, so its consent
     /// is not needed (rule R3).
     fn prefer_complete_copies(&mut self, node: NodeId, epoch: Epoch) {

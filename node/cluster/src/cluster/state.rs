@@ -429,13 +429,56 @@ pub enum Change {
         /// Its last registered incarnation.
         incarnation: Incarnation,
     },
+    // Version 5
+    /// The primary of an unsettled term states with which records it begins. While a copy is absent, it
+    /// serves only after this change. A repetition may name a further holder.
+    BeginTerm {
+        /// The primary.
+        primary: PrimaryRef,
+        /// Its records.
+        tail: Tail,
+        /// A follower that has the tail, too.
+        holder: Option<ReplicaRef>,
+    },
+    /// Lets a node acknowledge writes in those of its partitions that have no follower. Rejected unless it is
+    /// up with this incarnation, and has such a partition.
+    WriteAlone {
+        /// The node.
+        node: NodeId,
+        /// Its incarnation.
+        incarnation: Incarnation,
+        /// Cluster time, in seconds since 1970.
+        time_s: u64,
+    },
+    /// A base has fetched all later writes from the other copies, and becomes the primary in place of one
+    /// that is down. Rejected unless the term and the base are unchanged, and the state still proves it
+    /// complete.
+    Reassembled {
+        /// The partition.
+        partition: Partition,
+        /// The term in which its primary is down.
+        term: Term,
+        /// The base.
+        base: ReplicaRef,
+    },
+}
+
+/// The newest records of a new primary, which it may be the only node to have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tail {
+    /// Version up to which the former primary had published, so that all its followers have the records.
+    pub after: u64,
+    /// The highest version of the new primary.
+    pub highest: u64,
+    /// The digest of its copy.
+    pub digest: u64,
 }
 
 impl Change {
     /// Returns whether the change may be committed a little later, together with others, because no caller
     /// waits for it.
     pub fn can_wait(&self) -> bool {
-        matches!(self, Self::CaughtUp { .. } | Self::ResumeReplica { .. })
+        matches!(self, Self::CaughtUp { .. } | Self::ResumeReplica { .. } | Self::Reassembled { .. })
     }
 }
 

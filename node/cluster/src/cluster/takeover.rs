@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::parts::{ABSENCES, GIVEN_UP};
 use super::state::{
     ClusterState, MemberStatus, OlderGeneration, PartitionState, Rejected, Replica, ReplicaRole, TakenOver,
     Takeover,
@@ -27,7 +28,7 @@ use crate::mutation::{Mutation, planted};
 /// Number by which a takeover raises the term of every partition.
 pub const TERMS_PER_TAKEOVER: Term = 1 << 16;
 /// Number by which a takeover raises the epoch of the state.
-const EPOCHS_PER_TAKEOVER: Epoch = 1 << 32;
+pub(super) const EPOCHS_PER_TAKEOVER: Epoch = 1 << 32;
 
 /// The topology log to which a state belongs. A node of an older generation has no rights in a newer one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -140,11 +141,18 @@ impl ClusterState {
             member.status = if present { MemberStatus::Up } else { MemberStatus::Down };
             (member.since, member.draining) = (epoch, false);
         }
+        let keeps = state.uses_protocol_5();
+        let mut given_up = Vec::new();
         for (index, partition) in state.partitions.iter_mut().map(Arc::make_mut).enumerate() {
             let seen = takeover.seen.get(index).copied();
-            partition.take_over(takeover.by, &takeover.reachable, seen);
+            given_up.push(partition.take_over(takeover.by, &takeover.reachable, seen, keeps));
         }
-        state.after_change(epoch);
+        if keeps {
+            state.set_part(GIVEN_UP, None, &given_up, epoch);
+            // The lost side has continued without these records.
+            state.remove_part(ABSENCES, None);
+        }
+        state.after_change(&state.former(), epoch);
         *self = state;
         Ok(())
     }
@@ -158,22 +166,33 @@ impl PartitionState {
         own.or_else(|| in_sync().find(|node| reachable.contains(node))).or_else(|| self.primary())
     }
 
-    fn take_over(&mut self, by: NodeId, reachable: &BTreeSet<NodeId>, seen: Option<u64>) {
+    /// Returns the bounds of the copies that it gives up. `keeps`: peer protocol 5 is in use.
+    fn take_over(
+        &mut self,
+        by: NodeId,
+        reachable: &BTreeSet<NodeId>,
+        seen: Option<u64>,
+        keeps: bool,
+    ) -> OlderGeneration {
         if !planted(Mutation::TermsOfTheLostSide) {
             self.term += TERMS_PER_TAKEOVER;
         }
         (self.settled, self.lossy_term) = (false, self.term);
-        let Some(base) = self.base(by, reachable) else { return };
+        let base = self.base(by, reachable).unwrap_or(by);
         let unmerged = OlderGeneration { first_term: self.term, seen: seen.filter(|_| base == by) };
-        self.replicas.retain(|replica| replica.node == base || replica.stand_in.is_none());
+        self.replicas.retain(|replica| keeps || replica.node == base || replica.stand_in.is_none());
         for replica in self.replicas.iter_mut().filter(|replica| replica.node != base) {
             (replica.role, replica.complete) = (ReplicaRole::Away, false);
             // A copy that an earlier takeover gave up, and that has not returned since, also lacks the
             // earlier records. The founder's own copy of a partition in which it is not in-sync has nothing
             // that was acknowledged.
             replica.unmerged = replica.unmerged.or(Some(unmerged)).filter(|_| replica.node != by);
+            if let Some(stand_in) = &mut replica.stand_in {
+                stand_in.rebuild |= replica.unmerged.is_some();
+            }
         }
         self.replicas.sort_by_key(|replica| replica.node != base);
+        unmerged
     }
 }
 

@@ -330,6 +330,9 @@ settings! {
     /// For a cluster of two nodes with data: without a lease, serve reads from this node's own copy, even on
     /// connections that did not send READONLY. These reads may be stale.
     pair_stale_reads: bool, Switch, false;
+    /// Number of nodes besides the primary that must take a write; with fewer, writes fail with NOREPLICAS.
+    /// 0: a write has one copy while no second node can take it. The cluster's value is a lower bound.
+    min_replicas_to_write: u32, Int(0..=4, "nodes"), 0, Live;
     /// Rate limit of all background work of this node together, for reading and sending: merges, copies of
     /// partitions, repair, verification of data files. Each has its own limit within this one. 0: no limit.
     background_bytes_per_s: u64, Size(0..=64 << 30, "bytes a second"), 0, Live;

@@ -34,12 +34,16 @@ impl Maintenance {
         let versions = all_partitions().map(|partition| stats(partition).highest_version);
         retention.advance(self.shared.host.monotonic_ms(), keep_ms, versions);
         let keeps = keep_ms > 0 && self.shared.disks.all_have_room();
+        let awaits_copies = !state.not_returned().is_empty();
         for partition in all_partitions() {
-            if planted(Mutation::AgedTombstones) {
+            let stands_in = || state.partition(partition)?.replica(self.shared.node)?.stand_in;
+            if planted(Mutation::AgedTombstones)
+                || planted(Mutation::StandInDropsTombstones) && stands_in().is_some()
+            {
                 self.shared.engine.mark_clean(partition, u64::MAX);
             }
-            let Some(copies) =
-                whole_copies(&state, partition).filter(|_| !self.shared.damage.is_in(partition))
+            let Some(copies) = whole_copies(&state, partition)
+                .filter(|_| !awaits_copies && !self.shared.damage.is_in(partition))
             else {
                 continue;
             };
@@ -57,8 +61,11 @@ impl Maintenance {
     fn note_held_tombstones(&self) {
         let state = self.shared.state();
         let own = state.replicas_on(self.shared.node).filter(|(_, replica)| !replica.needs_no_tombstones());
+        let awaits_copies = !state.not_returned().is_empty();
         let waits = |partition: &Partition| {
-            whole_copies(&state, *partition).is_none() || self.shared.damage.is_in(*partition)
+            awaits_copies
+                || whole_copies(&state, *partition).is_none()
+                || self.shared.damage.is_in(*partition)
         };
         let waiting = own.map(|(partition, _)| partition).filter(waits);
         let held =

@@ -136,6 +136,11 @@ impl Surroundings for Here<'_> {
         self.shared.allowances.gate()
     }
 
+    #[inline]
+    fn followers_min(&self) -> usize {
+        self.shared.redundancy.followers_min()
+    }
+
     fn stage_ms(&self) -> u64 {
         STAGE_TIMEOUTS * self.shared.live.request_timeout_ms()
     }

@@ -63,8 +63,16 @@ pub fn seeds() -> Vec<(u8, Vec<u8>)> {
     let step = Step::One(operation(Action::IfVersion(7, Box::new(Action::Delete))));
     let transaction = Transaction { watched: vec![("w".into(), 9)], steps: vec![step] };
     let together = Outcome::Transaction(Some(vec![Ok(Outcome::Integer(4)), Err(ActionError::NotAnInteger)]));
-    let position =
-        Position { partition: 3, term: 4, epoch: 5, assigned: 2, session: 8, begins: 6, previous: 7 };
+    let position = Position {
+        partition: 3,
+        term: 4,
+        epoch: 5,
+        assigned: 2,
+        session: 8,
+        begins: 6,
+        previous: 7,
+        unpublished: Some(1),
+    };
     let record = caskade_engine::Record {
         key: "key".into(),
         version: 77,

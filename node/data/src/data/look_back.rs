@@ -170,7 +170,7 @@ impl LookBack {
     /// Creates it with the periods that were noted last. `is_damaged`: the store was found damaged.
     pub(super) fn new(shared: &Arc<Shared>, is_damaged: bool) -> Self {
         let noted = read_metadata(&shared.engine, NAME, decode).unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot read since when the copies are complete: it is from now on");
+            tracing::warn!(%error, "cannot read the times of the history; it begins again now");
             None
         });
         let none = || vec![Period { since_ms: NOT_YET, ..Period::default() }; PARTITIONS.into()];
@@ -246,12 +246,16 @@ impl LookBack {
         let mut has_new = false;
         let Periods { of, returned, .. } = &mut *periods;
         let can_inherit = state.uses_protocol_2();
+        let absences = state.absences();
         // A node follows no state between its registration and the check of its directory.
         let registration = registration_between(&self.shared.state(), state, self.shared.node);
         for ((partition, entry), period) in state.partitions().zip(of) {
             let Some(replica) = entry.replica(self.shared.node) else { continue };
             let digest = || self.shared.engine.partition_stats(partition).digest;
-            for replica in as_registered(replica, registration).iter().chain([replica]) {
+            let highest = || self.shared.engine.partition_stats(partition).highest_version;
+            let presumed =
+                returned.presume(partition, replica, absences.is_base(partition, self.shared.node), highest);
+            for replica in as_registered(replica, registration).iter().chain([&presumed]) {
                 has_new |= match can_inherit {
                     true => returned.follow((partition, period), replica, now_ms, digest),
                     false => period.follow(replica, now_ms),
@@ -318,6 +322,36 @@ impl LookBack {
         let period = self.period(partition)?;
         let is_known = replica.role == ReplicaRole::InSync && period.begun == replica.syncing_since;
         self.claim_of(&period).filter(|_| is_known)
+    }
+
+    /// Returns whether a reassembly would end the history of a partition. `fetches`: the copy has missed
+    /// writes.
+    pub(super) fn ends_at_promotion(&self, partition: Partition, fetches: bool) -> bool {
+        let stats = self.shared.engine.partition_stats(partition);
+        let is_unchanged =
+            || self.periods.lock().returned.is_unchanged(partition, stats.digest, stats.highest_version);
+        self.shared.engine.keeps_history() && (fetches || !is_unchanged())
+    }
+
+    /// Returns the time at which the store has begun its history again, and the copies that were complete
+    /// earlier. Returns `None` if there are none, or if their earlier changes would be removed by now.
+    pub(super) fn lost(&self) -> Option<(u64, Vec<Partition>)> {
+        let engine = &self.shared.engine;
+        let history = engine.history();
+        let store_ms = history
+            .complete_since_ms
+            .filter(|it| *it > engine.history_removed_ms() && !engine.is_space_low())?;
+        known_ms(&self.shared).filter(|now_ms| *now_ms < store_ms.saturating_add(history.limits.keep_ms))?;
+        let state = self.shared.state();
+        let periods = self.periods.lock();
+        let has_lost = |partition: &Partition| {
+            let period = periods.of[usize::from(*partition)];
+            period.store_ms != store_ms && (period.since_ms < store_ms || periods.has_lost)
+        };
+        let lost = Vec::from_iter(
+            state.replicas_on(self.shared.node).map(|(partition, _)| partition).filter(has_lost),
+        );
+        (!lost.is_empty()).then_some((store_ms, lost))
     }
 
     /// Returns the time from which on the store still has every change of a period.

@@ -51,6 +51,9 @@ impl Maintenance {
         if cleans {
             self.mark_clean_partitions();
         }
+        if self.shared.lease.is_held() {
+            self.shared.redundancy.note_lease(self.shared.host.wall_ms());
+        }
         self.check_pending_writes();
         self.expiry.start_if_due();
         self.cells.expire_lines();
@@ -71,7 +74,7 @@ impl Maintenance {
         let own_wait_ms = self.shared.disk_waits.waited().recently_ms;
         let replica_timeout_ms = self.shared.limits.replica_timeout_ms;
         let (lag_ms, timeout_ms) = (own_wait_ms + replica_timeout_ms / 3, own_wait_ms + replica_timeout_ms);
-        let mut slow_nodes = self.shared.probations.lock().slow_nodes();
+        let mut slow_nodes = self.shared.probations.lock().slow_nodes(&state);
         slow_nodes.retain(|_| own_wait_ms < replica_timeout_ms / 3);
         let (mut lagging, mut timed_out) = (BTreeSet::new(), BTreeSet::new());
         for partition in all_partitions() {
@@ -80,6 +83,8 @@ impl Maintenance {
                 lagging.extend(primary.lagging(now_ms, lag_ms).map(Follower::node));
                 timed_out.extend(primary.lagging(now_ms, timeout_ms).map(Follower::node));
                 primary.suspend_slow(now_ms, timeout_ms);
+                primary.repeat_request_to_write_alone();
+                self.shared.redundancy.confirm(partition, primary.confirmed());
                 // A recovery may need records that only the slow node has (R5).
                 if primary.phase() == Phase::Serving {
                     slow_nodes.iter().for_each(|node| primary.suspend(*node));

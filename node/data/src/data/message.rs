@@ -11,6 +11,7 @@
 //! digest:     kind=2 | position
 //! clean:      kind=3 | position | up to u64 | transfers from u64
 //! timed:      kind=4 | position | time u64 | record ...                                    (protocol 2)
+//! any of them: kind+128 | position | unpublished u32 | as above                          (protocol 5)
 //! answer:     status u8 | digest u64, of a digest frame only | disk u8
 //! ```
 //! Integers are little-endian. From the first release on, every change of the layout adds a version to
@@ -48,6 +49,7 @@ const KIND_REPLICATE: u8 = 1;
 const KIND_DIGEST: u8 = 2;
 const KIND_CLEAN: u8 = 3;
 const KIND_TIMED: u8 = 4;
+const HAS_UNPUBLISHED: u8 = 128;
 const POSITION_LEN: usize = 2 + 4 + 8 + 8 + 8 + 8 + 8;
 const RECORD_HEADER_LEN: usize = 8 + 8 + 8 + 1 + 2 + 4;
 
@@ -65,9 +67,16 @@ pub(super) struct Position {
     pub(super) begins: u64,
     /// Last sequence of the frame before it.
     pub(super) previous: u64,
+    /// Number of the sequences up to `previous` that the primary has not published. Protocol 5.
+    pub(super) unpublished: Option<u32>,
 }
 
 impl Position {
+    /// Returns the bytes of a frame up to its content.
+    fn head_bytes(&self) -> usize {
+        1 + POSITION_LEN + self.unpublished.map_or(0, |count| size_of_val(&count))
+    }
+
     /// Returns the place in the session.
     pub(super) fn place(&self) -> Place {
         let Self { assigned, session, begins, previous, .. } = *self;
@@ -94,10 +103,9 @@ impl ReplicationFrame {
         let len = |record: &Record| {
             RECORD_HEADER_LEN + record.key.len() + record.value.as_ref().map_or(0, Bytes::len)
         };
-        let head_len = 1 + POSITION_LEN + time_ms.map_or(0, |time_ms| size_of_val(&time_ms));
+        let head_len = position.head_bytes() + time_ms.map_or(0, |time_ms| size_of_val(&time_ms));
         let mut out = BytesMut::with_capacity(head_len + records.iter().map(len).sum::<usize>());
-        out.put_u8(if time_ms.is_some() { KIND_TIMED } else { KIND_REPLICATE });
-        put_position(&mut out, position);
+        put_head(&mut out, if time_ms.is_some() { KIND_TIMED } else { KIND_REPLICATE }, position);
         if let Some(time_ms) = time_ms {
             out.put_u64_le(time_ms);
         }
@@ -108,18 +116,16 @@ impl ReplicationFrame {
 
     /// Encodes a request for a digest.
     pub(super) fn digest(position: Position) -> Bytes {
-        let mut out = BytesMut::with_capacity(1 + POSITION_LEN);
-        out.put_u8(KIND_DIGEST);
-        put_position(&mut out, position);
+        let mut out = BytesMut::with_capacity(position.head_bytes());
+        put_head(&mut out, KIND_DIGEST, position);
         out.freeze()
     }
 
     /// Encodes a mark of the version up to which the partition is clean, and of the first session whose
     /// transfers stay open.
     pub(super) fn clean(position: Position, up_to: u64, transfers_from: u64) -> Bytes {
-        let mut out = BytesMut::with_capacity(1 + POSITION_LEN + 16);
-        out.put_u8(KIND_CLEAN);
-        put_position(&mut out, position);
+        let mut out = BytesMut::with_capacity(position.head_bytes() + 16);
+        put_head(&mut out, KIND_CLEAN, position);
         out.put_u64_le(up_to);
         out.put_u64_le(transfers_from);
         out.freeze()
@@ -128,7 +134,8 @@ impl ReplicationFrame {
     /// Decodes a frame. Returns `None` if the bytes are not a frame of this protocol.
     pub(super) fn decode(mut body: Bytes) -> Option<Self> {
         let kind = body.try_get_u8().ok()?;
-        let position = take_position(&mut body)?;
+        let position = take_position(&mut body, kind & HAS_UNPUBLISHED != 0)?;
+        let kind = kind & !HAS_UNPUBLISHED;
         match kind {
             KIND_REPLICATE | KIND_TIMED => {
                 let time_ms = if kind == KIND_TIMED { Some(body.try_get_u64_le().ok()?) } else { None };
@@ -148,7 +155,8 @@ impl ReplicationFrame {
     }
 }
 
-fn put_position(out: &mut BytesMut, position: Position) {
+fn put_head(out: &mut BytesMut, kind: u8, position: Position) {
+    out.put_u8(kind | position.unpublished.map_or(0, |_| HAS_UNPUBLISHED));
     out.put_u16_le(position.partition);
     out.put_u32_le(position.term);
     out.put_u64_le(position.epoch);
@@ -156,9 +164,10 @@ fn put_position(out: &mut BytesMut, position: Position) {
     out.put_u64_le(position.session);
     out.put_u64_le(position.begins);
     out.put_u64_le(position.previous);
+    position.unpublished.into_iter().for_each(|count| out.put_u32_le(count));
 }
 
-fn take_position(body: &mut Bytes) -> Option<Position> {
+fn take_position(body: &mut Bytes, has_unpublished: bool) -> Option<Position> {
     let partition = body.try_get_u16_le().ok()?;
     if !all_partitions().contains(&partition) {
         return None;
@@ -171,6 +180,7 @@ fn take_position(body: &mut Bytes) -> Option<Position> {
         session: body.try_get_u64_le().ok()?,
         begins: body.try_get_u64_le().ok()?,
         previous: body.try_get_u64_le().ok()?,
+        unpublished: if has_unpublished { Some(body.try_get_u32_le().ok()?) } else { None },
     })
 }
 
@@ -328,6 +338,9 @@ pub(super) enum Request {
     Announce { messages: Vec<Message>, places: Vec<(u64, u64)> },
     /// Concerns the limits of the databases. Protocol 3.
     Capacity(CapacityRequest),
+    /// Passes the history of an in-sync copy on to the sender, whose own begins at `since_ms`. A primary
+    /// names its newest version. The answer is a count if nothing is left to do. Protocol 5.
+    Bequeath { partition: Partition, term: Term, since_ms: u64, up_to: Option<u64> },
 }
 
 /// The partitions that a flush asks one node to empty.
@@ -489,6 +502,8 @@ pub(super) enum BulkAction {
     Inherit(InheritStep),
     /// Lists like `Inventory` the records at these positions, and those above a version. Protocol 4.
     Newest { after: u64, positions: Vec<u64> },
+    /// Asks an unmerged copy which keys it knows to be deleted without a tombstone. Protocol 5.
+    Forgotten,
 }
 
 /// A step by which a replica inherits the history of its primary: see [`caskade_engine::inheritance`].
@@ -582,6 +597,12 @@ pub(super) enum BulkAnswer {
     Newest {
         entries: Option<Vec<(u64, u64, bool)>>,
         highest: u64,
+    },
+    /// To [`BulkAction::Forgotten`]: the copy has had every record of its side up to `own`, and every record
+    /// of the primary's side up to `shared`.
+    Forgotten {
+        own: u64,
+        shared: u64,
     },
 }
 

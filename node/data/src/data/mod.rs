@@ -88,6 +88,6 @@ pub use route::{
     behind_failure, stops_pipeline,
 };
 #[doc(hidden)]
-pub use shared::{Backlogs, Limit, Waited};
+pub use shared::{Backlogs, Confirmed, Limit, Redundancy, Waited};
 pub use shared::{DamageFound, DataLimits, DiskStats, Notice, Parts, Proposals};
 pub use walk::{KeysInOrder, Reach};

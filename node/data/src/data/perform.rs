@@ -69,6 +69,7 @@ impl Cells {
                     let _ = waiter.send(self.shared.engine.partition_stats(partition).digest);
                 }
                 PrimaryAction::Suspend(name) => self.propose_suspension(partition, primary.term(), name),
+                PrimaryAction::WriteAlone => self.propose_to_write_alone(),
                 PrimaryAction::Recover(step) => self.start_recovery_step(partition, primary.term(), step),
                 PrimaryAction::HandOver => self.propose_hand_over(partition, primary.term()),
                 PrimaryAction::Empty { receipts_until_ms } => {
@@ -79,7 +80,7 @@ impl Cells {
                 PrimaryAction::NoteProgress => self.shared.progress.note(),
                 PrimaryAction::MarkClean { up_to } => self.shared.engine.mark_clean(partition, up_to),
                 PrimaryAction::SendMark { to, place, up_to, transfers_from } => {
-                    self.send_mark(partition, primary.term(), (to, place), up_to, transfers_from);
+                    self.send_mark(partition, primary, (to, place), up_to, transfers_from);
                 }
                 PrimaryAction::Wake { at_ms } => self.wake(partition, primary.term(), at_ms),
             }
@@ -88,10 +89,22 @@ impl Cells {
     }
 
     /// Returns the position of a frame, by the committed state that this node has applied.
-    pub(super) fn position(&self, partition: Partition, term: Term, place: Place) -> Position {
+    pub(super) fn position(&self, partition: Partition, primary: &PrimaryState, place: Place) -> Position {
         let Place { assigned, session, begins, previous } = place;
-        let epoch = self.shared.view.epoch();
-        Position { partition, term, epoch, assigned, session, begins, previous }
+        let state = &self.shared.view.load().state;
+        let unpublished = u32::try_from(previous.saturating_sub(primary.published()))
+            .ok()
+            .filter(|_| state.uses_protocol_5());
+        Position {
+            partition,
+            term: primary.term(),
+            epoch: state.epoch,
+            assigned,
+            session,
+            begins,
+            previous,
+            unpublished,
+        }
     }
 
     fn append(self: &Arc<Self>, partition: Partition, primary: &PrimaryState, writes: Writes) {
@@ -113,7 +126,7 @@ impl Cells {
         let (term, session) = (primary.term(), place.session);
         for (sequence, records, time_ms) in primary.pending(writes) {
             let previous = sequence - records.len() as u64;
-            let position = self.position(partition, term, Place { previous, ..place });
+            let position = self.position(partition, primary, Place { previous, ..place });
             let frame = ReplicationFrame::replicate(position, records, time_ms);
             let (cells, timer) = (Arc::clone(self), timer.take());
             self.shared.peers.call_with(node, Class::Replication, frame, move |answer| {
@@ -133,12 +146,13 @@ impl Cells {
     fn send_mark(
         self: &Arc<Self>,
         partition: Partition,
-        term: Term,
+        primary: &PrimaryState,
         (node, place): (NodeId, Place),
         up_to: u64,
         transfers_from: u64,
     ) {
-        let frame = ReplicationFrame::clean(self.position(partition, term, place), up_to, transfers_from);
+        let term = primary.term();
+        let frame = ReplicationFrame::clean(self.position(partition, primary, place), up_to, transfers_from);
         let (cells, session) = (Arc::clone(self), place.session);
         self.shared.peers.call_with(node, Class::Replication, frame, move |answer| {
             // If the follower rejects the mark, the next round sends it again.
@@ -164,8 +178,15 @@ impl Cells {
         }
     }
 
+    /// Proposes that this node may acknowledge writes without a follower (rule R30).
+    fn propose_to_write_alone(&self) {
+        let Some(incarnation) = self.shared.view.load().takes_part else { return };
+        let time_s = self.shared.time.now_ms() / 1000;
+        self.shared.propose(Change::WriteAlone { node: self.shared.node, incarnation, time_s });
+    }
+
     /// Returns the name of this node as the primary of a term, for proposals.
-    fn primary_ref(&self, partition: Partition, term: Term) -> Option<PrimaryRef> {
+    pub(super) fn primary_ref(&self, partition: Partition, term: Term) -> Option<PrimaryRef> {
         let incarnation = self.shared.state().member(self.shared.node)?.announcement.incarnation;
         Some(PrimaryRef { partition, term, incarnation })
     }

@@ -26,11 +26,14 @@ use super::notify::Notifications;
 use super::numbering::Numberings;
 use super::roles::Roles;
 use super::route::{Blocking, Driver, Reading, Router, Together};
-use super::shared::{ClusterTime, DataLimits, DiskWaits, Disks, Notice, OwnLease, Parts, Shared, Waited};
+use super::shared::{
+    ClusterTime, DataLimits, DiskWaits, Disks, Notice, OwnLease, Parts, Redundancy, Shared, Waited,
+};
 use super::tasks::TaskBoard;
 use super::walk::Walker;
 use crate::api::{HotKeys, PartitionLoads, StoreFile, Task};
 use crate::channels::Channels;
+use crate::cluster::standing::Standing;
 use crate::cluster::state::ClusterState;
 use crate::cluster::time::TimeReport;
 use crate::disk::DiskState;
@@ -51,7 +54,7 @@ pub struct Plane {
     moments: Arc<Moments>,
     pub(super) healer: Arc<Healer>,
     pub(super) router: Arc<Router>,
-    reconciler: Arc<Reconciler>,
+    pub(super) reconciler: Arc<Reconciler>,
     copier: Arc<Copier>,
     roles: Arc<Roles>,
     maintenance: Maintenance,
@@ -82,7 +85,7 @@ impl Plane {
             blocking: Blocking::new(&router),
             front_ends: FrontEnds::new(&cells.shared),
             router,
-            roles: Roles::new(&cells, &copier, &reconciler),
+            roles: Roles::new(&cells, &copier, &reconciler, &look_back),
             maintenance: Maintenance::new(&cells),
             look_back,
             listener: Listener::new(&cells.shared),
@@ -195,6 +198,24 @@ impl Plane {
     #[doc(hidden)]
     pub fn limit_restoring(&self, limit: Option<u64>) -> u64 {
         self.reconciler.pace.limit_restoring(limit)
+    }
+
+    /// Returns this node's part in keeping each write on several disks.
+    #[doc(hidden)]
+    pub fn redundancy(&self) -> &Redundancy {
+        &self.shared.redundancy
+    }
+
+    /// Returns the standing of this node's copies in a topology log that it has given up.
+    #[doc(hidden)]
+    pub fn standing(&self) -> Option<&Standing> {
+        self.shared.standing.as_ref()
+    }
+
+    /// Returns the standing to keep before this node gives up the topology log with this state.
+    #[doc(hidden)]
+    pub fn standing_in(&self, state: &ClusterState) -> Option<Standing> {
+        self.roles.standing_in(state)
     }
 
     /// Returns this node's lease.
@@ -575,6 +596,7 @@ impl Plane {
         self.look_back.maintain();
         self.moments.maintain();
         self.copier.resume_replicas();
+        self.reconciler.regain_history();
         self.copier.note_backlog();
         self.router.finish_transactions();
         self.shared.damage.give_up_lost_files(&self.shared.engine, &self.shared.notices);

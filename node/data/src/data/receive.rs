@@ -16,10 +16,10 @@ use super::look_back::LookBack;
 use super::message::{
     BULK_BYTES, Bulk, BulkAction, BulkAnswer, Position, ReplicationFrame, replication_answer,
 };
-use crate::id::{NodeId, Partition};
+use crate::id::{Epoch, NodeId, Partition, Term};
 use crate::mutation::{Mutation, planted};
 use crate::net::{Class, Refused, Responder, wire};
-use crate::partition::{Frame, Rejection, ReplicaEvent, records_bytes};
+use crate::partition::{Frame, Rejection, ReplicaEvent, records_bytes, version};
 
 impl Cells {
     pub(super) fn on_replication(self: &Arc<Self>, from: NodeId, body: Bytes, reply: Responder) {
@@ -53,6 +53,13 @@ impl Cells {
                 ReplicationFrame::Digest(_) => Frame::Digest,
                 ReplicationFrame::Clean(_, up_to, transfers_from) => Frame::Clean { up_to, transfers_from },
             };
+            if let Some(count) = position.unpublished
+                && log.check_sender(from, term, place.assigned).is_ok()
+            {
+                self.shared
+                    .redundancy
+                    .confirm(partition, version(term, place.previous.saturating_sub(count.into())));
+            }
             let appends = self.appends(partition);
             log.on_event(ReplicaEvent::Received { from, term, place, frame, appends, reply });
         });
@@ -92,6 +99,8 @@ impl Cells {
         }
         let stores = matches!(action, BulkAction::Store(_) | BulkAction::StoreTimed { .. });
         let admitted = self.with_role(partition, |role| match role {
+            Role::Idle { .. } => false,
+            _ if self.admits_peer(from, (partition, term, assigned), &action) => true,
             Role::Replica(log) => {
                 if let Err(rejection) = log.check_sender(from, term, assigned) {
                     self.shared.count_fenced(from, rejection);
@@ -114,6 +123,29 @@ impl Cells {
             );
         }
         self.perform_bulk(look_back, partition, action, reply);
+    }
+
+    /// Returns whether a bulk message is admitted although this copy does not follow its sender. Call it
+    /// under the partition's lock.
+    fn admits_peer(
+        &self,
+        from: NodeId,
+        (partition, term, assigned): (Partition, Term, Epoch),
+        action: &BulkAction,
+    ) -> bool {
+        let state = self.shared.state();
+        let Some(entry) = state.partition(partition).filter(|entry| entry.term == term) else { return false };
+        let is_named = entry.replica(self.shared.node).is_some_and(|replica| replica.assigned == assigned);
+        is_named
+            && match action {
+                // For a reassembly or a give-up. A pending append could add a write behind the listing (R31).
+                BulkAction::InventoryPage { .. } | BulkAction::Records(_) => {
+                    let is_sound = !state.is_live_primary(partition) && !self.shared.damage.is_in(partition);
+                    (is_sound || entry.primary() == Some(from)) && !self.appends(partition).is_any()
+                }
+                BulkAction::Inherit(_) => entry.primary() == Some(self.shared.node) && entry.is_in_sync(from),
+                _ => false,
+            }
     }
 
     /// Performs the action of a bulk message that was admitted.
@@ -156,6 +188,7 @@ impl Cells {
             }
             BulkAction::Store(records) => store(records, Vec::new(), reply),
             BulkAction::StoreTimed { records, times_ms } => store(records, times_ms, reply),
+            BulkAction::Forgotten => reply.send(wire::encode(&self.shared.forgotten(partition)).into()),
             BulkAction::Inherit(step) => look_back.inherit(partition, step, reply),
         }
     }

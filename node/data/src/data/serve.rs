@@ -84,11 +84,7 @@ impl Plane {
             }
             Ok(Request::Sizes) => Answer::Sizes(self.walker.local_sizes()),
             Ok(Request::Fetch { partition, position, version }) if all_partitions().contains(&partition) => {
-                let healer = Arc::clone(&self.healer);
-                return self
-                    .shared
-                    .readers
-                    .answer(reply, move || healer.fetch_answer(partition, position, version));
+                return self.answer_fetch(partition, (position, version), reply);
             }
             Ok(Request::Moment(request)) => {
                 return self
@@ -98,12 +94,21 @@ impl Plane {
             Ok(Request::Wait(wait)) => return self.cells.report_line(from, wait, Reply::Remote(reply)),
             Ok(Request::FrontEnd(words)) => return self.answer_front_end(&words, reply),
             Ok(Request::Capacity(request)) => return self.capacity().answer(from, request, reply),
+            Ok(Request::Bequeath { partition, term, since_ms, up_to }) => {
+                return self.reconciler.return_history(from, (partition, term), (since_ms, up_to), reply);
+            }
             Ok(Request::Probe) => return self.shared.answer_probe(reply),
             Ok(Request::Damage { partitions }) => return self.healer.answer_damage(partitions, reply),
             Ok(Request::RemoveDamaged { records }) => return self.healer.answer_removal(records, reply),
             Ok(Request::Fetch { .. } | Request::Changes(_)) | Err(_) => self.shared.not_primary(),
         };
         reply.send(wire::encode(&answer).into());
+    }
+
+    /// Answers with a record that is damaged on the peer's disk.
+    fn answer_fetch(&self, partition: Partition, (position, version): (u64, u64), reply: Responder) {
+        let healer = Arc::clone(&self.healer);
+        self.shared.readers.answer(reply, move || healer.fetch_answer(partition, position, version));
     }
 
     /// Answers a question of another node's front end. Only a sync takes time.

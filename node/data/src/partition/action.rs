@@ -49,6 +49,8 @@ pub(crate) enum PrimaryAction<A, W, D> {
     Digest(D),
     /// Propose to suspend a follower that cannot acknowledge (R8).
     Suspend(ReplicaRef),
+    /// Propose that this node may acknowledge writes without a follower (R30).
+    WriteAlone,
     /// Begin this step of the recovery; its end is an event.
     Recover(RecoveryStep),
     /// Propose to hand the partition over: this primary serves nothing, and nothing is pending (R3).

@@ -4,7 +4,8 @@
 //! writes; an away one keeps its data and receives none.
 
 use super::follower::AssignedFollower;
-use crate::cluster::state::{ClusterState, Replica, ReplicaRef, ReplicaRole, StoreCondition};
+use crate::cluster::absence::Absence;
+use crate::cluster::state::{ClusterState, PartitionState, Replica, ReplicaRef, ReplicaRole, StoreCondition};
 use crate::id::{Epoch, NodeId, Partition, Term};
 use crate::mutation::{Mutation, planted};
 
@@ -30,12 +31,44 @@ pub(crate) enum Assignment {
         followers: Vec<AssignedFollower>,
         /// Nodes that may have records which this node's store lost (R5).
         tails: Vec<NodeId>,
+        /// Whether it must commit the start of its term before it serves.
+        awaits_start: bool,
+        alone: Alone,
     },
+}
+
+/// The conduct of a primary that has a durable write and no follower (R30).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Alone {
+    /// It publishes the write.
+    Publishes,
+    /// It asks the coordinator for that right.
+    Asks,
+    /// It asks only after a pause, because a node that seemed slow may be registering a new start.
+    Waits,
+}
+
+impl Alone {
+    fn of(state: &ClusterState, entry: &PartitionState, absence: Option<&Absence>) -> Self {
+        let is_suspended = |it: &Replica| it.role == ReplicaRole::Away && state.is_up(it.node);
+        if absence.is_none_or(|absence| absence.writes_alone) || planted(Mutation::AloneUnrecorded) {
+            Self::Publishes
+        } else if entry.replicas.iter().any(is_suspended) && state.data_members() > 2 {
+            Self::Waits
+        } else {
+            Self::Asks
+        }
+    }
 }
 
 impl Assignment {
     /// Returns the role that the state assigns to a node.
-    pub(crate) fn of(state: &ClusterState, node: NodeId, partition: Partition) -> Self {
+    pub(crate) fn of(
+        state: &ClusterState,
+        node: NodeId,
+        partition: Partition,
+        absence: Option<&Absence>,
+    ) -> Self {
         let Some(entry) = state.partition(partition) else { return Self::Idle };
         let Some(replica) = entry.replica(node) else { return Self::Idle };
         match state.primary(partition) {
@@ -44,6 +77,8 @@ impl Assignment {
                 settled: entry.settled,
                 followers: followers(state, node, partition),
                 tails: tails(state, node, partition),
+                awaits_start: absence.is_some_and(|absence| absence.awaits_start(entry)),
+                alone: Alone::of(state, entry, absence),
             },
             _ if replica.role == ReplicaRole::Away => Self::Away,
             Some(primary) => Self::Replica { term: entry.term, primary, assigned: replica.assigned },
@@ -118,14 +153,14 @@ mod tests {
     #[test]
     fn each_node_has_the_role_that_the_state_names() {
         let state = restarted(StoreCondition::Whole, &[]);
-        let Assignment::Primary { term, followers, .. } = Assignment::of(&state, node(1), 7) else {
+        let Assignment::Primary { term, followers, .. } = Assignment::of(&state, node(1), 7, None) else {
             panic!("the founder is in-sync");
         };
         assert!(followers.iter().map(|copy| (copy.name.node, copy.in_sync)).eq([(node(2), false)]));
         let assigned = state.partition(7).and_then(|entry| entry.replica(node(2))).unwrap().assigned;
         let follows = Assignment::Replica { term, primary: node(1), assigned };
-        assert_eq!(Assignment::of(&state, node(2), 7), follows);
-        assert_eq!(Assignment::of(&state, node(3), 7), Assignment::Idle);
+        assert_eq!(Assignment::of(&state, node(2), 7, None), follows);
+        assert_eq!(Assignment::of(&state, node(3), 7, None), Assignment::Idle);
     }
 
     #[test]

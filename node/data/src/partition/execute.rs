@@ -22,7 +22,7 @@ use super::transaction::RECORDS_MAX;
 use super::version::{SEQUENCE_MAX, version};
 use crate::kv::{
     Action, At, Condition, Effect, Entry, Event, EventClasses, ExpiryPolicy, Failure, Functions, KeyEvent,
-    Operation, Outcome, Stamped, Step, Transaction, evaluate, events, paged,
+    Operation, Outcome, Stamped, Step, Transaction, TwoPhase, evaluate, events, paged,
 };
 use crate::mutation::{Mutation, planted};
 
@@ -89,6 +89,11 @@ pub(crate) trait Surroundings {
     /// Keeps these bytes of this node's disk from writes that add data; `None` if it is far from full.
     fn keep_room(&self, _bytes: u64) -> Option<KeptRoom> {
         None
+    }
+
+    /// Returns the number of followers that the write of a client must have.
+    fn followers_min(&self) -> usize {
+        0
     }
 
     /// Returns the limits of the databases; `None` if there are none.
@@ -364,6 +369,9 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         }
         if action.writes() {
             node.check_in_flight()?;
+            if self.followers().len() < node.followers_min() && self.is_new_write(action) {
+                return Err(Failure::no_replicas());
+            }
         }
         if self.last() + RECORDS_MAX >= SEQUENCE_MAX {
             // 2^40 writes in one term: any change of the primary begins a new term.
@@ -372,6 +380,23 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             return Err(Failure::Refused(text.into()));
         }
         Ok(())
+    }
+
+    /// Returns whether an action that writes begins a change of a client, rather than ending one.
+    fn is_new_write(&self, action: &Action) -> bool {
+        match action {
+            Action::Once(once) => once.transaction().is_some_and(Transaction::writes),
+            Action::TwoPhase(
+                id,
+                TwoPhase::Vote { share, .. }
+                | TwoPhase::Prepare { share, .. }
+                | TwoPhase::PrepareAt { share, .. }
+                | TwoPhase::Commit { share, .. }
+                | TwoPhase::CommitAt { share, .. },
+            ) => self.locks.is_locked(*id) && !share.writes.is_empty(),
+            Action::TwoPhase(..) => false,
+            _ => true,
+        }
     }
 
     /// Decides an action on one key of a client.

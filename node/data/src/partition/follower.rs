@@ -58,6 +58,8 @@ pub(crate) struct Follower {
     /// in it.
     retry_ms: Option<u64>,
     clean: Option<u64>,
+    /// Time from which pending writes count as delayed by it; `None` until the next check for slow followers.
+    pub(super) owes_since_ms: Option<u64>,
 }
 
 impl Follower {
@@ -66,7 +68,16 @@ impl Follower {
         let merged = copy.unmerged;
         let unmerged = merged.filter(|_| planted(Mutation::OverwriteUnmerged));
         let copy = AssignedFollower { unmerged, ..copy };
-        Self { copy, merged, session: 0, begins: published, acked: published, retry_ms: None, clean: None }
+        Self {
+            copy,
+            merged,
+            session: 0,
+            begins: published,
+            acked: published,
+            retry_ms: None,
+            clean: None,
+            owes_since_ms: Some(0),
+        }
     }
 
     /// Returns the follower's node.

@@ -7,6 +7,7 @@
 //! sequence of a write identifies it. No write is published before all present followers have
 //! acknowledged it (promise P1).
 
+mod alone;
 mod appends;
 mod overdue;
 
@@ -18,6 +19,7 @@ use caskade_engine::spaces::{Space, space_of};
 use smallvec::smallvec;
 
 use super::action::{self, PrimaryAction, Writes};
+use super::assignment::Alone;
 use super::capacity::Usage;
 use super::event::{PrimaryEvent, Rejection};
 use super::follower::{AssignedFollower, Follower, Place};
@@ -65,6 +67,11 @@ pub(crate) struct Primary<A, W, D> {
     /// Replicas whose own writes are not merged yet. A write sent to one would replace the only copy of an
     /// acknowledged write there, while this node may still lose the new one.
     unmerged: Vec<AssignedFollower>,
+    alone: Alone,
+    /// Number of the rounds of maintenance that have found a write waiting for a first follower.
+    rounds_alone: u8,
+    /// The sequence that was published at the last clean mark.
+    marked: u64,
     pending: VecDeque<Pending<A, W>>,
     /// Covers all of `pending`, from the time at which that grows long until it is empty.
     filter: Option<KeyFilter>,
@@ -107,6 +114,9 @@ impl<A, W, D> Primary<A, W, D> {
             settled: false,
             followers: Vec::new(),
             unmerged: Vec::new(),
+            alone: Alone::Publishes,
+            rounds_alone: 0,
+            marked: 0,
             pending: VecDeque::new(),
             filter: None,
             published: 0,
@@ -471,7 +481,9 @@ impl<A, W, D> Primary<A, W, D> {
         }
         let (up_to, last) = (version(self.term, self.published).min(limit), self.last());
         self.actions.push(PrimaryAction::MarkClean { up_to });
-        for follower in self.followers.iter().filter(|follower| !follower.is_clean_up_to(up_to)) {
+        // A mark also tells the followers that the last write is published, which no later write does.
+        let has_news = std::mem::replace(&mut self.marked, self.published) != self.published;
+        for follower in self.followers.iter().filter(|follower| has_news || !follower.is_clean_up_to(up_to)) {
             self.sessions += 1;
             let (to, place, transfers_from) = (follower.node(), follower.place(last), self.sessions);
             self.actions.push(PrimaryAction::SendMark { to, place, up_to, transfers_from });
@@ -510,7 +522,11 @@ impl<A, W, D> Primary<A, W, D> {
     /// Adds a follower. Its session starts at the last published write: the copy brings it all earlier
     /// writes, and the session all later ones.
     fn follow(&mut self, copy: AssignedFollower) {
-        self.followers.push(Follower::new(copy, self.published));
+        let begins = if planted(Mutation::PendingPastStandIn) { self.last() } else { self.published };
+        let mut follower = Follower::new(copy, begins);
+        // These writes may have waited long for another node.
+        follower.owes_since_ms.take_if(|_| !self.pending.is_empty());
+        self.followers.push(follower);
         self.open_session(copy.name.node);
     }
 
@@ -628,6 +644,9 @@ impl<A, W, D> Primary<A, W, D> {
     /// Publishes, in order, every write that is durable on all copies, and releases the answers and
     /// digests that waited for it.
     fn publish(&mut self) {
+        if self.is_held() {
+            return self.ask_to_write_alone();
+        }
         while self.is_oldest_complete()
             && let Some(pending) = self.pending.pop_front()
         {

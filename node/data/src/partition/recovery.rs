@@ -2,8 +2,9 @@
 //!
 //! It first fetches the writes that its store lost and only syncing replicas have (R5). Then it waits until
 //! the appends of its former roles have ended, because the former primary may have acknowledged their
-//! records. Last it makes the copy of each in-sync replica equal to its own. Invariants: one step runs at a
-//! time. A step that failed is repeated after a pause, until a committed state ends the term.
+//! records. While a copy is absent, it then commits the start of its term (R30). Last it makes the copy of
+//! each in-sync replica equal to its own. Invariants: one step runs at a time. A step that failed is repeated
+//! after a pause, until a committed state ends the term.
 
 use super::follower::Follower;
 use crate::id::NodeId;
@@ -18,6 +19,8 @@ pub(crate) enum RecoveryStep {
     FetchTail(NodeId),
     /// Make the copy of this in-sync replica equal to the primary's.
     Reconcile(NodeId),
+    /// Send the newest records to a follower, and commit with which ones the term begins (R30).
+    BeginTerm,
 }
 
 /// Reason why a step of a recovery ended without success.
@@ -60,20 +63,22 @@ pub(crate) struct Recovery {
     appending: bool,
     /// In-sync replicas whose copies equal the primary's.
     reconciled: Vec<NodeId>,
+    /// Whether the start of the term is still to be committed.
+    awaits_start: bool,
     step: Step,
 }
 
 impl Recovery {
     /// Creates a recovery that begins with the tails of these nodes. `appending`: appends of this node's
     /// former roles are pending.
-    pub(crate) fn new(tails: Vec<NodeId>, appending: bool) -> Self {
-        Self { tails, appending, reconciled: Vec::new(), step: Step::Due }
+    pub(crate) fn new(tails: Vec<NodeId>, appending: bool, awaits_start: bool) -> Self {
+        Self { tails, appending, awaits_start, reconciled: Vec::new(), step: Step::Due }
     }
 
-    /// Returns whether this store still lacks records that syncing replicas have (R5): no copy may be made
-    /// equal to it.
+    /// Returns whether this store still lacks records that syncing replicas have (R5), or the start of
+    /// the term is not committed: no copy may be made equal to it.
     pub(super) fn lacks_tail(&self) -> bool {
-        !self.tails.is_empty()
+        !self.tails.is_empty() || self.awaits_start
     }
 
     /// Returns whether appends of this node's former roles are pending.
@@ -91,6 +96,7 @@ impl Recovery {
         let step = match self.tails.first() {
             Some(node) => RecoveryStep::FetchTail(*node),
             None if self.appending => return Next::Wait,
+            None if self.awaits_start => RecoveryStep::BeginTerm,
             None => match followers.iter().find(differs) {
                 Some(follower) => RecoveryStep::Reconcile(follower.node()),
                 None => return Next::Serve,
@@ -111,6 +117,7 @@ impl Recovery {
         match step {
             RecoveryStep::FetchTail(node) => self.tails.retain(|other| *other != node),
             RecoveryStep::Reconcile(node) => self.reconciled.push(node),
+            RecoveryStep::BeginTerm => self.awaits_start = false,
         }
     }
 

@@ -52,9 +52,10 @@ impl<A, W, D, R> Role<A, W, D, R> {
             {
                 return None;
             }
-            (Assignment::Primary { term, followers, .. }, Self::Primary(primary))
+            (Assignment::Primary { term, followers, alone, .. }, Self::Primary(primary))
                 if primary.term() == term =>
             {
+                primary.set_alone(alone);
                 primary.on_event(PrimaryEvent::Assigned(followers));
                 return None;
             }
@@ -63,13 +64,14 @@ impl<A, W, D, R> Role<A, W, D, R> {
             (Assignment::Replica { term, primary, assigned }, _) => {
                 Self::Replica(ReplicaLog::new(term, primary, assigned))
             }
-            (Assignment::Primary { term, settled, followers, tails }, _) => {
+            (Assignment::Primary { term, settled, followers, tails, awaits_start, alone }, _) => {
                 let tails = if copy.tail_fetched { Vec::new() } else { tails };
                 let appending = copy.appends.is_any();
                 let differ = !settled && followers.iter().any(|follower| follower.in_sync);
-                let recovery =
-                    (appending || differ || !tails.is_empty()).then(|| Recovery::new(tails, appending));
+                let recovery = (appending || differ || awaits_start || !tails.is_empty())
+                    .then(|| Recovery::new(tails, appending, awaits_start));
                 let mut primary = Primary::new(term, recovery, sessions());
+                primary.set_alone(alone);
                 primary.on_event(PrimaryEvent::Assigned(followers));
                 Self::Primary(primary)
             }

@@ -21,8 +21,7 @@ pub(crate) fn version(term: Term, sequence: u64) -> u64 {
 }
 
 /// Returns the term of a version.
-#[cfg(test)]
-fn term_of(version: u64) -> Term {
+pub(crate) fn term_of(version: u64) -> Term {
     (version >> SEQUENCE_BITS) as Term
 }
 

@@ -3,14 +3,11 @@
 //! The node's own key may not exist yet, so a temporary network with a random key dials them. It listens
 //! nowhere, and so takes no part in the choice of a founder.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use caskade_api::doctor::Severity;
 use futures::StreamExt as _;
 use futures::stream::FuturesOrdered;
-use tracing::Dispatch;
-use tracing::instrument::WithSubscriber as _;
 
 use super::local::Local;
 use super::obstacle::{Fix, Obstacle};
@@ -20,8 +17,8 @@ use crate::id::ClusterId;
 use crate::member::client_port::{self, ClientPort};
 use crate::member::join::{self, JoinError};
 use crate::member::{rejoin_as_new, store};
-use crate::net::{Network, NetworkConfig, socket_addrs};
-use crate::runtime::wiring::Inbound;
+use crate::net::{Network, socket_addrs};
+use crate::runtime::wiring::temporary_network;
 
 /// Longest delay of a start that has no other obstacle. The search for the cluster checks slower addresses.
 const SURVEY_MAX: Duration = Duration::from_secs(2);
@@ -64,10 +61,7 @@ pub(super) async fn survey(settings: &Settings, local: &Local, fails: bool) -> S
     if settings.bootstrap.is_empty() || (own_cluster.is_some() && !fails) {
         return Survey::unchecked(settings);
     }
-    let config = NetworkConfig::for_dialing(local.secret.clone().unwrap_or_default());
-    // libp2p logs the id of the random key, which an operator would take for that of the node.
-    let starting = Network::start(config, Arc::new(Inbound::default())).with_subscriber(Dispatch::none());
-    let Ok(network) = starting.await else {
+    let Ok(network) = temporary_network(local.secret.clone().unwrap_or_default()).await else {
         return Survey::unchecked(settings);
     };
     let dialing = dial_all(&network, settings, local, own_cluster.as_deref());

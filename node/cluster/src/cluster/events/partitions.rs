@@ -72,8 +72,11 @@ impl Differences<'_> {
     /// Returns whether another copy replaced the last complete one, whose node was down and did not return.
     fn is_given_up(&self, partition: Partition, former: NodeId, present: NodeId) -> bool {
         let returned = self.new.members.contains_key(&former) && !self.same_incarnation(former);
+        // A reassembly loses nothing.
+        let [old, new] = [self.old, self.new].map(|state| state.partition(partition).map(|it| it.lossy_term));
         former != present
             && !self.old.is_live_primary(partition)
+            && old != new
             && !returned
             && self.old.generation == self.new.generation
     }

@@ -30,11 +30,14 @@ impl Differences<'_> {
         }
         let known: Vec<NodeId> = old.returning_from_branches().collect();
         for node in new.returning_from_branches().filter(|node| !known.contains(node)) {
-            let message = format!(
-                "the topology log had forked, and node {} returns from the other branch: the records that \
-                 only this node has are merged by value",
-                self.name_of(node)
-            );
+            let name = self.name_of(node);
+            let is_of_fork =
+                new.replicas_on(node).next().is_some_and(|(it, _)| new.common_term(node, it).is_some());
+            let cause = match is_of_fork || !old.not_returned().contains(&node) {
+                true => format!("the topology log had forked, and node {name} returns from the other branch"),
+                false => format!("node {name} returns with copies that the takeover did not know"),
+            };
+            let message = format!("{cause}: the records that only this node has are merged by value");
             self.report(Severity::Warning, Kind::Member, Some(node), message);
         }
     }

@@ -13,7 +13,14 @@ impl Differences<'_> {
         for (partition, placed) in self.changed_partitions() {
             for (replica, stand_in) in placed.stand_ins() {
                 let before = stand_in_of(self.old, partition, replica.node);
-                if before.is_none() {
+                // A copy that a new ring keeps until it is replaced is no news.
+                if before.is_none()
+                    && self
+                        .old
+                        .partition(partition)
+                        .and_then(|old| old.replica(replica.node))
+                        .is_none_or(|old| old.assigned != replica.assigned)
+                {
                     note(&mut named_for, stand_in.of, replica.node);
                 }
                 if stand_in.rebuild && before.is_none_or(|before| !before.rebuild) {

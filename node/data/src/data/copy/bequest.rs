@@ -78,7 +78,7 @@ impl Reconciler {
         let since_ms =
             self.look_back.complete_since_ms(partition).filter(|_| can_inherit && !bequest.is_done);
         let Some(since_ms) = since_ms else { return Ok(()) };
-        match self.pass_history(self.transfers.begin(partition, term, node)?, since_ms).await {
+        match self.pass_history(self.transfers.begin(partition, term, node)?, since_ms, None).await {
             Ok(()) => {}
             Err(error @ (CopyError::Paused | CopyError::Void)) => return Err(error),
             Err(error) if bequest.failures + 1 < FAILURES_MAX => {
@@ -137,7 +137,14 @@ impl Reconciler {
         self.store(transfer, InheritStep::Doubt).await
     }
 
-    async fn pass_history(&self, transfer: Transfer, own_ms: u64) -> Result<(), CopyError> {
+    /// Passes the history on. If the heir is the primary, `of_primary` takes the place of
+    /// [`Self::newest_version`].
+    pub(super) async fn pass_history(
+        &self,
+        transfer: Transfer,
+        own_ms: u64,
+        of_primary: Option<(Version, Epoch)>,
+    ) -> Result<(), CopyError> {
         let (from_ms, store_ms) = match self.step(transfer, InheritStep::Begin).await? {
             BulkAnswer::KeepsHistory { from_ms, store_ms } => (from_ms, store_ms),
             BulkAnswer::KeepsNoHistory => {
@@ -147,8 +154,10 @@ impl Reconciler {
             other => return Err(unexpected(&other)),
         };
         // After the answer: the replica stores all newer writes with their times.
-        let (up_to, syncing_since) = self.newest_version(transfer)?;
-        self.transfers.published(transfer.partition, transfer.term).await?;
+        let (up_to, syncing_since) = of_primary.map_or_else(|| self.newest_version(transfer), Ok)?;
+        if of_primary.is_none() {
+            self.transfers.published(transfer.partition, transfer.term).await?;
+        }
         let extent = Extent { since_ms: own_ms.max(from_ms), up_to };
         let (mut next, mut since_ms) = (Some(Start::default()), extent.since_ms);
         while let Some(start) = next {

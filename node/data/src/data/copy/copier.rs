@@ -84,7 +84,8 @@ impl Copier {
         state.partitions().for_each(|(partition, entry)| self.schedule_copies_of(&state, partition, entry));
     }
 
-    fn schedule_copies_of(
+    /// Starts those of one partition.
+    pub(crate) fn schedule_copies_of(
         self: &Arc<Self>,
         state: &ClusterState,
         partition: Partition,

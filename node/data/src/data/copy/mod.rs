@@ -8,12 +8,14 @@
 //! [`newest`] shortens the lists of large in-sync copies. [`bequest`] passes the history on.
 //! [`gather`] collects the copies that are [`lacking`] a large share of the store, and [`file_pass`] sends
 //! them its files in their order. [`floor`] has the lowest rate of the copies that restore redundancy.
+//! [`forgotten`] has the deletions without a tombstone, and [`regain`] fetches a lost history.
 
 mod bequest;
 mod copier;
 mod differences;
 mod file_pass;
 mod floor;
+mod forgotten;
 mod gather;
 mod journals;
 mod lacking;
@@ -21,6 +23,7 @@ mod listing;
 mod newest;
 mod pace;
 mod reconciler;
+mod regain;
 mod rejoin;
 mod repair;
 mod restage;
@@ -31,4 +34,4 @@ pub(crate) use copier::Copier;
 pub(crate) use listing::{Stretch, scattered};
 pub(crate) use reconciler::Reconciler;
 pub(crate) use restage::head_of;
-pub(crate) use transfer::{CopyError, Sent};
+pub(crate) use transfer::{CopyError, Sent, Transfer, Transfers};

@@ -58,7 +58,7 @@ impl Transfers {
         Ok(mine.map(|mine| Stretch { mine, theirs }).filter(|stretch| explains(stretch, digests)))
     }
 
-    async fn own_newest(
+    pub(super) async fn own_newest(
         &self,
         partition: Partition,
         after: Version,
@@ -72,7 +72,7 @@ impl Transfers {
     }
 
     /// Returns the replica's records unless they are too many, and its highest version.
-    async fn their_newest(
+    pub(super) async fn their_newest(
         &self,
         transfer: Transfer,
         after: Version,

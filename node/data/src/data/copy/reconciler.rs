@@ -7,11 +7,13 @@
 //! acknowledged: the primary supersedes it by ordering its own state of that key again. For in-sync replicas
 //! see [`settle`](super::settle).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_engine::Record;
+use parking_lot::Mutex;
 
 use super::bequest::LaterBequests;
 use super::differences::{Differences, compare};
@@ -22,9 +24,10 @@ use super::rejoin::Rejoiner;
 use super::transfer::{
     Compared, CopyError, POSITIONS_PER_ASK, ROUNDS_MAX, Sent, Transfer, Transfers, unexpected,
 };
+use crate::cluster::state::Tail;
 use crate::data::cells::Cells;
 use crate::data::look_back::LookBack;
-use crate::data::message::{BulkAction, BulkAnswer};
+use crate::data::message::{BULK_BYTES, BulkAction, BulkAnswer};
 use crate::data::shared::Shared;
 use crate::data::tasks::TaskBoard;
 use crate::id::{NodeId, Partition, Term};
@@ -35,6 +38,8 @@ use crate::partition::{Follower, Phase, version};
 const APPENDS_PAUSE: Duration = Duration::from_millis(5);
 /// Upper bound of the positions that a copy puts into their order at once, on a thread of the runtime.
 const SCATTERED_MAX: usize = 64 << 10;
+/// Bytes of a tail in one message. Each costs the follower a sync.
+const TAIL_BYTES: u64 = 16 * BULK_BYTES as u64;
 
 /// Makes replicas equal to this node's copies, of which it is the primary.
 pub(crate) struct Reconciler {
@@ -46,6 +51,9 @@ pub(crate) struct Reconciler {
     pub(super) tasks: Arc<TaskBoard>,
     pub(super) look_back: Arc<LookBack>,
     pub(super) later: LaterBequests,
+    /// The begin of the store's history, and the partitions that need not ask for an earlier one any more. It
+    /// is taken while they ask.
+    pub(super) regained: Mutex<Option<(u64, BTreeSet<Partition>)>>,
 }
 
 impl Reconciler {
@@ -61,6 +69,7 @@ impl Reconciler {
             tasks: Arc::clone(tasks),
             look_back: Arc::clone(look_back),
             later: LaterBequests::new(),
+            regained: Mutex::new(Some((0, BTreeSet::new()))),
         })
     }
 
@@ -206,6 +215,36 @@ impl Reconciler {
         }
     }
 
+    /// Sends a syncing follower those records of a tail that it lacks. Clients wait, so no rate applies.
+    pub(crate) async fn send_tail(
+        &self,
+        partition: Partition,
+        term: Term,
+        node: NodeId,
+        tail: Tail,
+    ) -> Result<(), CopyError> {
+        let transfer = self.transfers.begin(partition, term, node)?;
+        let (theirs, _) = self.transfers.their_newest(transfer, tail.after, Vec::new()).await?;
+        let mut mine =
+            self.transfers.own_newest(partition, tail.after, Vec::new()).await.ok_or(CopyError::TooMuch)?;
+        mine.retain(|entry| entry.version <= tail.highest && !planted(Mutation::UnsharedTail));
+        let Differences { send, tombstones, .. } = compare(&mine, &theirs.unwrap_or_default(), 0);
+        let positions: Arc<[u64]> = scattered(&send).chain(scattered(&tombstones)).collect();
+        let mut done = 0;
+        while done < positions.len() {
+            let engine = self.shared.engine.clone();
+            let all = Arc::clone(&positions);
+            let (batch, count) = self
+                .shared
+                .readers
+                .read(move || engine.copy_page(partition, &all[done..], TAIL_BYTES))
+                .await?;
+            done += count;
+            self.store_batch(transfer, batch).await?;
+        }
+        Ok(())
+    }
+
     /// Sends records with their times at once, and waits until the replica has stored them.
     pub(super) async fn send_batch(
         &self,
@@ -213,15 +252,18 @@ impl Reconciler {
         batch: Vec<(Record, u64)>,
     ) -> Result<Sent, CopyError> {
         let sent = size_of_batch(&batch);
+        self.store_batch(transfer, batch).await?;
+        self.tasks.copied(transfer.node, sent.keys, sent.bytes);
+        Ok(sent)
+    }
+
+    async fn store_batch(&self, transfer: Transfer, batch: Vec<(Record, u64)>) -> Result<(), CopyError> {
         let (records, times_ms): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
         let is_timed = times_ms.iter().any(|time_ms| *time_ms > 0) && self.shared.state().uses_protocol_2();
         let action =
             if is_timed { BulkAction::StoreTimed { records, times_ms } } else { BulkAction::Store(records) };
         match self.transfers.bulk(transfer, action).await? {
-            BulkAnswer::Stored => {
-                self.tasks.copied(transfer.node, sent.keys, sent.bytes);
-                Ok(sent)
-            }
+            BulkAnswer::Stored => Ok(()),
             other => Err(unexpected(&other)),
         }
     }

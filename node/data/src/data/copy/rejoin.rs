@@ -11,6 +11,8 @@
 //! - Otherwise the present generation's state stands. If the two differ, the key is in conflict: counted,
 //!   logged, and the first keys are named in an event.
 //!
+//! A key that the replica lacks is deleted if the replica has dropped its tombstone ([`super::forgotten`]).
+//!
 //! A collection is judged by its head, and taken with all its pages or not at all ([`super::restage`]). The
 //! votes in the replica's journal count as writes, and its transactions are added to this node's journal.
 //!
@@ -26,22 +28,24 @@ use caskade_engine::replicated::{InventoryEntry, position_of};
 use caskade_engine::spaces::{is_internal, is_part_of_collection};
 use parking_lot::Mutex;
 
+use super::forgotten::{Forgotten, Origins};
 use super::journals::OwnJournal;
 use super::listing::{Stretch, scattered};
 use super::restage::{has_same_content, head_of, records_for};
-use super::transfer::{CopyError, POSITIONS_PER_ASK, Transfer, Transfers, unexpected};
+use super::transfer::{CopyError, POSITIONS_PER_ASK, Transfer, Transfers};
 use crate::cluster::events::Severity;
 use crate::cluster::state::{ClusterState, OlderGeneration};
 use crate::data::cells::{Cells, PrimaryState};
 use crate::data::heal::names::shown;
-use crate::data::message::{BulkAction, BulkAnswer};
+use crate::kv::Effect;
+
 use crate::data::shared::Shared;
 use crate::data::tasks::{TaskBoard, Work};
 use crate::id::{NodeId, Partition, Term};
 use crate::mutation::{Mutation, planted};
 use crate::partition::{
     Doubt, PrimaryEvent, SEQUENCE_MAX, is_journal, is_slot, journal_key, keys_of_paged_shares,
-    keys_of_shares, keys_of_staged_shares, locked_keys, take_voted, united, version, without_writes,
+    keys_of_shares, keys_of_staged_shares, locked_keys, record, take_voted, united, version, without_writes,
 };
 
 /// Upper bound of the keys in conflict that the event names.
@@ -172,6 +176,8 @@ struct Merge {
     /// The keys of the shares that were open here when the copy was lost. A newer record of such a key shows
     /// that its transaction has ended, so the share must not overwrite it.
     open: BTreeSet<Bytes>,
+    /// The version up to which a record was deleted if this node lacks it.
+    forgotten_here: u64,
 }
 
 /// Merges copies of an older generation into this node's.
@@ -182,6 +188,7 @@ pub(crate) struct Rejoiner {
     tasks: Arc<TaskBoard>,
     /// Counts of merged records by returned node, until the event is reported.
     merged: Mutex<BTreeMap<NodeId, Rejoined>>,
+    origins: Mutex<Origins>,
 }
 
 impl Rejoiner {
@@ -193,6 +200,7 @@ impl Rejoiner {
             transfers: transfers.clone(),
             tasks: Arc::clone(tasks),
             merged: Mutex::default(),
+            origins: Mutex::default(),
         }
     }
 
@@ -222,7 +230,10 @@ impl Rejoiner {
         }
         let (mut listing, mut positions) = (self.transfers.listing(transfer), Vec::new());
         let (of_journal, mut has_journal) = (position_of(&journal_key(partition)), false);
-        while let Some(Stretch { mine, theirs }) = listing.next().await? {
+        let forgotten = self.transfers.forgotten(transfer).await?;
+        let mut deleted = Vec::new();
+        while let Some(Stretch { mut mine, theirs }) = listing.next().await? {
+            deleted.extend(self.compare_origins(partition, &mut mine, &theirs, forgotten));
             has_journal |=
                 theirs.iter().any(|&(position, _, is_tombstone)| position == of_journal && !is_tombstone);
             positions.extend(unseen(&mine, &theirs, unmerged));
@@ -234,12 +245,108 @@ impl Rejoiner {
         let (work, keys) = (Work::Rejoin(node), positions.len() as u64);
         self.tasks.add_work(work, "rejoin", "data of an older generation", keys, 0);
         let common = self.shared.state().common_term(node, partition);
-        let merge =
-            Merge { transfer, unmerged: *unmerged, common, open: self.keys_of_older_shares(transfer) };
-        let merged = self.merge_positions(merge, &positions).await;
+        let forgotten_here =
+            self.shared.forgotten_before(partition, unmerged).max(self.origins.lock().forgotten(partition));
+        let mut merge = Merge {
+            transfer,
+            unmerged: *unmerged,
+            common,
+            open: self.keys_of_older_shares(transfer),
+            forgotten_here,
+        };
+        let merged = async {
+            let voted = self.merge_positions(&mut merge, &positions).await?;
+            self.delete_forgotten(&merge, &deleted, &voted, forgotten).await
+        };
+        let merged = merged.await;
         self.tasks.finish_work(work);
         merged?;
-        self.transfers.published(partition, term).await
+        self.transfers.published(partition, term).await?;
+        self.origins.lock().note_merged(partition, forgotten);
+        Ok(())
+    }
+
+    /// Gives merged records the versions that they had in their copies. Returns the positions of the live
+    /// records that the replica has deleted and forgotten.
+    fn compare_origins(
+        &self,
+        partition: Partition,
+        mine: &mut [InventoryEntry],
+        theirs: &[(u64, u64, bool)],
+        forgotten: Forgotten,
+    ) -> Vec<u64> {
+        let origins = self.origins.lock();
+        let mut deleted = Vec::new();
+        for InventoryEntry { position, version, tombstone } in mine {
+            let is_absent = theirs.binary_search_by_key(position, |entry| entry.0).is_err();
+            if is_absent && !*tombstone && origins.is_deleted(partition, *position, *version, forgotten) {
+                deleted.push(*position);
+            }
+            *version = origins.of(partition, *position, *version).unwrap_or(*version);
+        }
+        deleted
+    }
+
+    /// Deletes the keys at these positions, unless they were written since. The sweeper removes their pages.
+    async fn delete_forgotten(
+        &self,
+        merge: &Merge,
+        positions: &[u64],
+        voted: &BTreeSet<Bytes>,
+        forgotten: Forgotten,
+    ) -> Result<(), CopyError> {
+        let partition = merge.transfer.partition;
+        for positions in positions.chunks(POSITIONS_PER_ASK) {
+            let mut keys = self.transfers.own_keys(partition, positions).await?;
+            keys.retain(|key| {
+                !is_part_of_collection(key) && !is_journal(key) && !is_slot(key) && !voted.contains(key)
+            });
+            for key in keys {
+                let delete = |primary: &mut PrimaryState| {
+                    let is_deleted = |it: Record| {
+                        self.origins.lock().is_deleted(partition, position_of(&key), it.version, forgotten)
+                    };
+                    if !self.transfers.newest_record(primary, &key)?.is_some_and(is_deleted) {
+                        return Ok(Verdict::Leave);
+                    }
+                    let tombstone = Record { version: forgotten.own, ..record(key.clone(), Effect::Remove) };
+                    self.transfers.order(primary, vec![tombstone.clone()]);
+                    self.note_origin(primary, partition, &tombstone);
+                    Ok(Verdict::Write)
+                };
+                let verdict = self.transfers.when_room(merge.transfer, 1, delete).await?;
+                self.note_merged(merge, verdict, &key, false);
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes that the pending record of a key, or its absence, stands for this record of the replica.
+    fn note_origin(&self, primary: &PrimaryState, partition: Partition, theirs: &Record) {
+        let here = primary.newest_pending(&theirs.key).map_or(0, |record| record.version);
+        self.origins.lock().note(partition, here, theirs);
+    }
+
+    /// Decides on a record of the replica. Among the records of merged copies, the newest one wins.
+    fn decide(&self, merge: &Merge, primary: &PrimaryState, theirs: &Record) -> Result<Verdict, CopyError> {
+        let partition = merge.transfer.partition;
+        let current = self.transfers.newest_record(primary, &theirs.key)?;
+        let here = current.as_ref().map_or(0, |record| record.version);
+        if let Some(origin) = self.origins.lock().of(partition, position_of(&theirs.key), here) {
+            let is_newer = origin < theirs.version && is_unseen(theirs, &merge.unmerged);
+            return Ok(if is_newer { Verdict::Write } else { Verdict::Leave });
+        }
+        if current.is_none() && theirs.version <= merge.forgotten_here {
+            return Ok(Verdict::Leave);
+        }
+        if current.is_none() && theirs.value.is_none() {
+            self.note_origin(primary, partition, theirs);
+        }
+        Ok(across_branches(
+            verdict(current.as_ref(), theirs, &merge.unmerged),
+            current.as_ref(),
+            merge.common,
+        ))
     }
 
     /// Returns the keys of this node's open shares whose transactions began before the last loss.
@@ -255,30 +362,28 @@ impl Rejoiner {
         keys_of_shares(&journal, |id| Doubt::of(&state, id).concerns(partition)).into_iter().collect()
     }
 
-    /// Merges the replica's records at these positions.
-    async fn merge_positions(&self, mut merge: Merge, positions: &[u64]) -> Result<(), CopyError> {
+    /// Merges the replica's records at these positions. Returns the keys of its votes.
+    async fn merge_positions(
+        &self,
+        merge: &mut Merge,
+        positions: &[u64],
+    ) -> Result<BTreeSet<Bytes>, CopyError> {
         let mut last = None;
         let mut voted = BTreeSet::new();
         for positions in positions.chunks(POSITIONS_PER_ASK) {
             let mut left = positions;
             while !left.is_empty() {
-                let (records, done) =
-                    match self.transfers.bulk(merge.transfer, BulkAction::Records(left.to_vec())).await? {
-                        BulkAnswer::Records { records, positions } if positions > 0 => {
-                            (records, positions as usize)
-                        }
-                        other => return Err(unexpected(&other)),
-                    };
+                let (records, done) = self.transfers.records(merge.transfer, left).await?;
                 for mut record in records {
                     if is_journal(&record.key) {
                         record = self.transfers.whole_journal(merge.transfer, record).await?;
-                        voted = self.merge_votes(&merge, &mut record).await?;
+                        voted = self.merge_votes(merge, &mut record).await?;
                         // The shares that are left are newer than the replica's records of their keys.
                         for key in keys_of_shares(&record, |_| true) {
                             merge.open.remove(&key);
                         }
                         if keys_of_paged_shares(&record).is_empty() {
-                            self.merge_journal(&merge, &record).await?;
+                            self.merge_journal(merge, &record).await?;
                         } else {
                             // It depends on what becomes of these keys.
                             last = Some(record);
@@ -287,17 +392,17 @@ impl Rejoiner {
                         && !is_slot(&record.key)
                         && !voted.contains(&record.key)
                     {
-                        self.merge_record(&merge, &record, &[]).await?;
+                        self.merge_record(merge, &record, &[]).await?;
                     }
                 }
                 self.tasks.advance(Work::Rejoin(merge.transfer.node), done as u64, 0);
                 left = left.get(done..).unwrap_or_default();
             }
         }
-        match last {
-            Some(journal) => self.merge_journal(&merge, &journal).await,
-            None => Ok(()),
+        if let Some(journal) = last {
+            self.merge_journal(merge, &journal).await?;
         }
+        Ok(voted)
     }
 
     /// Takes the writes out of the votes in the replica's journal, and merges them. Returns the keys whose
@@ -321,16 +426,13 @@ impl Rejoiner {
         theirs: &Record,
         voted: &[Record],
     ) -> Result<Verdict, CopyError> {
-        let Merge { transfer, unmerged, common, .. } = *merge;
+        let transfer = merge.transfer;
         self.transfers.warm(std::slice::from_ref(&theirs.key)).await;
         let note = |verdict| {
             self.note_merged(merge, verdict, &theirs.key, theirs.value.is_some());
             verdict
         };
-        let decide = |primary: &mut PrimaryState| {
-            let current = self.transfers.newest_record(primary, &theirs.key)?;
-            Ok(across_branches(verdict(current.as_ref(), theirs, &unmerged), current.as_ref(), common))
-        };
+        let decide = |primary: &mut PrimaryState| self.decide(merge, primary, theirs);
         let mut staged = None;
         if let Some(head) = head_of(theirs).filter(|_| !planted(Mutation::MergePages))
             && let Some(paging) = &head.paging
@@ -360,6 +462,7 @@ impl Rejoiner {
             } else {
                 self.transfers.order(primary, records);
             }
+            self.note_origin(primary, transfer.partition, theirs);
             Ok(verdict)
         };
         self.transfers.when_room(transfer, KEY_RECORDS, write).await.map(note)
@@ -415,6 +518,15 @@ impl Rejoiner {
         let waits = |node: NodeId| own().any(|(p, _)| unmerged(&state, p, node).is_some());
         let done: Vec<(NodeId, Rejoined)> =
             self.merged.lock().extract_if(.., |node, _| !waits(*node)).collect();
+        let is_unmerged = || own().any(|(_, entry)| entry.replicas.iter().any(|it| it.unmerged.is_some()));
+        // A node that is down may yet bring a copy that the state does not know.
+        if !self.origins.lock().is_empty()
+            && state.members.keys().all(|node| state.is_up(*node))
+            && state.not_returned().is_empty()
+            && !is_unmerged()
+        {
+            *self.origins.lock() = Origins::default();
+        }
         for (node, merged) in done {
             let Rejoined { written, deleted, conflicts, named, incomplete, of_branch, .. } = merged;
             let (source, at_least, kept) = if of_branch {

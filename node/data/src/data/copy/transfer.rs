@@ -10,7 +10,7 @@ use caskade_engine::{ReadError, Record};
 use tokio::sync::oneshot;
 
 use super::lacking::Lacking;
-use crate::cluster::state::OlderGeneration;
+use crate::cluster::state::{ClusterState, OlderGeneration};
 use crate::data::cells::{Cells, PrimaryState};
 use crate::data::message::{
     Bulk, BulkAction, BulkAnswer, MESSAGE_BYTES_MAX, ReplicationFrame, read_replication_answer,
@@ -104,6 +104,20 @@ pub(crate) struct Transfer {
     pub(super) unmerged: Option<OlderGeneration>,
 }
 
+impl Transfer {
+    /// Names a copy that need not follow this node, for calls that store no present records.
+    pub(crate) fn beside(
+        state: &ClusterState,
+        partition: Partition,
+        term: Term,
+        node: NodeId,
+    ) -> Result<Self, CopyError> {
+        let replica =
+            state.partition(partition).and_then(|entry| entry.replica(node)).ok_or(CopyError::Void)?;
+        Ok(Self { partition, term, node, assigned: replica.assigned, session: 0, unmerged: None })
+    }
+}
+
 /// Makes the calls of this node's transfers.
 #[derive(Clone)]
 pub(crate) struct Transfers {
@@ -145,7 +159,7 @@ impl Transfers {
             let place = primary.place(node)?;
             let (waiter, mine) = oneshot::channel();
             primary.digest_after_last(waiter);
-            let frame = ReplicationFrame::digest(self.cells.position(partition, term, place));
+            let frame = ReplicationFrame::digest(self.cells.position(partition, primary, place));
             Some((mine, self.shared.peers.call(node, Class::Replication, frame), place.session))
         });
         let Some(Some((mine, theirs, session))) = asked else {
@@ -179,6 +193,19 @@ impl Transfers {
         let ordered = self.cells.with_primary(partition, term, |primary| primary.digest_after_last(waiter));
         ordered.ok_or(CopyError::Void)?;
         await_digest(digest).await.map(drop)
+    }
+
+    /// Fetches the replica's records at the first of these positions; also returns the number of those
+    /// positions.
+    pub(crate) async fn records(
+        &self,
+        transfer: Transfer,
+        positions: &[u64],
+    ) -> Result<(Vec<Record>, usize), CopyError> {
+        match self.bulk(transfer, BulkAction::Records(positions.to_vec())).await? {
+            BulkAnswer::Records { records, positions } if positions > 0 => Ok((records, positions as usize)),
+            other => Err(unexpected(&other)),
+        }
     }
 
     /// Fetches the keys of the replica's records at these positions.

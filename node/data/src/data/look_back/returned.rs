@@ -14,7 +14,11 @@ use crate::id::{Epoch, NodeId, Partition};
 /// The former periods of the returned copies that are not in-sync yet, each with the copy's digest at its
 /// return.
 #[derive(Default)]
-pub(super) struct Returned(BTreeMap<Partition, (Period, u64)>);
+pub(super) struct Returned {
+    periods: BTreeMap<Partition, (Period, u64)>,
+    /// For those that may have missed writes: their highest version at the return.
+    highest: BTreeMap<Partition, u64>,
+}
 
 /// Returns the epoch of the node's registration, if that lies between the two states.
 pub(super) fn registration_between(
@@ -37,6 +41,32 @@ pub(super) fn as_registered(replica: &Replica, registration: Option<Epoch>) -> O
 }
 
 impl Returned {
+    /// Lets a returned base count as complete until it receives a newer record. A digest would not show a key
+    /// that was written and deleted during its absence.
+    pub(super) fn presume(
+        &mut self,
+        partition: Partition,
+        replica: &Replica,
+        is_base: bool,
+        highest: impl Fn() -> u64,
+    ) -> Replica {
+        if is_base && replica.role == ReplicaRole::Syncing && !replica.complete && replica.unmerged.is_none()
+        {
+            let is_same = *self.highest.entry(partition).or_insert_with(&highest) == highest();
+            return Replica { complete: is_same, ..*replica };
+        }
+        if self.highest.remove(&partition).is_some_and(|returned_with| returned_with != highest()) {
+            self.periods.remove(&partition);
+        }
+        *replica
+    }
+
+    /// Returns whether a copy with this digest and highest version would get its former period back.
+    pub(super) fn is_unchanged(&self, partition: Partition, digest: u64, highest: u64) -> bool {
+        self.periods.get(&partition).is_some_and(|(_, returned_with)| *returned_with == digest)
+            && self.highest.get(&partition).is_none_or(|returned_with| *returned_with == highest)
+    }
+
     /// Follows the committed state of a copy that can inherit, as [`Period::follow`] does for others.
     pub(super) fn follow(
         &mut self,
@@ -47,7 +77,7 @@ impl Returned {
     ) -> bool {
         let is_same = period.begun == replica.syncing_since;
         if !replica.complete {
-            if let Some((former, returned_with)) = self.0.remove(&partition)
+            if let Some((former, returned_with)) = self.periods.remove(&partition)
                 && replica.role == ReplicaRole::InSync
                 && is_same
                 && period.since_ms == NOT_YET
@@ -56,7 +86,7 @@ impl Returned {
                 *period = Period { begun: period.begun, ..former };
             }
         } else if !is_same && period.since_ms < AT_ONCE {
-            self.0.insert(partition, (*period, digest()));
+            self.periods.insert(partition, (*period, digest()));
         }
         period.follow(&Replica { complete: false, ..*replica }, now_ms)
     }

@@ -16,7 +16,8 @@ proptest! {
         value in proptest::option::of(proptest::collection::vec(any::<u8>(), 0..200)),
         count in 1..4_usize,
     ) {
-        let position = Position { partition, term, epoch, assigned, session, begins, previous };
+        let unpublished = previous.is_multiple_of(2).then_some(term);
+        let position = Position { partition, term, epoch, assigned, session, begins, previous, unpublished };
         let record = Record {
             key: key.into(), version, expiry_ms: 5, user_flags: 9, value: value.map(Bytes::from),
         };

@@ -17,12 +17,13 @@ use parking_lot::Mutex;
 
 use super::follow::Roles;
 use crate::cluster::emptied::Emptied;
+use crate::cluster::standing::Standing;
 use crate::cluster::state::{ClusterState, Replica, ReplicaRole};
 use crate::data::numbers;
 use crate::host::blocking;
 use crate::id::{Epoch, Partition, Term};
 use crate::mutation::{Mutation, planted};
-use crate::partition::{Assignment, version};
+use crate::partition::{Assignment, term_of, version};
 
 /// Name of the engine's metadata entry with the epochs.
 const NAME: &str = "assignments";
@@ -158,6 +159,19 @@ impl Roles {
         }
         *epochs = news.epochs;
         Some(BTreeSet::new())
+    }
+
+    /// Returns the standing of this node's copies by a state, and by the store where that is ahead.
+    pub(crate) fn standing_in(&self, state: &ClusterState) -> Option<Standing> {
+        let mut standing = state.standing(self.shared.node)?;
+        for (partition, assigned) in (0..).zip(self.assignments.epochs.lock().iter()) {
+            standing.add_newer(
+                partition,
+                *assigned,
+                term_of(self.shared.engine.partition_stats(partition).highest_version),
+            );
+        }
+        Some(standing)
     }
 
     /// Notes the receipts that flushes have dropped. Returns the partitions in which this node still has the

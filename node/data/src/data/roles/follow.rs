@@ -11,9 +11,11 @@ use tokio::sync::Semaphore;
 
 use super::assignments::Assignments;
 use super::recovery::FetchedTails;
+use crate::cluster::absence::Absences;
 use crate::cluster::state::{ClusterState, MemberStatus};
 use crate::data::cells::{Cells, Role};
 use crate::data::copy::{Copier, Reconciler};
+use crate::data::look_back::LookBack;
 use crate::data::shared::{Shared, View};
 use crate::id::{Incarnation, NodeId, Partition, Term};
 use crate::mutation::{Mutation, planted};
@@ -21,6 +23,8 @@ use crate::partition::{Assignment, LocalCopy};
 
 /// Upper bound of the partitions that one node hands over at once.
 const HAND_OVERS_MAX: usize = 64;
+/// Upper bound of the partitions that one node reassembles at once.
+const REASSEMBLIES_MAX: usize = 32;
 
 /// Gives this node the roles that the committed state assigns to it.
 pub(crate) struct Roles {
@@ -34,11 +38,20 @@ pub(crate) struct Roles {
     pub(super) handing_over: Mutex<HashSet<(Partition, Term)>>,
     /// Permits of hand-overs.
     pub(super) hand_overs: Semaphore,
+    pub(super) look_back: Arc<LookBack>,
+    /// The partitions whose reassembly runs, and the permits to fetch for them.
+    pub(super) reassembling: Mutex<BTreeSet<Partition>>,
+    pub(super) reassemblies: Semaphore,
 }
 
 impl Roles {
     /// Creates the state of a node that holds no role yet.
-    pub(crate) fn new(cells: &Arc<Cells>, copier: &Arc<Copier>, reconciler: &Arc<Reconciler>) -> Arc<Self> {
+    pub(crate) fn new(
+        cells: &Arc<Cells>,
+        copier: &Arc<Copier>,
+        reconciler: &Arc<Reconciler>,
+        look_back: &Arc<LookBack>,
+    ) -> Arc<Self> {
         let roles = Arc::new(Self {
             shared: Arc::clone(&cells.shared),
             cells: Arc::clone(cells),
@@ -48,6 +61,9 @@ impl Roles {
             fetched_tails: FetchedTails::default(),
             handing_over: Mutex::default(),
             hand_overs: Semaphore::new(HAND_OVERS_MAX),
+            look_back: Arc::clone(look_back),
+            reassembling: Mutex::default(),
+            reassemblies: Semaphore::new(REASSEMBLIES_MAX),
         });
         // Weak: the partitions are a part of what the steps use.
         let steps = Arc::downgrade(&roles);
@@ -90,6 +106,12 @@ impl Roles {
         } else {
             all_partitions().collect()
         };
+        let absences = state.absences();
+        let writes_alone = |of: &Absences, partition: Partition| of.of(partition).map(|it| it.writes_alone);
+        changed.extend(
+            all_partitions().filter(|it| writes_alone(&absences, *it) != writes_alone(&former.absences, *it)),
+        );
+        self.shared.redundancy.follow(&state);
         changed.extend(unadopted.iter().chain(&ended));
         changed.extend(self.set_unadopted(unadopted.clone()));
         let changed: Vec<Partition> = changed.into_iter().collect();
@@ -98,7 +120,7 @@ impl Roles {
             let assignment = match takes_part {
                 // A partition that could not be adopted for lack of space does not affect the others.
                 Some(_) if !unadopted.contains(&partition) => {
-                    Assignment::of(&state, self.shared.node, partition)
+                    Assignment::of(&state, self.shared.node, partition, absences.of(partition))
                 }
                 _ => Assignment::Idle,
             };
@@ -107,13 +129,14 @@ impl Roles {
                 *primary = live_primary(&state, partition);
             }
         }
-        self.shared.view.replace(View { state: state.clone(), takes_part, primaries });
+        self.shared.view.replace(View { state: state.clone(), absences, takes_part, primaries });
         self.cells.is_sole.store(takes_part.is_some() && self.is_sole_in(&state), Ordering::SeqCst);
         self.cut_off_the_dead(&former.state, &state);
         self.shared.disks.forget_removed(&state);
         self.shared.progress.note();
         self.copier.schedule_copies();
         self.schedule_hand_overs(&changed);
+        self.schedule_reassemblies();
     }
 
     /// Closes the connections to nodes that were declared down, so that calls to them fail at once and not
@@ -133,6 +156,14 @@ impl Roles {
                 appends: self.cells.appends(partition),
                 tail_fetched: self.fetched_tails.has(partition),
             };
+            if let Role::Primary(primary) = role {
+                self.shared.redundancy.confirm(partition, primary.confirmed());
+                if let Assignment::Primary { followers, .. } = &assignment
+                    && followers.len() < self.shared.redundancy.followers_min().min(primary.followers().len())
+                {
+                    primary.abandon_waiters();
+                }
+            }
             let sessions = || self.cells.session_range();
             let Some(mut former) = role.assign(assignment, copy, sessions) else { return };
             // Writes that this role did not publish may become visible under the next one.

@@ -13,15 +13,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use caskade_engine::Record;
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
 
+use super::fetch::Newer;
 use super::follow::Roles;
-use super::tail::{Copies, Place, TailOfCollections};
-use crate::data::copy::{CopyError, Sent, Stretch, scattered};
-use crate::data::shared::Shared;
-use crate::host::blocking;
+use crate::data::copy::{CopyError, Sent};
 use crate::id::{NodeId, Partition, Term};
 use crate::partition::{PrimaryEvent, RecoveryStep, StepFailure};
 
@@ -49,6 +45,7 @@ impl Roles {
             let result = match step {
                 RecoveryStep::FetchTail(node) => roles.fetch_tail(partition, term, node).await,
                 RecoveryStep::Reconcile(node) => roles.reconcile(partition, term, node).await,
+                RecoveryStep::BeginTerm => return roles.begin_term(partition, term).await,
             };
             let now_ms = roles.shared.host.monotonic_ms();
             let event = match result {
@@ -60,10 +57,18 @@ impl Roles {
                 primary.lacks_tail()
             });
             if matches!(step, RecoveryStep::FetchTail(_)) && lacks_tail == Some(false) {
-                roles.fetched_tails.0.lock().insert(partition);
-                roles.copier.schedule_copies();
+                roles.end_fetches(partition);
             }
         });
+    }
+
+    /// Notes that this store has all records that it had lost, so that it can be the source of copies.
+    pub(super) fn end_fetches(&self, partition: Partition) {
+        self.fetched_tails.0.lock().insert(partition);
+        let state = self.shared.state();
+        if let Some(entry) = state.partition(partition) {
+            self.copier.schedule_copies_of(&state, partition, entry);
+        }
     }
 
     /// Makes an in-sync copy equal to this one.
@@ -107,71 +112,8 @@ impl Roles {
         }
     }
 
-    async fn take_tail(
-        self: &Arc<Self>,
-        partition: Partition,
-        term: Term,
-        node: NodeId,
-    ) -> Result<usize, CopyError> {
-        let transfer = self.reconciler.transfers.begin(partition, term, node)?;
-        let (mut listing, mut lost) = (self.reconciler.transfers.listing(transfer), Vec::new());
-        while let Some(Stretch { mine, theirs }) = listing.next().await? {
-            let is_newer = |&(position, version): &(u64, u64)| {
-                let later = mine.iter().skip(mine.partition_point(|entry| entry.position < position));
-                later.take_while(|entry| entry.position == position).all(|entry| entry.version < version)
-            };
-            lost.extend(
-                theirs.into_iter().map(|(position, version, _)| (position, version)).filter(is_newer),
-            );
-        }
-        let copies = TailSource { shared: &self.shared, partition, node };
-        let (mut taken, mut collections) = (0, TailOfCollections::default());
-        for place in scattered(&lost) {
-            let record = copies.fetch(place).await?;
-            if !collections.holds_back(&record, place) {
-                copies.store(vec![record]).await?;
-                taken += 1;
-            }
-        }
-        Ok(taken + collections.take(&copies, partition).await?)
-    }
-}
-
-/// This node's copy of a partition, and the node from which it fetches lost records.
-struct TailSource<'a> {
-    shared: &'a Shared,
-    partition: Partition,
-    node: NodeId,
-}
-
-impl Copies for TailSource<'_> {
-    type Error = CopyError;
-
-    fn own(&self, key: &[u8]) -> Result<Option<Record>, CopyError> {
-        let engine = &self.shared.engine;
-        match engine.read_cached(key).unwrap_or_else(|| blocking(|| engine.read(key))) {
-            Err(error) if error.is_no_descriptor() => Err(error.into()),
-            found => Ok(found.ok().flatten()),
-        }
-    }
-
-    async fn fetch(&self, (position, version): Place) -> Result<Record, CopyError> {
-        let fetched = self.shared.fetch_from(self.node, self.partition, position, version).await;
-        let fetched = fetched.ok().flatten();
-        fetched.ok_or_else(|| CopyError::Refused("it did not return a record that it holds".to_owned()))
-    }
-
-    async fn store(&self, records: Vec<Record>) -> Result<(), CopyError> {
-        let (sender, stored) = oneshot::channel();
-        let engine = self.shared.engine.clone();
-        self.shared.engine.append(records, move |result| {
-            let result = result.map(|appended| engine.publish(appended));
-            drop(sender.send(result));
-        });
-        match stored.await {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(error)) => Err(CopyError::Refused(format!("this store failed the append: {error}"))),
-            Err(_) => Err(CopyError::Void),
-        }
+    async fn take_tail(&self, partition: Partition, term: Term, node: NodeId) -> Result<usize, CopyError> {
+        let source = self.reconciler.transfers.begin(partition, term, node)?;
+        Newer::list(&self.cells, partition, term, vec![source]).await?.take_whole_keys().await
     }
 }

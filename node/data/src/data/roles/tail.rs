@@ -55,7 +55,8 @@ pub(super) struct TailOfCollections {
     parts: BTreeMap<TreeId, BTreeMap<Bytes, Place>>,
 }
 
-fn tree_id(record: &Record) -> Option<TreeId> {
+/// Returns the tree of a head that has pages.
+pub(super) fn tree_id(record: &Record) -> Option<TreeId> {
     Some(head_of(record)?.paging?.id)
 }
 

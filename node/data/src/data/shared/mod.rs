@@ -19,6 +19,7 @@ mod pause;
 mod probation;
 mod progress;
 mod readers;
+mod redundancy;
 mod rolled_back;
 mod view;
 
@@ -58,13 +59,16 @@ use self::probation::Probations;
 pub(crate) use self::probation::RESUME_PAUSE_MS;
 pub(crate) use self::progress::Progress;
 use self::readers::Readers;
+pub use self::redundancy::{Confirmed, Redundancy};
 use self::rolled_back::RollBacks;
 pub(crate) use self::rolled_back::name_of_key;
 pub(crate) use self::view::{Committed, View};
 use super::listeners::Listeners;
 use super::notify::Notifications;
+use super::numbers::read_metadata;
 use crate::channels::Channels;
 use crate::cluster::events::Severity;
+use crate::cluster::standing::{STANDING_NOTE, Standing};
 use crate::cluster::state::{Change, ClusterState};
 use crate::databases::Directory;
 use crate::host::Host;
@@ -122,6 +126,9 @@ pub(crate) struct Shared {
     /// Followers that were too slow.
     pub(crate) probations: Mutex<Probations>,
     pub(crate) damage: Damage,
+    pub(crate) redundancy: Redundancy,
+    /// The standing of this node's copies in a topology log that it has given up.
+    pub(crate) standing: Option<Standing>,
     /// The pause of all writes for a moment.
     pub(crate) pause: Pause,
     /// The partitions as they were at the open moments.
@@ -179,6 +186,8 @@ impl Shared {
             disk_waits: DiskWaits::default(),
             probations: Mutex::default(),
             damage: Damage::load(node, &engine, damage, &notices),
+            redundancy: Redundancy::new(),
+            standing: load_standing(&engine),
             pause: Pause::default(),
             functions: OnceLock::new(),
             frozen: FrozenList::default(),
@@ -244,4 +253,12 @@ impl Shared {
     pub(crate) fn report(&self, severity: Severity, node: NodeId, message: String) {
         self.notices.report(severity, node, message);
     }
+}
+
+fn load_standing(engine: &Store) -> Option<Standing> {
+    read_metadata(engine, STANDING_NOTE, Standing::decode).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot read which copies this node had before a takeover or a fork; only \
+                                those that the cluster knows are merged, and deleted keys may stay");
+        None
+    })
 }

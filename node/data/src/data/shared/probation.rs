@@ -117,8 +117,12 @@ impl Probations {
 
     /// Returns the nodes that are slow as a whole. They are taken out of all partitions at once: otherwise
     /// the next write of each partition would wait for the replica time-out.
-    pub(crate) fn slow_nodes(&self) -> BTreeSet<NodeId> {
-        let slow = self.records.iter().filter(|(_, record)| record.failed && record.out_until_ms.is_some());
+    pub(crate) fn slow_nodes(&self, state: &ClusterState) -> BTreeSet<NodeId> {
+        let slow = self.records.iter().filter(|(node, record)| {
+            let is_present =
+                state.member(**node).is_some_and(|it| it.announcement.incarnation == record.incarnation);
+            is_present && record.failed && record.out_until_ms.is_some()
+        });
         slow.map(|(node, _)| *node).chain(self.overdue.iter().copied()).collect()
     }
 
@@ -176,13 +180,15 @@ mod tests {
         for in_time in [false, true, true, false, true, true, true] {
             assert!(probations.keeps_out(node(2)));
             probations.probed(node(2), in_time);
-            assert_eq!(probations.slow_nodes().is_empty(), in_time);
+            assert_eq!(probations.slow_nodes(&state).is_empty(), in_time);
             probations.round(&state, (&none, &none), RESUME_PAUSE_MS);
         }
         assert!(!probations.keeps_out(node(2)));
 
         assert_eq!(probations.round(&state, (&slow, &slow), 9_000).begun, [(node(2), 20_000)]);
+        probations.probed(node(2), false);
         state.apply(&[Change::Register(Announcement { protocol: 2, ..announcement(2, 2) })]);
+        assert!(probations.slow_nodes(&state).is_empty(), "the new process has failed no probe");
         probations.round(&state, (&none, &none), 9_500);
         assert!(!probations.keeps_out(node(2)));
     }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use arc_swap::{ArcSwap, Guard};
 use caskade_engine::slots::PARTITIONS;
 
+use crate::cluster::absence::Absences;
 use crate::cluster::state::ClusterState;
 use crate::id::{Epoch, Incarnation, NodeId};
 use crate::partition::fingerprint_of_losses;
@@ -14,6 +15,8 @@ use crate::partition::fingerprint_of_losses;
 #[derive(Debug)]
 pub(crate) struct View {
     pub(crate) state: Arc<ClusterState>,
+    /// Its absences, decoded.
+    pub(crate) absences: Absences,
     /// Incarnation under which this node holds its roles; `None`: it holds no role.
     pub(crate) takes_part: Option<Incarnation>,
     /// The live primary of each partition.
@@ -32,7 +35,7 @@ impl Default for Committed {
     /// Creates the view of a node that knows no cluster.
     fn default() -> Self {
         let primaries = vec![None; usize::from(PARTITIONS)];
-        let view = View { state: Arc::default(), takes_part: None, primaries };
+        let view = View { state: Arc::default(), absences: Absences::default(), takes_part: None, primaries };
         Self { losses: fingerprint_of_losses(&view.state).into(), view: ArcSwap::from_pointee(view) }
     }
 }

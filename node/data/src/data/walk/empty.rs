@@ -83,7 +83,10 @@ impl Walker {
         let keys = engine.client_stats(partition).live_keys;
         let flushed =
             asked.only.map_or(keys, |only| engine.space_stats(partition, Space::Keys(only)).live_keys);
+        // The deletions are refused, with the reason.
+        let lacks_followers = primary.followers().len() < shared.redundancy.followers_min();
         let needs_deletions = engine.keeps_history()
+            || lacks_followers
             || shared.frozen.has(partition)
             || shared.notifications.classes().select(Event::Delete);
         let is_late = shared.time.now_ms() > asked.until_ms;

@@ -13,12 +13,16 @@ impl<A, W, D> Primary<A, W, D> {
         let oldest = self.pending.front().filter(|oldest| now_ms >= oldest.ordered_ms + timeout_ms);
         self.followers
             .iter()
+            .filter(move |it| it.owes_since_ms.is_some_and(|since_ms| now_ms >= since_ms + timeout_ms))
             .filter(move |follower| oldest.is_some_and(|write| follower.acked() < write.last))
     }
 
     /// Proposes to suspend the followers that have not acknowledged the oldest pending write within
     /// `timeout_ms`.
     pub(crate) fn suspend_slow(&mut self, now_ms: u64, timeout_ms: u64) {
+        for follower in &mut self.followers {
+            follower.owes_since_ms.get_or_insert(now_ms);
+        }
         let slow: Vec<_> = self.lagging(now_ms, timeout_ms).map(Follower::name).collect();
         self.actions.extend(slow.into_iter().map(PrimaryAction::Suspend));
     }

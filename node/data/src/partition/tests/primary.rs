@@ -132,6 +132,8 @@ pub(super) fn show_action<W: Display>(
         PrimaryAction::Recover(RecoveryStep::FetchTail(node)) => format!("fetch-tail {}", name_of(*node)),
         PrimaryAction::Recover(RecoveryStep::Reconcile(node)) => format!("reconcile {}", name_of(*node)),
         PrimaryAction::HandOver => "hand-over".to_owned(),
+        PrimaryAction::Recover(RecoveryStep::BeginTerm) => "begin-term".to_owned(),
+        PrimaryAction::WriteAlone => "write-alone".to_owned(),
         PrimaryAction::NoteProgress => "note-progress".to_owned(),
         PrimaryAction::Suspend(name) => format!("suspend {}", name_of(name.node)),
         PrimaryAction::MarkClean { up_to } => format!("mark-clean {}", show_version(*up_to)),
@@ -186,6 +188,7 @@ pub(super) fn event(name: &str, args: &mut ArgumentConsumer<'_>) -> Fallible<Pri
         "tail-fetched" => {
             PrimaryEvent::Recovered(RecoveryStep::FetchTail(node(&positional(args, "the node")?)?))
         }
+        "term-begun" => PrimaryEvent::Recovered(RecoveryStep::BeginTerm),
         "reconciled" => {
             PrimaryEvent::Recovered(RecoveryStep::Reconcile(node(&positional(args, "the node")?)?))
         }

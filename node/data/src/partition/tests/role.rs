@@ -7,6 +7,7 @@ use goldenscript::{ArgumentConsumer, Command, Context, Runner};
 
 use super::primary::{copies, event, show_action};
 use super::{Fallible, name_of, node, number, number_or, positional, record, run_all};
+use crate::partition::assignment::Alone;
 use crate::partition::{Appends, Assignment, LocalCopy, Role};
 
 type TracedRole = Role<u64, String, String, String>;
@@ -78,6 +79,8 @@ fn assignment(args: &mut ArgumentConsumer<'_>) -> Fallible<Assignment> {
             term: number(args, "term")?.try_into()?,
             settled: args.take_key("settled").is_some(),
             tails: args.take_key("tails").map(node).transpose()?.into_iter().collect(),
+            awaits_start: args.take_key("awaits_start").is_some(),
+            alone: if args.take_key("needs_follower").is_some() { Alone::Asks } else { Alone::Publishes },
             followers: copies(args)?,
         },
         other => return Err(format!("unknown role {other}").into()),

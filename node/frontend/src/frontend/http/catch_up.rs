@@ -28,6 +28,13 @@ impl CatchUp {
         if *self.complete_in.lock() == Some(own.incarnation) {
             return false;
         }
+        // Until the vote of the identity that this node replaces has moved, the next stop could end the
+        // majority.
+        let is_replaced =
+            |it: &&MemberStatus| it.leaving && it.state == "down" && it.peer_addrs == own.peer_addrs;
+        if status.members.iter().filter(is_replaced).any(|it| status.voters.contains(&it.id)) {
+            return true;
+        }
         // Read after the status, so that the ring includes the entry that registered this node.
         let ring = keyspace.admin(AdminRequest::Ring, None).await;
         let Some(ring) = ring.ok().and_then(|ring| serde_json::from_str(&ring).ok()) else { return true };

@@ -477,6 +477,7 @@ pub(super) fn failure_text(failure: &Failure, write: bool) -> String {
         Failure::Unknown(reason) if write => ("the outcome of this write is not known: ", reason.clone()),
         Failure::Unknown(reason) => ("nothing was changed, but there was no answer: ", reason.clone()),
         Failure::Damaged(reason) => ("damaged: ", reason.clone()),
+        Failure::NoRoom(reason) if failure.is_no_replicas() => ("not done: ", reason.clone()),
         Failure::NoRoom(reason) => ("out of memory storing object: ", reason.clone()),
     };
     let reason = reason.replace(['\r', '\n'], " ");

@@ -569,6 +569,7 @@ fn failure_text(failure: &Failure, write: bool, text: &mut Vec<u8>) {
         Failure::Unknown(_) => "TRYAGAIN nothing was changed, but there was no answer: ",
         Failure::Damaged(_) => "DAMAGED ",
         Failure::NoRoom(_) if failure.is_database_full() => "OOM ",
+        Failure::NoRoom(_) if failure.is_no_replicas() => "NOREPLICAS ",
         Failure::NoRoom(_) => "MISCONF ",
     };
     text.extend_from_slice(prefix.as_bytes());

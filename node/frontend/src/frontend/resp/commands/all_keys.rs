@@ -142,6 +142,9 @@ fn remove_keys(context: &Context<'_>, args: Args<'_>, namespace: Option<Namespac
             None => flush(keyspace.as_ref(), kept).await,
         };
         flushed.map_err(|failure| {
+            if failure.is_no_replicas() {
+                return Refusal::from(failure);
+            }
             tracing::warn!(%failure, "FLUSHALL or FLUSHDB removed only a part of the keys");
             Refusal::from(Failure::Refused(format!("some keys were removed, not all: {failure}")))
         })

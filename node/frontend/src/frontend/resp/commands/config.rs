@@ -12,9 +12,10 @@ use super::context::{Context, Handled, Reply, later};
 use super::errors::syntax_error;
 use super::other_nodes::{self, EVENTS};
 use super::parameter::{Parameter, Target};
-use super::sources::refresh;
+use super::sources::{refresh, share};
 use crate::config::{Setting, check_change};
 use crate::data::Capacity;
+use crate::documents::MIN_REPLICAS;
 use crate::frontend::capacity::limit_of;
 use crate::frontend::resp::parser::{Args, OwnedArgs};
 use crate::frontend::resp::reply::Refusal;
@@ -104,13 +105,27 @@ pub(super) fn set(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let changes = read_changes(context.server, OwnedArgs::of(others.into_iter()).as_args())?;
     thresholds.into_iter().for_each(|(threshold, value)| context.server.thresholds.set(threshold, value));
     context.server.keyspace.tracking().set_keys_max(context.server.thresholds.tracked_keys_max());
-    let changes = changes.into_iter().map(|(parameter, value)| (parameter.name, value));
-    let changes: Vec<_> = changes.collect();
+    // On one node it would protect only the keys that this node is primary of.
+    let (shared, changes): (NewValues, NewValues) =
+        changes.into_iter().partition(|(it, _)| it.name == MIN_REPLICAS);
+    let changes = Vec::from_iter(changes.into_iter().map(|(parameter, value)| (parameter.name, value)));
     let events = changes.iter().find(|(name, _)| *name == EVENTS).map(|(_, events)| events.clone());
     refresh(context.server, |tuned| tuned.by_client.extend(changes));
-    let (Some(events), server) = (events, Arc::clone(context.server)) else { return context.ok() };
-    // Each node notifies of the keys that it is primary of.
-    later(context, async move { other_nodes::set_events(&server, events).await }, |(), to| to.ok())
+    if events.is_none() && shared.is_empty() {
+        return context.ok();
+    }
+    let server = Arc::clone(context.server);
+    let spread = async move {
+        if !shared.is_empty() {
+            share(&server, shared.into_iter().map(|(it, value)| (it, Some(value))).collect()).await?;
+        }
+        // Each node notifies of the keys that it is primary of.
+        match events {
+            Some(events) => other_nodes::set_events(&server, events).await,
+            None => Ok(()),
+        }
+    };
+    later(context, spread, |(), to| to.ok())
 }
 
 /// Returns whether such a parameter has this value already, so that setting it changes nothing.

@@ -7,20 +7,21 @@ use std::sync::atomic::Ordering;
 use caskade_api::{read_size, show_size};
 
 use crate::config::{Changes, HISTORY_BYTES_MAX, HISTORY_KEEP_S_MAX, SETTINGS, Setting, Settings, pairs};
-use crate::documents::SharedSettings;
+use crate::documents::{MIN_REPLICAS, SharedSettings};
 use crate::frontend::slowlog::{ENTRIES_MAX, SlowLog};
 use crate::kv::{EventClasses, parse_integer};
 
 /// Longest value of a parameter, in bytes.
 const PARAMETER_BYTES_MAX: usize = 1024;
 
-/// Key, name and form of the settings that release 8164da6 reads from the cluster, as numbers. Three have the
+/// Key, name and form of the settings that nodes share as numbers, as release 8164da6 does. Four have the
 /// names and errors of Redis.
-static NUMBERED: [(&str, &str, Form); 5] = [
+static NUMBERED: [(&str, &str, Form); 6] = [
     ("client_idle_s", "timeout", Form::Number(0, i32::MAX as i64)),
     ("history_bytes", "history_bytes", Form::Size(HISTORY_BYTES_MAX as i64)),
     ("history_keep_s", "history_keep_s", Form::Number(0, HISTORY_KEEP_S_MAX as i64)),
     ("max_clients", "maxclients", Form::Number(1, 1_000_000)),
+    ("min_replicas_to_write", MIN_REPLICAS, Form::Number(0, 4)),
     ("notify_keyspace_events", "notify-keyspace-events", Form::Events),
 ];
 

@@ -8,6 +8,7 @@
 
 use std::convert::Infallible;
 use std::future::pending;
+use std::future::ready;
 use std::sync::atomic::Ordering;
 
 use caskade_engine::history::HistoryLimits;
@@ -17,6 +18,7 @@ use crate::config::{Settings, Source, changed, check_change};
 use crate::data::Reach;
 use crate::documents::{Document, DocumentName, SharedSettings};
 use crate::frontend::context::Configured;
+use crate::frontend::resp::reply::Refusal;
 use crate::frontend::resp::state::ServerState;
 use crate::frontend::resp::tuned::Tuned;
 use crate::frontend::slowlog::SlowLog;
@@ -171,4 +173,32 @@ fn log_changes(server: &ServerState, tuned: &Tuned, before: &Settings, mut names
     for warning in check_change(before, &tuned.in_effect).unwrap_or_else(|problem| vec![problem]) {
         tracing::warn!("{warning}");
     }
+}
+
+/// Changes the values that all nodes share, and applies them on this node.
+pub(super) async fn share(
+    server: &ServerState,
+    edits: Vec<(Parameter, Option<String>)>,
+) -> Result<(), Refusal> {
+    let edit = |present: Document| {
+        let before = shared_values(&present);
+        let mut shared = before.clone();
+        for (parameter, value) in &edits {
+            match value {
+                Some(value) => parameter.share(&mut shared, value),
+                None => shared.remove(parameter.name),
+            }
+        }
+        ready(Ok((if shared == before { present.text } else { shared.encode() }, ())))
+    };
+    server.change_document(DocumentName::Settings, edit).await?;
+    // The next command of this client finds the change, too.
+    refresh(server, |tuned| {
+        for (parameter, value) in &edits {
+            if value.is_some() && !tuned.is_own(*parameter) {
+                tuned.by_client.remove(parameter.name);
+            }
+        }
+    });
+    Ok(())
 }

@@ -4,7 +4,7 @@
 //! settings file: that belongs to the operator, and is often under version control.
 
 use std::collections::BTreeMap;
-use std::future::ready;
+
 use std::sync::Arc;
 
 use caskade_api::SettingValue;
@@ -12,8 +12,7 @@ use caskade_api::SettingValue;
 use super::config::{NewValues, all, failed, read_changes, read_name};
 use super::context::{Context, Handled, Reply, later};
 use super::parameter::Parameter;
-use super::sources::{refresh, shared_values};
-use crate::documents::{Document, DocumentName};
+use super::sources::{refresh, share};
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
 use crate::frontend::resp::state::ServerState;
@@ -73,31 +72,6 @@ fn get(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let json = serde_json::to_string(&settings).map_err(|error| format!("ERR {error}"))?;
     context.to.bulk(json.as_bytes());
     Ok(Reply::Written)
-}
-
-/// Changes the values that all nodes share, and applies them on this node.
-async fn share(server: &ServerState, edits: Edits) -> Result<(), Refusal> {
-    let edit = |present: Document| {
-        let before = shared_values(&present);
-        let mut shared = before.clone();
-        for (parameter, value) in &edits {
-            match value {
-                Some(value) => parameter.share(&mut shared, value),
-                None => shared.remove(parameter.name),
-            }
-        }
-        ready(Ok((if shared == before { present.text } else { shared.encode() }, ())))
-    };
-    server.change_document(DocumentName::Settings, edit).await?;
-    // The next command of this client finds the change, too.
-    refresh(server, |tuned| {
-        for (parameter, value) in &edits {
-            if value.is_some() && !tuned.is_own(*parameter) {
-                tuned.by_client.remove(parameter.name);
-            }
-        }
-    });
-    Ok(())
 }
 
 /// Changes the values that this node keeps over restarts, and applies them in place of those of CONFIG SET.

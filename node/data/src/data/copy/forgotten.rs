@@ -1,0 +1,134 @@
+//! Lets the newest copy decide in a merge by value, also where its tombstones are gone (rule R32).
+//!
+//! A copy drops a tombstone only while it is complete. So a key that it lacks was deleted, if the key's
+//! record is no newer than that tombstone and of the same history.
+
+use std::collections::BTreeMap;
+
+use caskade_engine::replicated::position_of;
+use caskade_engine::{Record, SyncPolicy};
+
+use super::transfer::{CopyError, Transfer, Transfers, unexpected};
+use crate::cluster::state::{OlderGeneration, StoreCondition};
+use crate::data::message::{BulkAction, BulkAnswer};
+use crate::data::shared::Shared;
+use crate::id::Partition;
+use crate::mutation::{Mutation, planted};
+use crate::partition::{SEQUENCE_MAX, version};
+
+/// Maximum of the keys whose origins a node remembers. For further ones the first merged copy wins.
+const ORIGINS_MAX: usize = 4 << 20;
+
+/// The versions up to which the absence of a record from an unmerged copy means a deletion.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Forgotten {
+    /// For records that a merge has taken from the copy's side.
+    pub(super) own: u64,
+    /// For the primary's other records.
+    pub(super) shared: u64,
+}
+
+/// The results of earlier merges, for as long as further copies may follow. A merge gives each record a new
+/// version, which would otherwise make it win against a newer record of the next copy.
+#[derive(Debug, Default)]
+pub(super) struct Origins {
+    /// By partition and position: the version here, or 0 without a record, and the one in the merged copy.
+    versions: BTreeMap<(Partition, u64), (u64, u64)>,
+    /// The highest [`Forgotten::own`] of the copies that were merged.
+    forgotten: BTreeMap<Partition, u64>,
+}
+
+impl Origins {
+    pub(super) fn is_empty(&self) -> bool {
+        self.versions.is_empty() && self.forgotten.is_empty()
+    }
+
+    /// Notes that a key's record with the version `here` stands for this record of a merged copy.
+    pub(super) fn note(&mut self, partition: Partition, here: u64, theirs: &Record) {
+        if self.versions.len() < ORIGINS_MAX {
+            self.versions.insert((partition, position_of(&theirs.key)), (here, theirs.version));
+        }
+    }
+
+    /// Notes the end of a copy's merge.
+    pub(super) fn note_merged(&mut self, partition: Partition, forgotten: Forgotten) {
+        self.forgotten.insert(partition, self.forgotten(partition).max(forgotten.own));
+    }
+
+    /// Returns the version up to which the merged copies have had every record.
+    pub(super) fn forgotten(&self, partition: Partition) -> u64 {
+        self.forgotten.get(&partition).copied().unwrap_or(0)
+    }
+
+    /// Returns the version that a record had in a merged copy, unless its key was written since.
+    pub(super) fn of(&self, partition: Partition, position: u64, here: u64) -> Option<u64> {
+        self.versions
+            .get(&(partition, position))
+            .filter(|(version, _)| *version == here)
+            .map(|(_, origin)| *origin)
+    }
+
+    /// Returns whether a copy that lacks this live record of the primary has deleted it.
+    pub(super) fn is_deleted(&self, partition: Partition, position: u64, here: u64, by: Forgotten) -> bool {
+        self.of(partition, position, here).map_or(here <= by.shared, |origin| origin <= by.own)
+    }
+}
+
+impl Transfers {
+    /// Asks an unmerged copy for the versions up to which it has dropped tombstones.
+    pub(super) async fn forgotten(&self, transfer: Transfer) -> Result<Forgotten, CopyError> {
+        if !self.shared.state().uses_protocol_5() || planted(Mutation::OlderBaseDecides) {
+            return Ok(Forgotten::default());
+        }
+        match self.bulk(transfer, BulkAction::Forgotten).await? {
+            BulkAnswer::Forgotten { own, shared } => Ok(Forgotten { own, shared }),
+            other => Err(unexpected(&other)),
+        }
+    }
+}
+
+impl Shared {
+    /// Answers [`BulkAction::Forgotten`].
+    pub(in crate::data) fn forgotten(&self, partition: Partition) -> BulkAnswer {
+        let Forgotten { own, shared } = self.bounds_of_deletions(partition).unwrap_or_default();
+        BulkAnswer::Forgotten { own, shared }
+    }
+
+    fn bounds_of_deletions(&self, partition: Partition) -> Option<Forgotten> {
+        let view = self.view.load_full();
+        let entry = view.state.partition(partition).filter(|_| !self.damage.is_in(partition))?;
+        let collected = self.engine.collected(partition);
+        if view.absences.is_base(partition, self.node)
+            && !view.state.is_of_another_branch(self.node, partition)
+        {
+            // With weak sync, the store may have lost a part of what its source had sent.
+            let is_synced = self.engine.sync_policy() == SyncPolicy::Always;
+            let own = collected.max(if is_synced { entry.collected } else { 0 });
+            return Some(Forgotten { own, shared: own });
+        }
+        let (copy, common) = self.standing.as_ref()?.continuation(&view.state, self.node, partition)?;
+        // The standing lacks the failover behind a newer record. After a fork, the other side may have had
+        // more.
+        if collected > version(copy.term, SEQUENCE_MAX)
+            && view.state.common_term(self.node, partition).is_some()
+        {
+            return None;
+        }
+        let own = copy.collected.max(collected).max(version(copy.emptied, 0));
+        Some(Forgotten {
+            own,
+            shared: own.min(version(common, SEQUENCE_MAX)).min(copy.continued_from(common)),
+        })
+    }
+
+    /// Returns the version up to which this primary has had every record of a copy that a takeover gave up.
+    /// After other losses its own store may be the one that lacks records.
+    pub(super) fn forgotten_before(&self, partition: Partition, unmerged: &OlderGeneration) -> u64 {
+        let state = self.state();
+        let is_whole =
+            state.member(self.node).is_some_and(|it| it.announcement.store != StoreCondition::Damaged);
+        let collected = self.engine.collected(partition);
+        let is_given_up = state.given_up().get(usize::from(partition)) == Some(unmerged);
+        if is_whole && is_given_up && collected < version(unmerged.first_term, 0) { collected } else { 0 }
+    }
+}

@@ -1,0 +1,195 @@
+//! Fetches the records of which other copies have a newer version, and stores them under that version.
+//!
+//! It serves a store that has lost its last writes (R5), a reassembly (R31) and a give-up. No client uses the
+//! partition meanwhile. Invariant: nothing is stored after the term has ended on this node.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use caskade_engine::Record;
+use caskade_engine::replicated::position_of;
+use tokio::sync::oneshot;
+
+use super::tail::{Copies, Place, TailOfCollections, tree_id};
+use crate::data::cells::{Cells, Completion, Role};
+use crate::data::copy::{CopyError, Stretch, Transfer, Transfers, scattered};
+use crate::host::blocking;
+use crate::id::{Partition, Term};
+use crate::mutation::{Mutation, planted};
+use crate::partition::{is_journal, records_bytes};
+
+/// Positions that one message asks for. Each answer costs this store a sync.
+const POSITIONS_PER_FETCH: usize = 512;
+
+/// The newest record at a position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Found {
+    position: u64,
+    version: Reverse<u64>,
+    /// Index of the copy that has it.
+    source: usize,
+}
+
+/// The records that this node's copy lacks, or has in an older version.
+pub(super) struct Newer<'a> {
+    cells: &'a Arc<Cells>,
+    partition: Partition,
+    term: Term,
+    sources: Vec<Transfer>,
+    /// Ascending by position.
+    found: Vec<Found>,
+}
+
+impl<'a> Newer<'a> {
+    /// Compares this node's copy with the sources.
+    pub(super) async fn list(
+        cells: &'a Arc<Cells>,
+        partition: Partition,
+        term: Term,
+        sources: Vec<Transfer>,
+    ) -> Result<Self, CopyError> {
+        let transfers = Transfers::new(cells);
+        let mut found = Vec::new();
+        for (source, transfer) in sources.iter().enumerate() {
+            let mut listing = transfers.listing(*transfer);
+            while let Some(Stretch { mine, theirs }) = listing.next().await? {
+                for (position, version, _) in theirs {
+                    let later = mine.iter().skip(mine.partition_point(|entry| entry.position < position));
+                    if later
+                        .take_while(|entry| entry.position == position)
+                        .all(|entry| entry.version < version)
+                    {
+                        found.push(Found { position, version: Reverse(version), source });
+                    }
+                }
+            }
+        }
+        found.sort();
+        found.dedup_by_key(|found| found.position);
+        Ok(Self { cells, partition, term, sources, found })
+    }
+
+    /// Returns the versions of the records.
+    pub(super) fn versions(&self) -> impl Iterator<Item = u64> {
+        self.found.iter().map(|found| found.version.0)
+    }
+
+    /// Returns whether one of the records has this position.
+    pub(super) fn replaces(&self, position: u64) -> bool {
+        self.at(position).is_some()
+    }
+
+    fn at(&self, position: u64) -> Option<Found> {
+        self.found.binary_search_by_key(&position, |found| found.position).ok().map(|at| self.found[at])
+    }
+
+    /// Stores the records from sources that may have gaps: a collection only with all its pages. Returns
+    /// their number.
+    pub(super) async fn take_whole_keys(&self) -> Result<usize, CopyError> {
+        let mut collections = TailOfCollections::default();
+        let holds_back =
+            |record: &Record| collections.holds_back(record, (position_of(&record.key), record.version));
+        let taken = self.take(&self.found, holds_back).await?;
+        Ok(taken + collections.take(self, self.partition).await?)
+    }
+
+    /// Stores all records, from sources without a gap. Heads and the journal come last, so that
+    /// [`Self::take_whole_keys`] can continue after an interruption.
+    pub(super) async fn take_all(&self) -> Result<(), CopyError> {
+        let mut last = Vec::new();
+        let holds_back = |record: &Record| {
+            let is_last = is_journal(&record.key) || tree_id(record).is_some();
+            if is_last {
+                last.extend(self.at(position_of(&record.key)));
+            }
+            is_last
+        };
+        self.take(&self.found, holds_back).await?;
+        last.sort_unstable();
+        self.take(&last, |record| planted(Mutation::ReassembleWithoutJournal) && is_journal(&record.key))
+            .await
+            .map(drop)
+    }
+
+    async fn take(
+        &self,
+        found: &[Found],
+        mut holds_back: impl FnMut(&Record) -> bool,
+    ) -> Result<usize, CopyError> {
+        let transfers = Transfers::new(self.cells);
+        let mut taken = 0;
+        for (source, transfer) in self.sources.iter().enumerate() {
+            let positions =
+                Vec::from_iter(scattered(found).filter(|it| it.source == source).map(|it| it.position));
+            let mut left = &positions[..];
+            while !left.is_empty() {
+                let (mut records, done) =
+                    transfers.records(*transfer, &left[..left.len().min(POSITIONS_PER_FETCH)]).await?;
+                left = left.get(done..).unwrap_or_default();
+                records.retain(|record| !holds_back(record));
+                taken += records.len();
+                if !records.is_empty() {
+                    self.store(records).await?;
+                }
+            }
+        }
+        Ok(taken)
+    }
+
+    /// Counts an append as pending, unless the term has ended. The next role waits for it.
+    fn begin_append(&self) -> bool {
+        self.cells.with_role(self.partition, |role| {
+            let term = match role {
+                Role::Primary(primary) => Some(primary.term()),
+                Role::Replica(log) => Some(log.term()),
+                Role::Away => self.cells.shared.state().partition(self.partition).map(|entry| entry.term),
+                Role::Idle { .. } => None,
+            };
+            let lasts = term == Some(self.term);
+            self.cells.cell(self.partition).storing.fetch_add(usize::from(lasts), Ordering::AcqRel);
+            lasts
+        })
+    }
+}
+
+impl Copies for Newer<'_> {
+    type Error = CopyError;
+
+    fn own(&self, key: &[u8]) -> Result<Option<Record>, CopyError> {
+        let engine = &self.cells.shared.engine;
+        match engine.read_cached(key).unwrap_or_else(|| blocking(|| engine.read(key))) {
+            Err(error) if error.is_no_descriptor() => Err(error.into()),
+            found => Ok(found.ok().flatten()),
+        }
+    }
+
+    async fn fetch(&self, (position, version): Place) -> Result<Record, CopyError> {
+        let lacking = || CopyError::Refused("it did not return a record that it holds".to_owned());
+        let node = self.sources[self.at(position).ok_or_else(lacking)?.source].node;
+        self.cells
+            .shared
+            .fetch_from(node, self.partition, position, version)
+            .await
+            .ok()
+            .flatten()
+            .ok_or_else(lacking)
+    }
+
+    async fn store(&self, records: Vec<Record>) -> Result<(), CopyError> {
+        if !self.begin_append() {
+            return Err(CopyError::Void);
+        }
+        let (sender, stored) = oneshot::channel();
+        let cells = Arc::clone(self.cells);
+        let partition = self.partition;
+        self.cells.shared.disks.note_appending(records_bytes(&records));
+        self.cells.shared.engine.append(records, move |result| {
+            let result = result.map(|appended| cells.shared.engine.publish(appended));
+            cells.complete(partition, Completion::Transferred);
+            drop(sender.send(result));
+        });
+        let stored = stored.await.map_err(|_| CopyError::Void)?;
+        stored.map_err(|error| CopyError::Refused(format!("this store failed the append: {error}")))
+    }
+}

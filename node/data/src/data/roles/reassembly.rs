@@ -1,0 +1,158 @@
+//! Makes this node's copy complete while its primary is down, and proposes it as the next one (rule R31).
+//!
+//! The committed state proves that the base and its sources lack no published write. This module checks the
+//! rest: that they have no record which a later primary never had. Such a *stray* may be half of an atomic
+//! write by now, so the partition then waits for its primary, or for an operator.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::fetch::Newer;
+use super::follow::Roles;
+use crate::cluster::absence::TermStart;
+use crate::cluster::reassembly::Reassembly;
+use crate::cluster::state::{Change, ReplicaRef};
+use crate::data::copy::{CopyError, Transfer};
+use crate::id::{Partition, Term};
+use crate::mutation::{Mutation, planted};
+use crate::partition::version;
+
+/// Pauses before the second attempt, and the longest one. A source may not have followed the state yet.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Time for which the primary may return, if the partition's history would not survive a reassembly.
+const HISTORY_PATIENCE: Duration = Duration::from_secs(30);
+
+/// A reassembly that the committed state asks of this node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Due {
+    partition: Partition,
+    term: Term,
+    base: ReplicaRef,
+    copies: Reassembly,
+    starts: Vec<TermStart>,
+}
+
+/// Result of one attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Attempt {
+    Complete,
+    /// The records do not fit the starts of the terms.
+    Unproven,
+    /// Nothing was fetched, because that would end the partition's history.
+    Costly,
+}
+
+impl Roles {
+    /// Starts the reassemblies that the committed state asks of this node.
+    pub(super) fn schedule_reassemblies(self: &Arc<Self>) {
+        for &partition in self.shared.view.load_full().absences.0.keys() {
+            self.schedule_reassembly(partition);
+        }
+    }
+
+    fn schedule_reassembly(self: &Arc<Self>, partition: Partition) {
+        if let Some(due) = self.due(partition)
+            && self.reassembling.lock().insert(partition)
+        {
+            let roles = Arc::clone(self);
+            self.shared.host.spawn(async move {
+                roles.reassemble(&due).await;
+                roles.reassembling.lock().remove(&partition);
+                roles.schedule_reassembly(partition);
+            });
+        }
+    }
+
+    fn due(&self, partition: Partition) -> Option<Due> {
+        let view = self.shared.view.load();
+        let node = self.shared.node;
+        let absence = view.absences.of(partition)?;
+        let copies = view.state.reassembly(partition, absence).filter(|copies| copies.base == node)?;
+        let entry = view.state.partition(partition)?;
+        let base = ReplicaRef {
+            node,
+            incarnation: view.takes_part?,
+            syncing_since: entry.replica(node)?.syncing_since,
+        };
+        Some(Due { partition, term: entry.term, base, copies, starts: absence.starts.clone() })
+    }
+
+    async fn reassemble(&self, due: &Due) {
+        let Due { partition, term, base, .. } = *due;
+        let began = Instant::now();
+        let mut pause = PAUSE_MIN;
+        let mut last = None;
+        let mut has_tails = false;
+        while self.due(partition).as_ref() == Some(due) {
+            let is_patient = began.elapsed() < HISTORY_PATIENCE;
+            if last.is_none() || last == Some(Attempt::Costly) && !is_patient {
+                let attempt = self.attempt(due, is_patient, &mut has_tails).await;
+                last = attempt
+                    .inspect_err(
+                        |error| tracing::debug!(partition, %error, "cannot reassemble yet; retrying"),
+                    )
+                    .ok();
+                if last == Some(Attempt::Unproven) {
+                    tracing::warn!(
+                        partition,
+                        "the running copies differ from the primary that is down in writes that were in \
+                         flight at a crash; start that node, or see `caskctl partition give-up all`"
+                    );
+                }
+            }
+            if last == Some(Attempt::Complete) {
+                self.shared.propose(Change::Reassembled { partition, term, base });
+            }
+            sleep(if last.is_some() { PAUSE_MAX } else { pause }).await;
+            pause = (2 * pause).min(PAUSE_MAX);
+        }
+    }
+
+    /// Checks and fetches the records. `has_tails` outlasts an attempt, because a fetch changes the digest.
+    async fn attempt(&self, due: &Due, is_patient: bool, has_tails: &mut bool) -> Result<Attempt, CopyError> {
+        let partition = due.partition;
+        let _permit = self.reassemblies.acquire().await;
+        if self.cells.appends(partition).is_any()
+            || self.cells.copy_of(partition).is_none()
+            || !self.shared.lease.is_held()
+        {
+            return Err(CopyError::Void);
+        }
+        let digest = self.shared.engine.partition_stats(partition).digest;
+        *has_tails |= due.copies.unshared.iter().all(|tail| tail.digest == digest);
+        let state = self.shared.state();
+        let sources =
+            due.copies.sources.iter().map(|node| Transfer::beside(&state, partition, due.term, *node));
+        let newer = Newer::list(&self.cells, partition, due.term, sources.collect::<Result<_, _>>()?).await?;
+        if !*has_tails || self.has_stray(due, &newer).await {
+            return Ok(Attempt::Unproven);
+        }
+        if is_patient && self.look_back.ends_at_promotion(partition, newer.versions().next().is_some()) {
+            return Ok(Attempt::Costly);
+        }
+        newer.take_all().await.map(|()| Attempt::Complete)
+    }
+
+    /// Returns whether the copy would have a stray after the fetch.
+    async fn has_stray(&self, due: &Due, newer: &Newer<'_>) -> bool {
+        if due.starts.is_empty() || planted(Mutation::IgnoreStrays) {
+            return false;
+        }
+        let is_stray = |found: u64| {
+            due.starts.iter().any(|start| start.tail.highest < found && found < version(start.term, 0))
+        };
+        let mut next = Some(0);
+        while let Some(from) = next {
+            let entries;
+            (entries, next) = self.shared.engine.inventory_page(due.partition, from);
+            if entries.iter().any(|entry| is_stray(entry.version) && !newer.replaces(entry.position)) {
+                return true;
+            }
+            tokio::task::yield_now().await;
+        }
+        newer.versions().any(is_stray)
+    }
+}

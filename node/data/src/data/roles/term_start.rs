@@ -1,0 +1,196 @@
+//! Begins an unsettled term while a copy is absent (rule R30).
+//!
+//! The new primary may be the only node with the last writes of the former one. Clients will read them, and
+//! get their receipts, so it first sends this *tail* to a follower. Then it commits with which records the
+//! term begins. Invariant: a primary that has not committed this has served nothing in its term.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{FutureExt as _, select_ok};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::fetch::Newer;
+use super::follow::Roles;
+use crate::cluster::absence::Absence;
+use crate::cluster::state::{Change, PartitionState, Replica, ReplicaRef, Tail};
+use crate::data::copy::{CopyError, Transfer};
+use crate::id::{Partition, Term};
+use crate::partition::{Phase, PrimaryEvent, RecoveryStep};
+
+/// Time for which the clients wait for the tail to reach a follower. Then it is sent while the primary
+/// serves.
+const TAIL_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Pause before the second attempt, and the longest one. A follower may not have followed the state yet.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Time after which a proposal is repeated.
+const COMMIT_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time after which a give-up stops repeating a failed fetch. The merge by value takes the rest.
+const FETCH_PATIENCE: Duration = Duration::from_secs(5);
+
+/// One term of this node as a primary.
+struct Start<'a> {
+    roles: &'a Roles,
+    partition: Partition,
+    term: Term,
+}
+
+impl Roles {
+    /// Performs [`RecoveryStep::BeginTerm`], and then stays until a follower has the tail.
+    pub(super) async fn begin_term(self: &Arc<Self>, partition: Partition, term: Term) {
+        // A role begins before the view has its state.
+        self.shared
+            .progress
+            .until(|| self.shared.state().partition(partition).is_some_and(|it| it.term >= term))
+            .await;
+        let start = Start { roles: self, partition, term };
+        start.fetch_after_give_up().await;
+        let tail = start.tail();
+        let mut sharing = start.share(tail).boxed();
+        let shared =
+            if start.expects_follower() { timeout(TAIL_WAIT_MAX, &mut sharing).await.ok() } else { None };
+        start.commit(tail, shared.flatten(), Absence::awaits_start).await;
+        let recovered = PrimaryEvent::Recovered(RecoveryStep::BeginTerm);
+        if self.cells.with_primary(partition, term, |primary| primary.on_event(recovered)).is_none() {
+            return;
+        }
+        self.end_fetches(partition);
+        if shared.is_none()
+            && let Some(holder) = sharing.await
+        {
+            let deadline = Instant::now() + FETCH_PATIENCE;
+            let lacks_holder = |absence: &Absence, _: &PartitionState| {
+                Instant::now() < deadline
+                    && absence.starts.last().is_some_and(|it| !it.holders.contains(&holder.node))
+            };
+            start.commit(tail, Some(holder), lacks_holder).await;
+        }
+    }
+}
+
+impl Start<'_> {
+    /// Returns whether the term and the absence last, and fit a condition.
+    fn holds(&self, fits: impl Fn(&Absence, &PartitionState) -> bool) -> bool {
+        let view = self.roles.shared.view.load();
+        let entry = view.state.partition(self.partition).filter(|entry| entry.term == self.term);
+        view.absences.of(self.partition).zip(entry).is_some_and(|(absence, entry)| fits(absence, entry))
+    }
+
+    fn is_primary(&self) -> bool {
+        self.roles.cells.is_primary_in(self.partition, self.term)
+    }
+
+    /// Returns whether the tail has no second copy, and a node could take one.
+    fn expects_follower(&self) -> bool {
+        let state = self.roles.shared.state();
+        let may_get_one = state.data_members() > 2 && state.not_returned().is_empty();
+        self.holds(|_, entry| {
+            entry.in_sync().count() == 1 && (may_get_one || entry.followers().next().is_some())
+        })
+    }
+
+    fn tail(&self) -> Tail {
+        let shared = &self.roles.shared;
+        let stats = shared.engine.partition_stats(self.partition);
+        // Other copies may still have the tombstones that this one has dropped.
+        let highest = stats.highest_version.max(shared.horizon(self.partition));
+        let confirmed = shared.redundancy.confirmed(self.partition);
+        Tail {
+            after: if confirmed < stats.highest_version { confirmed } else { highest },
+            highest,
+            digest: stats.digest,
+        }
+    }
+
+    /// Takes the newest records of the other running copies, so that no client builds on an older one.
+    async fn fetch_after_give_up(&self) {
+        let deadline = Instant::now() + FETCH_PATIENCE;
+        while self.holds(|absence, _| absence.is_given_up)
+            && Instant::now() < deadline
+            && let Err(error) = self.fetch().await
+        {
+            tracing::debug!(partition = self.partition, %error, "cannot fetch the remaining copies yet");
+            sleep(10 * PAUSE_MIN).await;
+        }
+    }
+
+    async fn fetch(&self) -> Result<usize, CopyError> {
+        let Self { roles, partition, term } = *self;
+        let state = roles.shared.state();
+        let entry = state.partition(partition).ok_or(CopyError::Void)?;
+        // A copy that was unmerged earlier may be of another history.
+        let is_source = |it: &&Replica| {
+            state.is_up(it.node)
+                && it.unmerged.is_some_and(|it| it.first_term == entry.lossy_term)
+                && !state.is_of_another_branch(it.node, partition)
+        };
+        let sources = entry
+            .replicas
+            .iter()
+            .filter(is_source)
+            .map(|it| Transfer::beside(&state, partition, term, it.node));
+        let sources = sources.collect::<Result<_, _>>()?;
+        Newer::list(&roles.cells, partition, term, sources).await?.take_whole_keys().await
+    }
+
+    /// Returns a follower once it has the tail; `None` if that is not needed, or no longer.
+    async fn share(&self, tail: Tail) -> Option<ReplicaRef> {
+        let Self { roles, partition, term } = *self;
+        let mut pause = PAUSE_MIN;
+        // After writes without a follower, each new one gets all records at once.
+        while tail.after < tail.highest
+            && !roles.shared.damage.is_in(partition)
+            && self.holds(|it, _| it.alone_since_s.is_none())
+        {
+            let (followers, phase) = roles.cells.with_primary(partition, term, |primary| {
+                (
+                    Vec::from_iter(primary.followers().iter().map(|it| (it.name(), it.is_in_sync()))),
+                    primary.phase(),
+                )
+            })?;
+            let mut sendings = Vec::new();
+            for (name, is_in_sync) in followers {
+                if !is_in_sync {
+                    sendings.push(
+                        roles
+                            .reconciler
+                            .send_tail(partition, term, name.node, tail)
+                            .map(move |sent| sent.map(|()| name))
+                            .boxed(),
+                    );
+                } else if phase == Phase::Serving {
+                    // The recovery has made it equal.
+                    return Some(name);
+                }
+            }
+            if !sendings.is_empty() {
+                match select_ok(sendings).await {
+                    Ok((name, _)) => return Some(name),
+                    Err(CopyError::TooMuch | CopyError::Damaged(_)) => return None,
+                    Err(error) => tracing::debug!(partition, %error, "cannot send the newest records yet"),
+                }
+            }
+            sleep(pause).await;
+            pause = (2 * pause).min(PAUSE_MAX);
+        }
+        None
+    }
+
+    /// Proposes the start for as long as `is_due` holds.
+    async fn commit(
+        &self,
+        tail: Tail,
+        holder: Option<ReplicaRef>,
+        is_due: impl Fn(&Absence, &PartitionState) -> bool,
+    ) {
+        let Self { roles, partition, term } = *self;
+        while self.holds(&is_due)
+            && self.is_primary()
+            && let Some(primary) = roles.cells.primary_ref(partition, term)
+        {
+            roles.shared.propose(Change::BeginTerm { primary, tail, holder });
+            roles.shared.progress.wait_until(COMMIT_TIMEOUT, || !self.holds(&is_due)).await;
+        }
+    }
+}
