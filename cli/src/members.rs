@@ -81,7 +81,7 @@ pub(crate) async fn named(addr: &Addr, name: &str) -> anyhow::Result<Addr> {
 pub(crate) fn replace_by_id(status: &Status, name: &mut String) -> anyhow::Result<()> {
     match status.member_named(name).map_err(anyhow::Error::msg)? {
         Some(member) => name.clone_from(&member.id),
-        None if name.contains(':') && !status.members.is_empty() => {
+        None if name.contains(':') && !name.contains('@') && !status.members.is_empty() => {
             bail!("no node has the address '{name}' for clients; nothing was changed; see `caskctl nodes`")
         }
         None => {}

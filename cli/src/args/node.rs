@@ -6,6 +6,12 @@ use super::values::WaitOption;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
+    /// Check whether all keys stay available if a node stops now: the exit code is 0 if so, and 1 if not.
+    #[command(after_help = examples!("node can-stop db3", "node can-stop 10.0.0.3:7900 --json"))]
+    CanStop {
+        /// The node: its name, its address HOST:PORT, its id, or the end of that.
+        node: String,
+    },
     /// Rebuild the copies of a node that is down on other nodes now, without waiting for rebuild_delay_ms.
     #[command(after_help = examples!("node rebuild db3", "node rebuild db3 --wait"))]
     Rebuild {

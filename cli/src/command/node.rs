@@ -1,5 +1,7 @@
 //! `node` and `logs`: operations on one node, and its log.
 
+mod can_stop;
+
 use anyhow::bail;
 use caskade_api::{Accepted, MemberStatus, PartitionView, RingView, Task, WorkAnswer, advice, escape};
 use caskade_client::units;
@@ -15,6 +17,7 @@ use crate::waiting::{self, Present};
 /// Runs one command of `caskctl node`.
 pub(crate) async fn run(addr: &Addr, command: &NodeCommand, out: &mut Output) -> anyhow::Result<Exit> {
     match command {
+        NodeCommand::CanStop { node } => return can_stop::run(addr, node, out).await,
         NodeCommand::Rebuild { node, wait } => {
             accept(addr, "CASK.REBUILD", node, out).await?;
             if wait.wait {

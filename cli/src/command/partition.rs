@@ -12,6 +12,10 @@ use crate::output::{Output, count, table};
 
 /// Maximum number of damaged keys in text output.
 const KEYS_SHOWN_MAX: usize = 100;
+/// Maximum length of a list of partitions; a longer one is counted.
+const RANGES_CHARS_MAX: usize = 14;
+/// Width of the sentences.
+const COLUMNS: usize = 80;
 
 /// Runs one command of `caskctl partition`.
 pub(crate) async fn run(addr: &Addr, command: &PartitionCommand, out: &mut Output) -> anyhow::Result<Exit> {
@@ -58,9 +62,9 @@ fn text(partitions: &str, answer: &GiveUpAnswer, status: &Status) -> String {
     let next = match answer.done {
         true => format!("done: {}", answer.message),
         false => format!(
-            "nothing was changed. Start nodes that are down first, if they can be started: their copies are \
-             not used any more afterwards.\nTo give up what is listed: caskctl partition give-up \
-             {partitions} --confirm '{}'",
+            "nothing was changed. Start nodes that are down first, if they can be started:\nthe last \
+             copies on them are not used any more afterwards.\nTo give up what is listed: caskctl partition \
+             give-up {partitions} --confirm '{}'",
             answer.confirmation
         ),
     };
@@ -72,7 +76,7 @@ fn groups(partitions: &[GivenUpPartition]) -> Vec<Vec<&GivenUpPartition>> {
     let is_alike = |a: &GivenUpPartition, b: &GivenUpPartition| {
         (&a.cause, &a.holder, &a.successor, a.is_complete)
             == (&b.cause, &b.holder, &b.successor, b.is_complete)
-            && (&a.merged, &a.discarded) == (&b.merged, &b.discarded)
+            && (&a.merged, &a.discarded, &a.at_stake) == (&b.merged, &b.discarded, &b.at_stake)
     };
     let mut groups: Vec<Vec<&GivenUpPartition>> = Vec::new();
     for partition in partitions {
@@ -123,7 +127,10 @@ fn meaning(group: &[&GivenUpPartition], status: &Status) -> String {
     let names =
         |nodes: &[String]| nodes.iter().map(|node| status.name_of(node)).collect::<Vec<_>>().join(", ");
     let (holder, since) = (status.name_of(&first.holder), first.since_epoch);
-    let mut lines = match first.cause.as_str() {
+    let sentences = match first.cause.as_str() {
+        "down" if !first.at_stake.is_empty() => {
+            format!("node {holder} is down since epoch {since}, {heard}. {}", first.at_stake)
+        }
         "down" if first.is_complete => format!(
             "node {holder} is down since epoch {since}, {heard}. The copy on node {} has every acknowledged \
              write: none is lost\n",
@@ -143,6 +150,7 @@ fn meaning(group: &[&GivenUpPartition], status: &Status) -> String {
              collection loses only its damaged pages, and commands that need them fail until it is deleted\n"
         ),
     };
+    let mut lines = wrapped(&sentences);
     if !first.merged.is_empty() {
         let what = format!("what only node {} holds", names(&first.merged));
         lines.push_str(&labelled("merged", &what));
@@ -167,7 +175,20 @@ fn ranges(group: &[&GivenUpPartition]) -> String {
         true => first.to_string(),
         false => format!("{first}-{last}"),
     };
-    ranges.iter().map(range).collect::<Vec<_>>().join(",")
+    let listed = ranges.iter().map(range).collect::<Vec<_>>().join(",");
+    if listed.len() <= RANGES_CHARS_MAX { listed } else { format!("{} in all", group.len()) }
+}
+
+/// Breaks sentences into lines that fit a terminal.
+fn wrapped(text: &str) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for word in text.split_whitespace() {
+        match lines.last_mut().filter(|line| line.len() + word.len() < COLUMNS) {
+            Some(line) => line.extend([" ", word]),
+            None => lines.push(word.to_owned()),
+        }
+    }
+    lines.join("\n") + "\n"
 }
 
 #[cfg(test)]

@@ -1,0 +1,82 @@
+//! `node can-stop`: whether the other nodes serve all keys without a given one.
+
+use anyhow::Context as _;
+use caskade_api::{MemberStatus, NodeCondition, Nodes, PartitionView, RingView, Status};
+use redis::cmd;
+use serde_json::json;
+
+use crate::client::{Addr, Client};
+use crate::command::health;
+use crate::exit::Exit;
+use crate::output::{Output, count};
+
+/// Runs the command.
+pub(super) async fn run(addr: &Addr, node: &str, out: &mut Output) -> anyhow::Result<Exit> {
+    let (status, nodes) = health::ask(addr).await?;
+    let mut client = Client::connect(addr).await?;
+    let ring = client.question(&cmd("CASK.RING")).await?;
+    let member = status.member_named(node).map_err(anyhow::Error::msg)?;
+    let member =
+        member.with_context(|| format!("no member is named '{node}'; `caskctl nodes` lists them"))?;
+    // Older releases lack the setting, and answer with an empty list.
+    let setting: Vec<String> = client.ask(cmd("CONFIG").arg("GET").arg("min_replicas_to_write")).await?;
+    let followers_min = setting.get(1).map_or(Ok(0), |count| count.parse())?;
+    let obstacle = obstacle(member, &status, &nodes, &client.read(&ring)?, followers_min);
+    let text = match &obstacle {
+        None if member.state == "down" => format!("node {} is down already", member.label()),
+        None => format!("node {} can stop now", member.label()),
+        Some(reason) => format!("node {} must not stop now: {reason}", member.label()),
+    };
+    out.either(&text, &json!({ "can_stop": obstacle.is_none(), "text": text }))?;
+    out.flush()?;
+    Ok(Exit::yes(obstacle.is_none()))
+}
+
+/// Returns the reason against the stop of a member, with the remedy.
+fn obstacle(
+    member: &MemberStatus,
+    status: &Status,
+    nodes: &Nodes,
+    ring: &RingView,
+    followers_min: usize,
+) -> Option<String> {
+    if status.lacks_lease() {
+        return Some("the asked node has no lease, and so no present state; see `caskctl doctor`".to_owned());
+    }
+    if member.state == "down" {
+        return None;
+    }
+    // A drained node may be about to stop.
+    let stays = |other: &&MemberStatus| {
+        let age_ms = nodes.nodes.iter().find(|row| row.id == other.id).and_then(|row| row.report_age_ms);
+        let is_silent = NodeCondition::of_member(other, age_ms, status) == NodeCondition::Silent;
+        other.id != member.id && other.state == "up" && !other.draining && !is_silent
+    };
+    let staying = Vec::from_iter(status.members.iter().filter(stays).map(|other| &other.id));
+    let votes = status.voters.iter().filter(|voter| staying.contains(voter)).count();
+    // The only voter of two nodes passes its vote on.
+    let passes_vote = status.members.len() == 2 && !staying.is_empty();
+    if 2 * votes <= status.voters.len() && !passes_vote {
+        return Some(format!(
+            "only {votes} of {} voters would be left; start or undrain the others first",
+            status.voters.len()
+        ));
+    }
+    let data_nodes = status.members.iter().filter(stays).filter(|other| other.weight > 0).count();
+    if member.weight > 0 && (1..=followers_min).contains(&data_nodes) {
+        return Some(format!(
+            "writes would fail, because min_replicas_to_write is {followers_min}; add a data node, or lower \
+             the setting"
+        ));
+    }
+    let needs_it = |partition: &&PartitionView| {
+        let copies =
+            || partition.replicas.iter().filter_map(|(at, role)| Some((&ring.shares.get(*at)?.id, role)));
+        copies().any(|(id, _)| *id == member.id)
+            && !copies().any(|(id, role)| role == "in-sync" && staying.contains(&id))
+    };
+    let needed = ring.partitions.iter().filter(needs_it).count() as u64;
+    (needed > 0).then(|| {
+        format!("{} partitions have no other complete copy; wait with `caskctl wait healthy`", count(needed))
+    })
+}
