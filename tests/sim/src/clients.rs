@@ -383,6 +383,11 @@ fn tagged(tag: u64, rest: &[u8]) -> Bytes {
     together::key(database, &[format!("{{{tag}}}").as_bytes(), rest].concat())
 }
 
+/// Returns the name of a pair, whose keys are in two partitions if it is far.
+pub(crate) fn pair(number: u64, is_far: bool) -> Bytes {
+    key(if is_far { FAR } else { PAIR }, number)
+}
+
 /// Returns the two keys of a pair; of any other key that key itself, twice.
 pub(crate) fn halves(key: &[u8]) -> (Bytes, Bytes) {
     let half = |which: &[u8]| -> Bytes { [key, which].concat().into() };

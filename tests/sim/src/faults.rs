@@ -79,6 +79,12 @@ pub enum Profile {
     Absences,
     /// The faults of `membership`, while the histories reach their size limit.
     History,
+    /// Stops, crashes, starts and plans, during which one disk is lost. Even seeds have writes in flight.
+    LostDisk,
+    /// An older copy becomes the base after the tombstones are gone: by a takeover, a fork or a restore.
+    OlderBase,
+    /// The search of all short sequences, on the cluster that the seed selects.
+    Sequences,
 }
 
 impl Profile {
@@ -334,7 +340,11 @@ impl World {
     }
 
     /// Proposes an operator's change through some running node.
-    fn operate(&mut self, what: &str, change: impl FnOnce(&dyn Fn(usize) -> Incarnation) -> Change) {
+    pub(crate) fn operate(
+        &mut self,
+        what: &str,
+        change: impl FnOnce(&dyn Fn(usize) -> Incarnation) -> Change,
+    ) {
         self.note(what);
         let state = self.log.state();
         let incarnation_of =
@@ -439,7 +449,7 @@ impl World {
                 Some(process) if process.node.lifecycle.must_restart() => false,
                 Some(process) => process.node.plane.store_failed() || process.node.lifecycle.is_ending(),
             };
-            if fallen {
+            if fallen && !self.nodes[number].is_lost {
                 self.restart(number);
             }
         }

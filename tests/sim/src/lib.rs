@@ -24,6 +24,7 @@ mod resp;
 pub mod run;
 pub mod scale;
 pub mod schedule;
+pub mod sequences;
 mod sides;
 mod socket;
 mod takeover;

@@ -6,10 +6,12 @@ use std::process::{Command, ExitCode};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
+use caskade_node::api::PROTOCOL_MAX;
 use caskade_node::mutation::Mutation;
 use caskade_sim::faults::{Attack, Profile};
 use caskade_sim::run::{Failed, Report, run};
 use caskade_sim::schedule::Scene;
+use caskade_sim::sequences::{LAYOUTS, Layout, search};
 use caskade_sim::together;
 use clap::{Parser, ValueEnum};
 use parking_lot::Mutex;
@@ -56,6 +58,18 @@ struct Args {
     /// page and the curve in this folder (`docs`).
     #[arg(long, value_name = "FOLDER")]
     scale: Option<std::path::PathBuf>,
+    /// Searches all short sequences of stops, crashes and lost disks, instead of running seeds.
+    #[arg(long)]
+    search: bool,
+    /// Events that each sequence may have beyond the usual ones.
+    #[arg(long, requires = "search", default_value_t = 0)]
+    deeper: usize,
+    /// Searches only the cluster with this number, counted from 1.
+    #[arg(long, requires = "search", value_parser = clap::value_parser!(u8).range(1..=LAYOUTS.len() as i64))]
+    cluster: Option<u8>,
+    /// Searches under the rules of an older version of the peer protocol.
+    #[arg(long, requires = "search")]
+    protocol: Option<u16>,
 }
 
 impl Args {
@@ -112,6 +126,24 @@ fn faults_that_show(planted: Option<&str>) -> Profile {
         Some("KeepRebuiltCopy" | "VotersStayPut") => Profile::Absences,
         Some("SwitchPastWrite" | "SwitchPastPop") => Profile::Moves,
         Some("HistoryEndsAtLimit") => Profile::History,
+        Some(
+            "ForgetStandIn"
+            | "EmptyAdoptedStandIn"
+            | "ReleaseUnreplaced"
+            | "AloneWithoutMajority"
+            | "LastStandInOnly"
+            | "TrustReturnedBase"
+            | "TrustOlderBase",
+        ) => Profile::Sequences,
+        Some(
+            "AloneUnrecorded"
+            | "PendingPastStandIn"
+            | "UnsharedTail"
+            | "IgnoreStrays"
+            | "StandInDropsTombstones"
+            | "ReassembleWithoutJournal",
+        ) => Profile::LostDisk,
+        Some("OlderBaseDecides") => Profile::OlderBase,
         Some("AnyAssignment") => Profile::Membership,
         Some("ReconcileOlderGeneration" | "OverwriteUnmerged" | "TermsOfTheLostSide" | "ServeUncompared") => {
             Profile::Takeover
@@ -242,6 +274,9 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     }
+    if args.search {
+        return print_searches(&args);
+    }
     if args.together {
         if !together::fits(attack.profile) {
             println!(
@@ -266,6 +301,24 @@ fn main() -> ExitCode {
     let (total, failed) = run_all(&args, jobs);
     println!("{total} in {:.0} s", began.elapsed().as_secs_f64());
     if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+}
+
+fn print_searches(args: &Args) -> ExitCode {
+    for (_, layout) in
+        (1..).zip(LAYOUTS).filter(|(number, _)| args.cluster.is_none_or(|only| only == *number))
+    {
+        match search(
+            Layout { depth: layout.depth + args.deeper, ..layout },
+            args.protocol.unwrap_or(PROTOCOL_MAX),
+        ) {
+            Ok(searched) => println!("{searched}"),
+            Err(Failed { why, trace }) => {
+                println!("FAILED after {}\n{why}", trace.join(", "));
+                return ExitCode::FAILURE;
+            }
+        }
+    }
+    ExitCode::SUCCESS
 }
 
 /// Runs every seed in a process of its own. Returns the sum of the reports, and whether a seed failed.
@@ -338,6 +391,7 @@ impl Totals {
         self.sum.former += report.former;
         self.sum.changes += report.changes;
         self.sum.gaps += report.gaps;
+        self.sum.give_ups += report.give_ups;
     }
 }
 
@@ -348,7 +402,7 @@ impl std::fmt::Display for Totals {
             f,
             "{seeds} seeds clean: {} faults, {} operations ({} of unknown outcome), {} writes acknowledged, \
              {} elections, {} takeovers, {} former values compared, {} changes followed with {} gaps, \
-             {:.2} hours simulated",
+             {} give-ups, {:.2} hours simulated",
             sum.faults,
             sum.operations,
             sum.unknown,
@@ -358,6 +412,7 @@ impl std::fmt::Display for Totals {
             sum.former,
             sum.changes,
             sum.gaps,
+            sum.give_ups,
             sum.simulated_ms as f64 / 3_600_000.0,
         )
     }

@@ -5,6 +5,10 @@ mod absences;
 mod caches;
 mod commits;
 mod flush;
+mod ledger;
+mod lost_disk;
+mod older_base;
+mod pairs;
 mod restored;
 mod restored_votes;
 mod soak;
@@ -17,6 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caskade_engine::slots::partition_of;
 use caskade_engine::{Record, SyncPolicy, Version};
+use caskade_node::api::PROTOCOL_MAX;
 use caskade_node::cluster::state::ReplicaRole;
 use caskade_node::config::Settings;
 use caskade_node::kv::use_small_sizes;
@@ -34,6 +39,7 @@ use crate::invariants::{self, Watch};
 use crate::moments::Moments;
 use crate::past;
 use crate::schedule::{Scene, draw};
+use crate::sequences::{LAYOUTS, search};
 use crate::sides;
 use crate::walks::Walks;
 use crate::world::{Shape, SimNode, World};
@@ -44,7 +50,7 @@ use crate::world::{Shape, SimNode, World};
 const FEW_PARTITIONS: u16 = 128;
 #[cfg(debug_assertions)]
 const EVERY_PARTITION: u64 = 16;
-/// Of so many seeds, one has peer protocol 2 and one has 3, whose commits an upgrade still uses.
+/// Of so many seeds, one has peer protocol 2 and one has 3 or 4, whose rules an upgrade still uses.
 const OLD_PROTOCOLS_EVERY: u64 = 7;
 /// Time limits for a cluster to form, and to heal.
 const FORM_MAX: Duration = Duration::from_secs(120);
@@ -92,6 +98,8 @@ pub struct Report {
     pub changes: u64,
     /// Gaps that nodes reported to these readers.
     pub gaps: u64,
+    /// Give-ups that the operator needed.
+    pub give_ups: u64,
 }
 
 impl fmt::Display for Report {
@@ -108,12 +116,13 @@ impl fmt::Display for Report {
             former,
             changes,
             gaps,
+            give_ups,
         } = self;
         write!(
             f,
             "clean operations={operations} unknown={unknown} acknowledged={acknowledged} faults={faults} \
              simulated_ms={simulated_ms} epoch={epoch} elections={elections} takeovers={takeovers} \
-             former={former} changes={changes} gaps={gaps}"
+             former={former} changes={changes} gaps={gaps} give_ups={give_ups}"
         )
     }
 }
@@ -138,6 +147,7 @@ impl Report {
             former: figure("former")?,
             changes: figure("changes")?,
             gaps: figure("gaps")?,
+            give_ups: figure("give_ups")?,
         })
     }
 }
@@ -177,6 +187,11 @@ fn note_panics() {
 /// # Errors
 /// A violated invariant.
 pub fn run(seed: u64, attack: Attack) -> Result<Report, Failed> {
+    if attack.profile == Profile::Sequences {
+        let searched =
+            search(LAYOUTS[(seed.saturating_sub(1) % LAYOUTS.len() as u64) as usize], PROTOCOL_MAX)?;
+        return Ok(Report { faults: searched.states as u64, ..Report::default() });
+    }
     note_panics();
     #[cfg(debug_assertions)]
     if !seed.is_multiple_of(EVERY_PARTITION) {
@@ -199,37 +214,25 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
     let attack = faults_of(seed, attack);
     let (profile, mut rng) = (attack.profile, StdRng::seed_from_u64(seed));
     use_small_sizes(has_slots(seed, asked));
-    if profile == Profile::Restored {
-        return restored::simulate(rng, asked).await;
-    }
-    if profile == Profile::RestoredVotes {
-        return restored_votes::simulate(seed, rng).await;
-    }
-    if profile == Profile::Caches {
-        return caches::simulate(seed, rng).await;
-    }
-    if profile == Profile::Soak {
-        return soak::simulate(rng).await;
-    }
-    if profile == Profile::Absences {
-        return absences::simulate(seed, rng).await;
-    }
-    if profile == Profile::Flush {
-        return flush::simulate(rng).await;
-    }
-    if matches!(
-        profile,
+    match profile {
+        Profile::Restored => return restored::simulate(rng, asked).await,
+        Profile::RestoredVotes => return restored_votes::simulate(seed, rng).await,
+        Profile::Caches => return caches::simulate(seed, rng).await,
+        Profile::Soak => return soak::simulate(rng).await,
+        Profile::Absences => return absences::simulate(seed, rng).await,
+        Profile::Flush => return flush::simulate(rng).await,
+        Profile::LostDisk => return lost_disk::simulate(seed, rng).await,
+        Profile::OlderBase => return older_base::simulate(seed, rng).await,
         Profile::Order
-            | Profile::Votes
-            | Profile::Steps
-            | Profile::Counts
-            | Profile::Strangers
-            | Profile::Full
-            | Profile::Sentinels
-            | Profile::Deliveries
-            | Profile::Moves
-    ) {
-        return commits::simulate(seed, rng, profile).await;
+        | Profile::Votes
+        | Profile::Steps
+        | Profile::Counts
+        | Profile::Strangers
+        | Profile::Full
+        | Profile::Sentinels
+        | Profile::Deliveries
+        | Profile::Moves => return commits::simulate(seed, rng, profile).await,
+        _ => {}
     }
     let nodes = *[3, 3, 3, 4, 4, 5].get(rng.random_range(0..6)).unwrap_or(&3);
     let (replicas, formed) = (if rng.random_ratio(1, 6) { 3 } else { 2 }, rng.random_ratio(7, 8));
@@ -253,7 +256,7 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
     let mut settings = Settings::default();
     settings.protocol_max = match seed % OLD_PROTOCOLS_EVERY {
         0 => 2,
-        6 => 3,
+        6 => 3 + (seed / OLD_PROTOCOLS_EVERY % 2) as u16,
         _ => 0,
     };
     if asked == Profile::Scripts {

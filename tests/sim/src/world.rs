@@ -150,6 +150,10 @@ pub struct SimNode {
     pub(crate) incarnation: Arc<AtomicU64>,
     /// Speed of its disk.
     pub(crate) speed: Arc<DiskSpeed>,
+    /// The number in its name and address: that of the node whose machine it has taken.
+    pub(crate) place: usize,
+    /// Whether its disk is lost, so that it never starts again.
+    pub(crate) is_lost: bool,
 }
 
 /// The simulated cluster.
@@ -367,6 +371,8 @@ impl World {
             generation_floor: 0,
             clocks,
             incarnation: Arc::default(),
+            place: number,
+            is_lost: false,
             speed: Arc::new(DiskSpeed::new(self.sync_pause)),
         });
         number
@@ -590,11 +596,12 @@ impl World {
 
     fn announcement(&self, number: usize, incarnation: Incarnation) -> Announcement {
         let versions = supported_versions();
+        let place = self.nodes[number].place;
         Announcement {
             node: self.nodes[number].id,
             incarnation,
-            peer_addrs: vec![format!("/sim/{number}")],
-            client_addr: format!("node-{number}:7900"),
+            peer_addrs: vec![format!("/sim/{place}")],
+            client_addr: format!("node-{place}:7900"),
             zone: self.settings.zone.clone(),
             weight: self.settings.weight,
             weight_given: self.settings.is_explicit("weight"),

@@ -33,8 +33,18 @@ const DELIVERIES: u64 = 40;
 const MOVES: u64 = 12;
 const SOAK: u64 = 3;
 const ABSENCES: u64 = 24;
-const TOGETHER: [(&str, u64); 6] =
-    [("mixed", 16), ("membership", 8), ("resp", 8), ("caches", 7), ("collections", 6), ("order", 8)];
+const LOST_DISK: u64 = 30;
+const OLDER_BASE: u64 = 8;
+const TOGETHER: [(&str, u64); 8] = [
+    ("lost-disk", 10),
+    ("older-base", 4),
+    ("mixed", 16),
+    ("membership", 8),
+    ("resp", 8),
+    ("caches", 7),
+    ("collections", 6),
+    ("order", 8),
+];
 /// Seeds within which every planted bug must be found.
 const BUG_SEEDS_MAX: u64 = 2_000;
 /// Each planted bug with a seed that shows it, which is tried before a search. A change of the node's timing
@@ -217,6 +227,25 @@ fn background_work_keeps_up_with_a_steady_load_also_while_a_node_is_away() {
 #[test]
 fn long_absence_keeps_no_tombstone_revives_no_key_and_leaves_the_voters_spread() {
     must_be_clean("absences", ABSENCES);
+}
+
+#[test]
+fn one_lost_disk_loses_nothing_whenever_it_is_lost() {
+    must_be_clean("lost-disk", LOST_DISK);
+}
+
+#[test]
+fn newest_complete_copy_decides_after_an_older_one_became_the_base() {
+    must_be_clean("older-base", OLDER_BASE);
+}
+
+#[test]
+fn no_short_sequence_loses_a_write_except_under_the_rules_of_protocol_4() {
+    let (clean, output) = simulate(&["--search"]);
+    assert!(clean, "{output}");
+    print_figure(&output);
+    let (clean, output) = simulate(&["--search", "--protocol", "4"]);
+    assert!(!clean && output.contains("FAILED after"), "{output}");
 }
 
 #[test]

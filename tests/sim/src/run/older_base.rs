@@ -1,0 +1,118 @@
+//! The simulation of [`Profile::OlderBase`](crate::faults::Profile::OlderBase): a copy becomes the base
+//! although it has missed writes and deletions, whose tombstones are gone.
+//!
+//! Clients may read older values until the newer copies return. Then each key must have its last acknowledged
+//! state.
+
+use std::sync::Arc;
+
+use caskade_engine::SyncPolicy;
+use parking_lot::Mutex;
+use rand::RngExt;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
+
+use super::ledger::{Ledger, key};
+use super::restored::{MARKS_MS, pass};
+use super::{FORM_MAX, Failed, Report, records, wait_healed};
+use crate::world::{Shape, World};
+
+/// A multiple of this as the world's seed selects no history, and no retention of tombstones.
+const PLAIN_WORLDS: u64 = 20;
+/// Time in which a dead node is declared down, or a started one serves, in milliseconds.
+const CHANGE_MS: u64 = 5_000;
+
+/// Runs one seed.
+pub(super) async fn simulate(seed: u64, mut rng: StdRng) -> Result<Report, Failed> {
+    let is_restore = seed % 4 == 3;
+    let shape = Shape {
+        nodes: 3,
+        replicas: 2,
+        formed: true,
+        rebuild_delay_ms: if is_restore { 300_000 } else { 100 },
+        sync_pause: Shape::SYNC_PAUSE,
+        sync: SyncPolicy::Always,
+        takeovers: false,
+        is_old: false,
+    };
+    let ledger = Ledger::new(World::new(u64::from(rng.random::<u32>()) * PLAIN_WORLDS, &shape));
+    let trace = ledger.world.lock().trace();
+    phases(&ledger, &mut rng, seed % 4).await.map_err(|why| Failed { why, trace: trace.lines() })
+}
+
+/// `course`: 0 is a takeover, 1 a takeover and a lost disk, 2 a fork, and 3 the restore of a last copy.
+async fn phases(ledger: &Ledger, rng: &mut StdRng, course: u64) -> Result<Report, String> {
+    let world = &ledger.world;
+    wait_healed(world, &mut [], FORM_MAX).await?;
+    let mut nodes = [0, 1, 2];
+    nodes.shuffle(rng);
+    let [absent, second, third] = nodes;
+    ledger.write_all(third, 0..90, Some("first")).await;
+    pass(world, MARKS_MS).await?;
+    let copy = world.lock().copy_directory(second);
+    let common = world.lock().log.state();
+    if course == 3 {
+        change_and_forget(ledger, third).await?;
+    }
+    world.lock().crash(absent, rng.random());
+    pass(world, CHANGE_MS).await?;
+    if course != 3 {
+        change_and_forget(ledger, third).await?;
+    }
+    ledger.write_all(third, 80..130, Some("last")).await;
+    pass(world, MARKS_MS).await?;
+    world.lock().crash(second, true);
+    if course != 3 {
+        world.lock().crash(third, true);
+    }
+    if course >= 2 {
+        world.lock().restore_directory(second, copy);
+    }
+    if course == 2 {
+        world.lock().fork([absent, second], common);
+    }
+    world.lock().start(absent);
+    if course >= 2 {
+        world.lock().start(second);
+    } else {
+        take_over(world, absent).await?;
+    }
+    pass(world, CHANGE_MS).await?;
+    // Some were deleted on the other side, and the others are new.
+    ledger.write_all(absent, (0..6).chain(200..212), Some("of the base")).await;
+    if course == 1 {
+        world.lock().lose_disk(third);
+    }
+    if course == 0 && rng.random() {
+        world.lock().start(second);
+        pass(world, rng.random_range(0..CHANGE_MS)).await?;
+    }
+    let given_up = ledger.recover(&mut []).await?;
+    Ok(Report { faults: 1, give_ups: u64::from(given_up.is_some()), ..ledger.check().await? })
+}
+
+/// Deletes keys, and waits until no in-sync copy has their tombstones.
+async fn change_and_forget(ledger: &Ledger, node: usize) -> Result<(), String> {
+    ledger.write_all(node, 0..40, None).await;
+    ledger.write_all(node, 60..110, Some("second")).await;
+    for _ in 0..10 {
+        pass(&ledger.world, 2_500).await?;
+        let world = ledger.world.lock();
+        world.merge_all();
+        if (0..40).all(|number| records(&world, &key(number)).is_empty()) {
+            return Ok(());
+        }
+    }
+    Err("the tombstones stay".to_owned())
+}
+
+async fn take_over(world: &Arc<Mutex<World>>, node: usize) -> Result<(), String> {
+    for _ in 0..10 {
+        world.lock().take_over(node);
+        pass(world, 1_500).await?;
+        if world.lock().taken_over.is_some() {
+            return Ok(());
+        }
+    }
+    Err(format!("node {node} cannot take over"))
+}
