@@ -251,27 +251,14 @@ fn copy_of_a_data_directory_is_refused_while_the_node_lives_elsewhere() {
         for copy in [&same_start, &older, &newer] {
             copy_folder(&original.data_dir(), copy)?;
         }
-        original.restart().await?;
-        let output = refused(&same_start, &secret, &["--bootstrap", &peer]).await?;
-        ensure!(
-            output.contains("registered by another process, at ") && output.contains("empty --data-dir"),
-            "{output}"
-        );
-        original.restart().await?;
-        let output = refused(&older, &secret, &["--bootstrap", &peer]).await?;
-        ensure!(
-            output.contains("start 2 of node") && output.contains("start 3 is registered, at "),
-            "{output}"
-        );
-        ensure!(output.contains(&original.addr()) && output.contains("empty --data-dir"), "{output}");
-
-        // A copy with a higher incarnation than the running process takes its place; the process then ends.
         std::fs::write(newer.join("incarnation"), "7\n")?;
-        let command = caskd(&newer, &secret, &["--bootstrap", &peer])?;
-        let mut copy = Program::start(command, &folder.path().join("copy"))?;
-        copy.wait_for_line(REFUSED_MAX, |line| line.starts_with("ready")).await?;
-        let ended = original.wait_end(REFUSED_MAX).await?.refusal()?;
-        ensure!(ended.contains("start 8 is registered, at "), "{ended}");
+        for copy in [&same_start, &older, &newer] {
+            original.restart().await?;
+            let output = refused(copy, &secret, &["--bootstrap", &peer]).await?;
+            let evidence = format!("is a copy: node {} runs at ", original.addr());
+            ensure!(output.contains(&evidence) && output.contains("empty --data-dir"), "{output}");
+            original.client().await?.set("key", "value").await?;
+        }
         Ok(())
     });
 }

@@ -118,6 +118,7 @@ const PLANTED: &[(&str, Plant)] = &[
         of.at(1, "CASK.STATUS", "")?["rolled_back"] = json!({"count": 1, "keys": ["\"key\""], "age_s": 9});
         Ok(())
     }),
+    ("writes-refused", |of| of.set("min_replicas_to_write", "2")),
     ("node-down", |of| of.status("/members/1/state", &json!("down"))),
     ("node-silent", |of| of.row("report_age_ms", &json!(60_000))),
     ("node-unreachable", |of| {
@@ -127,6 +128,7 @@ const PLANTED: &[(&str, Plant)] = &[
     ("node-behind", |of| of.status("/epoch", &json!(100_000))),
     ("under-replicated", |of| of.status("/partitions_under_replicated", &json!(9))),
     ("too-few-nodes", |of| of.status("/replication_factor", &json!(4))),
+    ("bootstrap-expect", |of| (0..3).try_for_each(|node| of.set_at(node, "bootstrap", "a:7901,b:7901"))),
     ("one-voter", |of| {
         (0..3).try_for_each(|node| {
             let members = of.at(node, "CASK.STATUS", "/members")?.as_array_mut().context("a list")?;

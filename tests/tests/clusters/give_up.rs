@@ -91,7 +91,8 @@ async fn equal_and_whole_after_restarts(cluster: &mut Cluster) -> Result<()> {
     cluster.wait_converged(WHOLE_MAX).await?;
     cluster.assert_copies_equal(2).await?;
     for node in [0, 1] {
-        ensure!(absent(cluster, node, &["old", "new"]).await? == ["old:3"], "node {node}");
+        // Node 1 has brought `old:3` back.
+        ensure!(absent(cluster, node, &["old", "new"]).await?.is_empty(), "node {node}");
     }
     cluster.restart_without_event(0, "is damaged", WHOLE_MAX).await?;
     no_damage(cluster, 0).await
@@ -188,7 +189,7 @@ fn give_up_that_leaves_a_damaged_record_fails() {
 }
 
 #[test]
-fn partitions_of_a_node_that_is_lost_for_good_are_given_up_and_its_copy_never_returns() {
+fn partitions_of_a_lost_node_are_given_up_and_the_copy_of_another_absent_one_is_merged_later() {
     // Of five nodes three remain, which are a majority of the voters.
     with_cluster(Builder::new(5), LIMIT, async |cluster| {
         set(cluster, 0, "old", 3 * KEYS).await?;
@@ -211,6 +212,10 @@ fn partitions_of_a_node_that_is_lost_for_good_are_given_up_and_its_copy_never_re
         for lost in &answer.partitions {
             ensure!(lost.cause == "down" && lost.holder == ids[last], "{lost:#?}");
             ensure!(lost.discarded.contains(&ids[last]) && lost.heard_ms_ago.is_some(), "{lost:#?}");
+            ensure!(
+                lost.merged.contains(&ids[first]) && lost.at_stake.contains("at stake. Start"),
+                "{lost:#?}"
+            );
         }
         let partitions: Vec<u16> = answer.partitions.iter().map(|lost| lost.partition).collect();
         let whole =
@@ -230,7 +235,7 @@ fn partitions_of_a_node_that_is_lost_for_good_are_given_up_and_its_copy_never_re
         }
         ensure!(!gone.is_empty() && gone == expected, "{gone:?} are absent, not {expected:?}");
         ensure!(absent(cluster, asked, &["mid"]).await?.is_empty(), "the stand-ins had these");
-        let (rewritten, left) = gone.split_at(gone.len() / 2);
+        let rewritten = &gone[..gone.len() / 2];
         for key in rewritten {
             client.set(key, "rewritten").await?;
         }
@@ -244,7 +249,7 @@ fn partitions_of_a_node_that_is_lost_for_good_are_given_up_and_its_copy_never_re
             for key in rewritten {
                 ensure!(client.get(key).await?.as_deref() == Some("rewritten"), "{key}");
             }
-            ensure!(absent(cluster, node, &["old"]).await? == left, "what was given up is back");
+            ensure!(absent(cluster, node, &["old"]).await?.is_empty(), "the first node had these");
             ensure!(absent(cluster, node, &["mid"]).await?.is_empty());
         }
         Ok(())
@@ -267,6 +272,7 @@ fn partitions_that_a_takeover_leaves_waiting_are_given_up_after_it() {
         ensure!(done.contains("done"), "{done}");
         let answer = eventually("node 0 serves alone", SOON, async || lost(cluster, 0, "all").await).await?;
         ensure!(answer.partitions.iter().all(|lost| lost.holder != ids[0]), "{answer:#?}");
+        ensure!(answer.partitions.iter().all(|lost| lost.merged.contains(&lost.holder)), "{answer:#?}");
         give_up(cluster, 0, "all", Some(&answer.confirmation)).await?.success()?;
         ensure!(cluster.node(0)?.status().await?.partitions_unavailable == 0);
         let gone = absent(cluster, 0, &["old"]).await?;
@@ -274,7 +280,7 @@ fn partitions_that_a_takeover_leaves_waiting_are_given_up_after_it() {
         cluster.restart_all().await?;
         cluster.wait_converged(WHOLE_MAX).await?;
         cluster.assert_copies_equal(2).await?;
-        ensure!(absent(cluster, 1, &["old"]).await? == gone, "what was given up is back");
+        ensure!(absent(cluster, 1, &["old"]).await?.is_empty(), "the returned copies were not merged");
         Ok(())
     });
 }

@@ -260,3 +260,25 @@ fn undo_follows_a_model_after_a_kill_a_return_a_join_a_leave_and_a_restart_of_al
         cluster.assert_copies_equal(2).await.map(drop)
     });
 }
+
+#[test]
+fn node_with_a_damaged_store_receives_the_history_again_and_passes_it_on() {
+    with_cluster(Builder::new(2).variable(KEEP, "3600"), LIMIT, async |cluster| {
+        let mut model = fill(cluster).await?;
+        client(cluster).await?.set(&key(0), "a value to damage").await?;
+        model.insert(key(0), "a value to damage".to_owned());
+        let at = now(cluster).await?;
+        let changed: Vec<_> = (1..KEYS).step_by(6).map(|number| (key(number), "changed")).collect();
+        client(cluster).await?.set_all(&changed).await?;
+        cluster.node_mut(1)?.kill9()?;
+        crate::give_up::flip(cluster, 1, "a value to damage")?;
+        cluster.node_mut(1)?.restart().await?;
+        cluster.wait_event(1, "was found damaged", HEAL_MAX).await?;
+        cluster.wait_converged(HEAL_MAX).await?;
+        cluster.wait_event(1, "has fetched the history", HEAL_MAX).await?;
+        cluster.node_mut(0)?.restart().await?;
+        cluster.wait_converged(HEAL_MAX).await?;
+        answer(cluster, &["restore", "--prefix", "", "--at", &at, "--yes"], 0).await?;
+        check(cluster, &model).await
+    });
+}

@@ -20,7 +20,7 @@ use tokio::net::TcpStream;
 const LIMIT: Duration = Duration::from_secs(300);
 const EFFECT_MAX: Duration = Duration::from_secs(60);
 
-const OF_PEERS: &[&str] = &["migration_bytes_per_s", "request_timeout_ms"];
+const OF_PEERS: &[&str] = &["migration_bytes_per_s", "min_replicas_to_write", "request_timeout_ms"];
 const OF_SLOW_DISKS: &[&str] = &["disk_timeout_ms"];
 
 /// Sends one line on a new connection, and returns the first line of the reply.
@@ -111,6 +111,14 @@ fn rate_of_copies_and_time_out_of_requests_change() {
     let slow = [("migration_bytes_per_s", "64K"), ("request_timeout_ms", "600000")];
     with_cluster(starting_with(1, &slow).replicas(1).sync("never"), LIMIT, async |cluster| {
         let mut unobserved = Unobserved::of(OF_PEERS);
+        let node = cluster.node(0)?;
+        let refuses = async || {
+            let reply = say(&node.addr(), "SET single copy").await?;
+            ensure!(reply.starts_with("-NOREPLICAS"), "{reply}");
+            Ok(())
+        };
+        unobserved.change(node, ("min_replicas_to_write", "1"), refuses).await?;
+        set(node, "min_replicas_to_write", "0").await?;
         let mut client = cluster.node(0)?.client().await?;
         // Half of these 24 MiB take three minutes at the rate of the start.
         for batch in 0..24 {

@@ -56,6 +56,7 @@ mod live_settings;
 mod locks;
 mod logs;
 mod long_pipelines;
+mod lost_disk;
 mod lua_limits;
 mod memcached;
 mod migrate;

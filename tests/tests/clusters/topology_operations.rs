@@ -10,7 +10,7 @@ const LIMIT: Duration = Duration::from_secs(150);
 const CONVERGE_MAX: Duration = Duration::from_secs(60);
 const SOON: Duration = Duration::from_secs(20);
 /// The variable with which a node announces the version that only tests have.
-const NEWER_BUILD: (&str, &str) = ("CASKADE_TEST_PROTOCOL_MAX", "5");
+const NEWER_BUILD: (&str, &str) = ("CASKADE_TEST_PROTOCOL_MAX", "6");
 
 /// Writes records of about 1 KiB and returns them.
 async fn fill(cluster: &Cluster, count: usize) -> Result<Vec<(String, String)>> {
@@ -266,8 +266,8 @@ fn cluster_is_upgraded_node_by_node_from_the_older_protocol_to_the_newer() {
         ensure!(joined.is_err(), "a node of the older build cannot join any more");
         let mut older = cluster.take_node(3)?;
         let reason = older.wait_end(SOON).await?.refusal()?;
-        ensure!(reason.contains("supports versions 1 to 4 of the peer protocol"), "{reason}");
-        ensure!(reason.contains("uses version 5, and its members have 1 to 5 in common"), "{reason}");
+        ensure!(reason.contains("supports versions 1 to 5 of the peer protocol"), "{reason}");
+        ensure!(reason.contains("uses version 6, and its members have 1 to 6 in common"), "{reason}");
         older.set_variable(NEWER_BUILD.0, Some(NEWER_BUILD.1));
         older.restart().await?;
         cluster.put_node(older);

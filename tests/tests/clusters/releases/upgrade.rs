@@ -79,19 +79,49 @@ fn upgrade_of_4eb06182_node_by_node_and_back_under_load_fails_no_request() {
     upgrade_node_by_node(FOURTH, &PARTLY_BACK);
 }
 
+/// Returns whether the programs of the last release are built; otherwise the test is skipped.
+fn has_last_release() -> Result<bool> {
+    let Err(missing) = program_of(LAST, "caskd") else { return Ok(true) };
+    let Some(mut git) = tools::optional(tools::command("git"))? else { return Ok(false) };
+    git.current_dir(env!("CARGO_MANIFEST_DIR")).args(["cat-file", "-e", LAST]);
+    if git.output()?.status.success() {
+        return tools::optional::<()>(Err(tools::missing(missing))).map(|_| false);
+    }
+    tools::skip(&format!("this clone lacks the commit {LAST}; run: git fetch --unshallow"));
+    Ok(false)
+}
+
 #[test]
 fn last_release_is_upgraded_downgraded_and_upgraded_under_all_kinds_of_writes() -> Result<()> {
-    if let Err(missing) = program_of(LAST, "caskd") {
-        let Some(mut git) = tools::optional(tools::command("git"))? else { return Ok(()) };
-        git.current_dir(env!("CARGO_MANIFEST_DIR")).args(["cat-file", "-e", LAST]);
-        if git.output()?.status.success() {
-            return tools::optional::<()>(Err(tools::missing(missing))).map(drop);
-        }
-        tools::skip(&format!("this clone lacks the commit {LAST}; run: git fetch --unshallow"));
+    let passes = [Build::HeldBack, Build::Old, Build::New].map(|build| [0, 1, 2].map(|node| (node, build)));
+    if has_last_release()? {
+        upgrade_node_by_node(LAST, passes.as_flattened());
+    }
+    Ok(())
+}
+
+#[test]
+fn last_release_is_upgraded_while_one_node_is_away() -> Result<()> {
+    if !has_last_release()? {
         return Ok(());
     }
-    let passes = [Build::HeldBack, Build::Old, Build::New].map(|build| [0, 1, 2].map(|node| (node, build)));
-    upgrade_node_by_node(LAST, passes.as_flattened());
+    let prepare = |cluster: &mut Cluster| use_release(cluster, Some(LAST));
+    with_prepared(Builder::new(3), UPGRADE_LIMIT, prepare, async |cluster| {
+        keys::write(cluster.node(0)?, async || Ok(())).await?;
+        let before = identity(cluster).await?;
+        cluster.node_mut(2)?.stop().await?;
+        let mut history = History::default();
+        for index in 0..3 {
+            let load = Workload::new(cluster.addrs()[..2].to_vec(), 4).seed(index as u64 + 1).start();
+            progress(&load).await?;
+            history.merge(load.stop().await?);
+            ensure!(cluster.node(0)?.status().await?.protocol == versions::protocol_of(LAST));
+            cluster.node_mut(index)?.set_caskd(None);
+            cluster.node_mut(index)?.restart().await?;
+        }
+        ensure_whole(cluster, &before).await?;
+        history.check(&mut cluster.node(2)?.client().await?).await
+    });
     Ok(())
 }
 

@@ -1,0 +1,255 @@
+//! One disk is lost while nodes stop, crash and start: no acknowledged write is lost, and no operator is
+//! needed.
+
+mod impostors;
+mod replacement;
+mod sequences;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use caskade_tests::{Builder, Cluster, Finished, Node, binary, eventually, run_for, with_cluster};
+use redis::cmd;
+
+const LIMIT: Duration = Duration::from_secs(400);
+const SOON: Duration = Duration::from_secs(60);
+
+/// The last acknowledged state of each key.
+#[derive(Default)]
+struct Written(BTreeMap<String, Option<String>>);
+
+impl Written {
+    /// Sets the keys with these numbers, or deletes them without a value. Repeats that until it is
+    /// acknowledged.
+    async fn put(&mut self, cluster: &Cluster, numbers: Range<usize>, value: Option<&str>) -> Result<()> {
+        let mut writes = redis::pipe();
+        for key in numbers.map(|number| format!("key:{number}")) {
+            match value {
+                Some(value) => writes.cmd("SET").arg(&key).arg(value),
+                None => writes.cmd("DEL").arg(&key),
+            };
+            self.0.insert(key, value.map(str::to_owned));
+        }
+        eventually("the writes are acknowledged", SOON, async || {
+            running(cluster)?.client().await?.pipeline::<()>(&writes).await
+        })
+        .await
+    }
+
+    /// Waits until all keys can be read. The first answer must be the right one.
+    async fn check(&self, cluster: &Cluster) -> Result<()> {
+        let keys = Vec::from_iter(self.0.keys().cloned());
+        let found = eventually("all keys are served", SOON, async || {
+            running(cluster)?.client().await?.get_all(&keys).await
+        })
+        .await?;
+        let wrong = self
+            .0
+            .iter()
+            .zip(found)
+            .filter(|((_, value), found)| value.as_deref().map(str::as_bytes) != found.as_deref());
+        let wrong = Vec::from_iter(wrong.map(|((key, _), _)| key));
+        ensure!(wrong.is_empty(), "{} of {} keys are wrong, such as {}", wrong.len(), keys.len(), wrong[0]);
+        Ok(())
+    }
+
+    async fn first(cluster: &Cluster) -> Result<Self> {
+        let mut written = Self::default();
+        written.put(cluster, 0..400, Some("first")).await?;
+        Ok(written)
+    }
+
+    /// Deletes some of the first keys, overwrites others, and adds new ones.
+    async fn change(&mut self, cluster: &Cluster) -> Result<()> {
+        self.put(cluster, 0..100, None).await?;
+        self.put(cluster, 350..450, Some("second")).await
+    }
+}
+
+fn running(cluster: &Cluster) -> Result<&Node> {
+    cluster.nodes().iter().find(|node| node.is_running()).context("no node runs")
+}
+
+async fn caskctl(cluster: &Cluster, args: &[&str]) -> Result<Finished> {
+    let mut command = Command::new(binary("caskctl")?);
+    command.args(["--addr", &running(cluster)?.addr()]).args(args);
+    run_for(command, 2 * SOON).await
+}
+
+fn lose_disk(cluster: &mut Cluster, index: usize) -> Result<()> {
+    let node = cluster.node_mut(index)?;
+    if node.is_running() {
+        node.kill9()?;
+    }
+    Ok(std::fs::remove_dir_all(node.data_dir())?)
+}
+
+async fn start(cluster: &mut Cluster, nodes: &[usize]) -> Result<()> {
+    nodes.iter().try_for_each(|index| cluster.node_mut(*index)?.spawn())?;
+    for index in nodes {
+        cluster.node_mut(*index)?.wait_ready().await?;
+    }
+    Ok(())
+}
+
+/// Gives all nodes one bootstrap list for their next start.
+fn list_all(cluster: &mut Cluster) {
+    let list = Vec::from_iter(cluster.nodes().iter().map(Node::peer_addr)).join(",");
+    cluster.nodes_mut().iter_mut().for_each(|node| node.set_bootstrap(Some(list.clone())));
+}
+
+/// Returns a cluster that keeps database 0 together, and rebuilds copies at once.
+fn together() -> Builder {
+    Builder::new(3).arg("--together", "0").arg("--rebuild-delay-ms", "1000").arg("--tombstone-keep-s", "0")
+}
+
+/// Kills a node of database 0, and waits until its copies are rebuilt. Returns it, its partner and the
+/// stand-in.
+async fn outdate_holder(cluster: &mut Cluster) -> Result<[usize; 3]> {
+    let mut keys = Vec::new();
+    let digests = cluster.digests().await?;
+    for (index, id) in cluster.ids().await?.iter().enumerate() {
+        keys.push((digests[id].iter().flatten().map(|(_, keys, ..)| keys).sum::<u64>(), index));
+    }
+    keys.sort_unstable();
+    let [stand_in, partner, absent] = [0, 1, 2].map(|at| keys[at].1);
+    cluster.node_mut(absent)?.kill9()?;
+    cluster.wait_event(partner, "the rebuilt copies replace", SOON).await?;
+    eventually("all copies are rebuilt", SOON, async || {
+        ensure!(cluster.node(partner)?.status().await?.partitions_under_replicated == 0);
+        Ok([absent, partner, stand_in])
+    })
+    .await
+}
+
+#[test]
+fn stand_in_that_stops_keeps_its_writes_and_completes_the_returning_node() {
+    with_cluster(Builder::new(3), LIMIT, async |cluster| {
+        let mut written = Written::first(cluster).await?;
+        cluster.node_mut(0)?.stop().await?;
+        written.change(cluster).await?;
+        cluster.node_mut(1)?.stop().await?;
+        lose_disk(cluster, 2)?;
+        start(cluster, &[0, 1]).await?;
+        written.check(cluster).await?;
+        let events = running(cluster)?.client().await?.events().await?;
+        ensure!(events.iter().all(|event| !event.message.contains("partitions given up")), "{events:#?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn rebuilt_stand_in_that_stops_keeps_a_database_that_is_kept_together() {
+    with_cluster(together(), LIMIT, async |cluster| {
+        let mut written = Written::first(cluster).await?;
+        let [absent, partner, stand_in] = outdate_holder(cluster).await?;
+        written.change(cluster).await?;
+        cluster.node_mut(stand_in)?.stop().await?;
+        lose_disk(cluster, partner)?;
+        start(cluster, &[absent, stand_in]).await?;
+        written.check(cluster).await
+    });
+}
+
+#[test]
+fn stand_in_that_a_takeover_did_not_know_decides_which_keys_exist() {
+    with_cluster(together(), LIMIT, async |cluster| {
+        let mut written = Written::first(cluster).await?;
+        let ids = cluster.ids().await?;
+        let [absent, partner, stand_in] = outdate_holder(cluster).await?;
+        written.change(cluster).await?;
+        eventually("the tombstones are gone", SOON, async || {
+            caskctl(cluster, &["node", "merge", &ids[stand_in], "--now", "--wait"]).await?.success()?;
+            let info: String =
+                cluster.node(stand_in)?.client().await?.ask(cmd("INFO").arg("everything")).await?;
+            let count = info
+                .lines()
+                .find_map(|line| line.split_once("tombstones:"))
+                .context("no count")?
+                .1
+                .parse::<u32>()?;
+            ensure!(count < 100, "{count} are left");
+            Ok(())
+        })
+        .await?;
+        lose_disk(cluster, partner)?;
+        cluster.node_mut(stand_in)?.kill9()?;
+        cluster.node_mut(absent)?.spawn()?;
+        eventually("the preview names the age of the data", SOON, async || {
+            let preview = caskctl(cluster, &["cluster", "takeover", "--json"]).await?;
+            ensure!(preview.stdout.contains("data are up to"), "{preview:?}");
+            Ok(())
+        })
+        .await?;
+        caskctl(cluster, &["cluster", "takeover", "--yes"]).await?.success()?;
+        written.put(cluster, 0..5, Some("after the takeover")).await?;
+        start(cluster, &[stand_in]).await?;
+        cluster.wait_event(absent, "merged it by value", SOON).await?;
+        written.check(cluster).await
+    });
+}
+
+#[test]
+fn two_nodes_serve_all_keys_after_a_stop_of_all_and_after_a_crash_of_two() {
+    with_cluster(Builder::new(3), LIMIT, async |cluster| {
+        let mut written = Written::first(cluster).await?;
+        for node in cluster.nodes_mut() {
+            node.stop().await?;
+        }
+        start(cluster, &[0, 1]).await?;
+        written.check(cluster).await?;
+        start(cluster, &[2]).await?;
+        cluster.wait_converged(SOON).await?;
+        written.change(cluster).await?;
+        cluster.node_mut(1)?.kill9()?;
+        cluster.node_mut(2)?.kill9()?;
+        start(cluster, &[1]).await?;
+        written.check(cluster).await
+    });
+}
+
+#[test]
+fn single_copies_can_be_forbidden_and_a_give_up_names_their_period() {
+    with_cluster(Builder::new(2), LIMIT, async |cluster| {
+        cluster.add_node_with(&[("--weight", "0")]).await?;
+        cluster.wait_converged(SOON).await?;
+        let mut written = Written::first(cluster).await?;
+        let mut client = cluster.node(2)?.client().await?;
+        client.ask::<()>(cmd("CONFIG").arg(&["SET", "min-replicas-to-write", "1"])).await?;
+        written.put(cluster, 0..10, Some("on both")).await?;
+        let refused = caskctl(cluster, &["node", "can-stop", &cluster.ids().await?[0]]).await?;
+        ensure!(refused.code == Some(1) && refused.stdout.contains("min_replicas_to_write"), "{refused:?}");
+        cluster.node_mut(0)?.stop().await?;
+        let script = ["EVAL", "return redis.call('SET', 'key:1', 'x')", "0"];
+        for words in [
+            &["SET", "key:1", "x"][..],
+            &["DEL", "key:1"],
+            &["MSET", "key:1", "x", "key:2", "x"],
+            &["RPUSH", "list", "x"],
+            &["FLUSHALL"],
+            &script,
+        ] {
+            let reply = client.ask::<()>(cmd(words[0]).arg(&words[1..])).await;
+            ensure!(
+                reply.as_ref().is_err_and(|error| error.code() == Some("NOREPLICAS")),
+                "{words:?}: {reply:?}"
+            );
+        }
+        written.check(cluster).await?;
+
+        caskctl(cluster, &["config", "set", "min_replicas_to_write", "0", "--all"]).await?.success()?;
+        written.change(cluster).await?;
+        lose_disk(cluster, 1)?;
+        start(cluster, &[0]).await?;
+        let preview = eventually("a give-up is possible", SOON, async || {
+            caskctl(cluster, &["partition", "give-up", "all"]).await?.success()
+        })
+        .await?;
+        ensure!(preview.lines().all(|line| line.len() <= 100), "{preview}");
+        ensure!(preview.replace('\n', " ").contains("Acknowledged writes of the last"), "{preview}");
+        Ok(())
+    });
+}
