@@ -1,11 +1,15 @@
 //! Upgrades of running clusters, with the programs of the releases. The gate runs that of the last release.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
 use caskade_api::PROTOCOL_MAX;
+use caskade_engine::spaces::home_of;
 use caskade_tests::oracle::History;
-use caskade_tests::{Builder, Cluster, Load, Workload, run_for, tools, with_cluster, with_prepared};
+use caskade_tests::{
+    Builder, Cluster, Load, Workload, eventually, run_for, tools, with_cluster, with_prepared,
+};
 
 use super::rounds::Rounds;
 use super::{
@@ -136,6 +140,9 @@ fn upgrade_node_by_node(old: &str, steps: &[(usize, Build)]) {
             databases::write(cluster.node(0)?).await?;
         }
         let mut rounds = if old == LAST { Some(Rounds::begin(cluster.node(0)?).await?) } else { None };
+        if rounds.is_some() {
+            wait_for_balanced_databases(cluster).await?;
+        }
         let before = identity(cluster).await?;
         let protocol = versions::protocol_of(old);
         let mut history = History::default();
@@ -159,6 +166,22 @@ fn upgrade_node_by_node(old: &str, steps: &[(usize, Build)]) {
         ensure_whole(cluster, &before).await?;
         history.check(&mut cluster.node(0)?.client().await?).await
     });
+}
+
+/// Waits until the two databases that are kept together have their final rows of the ring. The coordinator
+/// places a new one only after the next report, which changes the ring's hash.
+async fn wait_for_balanced_databases(cluster: &Cluster) -> Result<()> {
+    eventually("the databases have two primaries and use all three nodes", STEP_MAX, async || {
+        let together = cluster.node(0)?.status().await?.together;
+        let ring = cluster.ring(0).await?;
+        let homes = together.iter().map(|kept| usize::from(home_of(kept.database)));
+        let rows = Vec::from_iter(homes.map(|home| &ring.partitions[home].target));
+        let holders = BTreeSet::from_iter(rows.iter().copied().flatten());
+        ensure!(rows.len() == 2 && rows[0][0] != rows[1][0] && holders.len() == 3, "{rows:?}");
+        Ok(())
+    })
+    .await?;
+    cluster.wait_converged(STEP_MAX).await.map(drop)
 }
 
 /// Restarts a node while clients write through the others. Fails if any request does.
@@ -204,7 +227,7 @@ fn directory_of_a_newer_release_is_refused_as_such_and_stays_unchanged() {
         cluster.node_mut(0)?.set_variable(NEWER_BUILD, Some(&newer));
         cluster.node_mut(0)?.restart().await?;
         let raised = async || ensure_protocol(cluster, PROTOCOL_MAX + 1).await;
-        caskade_tests::eventually("the newer protocol is in use", STEP_MAX, raised).await?;
+        eventually("the newer protocol is in use", STEP_MAX, raised).await?;
         let node = cluster.node_mut(0)?;
         keys::write(node, async || Ok(())).await?;
         node.stop().await?;
