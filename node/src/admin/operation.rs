@@ -123,7 +123,8 @@ fn parse_operations(state: &ClusterState, mut words: &[&str]) -> Result<Vec<Admi
             }
             ("REPLACE", [old, new, rest @ ..]) => {
                 let (accept_loss, rest) = accept_loss(rest);
-                let (old, new) = (member_or_replaced(state, old)?, member(state, new)?);
+                let old = member_or_replaced(state, old)?;
+                let new = member(state, new)?;
                 (AdminOperation::Replace { old, new, accept_loss }, rest)
             }
             ("WEIGHT", [node, weight, rest @ ..]) => {

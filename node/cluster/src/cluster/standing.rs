@@ -1,8 +1,8 @@
-//! What a node knows about its own copies when it gives up its topology log (rule R32).
+//! Records the state of a node's copies before the node gives up its topology log (rule R32).
 //!
 //! A takeover or a fork continues from an older state, which does not know the newer copies. So the node
 //! keeps their *standing* in its store. By it the node brings copies that the surviving state lacks, and
-//! tells up to which version a key that it lacks was deleted.
+//! reports a version for each: an older key that the copy lacks counts as deleted.
 //!
 //! ```text
 //! store/standing.kept | "CASKSTD1" 8 | crc u32 of the rest, little-endian | bincode of `Standing` |

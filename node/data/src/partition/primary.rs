@@ -481,7 +481,7 @@ impl<A, W, D> Primary<A, W, D> {
         }
         let (up_to, last) = (version(self.term, self.published).min(limit), self.last());
         self.actions.push(PrimaryAction::MarkClean { up_to });
-        // A mark also tells the followers that the last write is published, which no later write does.
+        // Without a further write, only a mark shows the followers that the last one is published.
         let has_news = std::mem::replace(&mut self.marked, self.published) != self.published;
         for follower in self.followers.iter().filter(|follower| has_news || !follower.is_clean_up_to(up_to)) {
             self.sessions += 1;
