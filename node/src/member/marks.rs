@@ -13,6 +13,7 @@ use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use caskade_engine::replicated::Store;
+use caskade_engine::slots::all_partitions;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -102,9 +103,15 @@ impl Marks {
     }
 
     /// Reads the file, and gives the data plane its former progress. Blocks.
-    pub(super) fn restore(plane: &Plane, data_dir: &Path) -> Self {
+    pub(super) fn restore(plane: &Plane, data_dir: &Path, wall_ms: u64) -> Self {
         let marks = Self::load(plane.engine(), data_dir);
         marks.kept.lock().confirmed.take().iter().for_each(|former| plane.redundancy().restore(former));
+        // The mark of its first start then has a time, even if the node dies before the next save.
+        if marks.found() == Some(0)
+            && all_partitions().all(|it| plane.engine().partition_stats(it).highest_version == 0)
+        {
+            plane.redundancy().restore(&Confirmed { served_ms: wall_ms, ..Confirmed::default() });
+        }
         marks
     }
 
@@ -147,8 +154,8 @@ impl Marks {
 
     /// Writes the file if anything has changed. The own mark grows if the store has, or with `advance`.
     /// Blocks; after a failure the next call tries again.
-    pub(super) fn save(&self, plane: &Plane, advance: bool) {
-        let progress = || plane.state().uses_protocol_5().then(|| plane.redundancy().progress());
+    pub(super) fn save(&self, plane: &Plane, state: &ClusterState, advance: bool) {
+        let progress = || state.uses_protocol_5().then(|| plane.redundancy().progress());
         self.save_with(plane.engine(), advance, progress);
     }
 

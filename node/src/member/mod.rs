@@ -142,7 +142,7 @@ impl Member {
             stats: parts.stats,
             client_addr: parts.client_addr,
             incarnations: Incarnations::new(parts.incarnation, parts.next_incarnation),
-            marks: Marks::restore(&context.plane, &context.settings.data_dir),
+            marks: Marks::restore(&context.plane, &context.settings.data_dir, context.host.wall_ms()),
             checks: Checks::default(),
             coordinator_hint: Mutex::new(parts.coordinator_hint),
             resigned: AtomicBool::new(false),

@@ -114,7 +114,7 @@ impl Member {
         if is_due && !self.checks.saving.swap(true, Ordering::AcqRel) {
             let member = Arc::clone(self);
             self.host.spawn(async move {
-                member.marks.save(&member.plane, false);
+                member.marks.save(&member.plane, &member.plane.state(), false);
                 member.checks.saving.store(false, Ordering::Release);
             });
         }
@@ -181,7 +181,7 @@ impl Member {
         if !is_copy {
             self.marks.adopt_files();
         }
-        self.marks.save(&self.plane, true);
+        self.marks.save(&self.plane, state, true);
         let (node, run, saved) = (self.id, self.control.run(), self.marks.own());
         Ok(Started { node, incarnation, run, found, saved, is_copy, lost })
     }

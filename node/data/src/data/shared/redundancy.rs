@@ -14,7 +14,7 @@ use crate::id::Partition;
 pub struct Confirmed {
     /// For each partition, a version that a primary has published.
     pub versions: Vec<u64>,
-    /// Wall clock at which the node last had a lease, in milliseconds since 1970; 0: not known.
+    /// Wall clock at which the node last had a lease or was new, in milliseconds since 1970; 0: not known.
     pub served_ms: u64,
 }
 
