@@ -14,6 +14,7 @@ use super::from_settings::{engine_options, network_config, together_at_founding}
 use super::listener::backlog;
 use super::wiring::{Inbound, LogTransport, temporary_network};
 use super::{Node, Parts, passwords, private};
+use crate::cluster::standing::STANDING_NOTE;
 use crate::cluster::state::{Change, ClusterState};
 use crate::config::Settings;
 use crate::control::{NoteSuperseded, Returning};
@@ -249,11 +250,20 @@ async fn state_for_comparison(topology: &Topology) -> anyhow::Result<Arc<Cluster
 ///
 /// # Errors
 /// [`Refusal::Restart`] if one has; or the errors of [`compare`].
-async fn rule_out_takeover(search: Search<'_>, own: NodeId) -> anyhow::Result<()> {
+async fn rule_out_takeover(
+    search: Search<'_>,
+    engine: &replicated::Store,
+    own: NodeId,
+) -> anyhow::Result<()> {
     let Search { settings, network, topology, start } = search;
     let state = state_for_comparison(topology).await?;
     let data_dir = settings.data_dir.clone();
-    let note: NoteSuperseded = Box::new(move |returning| superseded_log::note(&data_dir, returning));
+    let standing = state.standing(own);
+    let engine = engine.clone();
+    let note: NoteSuperseded = Box::new(move |returning| {
+        standing.iter().try_for_each(|it| engine.write_metadata(STANDING_NOTE, &it.encode()))?;
+        superseded_log::note(&data_dir, returning)
+    });
     let peers = network.peers();
     let seek_partner = async {
         start.waits_for(Wait::Partner);
@@ -293,7 +303,7 @@ async fn join_cluster(
             checked?;
         }
         if !settings.serve_alone && votes_alone(topology, identity.node).await {
-            rule_out_takeover(search, identity.node).await?;
+            rule_out_takeover(search, engine, identity.node).await?;
         }
         let found = join::check_cluster(network, &settings.bootstrap, &state).await?;
         return Ok(found.unwrap_or(Introduction {
