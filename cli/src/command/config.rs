@@ -62,7 +62,7 @@ async fn ask(mut client: Client, pattern: String) -> Result<Settings, ClientErro
 }
 
 /// Asks all nodes that are up for the settings whose names match.
-async fn ask_all(addr: &Addr, pattern: &str) -> anyhow::Result<Vec<Answer<Settings>>> {
+pub(super) async fn ask_all(addr: &Addr, pattern: &str) -> anyhow::Result<Vec<Answer<Settings>>> {
     let pattern = pattern.to_owned();
     let question = move |client: Client| ask(client, pattern.clone());
     Ok(members::ask(addr, members::up(addr).await?, question).await)

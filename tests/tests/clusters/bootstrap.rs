@@ -297,7 +297,7 @@ pub(super) fn caskd(data: &Path, secret: &Path, args: &[&str]) -> Result<Command
 }
 
 /// Copies a data directory.
-fn copy_folder(from: &Path, to: &Path) -> Result<()> {
+pub(crate) fn copy_folder(from: &Path, to: &Path) -> Result<()> {
     std::fs::create_dir_all(to)?;
     for entry in std::fs::read_dir(from)? {
         let entry = entry?;

@@ -14,6 +14,8 @@ use anyhow::{Context, Result, ensure};
 use caskade_tests::{Builder, Cluster, Finished, Node, binary, eventually, run_for, with_cluster};
 use redis::cmd;
 
+use crate::bootstrap::copy_folder;
+
 const LIMIT: Duration = Duration::from_secs(400);
 const SOON: Duration = Duration::from_secs(60);
 
@@ -101,6 +103,22 @@ fn list_all(cluster: &mut Cluster) {
     cluster.nodes_mut().iter_mut().for_each(|node| node.set_bootstrap(Some(list.clone())));
 }
 
+async fn drop_tombstones(cluster: &Cluster, index: usize, id: &str) -> Result<()> {
+    eventually("the tombstones are gone", SOON, async || {
+        caskctl(cluster, &["node", "merge", id, "--now", "--wait"]).await?.success()?;
+        let info: String = cluster.node(index)?.client().await?.ask(cmd("INFO").arg("everything")).await?;
+        let count = info
+            .lines()
+            .find_map(|line| line.split_once("tombstones:"))
+            .context("no count")?
+            .1
+            .parse::<u32>()?;
+        ensure!(count < 100, "{count} are left");
+        Ok(())
+    })
+    .await
+}
+
 /// Returns a cluster that keeps database 0 together, and rebuilds copies at once.
 fn together() -> Builder {
     Builder::new(3).arg("--together", "0").arg("--rebuild-delay-ms", "1000").arg("--tombstone-keep-s", "0")
@@ -161,20 +179,7 @@ fn stand_in_that_a_takeover_did_not_know_decides_which_keys_exist() {
         let ids = cluster.ids().await?;
         let [absent, partner, stand_in] = outdate_holder(cluster).await?;
         written.change(cluster).await?;
-        eventually("the tombstones are gone", SOON, async || {
-            caskctl(cluster, &["node", "merge", &ids[stand_in], "--now", "--wait"]).await?.success()?;
-            let info: String =
-                cluster.node(stand_in)?.client().await?.ask(cmd("INFO").arg("everything")).await?;
-            let count = info
-                .lines()
-                .find_map(|line| line.split_once("tombstones:"))
-                .context("no count")?
-                .1
-                .parse::<u32>()?;
-            ensure!(count < 100, "{count} are left");
-            Ok(())
-        })
-        .await?;
+        drop_tombstones(cluster, stand_in, &ids[stand_in]).await?;
         lose_disk(cluster, partner)?;
         cluster.node_mut(stand_in)?.kill9()?;
         cluster.node_mut(absent)?.spawn()?;
@@ -250,6 +255,56 @@ fn single_copies_can_be_forbidden_and_a_give_up_names_their_period() {
         .await?;
         ensure!(preview.lines().all(|line| line.len() <= 100), "{preview}");
         ensure!(preview.replace('\n', " ").contains("Acknowledged writes of the last"), "{preview}");
+        Ok(())
+    });
+}
+
+#[test]
+fn newer_one_of_two_decides_after_a_takeover_from_a_copy_of_the_first_moments() {
+    with_cluster(
+        Builder::new(1).arg("--together", "0").arg("--tombstone-keep-s", "0"),
+        LIMIT,
+        async |cluster| {
+            let mut written = Written::first(cluster).await?;
+            let founder = cluster.ids().await?.remove(0);
+            cluster.add_node_with(&[]).await?;
+            cluster.wait_converged(SOON).await?;
+            cluster.node_mut(1)?.kill9()?;
+            let copy = tempfile::tempdir()?;
+            copy_folder(&cluster.node(1)?.data_dir(), copy.path())?;
+            start(cluster, &[1]).await?;
+            cluster.wait_converged(SOON).await?;
+            written.change(cluster).await?;
+            drop_tombstones(cluster, 0, &founder).await?;
+            cluster.node_mut(0)?.kill9()?;
+            lose_disk(cluster, 1)?;
+            copy_folder(copy.path(), &cluster.node(1)?.data_dir())?;
+            cluster.node_mut(1)?.spawn()?;
+            let answer = eventually("the node takes over", SOON, async || {
+                caskctl(cluster, &["cluster", "takeover", "--yes", "--json"]).await?.success()
+            })
+            .await?;
+            ensure!(answer.contains("data are up to"), "{answer}");
+            written.put(cluster, 0..5, Some("after the takeover")).await?;
+            start(cluster, &[0]).await?;
+            cluster.wait_event(1, "merged it by value", SOON).await?;
+            written.check(cluster).await
+        },
+    );
+}
+
+#[test]
+fn own_minimum_of_one_node_counts_for_a_stop_and_for_a_flush_at_another() {
+    with_cluster(Builder::new(1), LIMIT, async |cluster| {
+        Written::first(cluster).await?;
+        cluster.add_node_with(&[("--min-replicas-to-write", "2")]).await?;
+        cluster.wait_converged(SOON).await?;
+        let refused = caskctl(cluster, &["node", "can-stop", &cluster.ids().await?[0]]).await?;
+        ensure!(refused.code == Some(1) && refused.stdout.contains("min_replicas_to_write"), "{refused:?}");
+        let mut client = cluster.node(0)?.client().await?;
+        let error = client.ask::<()>(&cmd("FLUSHALL")).await.err().context("all keys were removed")?;
+        let left: usize = client.ask(&cmd("DBSIZE")).await?;
+        ensure!(left < 400 && error.to_string().contains("some keys were removed"), "{left}: {error}");
         Ok(())
     });
 }

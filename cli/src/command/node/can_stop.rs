@@ -6,7 +6,7 @@ use redis::cmd;
 use serde_json::json;
 
 use crate::client::{Addr, Client};
-use crate::command::health;
+use crate::command::{config, health};
 use crate::exit::Exit;
 use crate::output::{Output, count};
 
@@ -18,9 +18,10 @@ pub(super) async fn run(addr: &Addr, node: &str, out: &mut Output) -> anyhow::Re
     let member = status.member_named(node).map_err(anyhow::Error::msg)?;
     let member =
         member.with_context(|| format!("no member is named '{node}'; `caskctl nodes` lists them"))?;
-    // Older releases lack the setting, and answer with an empty list.
-    let setting: Vec<String> = client.ask(cmd("CONFIG").arg("GET").arg("min_replicas_to_write")).await?;
-    let followers_min = setting.get(1).map_or(Ok(0), |count| count.parse())?;
+    // Each node may have its own value, and older releases have none.
+    let answers = config::ask_all(addr, "min_replicas_to_write").await?;
+    let staying = answers.into_iter().filter(|it| it.member.id != member.id).filter_map(|it| it.answer.ok());
+    let followers_min = staying.flatten().filter_map(|(_, it)| it.value.parse().ok()).max().unwrap_or(0);
     let obstacle = obstacle(member, &status, &nodes, &client.read(&ring)?, followers_min);
     let text = match &obstacle {
         None if member.state == "down" => format!("node {} is down already", member.label()),

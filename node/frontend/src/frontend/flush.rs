@@ -52,7 +52,25 @@ async fn flush_of(keyspace: &dyn Keyspace, only: Option<u16>, kept: &HashSet<Byt
     if is_empty(keyspace, only).await {
         return Ok(0);
     }
-    let (counted, mut removed) = (count(keyspace, only).await, 0);
+    let counted = count(keyspace, only).await;
+    match remove_counted(keyspace, only, kept, counted).await {
+        // That error promises that nothing has changed, but other partitions may have had enough copies.
+        Err(failure)
+            if failure.is_no_replicas() && (counted.is_none() || count(keyspace, only).await != counted) =>
+        {
+            Err(Failure::Refused("some partitions have too few copies for min_replicas_to_write".to_owned()))
+        }
+        result => result,
+    }
+}
+
+async fn remove_counted(
+    keyspace: &dyn Keyspace,
+    only: Option<u16>,
+    kept: &HashSet<Bytes>,
+    counted: Option<u64>,
+) -> Result<u64, Failure> {
+    let mut removed = 0;
     // Without a count the walk reports the cause, and no other client waits for that.
     if counted.is_none_or(|keys| keys > AT_ONCE_KEYS_MAX) {
         let dropped = counted.filter(|keys| *keys >= LARGE_KEYS && kept.is_empty());
@@ -136,8 +154,13 @@ async fn remove(keyspace: &dyn Keyspace, stored: u16, kept: &HashSet<Bytes>) -> 
             let step = keys.by_ref().take(IN_FLIGHT_MAX);
             let tickets: Vec<_> =
                 step.map(|key| keyspace.submit(Operation { key, action: Action::Delete })).collect();
+            // No deletion may follow the reply, even after a failure.
+            let mut outcomes = Vec::with_capacity(tickets.len());
             for ticket in tickets {
-                removed += u64::from(ticket.wait().await? == Outcome::Changed(true));
+                outcomes.push(ticket.wait().await);
+            }
+            for outcome in outcomes {
+                removed += u64::from(outcome? == Outcome::Changed(true));
             }
         }
         cursor = page.next;
