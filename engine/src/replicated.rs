@@ -8,6 +8,7 @@ mod cold;
 mod damage;
 mod due;
 mod newest;
+mod rewind;
 mod spaces;
 
 use std::fmt;

@@ -285,6 +285,14 @@ pub enum Mutation {
     TrustOlderBase,
     /// R31: a base is promoted with writes that the next primary never had.
     IgnoreStrays,
+    /// R31: a base does not take its strays back.
+    KeepStrayOfBase,
+    /// R31: a primary that has restarted leaves the strays of its stand-in.
+    KeepStrayOfStandIn,
+    /// R31: a base is promoted while its primary has a lease.
+    ReassembleBesidePrimary,
+    /// R31: a base keeps the records that a flush has dropped during its absence.
+    ReassembleUnflushed,
     /// R31: a stand-in lets merges drop its tombstones.
     StandInDropsTombstones,
     /// R31: a base keeps its own journal, although a stand-in has a newer one.
@@ -295,7 +303,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// Every planted bug.
-    pub const ALL: [Self; 141] = [
+    pub const ALL: [Self; 145] = [
         Self::OldTermAfterRestart,
         Self::Gaps,
         Self::AcknowledgePastFailure,
@@ -434,6 +442,10 @@ impl Mutation {
         Self::TrustReturnedBase,
         Self::TrustOlderBase,
         Self::IgnoreStrays,
+        Self::KeepStrayOfBase,
+        Self::KeepStrayOfStandIn,
+        Self::ReassembleBesidePrimary,
+        Self::ReassembleUnflushed,
         Self::StandInDropsTombstones,
         Self::ReassembleWithoutJournal,
         Self::OlderBaseDecides,

@@ -293,7 +293,8 @@ fn has_all_writes(
 ) -> bool {
     let successor = || state.partition(loss.partition)?.replica(after.primary(loss.partition)?);
     match absence.and_then(|absence| state.reassembly(loss.partition, absence)) {
-        Some(copies) => copies.unshared.is_empty(),
+        // A stray that the base could not take back may hide an acknowledged record.
+        Some(_) => absence.is_some_and(|absence| absence.starts.is_empty()),
         None => successor().is_some_and(|replica| replica.complete),
     }
 }
@@ -308,14 +309,11 @@ fn at_stake(
 ) -> String {
     let Some(absence) = absence.filter(|_| loss.cause == Cause::Down) else { return String::new() };
     if has_all_writes(state, after, loss, Some(absence)) {
-        return "The running nodes have every acknowledged write. A write that was in flight at a crash may \
-                take effect, also in part. A large collection that it has changed may keep an older \
-                state"
-            .to_owned();
+        return "The running nodes have every acknowledged write".to_owned();
     }
     if state.reassembly(loss.partition, absence).is_some() {
-        return "The running nodes have every acknowledged write, except perhaps those that were in flight \
-                when that node became the primary"
+        return "The running nodes have every acknowledged write, except perhaps those of keys that were \
+                being written when that node became the primary"
             .to_owned();
     }
     if let Some((base, needs)) =
@@ -328,13 +326,16 @@ fn at_stake(
         );
     }
     match absence.alone_since_s {
-Some(since_s) if absence.bases.iter().any(|base| state.is_up(base.node)) => {
-let period = seconds(now_s.saturating_sub(since_s) + 1);
-format!("Acknowledged writes of the last {period} are at stake: that node had no second one to take them")
-}
-_ => "Acknowledged writes are at stake. Keys that only its copy has are absent afterwards, or as old as \
-              the copies that are left".to_owned(),
-}
+        Some(since_s) if absence.bases.iter().any(|base| state.is_up(base.node)) => {
+            let period = seconds(now_s.saturating_sub(since_s) + 1);
+            format!("Acknowledged writes of the last {period} are at stake: only that node has taken them")
+        }
+        _ => {
+            "Acknowledged writes are at stake. Keys that only its copy has are absent afterwards, or as old \
+              as the copies that are left"
+                .to_owned()
+        }
+    }
 }
 
 /// Returns what the states before and after say about one partition.

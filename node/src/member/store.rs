@@ -115,6 +115,8 @@ pub(crate) fn open(
         return Err(vanished(&dir, data_dir, what, because).into());
     }
     let (engine, recovery) = replicated::Store::open(options)?;
+    // The data plane releases them once it needs no replaced record (rule R31).
+    engine.hold_merges(true);
     if let Ok(machine) = crate::api::machine::read(Path::new("/proc/self"), data_dir) {
         // The other half is for the keydir, the connections and other programs.
         engine.set_cacheable_bytes(machine.memory_bytes / 2);

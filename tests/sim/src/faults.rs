@@ -83,6 +83,9 @@ pub enum Profile {
     LostDisk,
     /// An older copy becomes the base after the tombstones are gone: by a takeover, a fork or a restore.
     OlderBase,
+    /// Scenes in which a base and a stand-in must serve without an operator: strays on either, a flush, and a
+    /// primary that is only cut off.
+    Reassembly,
     /// The search of all short sequences, on the cluster that the seed selects.
     Sequences,
 }

@@ -139,10 +139,16 @@ fn faults_that_show(planted: Option<&str>) -> Profile {
             "AloneUnrecorded"
             | "PendingPastStandIn"
             | "UnsharedTail"
-            | "IgnoreStrays"
             | "StandInDropsTombstones"
             | "ReassembleWithoutJournal",
         ) => Profile::LostDisk,
+        Some(
+            "IgnoreStrays"
+            | "KeepStrayOfBase"
+            | "KeepStrayOfStandIn"
+            | "ReassembleBesidePrimary"
+            | "ReassembleUnflushed",
+        ) => Profile::Reassembly,
         Some("OlderBaseDecides") => Profile::OlderBase,
         Some("AnyAssignment") => Profile::Membership,
         Some("ReconcileOlderGeneration" | "OverwriteUnmerged" | "TermsOfTheLostSide" | "ServeUncompared") => {

@@ -388,6 +388,7 @@ impl World {
                     return false;
                 }
             };
+        engine.hold_merges(true);
         let damage = DamageFound::of(&recovery);
         if let Some(DamageFound { message, .. }) = &damage {
             self.note(&format!("the store of node {number} is damaged: {message}"));

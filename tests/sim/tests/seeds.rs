@@ -35,6 +35,7 @@ const SOAK: u64 = 3;
 const ABSENCES: u64 = 24;
 const LOST_DISK: u64 = 30;
 const OLDER_BASE: u64 = 8;
+const REASSEMBLY: u64 = 8;
 const TOGETHER: [(&str, u64); 8] = [
     ("lost-disk", 10),
     ("older-base", 4),
@@ -232,6 +233,7 @@ fn long_absence_keeps_no_tombstone_revives_no_key_and_leaves_the_voters_spread()
 #[test]
 fn one_lost_disk_loses_nothing_whenever_it_is_lost() {
     must_be_clean("lost-disk", LOST_DISK);
+    must_be_clean("reassembly", REASSEMBLY);
 }
 
 #[test]

@@ -45,8 +45,8 @@ impl Edits {
 impl ClusterState {
     /// Returns the copies that can take the place of a primary that is down, with the newest such base.
     pub fn reassembly(&self, partition: Partition, absence: &Absence) -> Option<Reassembly> {
-        self.partition(partition)
-            .filter(|it| !it.has_used_its_terms() && !self.is_live_primary(partition))?;
+        let is_vacant = !self.is_live_primary(partition) || planted(Mutation::ReassembleBesidePrimary);
+        self.partition(partition).filter(|it| !it.has_used_its_terms() && is_vacant)?;
         absence.bases.iter().rev().find_map(|base| self.reassembly_on(base, absence))
     }
 

@@ -2,7 +2,7 @@
 //! and starts the expiry and the sweeper.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use caskade_engine::slots::all_partitions;
 use parking_lot::Mutex;
@@ -21,6 +21,8 @@ use crate::partition::{Follower, Phase};
 /// Time for which a primary retries the append of a write that other nodes may hold, before it gives the
 /// partition up.
 const STUCK_MS: u64 = 1_000;
+/// Time after the first lease for which merges wait for copies that may have strays.
+const STRAYS_MS: u64 = 60_000;
 
 /// Periodic work on the partitions of a node.
 pub(super) struct Maintenance {
@@ -30,6 +32,8 @@ pub(super) struct Maintenance {
     pub(super) retention: Mutex<Retention>,
     expiry: Arc<Expiry>,
     sweeper: Arc<Sweeper>,
+    /// Monotonic time at which this process first took part, in milliseconds.
+    first_lease_ms: OnceLock<u64>,
 }
 
 impl Maintenance {
@@ -43,6 +47,7 @@ impl Maintenance {
             retention: Mutex::default(),
             expiry: Expiry::new(cells),
             sweeper: Sweeper::new(cells),
+            first_lease_ms: OnceLock::new(),
         }
     }
 
@@ -53,12 +58,28 @@ impl Maintenance {
         }
         if self.shared.lease.is_held() {
             self.shared.redundancy.note_lease(self.shared.host.wall_ms());
+            self.release_merges();
         }
         self.check_pending_writes();
         self.expiry.start_if_due();
         self.cells.expire_lines();
         self.sweeper.start_if_due();
         self.shared.attend_to_gaps();
+    }
+
+    /// Ends the hold on merges with which a node starts. Until then they could remove the records that strays
+    /// have replaced, which a reassembly needs (rule R31).
+    fn release_merges(&self) {
+        let view = self.shared.view.load();
+        if view.takes_part.is_none() {
+            return;
+        }
+        let now_ms = self.shared.host.monotonic_ms();
+        let is_early = now_ms < self.first_lease_ms.get_or_init(|| now_ms) + STRAYS_MS;
+        let mut bases = view.absences.0.values().filter(|it| !it.starts.is_empty()).flat_map(|it| &it.bases);
+        if !is_early || !bases.any(|base| base.node == self.shared.node && base.needs.is_some()) {
+            self.shared.engine.hold_merges(false);
+        }
     }
 
     /// Proposes to suspend replicas that have not acknowledged a write within the replica time-out (rule R8).

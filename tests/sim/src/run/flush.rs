@@ -177,7 +177,7 @@ async fn list(plane: Arc<Plane>) -> Result<BTreeSet<Bytes>, Failure> {
 }
 
 /// Flushes as a front end does with many keys.
-async fn flush(plane: Arc<Plane>) -> Result<(), Failure> {
+pub(super) async fn flush(plane: Arc<Plane>) -> Result<(), Failure> {
     plane.walker().empty_partitions(None).await?;
     let left = list(Arc::clone(&plane)).await?;
     execute_all(plane, left.into_iter().map(|key| Operation { key, action: Action::Delete }).collect()).await

@@ -79,6 +79,16 @@ impl Ledger {
         join_all(numbers.map(|number| self.write(node, number, value))).await;
     }
 
+    /// Drops all keys through a node.
+    pub(super) async fn flush(&self, node: usize) -> Result<(), String> {
+        let plane = self.world.lock().nodes[node].process.as_ref().map(|it| Arc::clone(&it.node.plane));
+        super::flush::flush(plane.ok_or("the node does not run")?)
+            .await
+            .map_err(|error| format!("the flush failed: {error}"))?;
+        self.allowed.lock().values_mut().for_each(|allowed| allowed.acknowledged = None);
+        Ok(())
+    }
+
     /// Follows the advice of `caskctl doctor`: starts all nodes that have a disk, gives up what waits for the
     /// lost one even then, and removes that. Returns the state of a partition that it gave up.
     pub(super) async fn recover(&self, watched: &mut [Box<dyn Watch>]) -> Result<Option<String>, String> {

@@ -4,6 +4,8 @@
 //! Each acknowledged write must stay on two disks, counting the lost one, and be served in the end. Only
 //! writes in flight may make a give-up necessary. Without one, all replies must also be those of one server.
 
+mod scenes;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,6 +21,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
 
+use self::scenes::Scene;
 use super::ledger::{Ledger, key};
 use super::pairs::Pairs;
 use super::{FORM_MAX, Failed, Report, apply_faults, read_all, wait_healed};
@@ -58,26 +61,41 @@ struct LostDisk {
     stores: BTreeMap<usize, Store>,
     /// Whether writes are in flight at the events.
     is_busy: bool,
+    /// If present, it replaces the random events, and must need no operator.
+    scene: Option<Scene>,
 }
 
 /// Runs one seed.
-pub(super) async fn simulate(seed: u64, mut rng: StdRng) -> Result<Report, Failed> {
-    let nodes = [3, 3, 3, 4, 5][rng.random_range(0..5)];
+pub(super) async fn simulate(seed: u64, rng: StdRng) -> Result<Report, Failed> {
+    run(seed, rng, None).await
+}
+
+/// Runs one seed of [`Profile::Reassembly`].
+pub(super) async fn simulate_scene(seed: u64, rng: StdRng) -> Result<Report, Failed> {
+    let scene = Scene::ALL[seed as usize % Scene::ALL.len()];
+    run(if scene == Scene::Flush { 1 } else { seed / 4 % 2 * 2 }, rng, Some(scene)).await
+}
+
+/// `clients` selects the writes in flight: none if it is odd, pairs for 2 modulo 4, and collections for a
+/// multiple of 8.
+async fn run(clients: u64, mut rng: StdRng, scene: Option<Scene>) -> Result<Report, Failed> {
+    let nodes = if scene.is_some() { 3 } else { [3, 3, 3, 4, 5][rng.random_range(0..5)] };
     let shape = Shape {
         nodes,
         replicas: if nodes > 3 && rng.random_ratio(1, 4) { 3 } else { 2 },
         formed: true,
-        rebuild_delay_ms: [1_500, 8_000, 300_000][rng.random_range(0..3)],
+        rebuild_delay_ms: [1_500, 8_000, 300_000][if scene.is_some() { 2 } else { rng.random_range(0..3) }],
         sync_pause: Shape::SYNC_PAUSE,
         sync: SyncPolicy::Always,
         takeovers: false,
         is_old: false,
     };
-    let has_history = rng.random_ratio(1, 8);
+    // With a history, a flush drops no partition.
+    let has_history = rng.random_ratio(1, 8) && scene != Some(Scene::Flush);
     let ledger = Arc::new(Ledger::new(World::new(World::draw_seed(&mut rng, has_history), &shape)));
     let world = Arc::clone(&ledger.world);
     let trace = world.lock().trace();
-    let pairs = (seed % 4 == 2).then(|| Pairs::new(world.clone()));
+    let pairs = (clients % 4 == 2).then(|| Pairs::new(world.clone()));
     let mut run = LostDisk {
         rng,
         ledger,
@@ -85,9 +103,10 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng) -> Result<Report, Faile
         watched: invariants::watched(),
         unique: Arc::new(Unique { pairs, ..Unique::default() }),
         stores: BTreeMap::new(),
-        is_busy: seed.is_multiple_of(2),
+        is_busy: clients.is_multiple_of(2),
+        scene,
     };
-    run.phases(seed.is_multiple_of(8)).await.map_err(|why| Failed { why, trace: trace.lines() })
+    run.phases(clients.is_multiple_of(8)).await.map_err(|why| Failed { why, trace: trace.lines() })
 }
 
 impl LostDisk {
@@ -109,16 +128,9 @@ impl LostDisk {
                 ))
             }));
         }
-        let mut loss = self.rng.random_range(0..EVENTS);
-        // Few random sequences have writes in flight both at a crash and at a loss during that absence.
-        if self.unique.pairs.is_some() && self.rng.random() {
-            self.crash_and_lose_partner().await?;
-            loss = EVENTS;
-        }
-        for event in 0..EVENTS {
-            self.play(event == loss).await?;
-            self.change_keys(event as u32).await;
-            self.check_two_disks()?;
+        match self.scene {
+            Some(scene) => self.play_scene(scene).await?,
+            None => self.play_events().await?,
         }
         self.unique.is_stopped.store(true, Ordering::Relaxed);
         let stopping = async {
@@ -140,7 +152,7 @@ impl LostDisk {
             pairs.check(given_up.is_some()).await?;
         }
         match given_up {
-            Some(_) if self.is_busy => return Ok(report),
+            Some(_) if self.is_busy && self.scene.is_none() => return Ok(report),
             Some(waited) => {
                 return Err(format!("the running nodes had every write, and needed an operator: {waited}"));
             }
@@ -154,21 +166,18 @@ impl LostDisk {
         Ok(report)
     }
 
-    /// Kills a node with writes that its partner lacks. The partner continues, and then loses its disk.
-    async fn crash_and_lose_partner(&mut self) -> Result<(), String> {
-        self.unique.hurries.store(true, Ordering::Relaxed);
-        sleep(Duration::from_millis(250)).await;
-        self.note_stores();
-        let node = self.rng.random_range(0..3);
-        let partner = (node + 1) % 3;
-        let schedule = [(0, Fault::Block(node, partner)), (50, Fault::Kill(node))];
-        apply_faults(&self.world, &mut self.watched, &schedule, 60).await?;
-        self.unique.hurries.store(false, Ordering::Relaxed);
-        apply_faults(&self.world, &mut self.watched, &[(3_000, Fault::Open(node, partner))], 4_000).await?;
-        self.change_keys(EVENTS as u32).await;
-        self.unique.hurries.store(true, Ordering::Relaxed);
-        sleep(Duration::from_millis(250)).await;
-        self.world.lock().lose_disk(partner);
+    async fn play_events(&mut self) -> Result<(), String> {
+        let mut loss = self.rng.random_range(0..EVENTS);
+        // Few random sequences have writes in flight both at a crash and at a loss during that absence.
+        if self.unique.pairs.is_some() && self.rng.random() {
+            self.play_scene(Scene::StraysOfBase).await?;
+            loss = EVENTS;
+        }
+        for event in 0..EVENTS {
+            self.play(event == loss).await?;
+            self.change_keys(event as u32).await;
+            self.check_two_disks()?;
+        }
         Ok(())
     }
 

@@ -245,6 +245,26 @@ impl Reconciler {
         Ok(())
     }
 
+    /// Supersedes the records of a follower that are of earlier terms, and newer than this primary's tail.
+    pub(crate) async fn supersede_strays(
+        self: &Arc<Self>,
+        transfer: Transfer,
+        tail: Tail,
+    ) -> Result<(), CopyError> {
+        if transfer.unmerged.is_some() {
+            return Ok(());
+        }
+        let (theirs, _) = self.transfers.their_newest(transfer, tail.highest, Vec::new()).await?;
+        let strays = theirs
+            .ok_or(CopyError::TooMuch)?
+            .into_iter()
+            .filter(|(_, found, _)| *found < version(transfer.term, 0));
+        for positions in Vec::from_iter(strays.map(|(position, ..)| position)).chunks(POSITIONS_PER_ASK) {
+            self.supersede_all(transfer, self.transfers.keys_of(transfer, positions).await?).await?;
+        }
+        Ok(())
+    }
+
     /// Sends records with their times at once, and waits until the replica has stored them.
     pub(super) async fn send_batch(
         &self,

@@ -185,6 +185,7 @@ impl Roles {
                 // The terms of another branch show nothing about the time of its writes (rule R17).
                 && !state.is_of_another_branch(node, partition)
                 && (!planted(Mutation::EmptyOnPrimaryOnly) || state.primary(partition) == Some(node))
+                && !(planted(Mutation::ReassembleUnflushed) && state.absences().is_base(partition, node))
         };
         (0..PARTITIONS).zip(terms).filter(is_flushed).map(|(partition, _)| partition).collect()
     }

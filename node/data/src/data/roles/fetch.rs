@@ -17,7 +17,7 @@ use crate::data::copy::{CopyError, Stretch, Transfer, Transfers, scattered};
 use crate::host::blocking;
 use crate::id::{Partition, Term};
 use crate::mutation::{Mutation, planted};
-use crate::partition::{is_journal, records_bytes};
+use crate::partition::{BATCH_BYTES_MAX, batch_bytes, is_journal, records_bytes};
 
 /// Positions that one message asks for. Each answer costs this store a sync.
 const POSITIONS_PER_FETCH: usize = 512;
@@ -110,6 +110,21 @@ impl<'a> Newer<'a> {
         self.take(&last, |record| planted(Mutation::ReassembleWithoutJournal) && is_journal(&record.key))
             .await
             .map(drop)
+    }
+
+    /// Stores other records, in as few batches as possible.
+    pub(super) async fn store_in_batches(&self, mut records: Vec<Record>) -> Result<(), CopyError> {
+        while !records.is_empty() {
+            let mut bytes = 0;
+            let fitting = records.iter().take_while(|record| {
+                bytes += batch_bytes(record);
+                bytes <= BATCH_BYTES_MAX
+            });
+            let count = fitting.count().max(1);
+            let rest = records.split_off(count);
+            self.store(std::mem::replace(&mut records, rest)).await?;
+        }
+        Ok(())
     }
 
     async fn take(

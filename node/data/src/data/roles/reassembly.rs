@@ -1,8 +1,7 @@
 //! Makes this node's copy complete while its primary is down, and proposes it as the next one (rule R31).
 //!
-//! The committed state proves that the base and its sources lack no published write. This module checks the
-//! rest: that they have no record which a later primary never had. Such a *stray* may be half of an atomic
-//! write by now, so the partition then waits for its primary, or for an operator.
+//! The committed state proves that the base and its sources lack no published write. The base must also take
+//! its [strays](super::strays) back. If it cannot, the partition waits for its primary, or for an operator.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,8 +15,6 @@ use crate::cluster::reassembly::Reassembly;
 use crate::cluster::state::{Change, ReplicaRef};
 use crate::data::copy::{CopyError, Transfer};
 use crate::id::{Partition, Term};
-use crate::mutation::{Mutation, planted};
-use crate::partition::version;
 
 /// Pauses before the second attempt, and the longest one. A source may not have followed the state yet.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
@@ -127,32 +124,13 @@ impl Roles {
         let sources =
             due.copies.sources.iter().map(|node| Transfer::beside(&state, partition, due.term, *node));
         let newer = Newer::list(&self.cells, partition, due.term, sources.collect::<Result<_, _>>()?).await?;
-        if !*has_tails || self.has_stray(due, &newer).await {
-            return Ok(Attempt::Unproven);
-        }
-        if is_patient && self.look_back.ends_at_promotion(partition, newer.versions().next().is_some()) {
+        let reversals = self.reversals(partition, &due.starts, &newer).await?;
+        let Some(reversals) = reversals.filter(|_| *has_tails) else { return Ok(Attempt::Unproven) };
+        let changes = !reversals.is_empty() || newer.versions().next().is_some();
+        if is_patient && self.look_back.ends_at_promotion(partition, changes) {
             return Ok(Attempt::Costly);
         }
+        newer.store_in_batches(reversals).await?;
         newer.take_all().await.map(|()| Attempt::Complete)
-    }
-
-    /// Returns whether the copy would have a stray after the fetch.
-    async fn has_stray(&self, due: &Due, newer: &Newer<'_>) -> bool {
-        if due.starts.is_empty() || planted(Mutation::IgnoreStrays) {
-            return false;
-        }
-        let is_stray = |found: u64| {
-            due.starts.iter().any(|start| start.tail.highest < found && found < version(start.term, 0))
-        };
-        let mut next = Some(0);
-        while let Some(from) = next {
-            let entries;
-            (entries, next) = self.shared.engine.inventory_page(due.partition, from);
-            if entries.iter().any(|entry| is_stray(entry.version) && !newer.replaces(entry.position)) {
-                return true;
-            }
-            tokio::task::yield_now().await;
-        }
-        newer.versions().any(is_stray)
     }
 }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{FutureExt as _, select_ok};
+use futures::future::{FutureExt as _, join, join_all, select_ok};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::fetch::Newer;
@@ -15,7 +15,8 @@ use super::follow::Roles;
 use crate::cluster::absence::Absence;
 use crate::cluster::state::{Change, PartitionState, Replica, ReplicaRef, Tail};
 use crate::data::copy::{CopyError, Transfer};
-use crate::id::{Partition, Term};
+use crate::id::{NodeId, Partition, Term};
+use crate::mutation::{Mutation, planted};
 use crate::partition::{Phase, PrimaryEvent, RecoveryStep};
 
 /// Time for which the clients wait for the tail to reach a follower. Then it is sent while the primary
@@ -45,6 +46,7 @@ impl Roles {
             .until(|| self.shared.state().partition(partition).is_some_and(|it| it.term >= term))
             .await;
         let start = Start { roles: self, partition, term };
+        let stand_ins = start.earlier_stand_ins();
         start.fetch_after_give_up().await;
         let tail = start.tail();
         let mut sharing = start.share(tail).boxed();
@@ -56,16 +58,19 @@ impl Roles {
             return;
         }
         self.end_fetches(partition);
-        if shared.is_none()
-            && let Some(holder) = sharing.await
-        {
-            let deadline = Instant::now() + FETCH_PATIENCE;
-            let lacks_holder = |absence: &Absence, _: &PartitionState| {
-                Instant::now() < deadline
-                    && absence.starts.last().is_some_and(|it| !it.holders.contains(&holder.node))
-            };
-            start.commit(tail, Some(holder), lacks_holder).await;
-        }
+        let recording = async {
+            if shared.is_none()
+                && let Some(holder) = sharing.await
+            {
+                let deadline = Instant::now() + FETCH_PATIENCE;
+                let lacks_holder = |absence: &Absence, _: &PartitionState| {
+                    Instant::now() < deadline
+                        && absence.starts.last().is_some_and(|it| !it.holders.contains(&holder.node))
+                };
+                start.commit(tail, Some(holder), lacks_holder).await;
+            }
+        };
+        join(recording, join_all(stand_ins.into_iter().map(|node| start.supersede_strays(node, tail)))).await;
     }
 }
 
@@ -88,6 +93,37 @@ impl Start<'_> {
         self.holds(|_, entry| {
             entry.in_sync().count() == 1 && (may_get_one || entry.followers().next().is_some())
         })
+    }
+
+    /// Returns the stand-ins that may have followed an earlier primary.
+    fn earlier_stand_ins(&self) -> Vec<NodeId> {
+        let state = self.roles.shared.state();
+        let replicas = state.partition(self.partition).into_iter().flat_map(|entry| &entry.replicas);
+        replicas
+            .filter(|it| it.is_waiting_stand_in() && it.assigned < state.epoch)
+            .map(|it| it.node)
+            .collect()
+    }
+
+    /// Replaces the strays of a stand-in. No reconcile does so during the rebuild delay, and they would
+    /// prevent a reassembly.
+    async fn supersede_strays(&self, node: NodeId, tail: Tail) {
+        let Self { roles, partition, term } = *self;
+        let mut pause = PAUSE_MIN;
+        while self.holds(|_, entry| entry.replica(node).is_some_and(Replica::is_waiting_stand_in))
+            && self.is_primary()
+            && !roles.shared.damage.is_in(partition)
+            && !planted(Mutation::KeepStrayOfStandIn)
+        {
+            if let Ok(transfer) = roles.reconciler.transfers.begin(partition, term, node) {
+                match roles.reconciler.supersede_strays(transfer, tail).await {
+                    Ok(()) | Err(CopyError::TooMuch) => return,
+                    Err(error) => tracing::debug!(partition, %node, %error, "cannot replace the strays yet"),
+                }
+            }
+            sleep(pause).await;
+            pause = (2 * pause).min(PAUSE_MAX);
+        }
     }
 
     fn tail(&self) -> Tail {
