@@ -356,6 +356,24 @@ impl Subscriber {
         Some(delivery)
     }
 
+    /// Returns the number of the messages that have not been taken.
+    #[doc(hidden)]
+    pub fn waiting(&self) -> usize {
+        self.inbox.waiting.lock().deliveries.len()
+    }
+
+    /// Drops those of them whose subscriptions have ended.
+    #[doc(hidden)]
+    pub fn drop_unwanted(&self) {
+        let mut waiting = self.inbox.waiting.lock();
+        waiting.deliveries.retain(|Delivery { pattern, message }| {
+            let exact = if message.sharded { Topic::Shard } else { Topic::Channel };
+            self.topics
+                .contains(&pattern.clone().map_or_else(|| exact(message.channel.clone()), Topic::Pattern))
+        });
+        waiting.bytes = waiting.deliveries.iter().map(Delivery::bytes).sum();
+    }
+
     /// Returns the bytes of the messages that have not been taken.
     pub fn waiting_bytes(&self) -> usize {
         self.inbox.waiting.lock().bytes

@@ -111,17 +111,19 @@ fn unsubscribe_from(context: &mut Context<'_>, args: Args<'_>, topic: fn(Bytes) 
     for topic in topics {
         if let Some(subscriber) = &mut client.subscriber {
             subscriber.unsubscribe(&topic);
+            // After the confirmation, a client may take a message for the reply of its next command.
+            if context.within.is_some() {
+                subscriber.drop_unwanted();
+            } else {
+                // Counted, because the messages of its other topics keep arriving.
+                (0..subscriber.waiting())
+                    .map_while(|_| subscriber.take())
+                    .for_each(|it| write(&it, &mut context.to));
+            }
         }
         confirm(&mut context.to, "unsubscribe", Some(&topic), &kind, left(client));
     }
-    // Messages that arrived before are still sent.
-    if client.subscriber.as_ref().is_some_and(|subscriber| subscriber.topics().is_empty())
-        && let Some(subscriber) = client.subscriber.take()
-    {
-        while let Some(delivery) = subscriber.take() {
-            write(&delivery, &mut context.to);
-        }
-    }
+    client.subscriber.take_if(|subscriber| subscriber.topics().is_empty());
     Ok(Reply::Written)
 }
 
