@@ -13,6 +13,7 @@ mod encoder;
 #[doc(hidden)]
 pub mod fuzz;
 
+mod habits;
 mod interrupts;
 mod lcs;
 mod libraries;

@@ -17,20 +17,12 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError};
 
 use super::REDIS_VERSION;
+use super::habits::{Habit, Habits};
 use crate::host::{Host, Work, instant};
 use crate::script::{Commands, Interpreter, Program, Registered, Reply, Script, Void, Watch};
 
 /// Longest time of one run.
 pub(super) const RUN_MAX: Duration = Duration::from_secs(5);
-/// Upper bound of the scripts that the node remembers as slow.
-const SLOW_MAX: usize = 1024;
-/// Slow runs in a row after which a script no longer runs on clients' threads. A single one may only have
-/// waited for a processor.
-const SLOW_RUNS: u32 = 8;
-/// Calls in a row with undeclared keys after which a script begins under locks.
-const STRAYING_CALLS: u32 = 4;
-/// One in so many calls of such a script still begins without locks, because it may have changed its ways.
-const PROBED_CALLS: u32 = 64;
 /// Longest time of a run on a client's thread.
 pub(super) const SHORT_RUN: Duration = Duration::from_micros(250);
 /// The same for a run under locks: a change of threads would keep all scripts on its keys waiting.
@@ -150,10 +142,7 @@ impl LongRuns {
 pub(super) struct Scripts {
     host: Host,
     known: Mutex<Known>,
-    /// Digests of programs with a time that they exceeded on a client's thread, and how often in a row.
-    slow: Mutex<HashMap<(Arc<str>, Duration), u32>>,
-    /// Digests of programs, and the number of their calls in a row that have used undeclared keys.
-    straying: Mutex<HashMap<Arc<str>, u32>>,
+    habits: Habits,
     running: Arc<Mutex<Vec<Running>>>,
     /// Permits to run: as many as the machine has processors.
     places: Arc<Semaphore>,
@@ -171,8 +160,7 @@ impl Scripts {
         Self {
             host: host.clone(),
             known: Mutex::default(),
-            slow: Mutex::default(),
-            straying: Mutex::default(),
+            habits: Habits::default(),
             running: Arc::default(),
             places: Arc::new(Semaphore::new(processors)),
             long: Arc::new(LongRuns {
@@ -291,26 +279,12 @@ impl Scripts {
 
     /// Returns whether a run without locks would probably be wasted on undeclared keys.
     pub(super) fn skips_first_run(&self, call: &Call) -> bool {
-        let mut straying = self.straying.lock();
-        let Some(calls) = straying.get_mut(&call.program.code().sha) else { return false };
-        let skips = *calls >= STRAYING_CALLS && !calls.is_multiple_of(PROBED_CALLS);
-        *calls = calls.wrapping_add(skips.into());
-        skips
+        self.habits.skips(&call.program.code().sha, Habit::Straying)
     }
 
     /// Notes whether a run without locks has used undeclared keys.
     pub(super) fn note_first_run(&self, call: &Call, has_strayed: bool) {
-        let mut straying = self.straying.lock();
-        let sha = &call.program.code().sha;
-        if has_strayed {
-            if straying.len() >= SLOW_MAX {
-                straying.clear();
-            }
-            let calls = straying.entry(Arc::clone(sha)).or_default();
-            *calls = calls.wrapping_add(1);
-        } else if !straying.is_empty() {
-            straying.remove(sha);
-        }
+        self.habits.note(&call.program.code().sha, Habit::Straying, has_strayed);
     }
 
     /// Waits until no other thread runs a short script on the slot of this key.
@@ -345,24 +319,15 @@ impl Scripts {
         commands: Box<dyn Commands>,
         time: Duration,
     ) -> Option<Result<Reply, Void>> {
-        let name = (Arc::clone(&call.program.code().sha), time);
-        let slow_runs = self.slow.lock().get(&name).copied().unwrap_or(0);
-        if slow_runs >= SLOW_RUNS {
+        let sha = &call.program.code().sha;
+        if self.habits.skips(sha, Habit::Slow(time)) {
             return None;
         }
         let watch = Arc::new(Watch::new(instant() + time).counting(self.step()));
         let texts = (call.names(), &call.arguments[..]);
         let result = with_interpreter(|lua| lua.run(&call.program, texts, commands, &watch)).flatten();
         // A run can also take long between two checks, without being ended.
-        if watch.is_over() {
-            let mut slow = self.slow.lock();
-            if slow.len() >= SLOW_MAX {
-                slow.clear();
-            }
-            slow.insert(name, slow_runs + 1);
-        } else if slow_runs > 0 {
-            self.slow.lock().remove(&name);
-        }
+        self.habits.note(sha, Habit::Slow(time), watch.is_over());
         watch.ended().is_none().then_some(result)
     }
 
