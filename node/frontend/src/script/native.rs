@@ -1,6 +1,7 @@
 //! Functions in Rust from which the prelude builds the environment of scripts.
 
 use mlua::{Function, Lua, MultiValue, Table, Value, Variadic};
+use rustix::time::{ClockId, clock_gettime};
 
 use super::run::{Run, describe, place, raise_reply};
 use super::values::{Argument, to_lua};
@@ -28,6 +29,11 @@ pub(super) fn table(lua: &Lua, version: &str) -> mlua::Result<Table> {
         _ => Err(raise_reply("ERR wrong number of arguments")),
     };
     native.set("sha1hex", lua.create_function(sha1hex)?)?;
+    let clock = |_: &Lua, ()| {
+        let time = clock_gettime(ClockId::ThreadCPUTime);
+        Ok(time.tv_sec as f64 + (time.tv_nsec / 1000) as f64 / 1e6)
+    };
+    native.set("clock", lua.create_function(clock)?)?;
     native.set("place", lua.create_function(|lua, ()| Ok(place(lua)))?)?;
     native.set("describe", lua.create_function(|_, error: Value| Ok(describe(&error)))?)?;
     native.set("cjson", json::library(lua)?)?;

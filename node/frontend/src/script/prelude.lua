@@ -90,6 +90,7 @@ local globals = {
   select = select, tonumber = tonumber, tostring = tostring,
   type = type, unpack = unpack,
 }
+globals.server, globals.os = globals.redis, readonly({clock = native.clock})
 globals.rawget, globals.next, globals.pairs = native.view_functions(protected)
 getmetatable('').__metatable = false
 
@@ -314,6 +315,7 @@ local function load_library(chunk)
     register(functions, own, declared(...))
   end
   of_library.redis, of_library._G = readonly(setmetatable(api, noting(redis, while_loading))), own
+  of_library.server = of_library.redis
   present = own
   local done, problem = xpcall(setfenv(chunk, own), located)
   is_loading = false
