@@ -540,6 +540,14 @@ pub(crate) fn not_let_in(addr: &Addr, error: &RedisError) -> ClientError {
     if is_starting(&answer) {
         return ClientError::of(addr, error);
     }
+    if let Some(database) = addr.database().filter(|_| answer.contains("DB index is out of range")) {
+        let hint = "; the setting `databases` must exceed that number on every node";
+        return ClientError::Refused {
+            addr: addr.clone(),
+            answer: format!("{answer} (database {database})"),
+            hint,
+        };
+    }
     let hint = if answer.contains("NOAUTH") || answer.contains("NOPERM") {
         LOG_IN
     } else if answer.contains("WRONGPASS") {

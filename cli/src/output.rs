@@ -257,7 +257,7 @@ pub(crate) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>
 
 /// Formats a line of a report: a label and, in a column of its own, a text.
 pub(crate) fn row(label: &str, text: impl std::fmt::Display) -> String {
-    format!("{label:<13}{}\n", escape::line(&text.to_string()))
+    format!("{label:<12} {}\n", escape::line(&text.to_string()))
 }
 
 /// Formats a number as `1,234,567`.

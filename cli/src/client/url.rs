@@ -106,6 +106,11 @@ impl Url {
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (authority, mut path) = rest.split_once('/').unwrap_or((rest, ""));
         let mut scheme = scheme.to_ascii_lowercase().replace("valkey", "redis");
+        // An `&` in place of the `?` would make the parameters a part of a name, which messages show.
+        let shown = rest.rsplit_once('@').map_or(rest, |(_, after_login)| after_login);
+        if shown.contains("password=") {
+            return None;
+        }
         let mut server = authority.to_owned();
         let mut sentinels = None;
         if let Some(plain) = scheme.strip_suffix("+sentinel") {
@@ -155,7 +160,7 @@ impl Addr {
             };
             format!(
                 "the {role} is no URL such as {forms}; nothing was written; write characters such as / and @ \
-                 of a password as %2F and %40"
+                 of a password as %2F and %40, and begin the parameters with ?"
             )
         })?;
         let login = parameters.secure(target.login, has_tls);
@@ -211,5 +216,20 @@ impl ClientError {
             Self::Refused { addr, hint, .. } => addr.has_sentinels() || *hint == NAME_CERTIFICATE,
             Self::NoAnswer { .. } | Self::Unreadable { .. } => false,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn password_behind_a_misplaced_ampersand_becomes_part_of_no_name() {
+        for rest in
+            ["h/main&sentinel_password=x", ":p@h/main/0&sentinel_password=x", "h&sentinel_password=x/main"]
+        {
+            assert!(Url::parse(&format!("redis+sentinel://{rest}")).is_none(), "{rest}");
+        }
+        assert!(Url::parse("redis+sentinel://:password=1@h/main?sentinel_password=x").is_some());
     }
 }

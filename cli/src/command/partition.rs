@@ -152,7 +152,7 @@ fn meaning(group: &[&GivenUpPartition], status: &Status) -> String {
     };
     let mut lines = wrapped(&sentences);
     if !first.merged.is_empty() {
-        let what = format!("what only node {} holds", names(&first.merged));
+        let what = format!("the newer keys of node {}, once it runs", names(&first.merged));
         lines.push_str(&labelled("merged", &what));
     }
     if !first.discarded.is_empty() {

@@ -174,7 +174,7 @@ impl Takeovers {
             0 => "The age of this node's data is not known".to_owned(),
             served_ms => {
                 let age = seconds(self.host.wall_ms().saturating_sub(served_ms) / 1000);
-                format!("This node's data are up to {age} old: it has no record of a later lease")
+                format!("This node's data are up to {age} old, and keys that were deleted since are back")
             }
         }
     }
