@@ -293,6 +293,12 @@ pub enum Mutation {
     ReassembleBesidePrimary,
     /// R31: a base keeps the records that a flush has dropped during its absence.
     ReassembleUnflushed,
+    /// The time that a script has seen does not reach the next writer of its keys.
+    TimeOfOwnNode,
+    /// R26: a wait behind the transaction of another node counts as a stall.
+    TurnIsStall,
+    /// R26: a transaction waits for pages that its own lock hides.
+    LockHidesPages,
     /// R31: a stand-in lets merges drop its tombstones.
     StandInDropsTombstones,
     /// R31: a base keeps its own journal, although a stand-in has a newer one.
@@ -303,7 +309,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// Every planted bug.
-    pub const ALL: [Self; 145] = [
+    pub const ALL: [Self; 148] = [
         Self::OldTermAfterRestart,
         Self::Gaps,
         Self::AcknowledgePastFailure,
@@ -446,6 +452,9 @@ impl Mutation {
         Self::KeepStrayOfStandIn,
         Self::ReassembleBesidePrimary,
         Self::ReassembleUnflushed,
+        Self::TimeOfOwnNode,
+        Self::TurnIsStall,
+        Self::LockHidesPages,
         Self::StandInDropsTombstones,
         Self::ReassembleWithoutJournal,
         Self::OlderBaseDecides,

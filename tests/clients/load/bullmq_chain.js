@@ -1,5 +1,5 @@
 // BullMQ: 16 workers, and each job adds the next. For each line of input, prints the numbers of jobs and errors.
-//     bullmq_chain.js PORT [PREFIX]
+//     bullmq_chain.js PORT [PREFIX [FIRST_JOBS]]
 const readline = require('node:readline')
 const { Queue, Worker } = require('bullmq')
 
@@ -16,7 +16,7 @@ function count(error) {
 async function main() {
   const queue = new Queue('jobs', { connection, prefix }).on('error', count)
   const add = async () => void (await queue.add('job', {}, { removeOnComplete: true }))
-  await Promise.all(Array.from({ length: WORKERS }, add))
+  await Promise.all(Array.from({ length: Number(process.argv[4] ?? WORKERS) }, add))
   const worker = new Worker('jobs', add, { connection, prefix, concurrency: WORKERS })
   worker.on('completed', () => jobs++).on('failed', (_job, error) => count(error)).on('error', count)
   await worker.waitUntilReady()

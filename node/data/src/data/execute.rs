@@ -137,6 +137,10 @@ impl Surroundings for Here<'_> {
     }
 
     #[inline]
+    fn shown_time_us(&self, cluster_ms: u64) -> Option<u64> {
+        self.shared.time.shown_us(cluster_ms)
+    }
+
     fn followers_min(&self) -> usize {
         self.shared.redundancy.followers_min()
     }

@@ -341,6 +341,8 @@ pub(super) enum Request {
     /// Passes the history of an in-sync copy on to the sender, whose own begins at `since_ms`. A primary
     /// names its newest version. The answer is a count if nothing is left to do. Protocol 5.
     Bequeath { partition: Partition, term: Term, since_ms: u64, up_to: Option<u64> },
+    /// A script that is going to write here has seen this time, in microseconds. Protocol 5.
+    ShownTime(u64),
 }
 
 /// The partitions that a flush asks one node to empty.

@@ -281,6 +281,12 @@ impl Plane {
         self.cells.store_failed()
     }
 
+    /// Returns whether the store works, and its disk takes new data.
+    #[doc(hidden)]
+    pub fn can_write(&self) -> bool {
+        !self.store_failed() && matches!(self.shared.disks.own_state(), DiskState::Ok | DiskState::Low)
+    }
+
     /// Returns the partitions that this node serves now.
     pub fn serving(&self) -> Vec<Partition> {
         self.cells.serving()

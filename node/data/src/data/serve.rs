@@ -97,6 +97,7 @@ impl Plane {
             Ok(Request::Bequeath { partition, term, since_ms, up_to }) => {
                 return self.reconciler.return_history(from, (partition, term), (since_ms, up_to), reply);
             }
+            Ok(Request::ShownTime(time_us)) => Answer::Count(self.shared.time.note_shown(time_us)),
             Ok(Request::Probe) => return self.shared.answer_probe(reply),
             Ok(Request::Damage { partitions }) => return self.healer.answer_damage(partitions, reply),
             Ok(Request::RemoveDamaged { records }) => return self.healer.answer_removal(records, reply),

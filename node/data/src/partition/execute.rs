@@ -91,6 +91,11 @@ pub(crate) trait Surroundings {
         None
     }
 
+    /// Returns the time in microseconds that TIME must exceed for the next holder of a lock.
+    fn shown_time_us(&self, _cluster_ms: u64) -> Option<u64> {
+        None
+    }
+
     /// Returns the number of followers that the write of a client must have.
     fn followers_min(&self) -> usize {
         0

@@ -73,6 +73,8 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             saw_pending = hides && self.follows_visible_keys(keys);
             entries.push(Ok(Outcome::Set { version: Some(version(self.term(), self.last())), old: None }));
             entries.extend(self.pending_pages(keys, room).map(Ok));
+            let shown_us = node.shown_time_us(now.cluster_ms);
+            entries.extend(shown_us.map(|time_us| Ok(Outcome::Integers(vec![Some(time_us.cast_signed())]))));
         }
         self.locks.remove(id);
         let stage = Stage::Locked { until_ms: now.now_ms + LOCK_MS, hides };

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::need::KeptRoom;
 use crate::id::Partition;
 use crate::kv::{Share, TransactionId};
+use crate::mutation::{Mutation, planted};
 
 /// About the bytes of an entry in the journal without its lists, and those of one item of a list.
 const ENTRY_BYTES: u64 = 32;
@@ -229,6 +230,18 @@ impl Locks {
         // A write may have thousands of pages, which nobody locks.
         !(self.held.is_empty() && self.applied.is_empty())
             && keys.filter(|key| !is_internal(key)).any(is_held)
+    }
+
+    /// Returns whether a read of a key's pages has to wait. A mere lock hides only the head, without which
+    /// the pages show nothing: its own holder may need them.
+    pub(super) fn hides_pages(&self, key: &Bytes) -> bool {
+        let holder =
+            self.held.iter().find(|held| !held.is_in_journal() && held.keys.binary_search(key).is_ok());
+        self.blocks(
+            holder.map(|held| held.id).filter(|_| !planted(Mutation::LockHidesPages)),
+            [key].into_iter(),
+            false,
+        )
     }
 
     /// Returns whether a read of a key may have to wait for a transaction.

@@ -41,7 +41,9 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         }
         // A stage may grow while its owner is locked.
         let attaches = matches!(request, PageRequest::Attach { .. } | PageRequest::Patch { .. });
-        if (attaches || !request.writes()) && self.locks.blocks(None, [owner].into_iter(), attaches) {
+        if attaches && self.locks.blocks(None, [owner].into_iter(), true)
+            || !request.writes() && self.locks.hides_pages(owner)
+        {
             return Err(Stopped::Locked);
         }
         let until_ms = now.cluster_ms + node.stage_ms();

@@ -6,17 +6,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_engine::slots::partition_of;
+use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::sync::watch;
+use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::rounds::{WAVE_KEYS, is_settled, settle};
 use super::router::Router;
 use super::two_phase::{KeysByPartition, Terms, by_partition};
+use super::way::Placement as _;
+use crate::data::message::{self, Request};
 use crate::exchange::Ticket;
 use crate::host::Heavy;
 use crate::id::Partition;
@@ -37,6 +42,8 @@ pub(super) struct Locked {
     pub(super) entries: BTreeMap<Bytes, Entry>,
     /// Time of the transaction in the history: not before that of any write that it has seen or replaces.
     pub(super) time_ms: Option<u64>,
+    /// The latest time that TIME has shown to an earlier writer, in microseconds.
+    shown_us: Option<i64>,
     /// The newest version of each partition when it granted its locks.
     versions: Vec<(Partition, u64)>,
     /// Pages that the keys have written lately.
@@ -56,6 +63,9 @@ impl Locked {
                 }
                 (None, Outcome::Set { version: Some(version), .. }) => {
                     self.versions.push((partition, version))
+                }
+                (None, Outcome::Integers(shown)) => {
+                    self.shown_us = shown.into_iter().fold(self.shown_us, Option::max)
                 }
                 (None, Outcome::Pages(pages)) => self.pages.extend(pages),
                 _ => {}
@@ -89,6 +99,9 @@ pub(super) struct Hold {
     pub(super) hides: bool,
     /// Whether each partition gets a call of its own, so that a late answer shows its cause.
     pub(super) asks_apart: bool,
+    /// The partition in which the present [`Self::acquire`] has last met another transaction. All partitions
+    /// had answered then.
+    pub(super) line: Option<Partition>,
     /// The messages whose answers it waits for.
     awaited: Vec<(Partition, Ticket)>,
     /// The partitions whose locks are renewed.
@@ -107,6 +120,7 @@ impl Hold {
             blind: BTreeSet::new(),
             hides: false,
             asks_apart: false,
+            line: None,
             awaited: Vec::new(),
             renewed: None,
         })
@@ -141,6 +155,7 @@ impl Hold {
     /// may unlock them in between.
     pub(super) async fn acquire(&mut self, keys: &[Bytes]) -> Result<bool, Failure> {
         let mut repeats = 0;
+        self.line = None;
         loop {
             let busy = match self.ask(self.lacking(keys), false).await? {
                 // The other one probably gives way, which costs it less.
@@ -152,6 +167,7 @@ impl Hold {
                 Asked::Busy(busy) => busy,
                 asked => return Ok(asked == Asked::Granted),
             };
+            self.line = Some(busy);
             let mut given_up = self.keys.split_off(&busy);
             self.locked.entries.retain(|key, _| partition_of(key) < busy);
             self.locked.pages.retain(|(key, _)| partition_of(key) < busy);
@@ -163,6 +179,7 @@ impl Hold {
                 return Ok(false);
             }
             given_up.retain(|partition, _| *partition == busy);
+
             if self.ask(given_up, true).await? != Asked::Granted {
                 return Ok(false);
             }
@@ -195,6 +212,29 @@ impl Hold {
         let has_time = self.locked.time_ms.is_some() && !planted(Mutation::TimeOfFirstLock);
         let first = self.keys.iter().take(has_time.into()).map(|(it, keys)| (*it, keys.clone())).collect();
         Ok(self.ask(first, false).await? == Asked::Granted)
+    }
+
+    /// Passes the time that its scripts have seen on to the primaries of its keys, for the next holders.
+    ///
+    /// # Errors
+    /// The partitions whose primaries have not confirmed that within `patience`, ascending.
+    pub(super) async fn pass_time(&mut self, time_us: u64, patience: Duration) -> Result<(), Vec<Partition>> {
+        let shared = &self.router.shared;
+        if !shared.state().uses_protocol_5() || planted(Mutation::TimeOfOwnNode) {
+            return Ok(());
+        }
+        let others =
+            Vec::from_iter(self.keys.keys().filter_map(|it| Some((*it, self.router.other_primary(*it)?))));
+        let pass = async |node| {
+            let answer = timeout(patience, shared.ask(node, &Request::ShownTime(time_us))).await;
+            (!matches!(answer, Ok(message::Answer::Count(_)))).then_some(node)
+        };
+        let silent =
+            join_all(BTreeSet::from_iter(others.iter().map(|(_, node)| *node)).into_iter().map(pass)).await;
+        let late = Vec::from_iter(
+            others.into_iter().filter(|(_, node)| silent.contains(&Some(*node))).map(|(it, _)| it),
+        );
+        if late.is_empty() { Ok(()) } else { Err(late) }
     }
 
     /// Returns the partitions whose answers a cancelled wait has lacked.
@@ -236,9 +276,16 @@ impl Hold {
             renewed.send_replace(self.keys.keys().copied().collect());
         }
         let Some(mut locked) = self.lock(&asked, waits).await? else { return Ok(Asked::Lost) };
+        if let Some(time_us) = locked.shown_us {
+            self.router.shared.time.note_shown(time_us.cast_unsigned());
+        }
         let busy = locked.busy.first().copied();
         if let Some(busy) = busy {
-            self.router.contention.contended.mark(busy);
+            let contended = &self.router.contention.contended;
+            // Otherwise the new mark would outlast that of its turn, and the nodes would queue in different
+            // places.
+            self.keys.keys().find(|it| contended.has(**it)).inspect(|it| contended.mark(**it));
+            contended.mark(busy);
         }
         // The former lock may have ended meanwhile.
         let version = |locked: &Locked, key| locked.entries.get(key).map(|entry| entry.version);

@@ -1,5 +1,7 @@
 //! This node's estimate of cluster time, and its record on disk.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use caskade_engine::replicated::Store;
 use parking_lot::Mutex;
 
@@ -10,11 +12,16 @@ use crate::host::{Host, blocking};
 
 /// Name of the engine's metadata entry with the record.
 const NAME: &str = "cluster-time";
+/// Distance from the estimate beyond which a shown time no longer counts, in microseconds. It may stem from a
+/// guess.
+const SHOWN_WITHIN_US: u64 = 1_000_000;
 
 /// This node's estimate of cluster time.
 #[doc(hidden)]
 pub struct ClusterTime {
     clock: Mutex<ClusterClock>,
+    /// The latest time that TIME has shown here, or to a script that wrote here. Written under the lock.
+    shown_us: AtomicU64,
     engine: Store,
     host: Host,
 }
@@ -28,7 +35,7 @@ impl ClusterTime {
             None
         });
         let clock = ClusterClock::restore(record.as_ref(), host.boot(), host.monotonic_ms(), host.wall_ms());
-        Self { clock: Mutex::new(clock), engine: engine.clone(), host: host.clone() }
+        Self { clock: Mutex::new(clock), shown_us: 0.into(), engine: engine.clone(), host: host.clone() }
     }
 
     /// Returns cluster time, in milliseconds since 1970, which expiries are compared with. It never decreases
@@ -37,6 +44,34 @@ impl ClusterTime {
         let clock = self.clock.lock();
         // Read under the lock: an earlier reading could precede the last sample.
         clock.now_ms(self.host.monotonic_ms())
+    }
+
+    /// Returns the reply of TIME, in microseconds since 1970. It is later than all shown times, as in a
+    /// hybrid logical clock (Kulkarni et al., 2014).
+    pub(crate) fn show_us(&self) -> u64 {
+        self.raise_shown(|shown_us, now_us| now_us.max(shown_us + 1))
+    }
+
+    /// Notes a time that another node has shown. Returns the latest one.
+    pub(crate) fn note_shown(&self, time_us: u64) -> u64 {
+        self.raise_shown(|shown_us, now_us| {
+            if time_us.abs_diff(now_us) < SHOWN_WITHIN_US { shown_us.max(time_us) } else { shown_us }
+        })
+    }
+
+    /// Returns the latest shown time, unless the clocks of all nodes have long passed it.
+    pub(crate) fn shown_us(&self, now_ms: u64) -> Option<u64> {
+        Some(self.shown_us.load(Ordering::Acquire))
+            .filter(|it| it.abs_diff(now_ms.saturating_mul(1000)) < SHOWN_WITHIN_US)
+    }
+
+    fn raise_shown(&self, next: impl FnOnce(u64, u64) -> u64) -> u64 {
+        self.with_clock(|clock, monotonic_ms| {
+            let now_us = clock.now_us(monotonic_ms);
+            let next_us = next(self.shown_us(now_us / 1000).unwrap_or(0), now_us);
+            self.shown_us.store(next_us, Ordering::Release);
+            next_us
+        })
     }
 
     /// Returns cluster time at a reading of the monotonic clock that the caller has taken; at the last sample

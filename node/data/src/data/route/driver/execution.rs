@@ -169,7 +169,10 @@ impl Attempt<'_> {
             if is_blind && !self.workspace.lock().inputs.answers.is_empty() {
                 return Err(Halt::Conflict);
             }
-            let Some(abort) = abort else { return self.commit(results).await };
+            let Some(abort) = abort else {
+                self.pass_time().await?;
+                return self.commit(results).await;
+            };
             if self.group.members.len() == 1 {
                 return self.end_aborted(abort).await;
             }
@@ -210,7 +213,12 @@ impl Attempt<'_> {
             return Ok(true);
         }
         self.lock_further(known).await?;
-        Ok(self.read(known).await? || planted(Mutation::CommitGuess))
+        let were_assumed = self.read(known).await?;
+        let workspace = self.workspace.lock();
+        // Only the lock brings the time that the last writer of such a key has seen.
+        let is_early = workspace.shown_us.is_some()
+            && self.keys[known..].iter().any(|key| workspace.stored(key).is_some());
+        Ok(were_assumed && !is_early || planted(Mutation::CommitGuess))
     }
 
     /// Returns whether the keys that a member watches are as it has seen them.
@@ -344,6 +352,18 @@ impl Attempt<'_> {
         *runs += 1;
         workspace.inputs.wants_thread = wants_thread || *runs > TASK_RUNS && self.driver.has_threads();
         Ok(true)
+    }
+
+    async fn pass_time(&mut self) -> Result<(), Halt> {
+        let shown_us = {
+            let workspace = self.workspace.lock();
+            workspace.shown_us.filter(|_| workspace.written().next().is_some())
+        };
+        let patience = self.patience();
+        match self.hold.as_mut().zip(shown_us) {
+            Some((hold, time_us)) => hold.pass_time(time_us, patience).await.map_err(Halt::Stalled),
+            None => Ok(()),
+        }
     }
 
     /// Commits the last round, and sends its messages.

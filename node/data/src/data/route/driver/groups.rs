@@ -44,6 +44,8 @@ pub(super) struct Member {
     pub(super) home: Option<Partition>,
     /// Number of the attempts that it has given up because of its own keys.
     pub(super) stalls: u32,
+    /// Number of those that it has given up behind another transaction. They only lengthen its patience.
+    pub(super) lost_turns: u32,
     /// Whether it takes so long that it must be the only member of its group.
     pub(super) is_long: bool,
     /// The partitions of the keys with which it has entered its queue, ascending.
@@ -66,6 +68,7 @@ impl Member {
             found: Vec::new(),
             home: None,
             stalls: 0,
+            lost_turns: 0,
             partitions: Vec::new(),
             claims: Vec::new(),
             since: Instant::now(),

@@ -46,7 +46,7 @@ pub(super) enum Halt {
     Conflict,
     /// These partitions, ascending, have kept it waiting while it had locks.
     Stalled(Vec<Partition>),
-    /// It waits without locks for this partition, which not all who wait for it need.
+    /// It waits for its turn in this partition, and must do so without other locks or other members.
     Queued(Partition),
 }
 
@@ -85,7 +85,8 @@ impl Attempt<'_> {
         let Some(router) = self.driver.router.as_ref().filter(|_| !planted(Mutation::PatientLocks)) else {
             return 4 * self.driver.timeout();
         };
-        let stalls = self.group.members.iter().map(|member| member.stalls).max().unwrap_or(0);
+        let stalls =
+            self.group.members.iter().map(|member| member.stalls + member.lost_turns).max().unwrap_or(0);
         let doublings = stalls.saturating_sub(PLAIN_STALLS).min(DOUBLINGS_MAX);
         router.contention.patience() * (1 << doublings) + KEY_TIME * self.keys.len() as u32
     }
@@ -251,7 +252,14 @@ impl Attempt<'_> {
     async fn acquire(&mut self) -> Result<(), Halt> {
         let patience = self.patience();
         let Some(hold) = &mut self.hold else { return Ok(()) };
-        held(timeout(patience, hold.acquire(self.keys)).await.map_err(|_| stalled(hold))?)
+        if let Ok(is_locked) = timeout(patience, hold.acquire(self.keys)).await {
+            return held(is_locked);
+        }
+        let Some(line) = hold.line.filter(|_| !planted(Mutation::TurnIsStall)) else {
+            return Err(stalled(hold));
+        };
+        self.group.members.iter_mut().for_each(|member| member.lost_turns += 1);
+        Err(Halt::Queued(line))
     }
 
     /// Locks the keys from this place on, which the runs have found.

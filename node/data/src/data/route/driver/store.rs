@@ -85,6 +85,12 @@ pub struct Driver {
 }
 
 impl Driver {
+    /// Returns the reply of TIME, in microseconds since 1970.
+    #[doc(hidden)]
+    pub fn show_time_us(&self) -> u64 {
+        self.router.as_ref().map_or_else(|| self.store.cluster_ms() * 1000, |it| it.shared.time.show_us())
+    }
+
     pub(crate) fn of(router: &Arc<Router>) -> Self {
         let (functions, value_bytes_max) = (router.shared.functions(), router.shared.limits.value_bytes_max);
         Self {

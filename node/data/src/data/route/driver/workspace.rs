@@ -62,6 +62,8 @@ pub struct Workspace {
     pub(super) messages: Vec<Message>,
     pub(super) aborted: Option<Abort>,
     pub(super) has_calls: bool,
+    /// The last reply of TIME in this evaluation, in microseconds.
+    pub(super) shown_us: Option<u64>,
     /// The stored databases that the parts so far have emptied; `None` stands for all.
     pub(super) flushed: Vec<Option<u16>>,
     /// Length of `replay` before the present body.
@@ -88,6 +90,7 @@ impl Workspace {
             messages: Vec::new(),
             aborted: None,
             has_calls: false,
+            shown_us: None,
             flushed: Vec::new(),
             saved: 0,
             effects: 0,
@@ -108,6 +111,7 @@ impl Workspace {
         self.draft.originals = (origin != REPLAYED).then(Default::default);
         self.draft.expected = Some(self.inputs.expected.clone());
         self.sent_bytes = 0;
+        self.shown_us = None;
         self.messages.clear();
         self.flushed.clear();
         (self.aborted, self.inputs.lack, self.reply_bytes) = (None, None, 0);
@@ -316,6 +320,12 @@ impl Workspace {
     /// Returns the cluster time that the steps see, in milliseconds since 1970.
     pub fn now_ms(&self) -> u64 {
         self.draft.now_ms()
+    }
+
+    /// Returns the reply of TIME, in microseconds since 1970. The next writers of its keys get later ones.
+    #[doc(hidden)]
+    pub fn show_time_us(&mut self) -> u64 {
+        *self.shown_us.insert(self.inputs.driver.show_time_us())
     }
 
     /// Returns the answer of other nodes to a question. `ask` returns it with its bytes in memory, and is
