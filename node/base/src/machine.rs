@@ -1,5 +1,7 @@
 //! Resources of the machine that this process uses: memory and open files.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::platform;
@@ -16,7 +18,16 @@ pub struct Memory {
 /// Reads the memory of this process.
 pub fn memory() -> Memory {
     let (own, resident) = platform::memory_bytes().unwrap_or_default();
+    PEAK_BYTES.fetch_max(own, Ordering::Relaxed);
     Memory { own, resident }
+}
+
+static PEAK_BYTES: AtomicU64 = AtomicU64::new(0);
+
+/// Returns the highest [`Memory::own`] that was read so far. A node reads it each second.
+#[doc(hidden)]
+pub fn peak_memory() -> u64 {
+    PEAK_BYTES.load(Ordering::Relaxed)
 }
 
 /// Figures of this process for metrics; 0 where the system does not report one.

@@ -8,6 +8,8 @@
 
 pub mod acl;
 pub mod arguments;
+#[doc(hidden)]
+pub mod bit_sets;
 pub mod bits;
 pub mod blocking;
 pub mod content;

@@ -500,6 +500,10 @@ impl Keyspace for NodeKeyspace {
         self.0.admin.nodes(None)
     }
 
+    fn can_write(&self) -> bool {
+        self.0.plane.can_write()
+    }
+
     fn leased_epoch(&self) -> Option<u64> {
         self.0.plane.has_lease().then(|| self.0.topology.state().epoch)
     }

@@ -152,6 +152,12 @@ pub const DIFFERENCES: &[Difference] = &[
         fits: fails_at_the_same_place,
     },
     Difference {
+        commands: &["BITFIELD"],
+        what: "with `OVERFLOW SAT`, a signed field that is set to nearly -2^63 gets its lowest value",
+        why: "Redis's own comparison overflows there, and stores the highest value",
+        fits: |_| false,
+    },
+    Difference {
         commands: &["EVAL"],
         what: "a setting of `cjson` ends with its script",
         why: "several interpreters on each node run scripts",

@@ -529,6 +529,12 @@ pub trait Keyspace: Send + Sync + 'static {
     /// Returns counts of damage found in the node's store, and of restored records.
     fn healing(&self) -> HealStats;
 
+    /// Returns whether this node's store works, and its disk has room.
+    #[doc(hidden)]
+    fn can_write(&self) -> bool {
+        true
+    }
+
     /// Returns the backlog of each background job of the node.
     fn backlogs(&self) -> Vec<(Job, backlog::Reading)> {
         Vec::new()

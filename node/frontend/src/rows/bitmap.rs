@@ -18,7 +18,8 @@ rows! {
         .docs("key [GET type offset]...", "Reads integers among the bits of a value."),
     bits::bitop => spec("bitop", -4, GROUP, WRITE | DENYOOM)
         .on(&[one(2, OW | UPDATE), many(3, -1, 1, RO | ACCESS)]).acl(acl::BITMAP)
-        .docs("AND|OR|XOR|NOT destination key...", "Combines values bit by bit into another key."),
+        .docs("AND|OR|XOR|NOT|DIFF|DIFF1|ANDOR|ONE destination key...",
+              "Combines values bit by bit into another key."),
     bits::bitpos => spec("bitpos", -3, GROUP, READONLY).on(&[one(1, RO | ACCESS)]).acl(acl::BITMAP)
         .docs("key bit [start [end [BYTE|BIT]]]", "Finds the first bit that is set, or clear."),
     bits::getbit => spec("getbit", 3, GROUP, READONLY | FAST).on(&[one(1, RO | ACCESS)]).acl(acl::BITMAP)

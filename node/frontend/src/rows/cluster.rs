@@ -39,16 +39,20 @@ rows! {
         .docs("subcommand", "Names the node that a client should use as its master."),
     describe::help => spec("sentinel|help", 2, GROUP, LOADING | STALE)
         .docs("", "Lists the subcommands."),
-    sentinel::sentinel => spec("sentinel|get-master-addr-by-name", 3, GROUP, NOSCRIPT | LOADING | STALE)
+    sentinel::address => spec("sentinel|get-master-addr-by-name", 3, GROUP, NOSCRIPT | LOADING | STALE)
         .docs("<name>", "Returns the master's address, or null while this node has no majority."),
-    sentinel::sentinel => spec("sentinel|master", 3, GROUP, NOSCRIPT | LOADING | STALE)
+    sentinel::master => spec("sentinel|master", 3, GROUP, NOSCRIPT | LOADING | STALE)
         .docs("<name>", "Describes the master of this name."),
-    sentinel::sentinel => spec("sentinel|masters", 2, GROUP, NOSCRIPT | LOADING | STALE)
+    sentinel::masters => spec("sentinel|masters", 2, GROUP, NOSCRIPT | LOADING | STALE)
         .docs("", "Lists the usual master, and that of each database that is kept together."),
-    sentinel::sentinel => spec("sentinel|replicas", 3, GROUP, NOSCRIPT | LOADING | STALE)
-        .docs("<name>", "Returns an empty list: no node is only a replica."),
-    sentinel::sentinel => spec("sentinel|sentinels", 3, GROUP, NOSCRIPT | LOADING | STALE)
+    sentinel::replicas => spec("sentinel|replicas", 3, GROUP, NOSCRIPT | LOADING | STALE)
+        .docs("<name>", "Lists healthy nodes besides the master, all of which serve current values."),
+    sentinel::sentinels => spec("sentinel|sentinels", 3, GROUP, NOSCRIPT | LOADING | STALE)
         .docs("<name>", "Lists the other nodes that are up."),
-    sentinel::sentinel => spec("sentinel|slaves", 3, GROUP, NOSCRIPT | LOADING | STALE)
-        .docs("<name>", "Returns an empty list, as REPLICAS does."),
+    sentinel::replicas => spec("sentinel|slaves", 3, GROUP, NOSCRIPT | LOADING | STALE)
+        .docs("<name>", "Is the older name of REPLICAS."),
+    sentinel::check_quorum => spec("sentinel|ckquorum", 3, GROUP, NOSCRIPT | LOADING | STALE)
+        .docs("<name>", "Fails with NOQUORUM while this node has no majority."),
+    sentinel::own_id => spec("sentinel|myid", 2, GROUP, NOSCRIPT | LOADING | STALE)
+        .docs("", "Returns the name under which other nodes list this one."),
 }

@@ -155,3 +155,44 @@ fn rule_names_a_new_command_only_if_every_node_confirms_its_upgrade() {
         talk(wire, &[("ACL SETUSER u +xdelex", "ERR a node is down*"), ("ACL SETUSER u +xdel", "OK")])
     });
 }
+
+#[test]
+fn set_operations_on_bits_are_those_of_redis() {
+    let mut commands = "SET a abcdef; SET b Xy; SET c 0123456789; SETBIT p 700000 1; RPUSH l x".to_owned();
+    for how in ["diff", "DIFF1", "ANDOR", "ONE"] {
+        for from in ["a", "a b", "b a c", "no a", "a no", "no no", "a a", "d b", "a l", "c b a b"] {
+            commands += &format!("; SET d old EX 99; BITOP {how} d {from}; GET d; PERSIST d");
+        }
+        commands += &format!(
+            "; BITOP {how} d p a; BITCOUNT d; RPUSH m x; MULTI; APPEND b z; BITOP {how} m a b; GETDEL m; \
+             EXEC; EVAL return(redis.call('BITOP','{how}','d','c','a')) 0; GET d"
+        );
+    }
+    is_as_with(Reference::start_newer, &asked(&commands));
+}
+
+#[test]
+fn scripts_and_info_have_the_small_things_that_programs_use() {
+    with_cluster(Builder::new(1), LIMIT, async |cluster| {
+        let wire = &mut Wire::connect(&cluster.node(0)?.addr())?;
+        let waits = "local t = os.clock() while os.clock() < t + 0.01 do end return server.call('INCR', 'n')";
+        let library =
+            "#!lua name=l\nserver.register_function('f', function() return server.call('INCR', 'n') end)";
+        wire.ask(&["EVAL", waits, "0"])?;
+        wire.ask(&["FUNCTION", "LOAD", library])?;
+        talk(wire, &[("FCALL f 0", "2"), ("EVAL os.exit() 0", "ERR *")])?;
+        let info: redis::InfoDict = cluster.node(0)?.client().await?.ask(&redis::cmd("INFO")).await?;
+        ensure!(info.get::<u64>("used_memory_peak") >= info.get("used_memory"));
+        ensure!(info.get::<f64>("mem_fragmentation_ratio") >= Some(1.0));
+        ensure!(info.get("aof_last_write_status") == Some("ok".to_owned()));
+        talk(wire, &[("CONFIG SET disk_low 1000000G disk_minimum 1000000G", "OK")])?;
+        eventually("a full disk shows", LIMIT / 4, async || {
+            ensure!(
+                ask(&mut Wire::connect(&cluster.node(0)?.addr())?, "INFO")?
+                    .contains("aof_last_write_status:err")
+            );
+            Ok(())
+        })
+        .await
+    });
+}

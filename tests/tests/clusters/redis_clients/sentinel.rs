@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use caskade_tests::conformance::wire::Wire;
 use caskade_tests::prometheus::fetch;
-use caskade_tests::{Builder, Cluster, NodeJs, Program, Python, eventually, with_cluster};
+use caskade_tests::{Builder, Cluster, NodeJs, Program, Python, eventually, run_for, with_cluster};
 use tempfile::TempDir;
 use tokio::task::block_in_place;
 
@@ -160,7 +160,7 @@ fn node_without_a_majority_names_no_master_and_disconnects_its_clients() {
         let mut operator = connect(&addr, &[("CASK.STATUS", "{*")])?;
         (1..3).try_for_each(|node| cluster.node_mut(node)?.pause())?;
         ensure!(block_in_place(|| worker.read_to_end())?.is_empty());
-        talk(&mut reader, &[(WHO, "null")])?;
+        talk(&mut reader, &[(WHO, "null"), ("SENTINEL CKQUORUM jobs", "NOQUORUM*")])?;
         let masters = ask(&mut operator, "SENTINEL MASTERS")?;
         ensure!(masters.contains("flags master,s_down,o_down "), "{masters}");
         (1..3).try_for_each(|node| cluster.node_mut(node)?.resume())?;
@@ -199,5 +199,20 @@ fn sentinel_needs_a_login_and_the_documented_rules_and_can_be_switched_off() {
         cluster.node_mut(0)?.spawn()?;
         let refused = [("AUTH secret", "OK"), ("SENTINEL MASTERS", "ERR unknown command 'SENTINEL'*")];
         eventually("the node is no sentinel", STEP, async || connect(&addr, &refused).map(drop)).await
+    });
+}
+
+#[test]
+fn clients_read_from_replicas_and_operators_get_answers() {
+    with_cluster(Builder::new(3).sync("never"), LIMIT, async |cluster| {
+        let addrs = cluster.addrs();
+        let mut command = NodeJs::install().await?.command(&script("with_replicas.js"));
+        command.args(&addrs);
+        run_for(command, STEP).await?.success()?;
+        let mut wire = connect(&addrs[0], &[("SENTINEL CKQUORUM mymaster", "OK 3 usable*")])?;
+        ensure!(ask(&mut wire, "SENTINEL FAILOVER mymaster")?.contains("caskctl node drain"));
+        let id = ask(&mut wire, "SENTINEL MYID")?;
+        ensure!(ask(&mut Wire::connect(&addrs[1])?, "SENTINEL SENTINELS mymaster")?.contains(&id));
+        Ok(())
     });
 }

@@ -112,6 +112,7 @@ impl ClientProtocol for Resp {
 
     fn new(server: Arc<ServerState>, accepted: Accepted) -> Self {
         let Accepted { peer, local, place } = accepted;
+        server.referrals.arrivals.note_connection(peer.ip());
         let id = server.next_client.fetch_add(1, Ordering::Relaxed);
         let shown = local.map(|addr| addr.to_string()).unwrap_or_default();
         let (database, user) = Selected::new(&server.directory);

@@ -27,8 +27,8 @@ const NEW_HANDLERS: &[&str] =
     &["cask.cluster", "cask.databases", "cask.moment", "cask.record", "cask.stage", "monitor", "pfselftest"];
 /// Commands that release 9eda546e does not know, although it has peer protocol 2.
 const NEWEST_COMMANDS: [&str; 4] = ["cask.cluster", "xackdel", "xdelex", "xnack"];
-/// Commands that nodes before peer protocol 4 do not know.
-const OF_PROTOCOL_4: [&str; 1] = ["waitaof"];
+/// Later commands, each with the first peer protocol whose nodes all know it.
+const LATER_COMMANDS: [(&str, u8); 3] = [("waitaof", 4), ("sentinel|ckquorum", 5), ("sentinel|myid", 5)];
 /// Commands that release 8164da6 knows, and which may be pure commands.
 const OLD_COMMANDS: [&str; 4] = ["dump", "restore", "sort", "sort_ro"];
 const NO_FILE: &str = "ERR This node is not configured to use an ACL file: the nodes of the cluster share \
@@ -121,11 +121,12 @@ async fn change_shared<T>(
                  name a category, or finish the upgrade first"
             )));
         }
-        if let Some(command) = OF_PROTOCOL_4.into_iter().find(is_added)
-            && (1..4).contains(&server.keyspace.status().protocol)
+        let is_early = |first: u8| (1..first.into()).contains(&server.keyspace.status().protocol);
+        if let Some((command, first)) =
+            LATER_COMMANDS.into_iter().find(|(command, first)| is_added(command) && is_early(*first))
         {
             return Err(error(format!(
-                "nodes before peer protocol 4 cannot read a rule that names '{command}'; no user was \
+                "nodes before peer protocol {first} cannot read a rule that names '{command}'; no user was \
                  changed; name a category, or finish the upgrade first"
             )));
         }
@@ -156,8 +157,9 @@ fn of_protocol_2() -> impl Iterator<Item = &'static str> {
 
 /// Returns whether the text of users has a rule that allows or denies this command by name.
 fn has_rule_for(users: &[u8], command: &str) -> bool {
-    let mut words = users.split(|byte| byte.is_ascii_whitespace() || b"()|".contains(byte));
-    words.any(|word| matches!(word, [b'+' | b'-', name @ ..] if name == command.as_bytes()))
+    let words = users.split(|byte| byte.is_ascii_whitespace() || b"()".contains(byte));
+    let names = words.filter_map(|word| word.strip_prefix(b"+").or(word.strip_prefix(b"-")));
+    names.filter_map(|name| name.strip_prefix(command.as_bytes())).any(|rest| matches!(rest, [] | [b'|', ..]))
 }
 
 pub(super) fn getuser(context: &mut Context<'_>, args: Args<'_>) -> Handled {

@@ -1,5 +1,6 @@
 //! Commands on the bits of values.
 
+use caskade_commands::bit_sets::SetOperation;
 use caskade_commands::bits::{self, INVALID_OFFSET};
 
 use super::context::{Context, Handled, Reply};
@@ -76,6 +77,9 @@ pub(super) fn bitpos(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 }
 
 pub(super) fn bitop(context: &mut Context<'_>, args: Args<'_>) -> Handled {
+    if let Some(how) = SetOperation::named(args.get(1)) {
+        return super::bit_sets::bitop(context, args, how);
+    }
     let how = bits::bitwise(args.get(1)).ok_or_else(syntax_error)?;
     if how == Bitwise::Not && args.len() != 4 {
         return Err("ERR BITOP NOT must be called with a single source key.".into());

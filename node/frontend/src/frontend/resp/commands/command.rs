@@ -3,6 +3,7 @@
 use std::ops::Deref;
 
 pub(super) use caskade_commands::Kind;
+use caskade_commands::bit_sets::SetOperation;
 use caskade_commands::{Spec, flags};
 use caskade_engine::slots::partition_of;
 
@@ -67,6 +68,7 @@ impl Command {
         self.kind == Kind::Barrier && !self.runs_script()
             || args.len() > IN_FLIGHT_MAX
             || self.keys.may_read_others(args)
+            || self.name == "bitop" && SetOperation::named(args.get(1)).is_some()
     }
 
     /// Returns whether the command runs a script, which may read and write the keys that it names.

@@ -136,7 +136,7 @@ fn announce(server: &ServerState, before: &Roster, after: &Roster) {
             if by_pattern && !is_configured && !server.referrals.has(*host) {
                 return None;
             }
-            let change = changes.get(local)?;
+            let change = changes.get(local).filter(|_| !server.referrals.arrivals.is_stranded(*host))?;
             let (old, new) = change.switch(*host, database)?;
             server.referrals.note_host(*host, Some(new.id) != change.after.own);
             Some(message(&name, old, new))

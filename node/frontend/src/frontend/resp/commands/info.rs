@@ -10,6 +10,7 @@ use caskade_engine::task::TaskState;
 use super::cluster::{is_standalone, mode};
 use super::config::listens_on;
 use super::context::{Context, Handled, later};
+use super::sentinel::followed_master;
 use crate::access::Denials;
 use crate::api::PeerStats;
 use crate::api::capacity::DatabaseLimit;
@@ -17,12 +18,12 @@ use crate::data::Capacity;
 use crate::documents::DocumentName;
 use crate::frontend::capacity::{limit_of, limits};
 use crate::frontend::databases::directory_of;
-use crate::frontend::keyspace::Keyspace;
+use crate::frontend::keyspace::{ClientPlace, Keyspace};
 use crate::frontend::limits::ClientLimits;
 use crate::frontend::resp::REDIS_VERSION;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::stats::{Calls, Snapshot};
-use crate::machine::{Memory, memory, process_stats};
+use crate::machine::{Memory, memory, peak_memory, process_stats};
 
 /// Sections of INFO, in their order.
 const SECTIONS: [&str; 13] = [
@@ -57,6 +58,7 @@ pub(super) fn info(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let (keyspace, front_end) = (context.server.keyspace.clone(), &context.server.front_end);
     let readings = Readings {
         is_standalone: is_standalone(context.server),
+        followed: followed_master(context),
         database: context.client.database.number(),
         now: front_end.stats.snapshot(),
         calls: front_end.stats.calls(),
@@ -87,6 +89,8 @@ pub(super) fn info(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 /// Statistics of the front ends at the time of INFO.
 struct Readings {
     is_standalone: bool,
+    /// The master, if the connection expects a replica.
+    followed: Option<ClientPlace>,
     /// Number of the connection's database.
     database: u16,
     now: Snapshot,
@@ -120,11 +124,7 @@ fn write_section(section: &str, keyspace: &dyn Keyspace, readings: &Readings, te
         "memory" => write_memory(keyspace, readings, &mut field),
         "persistence" => write_persistence(keyspace, &mut field),
         "stats" => write_stats(keyspace, readings, &mut field),
-        // Each node is the primary of some keys and has copies of others: CLUSTER SHARDS shows which.
-        "replication" => {
-            field("# Replication\r\nrole", &"master");
-            field("connected_slaves", &0);
-        }
+        "replication" => write_replication(readings.followed.as_ref(), &mut field),
         "cpu" => {
             let process = process_stats();
             field("# CPU\r\nused_cpu_sys", &process.cpu_system_s);
@@ -165,6 +165,17 @@ fn write_section(section: &str, keyspace: &dyn Keyspace, readings: &Readings, te
     }
 }
 
+/// Each node is the primary of some keys and has copies of others: CLUSTER SHARDS shows which.
+fn write_replication(followed: Option<&ClientPlace>, field: &mut impl FnMut(&str, &dyn std::fmt::Display)) {
+    field("# Replication\r\nrole", &if followed.is_some() { "slave" } else { "master" });
+    if let Some(master) = followed {
+        field("master_host", &master.host());
+        field("master_port", &master.port);
+        field("master_link_status", &"up");
+    }
+    field("connected_slaves", &0);
+}
+
 /// Writes the properties of the process.
 fn write_server(
     keyspace: &dyn Keyspace,
@@ -196,6 +207,11 @@ fn write_memory(
     field("used_memory_human", &human(own));
     field("used_memory_rss", &resident);
     field("used_memory_rss_human", &human(resident));
+    let peak = peak_memory();
+    field("used_memory_peak", &peak);
+    field("used_memory_peak_human", &human(peak));
+    field("used_memory_peak_perc", &format!("{:.2}%", 100.0 * own as f64 / peak.max(1) as f64));
+    field("mem_fragmentation_ratio", &format!("{:.2}", resident as f64 / own.max(1) as f64));
     field("number_of_cached_scripts", &readings.scripts);
     field("mem_clients_normal", &readings.limits.buffer_bytes());
     // BullMQ and Sidekiq check that their own database evicts nothing.
@@ -231,6 +247,10 @@ fn write_persistence(keyspace: &dyn Keyspace, field: &mut impl FnMut(&str, &dyn 
     field("rdb_bgsave_in_progress", &0);
     // As in LASTSAVE: every acknowledged write is in the log.
     field("rdb_last_save_time", &(crate::clock::wall_ms() / 1000));
+    field("rdb_changes_since_last_save", &0);
+    let status = if keyspace.can_write() { "ok" } else { "err" };
+    field("rdb_last_bgsave_status", &status);
+    field("aof_last_write_status", &status);
     field("aof_enabled", &1);
     field("aof_rewrite_in_progress", &u8::from(merge.is_some()));
     field("aof_current_size", &store.disk_bytes);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::context::{Context, Handled, Reply, Within, later};
 use super::errors::{integer, syntax_error, unfitting, unknown_subcommand};
+use super::sentinel::followed_master;
 use crate::exchange::Ticket;
 use crate::frontend::resp::REDIS_VERSION;
 use crate::frontend::resp::encoder::Encoder;
@@ -88,13 +89,16 @@ pub(super) fn purge(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
 }
 
 /// `TIME`: cluster time, as seconds since 1970 and microseconds within the second. Expiries that clients
-/// derive from it (EXPIREAT, PXAT) are compared with the same clock on every node. Its resolution is a
-/// millisecond.
+/// derive from it (EXPIREAT, PXAT) are compared with the same clock on every node. Each reply is later than
+/// the one before.
 pub(super) fn time(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
-    let now = context.server.keyspace.cluster_ms();
+    let now_us = match context.within {
+        Some(Within::Script(workspace)) => workspace.lock().show_time_us(),
+        _ => context.server.driver.show_time_us(),
+    };
     context.to.array(2);
-    context.to.bulk((now / 1000).to_string().as_bytes());
-    context.to.bulk((now % 1000 * 1000).to_string().as_bytes());
+    context.to.bulk((now_us / 1_000_000).to_string().as_bytes());
+    context.to.bulk((now_us % 1_000_000).to_string().as_bytes());
     Ok(Reply::Written)
 }
 
@@ -104,9 +108,18 @@ pub(super) fn last_save(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
     Ok(Reply::Written)
 }
 
-/// `ROLE`: a master without replicas, as in INFO. Each node is the primary of some keys and has copies of
-/// others: CLUSTER SHARDS shows which.
+/// `ROLE`: a master without replicas, as in INFO, except for [Sentinel readers](followed_master). Each node
+/// is the primary of some keys and has copies of others: CLUSTER SHARDS shows which.
 pub(super) fn role(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
+    if let Some(master) = followed_master(context) {
+        context.to.array(5);
+        context.to.bulk(b"slave");
+        context.to.bulk(master.host().as_bytes());
+        context.to.integer(master.port.into());
+        context.to.bulk(b"connected");
+        context.to.integer(0);
+        return Ok(Reply::Written);
+    }
     context.to.array(3);
     context.to.bulk(b"master");
     context.to.integer(0);

@@ -6,9 +6,11 @@
 mod acl;
 mod admit;
 mod all_keys;
+mod arrivals;
 mod audit;
 mod auth;
 mod backup;
+mod bit_sets;
 mod bits;
 mod blocking;
 mod bodies;

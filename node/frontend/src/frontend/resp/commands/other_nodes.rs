@@ -68,6 +68,13 @@ fn answer_here(server: &ServerState, words: &[Bytes]) -> Vec<Bytes> {
             return Vec::from_iter(server.tuned.lock().by_client.get(EVENTS).cloned().map(Bytes::from));
         }
         (b"events", [events]) => set_events_here(server, events, true),
+        (b"reader", [host]) => server.referrals.note_reader(host),
+        (b"connected", [host, age_ms, nodes @ ..]) => {
+            let is_asked =
+                server.keyspace.roster()(None).own.is_some_and(|own| nodes.contains(&own.to_string().into()));
+            let answer = server.referrals.arrivals.has_connected(host, age_ms).filter(|_| is_asked);
+            return Vec::from_iter(answer.map(|answer| answer.to_string().into()));
+        }
         (b"referred", hosts) => server.referrals.adopt(hosts),
         (b"users", []) => {
             let users = server.keyspace.document(DocumentName::Users);
@@ -89,7 +96,7 @@ fn set_events_here(server: &ServerState, events: &[u8], replaces: bool) {
     });
 }
 
-async fn ask_others(server: &ServerState, words: Vec<Bytes>) -> Vec<Vec<Bytes>> {
+pub(super) async fn ask_others(server: &ServerState, words: Vec<Bytes>) -> Vec<Vec<Bytes>> {
     match server.keyspace.front_ends() {
         Some(front_ends) => front_ends.ask(words).await,
         None => Vec::new(),

@@ -1,6 +1,6 @@
 //! A node's memory of the cluster's Sentinel clients: their hosts, and their names for the master.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
@@ -8,6 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::arrivals::Arrivals;
 use crate::host::instant;
 
 /// Hosts of Sentinel clients that a node remembers. Beyond it, every host counts as one.
@@ -18,6 +19,9 @@ const MASTER_NAMES_MAX: usize = 64;
 const MASTER_NAME_BYTES_MAX: usize = 256;
 /// Time without a lease after which a node counts as cut off. An election takes less time.
 pub(super) const CUT_OFF_AFTER: Duration = Duration::from_secs(3);
+
+/// Time after a question for replicas in which the connections of its host expect one.
+const READER_TIME: Duration = Duration::from_secs(3);
 
 /// The clients that have asked for the master.
 #[derive(Debug, Default)]
@@ -31,6 +35,9 @@ pub(in crate::frontend::resp) struct Referrals {
     names: Mutex<VecDeque<Bytes>>,
     /// Time of the last check at which the node had a lease.
     leased_at: Mutex<Option<Instant>>,
+    /// The hosts that have lately asked for replicas, and when.
+    readers: Mutex<BTreeMap<IpAddr, Instant>>,
+    pub(in crate::frontend::resp) arrivals: Arrivals,
 }
 
 impl Referrals {
@@ -48,6 +55,23 @@ impl Referrals {
         for host in hosts.iter().filter_map(|host| str::from_utf8(host).ok()?.parse().ok()) {
             insert(&self.hosts, host);
         }
+    }
+
+    /// Notes that a client on this host has asked for replicas.
+    pub(super) fn note_reader(&self, host: &[u8]) {
+        let now = instant();
+        let mut readers = self.readers.lock();
+        readers.retain(|_, at| now.saturating_duration_since(*at) < READER_TIME);
+        let host = str::from_utf8(host).ok().and_then(|host| host.parse::<IpAddr>().ok());
+        if let Some(host) = host.filter(|_| readers.len() < SENTINEL_HOSTS_MAX) {
+            readers.insert(host.to_canonical(), now);
+        }
+    }
+
+    /// Returns whether a connection of this host, opened at `since`, may be one to a replica.
+    pub(super) fn is_reader(&self, host: IpAddr, since: Instant) -> bool {
+        let asked = self.readers.lock().get(&host.to_canonical()).copied();
+        asked.is_some_and(|asked| instant().saturating_duration_since(asked.min(since)) < READER_TIME)
     }
 
     /// Waits for hosts that the other nodes must learn of, and takes them.

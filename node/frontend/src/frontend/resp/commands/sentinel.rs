@@ -4,15 +4,27 @@
 //! database 3, where `NAME` is the setting `sentinel_master`; any other name means database 0. A node that is
 //! cut off from the majority names no master. `failover` reaches the clients that do not ask again.
 
-use bytes::Bytes;
+use std::net::IpAddr;
+use std::sync::Arc;
 
+use bytes::Bytes;
+use tokio::time::timeout;
+
+use super::arrivals::{self, PEERS_TIMEOUT};
 use super::cluster::redis_id;
 use super::command::run_subcommand;
-use super::context::{Context, Handled, Reply};
+use super::context::{Context, Handled, Reply, later};
 use super::errors::unknown_command;
+use super::other_nodes::ask_others;
+use crate::frontend::keyspace::ClientPlace;
 use crate::frontend::keyspace::masters::{Candidate, Candidates, Fitness};
 use crate::frontend::resp::encoder::Encoder;
 use crate::frontend::resp::parser::Args;
+use crate::frontend::resp::reply::Refusal;
+use crate::frontend::resp::state::ServerState;
+use crate::id::NodeId;
+
+const NO_MEMBER: &str = "ERR this node is no member of a cluster; ask another node";
 
 /// `SENTINEL subcommand ...`
 pub(super) fn if_enabled(context: &mut Context<'_>, args: Args<'_>) -> Handled {
@@ -22,57 +34,208 @@ pub(super) fn if_enabled(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     run_subcommand(context, args)
 }
 
-pub(super) fn sentinel(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    let server = context.server;
-    let host = context.client.peer.ip();
-    let to = &mut context.to;
-    let candidates = server.keyspace.roster()(context.client.local);
-    let usual = server.front_end.configured.borrow().node.sentinel_master.clone();
-    let serves = server.keyspace.leased_epoch().is_some() || server.referrals.has_recent_lease();
-    let flags = if serves { "master" } else { "master,s_down,o_down" };
-    let refer = |name: &[u8]| {
-        let master = candidates.master(host, database_of(name, &usual))?;
-        server.referrals.note_host(host, Some(master.id) != candidates.own);
-        Some(master)
+/// The cluster as this node describes it to one host.
+struct Described {
+    server: Arc<ServerState>,
+    host: IpAddr,
+    local: Option<IpAddr>,
+    candidates: Candidates,
+    usual: String,
+}
+
+impl Described {
+    /// Returns the cluster as far as addresses show which nodes the client can reach.
+    fn to(context: &Context<'_>) -> Self {
+        let server = Arc::clone(context.server);
+        let usual = server.front_end.configured.borrow().node.sentinel_master.clone();
+        let local = context.client.local;
+        Self {
+            candidates: server.keyspace.roster()(local),
+            server,
+            host: context.client.peer.ip(),
+            local,
+            usual,
+        }
+    }
+
+    /// Leaves only this node to a stranded host.
+    fn within_reach(mut self) -> Self {
+        if self.server.referrals.arrivals.is_stranded(self.host) {
+            self.candidates
+                .nodes
+                .iter_mut()
+                .for_each(|node| node.is_reachable = Some(node.id) == self.candidates.own);
+        }
+        self
+    }
+
+    /// Prepares the referral to the masters of these names.
+    async fn referring(mut self, names: Vec<Bytes>) -> Result<Self, Refusal> {
+        let masters = names.iter().filter_map(|name| self.master(name)).map(|master| master.id);
+        let others = masters.filter(|id| Some(*id) != self.candidates.own && self.serves()).collect();
+        arrivals::check(
+            &self.server.referrals.arrivals,
+            self.server.keyspace.front_ends(),
+            self.host,
+            others,
+        )
+        .await;
+        self.candidates = self.server.keyspace.roster()(self.local);
+        let described = self.within_reach();
+        for master in names.iter().filter_map(|name| described.master(name)) {
+            described.server.referrals.note_host(described.host, Some(master.id) != described.candidates.own);
+        }
+        Ok(described)
+    }
+
+    fn serves(&self) -> bool {
+        self.server.keyspace.leased_epoch().is_some() || self.server.referrals.has_recent_lease()
+    }
+
+    fn master(&self, name: &[u8]) -> Option<&Candidate> {
+        self.candidates.master(self.host, database_of(name, &self.usual))
+    }
+
+    /// Returns whether a node is the host's master under any name.
+    fn is_any_master(&self, node: NodeId) -> bool {
+        let names =
+            self.server.referrals.names().into_iter().chain(listed_names(&self.usual, &self.candidates));
+        names.filter_map(|name| self.master(&name)).any(|master| master.id == node)
+    }
+
+    /// Returns the healthy nodes besides the master. Prefers those that can report the role of a replica.
+    fn replicas(&self, name: &[u8]) -> Vec<&Candidate> {
+        let master = self.master(name).map(|master| master.id);
+        let others = self
+            .candidates
+            .nodes
+            .iter()
+            .filter(|it| it.is_reachable && it.fitness > Fitness::Departing && Some(it.id) != master);
+        let plain = Vec::from_iter(others.clone().filter(|node| !self.is_any_master(node.id)));
+        if plain.is_empty() { others.collect() } else { plain }
+    }
+
+    fn write_master(&self, name: &[u8], to: &mut Encoder<'_>) {
+        let flags = if self.serves() { "master" } else { "master,s_down,o_down" };
+        match self.master(name) {
+            Some(master) => describe(
+                &self.candidates,
+                master,
+                (name, flags),
+                &[("num-slaves", self.replicas(name).len().to_string())],
+                to,
+            ),
+            None => to.null_array(),
+        }
+    }
+}
+
+/// `SENTINEL GET-MASTER-ADDR-BY-NAME name`
+pub(super) fn address(context: &mut Context<'_>, args: Args<'_>) -> Handled {
+    let name = args.bytes(2);
+    context.server.referrals.note_name(&name);
+    later(context, Described::to(context).referring(vec![name.clone()]), move |cluster, to| {
+        let Some(master) = cluster.master(&name).filter(|_| cluster.serves()) else { return to.null_array() };
+        to.array(2);
+        to.bulk(master.place.host().as_bytes());
+        to.bulk(master.place.port.to_string().as_bytes());
+    })
+}
+
+/// `SENTINEL MASTER name`
+pub(super) fn master(context: &mut Context<'_>, args: Args<'_>) -> Handled {
+    let name = args.bytes(2);
+    context.server.referrals.note_name(&name);
+    let cluster = Described::to(context);
+    cluster.master(&name).ok_or(NO_MEMBER)?;
+    later(context, cluster.referring(vec![name.clone()]), move |cluster, to| cluster.write_master(&name, to))
+}
+
+/// `SENTINEL MASTERS`
+pub(super) fn masters(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
+    let cluster = Described::to(context);
+    let mut names = listed_names(&cluster.usual, &cluster.candidates);
+    later(context, cluster.referring(names.clone()), move |cluster, to| {
+        names.retain(|name| cluster.master(name).is_some());
+        to.array(names.len());
+        names.iter().for_each(|name| cluster.write_master(name, to));
+    })
+}
+
+/// `SENTINEL REPLICAS name`
+pub(super) fn replicas(context: &mut Context<'_>, args: Args<'_>) -> Handled {
+    let name = args.bytes(2);
+    let cluster = Described::to(context).within_reach();
+    let announced = async move {
+        let host = Bytes::from(cluster.host.to_string());
+        cluster.server.referrals.note_host(cluster.host, true);
+        cluster.server.referrals.note_reader(&host);
+        // The client checks the role as soon as it has the reply.
+        drop(timeout(PEERS_TIMEOUT, ask_others(&cluster.server, vec!["reader".into(), host])).await);
+        Ok(cluster)
     };
-    match args.get(1).to_ascii_lowercase().as_slice() {
-        b"get-master-addr-by-name" => {
-            server.referrals.note_name(args.get(2));
-            match refer(args.get(2)).filter(|_| serves) {
-                Some(master) => {
-                    to.array(2);
-                    to.bulk(master.place.host().as_bytes());
-                    to.bulk(master.place.port.to_string().as_bytes());
-                }
-                None => to.null_array(),
-            }
+    later(context, announced, move |cluster, to| {
+        let Some(master) = cluster.master(&name).filter(|_| cluster.serves()) else { return to.array(0) };
+        let link = [
+            ("master-link-down-time", "0".to_owned()),
+            ("master-link-status", "ok".to_owned()),
+            ("master-host", master.place.host().to_owned()),
+            ("master-port", master.place.port.to_string()),
+            ("slave-priority", "100".to_owned()),
+        ];
+        let replicas = cluster.replicas(&name);
+        to.array(replicas.len());
+        for node in replicas {
+            let name = format!("{}:{}", node.place.host(), node.place.port);
+            describe(&cluster.candidates, node, (name.as_bytes(), "slave"), &link, to);
         }
-        b"master" => {
-            server.referrals.note_name(args.get(2));
-            let master =
-                refer(args.get(2)).ok_or("ERR this node is no member of a cluster; ask another node")?;
-            describe(&candidates, master, args.get(2), flags, to);
-        }
-        b"masters" => {
-            let names = listed_names(&usual, &candidates);
-            let masters = Vec::from_iter(names.iter().filter_map(|name| Some((name, refer(name)?))));
-            to.array(masters.len());
-            for (name, master) in masters {
-                describe(&candidates, master, name, flags, to);
-            }
-        }
-        b"sentinels" => {
-            let up = candidates.nodes.iter().filter(|node| node.fitness > Fitness::Down);
-            let others = Vec::from_iter(up.filter(|node| Some(node.id) != candidates.own));
-            to.array(others.len());
-            for node in others {
-                describe(&candidates, node, redis_id(node.id).as_bytes(), "sentinel", to);
-            }
-        }
-        // No node is only a replica.
-        _ => to.array(0),
+    })
+}
+
+/// `SENTINEL SENTINELS name`
+pub(super) fn sentinels(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
+    let candidates = Described::to(context).candidates;
+    let up = candidates.nodes.iter().filter(|node| node.fitness > Fitness::Down);
+    let others = Vec::from_iter(up.filter(|node| Some(node.id) != candidates.own));
+    context.to.array(others.len());
+    for node in others {
+        describe(
+            &candidates,
+            node,
+            (redis_id(node.id).as_bytes(), "sentinel"),
+            &[("num-slaves", "0".to_owned())],
+            &mut context.to,
+        );
     }
     Ok(Reply::Written)
+}
+
+/// `SENTINEL CKQUORUM name`
+pub(super) fn check_quorum(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
+    let cluster = Described::to(context);
+    if !cluster.serves() {
+        return Err("NOQUORUM this node reaches no majority of the voters; see `caskctl doctor`".into());
+    }
+    let up = cluster.candidates.nodes.iter().filter(|node| node.fitness > Fitness::Down).count();
+    context.to.status(&format!("OK {up} usable Sentinels. This node reaches a majority of the voters"));
+    Ok(Reply::Written)
+}
+
+/// `SENTINEL MYID`
+pub(super) fn own_id(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
+    let own = Described::to(context).candidates.own.ok_or(NO_MEMBER)?;
+    context.to.bulk(redis_id(own).as_bytes());
+    Ok(Reply::Written)
+}
+
+/// Returns the master of which this node is a replica for a connection: its host has just asked for replicas,
+/// and has other masters. Such clients reject a node that reports the role of a master.
+pub(super) fn followed_master(context: &Context<'_>) -> Option<ClientPlace> {
+    let client = &context.client;
+    let is_reader = context.server.referrals.is_reader(client.peer.ip(), client.registered.since);
+    let cluster = is_reader.then(|| Described::to(context).within_reach())?;
+    cluster.candidates.own.filter(|own| !cluster.is_any_master(*own))?;
+    cluster.master(b"").map(|master| master.place.clone())
 }
 
 /// Returns the usual name of the master, and the name of each database that is kept together.
@@ -88,7 +251,13 @@ pub(super) fn database_of(name: &[u8], usual: &str) -> u16 {
 }
 
 /// Writes the fields of a node. The first of the `flags` is its role.
-fn describe(cluster: &Candidates, node: &Candidate, name: &[u8], flags: &str, to: &mut Encoder<'_>) {
+fn describe(
+    cluster: &Candidates,
+    node: &Candidate,
+    (name, flags): (&[u8], &str),
+    more: &[(&str, String)],
+    to: &mut Encoder<'_>,
+) {
     let fields = [
         ("ip", node.place.host().to_owned()),
         ("port", node.place.port.to_string()),
@@ -96,14 +265,13 @@ fn describe(cluster: &Candidates, node: &Candidate, name: &[u8], flags: &str, to
         ("flags", flags.to_owned()),
         ("role-reported", flags.split(',').next().unwrap_or(flags).to_owned()),
         ("config-epoch", cluster.epoch.to_string()),
-        ("num-slaves", "0".to_owned()),
         ("num-other-sentinels", cluster.nodes.len().saturating_sub(1).to_string()),
         ("quorum", "1".to_owned()),
     ];
-    to.map(1 + fields.len());
+    to.map(1 + fields.len() + more.len());
     to.name("name");
     to.bulk(name);
-    for (field, value) in fields {
+    for (field, value) in fields.iter().chain(more) {
         to.name(field);
         to.bulk(value.as_bytes());
     }
