@@ -65,6 +65,8 @@ pub enum Profile {
     Counts,
     /// Pipelines beside other clients: crowds, a faulty node beside a bystander, and reads between writes.
     Strangers,
+    /// Clients of three nodes share a queue, a rate limiter, a channel or a Sentinel.
+    Sharing,
     /// Redis clients that fill all disks, or find them full, and then read and delete.
     Full,
     /// Clients that ask the nodes for the master, while nodes fail, stop and return.

@@ -149,6 +149,7 @@ fn faults_that_show(planted: Option<&str>) -> Profile {
             | "ReassembleBesidePrimary"
             | "ReassembleUnflushed",
         ) => Profile::Reassembly,
+        Some("TimeOfOwnNode" | "TurnIsStall" | "LockHidesPages") => Profile::Sharing,
         Some("OlderBaseDecides") => Profile::OlderBase,
         Some("AnyAssignment") => Profile::Membership,
         Some("ReconcileOlderGeneration" | "OverwriteUnmerged" | "TermsOfTheLostSide" | "ServeUncompared") => {

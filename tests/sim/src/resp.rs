@@ -22,6 +22,7 @@ mod rest;
 pub(crate) mod restored_votes;
 pub(crate) mod sentinels;
 mod serial;
+pub(crate) mod sharing;
 pub(crate) mod soak;
 mod stage;
 pub(crate) mod steps;

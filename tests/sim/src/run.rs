@@ -229,6 +229,7 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
         | Profile::Steps
         | Profile::Counts
         | Profile::Strangers
+        | Profile::Sharing
         | Profile::Full
         | Profile::Sentinels
         | Profile::Deliveries

@@ -36,6 +36,7 @@ const ABSENCES: u64 = 24;
 const LOST_DISK: u64 = 30;
 const OLDER_BASE: u64 = 8;
 const REASSEMBLY: u64 = 8;
+const SHARING: u64 = 4;
 const TOGETHER: [(&str, u64); 8] = [
     ("lost-disk", 10),
     ("older-base", 4),
@@ -228,6 +229,11 @@ fn background_work_keeps_up_with_a_steady_load_also_while_a_node_is_away() {
 #[test]
 fn long_absence_keeps_no_tombstone_revives_no_key_and_leaves_the_voters_spread() {
     must_be_clean("absences", ABSENCES);
+}
+
+#[test]
+fn clients_of_three_nodes_share_a_queue_a_clock_and_a_channel() {
+    must_be_clean("sharing", SHARING);
 }
 
 #[test]

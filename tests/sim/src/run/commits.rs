@@ -18,7 +18,7 @@ use crate::pace::{self, Pace};
 use crate::resp::pipelines::Pipelines;
 use crate::resp::steps::Stepped;
 use crate::resp::votes::Ambush;
-use crate::resp::{counts, deliveries, full, moves, sentinels, strangers};
+use crate::resp::{counts, deliveries, full, moves, sentinels, sharing, strangers};
 use crate::schedule::{Schedule, draw};
 use crate::world::{Shape, World};
 
@@ -31,7 +31,7 @@ const UPGRADE_EVERY: u64 = 12;
 pub(super) async fn simulate(seed: u64, mut rng: StdRng, profile: Profile) -> Result<Report, Failed> {
     let nodes = match profile {
         Profile::Votes => 5,
-        Profile::Steps | Profile::Strangers | Profile::Deliveries | Profile::Moves => 3,
+        Profile::Steps | Profile::Strangers | Profile::Sharing | Profile::Deliveries | Profile::Moves => 3,
         Profile::Sentinels => 3 + (seed % 2) as usize,
         _ if seed % 3 == 1 => 1,
         _ => 3,
@@ -80,6 +80,7 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng, profile: Profile) -> Re
         let (operations, faults) = match profile {
             Profile::Counts => (counts::check(&world, seed).await?, 0),
             Profile::Strangers => then_heal(&world, strangers::play(&world, seed, &mut rng)).await?,
+            Profile::Sharing => then_heal(&world, sharing::play(&world, seed, &mut rng)).await?,
             Profile::Sentinels => then_heal(&world, sentinels::play(&world, seed, &mut rng)).await?,
             Profile::Deliveries => then_heal(&world, deliveries::play(&world, seed, &mut rng)).await?,
             Profile::Moves => then_heal(&world, moves::play(&world, seed, &mut rng)).await?,

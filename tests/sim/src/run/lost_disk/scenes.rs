@@ -10,7 +10,7 @@ use super::{EVENTS, LostDisk};
 use crate::faults::Fault;
 use crate::run::apply_faults;
 
-/// What happens after a node has died with writes that its partner lacks.
+/// The events after a node has died with writes that its partner lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Scene {
     /// The partner continues, and then loses its disk.
