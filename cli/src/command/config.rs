@@ -146,7 +146,7 @@ async fn report(addr: &Addr, names: &[String], out: &mut Output) -> anyhow::Resu
     Ok(Exit::Done)
 }
 
-fn failure<T>(answer: &Answer<T>) -> Option<String> {
+pub(super) fn failure<T>(answer: &Answer<T>) -> Option<String> {
     answer.answer.as_ref().err().map(|why| format!("{} ({why})", answer.member.client_addr))
 }
 

@@ -308,3 +308,19 @@ fn own_minimum_of_one_node_counts_for_a_stop_and_for_a_flush_at_another() {
         Ok(())
     });
 }
+
+#[test]
+fn no_node_can_stop_while_the_settings_of_the_others_cannot_be_read() {
+    with_cluster(Builder::new(2), LIMIT, async |cluster| {
+        let id = cluster.ids().await?.remove(1);
+        eventually("the node can stop", SOON, async || {
+            caskctl(cluster, &["node", "can-stop", &id]).await?.success()
+        })
+        .await?;
+        let mut client = cluster.node(0)?.client().await?;
+        client.ask::<()>(cmd("ACL").arg(&["SETUSER", "default", "-cask.config"])).await?;
+        let refused = caskctl(cluster, &["node", "can-stop", &id]).await?;
+        ensure!(refused.code == Some(1), "{refused:?}");
+        Ok(())
+    });
+}

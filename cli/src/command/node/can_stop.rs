@@ -19,10 +19,13 @@ pub(super) async fn run(addr: &Addr, node: &str, out: &mut Output) -> anyhow::Re
     let member =
         member.with_context(|| format!("no member is named '{node}'; `caskctl nodes` lists them"))?;
     // Each node may have its own value, and older releases have none.
-    let answers = config::ask_all(addr, "min_replicas_to_write").await?;
-    let staying = answers.into_iter().filter(|it| it.member.id != member.id).filter_map(|it| it.answer.ok());
-    let followers_min = staying.flatten().filter_map(|(_, it)| it.value.parse().ok()).max().unwrap_or(0);
-    let obstacle = obstacle(member, &status, &nodes, &client.read(&ring)?, followers_min);
+    let mut answers = config::ask_all(addr, "min_replicas_to_write").await?;
+    answers.retain(|it| it.member.id != member.id);
+    let settings = answers.iter().filter_map(|it| it.answer.as_ref().ok()).flatten();
+    let followers_min = settings.filter_map(|(_, it)| it.value.parse().ok()).max().unwrap_or(0);
+    let unread = answers.iter().find_map(config::failure).filter(|_| member.state != "down");
+    let obstacle = obstacle(member, &status, &nodes, &client.read(&ring)?, followers_min)
+        .or(unread.map(|node| format!("the settings of {node} cannot be read; see `caskctl doctor`")));
     let text = match &obstacle {
         None if member.state == "down" => format!("node {} is down already", member.label()),
         None => format!("node {} can stop now", member.label()),
