@@ -56,8 +56,7 @@ pub(crate) fn run_once(core: &Core, merges: &dyn Fn() -> bool) -> Result<Merged,
         core.merges.stop.store(false, Ordering::Release);
     }
     do_chores(core);
-    let is_held = core.merges.is_held.load(Ordering::Acquire) && !core.merges.is_space_low();
-    let merged = if !is_held && merges() { merge_while_due(core, merges) } else { Ok(Merged::default()) };
+    let merged = if merges() { merge_while_due(core, merges) } else { Ok(Merged::default()) };
     // Also after a failed merge, whose inputs stay.
     let hints = write_hints(core, &[]);
     let mut done = merged?;

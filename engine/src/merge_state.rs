@@ -47,8 +47,8 @@ pub(crate) struct Merges {
     pub(crate) stop: AtomicBool,
     /// Whether files are also due because tombstones wait for them.
     pub(crate) frees_tombstones: AtomicBool,
-    /// Whether due merges wait, unless space is low.
-    pub(crate) is_held: AtomicBool,
+    /// Files with lower ids are not due, unless space is low.
+    pub(crate) held_below: AtomicU64,
     policy: Mutex<Policy>,
     /// The store is being closed: a run must stop, and no other may begin.
     closing: AtomicBool,
@@ -71,7 +71,7 @@ impl Merges {
         Self {
             running: Mutex::new(()),
             frees_tombstones: AtomicBool::new(false),
-            is_held: AtomicBool::new(false),
+            held_below: AtomicU64::new(0),
             stop: AtomicBool::new(false),
             policy: Mutex::new(Policy::of(options)),
             closing: AtomicBool::new(false),

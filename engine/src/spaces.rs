@@ -9,6 +9,7 @@
 //! scrap               \0caskade:r{TAG} | tree id 16 | page number 1 to 8
 //! alarm               \0caskade:a{TAG} | hash of the collection's key 16
 //! receipt             \0caskade:o{TAG} | name of its lane
+//! origin              \0caskade:m{TAG} | position of a merged key 8, or nothing
 //! ```
 //!
 //! Numbers are big-endian, and page numbers have no leading zero bytes. `TAG` is a hash tag of the record's
@@ -227,6 +228,21 @@ pub fn receipt_key(partition: Partition, lane: &[u8]) -> Vec<u8> {
 #[inline]
 pub fn is_receipt(key: &[u8]) -> bool {
     matches!(split(key), Some((b'o', _)))
+}
+
+/// Returns the key of the record that says where a merge by value has found the key at a position. Without a
+/// position, it is that of the whole partition.
+#[doc(hidden)]
+pub fn origin_key(partition: Partition, position: Option<u64>) -> Vec<u8> {
+    let mut key = prefix(b'm', partition, size_of::<u64>());
+    key.extend(position.into_iter().flat_map(u64::to_be_bytes));
+    key
+}
+
+/// Returns whether this is the key of an origin.
+#[doc(hidden)]
+pub fn is_origin(key: &[u8]) -> bool {
+    matches!(split(key), Some((b'm', _)))
 }
 
 #[cfg(test)]

@@ -139,6 +139,10 @@ fn is_free(file: &&Arc<DataFile>) -> bool {
     !file.is_active() && !file.is_pinned() && !file.is_damaged()
 }
 
+fn is_held(core: &Core, file: &DataFile) -> bool {
+    file.id < core.merges.held_below.load(Ordering::Acquire) && !core.merges.is_space_low()
+}
+
 fn due_files(core: &Core, due: Due) -> Vec<Candidate> {
     let files = core.files.all();
     let (collectable, waiting) = clean_tombstone_bytes(core, &files);
@@ -168,7 +172,7 @@ fn reach_in_the_way(core: &Core, files: &[Arc<DataFile>], waiting: &[(u64, u64)]
     if !core.merges.frees_tombstones.load(Ordering::Relaxed) {
         return None;
     }
-    let free = Vec::from_iter(files.iter().filter(is_free).cloned());
+    let free = Vec::from_iter(files.iter().filter(is_free).filter(|file| !is_held(core, file)).cloned());
     let staying = reach_of_others(core, &free).min(core.log.settled_below());
     let freed = waiting.iter().filter(|(bound, _)| *bound < staying);
     let highest = freed.clone().map(|(bound, _)| *bound).max()?;
@@ -176,7 +180,8 @@ fn reach_in_the_way(core: &Core, files: &[Arc<DataFile>], waiting: &[(u64, u64)]
     (copied / COPIED_PER_TOMBSTONE_BYTE <= freed.map(|(_, bytes)| bytes).sum()).then_some(highest)
 }
 
-fn triggered(core: &Core, all: Vec<Candidate>, reach_in_the_way: Option<u64>) -> Vec<Candidate> {
+fn triggered(core: &Core, mut all: Vec<Candidate>, reach_in_the_way: Option<u64>) -> Vec<Candidate> {
+    all.retain(|candidate| !is_held(core, &candidate.file));
     let policy = core.merges.policy();
     // Any two small files fit into one, so each such merge leaves fewer files, and the merges end.
     let small = policy.small_file.min(core.options.max_file_size / 2);

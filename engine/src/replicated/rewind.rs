@@ -17,10 +17,33 @@ use crate::slots::Partition;
 type Former = BTreeMap<Bytes, Option<(InventoryEntry, Place)>>;
 
 impl Store {
-    /// Lets due merges wait, so that replaced records stay. Low space and [`Store::merge`] override that.
+    /// Keeps the present files out of merges, so that replaced records stay. Later files are merged as usual.
+    /// Low space and [`Store::merge`] override the hold.
     #[doc(hidden)]
     pub fn hold_merges(&self, holds: bool) {
-        self.0.merges.is_held.store(holds, Ordering::Release);
+        let below = if holds { self.0.directory.highest_id() + 1 } else { 0 };
+        self.0.merges.held_below.store(below, Ordering::Release);
+    }
+
+    /// Returns whether files are kept out of merges.
+    #[doc(hidden)]
+    pub fn holds_merges(&self) -> bool {
+        self.0.merges.held_below.load(Ordering::Acquire) > 0
+    }
+
+    /// Returns the newest records up to a version that the files have at these positions, without a proof.
+    /// A key with only later records gets a tombstone of version 0.
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    #[doc(hidden)]
+    pub fn newest_up_to(
+        &self,
+        partition: Partition,
+        up_to: Version,
+        positions: &BTreeSet<u64>,
+    ) -> Result<Vec<Record>, ReadError> {
+        retry(|| self.read_former(self.former(partition, up_to, positions)?))
     }
 
     /// Returns the records that the keys at these positions had at the version `up_to`, if they have changed
@@ -56,12 +79,19 @@ impl Store {
                 return Ok(None);
             }
             former.retain(|key, _| positions.contains(&position_of(key)));
-            let records = former.into_iter().map(|(key, found)| match found {
-                Some((entry, place)) if !entry.tombstone => place.read(&self.0),
-                _ => Ok(Record { key, version: up_to, expiry_ms: 0, user_flags: 0, value: None }),
-            });
-            records.collect::<Result<_, _>>().map(Some)
+            self.read_former(former).map(Some)
         })
+    }
+
+    fn read_former(&self, former: Former) -> Result<Vec<Record>, ReadError> {
+        let records = former.into_iter().map(|(key, found)| match found {
+            Some((entry, place)) if !entry.tombstone => place.read(&self.0),
+            _ => {
+                let version = found.map_or(0, |(entry, _)| entry.version);
+                Ok(Record { key, version, expiry_ms: 0, user_flags: 0, value: None })
+            }
+        });
+        records.collect()
     }
 
     fn former(
@@ -128,6 +158,16 @@ mod tests {
             }
             count
         };
+        store.write_all_hints().unwrap();
+        store.hold_merges(true);
+        for version in 61..70 {
+            let value = Some(Bytes::from_static(b"later"));
+            store
+                .apply(vec![Record { key: "b".into(), version, expiry_ms: 0, user_flags: 0, value }])
+                .unwrap();
+            store.write_all_hints().unwrap();
+        }
+        assert!(store.run_once().unwrap().files > 0, "later files are not held");
         assert_eq!(count_found(), 60);
         store.merge().unwrap();
         assert!((1..10).contains(&count_found()));

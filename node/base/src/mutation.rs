@@ -289,6 +289,8 @@ pub enum Mutation {
     KeepStrayOfBase,
     /// R31: a primary that has restarted leaves the strays of its stand-in.
     KeepStrayOfStandIn,
+    /// R31: after a give-up, a stray stays in the place of a page.
+    KeepStrayPage,
     /// R31: a base is promoted while its primary has a lease.
     ReassembleBesidePrimary,
     /// R31: a base keeps the records that a flush has dropped during its absence.
@@ -297,6 +299,10 @@ pub enum Mutation {
     TimeOfOwnNode,
     /// R26: a wait behind the transaction of another node counts as a stall.
     TurnIsStall,
+    /// R23: a message leaves before the writes ahead of it are durable.
+    PublishBeforeDurable,
+    /// R23: a piece is repeated at a new primary, although the one before it may be lost.
+    PieceAfterLostPiece,
     /// R26: a transaction waits for pages that its own lock hides.
     LockHidesPages,
     /// R31: a stand-in lets merges drop its tombstones.
@@ -305,11 +311,13 @@ pub enum Mutation {
     ReassembleWithoutJournal,
     /// R32: a merge deletes only the keys whose tombstones are left.
     OlderBaseDecides,
+    /// R32: the first copy that is merged wins against a newer one.
+    ForgetOrigins,
 }
 
 impl Mutation {
     /// Every planted bug.
-    pub const ALL: [Self; 148] = [
+    pub const ALL: [Self; 152] = [
         Self::OldTermAfterRestart,
         Self::Gaps,
         Self::AcknowledgePastFailure,
@@ -450,14 +458,18 @@ impl Mutation {
         Self::IgnoreStrays,
         Self::KeepStrayOfBase,
         Self::KeepStrayOfStandIn,
+        Self::KeepStrayPage,
         Self::ReassembleBesidePrimary,
         Self::ReassembleUnflushed,
         Self::TimeOfOwnNode,
         Self::TurnIsStall,
+        Self::PublishBeforeDurable,
+        Self::PieceAfterLostPiece,
         Self::LockHidesPages,
         Self::StandInDropsTombstones,
         Self::ReassembleWithoutJournal,
         Self::OlderBaseDecides,
+        Self::ForgetOrigins,
     ];
 }
 

@@ -88,6 +88,8 @@ pub enum Profile {
     /// Scenes in which a base and a stand-in must serve without an operator: strays on either, a flush, and a
     /// primary that is only cut off.
     Reassembly,
+    /// An operator gives a lost disk up at once, while large hashes have strays.
+    GiveUp,
     /// The search of all short sequences, on the cluster that the seed selects.
     Sequences,
 }

@@ -150,7 +150,8 @@ fn faults_that_show(planted: Option<&str>) -> Profile {
             | "ReassembleUnflushed",
         ) => Profile::Reassembly,
         Some("TimeOfOwnNode" | "TurnIsStall" | "LockHidesPages") => Profile::Sharing,
-        Some("OlderBaseDecides") => Profile::OlderBase,
+        Some("KeepStrayPage") => Profile::GiveUp,
+        Some("OlderBaseDecides" | "ForgetOrigins") => Profile::OlderBase,
         Some("AnyAssignment") => Profile::Membership,
         Some("ReconcileOlderGeneration" | "OverwriteUnmerged" | "TermsOfTheLostSide" | "ServeUncompared") => {
             Profile::Takeover

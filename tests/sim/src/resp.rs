@@ -11,6 +11,7 @@ pub(crate) mod deliveries;
 mod draw;
 mod early_reads;
 pub(crate) mod full;
+pub(crate) mod hashes;
 mod messages;
 mod model;
 pub(crate) mod moves;

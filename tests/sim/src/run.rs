@@ -222,6 +222,7 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
         Profile::Absences => return absences::simulate(seed, rng).await,
         Profile::Flush => return flush::simulate(rng).await,
         Profile::LostDisk => return lost_disk::simulate(seed, rng).await,
+        Profile::GiveUp => return lost_disk::simulate_give_up(seed, rng).await,
         Profile::Reassembly => return lost_disk::simulate_scene(seed, rng).await,
         Profile::OlderBase => return older_base::simulate(seed, rng).await,
         Profile::Order

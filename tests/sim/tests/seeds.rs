@@ -34,6 +34,7 @@ const MOVES: u64 = 12;
 const SOAK: u64 = 3;
 const ABSENCES: u64 = 24;
 const LOST_DISK: u64 = 30;
+const GIVE_UP: u64 = 4;
 const OLDER_BASE: u64 = 8;
 const REASSEMBLY: u64 = 8;
 const SHARING: u64 = 4;
@@ -240,6 +241,7 @@ fn clients_of_three_nodes_share_a_queue_a_clock_and_a_channel() {
 fn one_lost_disk_loses_nothing_whenever_it_is_lost() {
     must_be_clean("lost-disk", LOST_DISK);
     must_be_clean("reassembly", REASSEMBLY);
+    must_be_clean("give-up", GIVE_UP);
 }
 
 #[test]

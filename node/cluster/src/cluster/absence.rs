@@ -133,12 +133,15 @@ impl Absence {
             start.holders.retain(is_sound);
         }
         if entry.lossy_term != former.lossy_term {
-            self.starts.clear();
             // A settled term is that of a flush, which each copy repeats for itself (R22).
             if !entry.settled {
                 self.end_claims();
             }
             self.is_given_up |= entry.primary().is_some_and(|node| !former.is_in_sync(node));
+            // The fetch after a give-up needs them to find the strays.
+            if !self.is_given_up {
+                self.starts.clear();
+            }
         }
     }
 

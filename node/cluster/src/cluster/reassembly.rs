@@ -122,7 +122,9 @@ impl ClusterState {
         let holders = entry.primary().into_iter().chain(holder.filter(is_same).map(|named| named.node));
         let absence = edits.absence(partition)?;
         let is_new = absence.awaits_start(entry);
-        absence.is_given_up = false;
+        if std::mem::take(&mut absence.is_given_up) {
+            absence.starts.clear();
+        }
         if let Some(last) = absence
             .starts
             .last_mut()

@@ -2,13 +2,14 @@
 //! and starts the expiry and the sweeper.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use caskade_engine::slots::all_partitions;
 use parking_lot::Mutex;
 
 use super::cells::{Cells, Reply, Role};
 use super::expire::Expiry;
+use super::merge_hold::MergeHold;
 use super::retention::Retention;
 use super::shared::Shared;
 use super::sweeper::Sweeper;
@@ -21,8 +22,6 @@ use crate::partition::{Follower, Phase};
 /// Time for which a primary retries the append of a write that other nodes may hold, before it gives the
 /// partition up.
 const STUCK_MS: u64 = 1_000;
-/// Time after the first lease for which merges wait for copies that may have strays.
-const STRAYS_MS: u64 = 60_000;
 
 /// Periodic work on the partitions of a node.
 pub(super) struct Maintenance {
@@ -32,8 +31,7 @@ pub(super) struct Maintenance {
     pub(super) retention: Mutex<Retention>,
     expiry: Arc<Expiry>,
     sweeper: Arc<Sweeper>,
-    /// Monotonic time at which this process first took part, in milliseconds.
-    first_lease_ms: OnceLock<u64>,
+    merge_hold: Mutex<MergeHold>,
 }
 
 impl Maintenance {
@@ -47,7 +45,7 @@ impl Maintenance {
             retention: Mutex::default(),
             expiry: Expiry::new(cells),
             sweeper: Sweeper::new(cells),
-            first_lease_ms: OnceLock::new(),
+            merge_hold: Mutex::default(),
         }
     }
 
@@ -58,28 +56,13 @@ impl Maintenance {
         }
         if self.shared.lease.is_held() {
             self.shared.redundancy.note_lease(self.shared.host.wall_ms());
-            self.release_merges();
         }
+        self.merge_hold.lock().update(&self.shared);
         self.check_pending_writes();
         self.expiry.start_if_due();
         self.cells.expire_lines();
         self.sweeper.start_if_due();
         self.shared.attend_to_gaps();
-    }
-
-    /// Ends the hold on merges with which a node starts. Until then they could remove the records that strays
-    /// have replaced, which a reassembly needs (rule R31).
-    fn release_merges(&self) {
-        let view = self.shared.view.load();
-        if view.takes_part.is_none() {
-            return;
-        }
-        let now_ms = self.shared.host.monotonic_ms();
-        let is_early = now_ms < self.first_lease_ms.get_or_init(|| now_ms) + STRAYS_MS;
-        let mut bases = view.absences.0.values().filter(|it| !it.starts.is_empty()).flat_map(|it| &it.bases);
-        if !is_early || !bases.any(|base| base.node == self.shared.node && base.needs.is_some()) {
-            self.shared.engine.hold_merges(false);
-        }
     }
 
     /// Proposes to suspend replicas that have not acknowledged a write within the replica time-out (rule R8).

@@ -506,6 +506,9 @@ pub(super) enum BulkAction {
     Newest { after: u64, positions: Vec<u64> },
     /// Asks an unmerged copy which keys it knows to be deleted without a tombstone. Protocol 5.
     Forgotten,
+    /// Fetches like `Records` the newest records up to a version, also replaced ones. The positions ascend.
+    /// Protocol 5.
+    Former { up_to: u64, positions: Vec<u64> },
 }
 
 /// A step by which a replica inherits the history of its primary: see [`caskade_engine::inheritance`].

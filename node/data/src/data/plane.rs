@@ -603,6 +603,7 @@ impl Plane {
         self.moments.maintain();
         self.copier.resume_replicas();
         self.reconciler.regain_history();
+        self.reconciler.rejoiner.origins.remove_unneeded();
         self.copier.note_backlog();
         self.router.finish_transactions();
         self.shared.damage.give_up_lost_files(&self.shared.engine, &self.shared.notices);

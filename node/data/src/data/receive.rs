@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use caskade_engine::replicated::{InventoryEntry, Store};
+use caskade_engine::replicated::{InventoryEntry, Store, position_of};
 use caskade_engine::slots::all_partitions;
 use caskade_engine::{AppendError, ReadError, Record};
 
@@ -19,7 +19,7 @@ use super::message::{
 use crate::id::{Epoch, NodeId, Partition, Term};
 use crate::mutation::{Mutation, planted};
 use crate::net::{Class, Refused, Responder, wire};
-use crate::partition::{Frame, Rejection, ReplicaEvent, records_bytes, version};
+use crate::partition::{Frame, Rejection, ReplicaEvent, batch_bytes, records_bytes, version};
 
 impl Cells {
     pub(super) fn on_replication(self: &Arc<Self>, from: NodeId, body: Bytes, reply: Responder) {
@@ -139,7 +139,7 @@ impl Cells {
         is_named
             && match action {
                 // For a reassembly or a give-up. A pending append could add a write behind the listing (R31).
-                BulkAction::InventoryPage { .. } | BulkAction::Records(_) => {
+                BulkAction::InventoryPage { .. } | BulkAction::Records(_) | BulkAction::Former { .. } => {
                     let is_sound = !state.is_live_primary(partition) && !self.shared.damage.is_in(partition);
                     (is_sound || entry.primary() == Some(from)) && !self.appends(partition).is_any()
                 }
@@ -185,6 +185,14 @@ impl Cells {
             BulkAction::Records(positions) => {
                 let engine = self.shared.engine.clone();
                 self.shared.readers.answer(reply, move || records_answer(&engine, partition, &positions));
+            }
+            BulkAction::Former { up_to, positions } => {
+                let engine = self.shared.engine.clone();
+                let readers = self.shared.readers.clone();
+                let find = move || {
+                    reply.send(wire::encode(&former_answer(&engine, partition, up_to, &positions)).into())
+                };
+                self.shared.host.spawn(async move { readers.run(find).await });
             }
             BulkAction::Store(records) => store(records, Vec::new(), reply),
             BulkAction::StoreTimed { records, times_ms } => store(records, times_ms, reply),
@@ -256,6 +264,22 @@ fn records_answer(engine: &Store, partition: Partition, positions: &[u64]) -> Bu
         },
         Err(error) => BulkAnswer::Refused(error.to_string()),
     }
+}
+
+fn former_answer(engine: &Store, partition: Partition, up_to: u64, positions: &[u64]) -> BulkAnswer {
+    let mut records = match engine.newest_up_to(partition, up_to, &positions.iter().copied().collect()) {
+        Ok(records) => records,
+        Err(error) => return BulkAnswer::Refused(error.to_string()),
+    };
+    records.sort_by_cached_key(|record| position_of(&record.key));
+    let mut bytes = 0;
+    let last = records.iter().find(|record| {
+        bytes += batch_bytes(record);
+        bytes >= BULK_BYTES as u64
+    });
+    let last = last.map_or(u64::MAX, |record| position_of(&record.key));
+    records.retain(|record| position_of(&record.key) <= last);
+    BulkAnswer::Records { records, positions: positions.partition_point(|it| *it <= last) as u32 }
 }
 
 /// Reads the keys of the records at these positions, a page of records at a time.

@@ -5,6 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_engine::replicated::Store;
+use caskade_engine::slots::all_partitions;
+use caskade_engine::spaces::{Space, is_origin};
 use caskade_node::cluster::state::{Cause, Change, Loss};
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -108,6 +111,45 @@ impl Ledger {
         Ok(given_up)
     }
 
+    /// Starts all nodes that have a disk, and gives the lost one up before they can reassemble its
+    /// partitions.
+    pub(super) async fn give_up_at_once(&self) -> Option<String> {
+        self.world.lock().heal();
+        let began = Instant::now();
+        let mut given_up = None;
+        while given_up.is_none()
+            && began.elapsed() < OPERATOR_PATIENCE
+            && self.world.lock().attend_to_loss(true, &mut given_up)
+        {
+            sleep(Duration::from_millis(3)).await;
+        }
+        given_up
+    }
+
+    async fn wait_without_origins(&self) -> Result<(), String> {
+        let has_origins = |engine: &Store| {
+            all_partitions().any(|partition| {
+                let page = engine.space_page(partition, Space::Other, 0, 1 << 10, |it| is_origin(&it.key));
+                page.is_ok_and(|page| !page.keys.is_empty())
+            })
+        };
+        let began = Instant::now();
+        while self
+            .world
+            .lock()
+            .nodes
+            .iter()
+            .filter_map(|it| it.process.as_ref())
+            .any(|it| has_origins(&it.engine))
+        {
+            if began.elapsed() > HEAL_MAX {
+                return Err("the origins of merged keys stay".to_owned());
+            }
+            sleep(HEAL_PAUSE).await;
+        }
+        Ok(())
+    }
+
     /// Reads every key, and compares all copies.
     pub(super) async fn check(&self) -> Result<Report, String> {
         let allowed = self.allowed.lock().clone();
@@ -125,6 +167,7 @@ impl Ledger {
             }
         }
         wait_equal(&self.world).await?;
+        self.wait_without_origins().await?;
         let world = self.world.lock();
         let (operations, unknown) = self.clients.history().count();
         Ok(Report {
@@ -151,7 +194,12 @@ impl World {
     /// Has all running nodes drop the tombstones that they may.
     pub(super) fn merge_all(&self) {
         for process in self.nodes.iter().filter_map(|node| node.process.as_ref()) {
-            drop(process.machine.step(|| process.engine.merge()));
+            let engine = &process.engine;
+            drop(
+                process
+                    .machine
+                    .step(|| if engine.holds_merges() { engine.run_once() } else { engine.merge() }),
+            );
         }
     }
 

@@ -29,6 +29,7 @@ use crate::clients::Clients;
 use crate::collections::Collections;
 use crate::faults::{Fault, Profile};
 use crate::invariants::{self, Watch};
+use crate::resp::hashes::Hashes;
 use crate::world::{Shape, World};
 
 /// Events of one seed.
@@ -44,6 +45,7 @@ const WRITES_MAX: u32 = 1 << 20;
 struct Unique {
     /// If present, the busy clients write these instead of single keys.
     pairs: Option<Pairs>,
+    hashes: Option<Hashes>,
     acknowledged: Mutex<Vec<Bytes>>,
     /// Whether an event is about to happen, so that the writers do not pause.
     hurries: AtomicBool,
@@ -61,7 +63,8 @@ struct LostDisk {
     stores: BTreeMap<usize, Store>,
     /// Whether writes are in flight at the events.
     is_busy: bool,
-    /// If present, it replaces the random events, and must need no operator.
+    /// If present, it replaces the random events, and must need no operator. With hashes, one intervenes all
+    /// the same.
     scene: Option<Scene>,
 }
 
@@ -76,8 +79,14 @@ pub(super) async fn simulate_scene(seed: u64, rng: StdRng) -> Result<Report, Fai
     run(if scene == Scene::Flush { 1 } else { seed / 4 % 2 * 2 }, rng, Some(scene)).await
 }
 
-/// `clients` selects the writes in flight: none if it is odd, pairs for 2 modulo 4, and collections for a
-/// multiple of 8.
+/// Runs one seed of [`Profile::GiveUp`].
+pub(super) async fn simulate_give_up(seed: u64, rng: StdRng) -> Result<Report, Failed> {
+    let scenes = [Scene::StraysOfBase, Scene::StraysOfStandIn, Scene::CatchingUp];
+    run(4, rng, scenes.get(seed as usize % 4).copied()).await
+}
+
+/// `clients` selects the writes in flight: none if it is odd, pairs for 2 modulo 4, hashes for 4 modulo 8,
+/// and collections for a multiple of 8.
 async fn run(clients: u64, mut rng: StdRng, scene: Option<Scene>) -> Result<Report, Failed> {
     let nodes = if scene.is_some() { 3 } else { [3, 3, 3, 4, 5][rng.random_range(0..5)] };
     let shape = Shape {
@@ -96,12 +105,13 @@ async fn run(clients: u64, mut rng: StdRng, scene: Option<Scene>) -> Result<Repo
     let world = Arc::clone(&ledger.world);
     let trace = world.lock().trace();
     let pairs = (clients % 4 == 2).then(|| Pairs::new(world.clone()));
+    let hashes = (clients % 8 == 4).then(|| Hashes::new(&world));
     let mut run = LostDisk {
         rng,
         ledger,
         world,
         watched: invariants::watched(),
-        unique: Arc::new(Unique { pairs, ..Unique::default() }),
+        unique: Arc::new(Unique { pairs, hashes, ..Unique::default() }),
         stores: BTreeMap::new(),
         is_busy: clients.is_multiple_of(2),
         scene,
@@ -113,6 +123,9 @@ impl LostDisk {
     async fn phases(&mut self, has_collections: bool) -> Result<Report, String> {
         wait_healed(&self.world, &mut self.watched, FORM_MAX).await?;
         self.ledger.write_all(0, 0..CHANGING_KEYS, Some("first")).await;
+        if let Some(hashes) = &self.unique.hashes {
+            hashes.fill(&mut self.rng).await;
+        }
         let clients = Clients::new(self.world.clone(), true);
         let mut collections = has_collections
             .then(|| Collections::start(&self.world, self.rng.random(), Profile::Collections, false));
@@ -141,7 +154,12 @@ impl LostDisk {
                 None => Ok(()),
             }
         };
-        let (stopped, given_up) = futures::join!(stopping, self.ledger.recover(&mut self.watched));
+        let is_hasty = self.unique.hashes.is_some() && self.scene.is_some();
+        let recovering = async {
+            let at_once = if is_hasty { self.ledger.give_up_at_once().await } else { None };
+            self.ledger.recover(&mut self.watched).await.map(|later| later.or(at_once))
+        };
+        let (stopped, given_up) = futures::join!(stopping, recovering);
         let given_up = given_up?;
         let report = Report {
             faults: EVENTS as u64,
@@ -151,8 +169,11 @@ impl LostDisk {
         if let Some(pairs) = &self.unique.pairs {
             pairs.check(given_up.is_some()).await?;
         }
+        if let Some(hashes) = &self.unique.hashes {
+            hashes.check(&mut self.rng).await.map_err(|why| format!("{why}; given up: {given_up:?}"))?;
+        }
         match given_up {
-            Some(_) if self.is_busy && self.scene.is_none() => return Ok(report),
+            Some(_) if self.is_busy && self.scene.is_none() || is_hasty => return Ok(report),
             Some(waited) => {
                 return Err(format!("the running nodes had every write, and needed an operator: {waited}"));
             }
@@ -169,7 +190,7 @@ impl LostDisk {
     async fn play_events(&mut self) -> Result<(), String> {
         let mut loss = self.rng.random_range(0..EVENTS);
         // Few random sequences have writes in flight both at a crash and at a loss during that absence.
-        if self.unique.pairs.is_some() && self.rng.random() {
+        if (self.unique.pairs.is_some() || self.unique.hashes.is_some()) && self.rng.random() {
             self.play_scene(Scene::StraysOfBase).await?;
             loss = EVENTS;
         }
@@ -295,9 +316,10 @@ async fn write_unique(ledger: Arc<Ledger>, unique: Arc<Unique>, first: u32, seed
     let mut rng = StdRng::seed_from_u64(seed);
     for number in (first..).take_while(|_| !unique.is_stopped.load(Ordering::Relaxed)) {
         let node = ledger.world.lock().running_members().choose(&mut rng).copied().unwrap_or(0);
-        match &unique.pairs {
-            Some(pairs) => pairs.write(node, number, first == WRITES_MAX).await,
-            None => unique.write(&ledger, node, number).await,
+        match (&unique.pairs, &unique.hashes) {
+            (_, Some(hashes)) => hashes.change(node, &mut rng).await,
+            (Some(pairs), _) => pairs.write(node, number, first == WRITES_MAX).await,
+            _ => unique.write(&ledger, node, number).await,
         }
         sleep(Duration::from_millis(if unique.hurries.load(Ordering::Relaxed) {
             1

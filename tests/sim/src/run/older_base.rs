@@ -25,8 +25,9 @@ const CHANGE_MS: u64 = 5_000;
 /// Runs one seed.
 pub(super) async fn simulate(seed: u64, mut rng: StdRng) -> Result<Report, Failed> {
     let is_restore = seed % 4 == 3;
+    let has_two_merges = seed % 8 == 4;
     let shape = Shape {
-        nodes: 3,
+        nodes: if has_two_merges { 4 } else { 3 },
         replicas: 2,
         formed: true,
         rebuild_delay_ms: if is_restore { 300_000 } else { 100 },
@@ -37,7 +38,41 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng) -> Result<Report, Faile
     };
     let ledger = Ledger::new(World::new(u64::from(rng.random::<u32>()) * PLAIN_WORLDS, &shape));
     let trace = ledger.world.lock().trace();
-    phases(&ledger, &mut rng, seed % 4).await.map_err(|why| Failed { why, trace: trace.lines() })
+    let report = if has_two_merges {
+        two_merges(&ledger, &mut rng).await
+    } else {
+        phases(&ledger, &mut rng, seed % 4).await
+    };
+    report.map_err(|why| Failed { why, trace: trace.lines() })
+}
+
+/// Two differing copies return after a takeover, in any order, and the base restarts between them.
+async fn two_merges(ledger: &Ledger, rng: &mut StdRng) -> Result<Report, String> {
+    let world = &ledger.world;
+    wait_healed(world, &mut [], FORM_MAX).await?;
+    let mut nodes = [0, 1, 2, 3];
+    nodes.shuffle(rng);
+    // The node without a vote comes first, so that the other two keep their majority.
+    let voters = world.lock().log.voters();
+    nodes.sort_by_key(|node| voters.contains(&world.lock().nodes[*node].id));
+    let [older, base, third, fourth] = nodes;
+    world.lock().crash(base, false);
+    pass(world, CHANGE_MS).await?;
+    ledger.write_all(third, 0..90, Some("first")).await;
+    pass(world, MARKS_MS).await?;
+    world.lock().crash(older, false);
+    pass(world, CHANGE_MS).await?;
+    change_and_forget(ledger, third).await?;
+    pass(world, MARKS_MS).await?;
+    world.lock().crash(third, true);
+    world.lock().crash(fourth, true);
+    world.lock().start(base);
+    take_over(world, base).await?;
+    world.lock().start(if rng.random_ratio(2, 3) { older } else { third });
+    pass(world, rng.random_range(0..2 * CHANGE_MS)).await?;
+    world.lock().crash(base, rng.random());
+    ledger.recover(&mut []).await?;
+    Ok(Report { faults: 1, ..ledger.check().await? })
 }
 
 /// `course`: 0 is a takeover, 1 a takeover and a lost disk, 2 a fork, and 3 the restore of a last copy.

@@ -3,10 +3,7 @@
 //! A copy drops a tombstone only while it is complete. So a key that it lacks was deleted, if the key's
 //! record is no newer than that tombstone and of the same history.
 
-use std::collections::BTreeMap;
-
-use caskade_engine::replicated::position_of;
-use caskade_engine::{Record, SyncPolicy};
+use caskade_engine::SyncPolicy;
 
 use super::transfer::{CopyError, Transfer, Transfers, unexpected};
 use crate::cluster::state::{OlderGeneration, StoreCondition};
@@ -15,9 +12,6 @@ use crate::data::shared::Shared;
 use crate::id::Partition;
 use crate::mutation::{Mutation, planted};
 use crate::partition::{SEQUENCE_MAX, version};
-
-/// Maximum of the keys whose origins a node remembers. For further ones the first merged copy wins.
-const ORIGINS_MAX: usize = 4 << 20;
 
 /// The versions up to which the absence of a record from an unmerged copy means a deletion.
 #[derive(Clone, Copy, Debug, Default)]
@@ -28,49 +22,11 @@ pub(super) struct Forgotten {
     pub(super) shared: u64,
 }
 
-/// The results of earlier merges, for as long as further copies may follow. A merge gives each record a new
-/// version, which would otherwise make it win against a newer record of the next copy.
-#[derive(Debug, Default)]
-pub(super) struct Origins {
-    /// By partition and position: the version here, or 0 without a record, and the one in the merged copy.
-    versions: BTreeMap<(Partition, u64), (u64, u64)>,
-    /// The highest [`Forgotten::own`] of the copies that were merged.
-    forgotten: BTreeMap<Partition, u64>,
-}
-
-impl Origins {
-    pub(super) fn is_empty(&self) -> bool {
-        self.versions.is_empty() && self.forgotten.is_empty()
-    }
-
-    /// Notes that a key's record with the version `here` stands for this record of a merged copy.
-    pub(super) fn note(&mut self, partition: Partition, here: u64, theirs: &Record) {
-        if self.versions.len() < ORIGINS_MAX {
-            self.versions.insert((partition, position_of(&theirs.key)), (here, theirs.version));
-        }
-    }
-
-    /// Notes the end of a copy's merge.
-    pub(super) fn note_merged(&mut self, partition: Partition, forgotten: Forgotten) {
-        self.forgotten.insert(partition, self.forgotten(partition).max(forgotten.own));
-    }
-
-    /// Returns the version up to which the merged copies have had every record.
-    pub(super) fn forgotten(&self, partition: Partition) -> u64 {
-        self.forgotten.get(&partition).copied().unwrap_or(0)
-    }
-
-    /// Returns the version that a record had in a merged copy, unless its key was written since.
-    pub(super) fn of(&self, partition: Partition, position: u64, here: u64) -> Option<u64> {
-        self.versions
-            .get(&(partition, position))
-            .filter(|(version, _)| *version == here)
-            .map(|(_, origin)| *origin)
-    }
-
-    /// Returns whether a copy that lacks this live record of the primary has deleted it.
-    pub(super) fn is_deleted(&self, partition: Partition, position: u64, here: u64, by: Forgotten) -> bool {
-        self.of(partition, position, here).map_or(here <= by.shared, |origin| origin <= by.own)
+impl Forgotten {
+    /// Returns whether a copy that lacks a live record of the primary has deleted it. `origin` is the version
+    /// that the record had in a merged copy.
+    pub(super) fn deletes(self, here: u64, origin: Option<u64>) -> bool {
+        origin.map_or(here <= self.shared, |origin| origin <= self.own)
     }
 }
 

@@ -51,27 +51,26 @@ impl Transfers {
         Ok(with_slots_inline(journal, &slots))
     }
 
-    /// Orders records as one write with the successor of a journal that has these slots.
-    pub(super) fn order_with_journal(
+    /// Orders the slots that a journal needs, and returns it for the next write, beside `others` records.
+    pub(super) fn order_slots(
         &self,
         primary: &mut PrimaryState,
-        mut records: Vec<Record>,
+        others: usize,
         mut journal: Record,
         slots: &[Record],
-    ) -> Result<(), CopyError> {
+    ) -> Result<Record, CopyError> {
         let value_bytes_max = self.shared.limits.value_bytes_max;
         let new_slots = fit_journal(&mut journal, slots, value_bytes_max);
         // The next attempt finds free slots, because the open transactions end.
         let is_too_long = journal.value.as_ref().is_some_and(|value| value.len() as u64 > value_bytes_max);
-        records.push(journal);
-        if is_too_long || primary.last() + (new_slots.len() + records.len()) as u64 > SEQUENCE_MAX {
+
+        if is_too_long || primary.last() + (new_slots.len() + others + 1) as u64 > SEQUENCE_MAX {
             return Err(CopyError::TooMuch);
         }
         // Together they may exceed one write.
         for slot in new_slots {
             self.order(primary, vec![slot]);
         }
-        self.order(primary, records);
-        Ok(())
+        Ok(journal)
     }
 }

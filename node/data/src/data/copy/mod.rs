@@ -8,7 +8,8 @@
 //! [`newest`] shortens the lists of large in-sync copies. [`bequest`] passes the history on.
 //! [`gather`] collects the copies that are [`lacking`] a large share of the store, and [`file_pass`] sends
 //! them its files in their order. [`floor`] has the lowest rate of the copies that restore redundancy.
-//! [`forgotten`] has the deletions without a tombstone, and [`regain`] fetches a lost history.
+//! [`forgotten`] has the deletions without a tombstone, and [`origins`] the results of earlier merges.
+//! [`regain`] fetches a lost history.
 
 mod bequest;
 mod copier;
@@ -21,6 +22,7 @@ mod journals;
 mod lacking;
 mod listing;
 mod newest;
+mod origins;
 mod pace;
 mod reconciler;
 mod regain;

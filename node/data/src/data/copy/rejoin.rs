@@ -25,12 +25,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::replicated::{InventoryEntry, position_of};
-use caskade_engine::spaces::{is_internal, is_part_of_collection};
+use caskade_engine::slots::all_partitions;
+use caskade_engine::spaces::{is_internal, is_origin, is_part_of_collection};
 use parking_lot::Mutex;
 
-use super::forgotten::{Forgotten, Origins};
+use super::forgotten::Forgotten;
 use super::journals::OwnJournal;
 use super::listing::{Stretch, scattered};
+use super::origins::Origins;
 use super::restage::{has_same_content, head_of, records_for};
 use super::transfer::{CopyError, POSITIONS_PER_ASK, Transfer, Transfers};
 use crate::cluster::events::Severity;
@@ -52,8 +54,8 @@ use crate::partition::{
 const NAMED_MAX: usize = 10;
 /// Upper bound of the keys in conflict that are logged for one returned node; further ones are only counted.
 const LOGGED_MAX: u64 = 1000;
-/// Records that the write of one key may have: anchor, alarm, head and journal.
-const KEY_RECORDS: usize = 4;
+/// Records that the write of one key may have: anchor, alarm, head, journal and two origins.
+const KEY_RECORDS: usize = 6;
 /// Time for which the merges of one node's copies let entry nodes finish their open transactions.
 const FINISH_MS: u64 = 1_000;
 
@@ -178,6 +180,8 @@ struct Merge {
     open: BTreeSet<Bytes>,
     /// The version up to which a record was deleted if this node lacks it.
     forgotten_here: u64,
+    /// Whether a further copy may follow.
+    needs_origins: bool,
 }
 
 /// Merges copies of an older generation into this node's.
@@ -188,7 +192,9 @@ pub(crate) struct Rejoiner {
     tasks: Arc<TaskBoard>,
     /// Counts of merged records by returned node, until the event is reported.
     merged: Mutex<BTreeMap<NodeId, Rejoined>>,
-    origins: Mutex<Origins>,
+    pub(crate) origins: Origins,
+    /// Locked during a merge, by partition. Each merge must see the origins of the one before it.
+    turns: Vec<tokio::sync::Mutex<()>>,
 }
 
 impl Rejoiner {
@@ -200,7 +206,8 @@ impl Rejoiner {
             transfers: transfers.clone(),
             tasks: Arc::clone(tasks),
             merged: Mutex::default(),
-            origins: Mutex::default(),
+            origins: Origins::new(transfers),
+            turns: all_partitions().map(|_| tokio::sync::Mutex::default()).collect(),
         }
     }
 
@@ -210,6 +217,7 @@ impl Rejoiner {
             return Ok(());
         };
         if !planted(Mutation::ReconcileOlderGeneration) {
+            let _turn = self.turns[usize::from(partition)].lock().await;
             self.merge_unseen(transfer, &unmerged).await?;
         }
         let merged = PrimaryEvent::Merged { node };
@@ -233,7 +241,7 @@ impl Rejoiner {
         let forgotten = self.transfers.forgotten(transfer).await?;
         let mut deleted = Vec::new();
         while let Some(Stretch { mut mine, theirs }) = listing.next().await? {
-            deleted.extend(self.compare_origins(partition, &mut mine, &theirs, forgotten));
+            deleted.extend(self.compare_origins(partition, &mut mine, &theirs, forgotten).await?);
             has_journal |=
                 theirs.iter().any(|&(position, _, is_tombstone)| position == of_journal && !is_tombstone);
             positions.extend(unseen(&mine, &theirs, unmerged));
@@ -245,14 +253,14 @@ impl Rejoiner {
         let (work, keys) = (Work::Rejoin(node), positions.len() as u64);
         self.tasks.add_work(work, "rejoin", "data of an older generation", keys, 0);
         let common = self.shared.state().common_term(node, partition);
-        let forgotten_here =
-            self.shared.forgotten_before(partition, unmerged).max(self.origins.lock().forgotten(partition));
+        let forgotten_here = self.shared.forgotten_before(partition, unmerged);
         let mut merge = Merge {
             transfer,
             unmerged: *unmerged,
             common,
             open: self.keys_of_older_shares(transfer),
             forgotten_here,
+            needs_origins: self.origins.are_needed(transfer),
         };
         let merged = async {
             let voted = self.merge_positions(&mut merge, &positions).await?;
@@ -261,30 +269,34 @@ impl Rejoiner {
         let merged = merged.await;
         self.tasks.finish_work(work);
         merged?;
-        self.transfers.published(partition, term).await?;
-        self.origins.lock().note_merged(partition, forgotten);
-        Ok(())
+        if merge.needs_origins && forgotten.own > 0 {
+            let raise =
+                |primary: &mut PrimaryState| self.origins.raise_forgotten(primary, partition, forgotten.own);
+            self.transfers.when_room(transfer, 1, raise).await?;
+        }
+        self.transfers.published(partition, term).await
     }
 
     /// Gives merged records the versions that they had in their copies. Returns the positions of the live
     /// records that the replica has deleted and forgotten.
-    fn compare_origins(
+    async fn compare_origins(
         &self,
         partition: Partition,
         mine: &mut [InventoryEntry],
         theirs: &[(u64, u64, bool)],
         forgotten: Forgotten,
-    ) -> Vec<u64> {
-        let origins = self.origins.lock();
+    ) -> Result<Vec<u64>, CopyError> {
+        let origins = self.origins.of_all(partition, mine).await?;
         let mut deleted = Vec::new();
         for InventoryEntry { position, version, tombstone } in mine {
             let is_absent = theirs.binary_search_by_key(position, |entry| entry.0).is_err();
-            if is_absent && !*tombstone && origins.is_deleted(partition, *position, *version, forgotten) {
+            let origin = origins.get(position).copied();
+            if is_absent && !*tombstone && forgotten.deletes(*version, origin) {
                 deleted.push(*position);
             }
-            *version = origins.of(partition, *position, *version).unwrap_or(*version);
+            *version = origin.unwrap_or(*version);
         }
-        deleted
+        Ok(deleted)
     }
 
     /// Deletes the keys at these positions, unless they were written since. The sweeper removes their pages.
@@ -299,48 +311,71 @@ impl Rejoiner {
         for positions in positions.chunks(POSITIONS_PER_ASK) {
             let mut keys = self.transfers.own_keys(partition, positions).await?;
             keys.retain(|key| {
-                !is_part_of_collection(key) && !is_journal(key) && !is_slot(key) && !voted.contains(key)
+                !is_part_of_collection(key)
+                    && !is_journal(key)
+                    && !is_slot(key)
+                    && !is_origin(key)
+                    && !voted.contains(key)
             });
             for key in keys {
                 let delete = |primary: &mut PrimaryState| {
-                    let is_deleted = |it: Record| {
-                        self.origins.lock().is_deleted(partition, position_of(&key), it.version, forgotten)
+                    let Some(mine) = self.transfers.newest_record(primary, &key)? else {
+                        return Ok(Verdict::Leave);
                     };
-                    if !self.transfers.newest_record(primary, &key)?.is_some_and(is_deleted) {
+                    if !forgotten
+                        .deletes(mine.version, self.origins.of(primary, partition, &key, mine.version)?)
+                    {
                         return Ok(Verdict::Leave);
                     }
                     let tombstone = Record { version: forgotten.own, ..record(key.clone(), Effect::Remove) };
-                    self.transfers.order(primary, vec![tombstone.clone()]);
-                    self.note_origin(primary, partition, &tombstone);
+                    self.order(merge, primary, vec![tombstone.clone()], &tombstone)?;
                     Ok(Verdict::Write)
                 };
-                let verdict = self.transfers.when_room(merge.transfer, 1, delete).await?;
+                let verdict = self.transfers.when_room(merge.transfer, KEY_RECORDS, delete).await?;
                 self.note_merged(merge, verdict, &key, false);
             }
         }
         Ok(())
     }
 
-    /// Notes that the pending record of a key, or its absence, stands for this record of the replica.
-    fn note_origin(&self, primary: &PrimaryState, partition: Partition, theirs: &Record) {
-        let here = primary.newest_pending(&theirs.key).map_or(0, |record| record.version);
-        self.origins.lock().note(partition, here, theirs);
+    /// Orders the records that stand for this record of the replica.
+    fn order(
+        &self,
+        merge: &Merge,
+        primary: &mut PrimaryState,
+        mut records: Vec<Record>,
+        theirs: &Record,
+    ) -> Result<(), CopyError> {
+        if merge.needs_origins {
+            self.origins.add(primary, merge.transfer.partition, &mut records, theirs)?;
+        }
+        if !records.is_empty() {
+            self.transfers.order(primary, records);
+        }
+        Ok(())
     }
 
     /// Decides on a record of the replica. Among the records of merged copies, the newest one wins.
-    fn decide(&self, merge: &Merge, primary: &PrimaryState, theirs: &Record) -> Result<Verdict, CopyError> {
+    fn decide(
+        &self,
+        merge: &Merge,
+        primary: &mut PrimaryState,
+        theirs: &Record,
+    ) -> Result<Verdict, CopyError> {
         let partition = merge.transfer.partition;
         let current = self.transfers.newest_record(primary, &theirs.key)?;
         let here = current.as_ref().map_or(0, |record| record.version);
-        if let Some(origin) = self.origins.lock().of(partition, position_of(&theirs.key), here) {
+        if let Some(origin) = self.origins.of(primary, partition, &theirs.key, here)? {
             let is_newer = origin < theirs.version && is_unseen(theirs, &merge.unmerged);
             return Ok(if is_newer { Verdict::Write } else { Verdict::Leave });
         }
-        if current.is_none() && theirs.version <= merge.forgotten_here {
+        if current.is_none()
+            && theirs.version <= merge.forgotten_here.max(self.origins.forgotten(primary, partition)?)
+        {
             return Ok(Verdict::Leave);
         }
         if current.is_none() && theirs.value.is_none() {
-            self.note_origin(primary, partition, theirs);
+            self.order(merge, primary, Vec::new(), theirs)?;
         }
         Ok(across_branches(
             verdict(current.as_ref(), theirs, &merge.unmerged),
@@ -390,6 +425,7 @@ impl Rejoiner {
                         }
                     } else if (!is_part_of_collection(&record.key) || planted(Mutation::MergePages))
                         && !is_slot(&record.key)
+                        && !is_origin(&record.key)
                         && !voted.contains(&record.key)
                     {
                         self.merge_record(merge, &record, &[]).await?;
@@ -452,17 +488,15 @@ impl Rejoiner {
                 return Ok(verdict);
             }
             staged.iter().try_for_each(|staged| self.transfers.check_stage(primary, staged))?;
-            let records = records_for(theirs, staged.as_ref().map_or(0, |staged| staged.id));
+            let mut records = records_for(theirs, staged.as_ref().map_or(0, |staged| staged.id));
             if merge.open.contains(&theirs.key)
                 && let OwnJournal { whole: Some(mut mine), slots } =
                     self.transfers.own_journal(primary, transfer.partition)?
                 && !without_writes(&mut mine, |key| *key == theirs.key).is_empty()
             {
-                self.transfers.order_with_journal(primary, records, mine, &slots)?;
-            } else {
-                self.transfers.order(primary, records);
+                records.push(self.transfers.order_slots(primary, KEY_RECORDS, mine, &slots)?);
             }
-            self.note_origin(primary, transfer.partition, theirs);
+            self.order(merge, primary, records, theirs)?;
             Ok(verdict)
         };
         self.transfers.when_room(transfer, KEY_RECORDS, write).await.map(note)
@@ -494,7 +528,8 @@ impl Rejoiner {
             without_writes(&mut theirs, |key| newer.contains(key));
             let conflicts = without_writes(&mut theirs, |key| changed.contains(key));
             if let Some(journal) = united(mine.as_ref(), &theirs) {
-                self.transfers.order_with_journal(primary, Vec::new(), journal, &slots)?;
+                let journal = self.transfers.order_slots(primary, 0, journal, &slots)?;
+                self.transfers.order(primary, vec![journal]);
             }
             Ok(conflicts)
         };
@@ -518,15 +553,6 @@ impl Rejoiner {
         let waits = |node: NodeId| own().any(|(p, _)| unmerged(&state, p, node).is_some());
         let done: Vec<(NodeId, Rejoined)> =
             self.merged.lock().extract_if(.., |node, _| !waits(*node)).collect();
-        let is_unmerged = || own().any(|(_, entry)| entry.replicas.iter().any(|it| it.unmerged.is_some()));
-        // A node that is down may yet bring a copy that the state does not know.
-        if !self.origins.lock().is_empty()
-            && state.members.keys().all(|node| state.is_up(*node))
-            && state.not_returned().is_empty()
-            && !is_unmerged()
-        {
-            *self.origins.lock() = Origins::default();
-        }
         for (node, merged) in done {
             let Rejoined { written, deleted, conflicts, named, incomplete, of_branch, .. } = merged;
             let (source, at_least, kept) = if of_branch {

@@ -25,6 +25,8 @@ use crate::partition::{AssignedFollower, PrimaryEvent, Rejection, record, versio
 
 /// Positions whose keys one message requests.
 pub(crate) const POSITIONS_PER_ASK: usize = 64;
+/// Positions whose former records one message requests. Each search reads all hints of the partition.
+const POSITIONS_PER_SEARCH: usize = 4096;
 /// Upper bound of the comparisons of the lists before the copy starts again.
 pub(super) const ROUNDS_MAX: usize = 8;
 /// Pause before a failed copy is retried.
@@ -206,6 +208,27 @@ impl Transfers {
             BulkAnswer::Records { records, positions } if positions > 0 => Ok((records, positions as usize)),
             other => Err(unexpected(&other)),
         }
+    }
+
+    /// Fetches the newest records up to a version that the replica's files have at these ascending positions.
+    pub(crate) async fn newest_up_to(
+        &self,
+        transfer: Transfer,
+        up_to: u64,
+        mut left: &[u64],
+    ) -> Result<Vec<Record>, CopyError> {
+        let mut found = Vec::new();
+        while !left.is_empty() {
+            let positions = left[..left.len().min(POSITIONS_PER_SEARCH)].to_vec();
+            match self.bulk(transfer, BulkAction::Former { up_to, positions }).await? {
+                BulkAnswer::Records { records, positions } if positions > 0 => {
+                    found.extend(records);
+                    left = left.get(positions as usize..).unwrap_or_default();
+                }
+                other => return Err(unexpected(&other)),
+            }
+        }
+        Ok(found)
     }
 
     /// Fetches the keys of the replica's records at these positions.

@@ -70,9 +70,18 @@ impl<'a> Newer<'a> {
         Ok(Self { cells, partition, term, sources, found })
     }
 
-    /// Returns the versions of the records.
-    pub(super) fn versions(&self) -> impl Iterator<Item = u64> {
-        self.found.iter().map(|found| found.version.0)
+    /// Returns the positions and versions of the records.
+    pub(super) fn places(&self) -> impl Iterator<Item = Place> {
+        self.found.iter().map(|found| (found.position, found.version.0))
+    }
+
+    /// Returns the newest records up to a version that each source has at these ascending positions.
+    pub(super) async fn newest_up_to(&self, up_to: u64, positions: &[u64]) -> Result<Vec<Record>, CopyError> {
+        let mut records = Vec::new();
+        for source in &self.sources {
+            records.extend(Transfers::new(self.cells).newest_up_to(*source, up_to, positions).await?);
+        }
+        Ok(records)
     }
 
     /// Returns whether one of the records has this position.
@@ -86,8 +95,10 @@ impl<'a> Newer<'a> {
 
     /// Stores the records from sources that may have gaps: a collection only with all its pages. Returns
     /// their number.
-    pub(super) async fn take_whole_keys(&self) -> Result<usize, CopyError> {
-        let mut collections = TailOfCollections::default();
+    pub(super) async fn take_whole_keys(
+        &self,
+        mut collections: TailOfCollections,
+    ) -> Result<usize, CopyError> {
         let holds_back =
             |record: &Record| collections.holds_back(record, (position_of(&record.key), record.version));
         let taken = self.take(&self.found, holds_back).await?;

@@ -120,13 +120,16 @@ impl Roles {
         }
         let digest = self.shared.engine.partition_stats(partition).digest;
         *has_tails |= due.copies.unshared.iter().all(|tail| tail.digest == digest);
+        if !*has_tails {
+            return Ok(Attempt::Unproven);
+        }
         let state = self.shared.state();
         let sources =
             due.copies.sources.iter().map(|node| Transfer::beside(&state, partition, due.term, *node));
         let newer = Newer::list(&self.cells, partition, due.term, sources.collect::<Result<_, _>>()?).await?;
         let reversals = self.reversals(partition, &due.starts, &newer).await?;
-        let Some(reversals) = reversals.filter(|_| *has_tails) else { return Ok(Attempt::Unproven) };
-        let changes = !reversals.is_empty() || newer.versions().next().is_some();
+        let Some(reversals) = reversals else { return Ok(Attempt::Unproven) };
+        let changes = !reversals.is_empty() || newer.places().next().is_some();
         if is_patient && self.look_back.ends_at_promotion(partition, changes) {
             return Ok(Attempt::Costly);
         }

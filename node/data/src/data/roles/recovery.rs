@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 
 use super::fetch::Newer;
 use super::follow::Roles;
+use super::tail::TailOfCollections;
 use crate::data::copy::{CopyError, Sent};
 use crate::id::{NodeId, Partition, Term};
 use crate::partition::{PrimaryEvent, RecoveryStep, StepFailure};
@@ -114,6 +115,9 @@ impl Roles {
 
     async fn take_tail(&self, partition: Partition, term: Term, node: NodeId) -> Result<usize, CopyError> {
         let source = self.reconciler.transfers.begin(partition, term, node)?;
-        Newer::list(&self.cells, partition, term, vec![source]).await?.take_whole_keys().await
+        Newer::list(&self.cells, partition, term, vec![source])
+            .await?
+            .take_whole_keys(TailOfCollections::default())
+            .await
     }
 }

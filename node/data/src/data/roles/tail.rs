@@ -5,8 +5,11 @@
 //! stored without it. Otherwise the collection keeps its older state, as a string whose write is lost.
 //! The same holds for the heads in the journal, which prepared transactions are going to write. A journal
 //! is stored after its slots, and no other record replaces a slot that it names.
+//!
+//! After a give-up, this store's own trees may have gaps and [strays](super::strays), too. A head then also
+//! gets the records that strays have replaced, if it is of a later term than these.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use caskade_engine::Record;
@@ -48,11 +51,31 @@ pub(super) trait Copies {
 #[derive(Debug, Default)]
 pub(super) struct TailOfCollections {
     /// The heads with pages.
-    heads: Vec<Place>,
+    heads: Vec<Part>,
     journal: Option<Record>,
     slots: Vec<Place>,
+    /// The keys that the newer anchors name.
+    owners: BTreeSet<Bytes>,
     /// Pages, anchors and scraps, by tree and key.
-    parts: BTreeMap<TreeId, BTreeMap<Bytes, Place>>,
+    parts: BTreeMap<TreeId, BTreeMap<Bytes, Part>>,
+    /// After a give-up: the records that would take the strays back.
+    reversals: Option<BTreeMap<Bytes, Record>>,
+}
+
+/// A record of a tree that this store lacks.
+#[derive(Clone, Debug)]
+enum Part {
+    AtSource(Place),
+    Here(Box<Record>),
+}
+
+impl Part {
+    async fn record<C: Copies>(&self, copies: &C) -> Result<Record, C::Error> {
+        match self {
+            Self::AtSource(place) => copies.fetch(*place).await,
+            Self::Here(record) => Ok(Record::clone(record)),
+        }
+    }
 }
 
 /// Returns the tree of a head that has pages.
@@ -78,13 +101,24 @@ fn with_paged_slots_inline<C: Copies>(copies: &C, journal: &Record) -> Result<Re
 }
 
 impl TailOfCollections {
+    /// Creates the tail of a store that was not complete.
+    pub(super) fn after_give_up(reversals: BTreeMap<Bytes, Record>) -> Self {
+        Self { reversals: Some(reversals), ..Self::default() }
+    }
+
     /// Notes a record if it must not be stored alone; returns whether it did.
     pub(super) fn holds_back(&mut self, record: &Record, place: Place) -> bool {
-        if let Some((id, _)) = tree_of(&record.key) {
+        if let Some((id, number)) = tree_of(&record.key) {
+            if number.is_none() {
+                self.owners.extend(owner_in(record.value.clone()).map(|it| Bytes::copy_from_slice(&it)));
+            }
             // Copied, so that a key does not keep its value in memory.
-            self.parts.entry(id).or_default().insert(Bytes::copy_from_slice(&record.key), place);
+            self.parts
+                .entry(id)
+                .or_default()
+                .insert(Bytes::copy_from_slice(&record.key), Part::AtSource(place));
         } else if tree_id(record).is_some() {
-            self.heads.push(place);
+            self.heads.push(Part::AtSource(place));
         } else if is_slot(&record.key) {
             self.slots.push(place);
         } else if is_journal(&record.key) {
@@ -102,26 +136,38 @@ impl TailOfCollections {
         partition: Partition,
     ) -> Result<usize, C::Error> {
         let mut taken = self.take_slots(copies, partition).await?;
+        self.add_own_heads(copies, partition)?;
         let Some(journal) = self.journal.take() else {
-            return Ok(taken + self.take_heads(copies, partition).await?);
+            let own = copies
+                .own(&journal_key(partition))?
+                .map(|own| with_paged_slots_inline(copies, &own))
+                .transpose()?;
+            return Ok(taken + self.take_heads(copies, partition, own.as_ref()).await?);
         };
         let whole = with_paged_slots_inline(copies, &journal)?;
         if keys_of_paged_shares(&whole).is_empty() {
             copies.store(vec![journal]).await?;
-            return Ok(taken + 1 + self.take_heads(copies, partition).await?);
+            return Ok(taken + 1 + self.take_heads(copies, partition, None).await?);
         }
         // The former journal may have shares that would overwrite the newer heads. Its substitute has a lower
         // version, so that the whole journal can replace it, or else a reconcile finds the difference.
-        let mut substitute = Record { version: journal.version - 1, ..whole };
+        let mut substitute = Record { version: journal.version - 1, ..whole.clone() };
         let prepared =
             Prepared::from_iter(take_paged(&mut substitute).into_iter().map(|it| (it.key.clone(), it)));
         if copies.own(&journal.key)?.is_none_or(|own| own.version < substitute.version) {
             copies.store(vec![substitute]).await?;
         }
-        taken += self.take_heads(copies, partition).await?;
+        taken += self.take_heads(copies, partition, Some(&whole)).await?;
         for (head, id) in prepared.values().filter_map(|record| Some((record, tree_id(record)?))) {
             let parts = self.parts.remove(&id).unwrap_or_default();
-            let tree = Tree { copies, partition, id, parts: &parts, prepared: &prepared };
+            let tree = Tree {
+                copies,
+                partition,
+                id,
+                parts: &parts,
+                prepared: &prepared,
+                is_sound: self.reversals.is_none(),
+            };
             let steps = Tree { parts: &tree.parts_of_steps().await?, ..tree };
             if !steps.is_whole(head).await? {
                 tracing::warn!(
@@ -157,26 +203,79 @@ impl TailOfCollections {
         Ok(taken)
     }
 
-    async fn take_heads<C: Copies>(&mut self, copies: &C, partition: Partition) -> Result<usize, C::Error> {
-        let (mut taken, mut left, none) = (0, std::mem::take(&mut self.heads), BTreeMap::new());
+    /// Adds the heads of this store whose trees may be incomplete. A copy that was catching up has followed
+    /// the newest writes, and lacks earlier ones.
+    fn add_own_heads<C: Copies>(&mut self, copies: &C, partition: Partition) -> Result<(), C::Error> {
+        let Some(reversals) = &self.reversals else { return Ok(()) };
+        let mut ids = BTreeSet::from_iter(self.parts.keys().copied());
+        ids.extend(reversals.keys().filter_map(|key| Some(tree_of(key)?.0)));
+        let mut owners = BTreeSet::from_iter(
+            reversals.values().filter(|it| tree_id(it).is_some()).map(|it| it.key.clone()),
+        );
+        owners.append(&mut self.owners);
+        for id in ids {
+            let anchor = anchor_key(partition, id);
+            let anchors = copies.own(&anchor)?.into_iter().chain(reversals.get(&anchor[..]).cloned());
+            owners.extend(anchors.filter_map(|anchor| owner_in(anchor.value)));
+        }
+        for owner in owners {
+            self.heads.extend(copies.own(&owner)?.map(|head| Part::Here(Box::new(head))));
+        }
+        Ok(())
+    }
+
+    /// Stores a head or its reversal, whichever is whole. Returns the number of stored records.
+    async fn take_head<C: Copies>(
+        &mut self,
+        copies: &C,
+        partition: Partition,
+        head: Record,
+        journal: Option<&Record>,
+    ) -> Result<Option<usize>, C::Error> {
+        let own = copies.own(&head.key)?.map_or(0, |own| own.version);
+        let reversal = self.reversals.as_ref().and_then(|it| it.get(&head.key)).cloned();
+        // A vote of a later term builds on the state without the stray.
+        let is_void = reversal.as_ref().zip(journal).is_some_and(|(reversal, journal)| {
+            journal.version > reversal.version && keys_of_paged_shares(journal).contains(&head.key)
+        });
+        if own > head.version || tree_id(&head).is_none() && !is_void {
+            return Ok(Some(0));
+        }
+        for head in (!is_void).then_some(head).into_iter().chain(reversal) {
+            let Some(id) = tree_id(&head) else { continue };
+            let mut parts = self.parts.get(&id).cloned().unwrap_or_default();
+            let reversals = self.reversals.iter().flatten().filter(|(key, reversal)| {
+                reversal.version <= head.version && tree_of(key).is_some_and(|(tree, _)| tree == id)
+            });
+            parts.extend(
+                reversals.map(|(key, reversal)| (key.clone(), Part::Here(Box::new(reversal.clone())))),
+            );
+            let is_sound = self.reversals.is_none();
+            let tree = Tree { copies, partition, id, parts: &parts, prepared: &Prepared::new(), is_sound };
+            if tree.is_whole(&head).await? {
+                self.parts.remove(&id);
+                return tree.store((head.version > own).then_some(head)).await.map(Some);
+            }
+        }
+        Ok(None)
+    }
+
+    /// `journal` is the newest one, with its shares.
+    async fn take_heads<C: Copies>(
+        &mut self,
+        copies: &C,
+        partition: Partition,
+        journal: Option<&Record>,
+    ) -> Result<usize, C::Error> {
+        let mut taken = 0;
+        let mut left = std::mem::take(&mut self.heads);
         // A renamed collection must wait until its former key has another head.
         loop {
             let before = left.len();
-            for place in std::mem::take(&mut left) {
-                let head = copies.fetch(place).await?;
-                let Some(id) = tree_id(&head) else { continue };
-                let tree = Tree {
-                    copies,
-                    partition,
-                    id,
-                    parts: self.parts.get(&id).unwrap_or(&none),
-                    prepared: &Prepared::new(),
-                };
-                if tree.is_whole(&head).await? {
-                    taken += tree.store(Some(head)).await?;
-                    self.parts.remove(&id);
-                } else {
-                    left.push(place);
+            for head in std::mem::take(&mut left) {
+                match self.take_head(copies, partition, head.record(copies).await?, journal).await? {
+                    Some(count) => taken += count,
+                    None => left.push(head),
                 }
             }
             if left.is_empty() || left.len() == before {
@@ -201,8 +300,10 @@ struct Tree<'a, C> {
     partition: Partition,
     id: TreeId,
     /// Those that are newer at the source.
-    parts: &'a BTreeMap<Bytes, Place>,
+    parts: &'a BTreeMap<Bytes, Part>,
     prepared: &'a Prepared,
+    /// Whether this store's own head has all its pages.
+    is_sound: bool,
 }
 
 impl<C: Copies> Tree<'_, C> {
@@ -212,7 +313,7 @@ impl<C: Copies> Tree<'_, C> {
             return Ok(record.value.clone());
         }
         match self.parts.get(key) {
-            Some(place) => Ok(self.copies.fetch(*place).await?.value),
+            Some(part) => Ok(part.record(self.copies).await?.value),
             None => Ok(self.copies.own(key)?.and_then(|record| record.value)),
         }
     }
@@ -226,17 +327,17 @@ impl<C: Copies> Tree<'_, C> {
     }
 
     /// Returns the newer records that change no collection of this store: a stage, or shadow pages (R25).
-    async fn parts_of_steps(&self) -> Result<BTreeMap<Bytes, Place>, C::Error> {
+    async fn parts_of_steps(&self) -> Result<BTreeMap<Bytes, Part>, C::Error> {
         let (Some((_, next)), mut steps) = (self.holder()?, BTreeMap::new()) else {
             return Ok(self.parts.clone());
         };
         let is_reserve =
             |record: Record| matches!(record.value.as_ref().and_then(Scrap::decode), Some(Scrap::Reserve(_)));
-        for (key, place) in self.parts {
+        for (key, part) in self.parts {
             if tree_of(key).is_some_and(|(_, number)| number >= Some(next))
-                && (space_of(key) == Space::Pages || is_reserve(self.copies.fetch(*place).await?))
+                && (space_of(key) == Space::Pages || is_reserve(part.record(self.copies).await?))
             {
-                steps.insert(key.clone(), *place);
+                steps.insert(key.clone(), part.clone());
             }
         }
         Ok(steps)
@@ -258,7 +359,8 @@ impl<C: Copies> Tree<'_, C> {
             let Some(pointer) = walk.waiting().next().copied() else { break };
             let key = page_key(self.partition, self.id, pointer.number);
             let page = self.newest(&key).await?;
-            let is_unchanged = !self.parts.contains_key(&key[..])
+            let is_unchanged = self.is_sound
+                && !self.parts.contains_key(&key[..])
                 && !self.prepared.contains_key(&key[..])
                 && Some(pointer.number) < next;
             if is_unchanged && page.as_ref().is_some_and(|page| pointer.fits(page)) {
@@ -278,16 +380,16 @@ impl<C: Copies> Tree<'_, C> {
     /// those that replace no value go first.
     async fn store(&self, head: Option<Record>) -> Result<usize, C::Error> {
         let (mut replacing, mut new) = (Vec::new(), Vec::new());
-        for (key, place) in self.parts {
+        for (key, part) in self.parts {
             match self.copies.own(key)?.and_then(|record| record.value) {
-                Some(_) => replacing.push(place),
-                None => new.push(place),
+                Some(_) => replacing.push(part),
+                None => new.push(part),
             }
         }
         let (mut batch, mut bytes, mut first_replacing) =
             (Vec::new(), head.as_ref().map_or(0, batch_bytes), new.len());
-        for place in new.into_iter().chain(replacing) {
-            let record = self.copies.fetch(*place).await?;
+        for part in new.into_iter().chain(replacing) {
+            let record = part.record(self.copies).await?;
             if bytes + batch_bytes(&record) > BATCH_BYTES_MAX && !batch.is_empty() {
                 let count = if first_replacing > 0 { first_replacing.min(batch.len()) } else { batch.len() };
                 first_replacing = first_replacing.saturating_sub(count);

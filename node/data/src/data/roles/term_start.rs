@@ -4,6 +4,7 @@
 //! get their receipts, so it first sends this *tail* to a follower. Then it commits with which records the
 //! term begins. Invariant: a primary that has not committed this has served nothing in its term.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::fetch::Newer;
 use super::follow::Roles;
+use super::tail::TailOfCollections;
 use crate::cluster::absence::Absence;
 use crate::cluster::state::{Change, PartitionState, Replica, ReplicaRef, Tail};
 use crate::data::copy::{CopyError, Transfer};
@@ -167,7 +169,19 @@ impl Start<'_> {
             .filter(is_source)
             .map(|it| Transfer::beside(&state, partition, term, it.node));
         let sources = sources.collect::<Result<_, _>>()?;
-        Newer::list(&roles.cells, partition, term, sources).await?.take_whole_keys().await
+        let newer = Newer::list(&roles.cells, partition, term, sources).await?;
+        let view = roles.shared.view.load_full();
+        let starts = view
+            .absences
+            .of(partition)
+            .filter(|_| !planted(Mutation::KeepStrayPage))
+            .map_or(&[][..], |it| &it.starts);
+        let reversals = match roles.unproven_reversals(partition, starts, &newer).await {
+            // Most keys need none.
+            Err(CopyError::Damaged(_)) => BTreeMap::new(),
+            found => found?,
+        };
+        newer.take_whole_keys(TailOfCollections::after_give_up(reversals)).await
     }
 
     /// Returns a follower once it has the tail; `None` if that is not needed, or no longer.
@@ -185,6 +199,7 @@ impl Start<'_> {
                     primary.phase(),
                 )
             })?;
+            let count = followers.len();
             let mut sendings = Vec::new();
             for (name, is_in_sync) in followers {
                 if !is_in_sync {
@@ -207,8 +222,12 @@ impl Start<'_> {
                     Err(error) => tracing::debug!(partition, %error, "cannot send the newest records yet"),
                 }
             }
-            sleep(pause).await;
-            pause = (2 * pause).min(PAUSE_MAX);
+            // A new follower acknowledges writes that build on the tail, so it must not wait for a long
+            // pause.
+            let has_changed = || !self.holds(|_, entry| entry.followers().count() <= count);
+            sleep(PAUSE_MIN).await;
+            roles.shared.progress.wait_until(pause - PAUSE_MIN, has_changed).await;
+            pause = if has_changed() { PAUSE_MIN } else { (2 * pause).min(PAUSE_MAX) };
         }
         None
     }

@@ -3,7 +3,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use rand::RngExt;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
 
 use super::{EVENTS, LostDisk};
@@ -21,6 +22,8 @@ pub(super) enum Scene {
     Flush,
     /// It is only cut off when the base starts, and returns with writes that nobody has acknowledged.
     CutOff,
+    /// The base returns, and follows for a moment before the disk is lost.
+    CatchingUp,
 }
 
 impl Scene {
@@ -43,7 +46,7 @@ impl LostDisk {
                     .await?;
             }
             Scene::Flush => self.ledger.flush(stand_in).await?,
-            Scene::StraysOfBase | Scene::CutOff => {}
+            Scene::StraysOfBase | Scene::CutOff | Scene::CatchingUp => {}
         }
         self.change_keys(EVENTS as u32).await;
         if scene == Scene::CutOff {
@@ -51,6 +54,11 @@ impl LostDisk {
                 .map(|other| [(0, Fault::Block(partner, other)), (0, Fault::Block(other, partner))]);
             self.amid_writes(cuts.as_flattened()).await?;
             return self.apply(&[(0, Fault::Restart(base))], 8_000).await;
+        }
+        if scene == Scene::CatchingUp {
+            let length_ms = self.rng.random_range(0..1_500);
+            self.apply(&[(0, Fault::Restart(base))], length_ms).await?;
+            self.world.lock().merge_all();
         }
         self.amid_writes(&[]).await?;
         self.world.lock().lose_disk(partner);
@@ -61,6 +69,15 @@ impl LostDisk {
     async fn amid_writes(&mut self, schedule: &[(u64, Fault)]) -> Result<(), String> {
         self.unique.hurries.store(true, Ordering::Relaxed);
         sleep(Duration::from_millis(220)).await;
+        for node in (0..3).cycle().take(12).filter(|_| self.unique.hashes.is_some()) {
+            let unique = self.unique.clone();
+            let mut rng = StdRng::seed_from_u64(self.rng.random());
+            tokio::spawn(async move {
+                if let Some(hashes) = &unique.hashes {
+                    hashes.change(node, &mut rng).await;
+                }
+            });
+        }
         self.apply(schedule, 60).await?;
         self.unique.hurries.store(false, Ordering::Relaxed);
         Ok(())
