@@ -31,6 +31,8 @@ pub use self::records::{add_content, needs_types};
 #[doc(hidden)]
 pub use self::scrap::Scrap;
 pub(crate) use self::unsaved::Unsaved;
+#[doc(hidden)]
+pub use crate::tree::InnerPages;
 use crate::tree::Pages;
 pub use crate::tree::{Item, Items, Pointer, Source, Tree};
 pub use crate::varint::{pack, unpack};

@@ -13,6 +13,7 @@ use crate::collection::{self, Head, Pointer, Source, Writes};
 use crate::draft::{Draft, Expected, Key};
 use crate::limit::{check_not_refused, shrunk};
 use crate::staging::Originals;
+use crate::tree::InnerPages;
 use crate::view::series::{Evaluated, SERIES_CALL_BYTES_MAX, SERIES_CALLS_MAX};
 use crate::view::{Overlay, TreeIds, View};
 use crate::window::Window;
@@ -191,6 +192,7 @@ struct PagesOfRun<'r, R, E> {
     originals: Option<&'r Originals>,
     budget: &'r Budget,
     expected: Option<&'r Expected>,
+    inner_pages: Option<&'r InnerPages>,
     read: RefCell<&'r mut R>,
     /// The error of `read`, which a [`Stop`] cannot carry.
     failure: RefCell<Option<E>>,
@@ -207,6 +209,10 @@ impl<R, E> PagesOfRun<'_, R, E> {
 }
 
 impl<E, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Source for PagesOfRun<'_, R, E> {
+    fn inner_pages(&self) -> Option<&InnerPages> {
+        self.inner_pages
+    }
+
     fn reads_batches(&self) -> bool {
         self.expected.is_some()
     }
@@ -400,12 +406,13 @@ impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<'_, R> 
         function: impl FnOnce(&dyn Source, &mut TreeIds) -> Result<T, Stop>,
     ) -> Result<Result<T, Stop>, E> {
         let (read, failure) = (RefCell::new(&mut self.read), RefCell::new(None));
-        let Draft { keys, originals, budget, ids, expected, .. } = &mut *self.draft;
+        let Draft { keys, originals, budget, ids, expected, inner_pages, .. } = &mut *self.draft;
         let pages = PagesOfRun {
             keys,
             originals: originals.as_ref(),
             budget,
             expected: expected.as_ref(),
+            inner_pages: inner_pages.as_deref(),
             read,
             failure,
         };

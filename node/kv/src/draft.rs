@@ -11,6 +11,7 @@ use indexmap::IndexMap;
 
 use crate::budget::Budget;
 use crate::staging::Originals;
+use crate::tree::InnerPages;
 use crate::view::TreeIds;
 use crate::{At, Effect, Entry, Event, Functions, KeyEvent};
 
@@ -70,6 +71,9 @@ pub struct Draft {
     pub(super) budget: Budget,
     /// Whether a plain string may get pages.
     pub divides_strings: bool,
+    /// The cache for a transaction that only reads.
+    #[doc(hidden)]
+    pub inner_pages: Option<std::sync::Arc<InnerPages>>,
     /// The large copies so far, whose pages the caller has to stage. `None`: it cannot, so they are refused.
     pub originals: Option<Originals>,
     /// Set if the caller reads many pages together faster than one by one.
@@ -92,6 +96,7 @@ impl Draft {
             created: Created::default(),
             budget: Budget { spent: 0.into(), limit: u64::MAX },
             divides_strings: false,
+            inner_pages: None,
             originals: None,
             expected: None,
             ids: TreeIds::new(origin),

@@ -10,6 +10,7 @@
 //! with [`Stop::Damaged`]; a tree must be dropped after that.
 
 mod buffer;
+mod cache;
 mod edit;
 mod fill;
 mod items;
@@ -24,10 +25,12 @@ mod root;
 mod tests;
 
 use std::borrow::Cow;
+use std::cell::Cell;
 use std::ops::Range;
 
 use bytes::Bytes;
 
+pub use self::cache::InnerPages;
 pub(crate) use self::edit::Unused;
 use self::edit::{Edit, Place};
 pub use self::items::Items;
@@ -50,16 +53,30 @@ pub struct Tree<'a> {
     /// Of a map: whether its keys begin with a hash.
     is_hashed: bool,
     unused: Unused,
+    /// Whether a key was looked up. Further lookups keep their pages in the tree.
+    was_searched: Cell<bool>,
 }
 
 impl<'a> Tree<'a> {
     pub(crate) fn empty(pages: Pages<'a>) -> Self {
-        Self { pages, root: Root::default(), is_hashed: false, unused: Unused::default() }
+        Self {
+            pages,
+            root: Root::default(),
+            is_hashed: false,
+            unused: Unused::default(),
+            was_searched: Cell::new(false),
+        }
     }
 
     /// Opens a tree by what [`Tree::store`] returned; `None` if the bytes are no node.
     pub(crate) fn open(pages: Pages<'a>, (is_hashed, root): (bool, Bytes)) -> Option<Self> {
-        Some(Self { pages, root: Node::decode(root)?.into(), is_hashed, unused: Unused::default() })
+        Some(Self {
+            pages,
+            root: Node::decode(root)?.into(),
+            is_hashed,
+            unused: Unused::default(),
+            was_searched: Cell::new(false),
+        })
     }
 
     /// Returns the number of its items.
@@ -101,18 +118,34 @@ impl<'a> Tree<'a> {
     }
 
     /// Returns the leaf that may have a key. `passed` gets the children before those on the way.
-    fn leaf_for(&self, key: &[u8], mut passed: impl FnMut(&[node::Slot])) -> Result<&Leaf, Stop> {
+    fn leaf_for(&self, key: &[u8], mut passed: impl FnMut(&[node::Slot])) -> Result<Cow<'_, Leaf>, Stop> {
         self.pages.source.spend(EDIT_COST / 2)?;
+        let mut child_in = |inner: &node::Inner| {
+            let index = inner.child_for(key);
+            passed(&inner.slots[..index]);
+            index
+        };
         let mut node = &*self.root;
         loop {
-            match node {
-                Node::Leaf(leaf) => return Ok(leaf),
-                Node::Inner(inner) => {
-                    let index = inner.child_for(key);
-                    passed(&inner.slots[..index]);
-                    node = self.pages.child(inner, index)?;
+            let inner = match node {
+                Node::Leaf(leaf) => return Ok(Cow::Borrowed(leaf)),
+                Node::Inner(inner) => inner,
+            };
+            let index = child_in(inner);
+            // A child in memory may have unsaved changes.
+            if inner.height() > 1
+                && inner.slots[index].node.get().is_none()
+                && !self.was_searched.replace(true)
+                && let Some(cache) = self.pages.source.inner_pages()
+            {
+                let mut pointer = inner.pointer(index);
+                while pointer.height > 0 {
+                    pointer = cache.search(&self.pages, pointer, |inner| inner.pointer(child_in(inner)))?;
                 }
+                let Node::Leaf(leaf) = self.pages.read(Some(pointer))? else { return Err(Stop::Damaged) };
+                return Ok(Cow::Owned(leaf));
             }
+            node = self.pages.child(inner, index)?;
         }
     }
 

@@ -23,6 +23,7 @@ use super::limit::shrunk;
 use super::outcome::{ActionError, NewEntry, Reply};
 use super::paged;
 use super::stop::Stop;
+use crate::tree::InnerPages;
 
 /// Upper bound of the elements that one command returns, or stores as its result.
 pub const ELEMENTS_MAX: u64 = 1 << 24;
@@ -71,6 +72,10 @@ impl<'a> Overlay<'a> {
 }
 
 impl Source for Overlay<'_> {
+    fn inner_pages(&self) -> Option<&InnerPages> {
+        self.below.inner_pages()
+    }
+
     fn reads_batches(&self) -> bool {
         self.below.reads_batches()
     }

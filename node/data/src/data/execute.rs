@@ -17,6 +17,7 @@ use super::ask::damaged;
 use super::cells::{Cells, PrimaryState, Reply, Role};
 use super::shared::{Lease, Shared, full, is_near_whole_second};
 use crate::id::{Partition, Term};
+use crate::kv::collection::InnerPages;
 use crate::kv::{
     Action, ActionError, Failure, Functions, Newest, Operation, Outcome, Stamped, TransactionId, TwoPhase,
     is_head,
@@ -147,6 +148,10 @@ impl Surroundings for Here<'_> {
 
     fn stage_ms(&self) -> u64 {
         STAGE_TIMEOUTS * self.shared.live.request_timeout_ms()
+    }
+
+    fn inner_pages(&self) -> Option<Arc<InnerPages>> {
+        Some(Arc::clone(&self.shared.inner_pages))
     }
 
     fn functions(&self) -> Functions {

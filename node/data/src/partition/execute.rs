@@ -20,6 +20,7 @@ use super::pending::Records;
 use super::primary::{Phase, Primary};
 use super::transaction::RECORDS_MAX;
 use super::version::{SEQUENCE_MAX, version};
+use crate::kv::collection::InnerPages;
 use crate::kv::{
     Action, At, Condition, Effect, Entry, Event, EventClasses, ExpiryPolicy, Failure, Functions, KeyEvent,
     Operation, Outcome, Stamped, Step, Transaction, TwoPhase, evaluate, events, paged,
@@ -111,6 +112,11 @@ pub(crate) trait Surroundings {
 
     /// Returns the lookup of the functions that calls name.
     fn functions(&self) -> Functions;
+
+    /// Returns this node's cache of pages.
+    fn inner_pages(&self) -> Option<std::sync::Arc<InnerPages>> {
+        None
+    }
 
     /// Returns whether the node has held its lease, without a gap, since the execution began.
     fn kept_lease(&self) -> bool;

@@ -69,6 +69,9 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         let (mut draft, budget) =
             (Draft::new(at.version.into(), node.functions(), at), budget.filter(|_| uses_protocol_3));
         draft.divides_strings = uses_protocol_3;
+        if !transaction.writes() {
+            draft.inner_pages = node.inner_pages();
+        }
         draft.set_budget(budget.unwrap_or(UNMOVED_COST_MAX));
         self.evaluate_all(node, now, draft, transaction).map_err(|stopped| match (stopped, budget) {
             (Stopped::Failed(failure), None) if failure.is_long() => {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use caskade_engine::slots::Partition;
 use caskade_engine::spaces::{TreeId, page_key};
 
+use super::cache::InnerPages;
 use super::node::{Child, Inner, Node, checksum};
 use crate::Stop;
 
@@ -25,6 +26,12 @@ pub trait Source {
     #[doc(hidden)]
     fn spend(&self, _cost: u64) -> Result<(), Stop> {
         Ok(())
+    }
+
+    /// Returns the cache for lookups, if no write follows them.
+    #[doc(hidden)]
+    fn inner_pages(&self) -> Option<&InnerPages> {
+        None
     }
 
     /// Returns whether it reads many pages together faster than one by one.

@@ -74,6 +74,7 @@ use crate::databases::Directory;
 use crate::host::Host;
 use crate::id::{NodeId, Partition};
 use crate::kv::Functions;
+use crate::kv::collection::InnerPages;
 use crate::mutation::{Mutation, planted};
 use crate::net::{Peers, Refusals};
 use crate::partition::version;
@@ -152,6 +153,7 @@ pub(crate) struct Shared {
     /// See [`Emptied::receipts_until_ms`](crate::cluster::emptied::Emptied::receipts_until_ms).
     pub(crate) dropped_receipts_until_ms: AtomicU64,
     pub(crate) readers: Readers,
+    pub(crate) inner_pages: Arc<InnerPages>,
     /// Counts of the operations on the keys that this node is primary of.
     pub(crate) heat: Heat,
     pub(crate) ack_times: AckTimes,
@@ -200,6 +202,7 @@ impl Shared {
             expired_keys: AtomicU64::default(),
             dropped_receipts_until_ms: AtomicU64::default(),
             readers: Readers::new(&host),
+            inner_pages: Arc::default(),
             heat: Heat::default(),
             ack_times: AckTimes::default(),
             background: engine.budget().whole().part(0),
