@@ -87,7 +87,7 @@ fn call(function: u8, arguments: &[u8]) -> String {
 struct Echo;
 
 impl Commands for Echo {
-    fn run(&mut self, args: &[Argument], resp3: bool) -> Reply {
+    fn run(&mut self, args: &[Argument<'_>], resp3: bool) -> Reply {
         let args: Vec<Bytes> = args.iter().map(|arg| Bytes::copy_from_slice(arg.bytes())).collect();
         let texts: Vec<Reply> = args.iter().cloned().map(Reply::Bulk).collect();
         match args.first().map_or(0, Bytes::len) % 6 {

@@ -8,15 +8,13 @@ use mlua::chunk::ChunkMode;
 use mlua::{Function, HookTriggers, IntoLuaMulti, Lua, LuaOptions, StdLib, Table, Value, VmState};
 
 use super::run::{LIBRARY, MEMORY_MAX, Run, SCRIPT, Watch, ended, raise_reply};
-use super::values::{from_lua, sequence};
-use super::{Commands, Reply, Void, native};
+use super::values::from_lua;
+use super::{Commands, Reply, Void, native, stack};
 
 /// Memory with which an interpreter is kept for further scripts, in bytes.
 const MEMORY_KEPT_MAX: usize = 8 << 20;
 /// Instructions between two checks of the time: few, because one instruction may compare or copy megabytes.
 const CHECK_INSTRUCTIONS: u32 = 200;
-/// Keys or arguments that are passed to a script between two checks of the time.
-const CHECK_STRINGS: usize = 256;
 /// Compiled scripts, and loaded libraries, that an interpreter keeps.
 const COMPILED_MAX: usize = 500;
 
@@ -194,11 +192,14 @@ impl Interpreter {
             }
         };
         let how = if matches!(program, Program::Script(_)) { &self.run } else { &self.call };
-        // Without a limit no creation of a value can fail, which spares Lua to prepare for that.
+        // The limit on requests bounds the arguments.
         self.lua.set_memory_limit(0).map_err(|error| failed(&error))?;
-        let (keys, arguments) = (self.list(keys, watch), self.list(arguments, watch));
+        let lists = stack::lists(&self.lua, &[keys, arguments], watch);
         self.lua.set_memory_limit(MEMORY_MAX).map_err(|error| failed(&error))?;
-        let (arguments, mut commands) = ((code, keys?, arguments?), Some(commands));
+        watch.ended().map_or(Ok(()), |why| Err(Void(why.to_owned())))?;
+        let arguments =
+            lists.map(|(keys, arguments)| (code, keys, arguments)).map_err(|error| failed(&error))?;
+        let mut commands = Some(commands);
         let ended =
             self.attempt(how, arguments, &mut commands, watch, |value| from_lua(&self.lua, &value))?;
         // Redis has no such limit, so programs do not expect that only the writes before it take effect.
@@ -213,16 +214,6 @@ impl Interpreter {
         });
         commands.iter_mut().for_each(|commands| commands.end(&reply));
         Ok(reply)
-    }
-
-    /// Creates an array of strings. Checks the time, because a client can choose strings with one hash.
-    fn list(&self, texts: &[Bytes], watch: &Watch) -> Result<Table, Void> {
-        let create = |(index, text): (usize, &Bytes)| {
-            let ended = (index + 1).is_multiple_of(CHECK_STRINGS).then(|| watch.check()).flatten();
-            ended.map_or_else(|| self.lua.create_string(text).map(Value::String), |why| Err(raise_reply(why)))
-        };
-        let list = sequence(&self.lua, texts.iter().enumerate().map(create));
-        list.map_err(|error| watch.ended().map_or_else(|| failed(&error), |why| Void(why.to_owned())))
     }
 
     /// Returns the global variables of scripts.

@@ -5,6 +5,7 @@ use rmp::{Marker, encode};
 
 use super::arguments::{number, text};
 use super::run::{raise, step};
+use super::stack::{self, Token};
 
 /// Tables within tables that are written; deeper ones are written as nil, as in lua-cmsgpack.
 const WRITTEN_DEPTH_MAX: usize = 16;
@@ -128,7 +129,7 @@ fn decode(lua: &Lua, data: &[u8], limit: i64, offset: i64) -> mlua::Result<Multi
         if values.len() >= VALUES_MAX {
             return Err(raise(lua, "too many return values for unpack at once."));
         }
-        values.push(read(lua, &mut rest, 0).map_err(|why| raise(lua, why))?);
+        values.push(stack::decode(lua, &mut rest, token).map_err(|why| raise(lua, why))?);
     }
     if !all {
         let next = if rest.is_empty() { -1.0 } else { (length - rest.len()) as f64 };
@@ -137,19 +138,19 @@ fn decode(lua: &Lua, data: &[u8], limit: i64, offset: i64) -> mlua::Result<Multi
     Ok(MultiValue::from_vec(values))
 }
 
-fn chunk<const N: usize>(data: &mut &[u8]) -> Result<[u8; N], String> {
+fn chunk<const N: usize>(data: &mut &[u8]) -> Result<[u8; N], &'static str> {
     let (chunk, rest) = data.split_first_chunk::<N>().ok_or(MISSING)?;
     *data = rest;
     Ok(*chunk)
 }
 
-fn read(lua: &Lua, data: &mut &[u8], depth: usize) -> Result<Value, String> {
-    step(lua, 0)?;
+fn token<'a>(data: &mut &'a [u8], depth: usize) -> Result<Token<'a>, &'static str> {
     let [first] = chunk(data)?;
     let size_8 = |data: &mut &[u8]| chunk(data).map(|bytes| u32::from(u8::from_be_bytes(bytes)));
     let size_16 = |data: &mut &[u8]| chunk(data).map(|bytes| u32::from(u16::from_be_bytes(bytes)));
     let size_32 = |data: &mut &[u8]| chunk(data).map(u32::from_be_bytes);
-    Ok(Value::Number(match Marker::from_u8(first) {
+    let nested = |token: Token<'a>| if depth < READ_DEPTH_MAX { Ok(token) } else { Err(BAD) };
+    Ok(Token::Number(match Marker::from_u8(first) {
         Marker::FixPos(number) => number.into(),
         Marker::FixNeg(number) => number.into(),
         Marker::U8 => size_8(data)?.into(),
@@ -162,50 +163,23 @@ fn read(lua: &Lua, data: &mut &[u8], depth: usize) -> Result<Value, String> {
         Marker::I64 => i64::from_be_bytes(chunk(data)?) as f64,
         Marker::F32 => f32::from_be_bytes(chunk(data)?).into(),
         Marker::F64 => f64::from_be_bytes(chunk(data)?),
-        Marker::Null => return Ok(Value::Nil),
-        Marker::True => return Ok(Value::Boolean(true)),
-        Marker::False => return Ok(Value::Boolean(false)),
-        Marker::FixStr(size) => return read_text(lua, data, size.into()),
-        Marker::Str8 => return size_8(data).and_then(|size| read_text(lua, data, size)),
-        Marker::Str16 => return size_16(data).and_then(|size| read_text(lua, data, size)),
-        Marker::Str32 => return size_32(data).and_then(|size| read_text(lua, data, size)),
-        Marker::FixArray(size) => return read_array(lua, data, size.into(), depth),
-        Marker::Array16 => return size_16(data).and_then(|size| read_array(lua, data, size, depth)),
-        Marker::Array32 => return size_32(data).and_then(|size| read_array(lua, data, size, depth)),
-        Marker::FixMap(size) => return read_map(lua, data, size.into(), depth),
-        Marker::Map16 => return size_16(data).and_then(|size| read_map(lua, data, size, depth)),
-        Marker::Map32 => return size_32(data).and_then(|size| read_map(lua, data, size, depth)),
-        _ => return Err(BAD.to_owned()),
+        Marker::Null => return Ok(Token::Nil),
+        Marker::True => return Ok(Token::Boolean(true)),
+        Marker::False => return Ok(Token::Boolean(false)),
+        Marker::FixStr(size) => return take_text(size.into(), data),
+        Marker::Str8 => return take_text(size_8(data)?, data),
+        Marker::Str16 => return take_text(size_16(data)?, data),
+        Marker::Str32 => return take_text(size_32(data)?, data),
+        Marker::FixArray(size) => return nested(Token::Array(size.into())),
+        Marker::Array16 => return nested(Token::Array(size_16(data)?)),
+        Marker::Array32 => return nested(Token::Array(size_32(data)?)),
+        Marker::FixMap(size) => return nested(Token::Map(size.into())),
+        Marker::Map16 => return nested(Token::Map(size_16(data)?)),
+        Marker::Map32 => return nested(Token::Map(size_32(data)?)),
+        _ => return Err(BAD),
     }))
 }
 
-fn read_text(lua: &Lua, data: &mut &[u8], size: u32) -> Result<Value, String> {
-    let (text, rest) = data.split_at_checked(size as usize).ok_or(MISSING)?;
-    *data = rest;
-    lua.create_string(text).map(Value::String).map_err(|error| error.to_string())
-}
-
-fn table(lua: &Lua, depth: usize) -> Result<Table, String> {
-    if depth >= READ_DEPTH_MAX {
-        return Err(BAD.to_owned());
-    }
-    lua.create_table().map_err(|error| error.to_string())
-}
-
-fn read_array(lua: &Lua, data: &mut &[u8], size: u32, depth: usize) -> Result<Value, String> {
-    let array = table(lua, depth)?;
-    for index in 1..=size {
-        let value = read(lua, data, depth + 1)?;
-        array.raw_set(index, value).map_err(|error| error.to_string())?;
-    }
-    Ok(Value::Table(array))
-}
-
-fn read_map(lua: &Lua, data: &mut &[u8], size: u32, depth: usize) -> Result<Value, String> {
-    let map = table(lua, depth)?;
-    for _ in 0..size {
-        let (name, value) = (read(lua, data, depth + 1)?, read(lua, data, depth + 1)?);
-        map.raw_set(name, value).map_err(|error| error.to_string())?;
-    }
-    Ok(Value::Table(map))
+fn take_text<'a>(size: u32, data: &mut &'a [u8]) -> Result<Token<'a>, &'static str> {
+    data.split_off(..size as usize).map(Token::Text).ok_or(MISSING)
 }

@@ -19,6 +19,7 @@ mod number;
 mod patterns;
 mod random;
 mod run;
+mod stack;
 mod string_table;
 mod strings;
 mod structs;
@@ -79,10 +80,10 @@ impl Reply {
 /// The commands that a script can call.
 pub(crate) trait Commands: Send + 'static {
     /// Runs a command with its arguments, the name first. `resp3`: the script wants replies of RESP3.
-    fn run(&mut self, args: &[Argument], resp3: bool) -> Reply;
+    fn run(&mut self, args: &[Argument<'_>], resp3: bool) -> Reply;
 
     /// Returns as a boolean whether the user may run a command; an error if there is no such command.
-    fn permits(&mut self, _args: &[Argument]) -> Reply {
+    fn permits(&mut self, _args: &[Argument<'_>]) -> Reply {
         Reply::Boolean(true)
     }
 

@@ -4,8 +4,8 @@ use mlua::{Function, Lua, MultiValue, Table, Value, Variadic};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::run::{Run, describe, place, raise_reply};
-use super::values::{Argument, to_lua};
-use super::{Reply, json, lists, message_pack, random, strings, structs, views};
+use super::stack::{self, Asking};
+use super::{json, lists, message_pack, random, strings, structs, views};
 
 /// Bytes of a line that a script logs, as in Redis; the rest is cut off.
 const LOGGED_BYTES_MAX: usize = 1024;
@@ -16,9 +16,9 @@ pub(super) fn table(lua: &Lua, version: &str) -> mlua::Result<Table> {
     native.set("version", version)?;
     let number = version.split('.').fold(0_u32, |number, part| number << 8 | part.parse().unwrap_or(0));
     native.set("version_number", number)?;
-    native.set("call", lua.create_function(call)?)?;
-    native.set("pcall", lua.create_function(pcall)?)?;
-    native.set("acl_check_cmd", lua.create_function(acl_check_cmd)?)?;
+    native.set("call", stack::function(lua, Asking::Call)?)?;
+    native.set("pcall", stack::function(lua, Asking::ProtectedCall)?)?;
+    native.set("acl_check_cmd", stack::function(lua, Asking::Permission)?)?;
     native.set("log", lua.create_function(log)?)?;
     native.set("setresp", lua.create_function(setresp)?)?;
     // As in Redis, a value that is no text counts as an empty one.
@@ -47,55 +47,6 @@ pub(super) fn table(lua: &Lua, version: &str) -> mlua::Result<Table> {
     strings::replace(lua, &lua.globals().get("string")?, &native)?;
     random::replace(lua, &lua.globals().get("math")?)?;
     Ok(native)
-}
-
-/// Runs a command. Returns its reply, and whether the script wants replies of RESP3.
-fn run(lua: &Lua, args: MultiValue) -> (Reply, bool) {
-    let mut run = lua.app_data_mut::<Run>();
-    let Some(Run { commands: Some(commands), resp3, .. }) = run.as_deref_mut() else {
-        return (Reply::error("ERR redis.call can only be used while a script runs"), false);
-    };
-    let (count, mut converted) = (args.len(), Vec::with_capacity(args.len()));
-    converted.extend(args.into_iter().map_while(Argument::of));
-    let reply = match count {
-        0 => Reply::error("ERR Please specify at least one argument for this redis lib call"),
-        _ if converted.len() == count => commands.run(&converted, *resp3),
-        _ => Reply::error("ERR Lua redis lib command arguments must be strings or integers"),
-    };
-    let (size, resp3) = (commands.size(), *resp3);
-    run.iter_mut().for_each(|run| run.allow_for(lua, size));
-    (reply, resp3)
-}
-
-/// `redis.call`: an error ends the script.
-fn call(lua: &Lua, args: MultiValue) -> mlua::Result<Value> {
-    match run(lua, args) {
-        (Reply::Error(text), _) => Err(raise_reply(String::from_utf8_lossy(&text))),
-        (reply, resp3) => to_lua(lua, &reply, resp3),
-    }
-}
-
-/// `redis.pcall`: an error is a table with the field `err`.
-fn pcall(lua: &Lua, args: MultiValue) -> mlua::Result<Value> {
-    let (reply, resp3) = run(lua, args);
-    to_lua(lua, &reply, resp3)
-}
-
-/// `redis.acl_check_cmd`: whether the user may run a command.
-fn acl_check_cmd(lua: &Lua, args: MultiValue) -> mlua::Result<bool> {
-    let (count, converted) = (args.len(), Vec::from_iter(args.into_iter().map_while(Argument::of)));
-    let reply = match lua.app_data_mut::<Run>().as_deref_mut() {
-        _ if count == 0 => Reply::error("ERR Please specify at least one argument for this redis lib call"),
-        _ if converted.len() < count => {
-            Reply::error("ERR Lua redis lib command arguments must be strings or integers")
-        }
-        Some(Run { commands: Some(commands), .. }) => commands.permits(&converted),
-        _ => Reply::error("ERR redis.acl_check_cmd can only be used while a script runs"),
-    };
-    match reply {
-        Reply::Error(text) => Err(raise_reply(String::from_utf8_lossy(&text))),
-        reply => Ok(reply == Reply::Boolean(true)),
-    }
 }
 
 fn setresp(lua: &Lua, version: Variadic<Value>) -> mlua::Result<()> {

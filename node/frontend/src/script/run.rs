@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use mlua::{Lua, Value};
 use parking_lot::Mutex;
 
-use super::Commands;
 use super::json_settings::JsonSettings;
+use super::{Commands, Reply};
 use crate::host::instant;
 
 /// Name of a script in the texts of errors.
@@ -122,6 +122,8 @@ pub(super) struct Run {
     pub(super) json: JsonSettings,
     /// State of `math.random`, once it is used.
     pub(super) random: Option<u64>,
+    /// The reply to the last command, or its panic.
+    pub(super) reply: Option<std::thread::Result<Reply>>,
     /// Calls of [`step`].
     steps: u32,
     memory_max: usize,
@@ -135,6 +137,7 @@ impl Run {
             resp3: false,
             json: JsonSettings::default(),
             random: None,
+            reply: None,
             steps: 0,
             memory_max: MEMORY_MAX,
         }

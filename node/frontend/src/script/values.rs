@@ -1,7 +1,7 @@
-//! Conversion of replies to Lua values and back, by Redis's rules.
+//! Conversion of Lua values to arguments and replies, by Redis's rules.
 
 use bytes::Bytes;
-use mlua::{BorrowedBytes, Lua, Table, Value};
+use mlua::{Lua, Table, Value};
 
 use super::number::general;
 use super::run::{Run, step};
@@ -11,27 +11,19 @@ use super::{Reply, Void};
 const DEPTH_MAX: usize = 1000;
 
 /// An argument of a command that a script calls.
-pub(crate) enum Argument {
+pub(crate) enum Argument<'a> {
     /// A string of the script; not a copy of it.
-    Text(BorrowedBytes),
+    Text(&'a [u8]),
     /// A number, as Redis writes it.
     Number(String),
 }
 
-impl Argument {
-    /// Converts a value; `None` if it is neither a string nor a number.
-    pub(super) fn of(value: Value) -> Option<Self> {
-        Some(match value {
-            Value::String(text) => Self::Text(text.as_bytes()),
-            // mlua returns a number without a fraction as an integer. Redis writes those from 10^17 on with
-            // an exponent.
-            Value::Integer(number) if number.unsigned_abs() < 10_u64.pow(17) => {
-                Self::Number(number.to_string())
-            }
-            Value::Integer(number) => Self::Number(general(number as f64, 17)),
-            Value::Number(number) => Self::Number(general(number, 17)),
-            _ => return None,
-        })
+impl Argument<'_> {
+    pub(super) fn of_number(number: f64) -> Self {
+        let whole = number as i64;
+        // Redis writes whole numbers from 10^17 on with an exponent.
+        let is_short = (whole as f64).to_bits() == number.to_bits() && whole.unsigned_abs() < 10_u64.pow(17);
+        Self::Number(if is_short { whole.to_string() } else { general(number, 17) })
     }
 
     /// Returns the bytes that the command receives.
@@ -39,61 +31,6 @@ impl Argument {
         match self {
             Self::Text(text) => text,
             Self::Number(number) => number.as_bytes(),
-        }
-    }
-}
-
-/// Creates an array. Takes the values one by one, because Rust can hold only 8,000 Lua values at a time.
-pub(super) fn sequence(
-    lua: &Lua,
-    values: impl ExactSizeIterator<Item = mlua::Result<Value>>,
-) -> mlua::Result<Table> {
-    let table = lua.create_table_with_capacity(values.len(), 0)?;
-    for (index, value) in values.enumerate() {
-        table.raw_seti(index + 1, value?)?;
-    }
-    Ok(table)
-}
-
-/// Converts the reply to a command. In RESP2 null is `false`.
-pub(super) fn to_lua(lua: &Lua, reply: &Reply, resp3: bool) -> mlua::Result<Value> {
-    let text = |text: &Bytes| lua.create_string(text).map(Value::String);
-    let field = |name: &str, value: Value| -> mlua::Result<Value> {
-        let table = lua.create_table()?;
-        table.set(name, value)?;
-        Ok(Value::Table(table))
-    };
-    match reply {
-        Reply::Status(status) => field("ok", text(status)?),
-        Reply::Error(error) => field("err", text(error)?),
-        Reply::Integer(number) => Ok(Value::Number(*number as f64)),
-        Reply::Bulk(bytes) => text(bytes),
-        Reply::Null => Ok(if resp3 { Value::Nil } else { Value::Boolean(false) }),
-        Reply::Array(replies) => {
-            sequence(lua, replies.iter().map(|reply| to_lua(lua, reply, resp3))).map(Value::Table)
-        }
-        Reply::Boolean(is) => Ok(Value::Boolean(*is)),
-        Reply::Double(number) => field("double", Value::Number(*number)),
-        Reply::BigNumber(digits) => field("big_number", text(digits)?),
-        Reply::Verbatim(format, string) => {
-            let table = lua.create_table()?;
-            table.set("format", text(format)?)?;
-            table.set("string", text(string)?)?;
-            field("verbatim_string", Value::Table(table))
-        }
-        Reply::Map(pairs) => {
-            let table = lua.create_table()?;
-            for (name, value) in pairs {
-                table.set(to_lua(lua, name, resp3)?, to_lua(lua, value, resp3)?)?;
-            }
-            field("map", Value::Table(table))
-        }
-        Reply::Set(replies) => {
-            let table = lua.create_table()?;
-            for reply in replies {
-                table.set(to_lua(lua, reply, resp3)?, true)?;
-            }
-            field("set", Value::Table(table))
         }
     }
 }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::encoder::Encoder;
 use super::reply::write_error_of_script;
 use crate::frontend::stats::Tally;
+use crate::kv;
 use crate::script::Reply;
 
 /// Parses a reply that this node encoded.
@@ -12,11 +13,22 @@ pub(super) fn parse(mut bytes: &[u8]) -> Reply {
     next(&mut bytes).unwrap_or_else(|| Reply::error("ERR internal error: the reply cannot be parsed"))
 }
 
+/// Converts the reply of a pure command, if it has only types that are the same in both protocols.
+pub(super) fn of_plain(reply: &kv::Reply) -> Option<Reply> {
+    Some(match reply {
+        kv::Reply::Integer(number) => Reply::Integer(*number),
+        kv::Reply::Bulk(text) => Reply::Bulk(text.clone()),
+        kv::Reply::Null | kv::Reply::NullArray => Reply::Null,
+        kv::Reply::Array(replies) => Reply::Array(replies.iter().map(of_plain).collect::<Option<_>>()?),
+        _ => return None,
+    })
+}
+
 fn next(bytes: &mut &[u8]) -> Option<Reply> {
     let end = bytes.windows(2).position(|pair| pair == b"\r\n")?;
     let (kind, line) = bytes.get(..end)?.split_first()?;
     *bytes = bytes.get(end + 2..)?;
-    let number = || crate::kv::parse_integer(line);
+    let number = || kv::parse_integer(line);
     let text = || Bytes::copy_from_slice(line);
     Some(match kind {
         b'+' => Reply::Status(text()),

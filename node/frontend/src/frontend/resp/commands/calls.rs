@@ -208,6 +208,10 @@ impl Calls {
                 count_read(entry.is_some(), &mut self.tally);
                 Ok(entry.map_or(Reply::Null, |entry| Reply::Bulk(entry.value)))
             }
+            Part::Waits(What::One(
+                Ticket::Ready(Ok(Outcome::Reply(reply))),
+                Shape::ReadingCall | Shape::WritingCall,
+            )) if let Some(plain) = reply_tree::of_plain(&reply) => Ok(plain),
             Part::Waits(what) => {
                 what.encode(&mut Encoder::new(&mut out, protocol), &mut self.tally);
                 Ok(reply_tree::parse(&out))
@@ -264,7 +268,7 @@ impl Commands for Arc<Mutex<Calls>> {
         self.lock().seed
     }
 
-    fn run(&mut self, args: &[Argument], resp3: bool) -> Reply {
+    fn run(&mut self, args: &[Argument<'_>], resp3: bool) -> Reply {
         let (args, mut calls) = (args.iter().map(Argument::bytes), self.lock());
         // Before the arguments are copied: a script can pass one long string thousands of times.
         calls.bytes += args.clone().map(<[u8]>::len).sum::<usize>();
@@ -293,7 +297,7 @@ impl Commands for Arc<Mutex<Calls>> {
         calls.count_caught(None);
     }
 
-    fn permits(&mut self, args: &[Argument]) -> Reply {
+    fn permits(&mut self, args: &[Argument<'_>]) -> Reply {
         let (args, calls) = (args.iter().map(Argument::bytes), self.lock());
         if args.clone().map(<[u8]>::len).sum::<usize>() > calls.server.front_end.limits.message_bytes_max() {
             return Reply::error("ERR the arguments are too long for a command");

@@ -139,9 +139,24 @@ impl Command {
 pub(in crate::frontend::resp) struct CommandTable {
     pub(super) commands: Vec<Command>,
     pub(super) subcommands: Vec<Command>,
+    /// The places of the commands, by [`bucket_of`] their names.
+    buckets: [Vec<usize>; 256],
+}
+
+/// Returns a hash of a name that ignores its case.
+fn bucket_of(name: &[u8]) -> usize {
+    name.iter().take(24).fold(0_u8, |hash, byte| hash.wrapping_mul(37).wrapping_add(byte | 0x20)).into()
 }
 
 impl CommandTable {
+    pub(super) fn new(commands: Vec<Command>, subcommands: Vec<Command>) -> Self {
+        let mut buckets = [const { Vec::new() }; 256];
+        for (place, command) in commands.iter().enumerate() {
+            buckets[bucket_of(command.name.as_bytes())].push(place);
+        }
+        Self { commands, subcommands, buckets }
+    }
+
     /// Returns the command that the arguments name; `None` if it is unknown.
     pub(in crate::frontend::resp) fn find(&'static self, args: Args<'_>) -> Option<&'static Command> {
         self.by_name(args.get(0))
@@ -149,11 +164,8 @@ impl CommandTable {
 
     /// Returns the command of this name, ignoring case.
     pub(in crate::frontend::resp) fn by_name(&'static self, name: &[u8]) -> Option<&'static Command> {
-        let order = |command: &Command| {
-            let lower = name.iter().map(u8::to_ascii_lowercase);
-            command.name.bytes().cmp(lower)
-        };
-        self.commands.binary_search_by(order).ok().and_then(|index| self.commands.get(index))
+        let mut alike = self.buckets[bucket_of(name)].iter().map(|place| &self.commands[*place]);
+        alike.find(|command| command.name.as_bytes().eq_ignore_ascii_case(name))
     }
 
     /// Returns the subcommands of a command.

@@ -3,13 +3,13 @@
 //! Invariant: permissions, redirections, the order of a pipeline and monitors see the client's names. A
 //! handler sees stored keys.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use caskade_commands::flags;
 use caskade_engine::slots::{all_partitions, partition_of};
+use smallvec::SmallVec;
 
 use super::command::Command;
 use super::context::{Context, Handled, Reply, later};
@@ -77,13 +77,15 @@ pub(super) fn with_stored_keys(
     if !has_keys {
         return Ok(None);
     }
-    let mut all: Vec<Cow<'_, [u8]>> = args.from(0).map(Cow::Borrowed).collect();
-    for index in command.keys.of(args) {
+    let stored = command.keys.of(args).map(|index| selected.namespace().stored_key(args.get(index)));
+    let stored: SmallVec<[_; 4]> = stored.collect::<Result<_, _>>()?;
+    let mut all: SmallVec<[&[u8]; 16]> = args.from(0).collect();
+    for (index, key) in command.keys.of(args).zip(&stored) {
         if let Some(arg) = all.get_mut(index) {
-            *arg = Cow::Owned(selected.namespace().stored_key(arg)?.into());
+            *arg = key;
         }
     }
-    Ok(Some(OwnedArgs::of(all.iter().map(|arg| &arg[..]))))
+    Ok(Some(OwnedArgs::of(all.iter().copied())))
 }
 
 /// Returns the connection's database by the present numbering, for a command that does not keep a change of

@@ -37,7 +37,7 @@ pub(in crate::frontend::resp) static TABLE: LazyLock<CommandTable> = LazyLock::n
     all.extend(caskade_commands::all().map(|command| Command::of(command.spec, runs(&command.spec))));
     all.sort_by_key(|command| command.name);
     let (subcommands, commands) = all.into_iter().partition(|command| command.name.contains('|'));
-    CommandTable { commands, subcommands }
+    CommandTable::new(commands, subcommands)
 });
 
 #[cfg(test)]
