@@ -192,12 +192,12 @@ def start_replicated(stack: contextlib.ExitStack, program: str) -> Servers:
 class Callgrind:
     """One node whose instructions are counted, in all its threads."""
 
-    def __init__(self, stack: contextlib.ExitStack, caskd: Path) -> None:
+    def __init__(self, stack: contextlib.ExitStack, caskd: Path, flags: str = "") -> None:
         self.folder = new_folder(stack)
         tool = "valgrind --tool=callgrind --fair-sched=yes --instr-atstart=no"
         under = [*tool.split(), f"--callgrind-out-file={self.folder}/counts"]
         # The node is about 50 times slower than usual, and must keep its lease.
-        flags = "--sync never --lease-ms 60000 --request-timeout-ms 60000"
+        flags += " --sync never --lease-ms 60000 --request-timeout-ms 60000"
         self.node = Cluster(stack, caskd, 1, flags, under=under).servers()
 
     def count(self, work: Callable[[], object]) -> int:

@@ -299,6 +299,14 @@ pub enum Mutation {
     TimeOfOwnNode,
     /// R26: a wait behind the transaction of another node counts as a stall.
     TurnIsStall,
+    /// A subscriber stays although a node has died between a commit and its messages.
+    UndeclaredPublisher,
+    /// A queue orders further groups while its disk hangs.
+    EndlessOrderedGroups,
+    /// R6: a script without writes has its reply before the records that it read are published.
+    UnlockAtOrdering,
+    /// R6: a script has its reply before its commit is published.
+    ReplyAtOrdering,
     /// R23: a message leaves before the writes ahead of it are durable.
     PublishBeforeDurable,
     /// R23: a piece is repeated at a new primary, although the one before it may be lost.
@@ -317,7 +325,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// Every planted bug.
-    pub const ALL: [Self; 152] = [
+    pub const ALL: [Self; 156] = [
         Self::OldTermAfterRestart,
         Self::Gaps,
         Self::AcknowledgePastFailure,
@@ -463,6 +471,10 @@ impl Mutation {
         Self::ReassembleUnflushed,
         Self::TimeOfOwnNode,
         Self::TurnIsStall,
+        Self::UndeclaredPublisher,
+        Self::EndlessOrderedGroups,
+        Self::UnlockAtOrdering,
+        Self::ReplyAtOrdering,
         Self::PublishBeforeDurable,
         Self::PieceAfterLostPiece,
         Self::LockHidesPages,

@@ -67,6 +67,8 @@ pub enum Profile {
     Strangers,
     /// Clients of three nodes share a queue, a rate limiter, a channel or a Sentinel.
     Sharing,
+    /// The requests of one connection share their syncs, or follow a commit that is only ordered.
+    Bursts,
     /// Redis clients that fill all disks, or find them full, and then read and delete.
     Full,
     /// Clients that ask the nodes for the master, while nodes fail, stop and return.

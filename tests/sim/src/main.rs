@@ -173,6 +173,14 @@ fn faults_that_show(planted: Option<&str>) -> Profile {
 fn faults_for_transactions(planted: Option<&str>) -> Profile {
     match planted {
         Some(
+            "PieceAfterLostPiece"
+            | "PublishBeforeDurable"
+            | "ReplyAtOrdering"
+            | "UnlockAtOrdering"
+            | "EndlessOrderedGroups"
+            | "UndeclaredPublisher",
+        ) => Profile::Bursts,
+        Some(
             "PopWithoutReceipt"
             | "ConfirmEarly"
             | "ReadOnce"

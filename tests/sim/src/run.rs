@@ -231,6 +231,7 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
         | Profile::Counts
         | Profile::Strangers
         | Profile::Sharing
+        | Profile::Bursts
         | Profile::Full
         | Profile::Sentinels
         | Profile::Deliveries

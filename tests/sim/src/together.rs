@@ -30,8 +30,8 @@ pub(crate) fn is_on() -> bool {
 
 /// Returns whether a profile can run with the flag. The others choose keys by their different primaries.
 pub fn fits(profile: Profile) -> bool {
-    use Profile::{Counts, Deliveries, Moves, RestoredVotes, Sharing, Strangers, Votes};
-    !matches!(profile, Votes | RestoredVotes | Counts | Strangers | Sharing | Deliveries | Moves)
+    use Profile::{Bursts, Counts, Deliveries, Moves, RestoredVotes, Sharing, Strangers, Votes};
+    !matches!(profile, Votes | RestoredVotes | Counts | Strangers | Sharing | Bursts | Deliveries | Moves)
 }
 
 /// Returns the numbers of the databases that are kept together.

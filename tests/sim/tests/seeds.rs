@@ -37,6 +37,7 @@ const LOST_DISK: u64 = 30;
 const GIVE_UP: u64 = 4;
 const OLDER_BASE: u64 = 8;
 const REASSEMBLY: u64 = 8;
+const BURSTS: u64 = 12;
 const SHARING: u64 = 4;
 const TOGETHER: [(&str, u64); 8] = [
     ("lost-disk", 10),
@@ -235,6 +236,7 @@ fn long_absence_keeps_no_tombstone_revives_no_key_and_leaves_the_voters_spread()
 #[test]
 fn clients_of_three_nodes_share_a_queue_a_clock_and_a_channel() {
     must_be_clean("sharing", SHARING);
+    must_be_clean("bursts", BURSTS);
 }
 
 #[test]

@@ -343,6 +343,8 @@ pub(super) enum Request {
     Bequeath { partition: Partition, term: Term, since_ms: u64, up_to: Option<u64> },
     /// A script that is going to write here has seen this time, in microseconds. Protocol 5.
     ShownTime(u64),
+    /// Concerns the messages of the sender's transactions. Protocol 5.
+    Publisher(super::publishers::Notice),
 }
 
 /// The partitions that a flush asks one node to empty.

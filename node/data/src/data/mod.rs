@@ -47,6 +47,7 @@ mod perform;
 mod plane;
 mod probe;
 mod publish;
+mod publishers;
 mod receive;
 mod retention;
 mod roles;

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::publishers::Publishers;
 use super::shared::Shared;
 use crate::channels::Message;
 use crate::id::NodeId;
@@ -53,6 +54,7 @@ pub(super) struct Gaps {
     pub(super) leased_at_ms: Mutex<Option<u64>>,
     /// The newest place of the delivered messages of recent keys. A key's hash selects its slot.
     pub(super) places: Mutex<Vec<(u64, u64)>>,
+    pub(super) publishers: Publishers,
 }
 
 impl Gaps {

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::message::{Answer, MESSAGE_BYTES_MAX, Request};
 use super::plane::Plane;
+use super::publishers::{ChannelSet, Notice};
 use super::shared::Shared;
 use crate::channels::Message;
 use crate::id::NodeId;
@@ -39,6 +40,16 @@ impl Plane {
     /// Messages of a caller that waits for the answer arrive everywhere in their order.
     pub async fn publish(&self, message: Message) -> u64 {
         self.shared.publish(message).await
+    }
+
+    /// Completes the work that outlasts the connections of this node: confirms their pops, and tells the
+    /// other nodes that no message is unsent.
+    #[doc(hidden)]
+    pub async fn finish_clients(&self) {
+        self.blocking().await_deliveries().await;
+        if let Some(goodbye) = self.shared.notifications.gaps.publishers.goodbye() {
+            self.shared.send_notice(goodbye).await;
+        }
     }
 }
 
@@ -97,6 +108,41 @@ impl Shared {
         messages.into_iter().map(deliver).collect()
     }
 
+    /// Declares the channels of a commit's messages. The commit counts as open while the result lives.
+    pub(super) async fn declare_channels(self: &Arc<Self>, messages: &[Message]) -> Option<Arc<()>> {
+        let state = messages.first().map(|_| self.state()).filter(|state| state.uses_protocol_5())?;
+        let publishers = &self.notifications.gaps.publishers;
+        let open = Arc::clone(&publishers.commits);
+        if let Some(notice) = publishers.declaration(&state, self.node, messages)
+            && !planted(Mutation::UndeclaredPublisher)
+            && self.send_notice(notice).await
+        {
+            publishers.confirm(state.epoch, messages);
+        }
+        Some(open)
+    }
+
+    /// Ends the subscribers that would get the messages of a commit whose outcome is unknown.
+    pub(super) fn report_unsent(self: &Arc<Self>, messages: &[Message]) {
+        if !messages.is_empty() && self.state().uses_protocol_5() {
+            let notice = Notice::Unsent(ChannelSet::of(messages));
+            self.send_to_all(&wire::encode(&Request::Publisher(notice.clone())).into(), || None);
+            self.receive_notice(self.node, notice);
+        }
+    }
+
+    /// Returns whether all other nodes that are up have confirmed a notice in time.
+    async fn send_notice(self: &Arc<Self>, notice: Notice) -> bool {
+        let answers = self.ask_all(&wire::encode(&Request::Publisher(notice)).into());
+        [answers.len() as u64] == *add_counts(vec![0], answers).await
+    }
+
+    /// Answers [`Request::Publisher`].
+    pub(super) fn receive_notice(&self, from: NodeId, notice: Notice) -> Answer {
+        self.notifications.gaps.publishers.receive(from, notice, &self.channels);
+        Answer::Count(1)
+    }
+
     /// Gives a message to the subscribers on all nodes; never blocks.
     pub(super) fn spread(self: &Arc<Self>, message: Message) {
         self.send_to_all(&encoded(message.clone()), || None);
@@ -142,6 +188,7 @@ impl Shared {
     /// periodically: a report that fails is due again.
     pub(super) fn attend_to_gaps(self: &Arc<Self>) {
         let (state, gaps) = (self.state(), &self.notifications.gaps);
+        gaps.publishers.follow(&state, &self.channels);
         let is_due = |node: &NodeId, _: &mut Instant| state.is_up(*node) || state.member(*node).is_none();
         let due: Vec<(NodeId, Instant)> = gaps.missed.lock().extract_if(.., is_due).collect();
         for (node, at) in due.into_iter().filter(|(node, _)| state.is_up(*node)) {

@@ -78,10 +78,7 @@ impl Plane {
             Ok(Request::Listen { session, prefixes }) => {
                 return self.shared.listeners.add(from, session, prefixes, reply);
             }
-            Ok(Request::NoteReads { keys }) => {
-                self.shared.listeners.note_reads(from, &keys);
-                Answer::Count(keys.len() as u64)
-            }
+            Ok(Request::NoteReads { keys }) => self.note_reads_of(from, &keys),
             Ok(Request::Sizes) => Answer::Sizes(self.walker.local_sizes()),
             Ok(Request::Fetch { partition, position, version }) if all_partitions().contains(&partition) => {
                 return self.answer_fetch(partition, (position, version), reply);
@@ -98,12 +95,18 @@ impl Plane {
                 return self.reconciler.return_history(from, (partition, term), (since_ms, up_to), reply);
             }
             Ok(Request::ShownTime(time_us)) => Answer::Count(self.shared.time.note_shown(time_us)),
+            Ok(Request::Publisher(notice)) => self.shared.receive_notice(from, notice),
             Ok(Request::Probe) => return self.shared.answer_probe(reply),
             Ok(Request::Damage { partitions }) => return self.healer.answer_damage(partitions, reply),
             Ok(Request::RemoveDamaged { records }) => return self.healer.answer_removal(records, reply),
             Ok(Request::Fetch { .. } | Request::Changes(_)) | Err(_) => self.shared.not_primary(),
         };
         reply.send(wire::encode(&answer).into());
+    }
+
+    fn note_reads_of(&self, from: NodeId, keys: &[Bytes]) -> Answer {
+        self.shared.listeners.note_reads(from, keys);
+        Answer::Count(keys.len() as u64)
     }
 
     /// Answers with a record that is damaged on the peer's disk.

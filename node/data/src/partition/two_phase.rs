@@ -258,7 +258,10 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
                 Decided::writing(Outcome::Changed(true), records)
             }
             // The answer confirms reads, which may have seen pending records (R6).
-            Some(held) if held.keys.iter().any(|key| self.is_in_doubt(key)) => {
+            Some(held)
+                if held.keys.iter().any(|key| self.is_in_doubt(key))
+                    && !planted(Mutation::UnlockAtOrdering) =>
+            {
                 Decided::after_pending(Outcome::Changed(true))
             }
             held => Decided::of(Outcome::Changed(held.is_some()), Vec::new()),

@@ -133,11 +133,18 @@ impl Pipelines {
         let commands = Vec::from_iter((0..LINKS).flat_map(|link| {
             let key = format!("{{{link}}}{chain}");
             match rng.random_range(kinds.clone()) {
+                1 if kinds.end > 4 => lines(&format!("PUBLISH chains {link}; SET {key} 1")),
                 0 | 1 => lines(&format!("SET {key} 1")),
                 2 => lines(&format!("LPUSH {key} 1")),
                 3 => vec![eval("return redis.call('INCR', KEYS[1])", &format!("1 {key}"))],
                 4 => vec![eval("return redis.call('INCR', ARGV[1])", &format!("0 {key}"))],
                 5 => lines(&format!("MSET {key} 1 common 1")),
+                _ if link % 2 == 0 => [
+                    lines("MULTI; PUBLISH chains 0"),
+                    vec![eval("return redis.call('INCR', KEYS[1])", &format!("1 {key}"))],
+                    lines("EXEC"),
+                ]
+                .concat(),
                 _ => lines(&format!("MULTI; INCR {key}; INCR common; EXEC")),
             }
         }));

@@ -27,15 +27,24 @@ pub(super) const LENGTH_MS: u64 = 5_000;
 /// One seed of [`Profile::Order`] in so many is an upgrade.
 const UPGRADE_EVERY: u64 = 12;
 
-/// Runs one seed.
-pub(super) async fn simulate(seed: u64, mut rng: StdRng, profile: Profile) -> Result<Report, Failed> {
-    let nodes = match profile {
+fn nodes_of(seed: u64, profile: Profile) -> usize {
+    match profile {
         Profile::Votes => 5,
-        Profile::Steps | Profile::Strangers | Profile::Sharing | Profile::Deliveries | Profile::Moves => 3,
+        Profile::Steps
+        | Profile::Strangers
+        | Profile::Sharing
+        | Profile::Bursts
+        | Profile::Deliveries
+        | Profile::Moves => 3,
         Profile::Sentinels => 3 + (seed % 2) as usize,
         _ if seed % 3 == 1 => 1,
         _ => 3,
-    };
+    }
+}
+
+/// Runs one seed.
+pub(super) async fn simulate(seed: u64, mut rng: StdRng, profile: Profile) -> Result<Report, Failed> {
+    let nodes = nodes_of(seed, profile);
     let (sync_pause, sync, takeovers, is_old) = (Shape::SYNC_PAUSE, SyncPolicy::Always, false, false);
     // With one copy, a join gives followers only to the partitions that move.
     let replicas = match profile {
@@ -80,6 +89,7 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng, profile: Profile) -> Re
         let (operations, faults) = match profile {
             Profile::Counts => (counts::check(&world, seed).await?, 0),
             Profile::Strangers => then_heal(&world, strangers::play(&world, seed, &mut rng)).await?,
+            Profile::Bursts => then_heal(&world, crate::resp::bursts::play(&world, seed, &mut rng)).await?,
             Profile::Sharing => then_heal(&world, sharing::play(&world, seed, &mut rng)).await?,
             Profile::Sentinels => then_heal(&world, sentinels::play(&world, seed, &mut rng)).await?,
             Profile::Deliveries => then_heal(&world, deliveries::play(&world, seed, &mut rng)).await?,

@@ -78,6 +78,15 @@ pub struct Delivery {
 }
 
 impl Blocking {
+    /// Waits until the primaries know the fate of all popped elements, at most for the request time-out.
+    pub(crate) async fn await_deliveries(&self) {
+        let router = &self.0.router;
+        let deadline = router.forwards.deadline();
+        while !router.lanes_of_pops.is_idle() && router.shared.lease.is_held() && Instant::now() < deadline {
+            tokio::time::sleep(FAILURE_PAUSE / 10).await;
+        }
+    }
+
     pub(crate) fn new(router: &Arc<Router>) -> Self {
         let (by_name, clients) = Default::default();
         Self(Arc::new(Lines { router: Arc::clone(router), by_name, clients }))

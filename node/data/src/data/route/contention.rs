@@ -133,6 +133,8 @@ pub(super) struct Queue {
     pub(super) members: VecDeque<Box<dyn Any + Send>>,
     /// Number of the groups that the task has begun.
     pub(super) turns: u64,
+    /// Notified when it gets a member.
+    pub(super) arrivals: Arc<tokio::sync::Notify>,
 }
 
 /// A set of transactions. The request time-out bounds the stay of each.

@@ -24,10 +24,10 @@ use super::way::Placement as _;
 use crate::data::message::{self, Request};
 use crate::exchange::Ticket;
 use crate::host::Heavy;
-use crate::id::Partition;
+use crate::id::{Partition, Term};
 use crate::kv::{Answer, Concluded, Entry, Failure, Outcome, TransactionId, TwoPhase, beyond_limit};
 use crate::mutation::{Mutation, planted};
-use crate::partition::{BATCH_BYTES_MAX, OUTCOME_BYTES_MAX, READ_BYTES_MAX};
+use crate::partition::{BATCH_BYTES_MAX, OUTCOME_BYTES_MAX, READ_BYTES_MAX, SEQUENCE_MAX};
 
 /// Number of the partitions above which a transaction asks busy ones again before it gives any lock up.
 pub(super) const WIDE: usize = 32;
@@ -129,6 +129,12 @@ impl Hold {
     /// Returns whether it has asked for no lock yet.
     pub(super) fn is_empty(&self) -> bool {
         self.keys.is_empty()
+    }
+
+    /// Returns the partition of all its locks and the term of their grant, if it has only one partition.
+    pub(super) fn sequence(&self) -> Option<(Partition, Term)> {
+        let (partition, version) = self.locked.versions.last().filter(|_| self.keys.len() == 1)?;
+        Some((*partition, (version / (SEQUENCE_MAX + 1)) as Term))
     }
 
     /// Returns the origin of the ids of its new trees. Those of primaries are versions, which have 64 bits.

@@ -30,6 +30,10 @@ pub(super) struct Lane {
 }
 
 impl Lanes {
+    pub(super) fn is_idle(&self) -> bool {
+        self.0.lock().lanes.is_empty()
+    }
+
     pub(super) fn take(&self, partition: Partition) -> Lane {
         let mut taken = self.0.lock();
         let lowest = taken.lanes.range((partition, 0)..=(partition, u32::MAX)).zip(0..);

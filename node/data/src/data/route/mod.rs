@@ -27,6 +27,7 @@ mod lanes;
 mod long;
 mod looks;
 mod once;
+mod ordered;
 mod own_loads;
 mod parallel;
 mod parked;

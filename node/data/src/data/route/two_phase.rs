@@ -14,12 +14,14 @@ use bytes::Bytes;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::is_internal;
 use smallvec::SmallVec;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
+use super::ordered::Fate;
 use super::parallel::note_firsts;
 use super::rounds::answers;
 use super::router::Router;
 use crate::channels::Message;
+use crate::exchange::Ticket;
 use crate::host::Heavy;
 use crate::id::{Incarnation, Partition};
 use crate::kv::{Concluded, Effect, Failure, Outcome, Share, TransactionId, TwoPhase};
@@ -74,6 +76,8 @@ pub(super) struct Terms<'a> {
     pub(super) receivers: Option<&'a mut Vec<u64>>,
     /// Time for which the votes may take, and a list that gets the partitions whose votes took longer.
     pub(super) patience: Option<(Duration, &'a mut Vec<Partition>)>,
+    /// If present, a commit of one partition may end when it is ordered. This then gets its fate.
+    pub(super) fate: Option<&'a mut Option<oneshot::Receiver<Fate>>>,
 }
 
 /// Returns the failure of a transaction whose decider has not answered.
@@ -194,6 +198,10 @@ impl Router {
         self.counters.votes.add(shares.len());
         let committed = if self.can_vote(&shares, &terms) {
             self.commit_in_parallel(id, shares, terms).await
+        } else if let Some(fate) = terms.fate.take().filter(|_| shares.len() == 1 && self.is_primary(decider))
+        {
+            let share = shares.remove(&decider).unwrap_or_default();
+            self.commit_until_ordered(id, decider, share, terms.time_ms, fate).await
         } else {
             self.commit_serially(id, decider, &shares, terms).await
         };
@@ -277,7 +285,55 @@ impl Router {
         }
         let participants = others().map(|(partition, _)| *partition).collect();
         let began_ms = self.shared.host.monotonic_ms();
-        match self.send_to(id, decider, TwoPhase::Commit { participants, share }.at(time_ms)).await {
+        let ticket = self.start_apart(id, decider, TwoPhase::Commit { participants, share }.at(time_ms));
+        self.await_decision(id, decider, ticket, keys, began_ms).await
+    }
+
+    /// Commits the only share, and returns as soon as this node has ordered it.
+    async fn commit_until_ordered(
+        self: &Arc<Self>,
+        id: TransactionId,
+        decider: Partition,
+        share: Share,
+        time_ms: Option<u64>,
+        fate: &mut Option<oneshot::Receiver<Fate>>,
+    ) -> Result<Option<Firsts>, Failure> {
+        let keys = share.writes.iter().map(|(key, _)| key.clone()).collect();
+        let began_ms = self.shared.host.monotonic_ms();
+        let ticket =
+            self.start_apart(id, decider, TwoPhase::Commit { participants: Vec::new(), share }.at(time_ms));
+        let is_ordered = matches!(ticket, Ticket::Waiting { ordered: true, .. });
+        let node = Arc::clone(self);
+        let decided = async move {
+            let version = node.await_decision(id, decider, ticket, keys, began_ms).await?;
+            Ok(version.map(|_| {
+                drop(node.start_apart(id, decider, TwoPhase::Forget));
+                Firsts::new()
+            }))
+        };
+        if !is_ordered {
+            return decided.await;
+        }
+        let (sender, receiver) = oneshot::channel();
+        *fate = Some(receiver);
+        self.shared.host.spawn_here(async move {
+            drop(sender.send(
+                decided.await.map_or_else(Fate::Failed, |it| it.map_or(Fate::Lost, |_| Fate::Published)),
+            ));
+        });
+        Ok(Some(Firsts::new()))
+    }
+
+    /// Waits for the answer to a commit of these keys, with the results of [`Self::commit`].
+    async fn await_decision(
+        self: &Arc<Self>,
+        id: TransactionId,
+        decider: Partition,
+        ticket: Ticket,
+        keys: Vec<Bytes>,
+        began_ms: u64,
+    ) -> Result<Option<u64>, Failure> {
+        match ticket.wait().await {
             Ok(Outcome::Set { version, .. }) => Ok(version),
             Ok(_) => Ok(None),
             Err(Failure::Unknown(_)) => {

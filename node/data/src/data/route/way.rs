@@ -35,6 +35,15 @@ pub(super) enum Kind {
     Write,
     /// It may read and write any further keys.
     Script,
+    /// It sends a message, and may write its keys.
+    Message,
+}
+
+impl Kind {
+    /// Returns whether no primary can execute it.
+    fn needs_driver(self) -> bool {
+        matches!(self, Self::Script | Self::Message)
+    }
 }
 
 /// A command, as far as its way depends on it.
@@ -71,7 +80,7 @@ pub(super) trait Placement {
 /// Returns the way of a command that runs alone.
 #[inline]
 pub(super) fn way_of(command: &Command<'_>, placement: &impl Placement) -> Way {
-    let (&[partition], false) = (command.partitions, command.is_long || command.kind == Kind::Script) else {
+    let (&[partition], false) = (command.partitions, command.is_long || command.kind.needs_driver()) else {
         return Way::Locked;
     };
     let elsewhere = placement.other_primary(partition);
@@ -113,7 +122,7 @@ fn cut(commands: &[Command<'_>], placement: &impl Placement) -> (usize, Way) {
     let first = &commands[0];
     let reads = commands.iter().take_while(|it| it.kind == Kind::Read).count();
     let is_near = |it: &&Command<'_>| {
-        it.kind != Kind::Script && it.partitions.len() == 1 && it.partitions == first.partitions
+        !it.kind.needs_driver() && it.partitions.len() == 1 && it.partitions == first.partitions
     };
     let near = &commands[..commands.iter().take_while(is_near).count()];
     let body = up_to_last_write(commands);

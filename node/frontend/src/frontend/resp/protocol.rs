@@ -357,13 +357,7 @@ impl ClientProtocol for Resp {
                 }
                 pipeline.tally.merge(tally);
                 pipeline.answered += 1;
-                // An error of a queued command counts for that command, not for EXEC.
-                let mut errors = errors;
-                for (command, failed) in self.client.executed.lock().drain(..) {
-                    errors += u64::from(failed);
-                    let ended = if failed { Ended::Failed } else { Ended::Done };
-                    pipeline.calls.count_queued(command, ended);
-                }
+                let errors = errors + self.note_queued(pipeline);
                 self.client.end_tracked(seen, pipeline.tally.errors > errors);
                 self.note(pipeline, asked, pipeline.read_at, ended(pipeline, errors));
             }
@@ -414,6 +408,8 @@ impl ClientProtocol for Resp {
         if let Some(Counted { name, .. }) = asked.as_ref().filter(|_| pipeline.tally.errors > errors) {
             self.client.order.note_reply(name, &pipeline.output[begin..], pipeline.tally.failures);
         }
+        let is_exec = asked.as_ref().is_some_and(|asked| asked.name == "exec");
+        let errors = errors + if is_exec { self.note_queued(pipeline) } else { 0 };
         self.client.end_tracked(seen, pipeline.tally.errors > errors);
         self.note(pipeline, asked, since, ended(pipeline, errors));
         // The client would take the next reply for the missing one.

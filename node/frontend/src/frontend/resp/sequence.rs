@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use super::client::{Client, Order};
 use super::commands::{Command, Handled, Reply, TABLE};
-use super::parser::Args;
+use super::parser::{Args, OwnedArgs};
 use super::reply::{Refusal, is_failure};
 use super::state::ServerState;
 use super::waiting::Waiting;
@@ -23,6 +23,8 @@ use crate::mutation::{Mutation, planted};
 
 /// Bytes of arguments from which on a slice takes no further command.
 const SLICE_BYTES_MAX: usize = 1 << 20;
+/// Upper bound of the commands of a MULTI that joins a slice.
+const JOINED_COMMANDS_MAX: usize = 512;
 /// Bytes of input up to which a connection reads on while its commands wait for a slice.
 const GATHERED_BYTES_MAX: usize = 32 << 10;
 
@@ -45,7 +47,11 @@ pub(super) fn check(
     }
     let Some(command) = command else { return ControlFlow::Continue(()) };
     let blocks = command.blocks(args);
-    if blocks || command.is_barrier(args) {
+    let may_join = order.is_total && (has_next || !is_idle);
+    let is_barrier = (blocks || command.is_barrier(args))
+        && !(may_join && !blocks && joins_slice(command, server, client));
+    let order = &mut client.order;
+    if is_barrier {
         // With a wrong arity it only gets its error.
         let is_alone = !blocks && command.arity_fits(args);
         wait_unless(is_idle)?;
@@ -76,6 +82,28 @@ pub(super) fn check(
         client.follows_writes = true;
     }
     ControlFlow::Continue(())
+}
+
+/// Returns whether a command that runs alone in general can join the slice of a pipeline.
+fn joins_slice(command: &Command, server: &ServerState, client: &Client) -> bool {
+    // A message or an invalidation for the client itself has its place among the replies.
+    if client.subscriber.is_some() || client.caching.is_some() || client.no_touch {
+        return false;
+    }
+    let Some(queue) = client.queue.as_ref().filter(|_| command.name == "exec") else {
+        return command.name == "multi" || command.publishes();
+    };
+    let is_part = |(command, args): &(&Command, OwnedArgs)| {
+        let args = args.as_args();
+        let has_keys = command.keys.of(args).next().is_some() || command.runs_script();
+        command.publishes()
+            || has_keys && command.joins_slices && !command.is_barrier(args) && !command.blocks(args)
+    };
+    client.watched.lock().versions.is_empty()
+        && !server.is_monitored()
+        && queue.bytes < SLICE_BYTES_MAX
+        && queue.commands.len() <= JOINED_COMMANDS_MAX
+        && queue.commands.iter().all(is_part)
 }
 
 #[inline]
@@ -116,8 +144,8 @@ pub(super) fn note_start(
     if !order.slice.is_empty() {
         order.slice_bytes += args.bytes_all();
     } else if order.is_total && order.in_flight != InFlight::Closed {
-        // A script closes the order itself if its write has no place in the log.
-        let is_logged = is_pipelined && (is_ordered || command.runs_script());
+        // A script or an EXEC closes the order itself if its write has no place in the log.
+        let is_logged = is_pipelined && (is_ordered || command.runs_script() || command.name == "exec");
         order.in_flight = if is_logged { InFlight::Logged } else { InFlight::Closed };
     }
     if order.is_total && client.caching.is_none() {
@@ -170,7 +198,7 @@ impl Order {
     }
 
     fn note_failure(&mut self, command: &Command) {
-        let writes = command.orders_as_write() || command.name == "exec";
+        let writes = command.orders_as_write() || command.name == "exec" || command.publishes();
         self.has_waited |= self.is_total;
         self.is_broken |= self.is_total && writes && !planted(Mutation::ContinueAfterUnknown);
     }

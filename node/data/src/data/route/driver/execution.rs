@@ -17,11 +17,12 @@ use tokio::time::{Instant, timeout};
 use super::groups::Group;
 use super::inputs::{Fetched, Mode, of_read, void};
 use super::locking::{Attempt, Halt, held};
-use super::plain::outcomes_of;
+use super::plain::{Outcomes, outcomes_of};
 use super::store::Driver;
 use super::work::{Body, Done, Output, Part, Work};
 use super::workspace::{Abort, REPLAYED, Workspace};
 use crate::data::route::hold::Hold;
+use crate::data::route::ordered::Ordered;
 use crate::data::route::two_phase::Terms;
 use crate::kv::staging::Plan;
 use crate::kv::{
@@ -97,6 +98,9 @@ impl Driver {
             {
                 return Err(Halt::Conflict);
             }
+            for member in &mut group.members {
+                member.piece.after.take_if(|after| after.is_published());
+            }
             let mut attempt = Attempt {
                 driver: self,
                 group,
@@ -170,6 +174,7 @@ impl Attempt<'_> {
                 return Err(Halt::Conflict);
             }
             let Some(abort) = abort else {
+                self.follow_pieces().await?;
                 self.pass_time().await?;
                 return self.commit(results).await;
             };
@@ -257,7 +262,8 @@ impl Attempt<'_> {
         let began = Instant::now();
         let mut results = Results::new();
         while let Some(member) = self.group.members.get(results.len()).filter(|_| results.len() < *count) {
-            let evaluated = self.evaluate_member(&Arc::clone(&member.work), began).await;
+            let evaluated =
+                self.evaluate_member(&Arc::clone(&member.work), &member.piece.joined.clone(), began).await;
             let found = &mut self.group.members[results.len()].found;
             found.extend(self.workspace.lock().inputs.used_guesses.drain(..));
             match evaluated {
@@ -272,7 +278,14 @@ impl Attempt<'_> {
         (results, None)
     }
 
-    async fn evaluate_member(&mut self, work: &Work, began: Instant) -> Result<Option<Done>, Abort> {
+    async fn evaluate_member(
+        &mut self,
+        work: &Work,
+        joined: &[usize],
+        began: Instant,
+    ) -> Result<Option<Done>, Abort> {
+        let may_end_before =
+            |place: usize| work.is_divisible && place > 0 && joined.binary_search(&place).is_err();
         if !work.watched.is_empty() && !self.is_unchanged(work).await? {
             return Ok(None);
         }
@@ -282,11 +295,11 @@ impl Attempt<'_> {
                 Part::Step(step) => done.outcomes.push(self.run_step(step, work.parts.len() == 1).await?),
                 Part::Flush(database) => self.workspace.lock().flush(*database),
                 Part::Message(message) => done.messages.push((message.clone(), true)),
-                Part::Body(_) if work.is_divisible && place > 0 && began.elapsed() > GROUP_TIME_MAX => break,
+                Part::Body(_) if may_end_before(place) && began.elapsed() > GROUP_TIME_MAX => break,
                 Part::Body(body) => {
                     done.bodies.push(self.run_body(body.as_ref()).await?);
                     done.messages.extend(self.workspace.lock().messages.drain(..).map(|it| (it, false)));
-                    if work.is_divisible {
+                    if may_end_before(place + 1) {
                         self.advance_time();
                     }
                 }
@@ -354,6 +367,32 @@ impl Attempt<'_> {
         Ok(true)
     }
 
+    /// Waits for the pieces before its members, unless the sequence of one partition orders it behind them.
+    async fn follow_pieces(&mut self) -> Result<(), Halt> {
+        // Other nodes, and walks, answer from what is published.
+        let has_asked = !self.workspace.lock().inputs.answers.is_empty();
+        let is_chained = !has_asked && self.workspace.lock().written().next().is_some();
+        let sequence = self.hold.as_ref().and_then(Hold::sequence).filter(|_| is_chained);
+        let is_awaited = |after: &&Ordered| match sequence {
+            Some((partition, _)) if planted(Mutation::PieceAfterLostPiece) => partition != after.sequence.0,
+            None if planted(Mutation::PublishBeforeDurable) => false,
+            _ => sequence != Some(after.sequence),
+        };
+        let awaited = Vec::from_iter(
+            self.group.members.iter().filter_map(|it| it.piece.after.as_ref()).filter(is_awaited),
+        );
+        if awaited.is_empty() {
+            return Ok(());
+        }
+        drop(timeout(self.patience(), join_all(awaited.into_iter().map(Ordered::fate))).await);
+        let behind = self
+            .group
+            .take_if(|it| it.piece.after.as_ref().filter(is_awaited).is_some_and(|it| !it.is_published()));
+        let is_valid = behind.is_empty() && !has_asked;
+        behind.into_iter().for_each(|member| member.end(Ok(None)));
+        if is_valid { Ok(()) } else { Err(Halt::Conflict) }
+    }
+
     async fn pass_time(&mut self) -> Result<(), Halt> {
         let shown_us = {
             let workspace = self.workspace.lock();
@@ -397,17 +436,10 @@ impl Attempt<'_> {
         }
         let mut receivers = Vec::new();
         let outcomes = if let Some(hold) = self.hold.take() {
-            let shows_versions = self.group.members.iter().any(|member| !member.work.can_share());
-            let (messages, receivers) = (&messages[..], Some(&mut receivers));
-            let mut late = Vec::new();
-            let patience = Some((VOTE_PATIENCES * self.patience().max(self.disk_time), &mut late));
             let terms =
-                Terms { remembers, shows_versions, messages, receivers, patience, ..Terms::default() };
+                Terms { remembers, messages: &messages, receivers: Some(&mut receivers), ..Terms::default() };
             let concluded = Concluded { effects, events, outcome: Outcome::Transaction(Some(outcomes)) };
-            let Some(outcome) = hold.commit(concluded, terms).await? else {
-                return Err(if late.is_empty() { Halt::Conflict } else { Halt::Stalled(late) });
-            };
-            outcomes_of(outcome)?.unwrap_or_default()
+            self.commit_locked(hold, concluded, terms, &mut results).await?
         } else {
             self.commit_without_locks().await?
         };
@@ -421,6 +453,40 @@ impl Attempt<'_> {
             done.receivers.extend(counted.filter_map(|((_, is_part), count)| is_part.then_some(count)));
         }
         Ok(results)
+    }
+
+    /// Writes the effects, and returns the outcomes of the steps. Marks the results if they are only ordered.
+    async fn commit_locked(
+        &mut self,
+        hold: Hold,
+        concluded: Concluded,
+        terms: Terms<'_>,
+        results: &mut Results,
+    ) -> Result<Outcomes, Halt> {
+        let shared = Arc::clone(&hold.router.shared);
+        let messages = terms.messages;
+        let _open = if concluded.effects.is_empty() { None } else { shared.declare_channels(messages).await };
+        let shows_versions = self.group.members.iter().any(|member| !member.work.can_share());
+        // The reply to a failed WATCH shows the writes of the group, too.
+        let may_end_early = !shows_versions && messages.is_empty() && results.iter().all(Option::is_some);
+        let sequence = hold.sequence().filter(|_| may_end_early);
+        let mut fate = None;
+        let mut late = Vec::new();
+        let patience = Some((VOTE_PATIENCES * self.patience().max(self.disk_time), &mut late));
+        let terms = Terms { shows_versions, patience, fate: sequence.map(|_| &mut fate), ..terms };
+        let committed = hold.commit(concluded, terms).await;
+        if let Err(Failure::Unknown(_)) = committed {
+            shared.report_unsent(messages);
+        }
+        let Some(outcome) = committed? else {
+            return Err(if late.is_empty() { Halt::Conflict } else { Halt::Stalled(late) });
+        };
+        if let Some((sequence, fate)) = sequence.zip(fate).filter(|_| !planted(Mutation::ReplyAtOrdering)) {
+            let ordered = Ordered::new(sequence, fate);
+            results.iter_mut().flatten().for_each(|done| done.ordered = Some(ordered.clone()));
+            self.group.note_ordered(ordered, results.len());
+        }
+        Ok(outcomes_of(outcome)?.unwrap_or_default())
     }
 
     /// Ends the attempt of a single member.

@@ -7,6 +7,7 @@
 //! those who need its keys stay behind a slow group (rule R26). The limits on clients and on waiting requests
 //! bound the queues.
 
+use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,17 +19,21 @@ use tokio::time::{Instant, timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::store::Driver;
-use super::work::{Ended, Part, Presence, Work};
+use super::work::{Ended, Part, Piece, Presence, Work};
 use crate::data::route::contention::Queue;
+use crate::data::route::ordered::Ordered;
 use crate::data::route::router::Router;
 use crate::data::route::way::Placement as _;
 use crate::host::Heavy;
 use crate::id::Partition;
 use crate::kv::Failure;
+use crate::mutation::{Mutation, planted};
 
 /// Upper bounds of the parts, and of the bytes of the steps, up to which a group takes further members.
 const GROUP_PARTS_MAX: usize = 2048;
 const GROUP_BYTES_MAX: u64 = 512 << 10;
+/// Upper bound of the unpublished commits of one queue. With more, its groups would only get smaller.
+const ORDERED_MAX: usize = 3;
 /// Longest wait in a queue after which the work of a client that has closed its connection still begins.
 const DESERTED_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Factor of the patience after which a group counts as slow.
@@ -37,6 +42,7 @@ const SLOW_PATIENCES: u32 = 2;
 /// Work, and the receiver of its result.
 pub(super) struct Member {
     pub(super) work: Arc<Work>,
+    pub(super) piece: Piece,
     pub(super) reply: oneshot::Sender<Ended>,
     /// The undeclared keys that its runs have used.
     pub(super) found: Vec<Bytes>,
@@ -59,11 +65,12 @@ pub(super) struct Member {
 }
 
 impl Member {
-    pub(super) fn new(work: Work) -> (Self, oneshot::Receiver<Ended>) {
+    pub(super) fn new(work: Arc<Work>, piece: Piece) -> (Self, oneshot::Receiver<Ended>) {
         let (reply, ended) = oneshot::channel();
         let member = Self {
             is_long: work.parts.iter().any(|part| matches!(part, Part::Body(body) if body.is_long())),
-            work: Arc::new(work),
+            work,
+            piece,
             reply,
             found: Vec::new(),
             home: None,
@@ -104,11 +111,48 @@ pub(super) struct Group {
     queue: Option<(Arc<Router>, u64)>,
     /// Its number among the groups of that queue.
     turn: u64,
+    /// The last commits of that queue that ended when they were ordered.
+    ordered: VecDeque<Unpublished>,
+}
+
+struct Unpublished {
+    commit: Ordered,
+    claims: Vec<u64>,
 }
 
 impl Group {
     pub(super) fn of(member: Member) -> Self {
-        Self { members: vec![member], queue: None, turn: 0 }
+        Self { members: vec![member], queue: None, turn: 0, ordered: VecDeque::new() }
+    }
+
+    /// Keeps the queue while it has unpublished commits: until work waits, and another commit may follow.
+    async fn keep_turn(&mut self) {
+        let Some((router, number)) = &self.queue else { return };
+        while let Some(oldest) = self.ordered.front() {
+            let may_go_on = self.ordered.len() < ORDERED_MAX || planted(Mutation::EndlessOrderedGroups);
+            let (arrivals, has_work) = {
+                let mut table = router.contention.queues.lock();
+                let queue = table.by_number.entry(*number).or_default();
+                (Arc::clone(&queue.arrivals), !queue.members.is_empty() || !self.members.is_empty())
+            };
+            if may_go_on && has_work && !oldest.commit.is_published() {
+                return;
+            }
+            tokio::select! {
+                biased;
+                _ = oldest.commit.fate() => {}
+                () = arrivals.notified(), if may_go_on => continue,
+            }
+            router.contention.queues.lock().release(&oldest.claims);
+            self.ordered.pop_front();
+        }
+    }
+
+    /// Notes the ordered commit of the first members. Their keys lead to this queue until it has ended.
+    pub(super) fn note_ordered(&mut self, commit: Ordered, count: usize) {
+        let claims =
+            self.members.iter_mut().take(count).flat_map(|it| std::mem::take(&mut it.claims)).collect();
+        self.ordered.push_back(Unpublished { commit, claims });
     }
 
     /// Returns whether a member has read keys without locks.
@@ -131,7 +175,7 @@ impl Group {
         let mut has_early_reads = self.has_early_reads();
         let mut is_plain = self.members.iter().all(|member| member.work.is_plain());
         let mut table = router.contention.queues.lock();
-        let Queue { members: waiting, turns } = table.by_number.entry(*number).or_default();
+        let Queue { members: waiting, turns, .. } = table.by_number.entry(*number).or_default();
         *turns += u64::from(hides.is_none());
         self.turn = *turns;
         while let Some(next) = waiting.front().and_then(|it| it.downcast_ref::<Member>()) {
@@ -150,6 +194,7 @@ impl Group {
                 .extend(waiting.pop_front().and_then(|it| it.downcast().ok()).map(|it: Box<Member>| *it));
         }
         if self.members.is_empty() {
+            self.ordered.drain(..).for_each(|it| table.release(&it.claims));
             table.by_number.remove(number);
         }
         self.members.len() > before
@@ -248,11 +293,17 @@ impl Driver {
         let queue = table.by_number.entry(number).or_default();
         member.turns_before = queue.turns;
         queue.members.push_back(Box::new(member));
+        queue.arrivals.notify_one();
         drop(table);
         if found.is_none() {
             self.start(
                 router,
-                Group { members: Vec::new(), queue: Some((Arc::clone(router), number)), turn: 0 },
+                Group {
+                    members: Vec::new(),
+                    queue: Some((Arc::clone(router), number)),
+                    turn: 0,
+                    ordered: VecDeque::new(),
+                },
             );
         }
     }
@@ -333,6 +384,7 @@ impl Driver {
                 let driver = Self { heavy: Heavy::default(), ..watcher.clone() };
                 let mut executed = pin!(driver.heavy.clone().run(&host, async move {
                     driver.execute_group(&mut group).await;
+                    group.keep_turn().await;
                     group
                 }));
                 group = loop {

@@ -21,5 +21,6 @@ mod work;
 mod workspace;
 
 pub use store::{Driver, Store};
+pub(super) use work::Piece;
 pub use work::{Body, Done, Output, Part, Presence, Work};
 pub use workspace::{Abort, SharedWorkspace, Workspace};

@@ -5,8 +5,11 @@ use std::sync::Arc;
 
 use super::groups::{Group, Member};
 use super::store::Driver;
-use super::work::{Done, Part, Work};
+use super::work::{Done, Ended, Part, Piece, Work};
 use super::workspace::Abort;
+use futures::future::join_all;
+
+use crate::data::route::ordered::Fate;
 use crate::data::route::router::Router;
 use crate::data::shared::full;
 use crate::exchange::{AnswerSender, Ticket, abandoned};
@@ -21,6 +24,20 @@ impl Driver {
     /// # Errors
     /// A part was refused, the keys cannot be read or written, or other transactions keep taking them.
     pub async fn execute(&self, work: Work) -> Result<Option<Done>, Abort> {
+        self.execute_piece(work, None).await
+    }
+
+    /// Does the same. A piece of a pipeline may end when it is [ordered](Done::ordered).
+    pub(in crate::data::route) async fn execute_piece(&self, work: Work, piece: Option<Piece>) -> Ended {
+        if work.watched.is_empty()
+            && work.early_reads.is_empty()
+            && work.parts.iter().all(|part| matches!(part, Part::Message(_)))
+        {
+            let publish =
+                |part| if let Part::Message(it) = part { Some(self.store.publish(it)) } else { None };
+            let receivers = join_all(work.parts.into_iter().filter_map(publish)).await;
+            return Ok(Some(Done { receivers, ..Done::default() }));
+        }
         let router = self.router.as_ref().filter(|router| router.shared.view.load().state.uses_protocol_2());
         if work.is_plain() && work.early_reads.is_empty() && (router.is_none() || !work.spans_partitions()) {
             let step = |part| if let Part::Step(step) = part { Some(step) } else { None };
@@ -36,12 +53,28 @@ impl Driver {
                 let _ = run.await;
             }
         }
-        self.execute_locked(work).await
+        match piece {
+            Some(piece) => self.order(Arc::new(work), piece).await,
+            None => self.execute_locked(work).await,
+        }
     }
 
-    async fn execute_locked(&self, work: Work) -> Result<Option<Done>, Abort> {
+    async fn execute_locked(&self, work: Work) -> Ended {
+        let work = Arc::new(work);
+        loop {
+            let mut done = self.order(Arc::clone(&work), Piece::default()).await?;
+            let Some(ordered) = done.as_mut().and_then(|done| done.ordered.take()) else { return Ok(done) };
+            match ordered.fate().await {
+                Fate::Published => return Ok(done),
+                Fate::Lost => {}
+                Fate::Failed(failure) => return Err(failure.into()),
+            }
+        }
+    }
+
+    async fn order(&self, work: Arc<Work>, piece: Piece) -> Ended {
         check_step_count(work.parts.len())?;
-        let (member, ended) = Member::new(work);
+        let (member, ended) = Member::new(work, piece);
         match &self.router {
             Some(router) => self.enqueue(router, member),
             None => self.execute_group(&mut Group::of(member)).await,

@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 
 use super::groups::{Group, Member};
 use super::store::PageList;
-use super::{Driver, Part, Store, Work};
+use super::{Driver, Part, Piece, Store, Work};
 use crate::channels::Message;
 use crate::exchange::Ticket;
 use crate::kv::collection::{Collection, Kind, PAGE_BYTES};
@@ -97,7 +97,7 @@ async fn simulated_time_of(command: &'static str) -> Duration {
     });
     let driver = Driver::without_locks(Arc::new(SlowDisk(records.collect())), functions, 0);
     let call = Call { args: vec![command.into(), key], key_places: vec![1], ..Call::default() };
-    let (member, ended) = Member::new(Work::of(vec![Part::Step(call.into())]));
+    let (member, ended) = Member::new(Arc::new(Work::of(vec![Part::Step(call.into())])), Piece::default());
     driver.execute_group(&mut Group::of(member)).await;
     let done = ended.await.unwrap().unwrap().unwrap();
     assert_eq!(done.outcomes, [Ok(Outcome::Reply(Reply::Integer(3000)))]);

@@ -11,6 +11,7 @@ use smallvec::SmallVec;
 
 use super::workspace::{Abort, SharedWorkspace};
 use crate::channels::Message;
+use crate::data::route::ordered::Ordered;
 use crate::kv::{ActionError, Outcome, Stamped, Step};
 
 /// The result of a body, of a type that its caller knows.
@@ -147,5 +148,17 @@ pub struct Done {
     /// Of a transaction with a [`Part::Flush`]: the keys to which it has given a value.
     pub written: Vec<Bytes>,
     /// All its messages, and whether each is a part.
-    pub(super) messages: Vec<(Message, bool)>,
+    pub(in crate::data::route) messages: Vec<(Message, bool)>,
+    /// Set if the commit is only ordered. The results count once it is published.
+    pub(in crate::data::route) ordered: Option<Ordered>,
+}
+
+/// The place of some work in its pipeline.
+#[derive(Clone, Default)]
+pub(in crate::data::route) struct Piece {
+    /// The commit of the piece before it, while that may be unpublished. If that fails, the work ends as if a
+    /// watched key had changed.
+    pub(in crate::data::route) after: Option<Ordered>,
+    /// The places of the parts that are atomic with the part before them, ascending.
+    pub(in crate::data::route) joined: Vec<usize>,
 }

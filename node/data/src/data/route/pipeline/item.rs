@@ -1,6 +1,7 @@
 //! A command of a slice, with the receiver of its answer: [`Item`].
 
 use std::sync::Arc;
+use std::vec::IntoIter;
 
 use bytes::Bytes;
 use caskade_engine::slots::partition_of;
@@ -9,7 +10,7 @@ use parking_lot::Mutex;
 use smallvec::{SmallVec, smallvec};
 use tokio::sync::oneshot;
 
-use crate::data::route::driver::{Abort, Body, Output, Part};
+use crate::data::route::driver::{Abort, Body, Done, Output, Part};
 use crate::data::route::way::{Command, Kind};
 use crate::id::Partition;
 use crate::kv::{Action, ActionError, Answer, Failure, Operation, Outcome, Step, Transaction};
@@ -48,6 +49,8 @@ pub(super) struct Item {
 pub(super) enum What {
     Steps(Steps),
     Script(Arc<dyn Body>, oneshot::Sender<Result<Output, Abort>>),
+    /// A message, or a transaction with messages or scripts.
+    Parts(Vec<Part>, oneshot::Sender<Result<Done, Abort>>),
 }
 
 /// The operation of a command.
@@ -58,6 +61,8 @@ pub(super) struct Steps {
     pub(super) count: usize,
     /// Whether its outcome is that of a transaction.
     is_transaction: bool,
+    /// Whether it is a MULTI, which may share a commit with those of other clients.
+    pub(super) is_multi: bool,
     sender: oneshot::Sender<Answer>,
     /// With its own way to run alone, the operation then gets no answer. The mutex only makes it `Sync`.
     pub(super) alone: Option<Mutex<Alone>>,
@@ -109,7 +114,10 @@ impl Item {
             Action::Transaction(transaction) => SmallVec::from_vec(transaction.steps),
             _ => smallvec![Step::One(operation)],
         };
-        Self::of(kind, What::Steps(Steps { count: steps.len(), steps, is_transaction, sender, alone }))
+        Self::of(
+            kind,
+            What::Steps(Steps { count: steps.len(), steps, is_transaction, is_multi: false, sender, alone }),
+        )
     }
 
     pub(super) fn of(kind: Kind, what: What) -> Self {
@@ -129,11 +137,20 @@ impl Item {
     /// Returns the stored keys that it is known to use.
     pub(super) fn keys(&self) -> impl Iterator<Item = &Bytes> {
         let declared = if let What::Script(body, _) = &self.what { body.keys() } else { &[] };
-        self.steps().iter().flat_map(Step::few_keys).chain(declared)
+        self.steps()
+            .iter()
+            .flat_map(Step::few_keys)
+            .chain(declared)
+            .chain(self.parts().iter().flat_map(Part::keys))
+    }
+
+    fn parts(&self) -> &[Part] {
+        if let What::Parts(parts, _) = &self.what { parts } else { &[] }
     }
 
     pub(super) fn is_long(&self) -> bool {
-        matches!(&self.what, What::Script(body, _) if body.is_long())
+        self.parts().iter().any(|part| matches!(part, Part::Body(body) if body.is_long()))
+            || matches!(&self.what, What::Script(body, _) if body.is_long())
     }
 
     pub(super) fn as_command(&self) -> Command<'_> {
@@ -152,6 +169,7 @@ impl Item {
         match &self.what {
             What::Steps(steps) => parts.extend(steps.steps.iter().cloned().map(Part::Step)),
             What::Script(body, _) => parts.push(Part::Body(Arc::clone(body))),
+            What::Parts(own, _) => parts.extend_from_slice(own),
         }
     }
 
@@ -159,6 +177,70 @@ impl Item {
         match self.what {
             What::Steps(steps) => steps.end(Err(failure)),
             What::Script(_, sender) => drop(sender.send(Err(failure.into()))),
+            What::Parts(_, sender) => drop(sender.send(Err(failure.into()))),
+        }
+    }
+}
+
+/// The results of a piece, which its commands take in their order.
+pub(super) struct Results {
+    outcomes: IntoIter<Result<Outcome, ActionError>>,
+    bodies: IntoIter<Output>,
+    receivers: IntoIter<u64>,
+    /// The places and answers of the reads that took no lock.
+    early: Vec<(usize, Answer)>,
+}
+
+impl Results {
+    pub(super) fn new(done: Done, early: Vec<(usize, Answer)>) -> Self {
+        Self {
+            outcomes: done.outcomes.into_iter(),
+            bodies: done.bodies.into_iter(),
+            receivers: done.receivers.into_iter(),
+            early,
+        }
+    }
+
+    /// Returns how many of the first commands they belong to.
+    pub(super) fn count<'a>(&self, items: impl Iterator<Item = &'a Item>) -> usize {
+        let mut left = self.outcomes.len() + self.bodies.len() + self.receivers.len();
+        let has_result = |(place, item): &(usize, &Item)| {
+            let has_any = left > 0;
+            left = left.saturating_sub(match &item.what {
+                _ if self.early.binary_search_by_key(place, |(place, _)| *place).is_ok() => 0,
+                What::Steps(steps) => steps.count,
+                What::Script(..) => 1,
+                What::Parts(parts, _) => parts.len(),
+            });
+            has_any
+        };
+        items.enumerate().take_while(has_result).count()
+    }
+
+    /// Answers these commands.
+    pub(super) fn answer(mut self, items: impl IntoIterator<Item = Item>) {
+        let mut early = self.early.into_iter().peekable();
+        for (place, item) in items.into_iter().enumerate() {
+            match (item.what, early.next_if(|(at, _)| *at == place)) {
+                (What::Steps(steps), Some((_, answer))) => steps.end(answer),
+                (What::Steps(steps), None) => {
+                    let answer = steps.answer_of(&mut self.outcomes);
+                    steps.end(answer);
+                }
+                (What::Script(_, sender), _) => drop(self.bodies.next().map(|ran| sender.send(Ok(ran)))),
+                (What::Parts(parts, sender), _) => {
+                    let mut done = Done::default();
+                    for part in parts {
+                        match part {
+                            Part::Step(_) => done.outcomes.extend(self.outcomes.next()),
+                            Part::Body(_) => done.bodies.extend(self.bodies.next()),
+                            Part::Message(_) => done.receivers.extend(self.receivers.next()),
+                            Part::Flush(_) => {}
+                        }
+                    }
+                    drop(sender.send(Ok(done)));
+                }
+            }
         }
     }
 }

@@ -2,13 +2,14 @@
 //!
 //! A connection hands its commands to its [`mod@slice`], each as an [`item`]. Those that can run [`here`] at
 //! once do. The others are [`running`] in the pieces that the [planner](super::way) cuts; their [`reads`]
-//! take no locks.
+//! take no locks. Scripts may follow pieces that are still [`unpublished`].
 
 mod here;
 mod item;
 mod reads;
 mod running;
 mod slice;
+mod unpublished;
 
 pub use here::Sequencer;
 pub use item::{Alone, behind_failure, stops_pipeline};

@@ -1,19 +1,21 @@
 //! Executes a slice, piece after piece.
 //!
-//! Invariants (rule R23): a piece starts when the one before it has ended. The commands that take effect are
-//! a prefix of the slice, apart from those that fail for a reason of their own. A piece that fails is halved
-//! until such a command runs alone.
+//! Invariants (rule R23): a piece starts when the one before it has ended, or is ordered in the partition of
+//! its scripts. The commands that take effect are a prefix of the slice, apart from those that fail for a
+//! reason of their own. A piece that fails is halved until such a command runs alone.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::here::Sequencer;
-use super::item::{Item, Steps, What, as_one, behind_failure, impossible, stops_pipeline};
+use super::item::{Item, Results, Steps, What, as_one, behind_failure, impossible, stops_pipeline};
 use super::reads::Unchecked;
-use crate::data::route::driver::{Abort, Done, Output, Presence, Work};
+use super::unpublished::Unpublished;
+use crate::data::route::driver::{Abort, Done, Part, Piece, Presence, Work};
 use crate::data::route::router::Router;
 use crate::data::route::way::{Kind, Way, next_piece};
 use crate::kv::{Action, ActionError, Answer, Failure, Outcome};
@@ -59,6 +61,8 @@ pub(super) struct Tail {
     taken: usize,
     /// Set when the slice has ended: whether further commands may run.
     pub(super) ended: Option<bool>,
+    /// Notified when it grows.
+    pub(super) arrivals: Arc<Notify>,
 }
 
 /// The commands of a started slice that have no answer yet.
@@ -67,6 +71,7 @@ pub(super) struct Running {
     pub(super) flow: Arc<Flow>,
     pub(super) items: VecDeque<Item>,
     pub(super) tail: Option<Arc<Mutex<Tail>>>,
+    pub(super) unpublished: Unpublished,
     /// Whether writes of the connection may be pending in this node's log.
     pub(super) is_behind: bool,
     /// Upper bound of the values that are read together.
@@ -79,6 +84,10 @@ impl Running {
         let mut has_waited = false;
         while self.has_more() {
             let (mut count, way) = self.plan(size);
+            if self.unpublished.newest().is_some() && !self.may_follow(count, size) {
+                self.await_unpublished().await;
+                continue;
+            }
             let piece = || self.items.iter().take(count);
             let writes = piece().any(|item| item.kind != Kind::Read);
             // Stamps show only what is published, and the walks and messages of a script are in no log.
@@ -88,8 +97,7 @@ impl Running {
             {
                 return self.stop(&behind_failure());
             }
-            let may_grow = count == self.items.len() && size.min(self.flow.window()) > count;
-            let takes_tail = self.tail.is_some() && may_grow && !self.items[count - 1].is_long();
+            let takes_tail = self.takes_tail(count, size);
             size = size.saturating_mul(2);
             // Boxed, so that the task of a slice is small.
             let result = match way {
@@ -118,6 +126,39 @@ impl Running {
         }
     }
 
+    /// Returns whether the piece of the first commands also takes the scripts that arrive in time.
+    fn takes_tail(&self, count: usize, size: usize) -> bool {
+        let may_grow = count == self.items.len() && size.min(self.flow.window()) > count;
+        self.tail.is_some() && may_grow && self.items.back().is_some_and(|last| !last.is_long())
+    }
+
+    /// Returns whether that piece may begin before the unpublished ones have ended.
+    fn may_follow(&self, count: usize, size: usize) -> bool {
+        let partition = self.unpublished.newest().map(|commit| commit.sequence.0);
+        let is_near =
+            |item: &Item| item.kind == Kind::Script && item.as_command().partitions == partition.as_slice();
+        self.takes_tail(count, size) && self.items.iter().all(is_near)
+    }
+
+    /// Ends the unpublished pieces, unless no command waits and a script arrives first.
+    async fn await_unpublished(&mut self) {
+        let arrivals = self.tail.as_ref().map(|tail| Arc::clone(&tail.lock().arrivals));
+        if let Some(arrivals) = arrivals.filter(|_| self.items.is_empty()) {
+            tokio::select! {
+                biased;
+                () = self.unpublished.answer_published() => {}
+                () = arrivals.notified() => return,
+            }
+        }
+        self.settle().await;
+    }
+
+    async fn settle(&mut self) {
+        if !self.unpublished.settle(&mut self.items).await && !planted(Mutation::ContinueAfterUnknown) {
+            self.stop(&behind_failure());
+        }
+    }
+
     /// Returns the next piece, of at most `size` commands.
     fn plan(&self, size: usize) -> (usize, Way) {
         let Some(router) = self.router() else { return (size.min(self.items.len()), Way::Locked) };
@@ -134,11 +175,12 @@ impl Running {
 
     /// Adds the tail to the commands, and ends the slice if there are none.
     fn has_more(&mut self) -> bool {
+        let is_published = self.unpublished.newest().is_none();
         if let Some(mut tail) = self.tail.as_ref().map(|tail| tail.lock()) {
             self.items.append(&mut tail.items);
-            tail.ended = tail.ended.or(self.items.is_empty().then_some(true));
+            tail.ended = tail.ended.or((self.items.is_empty() && is_published).then_some(true));
         }
-        !self.items.is_empty()
+        !self.items.is_empty() || !is_published
     }
 
     /// Refuses all further commands.
@@ -174,6 +216,22 @@ impl Running {
                 drop(steps);
                 alone.into_inner().await.then(|| behind_failure().into())
             }
+            What::Steps(mut steps) if steps.is_multi => {
+                let done = self.execute(steps.steps.drain(..).map(Part::Step).collect()).await;
+                let failure = done.as_ref().err().cloned();
+                steps.end(match done {
+                    Ok(done) => Ok(Outcome::Transaction(Some(done.outcomes))),
+                    Err(Abort::Failed(failure)) => Err(failure),
+                    Err(Abort::Reply(_)) => Err(ActionError::Impossible.into()),
+                });
+                failure
+            }
+            What::Parts(parts, sender) => {
+                let done = self.execute(parts).await;
+                let failure = done.as_ref().err().cloned();
+                drop(sender.send(done));
+                failure
+            }
             What::Steps(mut steps) => {
                 let taken = std::mem::take(&mut steps.steps);
                 let ticket = self.sequencer.store.submit(steps.operation(taken));
@@ -194,6 +252,11 @@ impl Running {
             }
         };
         failure.map_or(Ok(()), Err)
+    }
+
+    async fn execute(&mut self, parts: Vec<Part>) -> Result<Done, Abort> {
+        let work = Work { presence: Some(self.flow.presence.clone()), ..Work::of(parts) };
+        self.sequencer.driver.execute(work).await?.ok_or_else(impossible)
     }
 
     fn reads_next(&self) -> bool {
@@ -231,7 +294,7 @@ impl Running {
         };
         let answer = ticket.wait().await;
         if let Ok(Outcome::Transaction(Some(outcomes))) = answer {
-            self.answer(outcomes, Vec::new(), Vec::new());
+            self.answer(Done { outcomes, ..Done::default() }, Vec::new());
             return Ok(());
         }
         if let Action::Transaction(transaction) = Arc::unwrap_or_clone(operation).action {
@@ -256,9 +319,12 @@ impl Running {
             presence: Some(self.flow.presence.clone()),
             ..Work::of(Vec::with_capacity(*count))
         };
+        let mut piece = Piece { after: self.unpublished.newest().cloned(), joined: Vec::new() };
         for (place, item) in self.items.iter().take(*count).enumerate() {
             if places.binary_search(&place).is_err() {
+                let first = work.parts.len();
                 item.add_parts(&mut work.parts);
+                piece.joined.extend(first + 1..work.parts.len());
             }
         }
         if let Some(tail) = self.tail.clone().filter(|_| takes_tail) {
@@ -268,9 +334,25 @@ impl Running {
                 tail.taken = tail.items.len();
             }));
         }
-        let done = self.sequencer.driver.execute(work).await;
+        let follows = piece.after.is_some();
+        let done = self.unpublished.beside(self.sequencer.driver.execute_piece(work, Some(piece))).await;
         *count += self.tail.as_ref().map_or(0, |tail| std::mem::take(&mut tail.lock().taken));
         self.has_more();
+        if follows && !matches!(done, Ok(Some(_))) {
+            // A commit without an answer is never repeated.
+            if let Err(Abort::Failed(failure @ Failure::Unknown(_))) = &done {
+                self.items.drain(..*count).for_each(|item| item.fail(failure.clone()));
+                self.settle().await;
+                self.stop(&behind_failure());
+                return Ok(());
+            }
+            let before = self.items.len();
+            self.settle().await;
+            // Its commands were refused, or wait behind lost ones, or have only waited for these pieces.
+            if self.items.len() != before || done.is_ok() {
+                return Ok(());
+            }
+        }
         let done = done.inspect_err(|abort| {
             if let Some(Item { what: What::Script(_, sender), .. }) = self.items.pop_front_if(|_| *count == 1)
             {
@@ -278,9 +360,7 @@ impl Running {
             }
         })?;
         match done {
-            Some(Done { outcomes, bodies, .. }) => {
-                self.answer(outcomes, bodies, places.into_iter().zip(answers).collect())
-            }
+            Some(done) => self.answer(done, places.into_iter().zip(answers).collect()),
             None => self.flow.halve(*count),
         }
         Ok(())
@@ -326,28 +406,13 @@ impl Running {
     }
 
     /// Answers the commands that these results belong to. `early`: the places and answers of further reads.
-    fn answer(
-        &mut self,
-        outcomes: Vec<Result<Outcome, ActionError>>,
-        bodies: Vec<Output>,
-        early: Vec<(usize, Answer)>,
-    ) {
-        let mut outcomes = outcomes.into_iter();
-        let mut bodies = bodies.into_iter();
-        let mut early = early.into_iter().peekable();
-        let mut count = 0;
-        while outcomes.len() + bodies.len() > 0
-            && let Some(item) = self.items.pop_front()
-        {
-            match (item.what, early.next_if(|(place, _)| *place == count)) {
-                (What::Steps(steps), Some((_, answer))) => steps.end(answer),
-                (What::Steps(steps), None) => {
-                    let answer = steps.answer_of(&mut outcomes);
-                    steps.end(answer);
-                }
-                (What::Script(_, sender), _) => drop(bodies.next().map(|ran| sender.send(Ok(ran)))),
-            }
-            count += 1;
+    fn answer(&mut self, mut done: Done, early: Vec<(usize, Answer)>) {
+        let ordered = done.ordered.take();
+        let results = Results::new(done, early);
+        let count = results.count(self.items.iter());
+        match ordered {
+            Some(commit) => self.unpublished.push(commit, self.items.drain(..count).collect(), results),
+            None => results.answer(self.items.drain(..count)),
         }
         self.flow.grow(count);
     }

@@ -7,16 +7,18 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::here::Sequencer;
-use super::item::{Alone, Item, What, behind_failure};
+use super::item::{Alone, Item, What, as_one, behind_failure, impossible};
 use super::running::{Flow, Running, Tail};
-use crate::data::route::driver::{Abort, Body, Output, Presence};
+use super::unpublished::Unpublished;
+use crate::data::route::driver::{Abort, Body, Done, Output, Part, Presence};
 use crate::data::route::way::Kind;
-use crate::exchange::Ticket;
-use crate::kv::{Answer, Operation};
+use crate::exchange::{Ticket, abandoned};
+use crate::kv::{Answer, Operation, Outcome};
 
 /// The commands on keys that a connection has in flight.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -89,6 +91,53 @@ impl Slice {
         ran
     }
 
+    /// Adds a message, or the parts of a MULTI that watches no key, flushes nothing, and shows no version.
+    /// There is at least one. Closes `in_flight` if they have started at once, without a place in the log.
+    #[doc(hidden)]
+    pub fn add_parts(
+        &self,
+        sequencer: &Sequencer,
+        parts: Vec<Part>,
+        in_flight: &mut InFlight,
+    ) -> BoxFuture<'static, Result<Done, Abort>> {
+        if !parts.iter().all(|part| matches!(part, Part::Step(_))) {
+            let has_script = parts.iter().any(|part| matches!(part, Part::Body(_)));
+            let (sender, done) = oneshot::channel();
+            self.push(Item::of(
+                if has_script { Kind::Script } else { Kind::Message },
+                What::Parts(parts, sender),
+            ));
+            return Box::pin(async move { done.await.unwrap_or_else(|_| Err(abandoned().into())) });
+        }
+        let operation = as_one(
+            parts
+                .into_iter()
+                .filter_map(|it| if let Part::Step(step) = it { Some(step) } else { None })
+                .collect(),
+        );
+        let may_start = self.is_empty() && operation.action.writes();
+        let here = may_start.then(|| sequencer.try_here(&operation, false)).flatten();
+        if here
+            .as_ref()
+            .is_some_and(|it| !matches!(it, Ticket::Waiting { ordered: true, .. } | Ticket::Ready(Ok(_))))
+        {
+            *in_flight = InFlight::Closed;
+        }
+        let ticket = here.unwrap_or_else(|| {
+            let (sender, answer) = oneshot::channel();
+            let mut item = Item::of_operation(operation, sender, None);
+            if let What::Steps(steps) = &mut item.what {
+                steps.is_multi = true;
+            }
+            self.push(item);
+            Ticket::Waiting { answer, ordered: false }
+        });
+        Box::pin(async move {
+            let Outcome::Transaction(Some(outcomes)) = ticket.wait().await? else { return Err(impossible()) };
+            Ok(Done { outcomes, ..Done::default() })
+        })
+    }
+
     /// Starts the collected commands behind those in flight, and returns what is in flight then. `bytes_max`
     /// bounds the values that are read together.
     pub fn start(&mut self, sequencer: &Arc<Sequencer>, before: InFlight, bytes_max: usize) -> InFlight {
@@ -99,6 +148,7 @@ impl Slice {
             match tail.ended {
                 None => {
                     tail.items.extend(items);
+                    tail.arrivals.notify_one();
                     return before;
                 }
                 Some(false) => {
@@ -108,12 +158,13 @@ impl Slice {
                 Some(true) => {}
             }
         }
-        self.tail = items.back().is_some_and(|last| last.kind == Kind::Script).then(Arc::default);
+        self.tail = items.back().is_some_and(|last| matches!(last.what, What::Script(..))).then(Arc::default);
         let running = Running {
             sequencer: Arc::clone(sequencer),
             flow: Arc::clone(&self.flow),
             items,
             tail: self.tail.clone(),
+            unpublished: Unpublished::default(),
             is_behind: before == InFlight::Logged,
             bytes_max,
         };

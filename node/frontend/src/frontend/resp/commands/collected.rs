@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 use super::bodies;
 use crate::channels::Message;
-use crate::data::{Body, Done, Part, Work};
+use crate::data::{Body, Done, InFlight, Part, Slice, Work};
 use crate::exchange::Ticket;
 use crate::frontend::monitor::ScriptLines;
 use crate::frontend::resp::reply::{Later, Refusal, abandoned_task};
@@ -96,13 +96,39 @@ impl Collected {
     /// The transaction had no effect, or its outcome is unknown.
     pub(super) async fn execute(mut self, server: &ServerState, watches: Watches) -> Result<bool, Refusal> {
         self.refused.take().map_or(Ok(()), Err)?;
-        let only_step = if let [Part::Step(step)] = &self.work.parts[..] { Some(step.clone()) } else { None };
+        let only_step = self.only_step();
         let watched = watches.versions.into_iter().collect();
-        let work = Work { watched, absences: watches.absences, ..self.work };
-        let Some(Done { outcomes, bodies, receivers, written, .. }) = server.driver.execute(work).await?
-        else {
-            return Ok(false);
-        };
+        let work = Work { watched, absences: watches.absences, ..std::mem::take(&mut self.work) };
+        let Some(done) = server.driver.execute(work).await? else { return Ok(false) };
+        self.hand_out(done, only_step).map(|()| true)
+    }
+
+    /// Does the same as a part of the connection's slice.
+    ///
+    /// # Errors
+    /// A command was refused, so nothing has started.
+    pub(super) fn join_slice(
+        mut self,
+        server: &ServerState,
+        slice: &Slice,
+        in_flight: &mut InFlight,
+    ) -> Result<impl Future<Output = Result<(), Refusal>> + use<>, Refusal> {
+        self.refused.take().map_or(Ok(()), Err)?;
+        let only_step = self.only_step();
+        let parts = std::mem::take(&mut self.work.parts);
+        let done = (!parts.is_empty()).then(|| slice.add_parts(&server.sequencer, parts, in_flight));
+        Ok(async move {
+            let Some(done) = done else { return Ok(()) };
+            self.hand_out(done.await?, only_step)
+        })
+    }
+
+    fn only_step(&self) -> Option<Step> {
+        if let [Part::Step(step)] = &self.work.parts[..] { Some(step.clone()) } else { None }
+    }
+
+    fn hand_out(self, done: Done, only_step: Option<Step>) -> Result<(), Refusal> {
+        let Done { outcomes, bodies, receivers, written, .. } = done;
         // The only step has its refusal as its outcome. The commands without keys must not run after it.
         if let (Some(step), [result]) = (only_step, &outcomes[..]) {
             check_not_refused(&step, result)?;
@@ -122,6 +148,6 @@ impl Collected {
         for (sender, count) in self.counts.into_iter().zip(receivers) {
             let _ = sender.send(count);
         }
-        Ok(true)
+        Ok(())
     }
 }

@@ -8,10 +8,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use caskade_commands::flags;
 
+use super::bodies::encoded;
 use super::command::Command;
 use super::context::{Context, Handled, Reply, Within, later};
 use super::other_nodes;
 use crate::channels::{Delivery, Message, Subscriber, TOPICS_MAX, Topic};
+use crate::data::Part;
 use crate::frontend::resp::client::Client;
 use crate::frontend::resp::encoder::{Encoder, Protocol};
 use crate::frontend::resp::parser::Args;
@@ -195,6 +197,19 @@ fn send(context: &mut Context<'_>, args: Args<'_>, sharded: bool) -> Handled {
         return later(context, async move { Ok(count.await.unwrap_or(0)) }, |count, to| {
             to.integer(count.cast_signed())
         });
+    }
+    let order = &mut context.client.order;
+    if order.is_pipelined && context.within.is_none() {
+        let done = order.slice.add_parts(
+            &context.server.sequencer,
+            vec![Part::Message(message)],
+            &mut order.in_flight,
+        );
+        let protocol = context.to.protocol;
+        return Ok(Reply::Soon(Box::pin(async move {
+            let count = done.await.map(|done| done.receivers.iter().sum::<u64>().cast_signed());
+            encoded(protocol, |to, _| count.map(|count| to.integer(count)).map_err(Refusal::from))
+        })));
     }
     let keyspace = context.server.keyspace.clone();
     let published = async move { Ok(keyspace.publish(message).await) };

@@ -14,6 +14,7 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
 use parking_lot::Mutex;
 
+use super::bodies::encoded;
 use super::collected::{Called, Collected};
 use super::command::Command;
 use super::context::{Context, GoOn, Handled, Later, Reply, Within};
@@ -190,6 +191,9 @@ fn prepare(context: &mut Context<'_>) -> Result<Execution, Refusal> {
     if watched.is_incomplete {
         return Err("EXECABORT Transaction discarded because a WATCH has failed.".into());
     }
+    if context.client.order.is_pipelined {
+        context.client.order.slice_bytes += queue.bytes;
+    }
     let (mut collected, commands) = (Collected::default(), || queue.commands.iter().map(|it| it.0));
     collected.work.shows_versions = commands().any(|command| !command.joins_slices);
     collected.work.presence = Some(context.client.order.slice.presence().clone());
@@ -249,7 +253,22 @@ impl Execution {
                 part => self.add(context, command, args, part),
             }
         }
-        Ok(self.submit(context))
+        if context.client.order.is_pipelined { self.join_slice(context) } else { Ok(self.submit(context)) }
+    }
+
+    /// Starts a transaction beside other commands of its connection. All its commands have begun.
+    fn join_slice(self, context: &mut Context<'_>) -> Handled {
+        let order = &mut context.client.order;
+        let committed =
+            self.collected.into_inner().join_slice(context.server, &order.slice, &mut order.in_flight)?;
+        let reply = complete(context, self.begun);
+        let protocol = context.to.protocol;
+        Ok(Reply::Soon(Box::pin(async move {
+            match committed.await {
+                Ok(()) => reply.await,
+                refused => encoded(protocol, |_, _| refused),
+            }
+        })))
     }
 
     fn add(
@@ -301,7 +320,7 @@ impl Execution {
                 }
                 monitor::record(context, line);
                 if is_executed == Ok(true) {
-                    return Ok(complete(context, begun));
+                    return Ok(Reply::Later(complete(context, begun)));
                 }
                 // A client that ignores this error, too, must not continue in the wrong database.
                 let was_select_refused = context.client.database.is_refused();
@@ -329,7 +348,7 @@ fn show(context: &Context<'_>, begun: &[Begun]) {
 }
 
 /// Runs the queued commands without keys, after the transaction. Returns the reply to EXEC.
-fn complete(context: &mut Context<'_>, begun: Vec<Begun>) -> Reply {
+fn complete(context: &mut Context<'_>, begun: Vec<Begun>) -> BoxFuture<'static, Later> {
     // Tells the commands that they run within EXEC. Without keys they add no step.
     let collected = Mutex::default();
     let now = Identity::of(context);
@@ -357,7 +376,7 @@ fn complete(context: &mut Context<'_>, begun: Vec<Begun>) -> Reply {
         write_parts(parts, &mut to, &mut tally, &executed, &mark).await;
         (out, tally)
     };
-    Reply::Later(Box::pin(async move { heavy.run(&host, encoded).await }))
+    Box::pin(async move { heavy.run(&host, encoded).await })
 }
 
 /// Checks that the keys of all queued commands are of one slot, as Redis Cluster does.

@@ -21,6 +21,16 @@ impl Resp {
         }
     }
 
+    /// Counts the commands that an EXEC has run. Returns their errors, which are none of the EXEC.
+    pub(super) fn note_queued(&self, pipeline: &mut Pipeline) -> u64 {
+        let mut errors = 0;
+        for (command, failed) in self.client.executed.lock().drain(..) {
+            errors += u64::from(failed);
+            pipeline.calls.count_queued(command, if failed { Ended::Failed } else { Ended::Done });
+        }
+        errors
+    }
+
     /// Counts the GETs from the current command on that were answered together, and advances behind them.
     pub(super) fn note_gets(&mut self, get: &Command, count: usize, began: Instant, pipeline: &mut Pipeline) {
         let took = pipeline.read_clock().saturating_duration_since(began) / count as u32;
