@@ -376,7 +376,8 @@ async fn serve(
     reload.set_security(security.clone());
     let ports = Ports::open(&settings, supervisor)?;
     let start = Start::begin();
-    let waiting_rooms = ports.answer_while_starting(&start, &security, &settings)?;
+    let room = WaitingRoom::new(start.clone(), security.clone(), settings.max_clients as usize);
+    let waiting_rooms = ports.answer_while_starting(&start, &security, room.clone())?;
     let starting = async {
         let secret = preflight::finish(checks, &settings, command_line).await?;
         Node::start_with_secret(settings, secret, &ports.redis, supervisor, &start).await
@@ -397,7 +398,7 @@ async fn serve(
     waiting_rooms.join_all().await;
     reload.set_node(node.clone());
     let (stop, stopping) = watch::channel(false);
-    let mut front_ends = ports.serve(&node, &security, supervisor, &stopping);
+    let mut front_ends = ports.serve(&node, &room, &security, supervisor, &stopping);
     let stopped = async {
         let refusal = tokio::select! {
             () = stop_signals.wait() => None,
@@ -486,7 +487,7 @@ impl Ports {
         &self,
         start: &Start,
         security: &Security,
-        settings: &Settings,
+        room: WaitingRoom,
     ) -> anyhow::Result<JoinSet<()>> {
         // A second handle of the same socket, so that no connection is refused when the node takes over.
         let share = |port: &TcpListener| {
@@ -497,7 +498,7 @@ impl Ports {
         let checks = http.map(|port| http::serve_while_starting(security.clone(), port, start.clone()));
         let signs = join(OptionFuture::from(checks), service_manager::report_start(start.clone()));
         tokio::spawn(contained(signs.map(drop)));
-        let room = WaitingRoom::new(start.clone(), security.clone(), settings.max_clients as usize);
+
         let mut rooms = JoinSet::new();
         if let Some(port) = &self.memcached {
             rooms.spawn(contained(room.clone().serve(Protocol::Memcached, share(port)?)));
@@ -511,6 +512,7 @@ impl Ports {
     fn serve(
         self,
         node: &Arc<Node>,
+        room: &WaitingRoom,
         security: &Security,
         supervisor: &Supervisor,
         stopping: &watch::Receiver<bool>,
@@ -529,7 +531,7 @@ impl Ports {
             let serve = node.clone().serve_http(http, context.clone(), stopping.clone());
             front_ends.spawn(supervisor.essential_until(Part::HttpClients, serve));
         }
-        let serve = node.clone().serve_clients(self.redis, context, stopping.clone());
+        let serve = node.clone().serve_after_start(self.redis, room.take_held(), context, stopping.clone());
         front_ends.spawn(supervisor.essential_until(Part::RedisClients, serve));
         front_ends
     }

@@ -29,6 +29,9 @@ impl fmt::Debug for LoginArgs {
     }
 }
 
+/// Time after which a log-in asks whether its node is starting.
+const SLOW_LOGIN: std::time::Duration = std::time::Duration::from_millis(400);
+
 /// Login flags of the command line.
 #[derive(Args, Clone, Default, PartialEq, Eq)]
 pub struct LoginArgs {
@@ -238,7 +241,22 @@ impl Login {
             return collected.connect(&address.to_string(), config).await;
         }
         let client = self.client(host, port)?;
-        let mut connection = client.get_multiplexed_async_connection_with_config(config).await?;
+        let connection = client.get_multiplexed_async_connection_with_config(config).await?;
+        // A node that starts holds a log-in, and gives the cause only to other commands.
+        let cause = async {
+            tokio::time::sleep(SLOW_LOGIN).await;
+            let mut second = client.get_multiplexed_async_connection_with_config(config).await.ok()?;
+            let error = redis::cmd("PING").exec_async(&mut second).await.err()?;
+            error.to_string().contains(caskade_api::advice::STILL_STARTING).then_some(error)
+        };
+        tokio::select! {
+            biased;
+            connection = self.log_in(connection) => connection,
+            Some(error) = cause => Err(error),
+        }
+    }
+
+    async fn log_in(&self, mut connection: MultiplexedConnection) -> RedisResult<MultiplexedConnection> {
         if let Some(password) = &self.password {
             let mut auth = redis::cmd("AUTH");
             auth.arg(self.user.as_slice()).arg(password);

@@ -87,6 +87,8 @@ pub(crate) enum ControlRequest {
     LastMark,
     /// Version 5: a member at a new address asks under a temporary key whether its directory is a copy.
     Moved(Moved),
+    /// Version 5: the coordinator is about to retire the receiver.
+    EndClients,
 }
 
 /// A start of a member at another address than the registered one.
@@ -149,6 +151,8 @@ pub(crate) enum ControlAnswer {
     OtherBranch(Descent),
     /// To `LastMark`.
     LastMark(Option<Mark>),
+    /// To `EndClients`.
+    ClientsEnded,
 }
 
 /// A node's report about the topology log that it follows.

@@ -9,6 +9,7 @@ use tokio::sync::watch;
 
 use super::Coordinator;
 use crate::cluster::state::{Change, ClusterState, Member, MemberStatus};
+use crate::control::{ControlAnswer, ControlRequest};
 use crate::id::{Epoch, NodeId};
 use crate::topology::{Committed, Proposal};
 
@@ -17,6 +18,8 @@ pub(super) const ROUND: Duration = Duration::from_millis(100);
 /// Longest pause between two rounds of a node that is not the coordinator: a duty never depends on a
 /// notification alone.
 const IDLE_ROUND: Duration = Duration::from_secs(1);
+/// Time after which a silent node that leaves is retired all the same.
+const LEAVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest time for which a node is down before its replaced copies become outdated. It applies if the
 /// rebuild delay is longer, and an operator has asked for the rebuild.
 const OUTDATE_DELAY_MAX: Duration = Duration::from_secs(300);
@@ -136,9 +139,21 @@ impl Coordinator {
     }
 
     /// Retires members that left and have no copies any more. If one of them still votes,
-    /// possibly this node, it first loses its vote.
+    /// possibly this node, it first loses its vote. One that runs first ends its clients.
     async fn retire_left(&self) {
-        let changes = retirable(&self.topology.state(), &self.topology.voters());
+        let state = self.topology.state();
+        let mut changes = Vec::new();
+        for change in retirable(&state, &self.topology.voters()) {
+            if let Change::Retire { node } = change
+                && state.is_up(node)
+                && state.uses_protocol_5()
+                && let Ok(ControlAnswer::NotYet(_)) =
+                    self.control.ask(node, ControlRequest::EndClients, LEAVER_TIMEOUT).await
+            {
+                continue;
+            }
+            changes.push(change);
+        }
         if changes.is_empty() {
             return;
         }

@@ -36,7 +36,7 @@ use crate::frontend::keyspace::masters::Roster;
 use crate::frontend::keyspace::{
     AdminRequest, ClientPlace, ClusterSlots, Keyspace, NodeStats, SlotNode, SlotRange,
 };
-use crate::frontend::security::Security;
+use crate::frontend::security::{Held, Security};
 use crate::frontend::threads::ClientThreads;
 use crate::frontend::{http, memcached, resp};
 use crate::id::{Epoch, Partition};
@@ -69,10 +69,23 @@ impl Node {
         context: (Security, Arc<ClientThreads>),
         stopping: watch::Receiver<bool>,
     ) -> Result<(), String> {
+        self.serve_after_start(listener, Vec::new(), context, stopping).await
+    }
+
+    /// Does the same, and takes over the connections that have waited for the start.
+    pub(crate) async fn serve_after_start(
+        self: Arc<Self>,
+        listener: TcpListener,
+        held: Vec<Held>,
+        context: (Security, Arc<ClientThreads>),
+        stopping: watch::Receiver<bool>,
+    ) -> Result<(), String> {
+        let stopping = self.or_dismissed(stopping);
         let context = self.front_end_context(context);
         let (node, access) = (Arc::clone(&self), Arc::clone(&context.security.access));
+        let keyspace = Arc::new(NodeKeyspace(self));
         tokio::select! {
-            () = resp::serve(Arc::new(NodeKeyspace(self)), context, listener, stopping) => Ok(()),
+            () = resp::serve_after_start(keyspace, context, listener, held, stopping) => Ok(()),
             ended = node.follow_documents(&access) => Err(ended),
             never = node.admin.watch_counters(|| {
                 (node.stats.snapshot().connections_refused, access.denials().throttled)
@@ -88,6 +101,7 @@ impl Node {
         streams: mpsc::Receiver<S>,
         stopping: watch::Receiver<bool>,
     ) {
+        let stopping = self.or_dismissed(stopping);
         let threads = Arc::new(ClientThreads::simulated(&self.host));
         let context = self.front_end_context((Security::open(), threads));
         let (node, access) = (Arc::clone(&self), Arc::clone(&context.security.access));
@@ -106,6 +120,7 @@ impl Node {
         stopping: watch::Receiver<bool>,
     ) -> Result<(), String> {
         let context = self.front_end_context(context);
+        let stopping = self.or_dismissed(stopping);
         memcached::serve(Arc::new(NodeKeyspace(self)), context, listener, stopping).await;
         Ok(())
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod check;
 mod clients;
+mod dismissal;
 mod from_settings;
 #[cfg(any(test, feature = "internals"))]
 pub(crate) mod fuzz;
@@ -94,6 +95,7 @@ pub struct Parts {
 
 /// A running node: its parts, each with its own state.
 pub struct Node {
+    dismissal: Arc<dismissal::Dismissal>,
     id: NodeId,
     cluster_id: ClusterId,
     /// The settings at the start; `live` has those in effect.
@@ -219,6 +221,7 @@ impl Node {
             member,
             admin,
             stats,
+            dismissal: Arc::default(),
             tasks: Mutex::default(),
         }
     }
@@ -253,6 +256,7 @@ impl Node {
     /// down, closes the store.
     pub async fn stop(&self) {
         self.member.leave().await;
+        self.plane.finish_clients().await;
         self.host.supervisor().release();
         self.lifecycle.begin_stop();
         self.plane.stop_all(SETTLE_TIMEOUT).await;

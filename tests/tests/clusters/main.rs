@@ -52,6 +52,7 @@ mod kill_one;
 mod large_flush;
 mod large_keys;
 mod large_partition;
+mod leaver;
 mod live_settings;
 mod locks;
 mod logs;

@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use caskade_tests::SlowDisks;
 use caskade_tests::prometheus::fetch;
 use caskade_tests::{
     Builder, Client, Node, Program, binary, eventually, run, wait_for_log, with_cluster, with_own_nodes,
@@ -189,6 +190,47 @@ fn each_port_queues_as_many_connections_as_the_system_or_the_setting_allows() {
         // The system queues one more than it is asked to, and a slow machine only lowers the counts.
         let counts = queued_connections(node, most, Duration::from_millis(250))?;
         ensure!(counts.iter().all(|count| *count <= 6), "{counts:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn handshake_waits_for_a_slow_store_and_is_checked_afterwards() {
+    with_own_nodes(LIMIT, async || {
+        let disks = SlowDisks::new().await?;
+        let mut cluster =
+            disks.under(Builder::new(1).variable("CASKADE_DISK_TIMEOUT_MS", "3600000")).start().await?;
+        let node = cluster.node_mut(0)?;
+        node.stop().await?;
+        node.add_flags(&[("--requirepass", "secret")]);
+        disks.delay(0, SlowDisks::HUNG, Duration::ZERO)?;
+        node.spawn()?;
+        wait_for_error(&node.addr(), "-LOADING", "its data directory").await?;
+        let mut clients = Vec::new();
+        for (commands, expected) in [
+            ("AUTH secret\r\nSELECT 1\r\nSUBSCRIBE news", ["+OK", "+OK", "*3"]),
+            ("AUTH wrong\r\nSET key 1\r\nSUBSCRIBE news", ["-WRONGPASS", "-NOAUTH", "-NOAUTH"]),
+        ] {
+            let mut stream = TcpStream::connect(node.addr()).await?;
+            stream.write_all(format!("GET key\r\n{commands}\r\n").as_bytes()).await?;
+            let mut replies = BufReader::new(stream).lines();
+            ensure!(replies.next_line().await?.is_some_and(|reply| reply.starts_with("-LOADING")));
+            clients.push((replies, expected));
+        }
+        eventually("caskctl has the cause", SOON, async || {
+            let text =
+                run(tool("caskctl", &node.addr(), &["--pass", "secret", "status"])?).await?.refusal()?;
+            ensure!(text.contains("its data directory"), "{text}");
+            Ok(())
+        })
+        .await?;
+        disks.delay(0, Duration::ZERO, Duration::ZERO)?;
+        for (mut replies, expected) in clients {
+            for code in expected {
+                let reply = replies.next_line().await?.context("the connection is closed")?;
+                ensure!(reply.starts_with(code), "{reply} in place of {code}");
+            }
+        }
         Ok(())
     });
 }

@@ -82,6 +82,11 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         }
     }
 
+    /// Begins with input that was read elsewhere.
+    pub(super) fn after_input(self, input: BytesMut) -> Self {
+        Self { input, ..self }
+    }
+
     pub(super) fn sending_by(self, batched: Option<Arc<Socket>>) -> Self {
         Self { batched, ..self }
     }

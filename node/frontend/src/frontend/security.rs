@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
@@ -78,6 +79,11 @@ impl Security {
     /// The handshake failed, or protected mode rejects the client.
     pub async fn enter(&self, stream: TcpStream, peer: SocketAddr) -> Result<Stream, Rejection> {
         let stream = self.encrypt(stream).await.map_err(Rejection::Handshake)?;
+        self.admit(stream, peer)
+    }
+
+    /// Performs the check of protected mode.
+    pub(super) fn admit(&self, stream: Stream, peer: SocketAddr) -> Result<Stream, Rejection> {
         let certified = self.tls.as_ref().is_some_and(|tls| tls.demands_certificates());
         if self.access.rejects_peer(peer.ip(), certified) {
             return Err(Rejection::Protected(stream));
@@ -95,6 +101,14 @@ impl Security {
             Some(tls) => Stream::Tls(Box::new(tls.accept(stream).await?)),
         })
     }
+}
+
+/// A connection that was accepted while the node started, with its unanswered input.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct Held {
+    pub(super) stream: Stream,
+    pub(super) input: BytesMut,
 }
 
 /// A client's connection, with or without TLS. Writers must flush it.

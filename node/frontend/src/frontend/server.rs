@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use bytes::BytesMut;
 use futures::FutureExt as _;
+use futures::future::Either;
 use rustix::io::Errno;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -19,7 +21,7 @@ use super::client_stream::ClientStream;
 use super::connection::{Connection, stopped};
 use super::context::FrontEndContext;
 use super::protocol::{Accepted, ClientProtocol, Place};
-use super::security::{Rejection, Stream};
+use super::security::{Held, Rejection, Stream};
 use super::tls::Tls;
 use crate::machine::OPERATOR_CONNECTIONS;
 use crate::supervise::contained;
@@ -46,15 +48,17 @@ const KEEPALIVE: Duration = Duration::from_secs(300);
 pub(super) async fn run<P: ClientProtocol>(
     state: Arc<P::State>,
     listener: TcpListener,
+    held: Vec<Held>,
     stopping: watch::Receiver<bool>,
 ) {
-    accept::<P>(Arc::clone(&state), listener, stopping).await;
+    accept::<P>(Arc::clone(&state), listener, held, stopping).await;
     P::stop(&state);
 }
 
 async fn accept<P: ClientProtocol>(
     state: Arc<P::State>,
     listener: TcpListener,
+    held: Vec<Held>,
     stopping: watch::Receiver<bool>,
 ) {
     let mut stop = stopping.clone();
@@ -67,6 +71,11 @@ async fn accept<P: ClientProtocol>(
         spare: spare_file(),
         short: None,
     };
+    for Held { stream, input } in held {
+        if let Ok(peer) = stream.tcp().peer_addr() {
+            entrance.open(stream, peer, input);
+        }
+    }
     loop {
         tokio::select! {
             () = stopped(&mut stop) => break,
@@ -76,7 +85,9 @@ async fn accept<P: ClientProtocol>(
                 }
             }
             accepted = entrance.listener.accept() => match accepted {
-                Ok((stream, peer)) if entrance.has_spare() => entrance.open(stream, peer),
+                Ok((stream, peer)) if entrance.has_spare() => {
+                    entrance.open(Stream::Plain(stream), peer, BytesMut::new());
+                }
                 Ok((stream, _)) => entrance.trade_for_spare(stream).await,
                 Err(error) if is_out_of_files(&error) => entrance.reject_with_spare(&error).await,
                 Err(error) => {
@@ -113,7 +124,8 @@ struct Acceptor<P: ClientProtocol> {
 }
 
 impl<P: ClientProtocol> Acceptor<P> {
-    fn open(&mut self, stream: TcpStream, peer: SocketAddr) {
+    /// Serves a connection that is new, or has this input from the start of the node.
+    fn open(&mut self, stream: Stream, peer: SocketAddr, input: BytesMut) {
         let FrontEndContext { stats, limits, threads, .. } = P::context(&self.state);
         let (open, most) = (stats.connections(), limits.connections_max.load(Ordering::Relaxed));
         let place = if open < most {
@@ -121,14 +133,20 @@ impl<P: ClientProtocol> Acceptor<P> {
         } else if P::OPERATORS && open < most.saturating_add(OPERATOR_CONNECTIONS) {
             Place::Operator
         } else {
-            return self.reject_beyond_limit(stream);
+            if let Stream::Plain(stream) = stream {
+                self.reject_beyond_limit(stream);
+            }
+            return;
         };
         // Without TCP_NODELAY a small reply would wait for more data.
-        let prepared = stream.set_nodelay(true).and_then(|()| {
+        let prepared = stream.tcp().set_nodelay(true).and_then(|()| {
             let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3);
-            SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
+            SockRef::from(stream.tcp()).set_tcp_keepalive(&keepalive)?;
             // Leaves this runtime for that of the client thread.
-            stream.into_std()
+            match stream {
+                Stream::Plain(stream) => stream.into_std().map(Either::Left),
+                encrypted => Ok(Either::Right(encrypted)),
+            }
         });
         let stream = match prepared {
             Ok(stream) => stream,
@@ -142,10 +160,7 @@ impl<P: ClientProtocol> Acceptor<P> {
         // A panic in this task ends only this connection: no client may end the node with one bad request.
         let serve = contained(async move {
             let _open = (guard, token);
-            let served = match TcpStream::from_std(stream) {
-                Ok(stream) => enter::<P>(state, stream, (peer, place), stopping).await,
-                Err(error) => Err(error),
-            };
+            let served = enter::<P>(state, stream, input, (peer, place), stopping).await;
             match served {
                 Ok(()) => tracing::trace!(front_end = P::NAME, %peer, "client connection closed"),
                 Err(error) => tracing::debug!(front_end = P::NAME, %peer, %error, "client connection lost"),
@@ -255,17 +270,22 @@ async fn refuse_beyond_limit<P: ClientProtocol>(stream: TcpStream, tls: Option<A
     drop(tokio::time::timeout(limit, written).await);
 }
 
-/// Runs one accepted connection from its first byte on.
+/// Runs one accepted connection from its first byte on, or from the end of its TLS handshake.
 async fn enter<P: ClientProtocol>(
     state: Arc<P::State>,
-    stream: TcpStream,
+    stream: Either<std::net::TcpStream, Stream>,
+    input: BytesMut,
     (peer, place): (SocketAddr, Place),
     stopping: watch::Receiver<bool>,
 ) -> io::Result<()> {
     let FrontEndContext { stats, security, .. } = P::context(&state);
-    match security.enter(stream, peer).await {
+    let entered = match stream {
+        Either::Left(stream) => security.enter(TcpStream::from_std(stream)?, peer).await,
+        Either::Right(stream) => security.admit(stream, peer),
+    };
+    match entered {
         // Boxed, so that the future of a connection that is still in its handshake stays small.
-        Ok(stream) => Box::pin(serve::<P>(Arc::clone(&state), stream, (peer, place), stopping)).await,
+        Ok(stream) => Box::pin(serve::<P>(Arc::clone(&state), stream, input, (peer, place), stopping)).await,
         Err(Rejection::Handshake(error)) => {
             stats.handshake_failed();
             Err(error)
@@ -283,13 +303,19 @@ async fn enter<P: ClientProtocol>(
 async fn serve<P: ClientProtocol>(
     state: Arc<P::State>,
     stream: Stream,
+    input: BytesMut,
     (peer, place): (SocketAddr, Place),
     stopping: watch::Receiver<bool>,
 ) -> io::Result<()> {
     let accepted = Accepted { peer, local: stream.tcp().local_addr().ok(), place };
     let stream = ClientStream::new(stream);
     let batched = stream.batched();
-    Connection::<P, _>::new(state, stream, accepted).probing().sending_by(batched).run(stopping).await
+    Connection::<P, _>::new(state, stream, accepted)
+        .after_input(input)
+        .probing()
+        .sending_by(batched)
+        .run(stopping)
+        .await
 }
 
 /// Sends the reason of a rejection and closes the connection. Waits at most [`REFUSAL_TIMEOUT`].

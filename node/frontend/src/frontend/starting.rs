@@ -1,15 +1,17 @@
-//! The ports for clients while the node starts: each request gets an error with the cause of the wait.
+//! The ports for clients while the node starts. A request gets an error with the cause of the wait, unless
+//! Redis would serve it while it loads: such a *handshake* is held until the front end takes over.
 //!
-//! Invariants: no request has an effect. The texts name no node, address or path, because no client can log
-//! in before the node has its users. A connection that was accepted here ends with the start: its AUTH,
-//! SELECT or MULTI may have failed, so its later commands must not run. During an ordinary short start
-//! nothing is accepted here, and the front ends serve the connections a moment later.
+//! Invariants: no request has an effect here. The texts name no node, address or path, because no client can
+//! log in before the node has its users. A start that is stuck refuses handshakes, too. Such a connection
+//! ends with the start, because its commands must not run without their AUTH, SELECT or MULTI. During an
+//! ordinary short start nothing is accepted here.
 
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::BytesMut;
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
@@ -17,8 +19,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::connection::stopped;
-use super::resp::CommandCounter;
-use super::security::{Security, Stream};
+use super::resp::{CommandCounter, Early};
+use super::security::{Held, Security, Stream};
 use super::server::{ACCEPT_PAUSE, refuse};
 use crate::api::advice::STILL_STARTING;
 use crate::supervise::contained;
@@ -28,6 +30,8 @@ use crate::supervise::contained;
 const HOLD_MAX: Duration = Duration::from_secs(4);
 /// The same time if the node waits for a node that is missing, and may have been started with it.
 const HOLD_FOR_OTHERS_MAX: Duration = Duration::from_secs(2);
+/// Time in which a node of a healthy cluster joins or gets its lease, also during an election.
+const LEASE_PATIENCE: Duration = Duration::from_secs(12);
 /// Time after the start in which a request that is on its way still gets its error.
 const LINGER: Duration = Duration::from_millis(250);
 /// Time that a client gets to read one error.
@@ -67,6 +71,15 @@ impl Wait {
         match self {
             Self::Partner | Self::Members | Self::Majority => "MASTERDOWN",
             _ => "LOADING",
+        }
+    }
+
+    /// Returns the time after which this wait shows that another node is missing.
+    fn patience(self) -> Option<Duration> {
+        match self {
+            Self::Store => None,
+            Self::Joining | Self::Majority => Some(LEASE_PATIENCE),
+            _ => Some(HOLD_MAX),
         }
     }
 
@@ -122,7 +135,8 @@ impl fmt::Display for Wait {
 #[derive(Clone, Debug)]
 pub struct Start {
     began: Instant,
-    wait: watch::Sender<Wait>,
+    /// The reason of the wait, and its beginning.
+    wait: watch::Sender<(Wait, Instant)>,
     has_ended: watch::Sender<bool>,
 }
 
@@ -131,19 +145,23 @@ impl Start {
     pub fn begin() -> Self {
         Self {
             began: Instant::now(),
-            wait: watch::Sender::new(Wait::Store),
+            wait: watch::Sender::new((Wait::Store, Instant::now())),
             has_ended: watch::Sender::new(false),
         }
     }
 
     /// Records the present reason of the wait.
     pub fn waits_for(&self, wait: Wait) {
-        self.wait.send_replace(wait);
+        self.wait.send_modify(|(present, since)| {
+            if std::mem::replace(present, wait) != wait {
+                *since = Instant::now();
+            }
+        });
     }
 
     /// Returns the present reason of the wait.
     pub fn wait(&self) -> Wait {
-        *self.wait.borrow()
+        self.wait.borrow().0
     }
 
     /// Records that the front ends take the ports over.
@@ -160,13 +178,19 @@ impl Start {
     async fn has_lasted(&self) {
         let mut waits = self.wait.subscribe();
         loop {
-            let hold = waits.borrow_and_update().hold();
+            let hold = waits.borrow_and_update().0.hold();
             tokio::select! {
                 biased;
                 Ok(()) = waits.changed() => {}
                 () = sleep_until(self.began + hold) => return,
             }
         }
+    }
+
+    /// Returns whether the start waits for a node that is missing.
+    fn is_stuck(&self) -> bool {
+        let (wait, since) = *self.wait.borrow();
+        wait.patience().is_some_and(|patience| since.elapsed() >= patience)
     }
 
     /// Returns the reply to a command. Clients such as ioredis keep their commands while INFO has
@@ -182,6 +206,7 @@ impl Start {
     fn error_line(&self, protocol: Protocol) -> String {
         let wait = self.wait();
         let code = match protocol {
+            Protocol::Redis if !self.is_stuck() => "-LOADING".to_owned(),
             Protocol::Redis => format!("-{}", wait.code()),
             Protocol::Memcached => "SERVER_ERROR".to_owned(),
         };
@@ -205,12 +230,14 @@ pub struct WaitingRoom {
     security: Security,
     /// One permit for each connection that may stay open.
     places: Arc<Semaphore>,
+    /// The connections for the front end, once the start has ended.
+    held: Arc<Mutex<Vec<Held>>>,
 }
 
 impl WaitingRoom {
     /// Creates one that keeps at most `connections_max` connections open.
     pub fn new(start: Start, security: Security, connections_max: usize) -> Self {
-        Self { start, security, places: Arc::new(Semaphore::new(connections_max)) }
+        Self { start, security, places: Arc::new(Semaphore::new(connections_max)), held: Arc::default() }
     }
 
     /// Answers the clients of a port until the start ends. Accepts no connection after it has returned.
@@ -222,7 +249,13 @@ impl WaitingRoom {
             () = stopped(&mut has_ended) => {}
             () = self.accept(protocol, &listener, &mut connections) => {}
         }
-        connections.detach_all();
+        while connections.join_next().await.is_some() {}
+    }
+
+    /// Returns the connections that the front end continues, after [`Self::serve`] has returned.
+    #[doc(hidden)]
+    pub fn take_held(&self) -> Vec<Held> {
+        std::mem::take(&mut self.held.lock())
     }
 
     async fn accept(&self, protocol: Protocol, listener: &TcpListener, connections: &mut JoinSet<()>) {
@@ -262,7 +295,12 @@ impl WaitingRoom {
         stream.set_nodelay(true)?;
         let mut stream = self.security.encrypt(stream).await?;
         match protocol {
-            Protocol::Redis => self.answer_commands(&mut stream).await?,
+            Protocol::Redis => {
+                if let Some(input) = self.answer_commands(&mut stream).await? {
+                    self.held.lock().push(Held { stream, input });
+                    return Ok(());
+                }
+            }
             // A request may ask for no reply. After an error that ends the connection, no client can take
             // it for the reply to its next request.
             Protocol::Memcached => drop(stream.read_u8().await?),
@@ -271,29 +309,56 @@ impl WaitingRoom {
         Ok(())
     }
 
-    /// Answers each command. Returns `Ok` at input that a client may not send before its
-    /// log-in, which needs one last error.
-    async fn answer_commands(&self, stream: &mut Stream) -> io::Result<()> {
+    /// Answers each command, and returns the unanswered input when the start has ended. Returns `None` at
+    /// input that a client may not send before its log-in, which needs one last error.
+    async fn answer_commands(&self, stream: &mut Stream) -> io::Result<Option<BytesMut>> {
         let mut counter = CommandCounter::default();
         let mut input = BytesMut::new();
+        let mut has_ended = self.start.has_ended();
+        let mut is_spoiled = false;
         loop {
-            match counter.take(&mut input) {
-                Some(commands) if commands.is_empty() => {
-                    input.reserve(READ_BYTES);
-                    if stream.read_buf(&mut input).await? == 0 {
-                        return Err(io::ErrorKind::UnexpectedEof.into());
+            let next = counter.take(&mut input);
+            match &next {
+                Early::Rejected => return Ok(None),
+                Early::Incomplete => {
+                    tokio::select! {
+                        biased;
+                        () = stopped(&mut has_ended), if !is_spoiled => return Ok(Some(input)),
+                        read = read_more(stream, &mut input) => read?,
                     }
+                    continue;
                 }
-                Some(commands) => {
-                    let replies =
-                        String::from_iter(commands.into_iter().map(|is_info| self.start.reply(is_info)));
-                    timeout(WRITE_TIMEOUT, stream.write_all(replies.as_bytes())).await??;
-                    timeout(WRITE_TIMEOUT, stream.flush()).await??;
+                Early::Handshake(command) if !is_spoiled && self.hold(stream, &mut input).await? => {
+                    return Ok(Some(command.iter().chain(&input).collect()));
                 }
-                None => return Ok(()),
+                Early::Handshake(_) => is_spoiled = true,
+                Early::Info | Early::Other => {}
             }
+            let reply = self.start.reply(matches!(next, Early::Info));
+            timeout(WRITE_TIMEOUT, stream.write_all(reply.as_bytes())).await??;
+            timeout(WRITE_TIMEOUT, stream.flush()).await??;
         }
     }
+
+    /// Waits for the end of the start, and returns `false` if it is stuck. Reads on, so that a client that
+    /// gives up frees its place.
+    async fn hold(&self, stream: &mut Stream, input: &mut BytesMut) -> io::Result<bool> {
+        let mut has_ended = self.start.has_ended();
+        while !self.start.is_stuck() {
+            tokio::select! {
+                biased;
+                () = stopped(&mut has_ended) => return Ok(true),
+                read = read_more(stream, input), if input.len() < READ_BYTES => read?,
+                () = sleep(LINGER) => {}
+            }
+        }
+        Ok(false)
+    }
+}
+
+async fn read_more(stream: &mut Stream, input: &mut BytesMut) -> io::Result<()> {
+    input.reserve(READ_BYTES);
+    if stream.read_buf(input).await? == 0 { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(()) }
 }
 
 #[cfg(test)]

@@ -39,7 +39,8 @@ pub async fn serve(
     listener: TcpListener,
     stopping: watch::Receiver<bool>,
 ) {
-    server::run::<Memcached>(Arc::new(Memcached::state(keyspace, context)), listener, stopping).await;
+    server::run::<Memcached>(Arc::new(Memcached::state(keyspace, context)), listener, Vec::new(), stopping)
+        .await;
 }
 
 /// The memcached state of a connection.

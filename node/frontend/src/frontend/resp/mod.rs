@@ -38,10 +38,10 @@ mod written;
 #[cfg(feature = "internals")]
 #[doc(hidden)]
 pub use self::commands::parameter_of;
-pub(super) use self::counter::CommandCounter;
+pub(super) use self::counter::{CommandCounter, Early};
 pub use self::serve::serve;
 #[doc(hidden)]
-pub use self::serve::serve_streams;
+pub use self::serve::{serve_after_start, serve_streams};
 
 /// The Redis release whose behaviour this front end has, as reported to clients.
 const REDIS_VERSION: &str = "7.4.0";

@@ -11,11 +11,12 @@ use super::commands;
 use super::protocol::Resp;
 use super::state::ServerState;
 use crate::frontend::clients::departure::Probe;
-use crate::frontend::connection::Connection;
+use crate::frontend::connection::{Connection, stopped};
 use crate::frontend::context::FrontEndContext;
 use crate::frontend::databases::release_abandoned;
 use crate::frontend::keyspace::Keyspace;
 use crate::frontend::protocol::{Accepted, ClientProtocol, Place};
+use crate::frontend::security::Held;
 use crate::frontend::server;
 
 /// Serves Redis clients of `keyspace` on `listener`, with the limits and the security of `context`, until
@@ -26,8 +27,19 @@ pub async fn serve(
     listener: TcpListener,
     stopping: watch::Receiver<bool>,
 ) {
+    serve_after_start(keyspace, context, listener, Vec::new(), stopping).await;
+}
+
+/// Does the same, and takes over the connections that have waited for the start.
+pub async fn serve_after_start(
+    keyspace: Arc<dyn Keyspace>,
+    context: FrontEndContext,
+    listener: TcpListener,
+    held: Vec<Held>,
+    stopping: watch::Receiver<bool>,
+) {
     let state = Arc::new(Resp::state(keyspace, context));
-    with_duties(&state, server::run::<Resp>(Arc::clone(&state), listener, stopping)).await;
+    with_duties(&state, server::run::<Resp>(Arc::clone(&state), listener, held, stopping)).await;
 }
 
 /// Serves each of `streams` as a client, until their sender is dropped.
@@ -39,13 +51,21 @@ pub async fn serve_streams<S: Probe + AsyncRead + AsyncWrite + Unpin + Send + 's
 ) {
     let state = Arc::new(Resp::state(keyspace, context));
     let accept = async {
-        while let Some(stream) = streams.recv().await {
+        let mut stopping = stopping;
+        while let Some(stream) = tokio::select! {
+            biased;
+            () = stopped(&mut stopping) => None,
+            stream = streams.recv() => stream,
+        } {
             let peer = stream.peer().unwrap_or(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
             let accepted = Accepted { peer, local: None, place: Place::Client };
             let connection = Connection::<Resp, S>::new(Arc::clone(&state), stream, accepted);
             let served = connection.probing().run(stopping.clone());
             state.host.spawn_here(async { drop(served.await) });
         }
+        drop(stopping);
+        // The duties continue for the open connections.
+        while streams.recv().await.is_some() {}
     };
     with_duties(&state, accept).await;
 }
