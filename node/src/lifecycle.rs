@@ -3,6 +3,8 @@
 //! Invariants: nothing extends the lease once a stop or a refusal has begun. A process is refused once, for
 //! the first reason, and its supervisor starts the node again if that reason allows it.
 
+mod dismissal;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -26,6 +28,7 @@ pub struct Lifecycle {
     leaving: AtomicBool,
     /// Reason why this process can never get a lease again, once that is known.
     refusal: watch::Sender<Option<Refusal>>,
+    dismissal: dismissal::Dismissal,
 }
 
 /// Reason why a process can never get a lease again, and what its supervisor has to do.
@@ -52,6 +55,7 @@ impl Lifecycle {
             refusing: Latch::default(),
             leaving: AtomicBool::default(),
             refusal: watch::Sender::default(),
+            dismissal: dismissal::Dismissal::default(),
         }
     }
 

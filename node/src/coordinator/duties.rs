@@ -147,8 +147,7 @@ impl Coordinator {
             if let Change::Retire { node } = change
                 && state.is_up(node)
                 && state.uses_protocol_5()
-                && let Ok(ControlAnswer::NotYet(_)) =
-                    self.control.ask(node, ControlRequest::EndClients, LEAVER_TIMEOUT).await
+                && !self.end_clients_of(node).await
             {
                 continue;
             }
@@ -160,6 +159,16 @@ impl Coordinator {
         if let Err(error) = self.control.propose_here(changes).await {
             tracing::debug!(%error, "could not retire nodes that left; this node retries");
         }
+    }
+
+    /// Lets a node that leaves end its clients. Returns whether it has, or is silent.
+    async fn end_clients_of(&self, node: NodeId) -> bool {
+        // A coordinator keeps its role without a vote, and cannot call itself.
+        if node == self.id {
+            return self.lifecycle.end_clients(node, self.topology.watch());
+        }
+        let answer = self.control.ask(node, ControlRequest::EndClients, LEAVER_TIMEOUT).await;
+        !matches!(answer, Ok(ControlAnswer::NotYet(_)))
     }
 
     /// Records since when each member has its status and its incarnation.

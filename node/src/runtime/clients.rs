@@ -80,7 +80,7 @@ impl Node {
         context: (Security, Arc<ClientThreads>),
         stopping: watch::Receiver<bool>,
     ) -> Result<(), String> {
-        let stopping = self.or_dismissed(stopping);
+        let stopping = self.lifecycle.or_dismissed(stopping);
         let context = self.front_end_context(context);
         let (node, access) = (Arc::clone(&self), Arc::clone(&context.security.access));
         let keyspace = Arc::new(NodeKeyspace(self));
@@ -101,7 +101,7 @@ impl Node {
         streams: mpsc::Receiver<S>,
         stopping: watch::Receiver<bool>,
     ) {
-        let stopping = self.or_dismissed(stopping);
+        let stopping = self.lifecycle.or_dismissed(stopping);
         let threads = Arc::new(ClientThreads::simulated(&self.host));
         let context = self.front_end_context((Security::open(), threads));
         let (node, access) = (Arc::clone(&self), Arc::clone(&context.security.access));
@@ -120,7 +120,7 @@ impl Node {
         stopping: watch::Receiver<bool>,
     ) -> Result<(), String> {
         let context = self.front_end_context(context);
-        let stopping = self.or_dismissed(stopping);
+        let stopping = self.lifecycle.or_dismissed(stopping);
         memcached::serve(Arc::new(NodeKeyspace(self)), context, listener, stopping).await;
         Ok(())
     }

@@ -79,7 +79,10 @@ impl Node {
             ControlRequest::Propose(_) if !self.control.is_coordinator() => {
                 ControlAnswer::NotCoordinator(self.topology.coordinator())
             }
-            ControlRequest::EndClients => self.end_clients(),
+            ControlRequest::EndClients => match self.lifecycle.end_clients(self.id, self.topology.watch()) {
+                true => ControlAnswer::ClientsEnded,
+                false => ControlAnswer::NotYet("this node still has clients".to_owned()),
+            },
             ControlRequest::Stand => self.member.stand_for_election(from).await,
             ControlRequest::LastConfirmed { term } => match self.topology.last_confirmed_before(term) {
                 Some(age_ms) => ControlAnswer::LastConfirmed { age_ms },

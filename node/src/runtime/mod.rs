@@ -2,7 +2,6 @@
 
 pub(crate) mod check;
 mod clients;
-mod dismissal;
 mod from_settings;
 #[cfg(any(test, feature = "internals"))]
 pub(crate) mod fuzz;
@@ -95,7 +94,6 @@ pub struct Parts {
 
 /// A running node: its parts, each with its own state.
 pub struct Node {
-    dismissal: Arc<dismissal::Dismissal>,
     id: NodeId,
     cluster_id: ClusterId,
     /// The settings at the start; `live` has those in effect.
@@ -221,7 +219,6 @@ impl Node {
             member,
             admin,
             stats,
-            dismissal: Arc::default(),
             tasks: Mutex::default(),
         }
     }

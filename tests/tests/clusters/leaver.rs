@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use caskade_tests::conformance::reply::Reply;
 use caskade_tests::conformance::wire::Wire;
-use caskade_tests::{Builder, binary, run, with_cluster};
+use caskade_tests::{Builder, binary, eventually, run, with_cluster};
 
 const LIMIT: Duration = Duration::from_secs(240);
 
@@ -24,17 +24,30 @@ fn work(mut wire: Wire) -> Result<()> {
     Ok(())
 }
 
+/// The founder is the coordinator, and retires itself.
 #[test]
 fn clients_of_a_leaver_are_disconnected_while_it_is_a_member() {
-    with_cluster(Builder::new(2).replicas(1), LIMIT, async |cluster| {
-        let leaver = cluster.add_node_with(&[("--name", "leaver")]).await?;
-        cluster.wait_converged(LIMIT / 2).await?;
-        let wire = Wire::connect(&cluster.node(leaver)?.addr())?;
-        let worker = tokio::task::spawn_blocking(|| work(wire));
-        let mut leave = std::process::Command::new(binary("caskctl")?);
-        leave.args(["--addr", &cluster.node(0)?.addr(), "plan", "leave", "leaver", "--commit"]);
-        run(leave).await?.success()?;
-        cluster.node_mut(leaver)?.wait_end(LIMIT / 2).await?.success()?;
-        worker.await?
+    let named = Builder::new(4).node_variable(0, "CASKADE_NAME", "n0").node_variable(3, "CASKADE_NAME", "n3");
+    with_cluster(named.replicas(1), LIMIT, async |cluster| {
+        for leaver in [0, 3] {
+            let wire = Wire::connect(&cluster.node(leaver)?.addr())?;
+            let worker = tokio::task::spawn_blocking(|| work(wire));
+            eventually("the plan is committed", LIMIT / 2, async || {
+                let mut leave = std::process::Command::new(binary("caskctl")?);
+                leave.args([
+                    "--addr",
+                    &cluster.node(1)?.addr(),
+                    "plan",
+                    "leave",
+                    &format!("n{leaver}"),
+                    "--commit",
+                ]);
+                run(leave).await?.success()
+            })
+            .await?;
+            cluster.node_mut(leaver)?.wait_end(LIMIT / 2).await?.success()?;
+            worker.await??;
+        }
+        Ok(())
     });
 }
