@@ -178,6 +178,7 @@ fn faults_for_transactions(planted: Option<&str>) -> Profile {
             | "ReplyAtOrdering"
             | "UnlockAtOrdering"
             | "EndlessOrderedGroups"
+            | "DeliverOvertaken"
             | "UndeclaredPublisher",
         ) => Profile::Bursts,
         Some(
@@ -206,7 +207,6 @@ fn faults_for_transactions(planted: Option<&str>) -> Profile {
             | "AbortUnpublished"
             | "MomentIgnoresVotes"
             | "TimeOfFirstLock"
-            | "DeliverOvertaken"
             | "ContinueAfterUnknown",
         ) => Profile::Votes,
         Some(

@@ -34,6 +34,7 @@ pub(crate) async fn play(world: &Arc<Mutex<World>>, seed: u64, rng: &mut StdRng)
         0 => burst(&stage).await?,
         1 => hung_disk(&stage).await?,
         2 => failover(&stage, rng).await?,
+        _ if seed % 8 == 7 => paused_publisher(&stage, rng).await?,
         _ => killed_publisher(&stage, rng).await?,
     }
     Ok(stage.site.next_number())
@@ -149,4 +150,22 @@ async fn killed_publisher(stage: &Stage, rng: &mut StdRng) -> Result<(), String>
     let count = stage.site.insist(rng, &lines(&format!("GET {{{key}}}"))).await?;
     demand(!is_silent || count == Reply::Nil, || "a subscriber has missed a message, and stays".to_owned())?;
     demand(timeout(PAUSE, bystander.read()).await.is_err(), || "a bystander is disconnected".to_owned())
+}
+
+/// A node that wakes up between a commit and its message does not deliver that behind later ones.
+async fn paused_publisher(stage: &Stage, rng: &mut StdRng) -> Result<(), String> {
+    let announce = [script(ANNOUNCE, &stage.key_at(stage.nodes[1]))];
+    let wire = stage.site.connect_steadily(stage.nodes[2])?;
+    wire.send(&announce);
+    sleep(Duration::from_millis(rng.random_range(40..120))).await;
+    stage.apply(&Fault::Pause(stage.nodes[2]));
+    sleep(PATIENCE / 4).await;
+    let mut listener = subscriber(stage, "news").await?;
+    stage.site.connect_steadily(stage.nodes[1])?.exchange(&announce).await;
+    stage.apply(&Fault::Resume(stage.nodes[2]));
+    let mut numbers = Vec::new();
+    while let Ok(Some(message)) = timeout(PATIENCE / 4, listener.read()).await {
+        numbers.extend(message.texts().last().and_then(|text| text.parse::<u64>().ok()));
+    }
+    demand(numbers.is_sorted(), || format!("a subscriber gets the messages {numbers:?}"))
 }

@@ -153,7 +153,7 @@ impl Ledger {
     /// Reads every key, and compares all copies.
     pub(super) async fn check(&self) -> Result<Report, String> {
         let allowed = self.allowed.lock().clone();
-        let node = self.world.lock().running_members()[0];
+        let node = self.world.lock().staying_member();
         let reads = allowed.keys().map(|key| read_finally(&self.clients, &self.world, node, key, &Ask::Read));
         for ((key, allowed), reply) in allowed.iter().zip(join_all(reads).await) {
             let reply = reply?;
@@ -184,6 +184,13 @@ impl Ledger {
 }
 
 impl World {
+    /// Returns a running member that is not about to be retired.
+    pub(super) fn staying_member(&self) -> usize {
+        let state = self.log.state();
+        let stays = |node: &usize| !state.placement.leaving.contains(&self.nodes[*node].id);
+        self.running_members().into_iter().find(stays).unwrap_or_default()
+    }
+
     /// Ends a node for good.
     pub(super) fn lose_disk(&mut self, number: usize) {
         self.crash(number, true);

@@ -59,7 +59,7 @@ impl Pairs {
     }
 
     async fn check_pair(&self, key: &Bytes, is_acknowledged: bool) -> Result<(), String> {
-        let node = self.world.lock().running_members()[0];
+        let node = self.world.lock().staying_member();
         let one = read_finally(&self.clients, &self.world, node, key, &Ask::Read).await?;
         let other = read_finally(&self.clients, &self.world, node, key, &Ask::ReadOther).await?;
         match [&one, &other].map(|half| *half == Reply::Value(Some(VALUE))) {
