@@ -42,8 +42,8 @@ impl Plane {
         self.shared.publish(message).await
     }
 
-    /// Completes the work that outlasts the connections of this node: confirms their pops, and tells the
-    /// other nodes that no message is unsent.
+    /// Waits until the pops of closed connections are confirmed. Then reports to the other nodes that this
+    /// node has sent all its messages.
     #[doc(hidden)]
     pub async fn finish_clients(&self) {
         self.blocking().await_deliveries().await;
