@@ -321,11 +321,15 @@ pub enum Mutation {
     OlderBaseDecides,
     /// R32: the first copy that is merged wins against a newer one.
     ForgetOrigins,
+    /// A share that was open at a takeover counts as a change of the new generation (R32).
+    InheritedShareIsNew,
+    /// The expiry of a key after a takeover counts as a change of the new generation (R32).
+    ExpiryIsNew,
 }
 
 impl Mutation {
     /// Every planted bug.
-    pub const ALL: [Self; 156] = [
+    pub const ALL: [Self; 158] = [
         Self::OldTermAfterRestart,
         Self::Gaps,
         Self::AcknowledgePastFailure,
@@ -482,6 +486,8 @@ impl Mutation {
         Self::ReassembleWithoutJournal,
         Self::OlderBaseDecides,
         Self::ForgetOrigins,
+        Self::InheritedShareIsNew,
+        Self::ExpiryIsNew,
     ];
 }
 

@@ -124,6 +124,10 @@ impl Surroundings for Here<'_> {
             || Doubt::of(&state, id).denial(self.partition) == Certainty::Early
     }
 
+    fn generation_start(&self) -> Option<u64> {
+        self.shared.view.generation_start(self.partition)
+    }
+
     fn uses_protocol_4(&self) -> bool {
         self.shared.view.load().state.uses_protocol_4()
     }

@@ -16,6 +16,7 @@ use smallvec::smallvec;
 
 use super::capacity::Gate;
 use super::need::{KeptRoom, Need};
+use super::origin::Cause;
 use super::pending::Records;
 use super::primary::{Phase, Primary};
 use super::transaction::RECORDS_MAX;
@@ -80,6 +81,11 @@ pub(crate) trait Surroundings {
     /// does not know.
     fn is_denial_early(&self, _id: crate::kv::TransactionId, _term: crate::id::Term) -> bool {
         false
+    }
+
+    /// Returns the first version of the present generation, while a copy of an older one may be merged.
+    fn generation_start(&self) -> Option<u64> {
+        None
     }
 
     /// Returns whether all nodes can read a journal with slots.
@@ -314,7 +320,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         }
         if let Action::TwoPhase(..) = action {
             // `decide_two_phase` has checked the room, where the message needs any.
-            self.order_decided(records, now.now_ms, time_ms, Some(waiter));
+            self.order_with_origins((node, now), || Cause::of(action), records, time_ms, waiter);
             return Executed::Ordered;
         }
         if let Err(stopped) = self.check_room_of_write(node, action, &records) {
@@ -323,7 +329,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             }
             return stopped.into_executed(waiter.reply);
         }
-        self.order_decided(records, now.now_ms, time_ms, Some(waiter));
+        self.order_with_origins((node, now), || Cause::of(action), records, time_ms, waiter);
         Executed::Ordered
     }
 

@@ -7,6 +7,7 @@ use caskade_engine::scan::KeyInfo;
 use caskade_engine::spaces::is_internal;
 
 use super::execute::{Conditions, Surroundings, Waiter, record};
+use super::origin::Cause;
 use super::pending::Records;
 use super::primary::Primary;
 use crate::id::Partition;
@@ -38,7 +39,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         let count = records.len();
         if count > 0 {
             let waiter = Waiter { result: Ok(Outcome::Changed(true)), reply, events };
-            self.order_decided(records, now.now_ms, self.next_time_ms(now), Some(waiter));
+            self.order_with_origins((node, now), || Cause::Upkeep, records, self.next_time_ms(now), waiter);
         }
         Some(count)
     }

@@ -24,7 +24,7 @@ use serde::de::DeserializeOwned;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::execute::{Stopped, Surroundings, Unknown, Waiter};
+use super::execute::{Conditions, Stopped, Surroundings, Unknown, Waiter};
 use super::locks::{Held, Locks, Slot, UNFINISHED_MS, is_journal, journal_key};
 use super::pending::Records;
 use super::primary::Primary;
@@ -234,8 +234,9 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         &mut self,
         node: &N,
         partition: Partition,
-        now_ms: u64,
+        now: &Conditions,
     ) -> Result<(), Stopped<N::Damage>> {
+        let now_ms = now.now_ms;
         let key = journal_key(partition);
         let journal = match self.newest(node, &key) {
             Ok((found, _)) => found,
@@ -254,7 +255,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             };
             slots.extend(found.map_err(|unknown| self.note_damaged(&key, unknown))?);
         }
-        self.locks.take_journal(journal.and_then(|record| record.value).as_deref(), now_ms)?;
+        self.locks.take_journal(journal.as_ref().and_then(|record| record.value.as_deref()), now_ms)?;
         slots.iter().for_each(|record| self.locks.take_slot(record, now_ms));
         // A slot that was given up, or that weak sync lost, ends its transaction as a lost journal does.
         let lacks_slots = !std::mem::take(&mut self.locks.unread).is_empty();
@@ -264,6 +265,9 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         }
         if lacks_slots || self.locks.freed != 0 {
             self.locks.outdated_ms.get_or_insert(now_ms);
+        }
+        if let Some(journal) = journal {
+            self.inherit_shares((node, now), partition, journal.version);
         }
         Ok(())
     }

@@ -267,6 +267,14 @@ impl Locks {
         self.applied.push(Applied { id, last, hidden, _room: room });
     }
 
+    /// Notes that the write which ends with this sequence gets further records.
+    pub(super) fn lengthen_write(&mut self, last: u64, records: u64) {
+        self.applied
+            .iter_mut()
+            .filter(|applied| applied.last == last)
+            .for_each(|applied| applied.last += records);
+    }
+
     /// Returns the last sequences of the shares that operations see before their publication.
     pub(super) fn revealed(&self) -> impl Iterator<Item = u64> {
         self.applied.iter().filter(|applied| applied.hidden.is_none()).map(|applied| applied.last)

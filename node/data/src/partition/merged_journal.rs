@@ -58,6 +58,12 @@ pub(crate) fn keys_of_shares(record: &Record, selects: impl Fn(TransactionId) ->
     held.iter().filter(|held| selects(held.id)).flat_map(written_keys).collect()
 }
 
+/// Returns the transactions whose shares in a journal write keys.
+pub(crate) fn open_transactions(journal: &Record) -> Vec<TransactionId> {
+    let held = locks_in(journal).map_or_else(Vec::new, |locks| locks.held);
+    held.iter().filter(|held| written_keys(held).next().is_some()).map(|held| held.id).collect()
+}
+
 /// Returns the keys that a journal locks for transactions which the journal `other` lacks.
 pub(crate) fn locked_keys(journal: &Record, other: &Record) -> Vec<Bytes> {
     let other = locks_in(other).unwrap_or_default();

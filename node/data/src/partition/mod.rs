@@ -19,7 +19,7 @@
 //! For collections, [`pages`] reads and stages their pages, and [`sweep`] removes the pages that no key
 //! needs. [`grant`] gives locks, [`votes`] is the parallel commit, and [`journal`] stores its votes.
 //! [`capacity`] applies the limits of databases, and [`room`] those of the disks. [`doubt`] judges the denial
-//! of a transaction after a loss of data.
+//! of a transaction after a loss of data, and [`origin`] marks the writes that are no changes then.
 
 mod action;
 mod assignment;
@@ -38,6 +38,7 @@ mod look;
 mod merged_journal;
 mod need;
 mod open;
+mod origin;
 mod pages;
 mod pending;
 mod primary;
@@ -76,10 +77,11 @@ pub(crate) use look::{Look, Looks, Seen};
 #[cfg(test)]
 pub(crate) use merged_journal::journal_with_vote;
 pub(crate) use merged_journal::{
-    keys_of_paged_shares, keys_of_shares, keys_of_staged_shares, locked_keys, take_paged, take_voted, united,
-    without_writes,
+    keys_of_paged_shares, keys_of_shares, keys_of_staged_shares, locked_keys, open_transactions, take_paged,
+    take_voted, united, without_writes,
 };
 pub(crate) use need::{KeptRoom, Need};
+pub(crate) use origin::Origin;
 pub(crate) use pending::records_bytes;
 pub(crate) use primary::{Phase, Primary};
 pub(crate) use receipts::{popped, returns_to};

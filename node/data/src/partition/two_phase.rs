@@ -69,7 +69,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         partition: Partition,
     ) -> Result<(), Stopped<N::Damage>> {
         if !self.locks.read {
-            self.read_journal(node, partition, now.now_ms)?;
+            self.read_journal(node, partition, now)?;
         }
         let published = self.published();
         self.locks.expire(now.now_ms, published);

@@ -25,13 +25,24 @@ pub(crate) struct Writer {
     site: Site,
     /// For each key, the command that reads it and the texts of the reply.
     expected: BTreeMap<String, (String, Vec<String>)>,
+    /// A node that has a copy of each key.
+    holder: Option<usize>,
 }
 
 impl Writer {
     pub(crate) fn new(world: &Arc<Mutex<World>>) -> Self {
         let site = Site::new(world, Vec::new());
         site.stop();
-        Self { site, expected: BTreeMap::new() }
+        Self { site, expected: BTreeMap::new(), holder: None }
+    }
+
+    /// Leaves out of its transactions the keys of which this node has no copy when they are first written.
+    pub(crate) fn use_only_keys_on(&mut self, node: usize) {
+        self.holder = Some(node);
+    }
+
+    fn uses(&self, key: &str) -> bool {
+        self.expected.contains_key(key) || self.holder.is_none_or(|node| self.is_on(node, key))
     }
 
     /// Returns a transaction that changes strings, lists with pages and a short list, and expects its effect.
@@ -40,6 +51,9 @@ impl Writer {
         let mut commands = Vec::new();
         for number in 0..STRINGS {
             let key = format!("{family}:{number}");
+            if !self.uses(&key) {
+                continue;
+            }
             let deletes = number % 4 == 0 && value == "last";
             commands.push(if deletes { format!("DEL {key}") } else { format!("SET {key} {value}") });
             let texts = Vec::from_iter((!deletes).then(|| value.to_owned()));
@@ -47,6 +61,9 @@ impl Writer {
         }
         for (name, count) in [("long", ELEMENTS), ("longer", 2 * ELEMENTS), ("short", 1)] {
             let key = format!("{family}:{name}");
+            if !self.uses(&key) {
+                continue;
+            }
             let elements = Vec::from_iter((0..count).map(|number| format!("{value}{number}")));
             commands.push(format!("RPUSH {key} {}", elements.join(" ")));
             let empty = (format!("LRANGE {key} 0 -1"), Vec::new());

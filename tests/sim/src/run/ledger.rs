@@ -82,6 +82,18 @@ impl Ledger {
         join_all(numbers.map(|number| self.write(node, number, value))).await;
     }
 
+    /// Gives these keys a value that expires. The caller must overwrite them before the check.
+    pub(super) async fn write_expiring(&self, node: usize, numbers: impl Iterator<Item = u32>, ttl_ms: u64) {
+        let ask = Ask::SetFor("expiring".into(), ttl_ms, When::Always);
+        join_all(numbers.map(|number| self.clients.ask(node, key(number), ask.clone(), WRITE_PATIENCE)))
+            .await;
+    }
+
+    /// Reads these keys, whatever they are.
+    pub(super) async fn touch(&self, node: usize, numbers: impl Iterator<Item = u32>) {
+        join_all(numbers.map(|number| self.clients.ask(node, key(number), Ask::Read, WRITE_PATIENCE))).await;
+    }
+
     /// Drops all keys through a node.
     pub(super) async fn flush(&self, node: usize) -> Result<(), String> {
         let plane = self.world.lock().nodes[node].process.as_ref().map(|it| Arc::clone(&it.node.plane));

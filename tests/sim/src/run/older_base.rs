@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use caskade_engine::SyncPolicy;
+use futures::future::try_join;
 use parking_lot::Mutex;
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -15,6 +16,7 @@ use rand::seq::SliceRandom;
 use super::ledger::{Ledger, key};
 use super::restored::{MARKS_MS, pass};
 use super::{FORM_MAX, Failed, Report, records, wait_healed};
+use crate::resp::restored_votes::Writer;
 use crate::world::{Shape, World};
 
 /// A multiple of this as the world's seed selects no history, and no retention of tombstones.
@@ -40,6 +42,8 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng) -> Result<Report, Faile
     let trace = ledger.world.lock().trace();
     let report = if has_two_merges {
         two_merges(&ledger, &mut rng).await
+    } else if seed % 8 == 1 {
+        unrequested_writes(&ledger, &mut rng).await
     } else {
         phases(&ledger, &mut rng, seed % 4).await
     };
@@ -73,6 +77,44 @@ async fn two_merges(ledger: &Ledger, rng: &mut StdRng) -> Result<Report, String>
     world.lock().crash(base, rng.random());
     ledger.recover(&mut []).await?;
     Ok(Report { faults: 1, ..ledger.check().await? })
+}
+
+/// After its takeover, the base finishes a transaction and expires keys that the other nodes have changed.
+async fn unrequested_writes(ledger: &Ledger, rng: &mut StdRng) -> Result<Report, String> {
+    let world = &ledger.world;
+    wait_healed(world, &mut [], FORM_MAX).await?;
+    let mut nodes = [0, 1, 2];
+    nodes.shuffle(rng);
+    let [base, second, third] = nodes;
+    pass(world, MARKS_MS).await?;
+    ledger.write_expiring(third, 300..330, 3 * CHANGE_MS).await;
+    let mut writer = Writer::new(world);
+    // Only a transaction whose votes are all on the base is committed there.
+    writer.use_only_keys_on(base);
+    let [changed, kept] = ["changed", "kept"].map(|family| writer.transaction(family, "first"));
+    try_join(writer.commit(second, &changed), writer.commit(third, &kept)).await?;
+    world.lock().crash(base, true);
+    pass(world, 2 * CHANGE_MS).await?;
+    let last = writer.transaction("changed", "last");
+    writer.commit(second, &last).await?;
+    ledger.write_all(third, 300..330, Some("renewed")).await;
+    change_and_forget(ledger, third).await?;
+    pass(world, MARKS_MS).await?;
+    world.lock().crash(second, true);
+    world.lock().crash(third, true);
+    world.lock().start(base);
+    take_over(world, base).await?;
+    if rng.random() {
+        world.lock().crash(base, rng.random());
+        world.lock().start(base);
+    }
+    ledger.touch(base, 300..310).await;
+    pass(world, 2 * CHANGE_MS).await?;
+    ledger.recover(&mut []).await?;
+    match &writer.stale_keys(rng).await?[..] {
+        [] => Ok(Report { faults: 1, ..ledger.check().await? }),
+        stale => Err(format!("{stale:?} lack an acknowledged transaction")),
+    }
 }
 
 /// `course`: 0 is a takeover, 1 a takeover and a lost disk, 2 a fork, and 3 the restore of a last copy.

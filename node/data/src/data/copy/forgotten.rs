@@ -11,7 +11,7 @@ use crate::data::message::{BulkAction, BulkAnswer};
 use crate::data::shared::Shared;
 use crate::id::Partition;
 use crate::mutation::{Mutation, planted};
-use crate::partition::{SEQUENCE_MAX, version};
+use crate::partition::{Origin, SEQUENCE_MAX, version};
 
 /// The versions up to which the absence of a record from an unmerged copy means a deletion.
 #[derive(Clone, Copy, Debug, Default)]
@@ -23,10 +23,12 @@ pub(super) struct Forgotten {
 }
 
 impl Forgotten {
-    /// Returns whether a copy that lacks a live record of the primary has deleted it. `origin` is the version
-    /// that the record had in a merged copy.
-    pub(super) fn deletes(self, here: u64, origin: Option<u64>) -> bool {
-        origin.map_or(here <= self.shared, |origin| origin <= self.own)
+    /// Returns whether a copy that lacks a live record of the primary has deleted it.
+    pub(super) fn deletes(self, here: u64, origin: Option<Origin>) -> bool {
+        match origin.unwrap_or(Origin::Own(here)) {
+            Origin::Own(version) => version <= self.shared,
+            Origin::Merged(version) => version <= self.own,
+        }
     }
 }
 

@@ -1,18 +1,13 @@
-//! Stores the results of a merge by value for as long as further copies may follow (rule R32).
+//! Keeps the [origins](Origin) of records for as long as further copies may be merged (rule R32).
 //!
 //! A merge gives each record a new version, which would make it win against a newer record of the next copy.
-//! So an *origin* is written with it, and replicated like it. Its value has two big-endian versions: that of
-//! the key here, or 0 without a record, and the one in the merged copy.
-//!
-//! The origin of the partition itself has 0, and the version up to which the merged copies have had every
-//! record. Invariant: it lives while any other origin of the partition does.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use caskade_engine::replicated::{InventoryEntry, position_of};
-use caskade_engine::spaces::{Space, is_origin, origin_key};
+use caskade_engine::spaces::{Space, is_internal, is_origin, origin_key};
 use caskade_engine::{ReadError, Record};
 use tokio::sync::Mutex;
 
@@ -22,7 +17,7 @@ use crate::data::cells::PrimaryState;
 use crate::id::{Epoch, NodeId, Partition};
 use crate::kv::Effect;
 use crate::mutation::{Mutation, planted};
-use crate::partition::{record, version};
+use crate::partition::{Origin, open_transactions, record, version};
 
 /// Records that one write removes.
 const REMOVED_PER_WRITE: usize = 512;
@@ -33,16 +28,6 @@ pub(crate) struct Origins {
     transfers: Transfers,
     /// The last state in which no origin was left to remove. Locked during a removal.
     clean_in: Arc<Mutex<Epoch>>,
-}
-
-fn encode(partition: Partition, position: Option<u64>, here: u64, origin: u64) -> Record {
-    let value = [here.to_be_bytes(), origin.to_be_bytes()].concat().into();
-    record(origin_key(partition, position).into(), Effect::Write { value, user_flags: 0, expiry_ms: 0 })
-}
-
-/// Returns the version in the merged copy, unless the key was written since.
-fn decode(origin: Option<Record>, here: u64) -> Option<u64> {
-    Some(u64::from_be_bytes(origin?.value?.strip_prefix(&here.to_be_bytes())?.try_into().ok()?))
 }
 
 /// Returns whether a copy other than that of `merged` may be merged. A node that is down may bring one that
@@ -73,18 +58,21 @@ impl Origins {
         partition: Partition,
         position: Option<u64>,
         here: u64,
-    ) -> Result<Option<u64>, CopyError> {
-        Ok(decode(self.transfers.newest_record(primary, &origin_key(partition, position).into())?, here))
+    ) -> Result<Option<Origin>, CopyError> {
+        Ok(Origin::decode(
+            self.transfers.newest_record(primary, &origin_key(partition, position).into())?,
+            here,
+        ))
     }
 
-    /// Returns the version that a key's record with the version `here` had in a merged copy.
+    /// Returns the origin of a key's record with the version `here`.
     pub(super) fn of(
         &self,
         primary: &PrimaryState,
         partition: Partition,
         key: &Bytes,
         here: u64,
-    ) -> Result<Option<u64>, CopyError> {
+    ) -> Result<Option<Origin>, CopyError> {
         self.read(primary, partition, Some(position_of(key)), here)
     }
 
@@ -93,7 +81,7 @@ impl Origins {
         &self,
         partition: Partition,
         entries: &[InventoryEntry],
-    ) -> Result<BTreeMap<u64, u64>, ReadError> {
+    ) -> Result<BTreeMap<u64, Origin>, ReadError> {
         let shared = &self.transfers.shared;
         if !shared.engine.is_live(&origin_key(partition, None)) {
             return Ok(BTreeMap::new());
@@ -103,7 +91,8 @@ impl Origins {
         let read = move || {
             let mut origins = BTreeMap::new();
             for entry in entries {
-                let found = decode(engine.read(&origin_key(partition, Some(entry.position)))?, entry.version);
+                let found =
+                    Origin::decode(engine.read(&origin_key(partition, Some(entry.position)))?, entry.version);
                 origins.extend(found.map(|origin| (entry.position, origin)));
             }
             Ok(origins)
@@ -113,7 +102,7 @@ impl Origins {
 
     /// Returns the version up to which the merged copies have had every record.
     pub(super) fn forgotten(&self, primary: &PrimaryState, partition: Partition) -> Result<u64, CopyError> {
-        Ok(self.read(primary, partition, None, 0)?.unwrap_or(0))
+        Ok(self.read(primary, partition, None, 0)?.map_or(0, Origin::version))
     }
 
     /// Raises that version, at the end of a copy's merge.
@@ -124,7 +113,7 @@ impl Origins {
         to: u64,
     ) -> Result<(), CopyError> {
         if to > self.forgotten(primary, partition)? {
-            self.transfers.order(primary, vec![encode(partition, None, 0, to)]);
+            self.transfers.order(primary, vec![Origin::Merged(to).encode(partition, None, 0)]);
         }
         Ok(())
     }
@@ -139,10 +128,68 @@ impl Origins {
     ) -> Result<(), CopyError> {
         let place = records.iter().rposition(|record| record.key == theirs.key);
         let here = place.map_or(0, |place| version(primary.term(), primary.last() + 1 + place as u64));
-        records.push(encode(partition, Some(position_of(&theirs.key)), here, theirs.version));
-        if self.read(primary, partition, None, 0)?.is_none() {
-            records.push(encode(partition, None, 0, 0));
+        let origin = Origin::Merged(theirs.version);
+        self.append(
+            primary,
+            partition,
+            records,
+            vec![origin.encode(partition, Some(position_of(&theirs.key)), here)],
+        )
+    }
+
+    /// Adds the origins of the shares in a merged copy's journal to the next write.
+    pub(super) fn add_shares(
+        &self,
+        primary: &PrimaryState,
+        partition: Partition,
+        records: &mut Vec<Record>,
+        journal: &Record,
+    ) -> Result<(), CopyError> {
+        let origins = open_transactions(journal)
+            .into_iter()
+            .map(|id| Origin::Merged(journal.version).of_share(partition, id));
+        self.append(primary, partition, records, origins.collect())
+    }
+
+    /// Adds their origins to records that the primary is about to write again, unchanged.
+    pub(super) fn keep(
+        &self,
+        primary: &PrimaryState,
+        partition: Partition,
+        records: &mut Vec<Record>,
+    ) -> Result<(), CopyError> {
+        let Some(began) = self.transfers.shared.view.generation_start(partition) else { return Ok(()) };
+        let mut origins = Vec::new();
+        for (former, sequence) in
+            records.iter().zip(primary.last() + 1..).filter(|(it, _)| !is_internal(&it.key))
+        {
+            let own = (former.version < began).then_some(Origin::Own(former.version));
+            let origin = self.of(primary, partition, &former.key, former.version)?.or(own);
+            let position = Some(position_of(&former.key));
+            origins
+                .extend(origin.map(|it| it.encode(partition, position, version(primary.term(), sequence))));
         }
+        self.append(primary, partition, records, origins)
+    }
+
+    /// Adds origins to a write, or replaces those that it has.
+    fn append(
+        &self,
+        primary: &PrimaryState,
+        partition: Partition,
+        records: &mut Vec<Record>,
+        mut origins: Vec<Record>,
+    ) -> Result<(), CopyError> {
+        if !origins.is_empty() && self.read(primary, partition, None, 0)?.is_none() {
+            origins.push(Origin::Merged(0).encode(partition, None, 0));
+        }
+        let mut origins = BTreeMap::from_iter(origins.into_iter().map(|it| (it.key.clone(), it)));
+        for record in records.iter_mut() {
+            if let Some(origin) = origins.remove(&record.key) {
+                *record = origin;
+            }
+        }
+        records.extend(origins.into_values());
         Ok(())
     }
 

@@ -295,8 +295,9 @@ impl Reconciler {
             if primary.phase() == Phase::Stopped {
                 return Err(CopyError::Void);
             }
-            let record = self.transfers.newest_state(primary, &key)?;
-            self.transfers.order(primary, vec![record]);
+            let mut records = vec![self.transfers.newest_state(primary, &key)?];
+            self.rejoiner.origins.keep(primary, partition, &mut records)?;
+            self.transfers.order(primary, records);
             Ok(())
         });
         done.unwrap_or(Err(CopyError::Void))

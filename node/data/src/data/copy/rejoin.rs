@@ -46,7 +46,7 @@ use crate::data::tasks::{TaskBoard, Work};
 use crate::id::{NodeId, Partition, Term};
 use crate::mutation::{Mutation, planted};
 use crate::partition::{
-    Doubt, PrimaryEvent, SEQUENCE_MAX, is_journal, is_slot, journal_key, keys_of_paged_shares,
+    Doubt, Origin, PrimaryEvent, SEQUENCE_MAX, is_journal, is_slot, journal_key, keys_of_paged_shares,
     keys_of_shares, keys_of_staged_shares, locked_keys, record, take_voted, united, version, without_writes,
 };
 
@@ -277,7 +277,7 @@ impl Rejoiner {
         self.transfers.published(partition, term).await
     }
 
-    /// Gives merged records the versions that they had in their copies. Returns the positions of the live
+    /// Gives records the versions of their origins. Returns the positions of the live
     /// records that the replica has deleted and forgotten.
     async fn compare_origins(
         &self,
@@ -294,7 +294,7 @@ impl Rejoiner {
             if is_absent && !*tombstone && forgotten.deletes(*version, origin) {
                 deleted.push(*position);
             }
-            *version = origin.unwrap_or(*version);
+            *version = origin.map_or(*version, Origin::version);
         }
         Ok(deleted)
     }
@@ -363,11 +363,17 @@ impl Rejoiner {
         theirs: &Record,
     ) -> Result<Verdict, CopyError> {
         let partition = merge.transfer.partition;
-        let current = self.transfers.newest_record(primary, &theirs.key)?;
+        let mut current = self.transfers.newest_record(primary, &theirs.key)?;
         let here = current.as_ref().map_or(0, |record| record.version);
-        if let Some(origin) = self.origins.of(primary, partition, &theirs.key, here)? {
-            let is_newer = origin < theirs.version && is_unseen(theirs, &merge.unmerged);
-            return Ok(if is_newer { Verdict::Write } else { Verdict::Leave });
+        match self.origins.of(primary, partition, &theirs.key, here)? {
+            Some(Origin::Merged(origin)) => {
+                let is_newer = origin < theirs.version && is_unseen(theirs, &merge.unmerged);
+                return Ok(if is_newer { Verdict::Write } else { Verdict::Leave });
+            }
+            Some(Origin::Own(version)) => {
+                current = current.filter(|_| version > 0).map(|it| Record { version, ..it })
+            }
+            None => {}
         }
         if current.is_none()
             && theirs.version <= merge.forgotten_here.max(self.origins.forgotten(primary, partition)?)
@@ -375,7 +381,7 @@ impl Rejoiner {
             return Ok(Verdict::Leave);
         }
         if current.is_none() && theirs.value.is_none() {
-            self.order(merge, primary, Vec::new(), theirs)?;
+            self.order(merge, primary, Vec::from_iter((here > 0).then(|| theirs.clone())), theirs)?;
         }
         Ok(across_branches(
             verdict(current.as_ref(), theirs, &merge.unmerged),
@@ -397,13 +403,14 @@ impl Rejoiner {
         keys_of_shares(&journal, |id| Doubt::of(&state, id).concerns(partition)).into_iter().collect()
     }
 
-    /// Merges the replica's records at these positions. Returns the keys of its votes.
+    /// Merges the replica's records at these positions. Returns the keys of its shares.
     async fn merge_positions(
         &self,
         merge: &mut Merge,
         positions: &[u64],
     ) -> Result<BTreeSet<Bytes>, CopyError> {
         let mut last = None;
+        let mut prepared = Vec::new();
         let mut voted = BTreeSet::new();
         for positions in positions.chunks(POSITIONS_PER_ASK) {
             let mut left = positions;
@@ -414,8 +421,9 @@ impl Rejoiner {
                         record = self.transfers.whole_journal(merge.transfer, record).await?;
                         voted = self.merge_votes(merge, &mut record).await?;
                         // The shares that are left are newer than the replica's records of their keys.
-                        for key in keys_of_shares(&record, |_| true) {
-                            merge.open.remove(&key);
+                        prepared = keys_of_shares(&record, |_| true);
+                        for key in &prepared {
+                            merge.open.remove(key);
                         }
                         if keys_of_paged_shares(&record).is_empty() {
                             self.merge_journal(merge, &record).await?;
@@ -438,6 +446,7 @@ impl Rejoiner {
         if let Some(journal) = last {
             self.merge_journal(merge, &journal).await?;
         }
+        voted.extend(prepared);
         Ok(voted)
     }
 
@@ -507,15 +516,22 @@ impl Rejoiner {
         if theirs.value.is_none() || !is_unseen(theirs, &merge.unmerged) {
             return Ok(());
         }
+        let partition = merge.transfer.partition;
         let write = |primary: &mut PrimaryState| {
-            let OwnJournal { whole: mine, slots } =
-                self.transfers.own_journal(primary, merge.transfer.partition)?;
+            let OwnJournal { whole: mine, slots } = self.transfers.own_journal(primary, partition)?;
             // A merge takes pages only with a stored head, and so lacks those written before a share.
             let mut changed = BTreeSet::from_iter(keys_of_staged_shares(theirs));
             changed.extend(mine.iter().flat_map(|mine| locked_keys(mine, theirs)));
             let mut newer = BTreeSet::new();
+            let paged = BTreeSet::from_iter(keys_of_paged_shares(theirs));
             for key in keys_of_shares(theirs, |_| true) {
-                let Some(own) = self.transfers.newest_record(primary, &key)? else { continue };
+                let Some(mut own) = self.transfers.newest_record(primary, &key)? else { continue };
+                // A share with pages fits only the collection for which it was made.
+                if let Some(Origin::Own(origin)) = self.origins.of(primary, partition, &key, own.version)?
+                    && !paged.contains(&key)
+                {
+                    own.version = origin;
+                }
                 if own.version >= version(merge.unmerged.first_term, 0)
                     || is_of_this_branch(&own, merge.common)
                 {
@@ -528,8 +544,12 @@ impl Rejoiner {
             without_writes(&mut theirs, |key| newer.contains(key));
             let conflicts = without_writes(&mut theirs, |key| changed.contains(key));
             if let Some(journal) = united(mine.as_ref(), &theirs) {
-                let journal = self.transfers.order_slots(primary, 0, journal, &slots)?;
-                self.transfers.order(primary, vec![journal]);
+                let mut records = Vec::new();
+                if merge.needs_origins {
+                    self.origins.add_shares(primary, partition, &mut records, &theirs)?;
+                }
+                records.push(self.transfers.order_slots(primary, records.len(), journal, &slots)?);
+                self.transfers.order(primary, records);
             }
             Ok(conflicts)
         };
@@ -589,94 +609,4 @@ fn unmerged(state: &ClusterState, partition: Partition, node: NodeId) -> Option<
 }
 
 #[cfg(test)]
-mod tests {
-    use caskade_engine::spaces::receipt_key;
-
-    use super::*;
-
-    const SEEN: OlderGeneration = OlderGeneration { first_term: 100, seen: Some(0x0500_0000_0009) };
-
-    fn record(term: u32, sequence: u64, value: Option<&'static str>) -> Record {
-        Record {
-            key: Bytes::from_static(b"key"),
-            version: version(term, sequence),
-            expiry_ms: 0,
-            user_flags: 0,
-            value: value.map(|value| Bytes::from_static(value.as_bytes())),
-        }
-    }
-
-    fn mine(position: u64, version: u64) -> InventoryEntry {
-        InventoryEntry { position, version, tombstone: false }
-    }
-
-    #[test]
-    fn only_records_that_the_base_never_saw_are_examined() {
-        let (seen, later, new) = (version(5, 9), version(5, 10), version(100, 1));
-        assert_eq!(SEEN.seen, Some(seen));
-        let here = [mine(1, seen), mine(2, seen), mine(3, new), mine(4, later)];
-        let theirs = [
-            (1, seen, false),
-            (2, later, false),
-            (3, later, true),
-            (4, later, false),
-            (5, later, false),
-            (6, seen, false),
-            (7, new, false),
-        ];
-        assert_eq!(
-            unseen(&here, &theirs, &SEEN),
-            [2, 3, 5],
-            "a record that is absent here was deleted here, if the base had seen it"
-        );
-        let unknown = OlderGeneration { seen: None, ..SEEN };
-        assert_eq!(unseen(&here, &theirs, &unknown), [2, 5, 6]);
-    }
-
-    #[test]
-    fn write_of_the_lost_side_is_ordered_again_if_the_key_did_not_change_since() {
-        let theirs = record(5, 10, Some("theirs"));
-        assert_eq!(verdict(None, &theirs, &SEEN), Verdict::Write);
-        assert_eq!(verdict(Some(&record(5, 3, Some("old"))), &theirs, &SEEN), Verdict::Write);
-        let deletion = record(5, 10, None);
-        assert_eq!(verdict(Some(&record(5, 3, Some("old"))), &deletion, &SEEN), Verdict::Write);
-        assert_eq!(verdict(None, &deletion, &SEEN), Verdict::Leave, "the key is absent");
-    }
-
-    #[test]
-    fn key_changed_on_both_sides_keeps_the_present_generation_s_state() {
-        let theirs = record(5, 10, Some("theirs"));
-        assert_eq!(verdict(Some(&record(100, 1, Some("mine"))), &theirs, &SEEN), Verdict::Conflict);
-        assert_eq!(
-            verdict(Some(&record(100, 1, None)), &theirs, &SEEN),
-            Verdict::Conflict,
-            "deleted stays deleted"
-        );
-        assert_eq!(verdict(Some(&record(100, 1, Some("theirs"))), &theirs, &SEEN), Verdict::Leave);
-    }
-
-    #[test]
-    fn only_keys_of_clients_are_counted_and_named() {
-        let mut merged = Rejoined::default();
-        for key in [&receipt_key(7, b"lane")[..], &journal_key(7), b"key"] {
-            for verdict in [Verdict::Write, Verdict::Leave, Verdict::Conflict, Verdict::Incomplete] {
-                for has_value in [true, false] {
-                    merged.count(NodeId::from_bytes([1; 32]), verdict, key, has_value);
-                }
-            }
-        }
-        assert_eq!((merged.written, merged.deleted, merged.conflicts, merged.incomplete), (1, 1, 2, 2));
-        assert_eq!(merged.named, ["key", "key"]);
-    }
-
-    #[test]
-    fn record_that_the_base_had_seen_is_never_restored() {
-        assert_eq!(verdict(None, &record(5, 9, Some("deleted since")), &SEEN), Verdict::Leave);
-        let unknown = OlderGeneration { seen: None, ..SEEN };
-        assert_eq!(verdict(Some(&record(6, 1, None)), &record(5, 10, Some("old")), &unknown), Verdict::Leave);
-        assert_eq!(
-            verdict(Some(&record(100, 1, None)), &record(5, 10, Some("old")), &unknown),
-            Verdict::Leave
-        );
-    }
-}
+mod tests;

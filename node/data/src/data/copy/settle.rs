@@ -78,6 +78,10 @@ impl Reconciler {
                     return Err(CopyError::TooMuch);
                 }
             }
+            self.rejoiner.origins.keep(primary, partition, &mut records)?;
+            if keys.len() > 1 && records.iter().map(batch_bytes).sum::<u64>() > BATCH_BYTES_MAX {
+                return Err(CopyError::TooMuch);
+            }
             if !records.is_empty() {
                 self.transfers.order(primary, records);
             }

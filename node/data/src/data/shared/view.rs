@@ -1,15 +1,15 @@
 //! The committed state that this node has applied, as its requests read it: without a lock.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
 use caskade_engine::slots::PARTITIONS;
 
 use crate::cluster::absence::Absences;
 use crate::cluster::state::ClusterState;
-use crate::id::{Epoch, Incarnation, NodeId};
-use crate::partition::fingerprint_of_losses;
+use crate::id::{Epoch, Incarnation, NodeId, Partition};
+use crate::partition::{fingerprint_of_losses, version};
 
 /// A committed state, with the parts that every request needs.
 #[derive(Debug)]
@@ -29,6 +29,8 @@ pub(crate) struct Committed {
     view: ArcSwap<View>,
     /// The fingerprint of the losses that its state shows.
     losses: AtomicU16,
+    /// See [`Self::generation_start`]; 0: none.
+    generations: Box<[AtomicU64]>,
 }
 
 impl Default for Committed {
@@ -36,7 +38,11 @@ impl Default for Committed {
     fn default() -> Self {
         let primaries = vec![None; usize::from(PARTITIONS)];
         let view = View { state: Arc::default(), absences: Absences::default(), takes_part: None, primaries };
-        Self { losses: fingerprint_of_losses(&view.state).into(), view: ArcSwap::from_pointee(view) }
+        Self {
+            generations: (0..PARTITIONS).map(|_| AtomicU64::new(0)).collect(),
+            losses: fingerprint_of_losses(&view.state).into(),
+            view: ArcSwap::from_pointee(view),
+        }
     }
 }
 
@@ -54,7 +60,23 @@ impl Committed {
     /// Replaces the view.
     pub(crate) fn replace(&self, view: View) {
         self.losses.store(fingerprint_of_losses(&view.state), Ordering::Release);
+        self.note_generations(&view.state);
         self.view.store(Arc::new(view));
+    }
+
+    fn note_generations(&self, state: &ClusterState) {
+        let has_origins = state.uses_protocol_5();
+        let given_up = if state.not_returned().is_empty() { Vec::new() } else { state.given_up() };
+        for ((partition, entry), start) in state.partitions().zip(&self.generations) {
+            let unmerged = entry.replicas.iter().flat_map(|replica| &replica.unmerged);
+            let term = unmerged.chain(given_up.get(usize::from(partition))).map(|it| it.first_term).max();
+            start.store(version(term.filter(|_| has_origins).unwrap_or(0), 0), Ordering::Release);
+        }
+    }
+
+    /// Returns the first version of a partition's generation, while a copy of an older one may be merged.
+    pub(crate) fn generation_start(&self, partition: Partition) -> Option<u64> {
+        Some(self.generations[usize::from(partition)].load(Ordering::Acquire)).filter(|start| *start > 0)
     }
 
     /// Returns the fingerprint of the losses that the newest view shows.
