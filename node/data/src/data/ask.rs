@@ -14,7 +14,7 @@ use crate::net::{Class, wire};
 impl Shared {
     /// Sends a request and returns the answer. A node that does not answer within the request time-out counts
     /// as not the primary.
-    pub(crate) async fn ask(&self, node: NodeId, request: &Request) -> Answer {
+    pub(super) async fn ask(&self, node: NodeId, request: &Request) -> Answer {
         let call = self.peers.call(node, Class::Requests, wire::encode(request).into());
         let timeout = Duration::from_millis(self.live.request_timeout_ms());
         match tokio::time::timeout(timeout, call).await {

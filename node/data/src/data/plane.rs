@@ -25,7 +25,7 @@ use super::monitor::Monitors;
 use super::notify::Notifications;
 use super::numbering::Numberings;
 use super::roles::Roles;
-use super::route::{Blocking, Driver, Reading, Router, Together};
+use super::route::{Blocking, Committer, Driver, Reading, Router, Together, request_path};
 use super::shared::{
     ClusterTime, DataLimits, DiskWaits, Disks, Notice, OwnLease, Parts, Redundancy, Shared, Waited,
 };
@@ -54,6 +54,7 @@ pub struct Plane {
     moments: Arc<Moments>,
     pub(super) healer: Arc<Healer>,
     pub(super) router: Arc<Router>,
+    pub(super) committer: Arc<Committer>,
     pub(super) reconciler: Arc<Reconciler>,
     copier: Arc<Copier>,
     roles: Arc<Roles>,
@@ -77,7 +78,8 @@ impl Plane {
         let look_back = Arc::new(LookBack::new(&shared, is_damaged));
         let reconciler = Reconciler::new(&cells, &tasks, &look_back);
         let copier = Copier::new(&cells, &reconciler, &tasks);
-        let router = Router::new(&cells, &healer);
+        let committer = request_path(&cells, &healer);
+        let router = Arc::clone(&committer.router);
         Arc::new(Self {
             shared,
             walker: Walker::new(&cells),
@@ -85,6 +87,7 @@ impl Plane {
             blocking: Blocking::new(&router),
             front_ends: FrontEnds::new(&cells.shared),
             router,
+            committer,
             roles: Roles::new(&cells, &copier, &reconciler, &look_back),
             maintenance: Maintenance::new(&cells),
             look_back,
@@ -108,7 +111,7 @@ impl Plane {
     /// Takes on the roles of a newly committed state. `incarnation` is this process's: while the state names
     /// another one, this node holds no role (rule R2).
     pub fn follow(&self, state: Arc<ClusterState>, incarnation: Incarnation) {
-        self.router.set_incarnation(incarnation);
+        self.router.receipts.incarnation.store(incarnation, std::sync::atomic::Ordering::Relaxed);
         self.look_back.follow(&state);
         self.capacity.follow(&state);
         self.listener.begin_change(&state, incarnation);
@@ -138,13 +141,13 @@ impl Plane {
     /// Sets the upper bound of the memory for the replies of one transaction.
     #[doc(hidden)]
     pub fn limit_replies(&self, bytes_max: u64) {
-        self.router.reply_bytes_max.store(bytes_max, std::sync::atomic::Ordering::Relaxed);
+        self.committer.reply_bytes_max.store(bytes_max, std::sync::atomic::Ordering::Relaxed);
     }
 
     /// Sets whether forwarded writes of strings get a receipt, so that they can be repeated.
     #[doc(hidden)]
     pub fn repeat_writes(&self, repeats: bool) {
-        self.router.repeats_writes.store(repeats, std::sync::atomic::Ordering::Relaxed);
+        self.router.receipts.repeats_writes.store(repeats, std::sync::atomic::Ordering::Relaxed);
     }
 
     /// Returns whether the last followed state is to be followed again: the disk had no room to adopt all of
@@ -273,7 +276,7 @@ impl Plane {
     /// Returns the driver of the transactions that enter at this node.
     #[doc(hidden)]
     pub fn driver(&self) -> Driver {
-        Driver::of(&self.router)
+        Driver::of(&self.committer)
     }
 
     /// Returns whether the store failed a write: the node must not stay in any in-sync set (rule R8).
@@ -348,7 +351,7 @@ impl Plane {
     /// Starts an operation like [`Plane::submit`], but answers reads from this node's own copy while it has
     /// no lease.
     pub fn submit_stale(&self, operation: Operation) -> Ticket {
-        self.router.submit_stale(operation)
+        self.committer.reader.submit_stale(operation)
     }
 
     /// Reads keys of any partitions at one moment, without a lock.
@@ -357,7 +360,7 @@ impl Plane {
     /// A key cannot be read.
     #[doc(hidden)]
     pub async fn read_together(&self, keys: &[Bytes], reading: Reading) -> Result<Together, Failure> {
-        self.router.read_together(keys, reading).await
+        self.committer.reader.read_together(keys, reading).await
     }
 
     /// Begins to load those of the keys into the processor's cache whose primary this node is.
@@ -605,7 +608,7 @@ impl Plane {
         self.reconciler.regain_history();
         self.reconciler.rejoiner.origins.remove_unneeded();
         self.copier.note_backlog();
-        self.router.finish_transactions();
+        self.committer.finish_transactions();
         self.shared.damage.give_up_lost_files(&self.shared.engine, &self.shared.notices);
     }
 

@@ -43,7 +43,7 @@ impl Plane {
                 return self
                     .answer_later(reply, |plane| async move { plane.walker.local_empty(asked).await });
             }
-            Ok(Request::Look(looks)) => self.router.look_for_peer(&looks),
+            Ok(Request::Look(looks)) => self.committer.reader.look_for_peer(&looks),
             Ok(Request::KeysPage { partition, from, limit }) => {
                 return self.answer_keys(Listing::default(), partition, (from, limit), reply);
             }

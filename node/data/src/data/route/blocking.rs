@@ -16,10 +16,10 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use super::lanes::Lane;
-use super::once::InLane;
-use super::router::Router;
-use super::runs::Receiver;
+use super::forward::lanes::Lane;
+use super::forward::once::InLane;
+use super::forward::router::Router;
+use super::forward::runs::Receiver;
 use crate::data::cells::Reply;
 use crate::data::message::{self, MESSAGE_BYTES_MAX, Request};
 use crate::exchange::{AnswerSender, Ticket};
@@ -82,7 +82,7 @@ impl Blocking {
     pub(crate) async fn await_deliveries(&self) {
         let router = &self.0.router;
         let deadline = router.forwards.deadline();
-        while !router.lanes_of_pops.is_idle() && router.shared.lease.is_held() && Instant::now() < deadline {
+        while router.receipts.has_open_pops() && router.shared.lease.is_held() && Instant::now() < deadline {
             tokio::time::sleep(FAILURE_PAUSE / 10).await;
         }
     }
@@ -122,7 +122,7 @@ impl Blocking {
         while passed.len() < PASSED_LANES_MAX {
             let mut operation = operation.clone();
             let (Some(lane), Action::Once(once)) =
-                (router.add_receipt(&mut operation, Some(undo.clone())), &operation.action)
+                (router.receipts.add_receipt(&mut operation, Some(undo.clone())), &operation.action)
             else {
                 return (router.submit(operation).wait().await, None);
             };
@@ -308,7 +308,7 @@ impl Drop for Delivery {
         let is_delivered = once.purpose == Purpose::Confirm;
         let operation = Operation { key: once.key.clone(), action: Action::Once(Box::new(once)) };
         if is_delivered {
-            return self.router.confirm(operation, lane);
+            return self.send_confirmation(operation, lane);
         }
         // If this fails, the elements return when the receipt expires.
         let in_lane = InLane { receiver: Receiver::Nobody, lane, is_step: false };
@@ -316,14 +316,14 @@ impl Drop for Delivery {
     }
 }
 
-impl Router {
+impl Delivery {
     /// Sends a confirmation until a primary has it. No time-out or refusal of a single request ends that,
     /// because the elements would return although a client has them.
-    fn confirm(self: &Arc<Self>, confirmation: Operation, lane: Lane) {
-        let router = Arc::clone(self);
+    fn send_confirmation(&self, confirmation: Operation, lane: Lane) {
+        let router = Arc::clone(&self.router);
         let end = Instant::now() + CONFIRMING_MAX;
-        let mut ticket = self.send_to_primary(confirmation.clone());
-        self.shared.host.spawn(async move {
+        let mut ticket = router.send_to_primary(confirmation.clone());
+        self.router.shared.host.spawn(async move {
             while ticket.wait().await.is_err() && Instant::now() < end && router.shared.no_member().is_none()
             {
                 tokio::time::sleep(FAILURE_PAUSE).await;

@@ -60,16 +60,20 @@ pub(super) struct Command<'a> {
     pub(super) is_long: bool,
 }
 
-/// The state of partitions and keys, as far as this node knows it.
-pub(super) trait Placement {
+/// The knowledge by which this node routes a single command.
+pub(super) trait Primaries {
     /// Returns the primary of a partition, if that is another node.
     fn other_primary(&self, partition: Partition) -> Option<NodeId>;
+    /// Returns whether a write of this key would wait for earlier ones on this node.
+    fn has_writes(&self, key: &Bytes, is_call: bool) -> bool;
+}
+
+/// The state of partitions and keys, as far as this node knows it.
+pub(super) trait Placement: Primaries {
     /// Returns whether a partition has a primary, and has lately answered in time.
     fn is_prompt(&self, partition: Partition) -> bool;
     /// Returns whether transactions of this node have lately had to wait for their turn in a partition.
     fn is_contended(&self, partition: Partition) -> bool;
-    /// Returns whether a write of this key would wait for earlier ones on this node.
-    fn has_writes(&self, key: &Bytes, is_call: bool) -> bool;
     /// Returns whether a collection is so busy on this node that its writes should share their pages.
     fn is_busy(&self, key: &Bytes) -> bool;
     /// Returns whether this node holds the only copy of every partition.
@@ -79,7 +83,7 @@ pub(super) trait Placement {
 
 /// Returns the way of a command that runs alone.
 #[inline]
-pub(super) fn way_of(command: &Command<'_>, placement: &impl Placement) -> Way {
+pub(super) fn way_of(command: &Command<'_>, placement: &impl Primaries) -> Way {
     let (&[partition], false) = (command.partitions, command.is_long || command.kind.needs_driver()) else {
         return Way::Locked;
     };

@@ -1,7 +1,7 @@
 //! Reads that a node forwards together: at the entry node, and at the primary.
 
 use super::*;
-use crate::data::route::{READS_MAX, VALUE_BYTES_MAX};
+use crate::data::route::{CALL_KEYS_MAX, VALUE_BYTES_MAX};
 use crate::exchange;
 
 /// Starts reads of these keys in one batch.
@@ -60,10 +60,10 @@ async fn reads_of_a_lost_call_are_repeated_and_those_of_an_unanswered_one_time_o
 #[tokio::test(start_paused = true)]
 async fn call_has_a_bounded_number_of_reads() {
     let (plane, asked) = entry_node();
-    let _tickets = read_all(&plane, &["a"; READS_MAX + 1]);
+    let _tickets = read_all(&plane, &["a"; CALL_KEYS_MAX + 1]);
     let (first, second) = (asked.next_reads().await, asked.next_reads().await);
-    assert_eq!((first.0.len(), second.0.len()), (READS_MAX, 1));
-    assert_eq!(results_at_once(&alone(u64::MAX, 0), &vec![read(); READS_MAX + 1]).len(), READS_MAX);
+    assert_eq!((first.0.len(), second.0.len()), (CALL_KEYS_MAX, 1));
+    assert_eq!(results_at_once(&alone(u64::MAX, 0), &vec![read(); CALL_KEYS_MAX + 1]).len(), CALL_KEYS_MAX);
 }
 
 #[tokio::test]

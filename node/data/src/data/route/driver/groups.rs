@@ -20,9 +20,10 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::store::Driver;
 use super::work::{Ended, Part, Piece, Presence, Work};
-use crate::data::route::contention::Queue;
-use crate::data::route::ordered::Ordered;
-use crate::data::route::router::Router;
+use super::workspace::Abort;
+use crate::data::route::commit::committer::Committer;
+use crate::data::route::commit::contention::Queue;
+use crate::data::route::commit::ordered::Ordered;
 use crate::data::route::way::Placement as _;
 use crate::host::Heavy;
 use crate::id::Partition;
@@ -108,7 +109,7 @@ impl Member {
 pub(super) struct Group {
     pub(super) members: Vec<Member>,
     /// `None`: it has one member, and gets no other.
-    queue: Option<(Arc<Router>, u64)>,
+    queue: Option<(Arc<Committer>, u64)>,
     /// Its number among the groups of that queue.
     turn: u64,
     /// The last commits of that queue that ended when they were ordered.
@@ -127,11 +128,11 @@ impl Group {
 
     /// Keeps the queue while it has unpublished commits: until work waits, and another commit may follow.
     async fn keep_turn(&mut self) {
-        let Some((router, number)) = &self.queue else { return };
+        let Some((committer, number)) = &self.queue else { return };
         while let Some(oldest) = self.ordered.front() {
             let may_go_on = self.ordered.len() < ORDERED_MAX || planted(Mutation::EndlessOrderedGroups);
             let (arrivals, has_work) = {
-                let mut table = router.contention.queues.lock();
+                let mut table = committer.contention.queues.lock();
                 let queue = table.by_number.entry(*number).or_default();
                 (Arc::clone(&queue.arrivals), !queue.members.is_empty() || !self.members.is_empty())
             };
@@ -143,7 +144,7 @@ impl Group {
                 _ = oldest.commit.fate() => {}
                 () = arrivals.notified(), if may_go_on => continue,
             }
-            router.contention.queues.lock().release(&oldest.claims);
+            committer.contention.queues.lock().release(&oldest.claims);
             self.ordered.pop_front();
         }
     }
@@ -168,13 +169,13 @@ impl Group {
     /// Takes waiting members. Returns whether there were any. `hides`: whether its locks hide their keys, if
     /// it has locks already.
     pub(super) fn admit(&mut self, hides: Option<bool>) -> bool {
-        let Some((router, number)) = &self.queue else { return false };
+        let Some((committer, number)) = &self.queue else { return false };
         let before = self.members.len();
         let mut parts: usize = self.members.iter().map(|member| member.work.parts.len()).sum();
         let mut bytes: u64 = self.members.iter().map(|member| member.work.bytes()).sum();
         let mut has_early_reads = self.has_early_reads();
         let mut is_plain = self.members.iter().all(|member| member.work.is_plain());
-        let mut table = router.contention.queues.lock();
+        let mut table = committer.contention.queues.lock();
         let Queue { members: waiting, turns, .. } = table.by_number.entry(*number).or_default();
         *turns += u64::from(hides.is_none());
         self.turn = *turns;
@@ -202,8 +203,8 @@ impl Group {
 
     /// Returns whether all its members, and all that wait behind them, have keys in a partition.
     pub(super) fn is_bound_to(&self, partition: Partition) -> bool {
-        let Some((router, number)) = &self.queue else { return true };
-        let table = router.contention.queues.lock();
+        let Some((committer, number)) = &self.queue else { return true };
+        let table = committer.contention.queues.lock();
         let waiting = table
             .by_number
             .get(number)
@@ -255,8 +256,10 @@ impl Group {
     }
 
     fn release(&self, mut members: Vec<Member>) -> Vec<Member> {
-        let Some((router, _)) = self.queue.as_ref().filter(|_| !members.is_empty()) else { return members };
-        let mut table = router.contention.queues.lock();
+        let Some((committer, _)) = self.queue.as_ref().filter(|_| !members.is_empty()) else {
+            return members;
+        };
+        let mut table = committer.contention.queues.lock();
         members.iter_mut().for_each(|member| table.release(&std::mem::take(&mut member.claims)));
         members
     }
@@ -264,17 +267,17 @@ impl Group {
 
 impl Driver {
     /// Starts work in the queue of its keys.
-    pub(super) fn enqueue(&self, router: &Arc<Router>, mut member: Member) {
+    pub(super) fn enqueue(&self, committer: &Arc<Committer>, mut member: Member) {
         member.since = Instant::now();
         member.partitions = member.keys().map(|key| partition_of(key)).collect();
         member.partitions.sort_unstable();
         member.partitions.dedup();
-        let slow = || member.partitions.iter().copied().filter(|partition| !router.is_prompt(*partition));
-        let unserved = slow().find(|partition| !router.is_served(*partition));
+        let slow = || member.partitions.iter().copied().filter(|partition| !committer.is_prompt(*partition));
+        let unserved = slow().find(|partition| !committer.is_served(*partition));
         member.home = unserved.or(member.home).or_else(|| slow().next());
         // The time-outs of those that wait for a failover must not add up.
         if !member.work.can_share() || unserved.is_some() {
-            return self.start(router, Group::of(member));
+            return self.start(committer, Group::of(member));
         }
         member.claims = match member.home {
             None => member.keys().map(|key| xxh3_64(key)).collect(),
@@ -283,7 +286,7 @@ impl Driver {
                 Vec::from_iter(member.keys().find(|key| partition_of(key) == home).map(|key| !xxh3_64(key)))
             }
         };
-        let mut table = router.contention.queues.lock();
+        let mut table = committer.contention.queues.lock();
         let busiest =
             member.claims.iter().filter_map(|hash| table.keys.get(hash)).max_by_key(|(_, uses)| *uses);
         let found = busiest.map(|(number, _)| *number);
@@ -297,10 +300,10 @@ impl Driver {
         drop(table);
         if found.is_none() {
             self.start(
-                router,
+                committer,
                 Group {
                     members: Vec::new(),
-                    queue: Some((Arc::clone(router), number)),
+                    queue: Some((Arc::clone(committer), number)),
                     turn: 0,
                     ordered: VecDeque::new(),
                 },
@@ -310,11 +313,16 @@ impl Driver {
 
     /// Divides a group that has waited in vain for these partitions. The members without keys there stay.
     /// `has_stalled`: it has held other locks meanwhile, and not only waited for its turn.
-    pub(super) fn divide(&self, group: &mut Group, partitions: &[Partition], has_stalled: bool) {
-        let Some(router) = &self.router else { return };
+    pub(super) fn divide(
+        &self,
+        committer: &Arc<Committer>,
+        group: &mut Group,
+        partitions: &[Partition],
+        has_stalled: bool,
+    ) {
         if has_stalled {
-            router.counters.stalls.add(1);
-            partitions.iter().for_each(|partition| router.contention.stalled.mark(*partition));
+            committer.counters.stalls.add(1);
+            partitions.iter().for_each(|partition| committer.contention.stalled.mark(*partition));
         }
         let is_concerned = |member: &mut Member| {
             let home =
@@ -326,34 +334,36 @@ impl Driver {
             if has_stalled && member.work.can_divide() {
                 member.end(Ok(None));
             } else {
-                self.enqueue(router, Member { stalls: member.stalls + u32::from(has_stalled), ..member });
+                self.enqueue(committer, Member { stalls: member.stalls + u32::from(has_stalled), ..member });
             }
         }
     }
 
-    /// Takes a member from a group that it would keep waiting.
-    pub(super) fn set_aside(&self, member: Member) {
-        match &self.router {
-            Some(router)
-                if !member.work.can_divide() && member.work.early_reads.is_empty() && !member.is_long =>
-            {
-                self.enqueue(router, Member { is_long: true, ..member })
-            }
-            _ => member.end(Err(Failure::long().into())),
+    /// Executes a member apart from its group, which it would keep waiting or has made fail.
+    pub(super) fn set_aside(&self, committer: &Arc<Committer>, member: Member, cause: &Abort) {
+        if !matches!(cause, Abort::Failed(failure) if failure.is_long()) {
+            // The limit that it has met may be one of the group.
+            self.start(committer, Group::of(member));
+        } else if !member.work.can_divide() && member.work.early_reads.is_empty() && !member.is_long {
+            self.enqueue(committer, Member { is_long: true, ..member });
+        } else {
+            member.end(Err(cause.clone()));
         }
     }
 
-    /// Executes a member apart from its group, so that a failure is its own.
-    pub(super) fn start_alone(&self, member: Member) {
-        if let Some(router) = &self.router {
-            self.start(router, Group::of(member));
-        }
+    /// Does the same with the member at a place. Returns `false` if the group has no other one.
+    pub(super) fn expel(&self, group: &mut Group, place: usize, cause: &Abort) -> bool {
+        let Some((committer, _)) = group.queue.clone().filter(|_| group.members.len() > 1) else {
+            return false;
+        };
+        group.take(place..place + 1).into_iter().for_each(|member| self.set_aside(&committer, member, cause));
+        true
     }
 
     /// Frees those who wait behind a slow group without needing its keys. They have joined its queue for the
     /// key of another waiting member.
-    fn relieve(&self, router: &Arc<Router>, number: u64) {
-        let mut table = router.contention.queues.lock();
+    fn relieve(&self, committer: &Arc<Committer>, number: u64) {
+        let mut table = committer.contention.queues.lock();
         let Some(queue) = table.by_number.get_mut(&number) else { return };
         let waiting = queue.members.drain(..).filter_map(|it| it.downcast::<Member>().ok());
         let mut waiting = Vec::from_iter(waiting);
@@ -368,30 +378,32 @@ impl Driver {
         let queue = table.by_number.entry(number).or_default();
         queue.members.extend(bound.into_iter().map(|member| member as Box<_>));
         drop(table);
-        free.into_iter().for_each(|member| self.enqueue(router, *member));
+        free.into_iter().for_each(|member| self.enqueue(committer, *member));
     }
 
     // A task, because a client that leaves must not end a commit halfway.
-    fn start(&self, router: &Router, mut group: Group) {
-        let host = router.shared.host.clone();
+    fn start(&self, committer: &Arc<Committer>, mut group: Group) {
+        let host = committer.shared.host.clone();
         let watcher = self.clone();
-        router.shared.host.spawn_here(async move {
+        let node = Arc::clone(committer);
+        committer.shared.host.spawn_here(async move {
             let queue = group.queue.clone();
             while group.admit(None) || !group.members.is_empty() {
                 if group.dismiss_deserted(false) {
                     continue;
                 }
                 let driver = Self { heavy: Heavy::default(), ..watcher.clone() };
+                let committer = Arc::clone(&node);
                 let mut executed = pin!(driver.heavy.clone().run(&host, async move {
-                    driver.execute_group(&mut group).await;
+                    driver.execute_group(&committer, &mut group).await;
                     group.keep_turn().await;
                     group
                 }));
                 group = loop {
-                    let Some((router, number)) = &queue else { break executed.await };
-                    match timeout(SLOW_PATIENCES * router.contention.patience(), &mut executed).await {
+                    let Some((committer, number)) = &queue else { break executed.await };
+                    match timeout(SLOW_PATIENCES * committer.contention.patience(), &mut executed).await {
                         Ok(group) => break group,
-                        Err(_) => watcher.relieve(router, *number),
+                        Err(_) => watcher.relieve(committer, *number),
                     }
                 };
             }

@@ -185,11 +185,10 @@ impl Inputs {
             if place.is_some() {
                 continue;
             }
-            let router = self.driver.router.as_ref();
-            match router.and_then(|router| router.in_copy(key)) {
+            match self.driver.site.in_copy(key) {
                 Some(entry) => self.guess(key, entry)?,
                 None if self.reads_guesses => unread.push(key.clone()),
-                None => self.guess(key, router.and_then(|router| router.recently_written(key)))?,
+                None => self.guess(key, self.driver.site.recently_written(key))?,
             }
         }
         unread.chunks(READS_MAX).try_for_each(|keys| self.obtain(|inputs| inputs.read_unlocked(keys)))
@@ -302,10 +301,8 @@ impl Inputs {
         self.page_bytes += bytes;
         if self.page_bytes > SMALL_BYTES_MAX && self.mode == Mode::Thread {
             self.driver.heavy.set();
-            if let Some(router) =
-                self.driver.router.as_ref().filter(|_| self.needs_place && self.place.is_none())
-            {
-                let place = Arc::clone(&router.contention.large).acquire_owned();
+            if self.needs_place && self.place.is_none() {
+                let place = self.driver.site.large_places().acquire_owned();
                 self.obtain(|_| place.map(|place| Ok(Fetched::Place(place.ok()))).boxed())?;
             }
         }
@@ -321,8 +318,9 @@ impl Inputs {
         if let Some(page) = self.pages.get(key) {
             return Ok(page);
         }
-        let copies = self.driver.router.as_ref().filter(|_| !self.distrusts_copies);
-        if let Some(page) = copies.and_then(|router| router.guess_page(key)) {
+        if !self.distrusts_copies
+            && let Some(page) = self.driver.site.guess_page(key)
+        {
             self.has_guessed_page = true;
             return Ok(Some(page));
         }
@@ -343,8 +341,8 @@ impl Inputs {
     fn fetch_pages(&mut self, wanted: Wanted, batch: &[Bytes]) -> Fetch {
         let batch = self.read_batch(&wanted.owner, batch);
         let start = |Wanted { owner, page, bytes_max }| self.driver.store.pages(owner, page, bytes_max);
-        let copies = self.driver.router.as_ref().filter(|_| !self.distrusts_copies);
-        let ahead = self.pages.ahead(|page| copies.is_some_and(|router| router.guess_page(page).is_some()));
+        let ahead =
+            self.pages.ahead(|page| !self.distrusts_copies && self.driver.site.guess_page(page).is_some());
         let (key, needed, ahead) =
             (wanted.page.clone(), start(wanted), join_all(ahead.into_iter().map(start)));
         Box::pin(async move {

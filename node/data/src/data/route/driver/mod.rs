@@ -1,25 +1,29 @@
 //! The transaction driver: executes MULTI, scripts, SORT and commands on several keys at their entry node.
 //!
-//! After [`locking`] the known keys of some [`work`], [`execution`] evaluates its parts in a [`workspace`],
-//! and commits the effects of that evaluation. The workspace takes keys, [`pages`] and answers of other nodes
-//! from its [`inputs`], which reach the cluster through a [`store`]. [`plain`] is the entrance, and
-//! contending work forms [`groups`]. Old peers and other stores have only the [`lockless`] commit. Lua and
-//! RESP stay outside: they are behind the trait [`Body`].
+//! [`plain`] is the entrance, contending [`work`] forms [`groups`], and [`execution`] repeats their attempts.
+//! An [`attempt`] evaluates the parts in a [`workspace`]. That takes keys, [`pages`] and answers of other
+//! nodes from its [`inputs`], which reach the cluster through a [`store`] and a [`site`]. An attempt runs
+//! [`locked`], after [`locking`] its keys, or [`lockless`] on old peers and other stores. Lua and RESP stay
+//! outside: they are behind the trait [`Body`].
 
+mod attempt;
 mod execution;
 mod extent;
 mod groups;
 mod inputs;
+mod locked;
 mod locking;
 mod lockless;
 mod pages;
 mod plain;
+mod site;
 mod store;
 #[cfg(test)]
 mod tests;
 mod work;
 mod workspace;
 
+pub(crate) use plain::request_path;
 pub use store::{Driver, Store};
 pub(super) use work::Piece;
 pub use work::{Body, Done, Output, Part, Presence, Work};

@@ -1,16 +1,19 @@
 //! The entrance of the driver. Transactions of steps alone need it only if no single primary can execute
 //! them.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-use super::groups::{Group, Member};
+use futures::future::join_all;
+
+use super::groups::Member;
 use super::store::Driver;
 use super::work::{Done, Ended, Part, Piece, Work};
 use super::workspace::Abort;
-use futures::future::join_all;
-
-use crate::data::route::ordered::Fate;
-use crate::data::route::router::Router;
+use crate::data::cells::Cells;
+use crate::data::heal::Healer;
+use crate::data::route::commit::committer::Committer;
+use crate::data::route::commit::ordered::Fate;
+use crate::data::route::forward::router::Router;
 use crate::data::shared::full;
 use crate::exchange::{AnswerSender, Ticket, abandoned};
 use crate::kv::{Action, ActionError, Answer, Failure, Operation, Outcome, Step, Transaction};
@@ -38,17 +41,19 @@ impl Driver {
             let receivers = join_all(work.parts.into_iter().filter_map(publish)).await;
             return Ok(Some(Done { receivers, ..Done::default() }));
         }
-        let router = self.router.as_ref().filter(|router| router.shared.view.load().state.uses_protocol_2());
-        if work.is_plain() && work.early_reads.is_empty() && (router.is_none() || !work.spans_partitions()) {
+        let committer =
+            self.site.committer().filter(|committer| committer.shared.view.load().state.uses_protocol_2());
+        if work.is_plain() && work.early_reads.is_empty() && (committer.is_none() || !work.spans_partitions())
+        {
             let step = |part| if let Part::Step(step) = part { Some(step) } else { None };
             let steps = work.parts.into_iter().filter_map(step).collect();
             let outcomes = self.submit(Transaction { watched: work.watched, steps }).await?;
             return Ok(outcomes.map(|outcomes| Done { outcomes, ..Done::default() }));
         }
-        let Some(router) = router else { return self.execute_locked(work).await };
-        let _waiting = router.shared.in_flight.begin_waiting(work.bytes()).ok_or_else(full)?;
+        let Some(committer) = committer else { return self.execute_locked(work).await };
+        let _waiting = committer.shared.in_flight.begin_waiting(work.bytes()).ok_or_else(full)?;
         if work.follows_runs {
-            for run in router.runs.queue_several(work.keys()) {
+            for run in committer.router.runs.queue_several(work.keys()) {
                 // The sender is dropped without a message.
                 let _ = run.await;
             }
@@ -75,9 +80,9 @@ impl Driver {
     async fn order(&self, work: Arc<Work>, piece: Piece) -> Ended {
         check_step_count(work.parts.len())?;
         let (member, ended) = Member::new(work, piece);
-        match &self.router {
-            Some(router) => self.enqueue(router, member),
-            None => self.execute_group(&mut Group::of(member)).await,
+        match self.site.committer() {
+            Some(committer) => self.enqueue(committer, member),
+            None => self.execute_on_bare_store(member).await,
         }
         ended.await.unwrap_or_else(|_| Err(abandoned().into()))
     }
@@ -99,20 +104,29 @@ pub(super) fn outcomes_of(outcome: Outcome) -> Result<Option<Outcomes>, Failure>
     }
 }
 
-impl Router {
-    /// Starts a transaction that no primary executes: it has several partitions, or is long.
-    pub(in crate::data::route) fn begin_in_driver(self: &Arc<Self>, transaction: Transaction) -> Ticket {
-        let Some(waiting) = self.shared.in_flight.begin_waiting(transaction.bytes()) else {
-            return Ticket::Ready(Err(full()));
-        };
-        let ((sender, answer), driver) = (AnswerSender::new(), Driver::of(self));
-        self.shared.host.spawn(async move {
-            let result = execute(&driver, transaction).await;
-            drop(waiting);
-            sender.send(result);
-        });
-        Ticket::Waiting { answer, ordered: false }
-    }
+/// Creates the parts of a node that execute requests. The router hands the transactions that no primary
+/// executes to the driver.
+pub(crate) fn request_path(cells: &Arc<Cells>, healer: &Arc<Healer>) -> Arc<Committer> {
+    Arc::new_cyclic(|committer: &Weak<Committer>| {
+        let committer = Weak::clone(committer);
+        Committer::new(Router::new(cells, healer, move |transaction| {
+            committer.upgrade().map_or_else(|| Ticket::Ready(Err(abandoned())), |it| begin(&it, transaction))
+        }))
+    })
+}
+
+fn begin(committer: &Arc<Committer>, transaction: Transaction) -> Ticket {
+    let Some(waiting) = committer.shared.in_flight.begin_waiting(transaction.bytes()) else {
+        return Ticket::Ready(Err(full()));
+    };
+    let (sender, answer) = AnswerSender::new();
+    let driver = Driver::of(committer);
+    committer.shared.host.spawn(async move {
+        let result = execute(&driver, transaction).await;
+        drop(waiting);
+        sender.send(result);
+    });
+    Ticket::Waiting { answer, ordered: false }
 }
 
 async fn execute(driver: &Driver, transaction: Transaction) -> Answer {

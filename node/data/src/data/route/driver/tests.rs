@@ -9,7 +9,7 @@ use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::page_key;
 use futures::future::BoxFuture;
 
-use super::groups::{Group, Member};
+use super::groups::Member;
 use super::store::PageList;
 use super::{Driver, Part, Piece, Store, Work};
 use crate::channels::Message;
@@ -98,7 +98,7 @@ async fn simulated_time_of(command: &'static str) -> Duration {
     let driver = Driver::without_locks(Arc::new(SlowDisk(records.collect())), functions, 0);
     let call = Call { args: vec![command.into(), key], key_places: vec![1], ..Call::default() };
     let (member, ended) = Member::new(Arc::new(Work::of(vec![Part::Step(call.into())])), Piece::default());
-    driver.execute_group(&mut Group::of(member)).await;
+    driver.execute_on_bare_store(member).await;
     let done = ended.await.unwrap().unwrap().unwrap();
     assert_eq!(done.outcomes, [Ok(Outcome::Reply(Reply::Integer(3000)))]);
     began.elapsed()

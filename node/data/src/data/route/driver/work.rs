@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 
 use super::workspace::{Abort, SharedWorkspace};
 use crate::channels::Message;
-use crate::data::route::ordered::Ordered;
+use crate::data::route::commit::ordered::Ordered;
 use crate::kv::{ActionError, Outcome, Stamped, Step};
 
 /// The result of a body, of a type that its caller knows.

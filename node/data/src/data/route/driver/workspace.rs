@@ -5,7 +5,6 @@
 
 use std::any::Any;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use caskade_engine::spaces::{Space, is_internal, space_of};
@@ -18,7 +17,7 @@ use super::inputs::{Fetched, Inputs, Mode, of_read, void};
 use super::pages::tree_id;
 use super::store::Driver;
 use crate::channels::Message;
-use crate::data::route::two_phase::UNNUMBERED;
+use crate::data::route::commit::two_phase::UNNUMBERED;
 use crate::exchange::abandoned;
 use crate::kv::{
     Action, ActionError, Answer, At, Draft, Entry, Failure, Newest, Operation, Outcome, SHORT_COST_MAX, Step,
@@ -107,7 +106,7 @@ impl Workspace {
         let driver = &self.inputs.driver;
         self.draft = new_draft(driver, origin, driver.store.cluster_ms());
         self.replay = (origin == REPLAYED).then(Vec::new);
-        self.draft.divides_strings = driver.uses_protocol_3();
+        self.draft.divides_strings = driver.site.uses_protocol_3();
         self.draft.originals = (origin != REPLAYED).then(Default::default);
         self.draft.expected = Some(self.inputs.expected.clone());
         self.sent_bytes = 0;
@@ -201,7 +200,7 @@ impl Workspace {
     }
 
     fn apply(&mut self, step: &Step) -> Result<Result<Outcome, ActionError>, Failure> {
-        let shares_thread = self.inputs.mode != Mode::Thread && self.inputs.driver.has_threads();
+        let shares_thread = self.inputs.mode != Mode::Thread && self.inputs.driver.site.has_threads();
         let is_shared = self.is_shared() && self.inputs.mode == Mode::Thread;
         let budget_of_thread = if is_shared { SHORT_COST_MAX } else { u64::MAX };
         self.draft.set_budget(if shares_thread { TASK_COST } else { budget_of_thread });
@@ -245,14 +244,10 @@ impl Workspace {
     /// The replies do not fit into the buffers of the clients.
     pub fn count_sent(&mut self, bytes: usize) -> Result<(), Failure> {
         self.sent_bytes += bytes;
-        let bytes_max = self
-            .inputs
-            .driver
-            .router
-            .as_ref()
-            .map_or(u64::MAX, |it| it.reply_bytes_max.load(Ordering::Relaxed));
         // The reply of one primary may always have that size.
-        if self.sent_bytes > OUTCOME_BYTES_MAX && self.sent_bytes as u64 > bytes_max {
+        if self.sent_bytes > OUTCOME_BYTES_MAX
+            && self.sent_bytes as u64 > self.inputs.driver.site.reply_bytes_max()
+        {
             return Err(beyond_limit(
                 "the reply needs more memory than the setting client_buffer_bytes allows",
             ));
@@ -431,7 +426,7 @@ impl Workspace {
 
     /// Notes that the run has a thread of its own, on which it may wait for inputs.
     pub fn enter_thread(&mut self) {
-        if self.inputs.driver.has_threads() {
+        if self.inputs.driver.site.has_threads() {
             (self.inputs.mode, self.inputs.needs_place) = (Mode::Thread, false);
         }
     }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::item::impossible;
 use crate::data::cells::Reply;
 use crate::data::execute::Executed;
+use crate::data::route::commit::committer::Committer;
 use crate::data::route::driver::{Abort, Body, Driver, Output, Part, Presence, Store, Work};
 use crate::data::route::shape::as_command;
 use crate::data::route::way::{Command, Kind, Placement as _, starts_here};
@@ -21,6 +22,8 @@ use crate::kv::{Operation, Outcome, is_long};
 /// The part of a node that executes the pipelines of its clients.
 pub struct Sequencer {
     pub(super) driver: Driver,
+    /// `None`: the store is no node, and the driver executes all commands.
+    pub(super) committer: Option<Arc<Committer>>,
     /// Executes single commands, and may answer reads without a lease.
     pub(super) store: Arc<dyn Store>,
     pub(super) host: Host,
@@ -29,7 +32,7 @@ pub struct Sequencer {
 impl Sequencer {
     /// Creates it for the clients of a store.
     pub fn new(driver: Driver, store: Arc<dyn Store>, host: Host) -> Arc<Self> {
-        Arc::new(Self { driver, store, host })
+        Arc::new(Self { committer: driver.site.committer().cloned(), driver, store, host })
     }
 
     /// Executes an operation on this node, if it ends at once or enters the log of the only copies. Its
@@ -37,9 +40,9 @@ impl Sequencer {
     /// `is_guarded`: that includes a write whose keys do not have the versions that it names.
     #[inline]
     pub fn try_here(&self, operation: &Operation, is_guarded: bool) -> Option<Ticket> {
-        let router = self.driver.router.as_ref()?;
+        let committer = self.committer.as_ref()?;
         let (partition, kind) = as_command(operation, |command| {
-            starts_here(&command, &**router).then_some((command.partitions[0], command.kind))
+            starts_here(&command, &**committer).then_some((command.partitions[0], command.kind))
         })?;
         let (sender, answer) = AnswerSender::new();
         let is_unmet = |outcome: &Outcome| {
@@ -47,13 +50,17 @@ impl Sequencer {
         };
         let mut has_written = false;
         let mut is_failing = false;
-        let failures = router.cells.failed_appends.load(Ordering::Relaxed);
-        let executed =
-            router.cells.execute_and_look(partition, operation, Reply::Local(sender), |primary, last| {
+        let failures = committer.router.cells.failed_appends.load(Ordering::Relaxed);
+        let executed = committer.router.cells.execute_and_look(
+            partition,
+            operation,
+            Reply::Local(sender),
+            |primary, last| {
                 let waiter = primary.writer_after(last);
                 has_written = waiter.is_some_and(|waiter| !waiter.result.as_ref().is_ok_and(is_unmet));
                 is_failing = primary.repeats_appends();
-            });
+            },
+        );
         match executed {
             Executed::Done(result, Reply::Local(sender)) => {
                 sender.give_back(answer);
@@ -61,8 +68,8 @@ impl Sequencer {
             }
             Executed::Ordered => {
                 // An overloaded log rejects an append at once, and takes it later, behind others.
-                is_failing |= router.cells.failed_appends.load(Ordering::Relaxed) != failures;
-                let ordered = router.is_sole() && !is_failing;
+                is_failing |= committer.router.cells.failed_appends.load(Ordering::Relaxed) != failures;
+                let ordered = committer.is_sole() && !is_failing;
                 (has_written && kind == Kind::Write || ordered && !is_guarded)
                     .then_some(Ticket::Waiting { answer, ordered })
             }
@@ -74,18 +81,18 @@ impl Sequencer {
     pub fn tries_scripts_here(&self) -> bool {
         let script =
             Command { kind: Kind::Script, partitions: &[], key: None, is_call: false, is_long: false };
-        self.driver.router.as_ref().is_some_and(|router| starts_here(&script, &**router))
+        self.committer.as_ref().is_some_and(|committer| starts_here(&script, &**committer))
     }
 
     /// Reads strings in their order, with one check of the lease, while this node has their values at hand
     /// and `take` accepts them. Returns their number. If that is 0, the values that `take` got may be stale.
     pub fn read_here(&self, keys: &[&[u8]], take: &mut dyn FnMut(Option<&[u8]>) -> bool) -> usize {
-        self.driver.router.as_ref().map_or(0, |router| router.cells.read_strings(keys, take))
+        self.committer.as_ref().map_or(0, |committer| committer.router.cells.read_strings(keys, take))
     }
 
     /// Returns whether a command on a stored key would repeat a wait that has timed out in its pipeline.
     pub fn would_wait_again(&self, key: &Bytes) -> bool {
-        !self.driver.can_serve([key].into_iter())
+        !self.driver.site.can_serve(&mut [key].into_iter())
     }
 
     /// Executes a body as a transaction of its own.
@@ -101,9 +108,9 @@ impl Sequencer {
 impl Driver {
     /// Waits until the writes in this node's log have ended. Returns `false` after the request time-out.
     pub(crate) async fn wait_for_log(&self) -> bool {
-        let Some(router) = &self.router else { return true };
+        let Some(committer) = self.site.committer() else { return true };
         let (sender, appended) = tokio::sync::oneshot::channel();
-        router.shared.engine.append(Vec::new(), move |result| drop(sender.send(result)));
-        tokio::time::timeout(self.timeout(), appended).await.is_ok()
+        committer.shared.engine.append(Vec::new(), move |result| drop(sender.send(result)));
+        tokio::time::timeout(self.site.timeout(), appended).await.is_ok()
     }
 }

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::item::{Item, What};
-use crate::data::route::router::Router;
-use crate::data::route::stamps::Reading;
+use crate::data::route::read::reader::Reader;
+use crate::data::route::read::stamps::Reading;
 use crate::exchange::Ticket;
 use crate::kv::paged::is_paged;
 use crate::kv::{
@@ -70,7 +70,7 @@ fn outcome_of(action: &Action, entry: Option<Entry>, now_ms: u64) -> Result<Outc
     evaluate(action, entry.as_ref(), &at).map(|(_, outcome)| outcome)
 }
 
-impl Router {
+impl Reader {
     /// Executes consecutive reads. Returns the answers of the first ones, up to one whose keys have changed
     /// or that has to run alone.
     ///
@@ -96,7 +96,8 @@ impl Router {
         }
         let Unchecked { mut answers, keys, stamps } =
             self.read_early(&Vec::from_iter(items), bytes_max).await?;
-        let mut are_valid = self.check_stamps(&keys, stamps, self.forwards.deadline()).await.into_iter();
+        let mut are_valid =
+            self.check_stamps(&keys, stamps, self.router.forwards.deadline()).await.into_iter();
         let is_valid = |item: &&Item| are_valid.by_ref().take(item.keys().count()).all(|is_valid| is_valid);
         answers.truncate(items.iter().take_while(is_valid).count());
         Ok(answers)
@@ -120,11 +121,15 @@ impl Router {
         let mut rest = &stamps[..];
         let mut bytes = 0;
         'all: for items in items.chunks(EXECUTED_MAX) {
-            let start = |item: &&Item| {
-                let What::Steps(steps) = &item.what else { return None };
-                let answer = answer_from(item, rest.split_off(..item.keys().count())?, now_ms);
-                Some(answer.map_or_else(|| self.submit(steps.operation(steps.steps.clone())), Ticket::Ready))
-            };
+            let start =
+                |item: &&Item| {
+                    let What::Steps(steps) = &item.what else { return None };
+                    let answer = answer_from(item, rest.split_off(..item.keys().count())?, now_ms);
+                    Some(answer.map_or_else(
+                        || self.router.submit(steps.operation(steps.steps.clone())),
+                        Ticket::Ready,
+                    ))
+                };
             for ticket in Vec::from_iter(items.iter().map_while(start)) {
                 let answer = ticket.wait().await;
                 bytes += answer.as_ref().map_or(0, Outcome::bytes);

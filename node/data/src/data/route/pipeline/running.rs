@@ -15,8 +15,8 @@ use super::here::Sequencer;
 use super::item::{Item, Results, Steps, What, as_one, behind_failure, impossible, stops_pipeline};
 use super::reads::Unchecked;
 use super::unpublished::Unpublished;
+use crate::data::route::commit::committer::Committer;
 use crate::data::route::driver::{Abort, Done, Part, Piece, Presence, Work};
-use crate::data::route::router::Router;
 use crate::data::route::way::{Kind, Way, next_piece};
 use crate::kv::{Action, ActionError, Answer, Failure, Outcome};
 use crate::mutation::{Mutation, planted};
@@ -161,16 +161,16 @@ impl Running {
 
     /// Returns the next piece, of at most `size` commands.
     fn plan(&self, size: usize) -> (usize, Way) {
-        let Some(router) = self.router() else { return (size.min(self.items.len()), Way::Locked) };
-        let plan = |size| next_piece(self.items.iter().take(size).map(Item::as_command), &**router);
+        let Some(committer) = self.committer() else { return (size.min(self.items.len()), Way::Locked) };
+        let plan = |size| next_piece(self.items.iter().take(size).map(Item::as_command), &**committer);
         match plan(size) {
             (count, Way::Locked) if count > self.flow.window() => plan(self.flow.window()),
             piece => piece,
         }
     }
 
-    fn router(&self) -> Option<&Arc<Router>> {
-        self.sequencer.driver.router.as_ref()
+    fn committer(&self) -> Option<&Arc<Committer>> {
+        self.sequencer.committer.as_ref()
     }
 
     /// Adds the tail to the commands, and ends the slice if there are none.
@@ -191,7 +191,7 @@ impl Running {
     }
 
     fn is_served(&self, item: &Item) -> bool {
-        self.sequencer.driver.can_serve(item.keys())
+        self.sequencer.driver.site.can_serve(&mut item.keys())
     }
 
     /// Ends the commands on keys without a primary, or `all`, so that their time-outs do not add up.
@@ -266,8 +266,9 @@ impl Running {
     /// Executes the first `count` commands, which only read, or as many as find their keys unchanged. Sets
     /// the `size` of the next piece if they are fewer.
     async fn read(&mut self, count: usize, size: &mut usize) -> Result<(), Abort> {
-        let router = self.sequencer.driver.router.as_ref().ok_or_else(impossible)?;
-        let answers = router.read_validated(&self.items.make_contiguous()[..count], self.bytes_max).await?;
+        let committer = self.sequencer.committer.as_ref().ok_or_else(impossible)?;
+        let answers =
+            committer.reader.read_validated(&self.items.make_contiguous()[..count], self.bytes_max).await?;
         if answers.len() < count {
             *size = (2 * answers.len()).max(1);
         }
@@ -288,8 +289,8 @@ impl Running {
             }
         }
         let operation = Arc::new(as_one(all));
-        let ticket = match self.router().filter(|_| way == Way::KeyQueue) {
-            Some(router) => router.submit_in_run(Arc::clone(&operation)),
+        let ticket = match self.committer().filter(|_| way == Way::KeyQueue) {
+            Some(committer) => committer.router.submit_in_run(Arc::clone(&operation)),
             None => self.sequencer.store.submit((*operation).clone()),
         };
         let answer = ticket.wait().await;
@@ -369,7 +370,8 @@ impl Running {
     /// Returns the places of those reads among the first `count` commands that need no lock.
     fn unlocked_reads(&self, count: usize) -> Vec<usize> {
         let piece = || self.items.iter().take(count);
-        let can_hide = self.router().is_some_and(|router| router.shared.view.load().state.uses_protocol_4());
+        let can_hide =
+            self.committer().is_some_and(|committer| committer.shared.view.load().state.uses_protocol_4());
         if !can_hide || piece().all(|item| item.kind != Kind::Read) {
             return Vec::new();
         }
@@ -391,11 +393,11 @@ impl Running {
 
     /// Executes the reads at these places. If any fails, the piece is halved until that one leads it.
     async fn read_early(&mut self, places: &[usize]) -> Result<Unchecked, Abort> {
-        let Some(router) = self.sequencer.driver.router.as_ref().filter(|_| !places.is_empty()) else {
+        let Some(committer) = self.sequencer.committer.as_ref().filter(|_| !places.is_empty()) else {
             return Ok(Unchecked::default());
         };
         let items = Vec::from_iter(places.iter().map(|place| &self.items[*place]));
-        match router.read_early(&items, self.bytes_max).await {
+        match committer.reader.read_early(&items, self.bytes_max).await {
             Ok(read) if read.answers.len() == places.len() => Ok(read),
             // A time-out would be repeated for each half.
             Err(failure) if stops_pipeline(&failure) && items.iter().all(|item| self.is_served(item)) => {

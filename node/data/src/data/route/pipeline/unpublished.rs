@@ -1,11 +1,11 @@
-//! The pieces of a slice that are [ordered](crate::data::route::ordered), and whose commands have no answer
-//! yet. Invariant: all are of one sequence, so those that are published are the first ones.
+//! The pieces of a slice that are [ordered](crate::data::route::commit::ordered), and whose commands have no
+//! answer yet. Invariant: all are of one sequence, so those that are published are the first ones.
 
 use std::collections::VecDeque;
 use std::pin::pin;
 
 use super::item::{Item, Results, stops_pipeline};
-use crate::data::route::ordered::{Fate, Ordered};
+use crate::data::route::commit::ordered::{Fate, Ordered};
 
 /// The ordered pieces of a slice, oldest first.
 #[derive(Default)]

@@ -14,21 +14,23 @@ struct Cluster {
 
 const THREE_NODES: Cluster = Cluster { is_sole: false, has_lease: true };
 
-impl Placement for Cluster {
+impl Primaries for Cluster {
     fn other_primary(&self, partition: Partition) -> Option<NodeId> {
         (!b"abcx".contains(&(partition as u8))).then_some(NodeId::from_bytes([7; 32]))
     }
 
+    fn has_writes(&self, key: &Bytes, _is_call: bool) -> bool {
+        key == "a!"
+    }
+}
+
+impl Placement for Cluster {
     fn is_prompt(&self, partition: Partition) -> bool {
         partition != Partition::from(b'x')
     }
 
     fn is_contended(&self, partition: Partition) -> bool {
         partition == Partition::from(b'h')
-    }
-
-    fn has_writes(&self, key: &Bytes, _is_call: bool) -> bool {
-        key == "a!"
     }
 
     fn is_busy(&self, key: &Bytes) -> bool {

@@ -25,7 +25,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::forwards::Receive;
 use super::once::InLane;
 use super::router::Router;
-use super::shape::only_step;
+use crate::data::route::shape::only_step;
 use crate::data::shared::{Waiting, full};
 use crate::exchange::{self, AnswerSender, Ticket};
 use crate::kv::{Action, ActionError, Answer, Failure, Newest, Operation, Outcome, Step, Transaction, sized};
@@ -40,7 +40,7 @@ const LONG_RUN_WRITES: u64 = 48;
 const SHARDS: usize = 16;
 
 /// Receiver of the answer to an operation that this node sends on.
-pub(super) enum Receiver {
+pub(crate) enum Receiver {
     /// The client of one operation.
     Client(AnswerSender),
     /// The clients of all writes of a run.
@@ -196,7 +196,7 @@ impl Queue {
 
 /// All keys that have a run in flight.
 #[derive(Default)]
-pub(super) struct Runs {
+pub(crate) struct Runs {
     /// The keys by their hash: threads of clients and links seldom wait for each other.
     shards: [Mutex<Queues>; SHARDS],
     /// Number of the keys: without any, an operation takes no lock.
@@ -211,7 +211,7 @@ impl Runs {
     }
 
     /// Returns whether writes of one of these keys are in flight.
-    pub(super) fn has_any<'a>(&self, mut keys: impl Iterator<Item = &'a Bytes>) -> bool {
+    pub(crate) fn has_any<'a>(&self, mut keys: impl Iterator<Item = &'a Bytes>) -> bool {
         let has_run = |key| {
             let (queues, key) = self.lock(key);
             queues.contains_key(&key)
@@ -221,7 +221,7 @@ impl Runs {
 
     /// Adds an operation on several keys to the queue of each that has a run in flight. Returns what it has
     /// to wait for.
-    pub(super) fn queue_several<'a>(
+    pub(crate) fn queue_several<'a>(
         &self,
         keys: impl Iterator<Item = &'a Bytes>,
     ) -> Vec<oneshot::Receiver<()>> {
@@ -276,7 +276,7 @@ impl Runs {
 }
 
 /// A run in flight.
-pub(super) struct Run {
+pub(crate) struct Run {
     /// Not a strong reference: the router has the table of runs in flight. Empty once the next run has
     /// started.
     router: Weak<Router>,
@@ -360,7 +360,7 @@ impl Drop for Run {
 
 impl Router {
     /// Starts a write of one key in its present or next run.
-    pub(super) fn submit_in_run(self: &Arc<Self>, operation: Arc<Operation>) -> Ticket {
+    pub(crate) fn submit_in_run(self: &Arc<Self>, operation: Arc<Operation>) -> Ticket {
         let Some(waiting) = self.begin_waiting(&operation) else {
             return Ticket::Ready(Err(full()));
         };

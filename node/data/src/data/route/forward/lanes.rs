@@ -11,7 +11,7 @@ use crate::id::Partition;
 
 /// The lanes that carry a request.
 #[derive(Default)]
-pub(super) struct Lanes(Arc<Mutex<Taken>>);
+pub(crate) struct Lanes(Arc<Mutex<Taken>>);
 
 #[derive(Default)]
 struct Taken {
@@ -21,12 +21,12 @@ struct Taken {
 }
 
 /// A lane, which is free again when this is dropped.
-pub(super) struct Lane {
+pub(crate) struct Lane {
     taken: Arc<Mutex<Taken>>,
     partition: Partition,
     pub(super) index: u32,
     /// Number of its request.
-    pub(super) number: u64,
+    pub(crate) number: u64,
 }
 
 impl Lanes {
@@ -34,7 +34,7 @@ impl Lanes {
         self.0.lock().lanes.is_empty()
     }
 
-    pub(super) fn take(&self, partition: Partition) -> Lane {
+    pub(crate) fn take(&self, partition: Partition) -> Lane {
         let mut taken = self.0.lock();
         let lowest = taken.lanes.range((partition, 0)..=(partition, u32::MAX)).zip(0..);
         let index = lowest.take_while(|((_, lane), index)| lane == index).count() as u32;

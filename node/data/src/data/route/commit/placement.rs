@@ -1,31 +1,36 @@
-//! Shows this node's state to the [planner](super::way).
+//! Shows this node's state to the [planner](crate::data::route::way).
 
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use caskade_engine::slots::partition_of;
 
-use super::router::Router;
-use super::way::Placement;
+use super::committer::Committer;
+use crate::data::route::way::{Placement, Primaries};
 use crate::id::{NodeId, Partition};
 use crate::mutation::{Mutation, planted};
 
 /// Number of pending writes from which on a collection counts as busy.
 const BUSY_WRITES: usize = 4;
 
-impl Router {
+impl Committer {
     /// Returns whether the committed state names a live primary for a partition.
-    pub(super) fn is_served(&self, partition: Partition) -> bool {
+    pub(crate) fn is_served(&self, partition: Partition) -> bool {
         self.shared.view.load().primaries[usize::from(partition)].is_some()
     }
 }
 
-impl Placement for Router {
-    #[inline]
+impl Primaries for Committer {
     fn other_primary(&self, partition: Partition) -> Option<NodeId> {
-        self.shared.view.load().primaries[usize::from(partition)].filter(|node| *node != self.shared.node)
+        self.router.other_primary(partition)
     }
 
+    fn has_writes(&self, key: &Bytes, is_call: bool) -> bool {
+        self.router.has_writes(key, is_call)
+    }
+}
+
+impl Placement for Committer {
     fn is_prompt(&self, partition: Partition) -> bool {
         self.is_served(partition) && !self.contention.stalled.has(partition)
             || planted(Mutation::PatientLocks)
@@ -35,19 +40,15 @@ impl Placement for Router {
         self.contention.contended.has(partition)
     }
 
-    #[inline]
-    fn has_writes(&self, key: &Bytes, is_call: bool) -> bool {
-        if is_call { self.cells.newest_pending(key).is_some() } else { self.runs.has_any([key].into_iter()) }
-    }
-
     fn is_busy(&self, key: &Bytes) -> bool {
-        self.runs.has_any([key].into_iter())
-            || self.cells.read_primary(partition_of(key), |it| it.has_pending(key, BUSY_WRITES)) == Some(true)
+        self.router.runs.has_any([key].into_iter())
+            || self.router.cells.read_primary(partition_of(key), |it| it.has_pending(key, BUSY_WRITES))
+                == Some(true)
     }
 
     #[inline]
     fn is_sole(&self) -> bool {
-        self.cells.is_sole.load(Ordering::SeqCst)
+        self.router.cells.is_sole.load(Ordering::SeqCst)
     }
 
     fn has_lease(&self) -> bool {

@@ -10,8 +10,8 @@ use std::time::Duration;
 use caskade_engine::slots::all_partitions;
 use tokio::time::{Instant, timeout};
 
+use super::committer::Committer;
 use super::rounds::{WAVE_KEYS, answers, is_settled, settle, settle_all};
-use super::router::Router;
 use super::two_phase::{Firsts, Shares, Terms, in_doubt};
 use crate::exchange::Ticket;
 use crate::id::Partition;
@@ -26,7 +26,7 @@ const SLOWEST_BYTES_PER_US: u64 = 4;
 /// Attempts to reach a decider whose answers are lost.
 const DECISION_TRIES: usize = 3;
 
-impl Router {
+impl Committer {
     /// Returns whether a transaction commits in parallel. A single partition needs only one write anyway.
     pub(super) fn can_vote(&self, shares: &Shares, terms: &Terms<'_>) -> bool {
         let bytes_max = VOTE_BYTES_MAX.min(self.shared.limits.value_bytes_max / 4);

@@ -5,7 +5,7 @@
 
 use std::any::Any;
 use std::collections::hash_map::Entry;
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,7 +16,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::host::Host;
 use crate::id::Partition;
-use crate::kv::TransactionId;
 use crate::mutation::{Mutation, planted};
 
 /// Time for which a partition keeps a mark.
@@ -36,16 +35,14 @@ const NARROW_MAX: usize = 32;
 const LARGE_MAX: usize = 2;
 
 /// All that the transactions of a node share.
-pub(super) struct Contention {
-    pub(super) queues: Mutex<Queues>,
+pub(crate) struct Contention {
+    pub(crate) queues: Mutex<Queues>,
     /// The partitions in which a transaction has lately met the lock of another one.
     pub(super) contended: Marks,
     /// The partitions for which a transaction has lately waited in vain.
-    pub(super) stalled: Marks,
-    /// The transactions that have given up while a request for their locks had no answer.
-    pub(super) abandoned: Mutex<Abandoned>,
+    pub(crate) stalled: Marks,
     /// The places of the transactions that hold many pages in memory.
-    pub(super) large: Arc<Semaphore>,
+    pub(crate) large: Arc<Semaphore>,
     /// Narrow transactions have their own permits, so that they never queue behind bulk loads.
     narrow: Arc<Semaphore>,
     wide: Arc<Semaphore>,
@@ -54,7 +51,7 @@ pub(super) struct Contention {
 }
 
 impl Contention {
-    pub(super) fn new(host: &Host) -> Self {
+    pub(crate) fn new(host: &Host) -> Self {
         let processors = match host.simulation() {
             None => std::thread::available_parallelism().map_or(1, usize::from),
             Some(_) => 1,
@@ -65,7 +62,6 @@ impl Contention {
             queues: Mutex::default(),
             contended: Marks::new(host),
             stalled: Marks::new(host),
-            abandoned: Mutex::default(),
             large: Arc::new(Semaphore::new(LARGE_MAX)),
             narrow: Arc::new(Semaphore::new(permits)),
             wide: Arc::new(Semaphore::new(permits)),
@@ -75,7 +71,7 @@ impl Contention {
 
     /// Waits until a transaction on so many partitions may ask for locks, in the order of arrival. One
     /// partition costs no more than a single write, and needs no permit.
-    pub(super) async fn permits(&self, partitions: usize) -> Option<OwnedSemaphorePermit> {
+    pub(crate) async fn permits(&self, partitions: usize) -> Option<OwnedSemaphorePermit> {
         if partitions <= 1 || planted(Mutation::NoPermits) {
             return None;
         }
@@ -84,7 +80,7 @@ impl Contention {
     }
 
     /// Returns the time for which a transaction waits while others may be waiting for it.
-    pub(super) fn patience(&self) -> Duration {
+    pub(crate) fn patience(&self) -> Duration {
         PATIENCE_MIN.max(PATIENT_ROUNDS * Duration::from_micros(self.round_us.load(Ordering::Relaxed)))
     }
 
@@ -97,16 +93,16 @@ impl Contention {
 
 /// The queues from which groups take their members.
 #[derive(Default)]
-pub(super) struct Queues {
-    pub(super) by_number: HashMap<u64, Queue>,
+pub(crate) struct Queues {
+    pub(crate) by_number: HashMap<u64, Queue>,
     /// By the hash of a key: its queue, and the number of its uses there.
-    pub(super) keys: HashMap<u64, (u64, usize)>,
-    pub(super) numbers: u64,
+    pub(crate) keys: HashMap<u64, (u64, usize)>,
+    pub(crate) numbers: u64,
 }
 
 impl Queues {
     /// Ends uses of keys.
-    pub(super) fn release(&mut self, hashes: &[u64]) {
+    pub(crate) fn release(&mut self, hashes: &[u64]) {
         for hash in hashes {
             match self.keys.entry(*hash) {
                 Entry::Occupied(mut entry) if entry.get().1 > 1 => entry.get_mut().1 -= 1,
@@ -117,7 +113,7 @@ impl Queues {
     }
 
     /// Counts uses of keys in a queue. Keeps only the hashes of those that no other queue has.
-    pub(super) fn claim(&mut self, number: u64, hashes: &mut Vec<u64>) {
+    pub(crate) fn claim(&mut self, number: u64, hashes: &mut Vec<u64>) {
         hashes.retain(|hash| {
             let (queue, uses) = self.keys.entry(*hash).or_insert((number, 0));
             *uses += usize::from(*queue == number);
@@ -128,35 +124,17 @@ impl Queues {
 
 /// The work that waits for one task.
 #[derive(Default)]
-pub(super) struct Queue {
-    /// Their type is that of the driver, which is above the router.
-    pub(super) members: VecDeque<Box<dyn Any + Send>>,
+pub(crate) struct Queue {
+    /// Their type is that of the driver, which is above the committer.
+    pub(crate) members: VecDeque<Box<dyn Any + Send>>,
     /// Number of the groups that the task has begun.
-    pub(super) turns: u64,
+    pub(crate) turns: u64,
     /// Notified when it gets a member.
-    pub(super) arrivals: Arc<tokio::sync::Notify>,
-}
-
-/// A set of transactions. The request time-out bounds the stay of each.
-#[derive(Default)]
-pub(super) struct Abandoned(BTreeSet<u128>);
-
-impl Abandoned {
-    pub(super) fn insert(&mut self, id: TransactionId) {
-        self.0.insert(id.0);
-    }
-
-    pub(super) fn remove(&mut self, id: TransactionId) {
-        self.0.remove(&id.0);
-    }
-
-    pub(super) fn has(&self, id: TransactionId) -> bool {
-        self.0.contains(&id.0)
-    }
+    pub(crate) arrivals: Arc<tokio::sync::Notify>,
 }
 
 /// A set of partitions, each of which leaves it after [`MARKED_MS`].
-pub(super) struct Marks {
+pub(crate) struct Marks {
     host: Host,
     /// For each partition, the monotonic time at which its mark ends; 0: it has ended.
     until_ms: Box<[AtomicU64]>,
@@ -167,11 +145,11 @@ impl Marks {
         Self { host: host.clone(), until_ms: all_partitions().map(|_| AtomicU64::new(0)).collect() }
     }
 
-    pub(super) fn mark(&self, partition: Partition) {
+    pub(crate) fn mark(&self, partition: Partition) {
         self.until_ms[usize::from(partition)].store(self.host.monotonic_ms() + MARKED_MS, Ordering::Relaxed);
     }
 
-    pub(super) fn has(&self, partition: Partition) -> bool {
+    pub(crate) fn has(&self, partition: Partition) -> bool {
         let mark = &self.until_ms[usize::from(partition)];
         let until_ms = mark.load(Ordering::Relaxed);
         if until_ms == 0 || self.host.monotonic_ms() < until_ms {

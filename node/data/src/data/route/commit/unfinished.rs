@@ -11,8 +11,8 @@ use bytes::Bytes;
 use caskade_engine::slots::all_partitions;
 use caskade_engine::spaces::is_internal;
 
+use super::committer::Committer;
 use super::rounds::answers;
-use super::router::Router;
 use crate::cluster::events::Severity;
 use crate::cluster::state::ClusterState;
 use crate::data::cells::Role;
@@ -29,7 +29,7 @@ const LOSS_PAUSE: Duration = Duration::from_secs(2);
 
 /// One attempt to finish a transaction in a partition.
 struct Attempt {
-    router: Arc<Router>,
+    committer: Arc<Committer>,
     id: TransactionId,
     partition: Partition,
     /// The committed state at the begin of the attempt.
@@ -38,7 +38,7 @@ struct Attempt {
     is_open: bool,
 }
 
-impl Router {
+impl Committer {
     /// Reports the keys that the last round has rolled back, and starts a round.
     pub(crate) fn finish_transactions(self: &Arc<Self>) {
         let shared = &self.shared;
@@ -47,10 +47,10 @@ impl Router {
             shared.report(Severity::Warning, shared.node, message);
         }
         for partition in all_partitions() {
-            for (id, unfinished) in self.cells.unfinished(partition) {
+            for (id, unfinished) in self.router.cells.unfinished(partition) {
                 let is_open = matches!(unfinished, Unfinished::Prepared { .. } | Unfinished::Deciding { .. });
                 let attempt =
-                    Attempt { router: Arc::clone(self), id, partition, state: shared.state(), is_open };
+                    Attempt { committer: Arc::clone(self), id, partition, state: shared.state(), is_open };
                 shared.host.spawn(async move {
                     attempt.finish(unfinished).await;
                 });
@@ -85,7 +85,7 @@ impl Attempt {
                 let (waiting, ready): (Vec<_>, Vec<_>) =
                     participants.into_iter().partition(|participant| doubt.awaits_merge(*participant));
                 let applied =
-                    self.router.start_in_each(self.id, &ready, &TwoPhase::Finish { committed: true });
+                    self.committer.start_in_each(self.id, &ready, &TwoPhase::Finish { committed: true });
                 if !waiting.is_empty() {
                     return self.wait(&doubt);
                 }
@@ -104,13 +104,13 @@ impl Attempt {
         mut participants: Vec<Partition>,
         voted: &[Bytes],
     ) -> Option<()> {
-        let votes = answers(self.router.start_in_each(self.id, &participants, &TwoPhase::Poll)).await;
+        let votes = answers(self.committer.start_in_each(self.id, &participants, &TwoPhase::Poll)).await;
         if votes.iter().all(|vote| *vote == Ok(Outcome::Changed(true))) {
             let finish = TwoPhase::Finish { committed: true };
             // The entry node may have aborted it meanwhile.
             if self.send(finish.clone()).await.ok()? != Outcome::Changed(false) {
                 participants.retain(|participant| !doubt.awaits_merge(*participant));
-                self.router.start_in_each(self.id, &participants, &finish);
+                self.committer.start_in_each(self.id, &participants, &finish);
             }
             return Some(());
         }
@@ -138,7 +138,7 @@ impl Attempt {
         decider: Partition,
         keys: Vec<Bytes>,
     ) -> Option<Option<Certainty>> {
-        match self.router.send_to(self.id, decider, TwoPhase::Resolve { keys }).await {
+        match self.committer.send_to(self.id, decider, TwoPhase::Resolve { keys }).await {
             Ok(Outcome::Set { .. }) => Some(None),
             answer => self.denial_among(doubt, [(decider, &answer)].into_iter()).map(Some),
         }
@@ -150,7 +150,7 @@ impl Attempt {
         before: &Doubt<'_>,
         answers: impl Iterator<Item = (Partition, &'a Answer)>,
     ) -> Option<Certainty> {
-        let state = self.router.shared.state();
+        let state = self.committer.shared.state();
         let after = Doubt::of(&state, self.id);
         let mut waits = false;
         for (partition, answer) in answers {
@@ -167,8 +167,8 @@ impl Attempt {
 
     /// Leaves the transaction open, and names the nodes that it waits for. Returns `None`.
     fn wait<T>(&self, doubt: &Doubt<'_>) -> Option<T> {
-        let shared = &self.router.shared;
-        self.router.cells.with_role(self.partition, |role| {
+        let shared = &self.committer.shared;
+        self.committer.router.cells.with_role(self.partition, |role| {
             if let Role::Primary(primary) = role {
                 primary.finish_soon(self.id, shared.host.monotonic_ms());
             }
@@ -185,7 +185,7 @@ impl Attempt {
     }
 
     async fn send(&self, message: TwoPhase) -> Answer {
-        self.router.send_to(self.id, self.partition, message).await
+        self.committer.send_to(self.id, self.partition, message).await
     }
 
     /// Names the keys of a share that was dropped after this denial.
@@ -195,7 +195,7 @@ impl Attempt {
         }
         let names = Vec::from_iter(keys.iter().take(LOGGED_MAX).map(|key| name_of_key(&shown(key))));
         let count = keys.len();
-        let shared = &self.router.shared;
+        let shared = &self.committer.shared;
         if denial == Certainty::Certain {
             tracing::info!(count, keys = %names.join(", "), "rolled back an unfinished transaction");
             // The denial may have overtaken the state which shows that its partition went back.

@@ -17,11 +17,11 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::committer::Committer;
 use super::rounds::{WAVE_KEYS, is_settled, settle};
-use super::router::Router;
 use super::two_phase::{KeysByPartition, Terms, by_partition};
-use super::way::Placement as _;
 use crate::data::message::{self, Request};
+use crate::data::route::way::Primaries as _;
 use crate::exchange::Ticket;
 use crate::host::Heavy;
 use crate::id::{Partition, Term};
@@ -30,16 +30,16 @@ use crate::mutation::{Mutation, planted};
 use crate::partition::{BATCH_BYTES_MAX, OUTCOME_BYTES_MAX, READ_BYTES_MAX, SEQUENCE_MAX};
 
 /// Number of the partitions above which a transaction asks busy ones again before it gives any lock up.
-pub(super) const WIDE: usize = 32;
+pub(crate) const WIDE: usize = 32;
 /// Upper bound of those repetitions.
 const REPEATS_MAX: usize = 3;
 const UNLOCK: TwoPhase = TwoPhase::Finish { committed: false };
 
 /// The locked keys of a transaction.
 #[derive(Default)]
-pub(super) struct Locked {
+pub(crate) struct Locked {
     /// The records of those that are present.
-    pub(super) entries: BTreeMap<Bytes, Entry>,
+    pub(crate) entries: BTreeMap<Bytes, Entry>,
     /// Time of the transaction in the history: not before that of any write that it has seen or replaces.
     pub(super) time_ms: Option<u64>,
     /// The latest time that TIME has shown to an earlier writer, in microseconds.
@@ -47,7 +47,7 @@ pub(super) struct Locked {
     /// The newest version of each partition when it granted its locks.
     versions: Vec<(Partition, u64)>,
     /// Pages that the keys have written lately.
-    pub(super) pages: Vec<(Bytes, Option<Bytes>)>,
+    pub(crate) pages: Vec<(Bytes, Option<Bytes>)>,
     /// The partitions in which another transaction has a key, ascending.
     busy: Vec<Partition>,
 }
@@ -87,21 +87,21 @@ enum Asked {
 /// Locked keys and their records. The locks end with the commit, or when this is dropped.
 ///
 /// The methods that lock return `false` if the hold must be dropped, and fail if a key cannot be read.
-pub(super) struct Hold {
-    pub(super) router: Arc<Router>,
-    pub(super) id: TransactionId,
+pub(crate) struct Hold {
+    pub(crate) committer: Arc<Committer>,
+    pub(crate) id: TransactionId,
     heavy: Heavy,
     keys: KeysByPartition,
-    pub(super) locked: Locked,
+    pub(crate) locked: Locked,
     /// The keys that the transaction overwrites before it reads them.
-    pub(super) blind: BTreeSet<Bytes>,
+    pub(crate) blind: BTreeSet<Bytes>,
     /// Whether its locks hide their keys from reads.
-    pub(super) hides: bool,
+    pub(crate) hides: bool,
     /// Whether each partition gets a call of its own, so that a late answer shows its cause.
-    pub(super) asks_apart: bool,
+    pub(crate) asks_apart: bool,
     /// The partition in which the present [`Self::acquire`] has last met another transaction. All partitions
     /// had answered then.
-    pub(super) line: Option<Partition>,
+    pub(crate) line: Option<Partition>,
     /// The messages whose answers it waits for.
     awaited: Vec<(Partition, Ticket)>,
     /// The partitions whose locks are renewed.
@@ -110,10 +110,10 @@ pub(super) struct Hold {
 
 impl Hold {
     /// Returns a hold without keys; `None` while the node starts.
-    pub(super) fn new(router: &Arc<Router>, heavy: &Heavy) -> Option<Self> {
+    pub(crate) fn new(committer: &Arc<Committer>, heavy: &Heavy) -> Option<Self> {
         Some(Self {
-            router: Arc::clone(router),
-            id: router.next_transaction()?,
+            committer: Arc::clone(committer),
+            id: committer.next_transaction()?,
             heavy: heavy.clone(),
             keys: KeysByPartition::new(),
             locked: Locked::default(),
@@ -127,39 +127,39 @@ impl Hold {
     }
 
     /// Returns whether it has asked for no lock yet.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
 
     /// Returns the partition of all its locks and the term of their grant, if it has only one partition.
-    pub(super) fn sequence(&self) -> Option<(Partition, Term)> {
+    pub(crate) fn sequence(&self) -> Option<(Partition, Term)> {
         let (partition, version) = self.locked.versions.last().filter(|_| self.keys.len() == 1)?;
         Some((*partition, (version / (SEQUENCE_MAX + 1)) as Term))
     }
 
     /// Returns the origin of the ids of its new trees. Those of primaries are versions, which have 64 bits.
-    pub(super) fn origin(&self) -> u128 {
+    pub(crate) fn origin(&self) -> u128 {
         self.id.0 | 1 << (u128::BITS - 1)
     }
 
     /// Renews its locks from now on, if the peer protocol allows that.
-    pub(super) fn keep(&mut self) {
-        if self.renewed.is_none() && self.router.shared.state().uses_protocol_2() {
+    pub(crate) fn keep(&mut self) {
+        if self.renewed.is_none() && self.committer.shared.state().uses_protocol_2() {
             self.renewed
-                .insert(self.router.keep_locked(self.id, self.heavy.clone()))
+                .insert(self.committer.keep_locked(self.id, self.heavy.clone()))
                 .send_replace(self.keys.keys().copied().collect());
         }
     }
 
     /// Takes its first locks: those of these keys that are in one partition. It may wait there for long.
-    pub(super) async fn take_turn(&mut self, home: Partition, keys: &[Bytes]) -> Result<bool, Failure> {
+    pub(crate) async fn take_turn(&mut self, home: Partition, keys: &[Bytes]) -> Result<bool, Failure> {
         let wanted = by_partition(keys.iter().filter(|key| partition_of(key) == home));
         Ok(self.ask(wanted, true).await? == Asked::Granted)
     }
 
     /// Locks all these keys, which include those that it has. Nothing must have read their records yet: it
     /// may unlock them in between.
-    pub(super) async fn acquire(&mut self, keys: &[Bytes]) -> Result<bool, Failure> {
+    pub(crate) async fn acquire(&mut self, keys: &[Bytes]) -> Result<bool, Failure> {
         let mut repeats = 0;
         self.line = None;
         loop {
@@ -179,7 +179,7 @@ impl Hold {
             self.locked.pages.retain(|(key, _)| partition_of(key) < busy);
             self.keep();
             let partitions = Vec::from_iter(given_up.keys().copied());
-            let tickets = self.router.start_in_each(self.id, &partitions, &UNLOCK);
+            let tickets = self.committer.start_in_each(self.id, &partitions, &UNLOCK);
             // An unlock that is still on its way could end a later lock, or drop a vote.
             if !self.answers(partitions.into_iter().zip(tickets)).await.iter().all(Result::is_ok) {
                 return Ok(false);
@@ -202,7 +202,7 @@ impl Hold {
     }
 
     /// Locks further keys, unless another transaction has one of them.
-    pub(super) async fn add(&mut self, keys: &[Bytes]) -> Result<bool, Failure> {
+    pub(crate) async fn add(&mut self, keys: &[Bytes]) -> Result<bool, Failure> {
         Ok(self.ask(self.lacking(keys), planted(Mutation::LateLockWaits)).await? == Asked::Granted)
     }
 
@@ -214,7 +214,7 @@ impl Hold {
     }
 
     /// Moves its time in the history to the present, for work that has begun after its locks.
-    pub(super) async fn renew_time(&mut self) -> Result<bool, Failure> {
+    pub(crate) async fn renew_time(&mut self) -> Result<bool, Failure> {
         let has_time = self.locked.time_ms.is_some() && !planted(Mutation::TimeOfFirstLock);
         let first = self.keys.iter().take(has_time.into()).map(|(it, keys)| (*it, keys.clone())).collect();
         Ok(self.ask(first, false).await? == Asked::Granted)
@@ -224,13 +224,13 @@ impl Hold {
     ///
     /// # Errors
     /// The partitions whose primaries have not confirmed that within `patience`, ascending.
-    pub(super) async fn pass_time(&mut self, time_us: u64, patience: Duration) -> Result<(), Vec<Partition>> {
-        let shared = &self.router.shared;
+    pub(crate) async fn pass_time(&mut self, time_us: u64, patience: Duration) -> Result<(), Vec<Partition>> {
+        let shared = &self.committer.shared;
         if !shared.state().uses_protocol_5() || planted(Mutation::TimeOfOwnNode) {
             return Ok(());
         }
         let others =
-            Vec::from_iter(self.keys.keys().filter_map(|it| Some((*it, self.router.other_primary(*it)?))));
+            Vec::from_iter(self.keys.keys().filter_map(|it| Some((*it, self.committer.other_primary(*it)?))));
         let pass = async |node| {
             let answer = timeout(patience, shared.ask(node, &Request::ShownTime(time_us))).await;
             (!matches!(answer, Ok(message::Answer::Count(_)))).then_some(node)
@@ -244,7 +244,7 @@ impl Hold {
     }
 
     /// Returns the partitions whose answers a cancelled wait has lacked.
-    pub(super) fn unanswered(&mut self) -> Vec<Partition> {
+    pub(crate) fn unanswered(&mut self) -> Vec<Partition> {
         self.awaited.iter_mut().filter_map(|(it, ticket)| (!is_settled(ticket)).then_some(*it)).collect()
     }
 
@@ -283,11 +283,11 @@ impl Hold {
         }
         let Some(mut locked) = self.lock(&asked, waits).await? else { return Ok(Asked::Lost) };
         if let Some(time_us) = locked.shown_us {
-            self.router.shared.time.note_shown(time_us.cast_unsigned());
+            self.committer.shared.time.note_shown(time_us.cast_unsigned());
         }
         let busy = locked.busy.first().copied();
         if let Some(busy) = busy {
-            let contended = &self.router.contention.contended;
+            let contended = &self.committer.contention.contended;
             // Otherwise the new mark would outlast that of its turn, and the nodes would queue in different
             // places.
             self.keys.keys().find(|it| contended.has(**it)).inspect(|it| contended.mark(**it));
@@ -324,18 +324,18 @@ impl Hold {
                 "the names of the transaction's keys in one partition are too long together",
             ));
         }
-        self.router.counters.locks.add(keys.len());
-        let can_acquire = self.router.shared.view.load().state.uses_protocol_3();
+        self.committer.counters.locks.add(keys.len());
+        let can_acquire = self.committer.shared.view.load().state.uses_protocol_3();
         // All answers of a round fit into one message. A partition that needs more is asked again alone.
         let part = BATCH_BYTES_MAX / keys.len().max(1) as u64;
         let count = keys.values().map(|keys| keys.len()).sum();
         let messages = keys.iter().map(|(it, keys)| (*it, self.message(keys, waits, part, can_acquire)));
         let tickets = if self.asks_apart && count <= WAVE_KEYS {
             messages
-                .map(|(partition, message)| self.router.start_apart(self.id, partition, message))
+                .map(|(partition, message)| self.committer.start_apart(self.id, partition, message))
                 .collect()
         } else {
-            self.router.start_waves((self.id, count), messages)
+            self.committer.start_waves((self.id, count), messages)
         };
         let answers = self.answers(keys.keys().copied().zip(tickets)).await;
         let mut locked = Locked::default();
@@ -343,7 +343,7 @@ impl Hold {
         for ((&partition, keys), mut answer) in keys.iter().zip(answers) {
             if locked.busy.is_empty() && answer.as_ref().is_err_and(Failure::is_beyond_limit) {
                 let message = self.message(keys, waits, room.min(OUTCOME_BYTES_MAX) as u64, can_acquire);
-                let ticket = self.router.start_apart(self.id, partition, message);
+                let ticket = self.committer.start_apart(self.id, partition, message);
                 answer = self.answers([(partition, ticket)]).await.pop().unwrap_or(answer);
             }
             room = room.saturating_sub(answer.as_ref().map_or(0, Outcome::bytes));
@@ -365,7 +365,7 @@ impl Hold {
     ///
     /// # Errors
     /// Nothing was done, or the outcome is unknown, as the failure states.
-    pub(super) async fn commit(
+    pub(crate) async fn commit(
         mut self,
         concluded: Concluded,
         terms: Terms<'_>,
@@ -378,7 +378,7 @@ impl Hold {
         for (partition, version) in &BTreeMap::from_iter(versions) {
             places.extend(keys.get(partition).into_iter().flatten().map(|key| (xxh3_64(key), *version)));
         }
-        self.router
+        self.committer
             .complete(
                 (self.id, &keys),
                 concluded,
@@ -391,24 +391,24 @@ impl Hold {
 impl Drop for Hold {
     fn drop(&mut self) {
         if !self.keys.is_empty() {
-            self.router.release(self.id, &self.keys);
+            self.committer.release(self.id, &self.keys);
         }
         if self.awaited.is_empty() || planted(Mutation::RepeatAbandonedLock) {
             return;
         }
-        let router = Arc::clone(&self.router);
+        let committer = Arc::clone(&self.committer);
         let id = self.id;
         let answer = |(partition, ticket): (Partition, Ticket)| ticket.wait().map(move |it| (partition, it));
         let mut open = FuturesUnordered::from_iter(self.awaited.drain(..).map(answer));
-        router.contention.abandoned.lock().insert(id);
+        committer.router.abandoned.lock().insert(id.0);
         // The unlock may overtake a request that waits for a disk or for its next attempt.
-        self.router.shared.host.spawn(async move {
+        self.committer.shared.host.spawn(async move {
             while let Some((partition, answer)) = open.next().await {
                 if let Ok(Outcome::Transaction(_)) = answer {
-                    router.start_in_each(id, &[partition], &UNLOCK);
+                    committer.start_in_each(id, &[partition], &UNLOCK);
                 }
             }
-            router.contention.abandoned.lock().remove(id);
+            committer.router.abandoned.lock().remove(&id.0);
         });
     }
 }

@@ -4,42 +4,27 @@
 //! gets no result, and this node sends it again alone. Invariant: no read waits for the partition of another
 //! one.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use caskade_engine::replicated::PREFETCH_GROUP;
 use caskade_engine::slots::partition_of;
-use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::forwards::{Forwards, Receive};
+use super::outbox::{CALL_KEYS_MAX, Order, Outbox};
 use crate::data::cells::{Cells, Reply};
 use crate::data::execute::Executed;
 use crate::data::message::{Answer, MESSAGE_BYTES_MAX, Request};
 use crate::data::shared::Shared;
-use crate::exchange::{self, AnswerSender, Sleeper};
+use crate::exchange::AnswerSender;
 use crate::id::NodeId;
 use crate::kv::{self, Operation};
 use crate::net::{CallError, Class, wire};
 
-/// Maximum number of reads of one call.
-pub(crate) const READS_MAX: usize = 256;
 /// Bytes of values after which a primary executes no further read of a call.
 pub(crate) const VALUE_BYTES_MAX: usize = 512 << 10;
-
-/// Sends a read alone, until its primary answers or the deadline passes.
-pub(super) trait Retry: Send + Sync + 'static {
-    /// Starts the attempts; never blocks.
-    fn retry(self: Arc<Self>, operation: Operation, sender: AnswerSender, deadline: Instant);
-}
-
-/// The reads of one call that is not sent yet.
-struct Unsent {
-    primary: NodeId,
-    operations: Vec<Operation>,
-    senders: Vec<AnswerSender>,
-}
 
 impl Receive for Vec<AnswerSender> {
     fn send(self, result: kv::Answer) {
@@ -47,61 +32,34 @@ impl Receive for Vec<AnswerSender> {
     }
 }
 
-/// The reads that this node forwards.
-pub(super) struct Reads {
-    shared: Arc<Shared>,
-    /// Not a strong reference: the router owns this.
-    router: Weak<dyn Retry>,
-    unsent: Mutex<Vec<Unsent>>,
-    sent: Arc<Forwards<Vec<AnswerSender>>>,
-}
+/// The reads that this node forwards, by primary.
+pub(crate) type Reads = Outbox<NodeId, Operation, AnswerSender>;
 
-impl Reads {
-    /// Creates the state of a node that has forwarded no read yet.
-    pub(super) fn new(shared: &Arc<Shared>, router: Weak<dyn Retry>) -> Arc<Self> {
-        let sent = Forwards::new(&shared.host, &shared.live);
-        Arc::new(Self { shared: Arc::clone(shared), router, unsent: Mutex::default(), sent })
-    }
-
-    /// Adds a read of one key to the next call to its primary.
-    pub(super) fn add(self: &Arc<Self>, primary: NodeId, operation: Operation, sender: AnswerSender) {
-        let mut unsent = self.unsent.lock();
-        match unsent.iter_mut().find(|call| call.primary == primary && call.senders.len() < READS_MAX) {
-            Some(call) => {
-                call.operations.push(operation);
-                call.senders.push(sender);
-            }
-            None => unsent.push(Unsent { primary, operations: vec![operation], senders: vec![sender] }),
-        }
-        drop(unsent);
-        exchange::wake(self);
-    }
-
-    fn send(&self, Unsent { primary, operations, senders }: Unsent) {
-        let operations = Arc::new(operations);
+/// Creates the outbox of reads. `retry` sends one alone, until its primary answers or the deadline passes.
+pub(crate) fn outbox(
+    shared: &Arc<Shared>,
+    retry: impl Fn(Operation, AnswerSender, Instant) + Clone + Send + Sync + 'static,
+) -> Arc<Reads> {
+    let sent = Forwards::new(&shared.host, &shared.live);
+    let shared = Arc::clone(shared);
+    Reads::new(Order::Any, move |call| {
+        let operations = Arc::new(call.requests);
         let body = wire::encode(&Request::Read(Arc::clone(&operations))).into();
-        let (sent, router) = (Arc::clone(&self.sent), Weak::clone(&self.router));
-        let waiting = sent.begin(false, senders);
-        self.shared.peers.call_with(primary, Class::Requests, body, move |answer| {
+        let sent = Arc::clone(&sent);
+        let retry = retry.clone();
+        let waiting = sent.begin(false, call.receivers);
+        shared.peers.call_with(call.to, Class::Requests, body, move |answer| {
             // After the time-out the call is gone from the table, and its clients have got an error.
             let Some((senders, deadline)) = sent.take(waiting) else { return };
             let mut results = results_of(answer).into_iter();
             for (operation, sender) in operations.iter().zip(senders) {
-                if let Some(result) = results.next().flatten() {
-                    sender.send(result);
-                } else if let Some(router) = router.upgrade() {
-                    router.retry(operation.clone(), sender, deadline);
+                match results.next().flatten() {
+                    Some(result) => sender.send(result),
+                    None => retry(operation.clone(), sender, deadline),
                 }
             }
         });
-    }
-}
-
-impl Sleeper for Reads {
-    fn wake(&self) {
-        let unsent = std::mem::take(&mut *self.unsent.lock());
-        unsent.into_iter().for_each(|call| self.send(call));
-    }
+    })
 }
 
 /// Returns the results in a primary's answer; none if the call failed. A read may always be repeated (R7).
@@ -114,12 +72,12 @@ fn results_of(answer: Result<Bytes, CallError>) -> Vec<Option<kv::Answer>> {
 
 /// Executes the reads that another node forwarded together.
 pub(super) fn execute(cells: &Arc<Cells>, operations: &[Operation]) -> Answer {
-    let (mut results, mut bytes) = (Vec::with_capacity(operations.len().min(READS_MAX)), 0);
+    let (mut results, mut bytes) = (Vec::with_capacity(operations.len().min(CALL_KEYS_MAX)), 0);
     for group in operations.chunks(PREFETCH_GROUP) {
         let keys: SmallVec<[_; PREFETCH_GROUP]> = group.iter().map(|operation| &operation.key[..]).collect();
         cells.prefetch(&keys, true);
         for operation in group {
-            if results.len() >= READS_MAX || bytes >= VALUE_BYTES_MAX {
+            if results.len() >= CALL_KEYS_MAX || bytes >= VALUE_BYTES_MAX {
                 return Answer::Read(results);
             }
             let result = execute_one(cells, operation);

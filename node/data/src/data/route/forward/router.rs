@@ -4,40 +4,36 @@
 //! time-out. Invariant: a write is sent again only if it never left this node, or if its primary refused it
 //! explicitly before it got a version, or if it has a receipt (rule R7).
 
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_engine::slots::partition_of;
+use parking_lot::Mutex;
+use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::cold_queue::Cold;
-use super::contention::Contention;
-use super::counts::Counters;
-use super::forgets::Forgets;
 use super::forwards::{Forwards, Receive, unanswered};
-use super::lanes::Lanes;
-use super::looks::LookCalls;
-use super::once;
+use super::once::{self, Receipts};
+use super::outbox::{Order, Outbox};
 use super::parked::{Parked, asks_for_locks, is_unlock};
-use super::reads::{self, Reads, Retry};
-use super::recent::RecentWrites;
+use super::reads::{self, Reads};
 use super::runs::{Receiver, Runs};
-use super::shape::{as_command, as_transaction};
 use super::versions::{fit_to_protocol, needs_protocol_2};
-use super::way::{Command, Placement, Way, way_of};
-use super::writes::{Copies, Writes, can_share_call};
 use crate::data::ask::damaged;
 use crate::data::cells::{Cells, Reply};
 use crate::data::execute::{Executed, Readable};
 use crate::data::heal::Healer;
 use crate::data::message::{Answer, MESSAGE_BYTES_MAX, Request};
+use crate::data::route::shape::{as_command, as_transaction};
+use crate::data::route::way::{Command, Primaries, Way, way_of};
 use crate::data::shared::{Shared, Waiting, full};
 use crate::exchange::{AnswerSender, Ticket};
 use crate::host::blocking;
 use crate::id::{Epoch, NodeId, Partition};
-use crate::kv::{Action, Failure, Operation, Outcome, is_long};
+use crate::kv::{Action, Failure, Operation, Outcome, Transaction, is_long};
 use crate::mutation::{Mutation, planted};
 use crate::net::{CallError, Class, Responder, wire};
 
@@ -52,8 +48,20 @@ const REST_MS_MAX: u64 = 5;
 /// Minimum time that an attempt waits for an answer.
 const ANSWER_MIN: Duration = Duration::from_millis(100);
 
+/// Maximum bytes of key and value of a write that shares a call.
+const WRITE_BYTES_MAX: u64 = 4 << 10;
+
+/// The nodes of a partition's copies, the primary first.
+pub(crate) type Copies = SmallVec<[NodeId; 3]>;
+
+/// Returns whether an operation is a small write whose result is small too.
+fn can_share_call(Operation { key, action }: &Operation) -> bool {
+    matches!(action, Action::Set { return_old: false, .. } | Action::Delete | Action::Expire(..))
+        && key.len() as u64 + action.bytes() <= WRITE_BYTES_MAX
+}
+
 /// Result of one attempt to reach the primary.
-pub(super) enum Attempt {
+pub(crate) enum Attempt {
     Final(Result<Outcome, Failure>),
     /// Nothing was done: retry after this node has applied a newer state.
     Again,
@@ -78,75 +86,66 @@ impl Attempt {
 
 /// Finds the primary of each operation, and waits for its answer.
 pub(crate) struct Router {
-    pub(super) shared: Arc<Shared>,
-    pub(super) cells: Arc<Cells>,
+    pub(in crate::data::route) shared: Arc<Shared>,
+    pub(in crate::data::route) cells: Arc<Cells>,
     healer: Arc<Healer>,
     /// Requests that wait for another node's answer.
-    pub(super) forwards: Arc<Forwards<Receiver>>,
+    pub(crate) forwards: Arc<Forwards<Receiver>>,
     /// Reads that are on their way to other nodes.
     reads: Arc<Reads>,
-    pub(super) looks: Arc<LookCalls>,
     /// Writes that will share a call, and such calls that wait for their answers.
-    writes: Arc<Writes<Receiver>>,
+    writes: Arc<Outbox<Copies, Operation, Receiver>>,
     pub(super) shared_calls: Arc<Forwards<Vec<Receiver>>>,
     /// Writes that are in flight to other nodes, by key.
-    pub(super) runs: Runs,
-    /// Whether writes of strings get receipts.
-    pub(crate) repeats_writes: AtomicBool,
-    /// Upper bound of the memory for the replies of one transaction.
-    pub(crate) reply_bytes_max: AtomicU64,
-    pub(super) contention: Contention,
-    pub(super) counters: Counters,
-    pub(super) forgets: Forgets,
-    pub(super) lanes: Lanes,
-    pub(super) lanes_of_pops: Lanes,
-    pub(super) recent: RecentWrites,
+    pub(crate) runs: Runs,
+    pub(crate) receipts: Receipts,
+    /// The transactions that have given up while a request for their locks had no answer. The request
+    /// time-out bounds the stay of each.
+    pub(crate) abandoned: Mutex<BTreeSet<u128>>,
     /// Requests that wait here for locked keys.
     parked: Arc<Parked>,
     pub(super) cold: Arc<Cold>,
-    /// Number of attempts to execute transactions over several partitions.
-    pub(super) transactions: AtomicU64,
-    /// Incarnation of this process; 0 until it follows a state.
-    pub(super) incarnation: AtomicU64,
-    /// See [`once::process_name`].
-    pub(super) process: u64,
+    /// Starts a transaction that no primary executes: it has several partitions, or is long.
+    pub(super) escalate: Box<dyn Fn(Transaction) -> Ticket + Send + Sync>,
 }
 
 impl Router {
     /// Creates the router of a node.
-    pub(crate) fn new(cells: &Arc<Cells>, healer: &Arc<Healer>) -> Arc<Self> {
+    pub(crate) fn new(
+        cells: &Arc<Cells>,
+        healer: &Arc<Healer>,
+        escalate: impl Fn(Transaction) -> Ticket + Send + Sync + 'static,
+    ) -> Arc<Self> {
         let shared = Arc::clone(&cells.shared);
         Arc::new_cyclic(|router: &Weak<Self>| Self {
-            reads: Reads::new(&shared, Weak::<Self>::clone(router)),
-            looks: LookCalls::new(&shared),
+            reads: reads::outbox(&shared, {
+                let router = Weak::clone(router);
+                move |operation, sender, deadline| {
+                    if let Some(router) = router.upgrade() {
+                        router.route_later(operation, Receiver::Client(sender), deadline);
+                    }
+                }
+            }),
             forwards: Forwards::new(&shared.host, &shared.live),
-            writes: Writes::new({
+            writes: Outbox::new(Order::OfArrival, {
                 let router = Weak::clone(router);
                 move |call| {
                     if let Some(router) = router.upgrade() {
-                        let call = router.with_receipts(call);
+                        let call = router.receipts.with_receipts(call);
                         router.send_together(call);
                     }
                 }
             }),
             shared_calls: Forwards::new(&shared.host, &shared.live),
-            process: once::process_name(&shared),
-            contention: Contention::new(&shared.host),
+            receipts: Receipts::new(&shared),
             shared,
             cells: Arc::clone(cells),
             healer: Arc::clone(healer),
             runs: Runs::default(),
-            counters: Counters::default(),
-            forgets: Forgets::default(),
-            repeats_writes: AtomicBool::new(false),
-            reply_bytes_max: AtomicU64::new(u64::MAX),
-            lanes: Lanes::default(),
-            lanes_of_pops: Lanes::default(),
-            recent: RecentWrites::default(),
+            abandoned: Mutex::default(),
             parked: Parked::new(cells),
             cold: Self::cold_queue(Weak::clone(router)),
-            transactions: AtomicU64::default(),
-            incarnation: AtomicU64::default(),
+            escalate: Box::new(escalate),
         })
     }
 
@@ -164,13 +163,13 @@ impl Router {
 
     /// Starts an operation that waits for no run, unless it is a write of one key.
     #[inline]
-    pub(super) fn submit_now(self: &Arc<Self>, operation: Operation) -> Ticket {
+    pub(crate) fn submit_now(self: &Arc<Self>, operation: Operation) -> Ticket {
         let is_long = matches!(&operation.action, Action::Transaction(it) if self.is_surely_long(it));
         let (partition, way) = as_command(&operation, |command| {
             (command.partitions[0], way_of(&Command { is_long, ..command }, &**self))
         });
         match way {
-            Way::Locked | Way::ValidatedRead => self.begin_in_driver(as_transaction(operation)),
+            Way::Locked | Way::ValidatedRead => (self.escalate)(as_transaction(operation)),
             Way::KeyQueue if !planted(Mutation::Overtake) => self.submit_in_run(operation.into()),
             Way::Forward(primary) => self.forward(primary, operation),
             Way::KeyQueue if let Some(primary) = self.other_primary(partition) => {
@@ -183,7 +182,7 @@ impl Router {
     fn forward(self: &Arc<Self>, primary: NodeId, operation: Operation) -> Ticket {
         let (sender, answer) = AnswerSender::new();
         if operation.action.reads_one_key() {
-            self.reads.add(primary, operation, sender);
+            self.reads.add(primary, 1, operation, sender);
         } else {
             self.send_on(operation, Receiver::Client(sender));
         }
@@ -256,25 +255,25 @@ impl Router {
     }
 
     /// Starts an operation that is in no order with others.
-    pub(super) fn send_to_primary(self: &Arc<Self>, operation: Operation) -> Ticket {
+    pub(crate) fn send_to_primary(self: &Arc<Self>, operation: Operation) -> Ticket {
         let (sender, answer) = AnswerSender::new();
         self.send_on(operation, Receiver::Client(sender));
         Ticket::Waiting { answer, ordered: false }
     }
 
     /// Sends an operation to its primary. If that is this node by now, or none is known, retries later.
-    pub(super) fn send_on(self: &Arc<Self>, mut operation: Operation, mut receiver: Receiver) {
+    pub(crate) fn send_on(self: &Arc<Self>, mut operation: Operation, mut receiver: Receiver) {
         let primary = self.shared.view.load().primaries[usize::from(partition_of(&operation.key))];
         let Some(node) = primary.filter(|node| *node != self.shared.node) else {
             return self.route_later(operation, receiver, self.forwards.deadline());
         };
         if let Some(copies) = self.copies_to_share(&operation).filter(|copies| copies.first() == Some(&node))
         {
-            return self.writes.add(copies, operation, receiver);
+            return self.writes.add(copies, 1, operation, receiver);
         }
         // Otherwise this operation would overtake them.
         self.writes.flush();
-        self.make_repeatable(&mut operation, &mut receiver);
+        self.receipts.make_repeatable(&mut operation, &mut receiver);
         let (router, writes) = (Arc::clone(self), operation.action.writes());
         let (body, once) =
             (wire::encode(&Request::Execute(operation.clone())).into(), is_sent_once(&operation));
@@ -360,7 +359,7 @@ impl Router {
     }
 
     /// Counts a request as waiting until the guard is dropped. Returns `None` if a limit is reached.
-    pub(super) fn begin_waiting(&self, operation: &Operation) -> Option<Waiting> {
+    pub(crate) fn begin_waiting(&self, operation: &Operation) -> Option<Waiting> {
         self.shared.in_flight.begin_waiting(operation.key.len() as u64 + operation.action.bytes())
     }
 
@@ -423,7 +422,7 @@ impl Router {
     /// Returns whether an operation asks for the locks of a transaction that has given up.
     fn is_abandoned_lock(&self, operation: &Operation) -> bool {
         matches!(&operation.action, Action::TwoPhase(id, message)
-            if message.locks() && self.contention.abandoned.lock().has(*id))
+            if message.locks() && self.abandoned.lock().contains(&id.0))
     }
 
     async fn attempt(
@@ -458,7 +457,7 @@ impl Router {
             }
             Some(node) => {
                 // The write may have begun while this node was its primary, or while none was known.
-                self.make_repeatable(operation, receiver);
+                self.receipts.make_repeatable(operation, receiver);
                 let body = wire::encode(&Request::Execute(operation.clone())).into();
                 let (call, writes) =
                     (self.shared.peers.call(node, Class::Requests, body), operation.action.writes());
@@ -472,9 +471,15 @@ impl Router {
     }
 }
 
-impl Retry for Router {
-    fn retry(self: Arc<Self>, operation: Operation, sender: AnswerSender, deadline: Instant) {
-        self.route_later(operation, Receiver::Client(sender), deadline);
+impl Primaries for Router {
+    #[inline]
+    fn other_primary(&self, partition: Partition) -> Option<NodeId> {
+        self.shared.view.load().primaries[usize::from(partition)].filter(|node| *node != self.shared.node)
+    }
+
+    #[inline]
+    fn has_writes(&self, key: &Bytes, is_call: bool) -> bool {
+        if is_call { self.cells.newest_pending(key).is_some() } else { self.runs.has_any([key].into_iter()) }
     }
 }
 

@@ -22,7 +22,7 @@ const SHARDS: u64 = 16;
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
 
 /// Receiver of the result of a request.
-pub(super) trait Receive: Send + 'static {
+pub(crate) trait Receive: Send + 'static {
     /// Takes the result; returns quickly.
     fn send(self, result: Answer);
 }
@@ -35,7 +35,7 @@ struct Forwarded<R> {
 }
 
 /// The table of waiting requests.
-pub(super) struct Forwards<R> {
+pub(crate) struct Forwards<R> {
     host: Host,
     limits: Arc<LiveLimits>,
     next: AtomicU64,
@@ -46,7 +46,7 @@ pub(super) struct Forwards<R> {
 
 impl<R: Receive> Forwards<R> {
     /// Creates an empty table.
-    pub(super) fn new(host: &Host, limits: &Arc<LiveLimits>) -> Arc<Self> {
+    pub(crate) fn new(host: &Host, limits: &Arc<LiveLimits>) -> Arc<Self> {
         Arc::new(Self {
             host: host.clone(),
             limits: Arc::clone(limits),
@@ -58,7 +58,7 @@ impl<R: Receive> Forwards<R> {
 
     /// Registers a request that was sent to another node, and returns its number. `receiver` gets an error if
     /// no answer arrives within the request time-out.
-    pub(super) fn begin(self: &Arc<Self>, writes: bool, receiver: R) -> u64 {
+    pub(crate) fn begin(self: &Arc<Self>, writes: bool, receiver: R) -> u64 {
         let id = self.insert(self.deadline(), writes, receiver);
         let mut watched = self.watched.lock();
         if !*watched {
@@ -69,7 +69,7 @@ impl<R: Receive> Forwards<R> {
     }
 
     /// Returns the deadline of a request that arrives now.
-    pub(super) fn deadline(&self) -> Instant {
+    pub(crate) fn deadline(&self) -> Instant {
         Instant::now() + Duration::from_millis(self.limits.request_timeout_ms())
     }
 
@@ -100,7 +100,7 @@ impl<R: Receive> Forwards<R> {
     }
 
     /// Removes a request, and returns its receiver and deadline. Returns `None` if it has timed out.
-    pub(super) fn take(&self, id: u64) -> Option<(R, Instant)> {
+    pub(crate) fn take(&self, id: u64) -> Option<(R, Instant)> {
         let forwarded = self.shard(id).lock().remove(&id)?;
         Some((forwarded.receiver, forwarded.deadline))
     }
@@ -130,7 +130,7 @@ impl<R: Receive> Forwards<R> {
 }
 
 /// Returns the failure of a request whose primary is up and does not answer (rule R7).
-pub(super) fn unanswered(writes: bool, waited_ms: u64) -> Failure {
+pub(crate) fn unanswered(writes: bool, waited_ms: u64) -> Failure {
     if writes {
         return Failure::Unknown(format!(
             "the primary of this key did not answer within {waited_ms} ms; the write may or may not have \

@@ -16,10 +16,10 @@ pub struct TransactionCounts {
 }
 
 #[derive(Default)]
-pub(super) struct Counter(AtomicU64);
+pub(crate) struct Counter(AtomicU64);
 
 impl Counter {
-    pub(super) fn add(&self, count: usize) {
+    pub(crate) fn add(&self, count: usize) {
         self.0.fetch_add(count as u64, Ordering::Relaxed);
     }
 
@@ -30,15 +30,15 @@ impl Counter {
 
 /// The counters of [`TransactionCounts`].
 #[derive(Default)]
-pub(super) struct Counters {
-    pub(super) locks: Counter,
+pub(crate) struct Counters {
+    pub(crate) locks: Counter,
     pub(super) votes: Counter,
-    pub(super) script_runs: Counter,
-    pub(super) stalls: Counter,
+    pub(crate) script_runs: Counter,
+    pub(crate) stalls: Counter,
 }
 
 impl Counters {
-    pub(super) fn read(&self) -> TransactionCounts {
+    pub(crate) fn read(&self) -> TransactionCounts {
         TransactionCounts {
             locks: self.locks.get(),
             votes: self.votes.get(),

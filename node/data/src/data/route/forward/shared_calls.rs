@@ -1,4 +1,5 @@
-//! Both ends of a call that carries several writes: see [`writes`](super::writes).
+//! Both ends of a call that carries several writes. Only writes whose partitions have the same copies share
+//! a call, so none waits for a node that it does not need itself.
 //!
 //! The writes of one partition form a *batch*: one transaction with one receipt. Invariant (rule R7): a batch
 //! is divided, and a write without a receipt is sent again, only if its call never left this node, or if the
@@ -10,17 +11,20 @@ use caskade_engine::slots::partition_of;
 use tokio::time::Instant;
 
 use super::forwards::Receive;
-use super::once;
-use super::router::{Attempt, Router, is_sent_once, read_answer};
+use super::once::{self, Receipts};
+use super::outbox::Call;
+use super::router::{Attempt, Copies, Router, is_sent_once, read_answer};
 use super::runs::Receiver;
-use super::shape::as_transaction;
-use super::writes::Call;
 use crate::data::cells::Reply;
 use crate::data::execute::Executed;
 use crate::data::gathered::Share;
 use crate::data::message::{Answer, MESSAGE_BYTES_MAX, Request};
+use crate::data::route::shape::as_transaction;
 use crate::kv::{self, Action, Failure, Operation, Outcome, Step, Transaction, is_long};
 use crate::net::{Class, Responder, wire};
+
+/// The writes of one call.
+pub(crate) type Writes = Call<Copies, Operation, Receiver>;
 
 impl Receive for Vec<Receiver> {
     fn send(self, result: kv::Answer) {
@@ -28,13 +32,13 @@ impl Receive for Vec<Receiver> {
     }
 }
 
-impl Router {
+impl Receipts {
     /// Returns a call of small writes with a receipt for each of its partitions, if such writes get any.
-    pub(super) fn with_receipts(&self, mut call: Call<Receiver>) -> Call<Receiver> {
+    pub(super) fn with_receipts(&self, mut call: Writes) -> Writes {
         if !self.repeats_strings() {
             return call;
         }
-        let writes = call.operations.drain(..).zip(call.receivers.drain(..));
+        let writes = call.requests.drain(..).zip(call.receivers.drain(..));
         let mut writes = Vec::from_iter(writes.map(|write| (partition_of(&write.0.key), write)));
         // Stable, so that the writes of a partition keep their order.
         writes.sort_by_key(|(partition, _)| *partition);
@@ -52,14 +56,19 @@ impl Router {
                 receiver = Receiver::Batch(receivers);
             }
             self.make_repeatable(&mut operation, &mut receiver);
-            call.operations.push(operation);
+            call.requests.push(operation);
             call.receivers.push(receiver);
         }
         call
     }
+}
 
+impl Router {
     /// Sends writes to their primary in one call.
-    pub(super) fn send_together(self: Arc<Self>, Call { copies, operations, receivers }: Call<Receiver>) {
+    pub(crate) fn send_together(
+        self: Arc<Self>,
+        Call { to: copies, requests: operations, receivers, .. }: Writes,
+    ) {
         let (operations, shared) = (Arc::new(operations), Arc::clone(&self.shared));
         let body = wire::encode(&Request::Write(Arc::clone(&operations))).into();
         let waiting = self.shared_calls.begin(true, receivers);

@@ -3,7 +3,8 @@
 //! Invariant: once a try may have taken effect, the request ends with an outcome or as unknown, never as
 //! refused.
 
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use caskade_engine::slots::partition_of;
@@ -11,10 +12,10 @@ use caskade_engine::spaces::receipt_key;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::forwards::Receive;
-use super::lanes::Lane;
-use super::router::Router;
+use super::lanes::{Lane, Lanes};
 use super::runs::Receiver;
 use crate::data::shared::Shared;
+use crate::id::Incarnation;
 use crate::kv::{Action, Answer, Failure, Once, Operation, Outcome, Purpose, Step, Transaction, TwoPhase};
 use crate::mutation::{Mutation, planted};
 use crate::partition::{is_blind, only_outcome};
@@ -27,7 +28,7 @@ const OUTLASTS_MS: u64 = 5_000;
 /// Returns the name of this process in its receipts and in the ids of its transactions. The node and its
 /// incarnation are not enough: a node that starts from an older copy of its directory uses incarnations
 /// again, and would take the receipt of a former request for that of its own.
-pub(super) fn process_name(Shared { node, host, .. }: &Shared) -> u64 {
+fn process_name(Shared { node, host, .. }: &Shared) -> u64 {
     let node = node.as_bytes()[..8].iter().fold(0, |bits, byte| bits << 8 | u64::from(*byte));
     // Clocks instead of randomness, so that a simulation replays.
     let clocks = [host.boot(), host.monotonic_ms(), host.wall_ms()].map(u64::to_le_bytes);
@@ -36,15 +37,15 @@ pub(super) fn process_name(Shared { node, host, .. }: &Shared) -> u64 {
 }
 
 /// The receiver of a request that has got a receipt. Its lane is free after the answer.
-pub(super) struct InLane {
-    pub(super) receiver: Receiver,
-    pub(super) lane: Lane,
+pub(crate) struct InLane {
+    pub(crate) receiver: Receiver,
+    pub(crate) lane: Lane,
     /// Whether the request is a write of one key, which has become a transaction for its receipt.
-    pub(super) is_step: bool,
+    pub(crate) is_step: bool,
 }
 
 impl InLane {
-    pub(super) fn send(self, result: Answer) {
+    pub(crate) fn send(self, result: Answer) {
         drop(self.lane);
         self.receiver.send(match result {
             Ok(outcome @ Outcome::Transaction(_)) if self.is_step => only_outcome(outcome),
@@ -53,7 +54,42 @@ impl InLane {
     }
 }
 
-impl Router {
+/// The source of this process's receipts.
+pub(crate) struct Receipts {
+    shared: Arc<Shared>,
+    /// See [`process_name`].
+    process: u64,
+    /// Incarnation of this process; 0 until it follows a state. That state may still name the incarnation of
+    /// the former process, whose transactions may be unfinished.
+    pub(crate) incarnation: AtomicU64,
+    /// Whether writes of strings get receipts.
+    pub(crate) repeats_writes: AtomicBool,
+    lanes: Lanes,
+    lanes_of_pops: Lanes,
+}
+
+impl Receipts {
+    pub(super) fn new(shared: &Arc<Shared>) -> Self {
+        Self {
+            shared: Arc::clone(shared),
+            process: process_name(shared),
+            incarnation: AtomicU64::new(0),
+            repeats_writes: AtomicBool::new(false),
+            lanes: Lanes::default(),
+            lanes_of_pops: Lanes::default(),
+        }
+    }
+
+    /// Returns the name and the incarnation of this process, once that is known.
+    pub(crate) fn identity(&self) -> Option<(u64, Incarnation)> {
+        Some((self.process, self.incarnation.load(Ordering::Relaxed))).filter(|(_, known)| *known > 0)
+    }
+
+    /// Returns whether a pop is neither confirmed nor returned.
+    pub(crate) fn has_open_pops(&self) -> bool {
+        !self.lanes_of_pops.is_idle()
+    }
+
     /// Returns whether writes of strings get receipts.
     pub(super) fn repeats_strings(&self) -> bool {
         self.repeats_writes.load(Ordering::Relaxed) && !planted(Mutation::SecondTry)
@@ -74,7 +110,7 @@ impl Router {
     }
 
     /// Gives a write a receipt, if it can have one. `undo`: see [`Purpose::Execute`].
-    pub(super) fn add_receipt(&self, operation: &mut Operation, undo: Option<Bytes>) -> Option<Lane> {
+    pub(crate) fn add_receipt(&self, operation: &mut Operation, undo: Option<Bytes>) -> Option<Lane> {
         let Operation { key, action } = operation;
         let incarnation = self.incarnation.load(Ordering::Relaxed);
         let fits = (action.is_of_one_key() || matches!(action, Action::Transaction(_)))
@@ -104,7 +140,7 @@ impl Router {
 }
 
 /// Returns the result of a try if it is final. Otherwise prepares the operation for the next try.
-pub(super) fn conclude(operation: &mut Operation, receiver: &Receiver, result: Answer) -> Option<Answer> {
+pub(crate) fn conclude(operation: &mut Operation, receiver: &Receiver, result: Answer) -> Option<Answer> {
     let unless_unknown = |result: Answer| Some(result).filter(|it| !matches!(it, Err(Failure::Unknown(_))));
     let once = match &mut operation.action {
         Action::Once(once) => once,

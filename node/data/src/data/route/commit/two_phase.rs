@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,21 +15,21 @@ use caskade_engine::spaces::is_internal;
 use smallvec::SmallVec;
 use tokio::sync::{oneshot, watch};
 
+use super::committer::Committer;
 use super::ordered::Fate;
 use super::parallel::note_firsts;
 use super::rounds::answers;
-use super::router::Router;
 use crate::channels::Message;
 use crate::exchange::Ticket;
 use crate::host::Heavy;
-use crate::id::{Incarnation, Partition};
+use crate::id::Partition;
 use crate::kv::{Concluded, Effect, Failure, Outcome, Share, TransactionId, TwoPhase};
 use crate::mutation::{Mutation, planted};
-use crate::partition::{check_share, is_early_denial, transaction_id};
+use crate::partition::{check_share, is_early_denial};
 
 /// Stands for the version of the first written record while a transaction is evaluated; the others follow. No
 /// record has such a version.
-pub(super) const UNNUMBERED: u64 = u64::MAX << 32;
+pub(crate) const UNNUMBERED: u64 = u64::MAX << 32;
 
 /// Time after the begin of a commit for which an answer "not committed" is trusted. Shorter than the time for
 /// which the decider keeps a decision.
@@ -46,42 +45,42 @@ const HEAVY_HOLD_MS: u64 = 4_000;
 const READER_KEYS_MAX: usize = 64;
 
 /// Number of the partitions without writes from which on they are unlocked before the others vote.
-pub(super) const UNVOTED_READERS: usize = 3;
+pub(crate) const UNVOTED_READERS: usize = 3;
 
 /// The keys of a transaction by partition.
-pub(super) type KeysByPartition = BTreeMap<Partition, SmallVec<[Bytes; 1]>>;
+pub(crate) type KeysByPartition = BTreeMap<Partition, SmallVec<[Bytes; 1]>>;
 /// Its writes by partition, with an entry for every partition in which it has keys.
-pub(super) type Shares = BTreeMap<Partition, Share>;
+pub(crate) type Shares = BTreeMap<Partition, Share>;
 /// The version of its first record in each partition that has reported one.
-pub(super) type Firsts = BTreeMap<Partition, u64>;
+pub(crate) type Firsts = BTreeMap<Partition, u64>;
 
 /// The conditions of a commit.
 #[derive(Default)]
-pub(super) struct Terms<'a> {
+pub(crate) struct Terms<'a> {
     /// Time of the transaction in the history.
-    pub(super) time_ms: Option<u64>,
+    pub(crate) time_ms: Option<u64>,
     /// Whether its locks hide their keys, so that it can take effect before its votes.
-    pub(super) is_hidden: bool,
+    pub(crate) is_hidden: bool,
     /// Number of its keys.
-    pub(super) keys: usize,
+    pub(crate) keys: usize,
     /// Whether later transactions may guess from its writes.
-    pub(super) remembers: bool,
+    pub(crate) remembers: bool,
     /// Whether the caller needs the versions of the written records.
-    pub(super) shows_versions: bool,
+    pub(crate) shows_versions: bool,
     /// The transaction's messages.
-    pub(super) messages: &'a [Message],
+    pub(crate) messages: &'a [Message],
     /// Their place among those of other transactions: see `Request::Announce`.
-    pub(super) places: Vec<(u64, u64)>,
+    pub(crate) places: Vec<(u64, u64)>,
     /// Gets the numbers of their subscribers, if the commit sends them. Otherwise the caller does.
-    pub(super) receivers: Option<&'a mut Vec<u64>>,
+    pub(crate) receivers: Option<&'a mut Vec<u64>>,
     /// Time for which the votes may take, and a list that gets the partitions whose votes took longer.
-    pub(super) patience: Option<(Duration, &'a mut Vec<Partition>)>,
+    pub(crate) patience: Option<(Duration, &'a mut Vec<Partition>)>,
     /// If present, a commit of one partition may end when it is ordered. This then gets its fate.
-    pub(super) fate: Option<&'a mut Option<oneshot::Receiver<Fate>>>,
+    pub(crate) fate: Option<&'a mut Option<oneshot::Receiver<Fate>>>,
 }
 
 /// Returns the failure of a transaction whose decider has not answered.
-pub(super) fn in_doubt() -> Failure {
+pub(crate) fn in_doubt() -> Failure {
     Failure::Unknown(
         "the partition that decides this transaction did not answer in time; the transaction may or may not \
          have been applied; read its keys to find out"
@@ -152,7 +151,7 @@ impl Evaluated {
     }
 }
 
-impl Router {
+impl Committer {
     /// Renews the locks of a transaction in the partitions that the returned sender names, until it is
     /// dropped.
     pub(super) fn keep_locked(
@@ -160,14 +159,14 @@ impl Router {
         id: TransactionId,
         heavy: Heavy,
     ) -> watch::Sender<Vec<Partition>> {
-        let (router, (sender, mut partitions)) = (Arc::clone(self), watch::channel(Vec::new()));
+        let (committer, (sender, mut partitions)) = (Arc::clone(self), watch::channel(Vec::new()));
         self.shared.host.spawn(async move {
             while tokio::time::timeout(RENEWAL_PAUSE, partitions.wait_for(|_| false)).await.is_err() {
                 let hold_ms = if heavy.is_set() { HEAVY_HOLD_MS } else { 0 };
                 let renewal = TwoPhase::Fetch { wanted: None, bytes_max: 0, hold_ms };
                 // Nobody waits for the answers: one slow partition must not cost the locks of the others.
                 let partitions = partitions.borrow().clone();
-                router.start_in_each(id, &partitions, &renewal);
+                committer.start_in_each(id, &partitions, &renewal);
             }
         });
         sender
@@ -175,7 +174,7 @@ impl Router {
 
     /// Commits the effects of a transaction whose keys are locked, and ends the locks. Returns `None` if a
     /// lock was lost.
-    pub(super) async fn complete(
+    pub(crate) async fn complete(
         self: &Arc<Self>,
         (id, keys): (TransactionId, &KeysByPartition),
         concluded: Concluded,
@@ -236,19 +235,6 @@ impl Router {
         shares.retain(|_, share| !is_reader(share));
         let unlocked = tokio::time::timeout(*patience, self.unlock(id, &readers)).await;
         unlocked.inspect_err(|_| late.extend(&readers)).unwrap_or(false)
-    }
-
-    /// Notes the incarnation of this process. The committed state may still name that of the former process,
-    /// whose transactions may be unfinished.
-    pub(crate) fn set_incarnation(&self, incarnation: Incarnation) {
-        self.incarnation.store(incarnation, Ordering::Relaxed);
-    }
-
-    /// Returns an id that no other attempt has; `None` while the incarnation is unknown.
-    pub(super) fn next_transaction(&self) -> Option<TransactionId> {
-        let incarnation = Some(self.incarnation.load(Ordering::Relaxed)).filter(|known| *known > 0)?;
-        let number = self.transactions.fetch_add(1, Ordering::Relaxed);
-        Some(transaction_id(self.process, self.shared.view.losses(), incarnation, number))
     }
 
     /// Prepares all shares but the decider's, and commits. Returns the version of the decider's first record.
@@ -394,10 +380,10 @@ impl Router {
     }
 
     /// Unlocks the keys of an attempt that will never be committed, and drops its shares.
-    pub(super) fn release(self: &Arc<Self>, id: TransactionId, keys: &KeysByPartition) {
-        let (router, partitions) = (Arc::clone(self), keys.keys().copied().collect::<Vec<_>>());
+    pub(crate) fn release(self: &Arc<Self>, id: TransactionId, keys: &KeysByPartition) {
+        let (committer, partitions) = (Arc::clone(self), keys.keys().copied().collect::<Vec<_>>());
         self.shared.host.spawn(async move {
-            router.start_in_each(id, &partitions, &TwoPhase::Finish { committed: false });
+            committer.start_in_each(id, &partitions, &TwoPhase::Finish { committed: false });
         });
     }
 }

@@ -10,9 +10,9 @@ use caskade_engine::slots::partition_of;
 use caskade_engine::{ReadError, Record};
 use tokio::sync::oneshot;
 
-use super::router::Router;
-use super::shape::as_transaction;
+use super::reader::Reader;
 use crate::data::ask::damaged;
+use crate::data::route::shape::as_transaction;
 use crate::exchange::Ticket;
 use crate::kv::{
     Action, At, Draft, Entry, Failure, Operation, Outcome, SHORT_COST_MAX, Step, Transaction, is_long,
@@ -21,16 +21,16 @@ use crate::partition::{check_size, entry, only_outcome};
 
 type Read<'a> = &'a dyn Fn(&[u8]) -> Result<Option<Record>, ReadError>;
 
-impl Router {
-    /// Starts an operation like [`Router::submit`], but answers reads from this node's own copy while it has
+impl Reader {
+    /// Starts an operation as the router does, but answers reads from this node's own copy while it has
     /// no lease.
     pub(crate) fn submit_stale(self: &Arc<Self>, operation: Operation) -> Ticket {
         if self.shared.lease.is_held() {
-            return self.submit(operation);
+            return self.router.submit(operation);
         }
         let is_call = matches!(&operation.action, Action::Transaction(it) if is_reading_call(it));
         if !is_call && !operation.action.reads_one_key() {
-            return self.submit(operation);
+            return self.router.submit(operation);
         }
         let met_cold = Cell::new(false);
         let answer = self.answer_stale(&operation, SHORT_COST_MAX, &|key| {
@@ -42,18 +42,19 @@ impl Router {
         if met_cold.get() || answer.as_ref().is_some_and(is_long) {
             return self.submit_cold_stale(operation);
         }
-        answer.map_or_else(|| self.submit(operation), Ticket::Ready)
+        answer.map_or_else(|| self.router.submit(operation), Ticket::Ready)
     }
 
     fn submit_cold_stale(self: &Arc<Self>, operation: Operation) -> Ticket {
-        let Some(waiting) = self.begin_waiting(&operation) else {
+        let Some(waiting) = self.router.begin_waiting(&operation) else {
             // Waiting here slows the clients that cause the load, and refuses none.
             let answer = self.answer_stale(&operation, u64::MAX, &|key| self.read_from_disk(key));
-            return answer.map_or_else(|| self.submit(operation), Ticket::Ready);
+            return answer.map_or_else(|| self.router.submit(operation), Ticket::Ready);
         };
-        let (router, (sender, answer)) = (Arc::clone(self), oneshot::channel());
+        let reader = Arc::clone(self);
+        let (sender, answer) = oneshot::channel();
         self.shared.host.spawn(async move {
-            let reader = Arc::clone(&router);
+            let router = Arc::clone(&reader.router);
             let read = move || {
                 (reader.answer_stale(&operation, u64::MAX, &|key| reader.read_from_disk(key)), operation)
             };

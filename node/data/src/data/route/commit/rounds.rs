@@ -6,13 +6,13 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use smallvec::smallvec;
 
-use super::router::Router;
-use super::runs::Receiver;
-use super::way::Placement as _;
-use super::writes::Call;
+use super::committer::Committer;
+use crate::data::route::forward::runs::Receiver;
+use crate::data::route::forward::shared_calls::Writes;
+use crate::data::route::way::Primaries as _;
 use crate::exchange::{self, AnswerSender, Ticket, abandoned};
 use crate::host::blocking;
-use crate::id::{NodeId, Partition};
+use crate::id::Partition;
 use crate::kv::{Action, Answer, Operation, TransactionId, TwoPhase};
 use crate::partition::journal_key;
 
@@ -23,18 +23,14 @@ const SHARED_BYTES_MAX: u64 = 16 << 10;
 const FORGET_WAIT_MAX: Duration = Duration::from_millis(10);
 
 /// Number of the keys up to which the messages of a round are in flight together.
-pub(super) const WAVE_KEYS: usize = 8 << 10;
+pub(crate) const WAVE_KEYS: usize = 8 << 10;
 
 fn operation(id: TransactionId, partition: Partition, message: TwoPhase) -> Operation {
     Operation { key: journal_key(partition), action: Action::TwoPhase(id, message) }
 }
 
-fn empty_call(node: NodeId) -> Call<Receiver> {
-    Call { copies: smallvec![node], operations: Vec::new(), receivers: Vec::new() }
-}
-
 /// Waits for all answers of a round.
-pub(super) async fn answers(tickets: Vec<Ticket>) -> Vec<Answer> {
+pub(crate) async fn answers(tickets: Vec<Ticket>) -> Vec<Answer> {
     let mut answers = Vec::with_capacity(tickets.len());
     for ticket in tickets {
         answers.push(ticket.wait().await);
@@ -43,27 +39,27 @@ pub(super) async fn answers(tickets: Vec<Ticket>) -> Vec<Answer> {
 }
 
 /// Waits for the answer to one message of a round, and leaves it in its ticket. Cancel safe.
-pub(super) async fn settle(ticket: &mut Ticket) {
+pub(crate) async fn settle(ticket: &mut Ticket) {
     if let Ticket::Waiting { answer, .. } = ticket {
         *ticket = Ticket::Ready(answer.await.unwrap_or_else(|_| Err(abandoned())));
     }
 }
 
 /// Does the same with all messages of a round.
-pub(super) async fn settle_all(tickets: &mut [Ticket]) {
+pub(crate) async fn settle_all(tickets: &mut [Ticket]) {
     for ticket in tickets {
         settle(ticket).await;
     }
 }
 
 /// Returns whether an answer has arrived, and leaves it in its ticket.
-pub(super) fn is_settled(ticket: &mut Ticket) -> bool {
+pub(crate) fn is_settled(ticket: &mut Ticket) -> bool {
     tokio::task::coop::unconstrained(settle(ticket)).now_or_never().is_some()
 }
 
-impl Router {
+impl Committer {
     /// Returns whether the committed state names this node as the primary of a partition.
-    pub(super) fn is_primary(&self, partition: Partition) -> bool {
+    pub(crate) fn is_primary(&self, partition: Partition) -> bool {
         self.shared.view.load().primaries[usize::from(partition)] == Some(self.shared.node)
     }
 
@@ -78,13 +74,13 @@ impl Router {
     }
 
     /// Starts a message in a call of its own, whose answer waits for no other partition.
-    pub(super) fn start_apart(
+    pub(crate) fn start_apart(
         self: &Arc<Self>,
         id: TransactionId,
         partition: Partition,
         message: TwoPhase,
     ) -> Ticket {
-        self.submit_now(operation(id, partition, message))
+        self.router.submit_now(operation(id, partition, message))
     }
 
     /// Starts a round in which each partition gets the same message.
@@ -107,14 +103,14 @@ impl Router {
         if keys <= WAVE_KEYS {
             return self.start_round(id, messages);
         }
-        let (router, mut messages) = (Arc::clone(self), Vec::from_iter(messages).into_iter());
+        let (committer, mut messages) = (Arc::clone(self), Vec::from_iter(messages).into_iter());
         let ticket = |(sender, answer)| (sender, Ticket::Waiting { answer, ordered: false });
         let (senders, tickets): (Vec<AnswerSender>, _) =
             (0..messages.len()).map(|_| ticket(AnswerSender::new())).unzip();
         let (mut wave, mut senders) = ((messages.len() * WAVE_KEYS).div_ceil(keys), senders.into_iter());
         self.shared.host.spawn(async move {
             while messages.len() > 0 {
-                let tickets = blocking(|| router.start_round(id, messages.by_ref().take(wave)));
+                let tickets = blocking(|| committer.start_round(id, messages.by_ref().take(wave)));
                 for (answer, sender) in answers(tickets).await.into_iter().zip(senders.by_ref()) {
                     // Time-outs must not add up.
                     wave = if answer.as_ref().is_err_and(|it| !it.is_beyond_limit()) {
@@ -135,7 +131,7 @@ impl Router {
         id: TransactionId,
         messages: impl Iterator<Item = (Partition, TwoPhase)>,
     ) -> Vec<Ticket> {
-        let (view, mut calls) = (self.shared.view.load(), Vec::<Call<Receiver>>::new());
+        let (view, mut calls) = (self.shared.view.load(), Vec::<Writes>::new());
         exchange::batch(|| {
             let tickets = Vec::from_iter(messages.map(|(partition, message)| {
                 let events =
@@ -146,19 +142,19 @@ impl Router {
                 let operation = operation(id, partition, message);
                 let primary = view.primaries[usize::from(partition)];
                 let Some(node) = primary.filter(|node| *node != self.shared.node && can_share) else {
-                    return self.submit_now(operation);
+                    return self.router.submit_now(operation);
                 };
-                let place = calls.iter().position(|call| call.copies[0] == node).unwrap_or_else(|| {
-                    calls.push(empty_call(node));
+                let place = calls.iter().position(|call| call.to[0] == node).unwrap_or_else(|| {
+                    calls.push(Writes::new(smallvec![node]));
                     calls.len() - 1
                 });
                 let (sender, answer) = AnswerSender::new();
-                calls[place].operations.push(operation);
+                calls[place].requests.push(operation);
                 calls[place].receivers.push(Receiver::Client(sender));
                 Ticket::Waiting { answer, ordered: false }
             }));
             for call in calls {
-                let forgets = self.forgets.take(call.copies[0]);
+                let forgets = self.forgets.take(call.to[0]);
                 self.send_with(call, forgets);
             }
             tickets
@@ -175,20 +171,20 @@ impl Router {
             }
         }
         if self.forgets.add(remote.into_iter()) {
-            let router = Arc::clone(self);
+            let committer = Arc::clone(self);
             self.shared.host.spawn(async move {
                 tokio::time::sleep(FORGET_WAIT_MAX).await;
-                for (node, forgets) in router.forgets.take_all() {
-                    router.send_with(empty_call(node), forgets);
+                for (node, forgets) in committer.forgets.take_all() {
+                    committer.send_with(Writes::new(smallvec![node]), forgets);
                 }
             });
         }
     }
 
     /// Sends a call, and in front of its own messages those that free room in journals.
-    fn send_with(self: &Arc<Self>, mut call: Call<Receiver>, forgets: Vec<Operation>) {
+    fn send_with(self: &Arc<Self>, mut call: Writes, forgets: Vec<Operation>) {
         call.receivers.splice(..0, forgets.iter().map(|_| Receiver::Nobody));
-        call.operations.splice(..0, forgets);
-        Arc::clone(self).send_together(call);
+        call.requests.splice(..0, forgets);
+        Arc::clone(&self.router).send_together(call);
     }
 }

@@ -13,7 +13,7 @@ use crate::kv::Failure;
 
 /// The end of an ordered commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(crate) enum Fate {
     Published,
     /// The next primary lacks it, and so all later writes of its term. It may be repeated.
     Lost,
@@ -23,23 +23,23 @@ pub(super) enum Fate {
 
 /// A handle of an ordered commit.
 #[derive(Clone)]
-pub(super) struct Ordered {
+pub(crate) struct Ordered {
     /// The sequence that orders it.
-    pub(super) sequence: (Partition, Term),
+    pub(crate) sequence: (Partition, Term),
     fate: Shared<oneshot::Receiver<Fate>>,
 }
 
 impl Ordered {
-    pub(super) fn new(sequence: (Partition, Term), fate: oneshot::Receiver<Fate>) -> Self {
+    pub(crate) fn new(sequence: (Partition, Term), fate: oneshot::Receiver<Fate>) -> Self {
         Self { sequence, fate: fate.shared() }
     }
 
     /// Waits for its end. Cancel safe.
-    pub(super) async fn fate(&self) -> Fate {
+    pub(crate) async fn fate(&self) -> Fate {
         self.fate.clone().await.unwrap_or_else(|_| Fate::Failed(abandoned()))
     }
 
-    pub(super) fn is_published(&self) -> bool {
+    pub(crate) fn is_published(&self) -> bool {
         tokio::task::coop::unconstrained(self.fate()).now_or_never() == Some(Fate::Published)
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::forwards::Receive;
 use super::router::Router;
 use super::runs::Receiver;
-use super::shape::as_transaction;
+use crate::data::route::shape::as_transaction;
 use crate::kv::{Answer, Operation, Transaction};
 use crate::partition::only_outcome;
 
@@ -25,7 +25,7 @@ impl Router {
 
     pub(super) async fn execute_long(self: &Arc<Self>, operation: Operation) -> Answer {
         let is_step = operation.action.is_of_one_key();
-        let outcome = self.begin_in_driver(as_transaction(operation)).wait().await?;
+        let outcome = (self.escalate)(as_transaction(operation)).wait().await?;
         if is_step { only_outcome(outcome) } else { Ok(outcome) }
     }
 

@@ -10,11 +10,12 @@ use bytes::Bytes;
 use caskade_engine::slots::partition_of;
 use tokio::time::Instant;
 
-use super::forwards::unanswered;
-use super::reads::{READS_MAX, VALUE_BYTES_MAX};
-use super::router::Router;
-use super::way::Placement as _;
+use super::reader::Reader;
 use crate::data::message::Answer;
+use crate::data::route::forward::forwards::unanswered;
+use crate::data::route::forward::outbox::CALL_KEYS_MAX;
+use crate::data::route::forward::reads::VALUE_BYTES_MAX;
+use crate::data::route::way::Primaries as _;
 use crate::id::NodeId;
 use crate::kv::paged::is_paged;
 use crate::kv::{Action, ActionError, Entry, Failure, Operation, Outcome, Stamped};
@@ -102,7 +103,7 @@ fn value_bytes(stamped: &Stamped) -> usize {
     stamped.entry.as_ref().map_or(0, |entry| entry.value.len())
 }
 
-impl Router {
+impl Reader {
     /// Reads keys at one moment.
     ///
     /// # Errors
@@ -118,13 +119,13 @@ impl Router {
         let all = Vec::from_iter(0..keys.len());
         let mut states = States { changed: all.clone(), ..States::new(keys, reading) };
         for _ in 0..READ_ROUNDS_MAX {
-            for places in std::mem::take(&mut states.changed).chunks(READS_MAX) {
+            for places in std::mem::take(&mut states.changed).chunks(CALL_KEYS_MAX) {
                 self.look_at(&mut states, places, false).await?;
                 if states.is_too_large() {
                     return Ok(Together::TooLarge(states.bytes));
                 }
             }
-            for places in all.chunks(READS_MAX).filter(|_| !planted(Mutation::ReadOnce)) {
+            for places in all.chunks(CALL_KEYS_MAX).filter(|_| !planted(Mutation::ReadOnce)) {
                 self.look_at(&mut states, places, true).await?;
             }
             // A stamp has no pages.
@@ -147,14 +148,14 @@ impl Router {
     ///
     /// # Errors
     /// A key cannot be read.
-    pub(super) async fn read_in_order(
+    pub(crate) async fn read_in_order(
         self: &Arc<Self>,
         keys: &[Bytes],
         reading: Reading,
     ) -> Result<Option<Vec<Stamped>>, Failure> {
         let mut states = States::new(keys, reading);
-        let (mut remote, own): (Vec<usize>, Vec<usize>) =
-            (0..keys.len()).partition(|place| self.other_primary(partition_of(&keys[*place])).is_some());
+        let (mut remote, own): (Vec<usize>, Vec<usize>) = (0..keys.len())
+            .partition(|place| self.router.other_primary(partition_of(&keys[*place])).is_some());
         let is_sequential = self.read_all(&mut states, &remote).await? && own.is_empty();
         if !self.read_all(&mut states, &own).await? {
             remote = Vec::from_iter(0..keys.len());
@@ -165,7 +166,7 @@ impl Router {
         // The first key was read before all checks.
         let first_is_remote = remote.first() == Some(&0) && remote.len() + own.len() == keys.len();
         let checked = if is_sequential { &[] } else { &remote[usize::from(first_is_remote)..] };
-        self.check_all(&mut states, checked, self.forwards.deadline()).await;
+        self.check_all(&mut states, checked, self.router.forwards.deadline()).await;
         let mut stamps = states.stamps;
         stamps.truncate(states.changed.iter().min().map_or(keys.len(), |changed| (*changed).max(1)));
         Ok(Some(stamps))
@@ -175,7 +176,7 @@ impl Router {
     ///
     /// # Errors
     /// A key cannot be read.
-    pub(super) async fn read_stamps(
+    pub(crate) async fn read_stamps(
         self: &Arc<Self>,
         keys: &[Bytes],
         reading: Reading,
@@ -186,7 +187,7 @@ impl Router {
     }
 
     /// Returns for each key whether it is known to have kept its stamp. Waits for no lock.
-    pub(super) async fn check_stamps(
+    pub(crate) async fn check_stamps(
         &self,
         keys: &[Bytes],
         stamps: Vec<Stamped>,
@@ -204,10 +205,11 @@ impl Router {
     async fn read_all(self: &Arc<Self>, states: &mut States<'_>, places: &[usize]) -> Result<bool, Failure> {
         let mut first = None;
         let mut is_sequential = true;
-        for places in places.chunks(READS_MAX) {
+        for places in places.chunks(CALL_KEYS_MAX) {
             let (by_primary, mut open) = self.by_primary(states, places);
             is_sequential &= by_primary.iter().all(|(node, _)| first.get_or_insert(*node) == node);
-            self.ask_primaries(states, (&by_primary, &mut open), false, self.forwards.deadline()).await?;
+            self.ask_primaries(states, (&by_primary, &mut open), false, self.router.forwards.deadline())
+                .await?;
             is_sequential &= open.is_empty();
             self.look_at_each(states, open, false).await?;
             if states.is_too_large() {
@@ -219,7 +221,7 @@ impl Router {
 
     /// Checks the keys at these places. One without an answer at once counts as changed.
     async fn check_all(&self, states: &mut States<'_>, places: &[usize], deadline: Instant) {
-        for places in places.chunks(READS_MAX).filter(|_| !planted(Mutation::ReadOnce)) {
+        for places in places.chunks(CALL_KEYS_MAX).filter(|_| !planted(Mutation::ReadOnce)) {
             let (by_primary, mut open) = self.by_primary(states, places);
             let asked = self.ask_primaries(states, (&by_primary, &mut open), true, deadline).await;
             states.changed.extend_from_slice(if asked.is_ok() { &open } else { places });
@@ -234,7 +236,7 @@ impl Router {
         checks: bool,
     ) -> Result<(), Failure> {
         let (by_primary, mut open) = self.by_primary(states, places);
-        self.ask_primaries(states, (&by_primary, &mut open), checks, self.forwards.deadline()).await?;
+        self.ask_primaries(states, (&by_primary, &mut open), checks, self.router.forwards.deadline()).await?;
         self.look_at_each(states, open, checks).await
     }
 
@@ -250,10 +252,10 @@ impl Router {
         for (node, places) in by_primary {
             let asked = places.iter().map(|place| (&states.keys[*place][..], states.look(*place, checks)));
             if *node == self.shared.node {
-                let answers = self.cells.look_at(asked, VALUE_BYTES_MAX);
+                let answers = self.router.cells.look_at(asked, VALUE_BYTES_MAX);
                 states.note_all(places, checks, answers, open);
             } else {
-                calls.push((places, self.looks.add((*node, checks), Looks::of(asked))));
+                calls.push((places, self.send_looks(*node, checks, Looks::of(asked))));
             }
         }
         for (places, call) in calls {
@@ -293,7 +295,8 @@ impl Router {
         for place in places {
             let action = Action::Stamp { with_value: with_value && !checks };
             let operation = Operation { key: states.keys[place].clone(), action };
-            let ticket = if may_be_stale { self.submit_stale(operation) } else { self.submit(operation) };
+            let ticket =
+                if may_be_stale { self.submit_stale(operation) } else { self.router.submit(operation) };
             ready_bytes += ticket.bytes();
             if ready_bytes > bytes_max && !checks {
                 states.bytes = ready_bytes;
@@ -315,6 +318,6 @@ impl Router {
 
     /// Answers the round of another node.
     pub(crate) fn look_for_peer(&self, looks: &Looks) -> Answer {
-        Answer::Seen(self.cells.look_at(looks.iter().take(READS_MAX), VALUE_BYTES_MAX))
+        Answer::Seen(self.router.cells.look_at(looks.iter().take(CALL_KEYS_MAX), VALUE_BYTES_MAX))
     }
 }

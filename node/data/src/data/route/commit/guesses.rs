@@ -6,22 +6,21 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use caskade_engine::slots::partition_of;
 
+use super::committer::Committer;
 use super::recent::VALUE_BYTES_MAX;
-use super::router::Router;
 use crate::id::Partition;
 use crate::kv::{Effect, Entry, Share};
 use crate::partition::entry;
 
-impl Router {
+impl Committer {
     /// Returns the record of a stored key in this node's copy; `None` if there is no copy, or the record is
     /// not in memory.
-    pub(super) fn in_copy(&self, key: &[u8]) -> Option<Option<Entry>> {
+    pub(crate) fn in_copy(&self, key: &[u8]) -> Option<Option<Entry>> {
         // The newest transactions are pending still.
         if self.is_primary(partition_of(key))
-            && let Some(pending) = self.cells.newest_pending(key)
+            && let Some(pending) = self.router.cells.newest_pending(key)
         {
             return Some(entry(pending));
         }
@@ -30,13 +29,8 @@ impl Router {
     }
 
     /// Returns the record that a transaction of this node has given to a stored key lately.
-    pub(super) fn recently_written(&self, key: &[u8]) -> Option<Entry> {
+    pub(crate) fn recently_written(&self, key: &[u8]) -> Option<Entry> {
         self.recent.0.lock().get(key)
-    }
-
-    /// Returns the content that a page probably has.
-    pub(super) fn guess_page(&self, key: &[u8]) -> Option<Bytes> {
-        Some(self.in_copy(key).unwrap_or_else(|| self.recently_written(key))?.value)
     }
 
     /// Remembers the writes of a committed transaction. `first`: the version of each share's first record.

@@ -30,14 +30,14 @@ impl Hold {
     ///
     /// # Errors
     /// A page cannot be read or written. No key has changed.
-    pub(super) async fn stage(&mut self, plan: Plan, effects: &mut Effects) -> Result<bool, Failure> {
+    pub(crate) async fn stage(&mut self, plan: Plan, effects: &mut Effects) -> Result<bool, Failure> {
         self.keep();
         let mut begun = Vec::new();
         let staged = self.take_steps(plan, effects, &mut begun).await;
         if staged != Ok(true) {
             // If this fails, a stage ends by its time.
             begun.into_iter().for_each(|Begun { owner, id, .. }| {
-                drop(self.router.submit(PageRequest::Abandon(id).about(owner)))
+                drop(self.committer.router.submit(PageRequest::Abandon(id).about(owner)))
             });
         }
         if let Err(Failure::Unknown(_)) = staged { Ok(false) } else { staged }
@@ -129,7 +129,7 @@ impl Hold {
                 share.writes.push(write);
             }
             let Outcome::Integer(time_ms) =
-                self.router.send_to(self.id, partition, TwoPhase::Shadow { share, shrinks }).await?
+                self.committer.send_to(self.id, partition, TwoPhase::Shadow { share, shrinks }).await?
             else {
                 return Ok(false);
             };
@@ -139,7 +139,7 @@ impl Hold {
     }
 
     async fn request(&self, key: &Bytes, request: PageRequest) -> Answer {
-        self.router.submit(request.about(key.clone())).wait().await
+        self.committer.router.submit(request.about(key.clone())).wait().await
     }
 }
 

@@ -1,0 +1,51 @@
+//! The state of the transactions that enter through this node: [`Committer`].
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::contention::Contention;
+use super::counts::Counters;
+use super::forgets::Forgets;
+use super::recent::RecentWrites;
+use crate::data::route::forward::router::Router;
+use crate::data::route::read::reader::Reader;
+use crate::data::shared::Shared;
+use crate::kv::TransactionId;
+use crate::partition::transaction_id;
+
+/// Locks keys in any partitions, and commits their writes.
+pub(crate) struct Committer {
+    pub(in crate::data::route) shared: Arc<Shared>,
+    pub(crate) router: Arc<Router>,
+    pub(crate) reader: Arc<Reader>,
+    /// Upper bound of the memory for the replies of one transaction.
+    pub(crate) reply_bytes_max: AtomicU64,
+    pub(crate) contention: Contention,
+    pub(crate) counters: Counters,
+    pub(super) forgets: Forgets,
+    pub(super) recent: RecentWrites,
+    attempts: AtomicU64,
+}
+
+impl Committer {
+    pub(crate) fn new(router: Arc<Router>) -> Self {
+        Self {
+            shared: Arc::clone(&router.shared),
+            reader: Reader::new(&router),
+            reply_bytes_max: AtomicU64::new(u64::MAX),
+            contention: Contention::new(&router.shared.host),
+            counters: Counters::default(),
+            forgets: Forgets::default(),
+            recent: RecentWrites::default(),
+            attempts: AtomicU64::new(0),
+            router,
+        }
+    }
+
+    /// Returns an id that no other attempt has; `None` while the incarnation is unknown.
+    pub(crate) fn next_transaction(&self) -> Option<TransactionId> {
+        let (process, incarnation) = self.router.receipts.identity()?;
+        let number = self.attempts.fetch_add(1, Ordering::Relaxed);
+        Some(transaction_id(process, self.shared.view.losses(), incarnation, number))
+    }
+}

@@ -1,0 +1,21 @@
+//! Locks and commits of the transactions that enter through this node: [`committer`].
+//!
+//! A transaction locks keys by a [`hold`], within the limits of [`contention`], and spares round trips by
+//! [`guesses`]. It commits by [`two_phase`] after [`staged`] pages, and in [`parallel`] if it can. It sends
+//! its messages in [`rounds`], leaves [`forgets`] to later ones, and may stay [`unfinished`]. [`counts`]
+//! shows all that.
+
+pub(super) mod committer;
+pub(super) mod contention;
+pub(super) mod counts;
+mod forgets;
+mod guesses;
+pub(super) mod hold;
+pub(super) mod ordered;
+mod parallel;
+mod placement;
+mod recent;
+pub(super) mod rounds;
+mod staged;
+pub(super) mod two_phase;
+mod unfinished;
