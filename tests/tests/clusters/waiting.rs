@@ -217,6 +217,11 @@ fn handshake_waits_for_a_slow_store_and_is_checked_afterwards() {
             ensure!(replies.next_line().await?.is_some_and(|reply| reply.starts_with("-LOADING")));
             clients.push((replies, expected));
         }
+        let mut stream = TcpStream::connect(node.addr()).await?;
+        stream.write_all(b"SET first 1\r\nMULTI\r\nSET second 1\r\nEXEC\r\n").await?;
+        let mut replies = BufReader::new(stream).lines();
+        ensure!(replies.next_line().await?.is_some_and(|reply| reply.starts_with("-LOADING")));
+        clients.push((replies, ["-LOADING"; 3]));
         eventually("caskctl has the cause", SOON, async || {
             let text =
                 run(tool("caskctl", &node.addr(), &["--pass", "secret", "status"])?).await?.refusal()?;

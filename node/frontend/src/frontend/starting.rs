@@ -316,22 +316,28 @@ impl WaitingRoom {
         let mut input = BytesMut::new();
         let mut has_ended = self.start.has_ended();
         let mut is_spoiled = false;
+        let mut follows_write = false;
         loop {
             let next = counter.take(&mut input);
             match &next {
                 Early::Rejected => return Ok(None),
                 Early::Incomplete => {
+                    follows_write &= !input.is_empty();
+                    let may_continue = !is_spoiled && !follows_write;
                     tokio::select! {
                         biased;
-                        () = stopped(&mut has_ended), if !is_spoiled => return Ok(Some(input)),
+                        () = stopped(&mut has_ended), if may_continue => return Ok(Some(input)),
                         read = read_more(stream, &mut input) => read?,
                     }
                     continue;
                 }
-                Early::Handshake(command) if !is_spoiled && self.hold(stream, &mut input).await? => {
+                Early::Handshake(command)
+                    if !is_spoiled && !follows_write && self.hold(stream, &mut input).await? =>
+                {
                     return Ok(Some(command.iter().chain(&input).collect()));
                 }
                 Early::Handshake(_) => is_spoiled = true,
+                Early::Write => follows_write = true,
                 Early::Info | Early::Other => {}
             }
             let reply = self.start.reply(matches!(next, Early::Info));

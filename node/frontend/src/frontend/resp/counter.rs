@@ -29,6 +29,8 @@ pub(in crate::frontend) enum Early {
     Info,
     /// A command that Redis serves while it loads, such as AUTH or SUBSCRIBE, with its encoding.
     Handshake(Vec<u8>),
+    /// A command that may write. The rest of its pipeline must not run without it.
+    Write,
     /// A command whose error leaves the connection usable.
     Other,
 }
@@ -55,6 +57,7 @@ impl CommandCounter {
                 args.from(0).for_each(|word| to.bulk(word));
                 Early::Handshake(encoded)
             }
+            _ if command.has(flags::WRITE) || command.group == "scripting" => Early::Write,
             _ => Early::Other,
         }
     }
