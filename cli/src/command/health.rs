@@ -126,8 +126,16 @@ pub(crate) async fn wait_for_plan(addr: &Addr) -> anyhow::Result<()> {
     waiting::with_progress(ask).await
 }
 
+/// Lets a wait continue at the other members, once the asked node has left.
+pub(crate) fn outlive_node(addr: &Addr, status: &Status) {
+    addr.learn(status.members.iter().filter_map(|member| member.client_addr.parse().ok()));
+}
+
 async fn answers(addr: &Addr) -> Result<Answers, ClientError> {
     let (status, nodes) = ask(addr).await?;
+    if status.members.iter().any(|member| member.id == status.node_id && member.leaving) {
+        outlive_node(addr, &status);
+    }
     let mut answers = Answers { status, nodes, ..Answers::default() };
     if answers.needs_ring() {
         let mut client = Client::connect(addr).await?;

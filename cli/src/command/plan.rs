@@ -76,6 +76,7 @@ pub(crate) async fn run(addr: &Addr, args: &PlanArgs, out: &mut Output) -> anyho
     let json = ask(&mut client, "CASK.COMMIT", &committed).await?;
     let done = print(out, &json, &answer(&client.read(&json)?))?;
     if args.wait {
+        health::outlive_node(addr, &names);
         health::wait_for_plan(addr).await?;
     }
     Ok(done)
