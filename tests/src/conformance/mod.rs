@@ -6,7 +6,7 @@
 //! [`differences`] lists known differences with reasons; [`page`] renders `docs/commands.md`. The test asks
 //! the node for its commands and skips those that the node does not have: a new command is compared as soon
 //! as the node has it. [`families`] has the forms that are compared with Redis 8, and [`themed`] their
-//! sequences.
+//! sequences. [`options`] tries the options that Redis 8 documents.
 
 pub mod catalog;
 pub mod compare;
@@ -16,6 +16,7 @@ mod events;
 pub mod families;
 pub mod forms;
 pub mod grammar;
+pub mod options;
 pub mod page;
 pub mod pair;
 pub mod reference;

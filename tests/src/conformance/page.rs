@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail};
 use super::catalog::{GROUPS, NEWER, apart};
 use super::differences::DIFFERENCES;
 use super::forms::{self, Rule};
+use super::options::LACKING;
 use super::reply::Reply;
 use super::suites::SUITES;
 use super::wire::Wire;
@@ -27,7 +28,8 @@ const COMPARISON: &str = "
 
 Every run of the gate sends 200,000 random commands, valid and invalid, alone and within transactions, in
 RESP2 and RESP3, to a node and to Debian's `redis-server` 7.0. Collections, databases and newer commands are
-compared with Redis 8.8, also in scripts. `CASKADE_CONFORMANCE_COMMANDS=N` and
+compared with Redis 8.8, also in scripts. The gate also tries each option that COMMAND DOCS of Redis 8.8
+names. `CASKADE_CONFORMANCE_COMMANDS=N` and
 `CASKADE_CONFORMANCE_SEED=N` run more and others. Replies must be equal **byte for byte**, except:
 
 | commands | compared |
@@ -85,6 +87,9 @@ pub fn render(wire: &mut Wire) -> Result<String> {
     page.push_str("\n## Known differences\n\n| commands | what differs from Redis | why |\n|---|---|---|\n");
     for difference in DIFFERENCES {
         writeln!(page, "| {} | {} | {} |", listed(difference.commands), difference.what, difference.why)?;
+    }
+    for (command, options, why) in LACKING {
+        writeln!(page, "| {} | it lacks {} | {why} |", shown(command), listed(options))?;
     }
     let of_node: BTreeSet<&str> = has.values().map(|docs| field(docs, "group")).collect();
     let further = of_node.iter().filter(|group| GROUPS.iter().all(|(known, _)| known != *group));

@@ -11,6 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use caskade_tests::conformance::described::{self, Descriptions, descriptions};
 use caskade_tests::conformance::differences::DIFFERENCES;
 use caskade_tests::conformance::families;
+use caskade_tests::conformance::options::{LACKING, Options, compare_options};
 use caskade_tests::conformance::page::{commands_of, render};
 use caskade_tests::conformance::pair::{Mismatch, Pair, Step, shown};
 use caskade_tests::conformance::reference::Reference;
@@ -195,6 +196,27 @@ fn command_info_is_that_of_redis() {
         different.retain(|line| line.split_once(',').is_none_or(|(name, _)| !newer.contains_key(name)));
         different.extend(described::compare(&newer, &ours).1);
         ensure!(different.is_empty(), "{} fields differ:\n{}", different.len(), different.join("\n"));
+        Ok(())
+    });
+}
+
+#[test]
+fn each_option_of_redis_is_accepted_or_listed() {
+    with_cluster(builder().arg("--redirect", "standalone"), limit_for(COMMANDS), async |cluster| {
+        let redis = Reference::start_newer().await?;
+        let node = cluster.node(0)?.addr();
+        let Options { sent, unsent, mut lacking } =
+            tokio::task::block_in_place(|| compare_options(redis.addr(), &node))?;
+        ensure!(sent > 400, "only {sent} options were sent, and not {unsent:?}");
+        for (command, options, _) in LACKING {
+            for option in *options {
+                ensure!(
+                    lacking.remove(&format!("{command} {option}")).is_some(),
+                    "{command} has {option}, which is listed"
+                );
+            }
+        }
+        ensure!(lacking.is_empty(), "build these options, or add them to `LACKING`: {lacking:#?}");
         Ok(())
     });
 }
