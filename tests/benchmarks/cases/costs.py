@@ -123,6 +123,18 @@ def slow_script(run: Run, *, calls: int = 100_000) -> None:
         run.row(long_calls, f"{(servers.cpu_s() - before_s) / calls * 1e6:.0f} µs")
 
 
+def net_count(counter: Callgrind, work: Callable[[], object]) -> int:
+    """Returns the instructions during some work, less those of an idle node in the same time."""
+    times = []
+
+    def timed() -> None:
+        times.append(time.monotonic())
+        work()
+        times.append(time.monotonic())
+
+    return counter.count(timed) - counter.count(lambda: time.sleep(times[1] - times[0]))
+
+
 def instructions_of_job(counter: Callgrind, jobs: int) -> float:
     connection = counter.node.connect()
     with contextlib.ExitStack() as stack:
@@ -145,7 +157,7 @@ def instructions_of_job(counter: Callgrind, jobs: int) -> float:
         # It must add no job while the counting begins and ends.
         client.process.send_signal(signal.SIGSTOP)
         stack.callback(client.process.send_signal, signal.SIGCONT)
-        return counter.count(work) / (ids[-1] - ids[0])
+        return net_count(counter, work) / (ids[-1] - ids[0])
 
 
 @case("valgrind", "node:bullmq", elements=500, jobs=1)
@@ -160,6 +172,8 @@ def request_instructions(run: Run, *, elements: int = 100_000, jobs: int = 300) 
     run.table("request", "instructions")
     names = [f"element:{number}" for number in random.Random(0).sample(range(elements), elements // 50)]
     for words in ("HGET", "hash"), ("ZRANK", "set"), ("GET",), ("INCR",):
-        count = counter.count(partial(list, map(partial(connection.ask, *words), names)))
+        # The first pass fills the caches, and outlasts the compaction of the loaded elements.
+        counter.count(partial(list, map(partial(connection.ask, *words), names)))
+        count = net_count(counter, partial(list, map(partial(connection.ask, *words), names)))
         run.row(words[0], f"{count / len(names) / 1000:,.1f}")
     run.row("a BullMQ job", f"{instructions_of_job(counter, jobs) / 1000:,.0f}")
