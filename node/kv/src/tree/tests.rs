@@ -8,7 +8,7 @@ use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{Space, anchor_key, page_key, space_of, tree_of};
 use proptest::prelude::*;
 
-use super::{Item, Pointer, Source, Tree};
+use super::{InnerPages, Item, Pointer, Source, Tree};
 use crate::collection::{Anchor, Collection, Head, Kind, PageWalk};
 use crate::{NewEntry, Stop};
 
@@ -23,12 +23,17 @@ struct Disk {
     reads: Cell<usize>,
     written_bytes: usize,
     written_records: usize,
+    cache: Option<InnerPages>,
 }
 
 impl Source for Disk {
     fn page(&self, key: &Bytes) -> Result<Option<Bytes>, Stop> {
         self.reads.set(self.reads.get() + 1);
         Ok(self.records.get(key).map(|entry| entry.value.clone()))
+    }
+
+    fn inner_pages(&self) -> Option<&InnerPages> {
+        self.cache.as_ref()
     }
 }
 
@@ -123,6 +128,20 @@ fn name(place: usize) -> Vec<u8> {
     format!("{}{}", "prefix".repeat(place % 5), place % 700).into_bytes()
 }
 
+#[test]
+fn repeated_lookup_reads_only_its_leaf_and_sees_overwritten_pages() {
+    let mut disk = Disk { cache: Some(InnerPages::default()), ..Disk::new(200) };
+    disk.change(|tree| (1..3000_u64).for_each(|n| drop(tree.insert(&n.to_be_bytes(), b"value"))));
+    let look = |disk: &Disk| {
+        disk.reads.set(0);
+        (disk.open().trees[1].rank(&40_u64.to_be_bytes()).unwrap(), disk.reads.get())
+    };
+    assert!(matches!(look(&disk), (39, 2..)));
+    assert_eq!(look(&disk), (39, 1));
+    disk.change(|tree| tree.remove(&1_u64.to_be_bytes()).unwrap());
+    assert!(matches!(look(&disk), (38, 2..)));
+}
+
 proptest! {
     #[test]
     fn sequence_behaves_like_a_vector(page_bytes in page_bytes(), writes in changes()) {
@@ -160,6 +179,7 @@ proptest! {
     #[test]
     fn sorted_tree_behaves_like_a_sorted_map(page_bytes in page_bytes(), writes in changes()) {
         let (mut disk, mut model) = (Disk::new(page_bytes), BTreeMap::<Vec<u8>, Vec<u8>>::new());
+        disk.cache = (writes.len() % 2 == 0).then(InnerPages::default);
         for changes in writes {
             disk.change(|tree| for (what, place, value) in repeated(changes) {
                 let key = name(place);
