@@ -325,11 +325,13 @@ pub enum Mutation {
     InheritedShareIsNew,
     /// The expiry of a key after a takeover counts as a change of the new generation (R32).
     ExpiryIsNew,
+    /// A share that is still open at a merge creates a key that the merged copy has deleted since (R32).
+    ShareOutlivesDeletion,
 }
 
 impl Mutation {
     /// Every planted bug.
-    pub const ALL: [Self; 158] = [
+    pub const ALL: [Self; 159] = [
         Self::OldTermAfterRestart,
         Self::Gaps,
         Self::AcknowledgePastFailure,
@@ -488,6 +490,7 @@ impl Mutation {
         Self::ForgetOrigins,
         Self::InheritedShareIsNew,
         Self::ExpiryIsNew,
+        Self::ShareOutlivesDeletion,
     ];
 }
 

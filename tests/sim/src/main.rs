@@ -151,9 +151,13 @@ fn faults_that_show(planted: Option<&str>) -> Profile {
         ) => Profile::Reassembly,
         Some("TimeOfOwnNode" | "TurnIsStall" | "LockHidesPages") => Profile::Sharing,
         Some("KeepStrayPage") => Profile::GiveUp,
-        Some("OlderBaseDecides" | "ForgetOrigins" | "InheritedShareIsNew" | "ExpiryIsNew") => {
-            Profile::OlderBase
-        }
+        Some(
+            "OlderBaseDecides"
+            | "ForgetOrigins"
+            | "InheritedShareIsNew"
+            | "ExpiryIsNew"
+            | "ShareOutlivesDeletion",
+        ) => Profile::OlderBase,
         Some("AnyAssignment") => Profile::Membership,
         Some("ReconcileOlderGeneration" | "OverwriteUnmerged" | "TermsOfTheLostSide" | "ServeUncompared") => {
             Profile::Takeover

@@ -81,7 +81,7 @@ pub(crate) use merged_journal::{
     take_voted, united, without_writes,
 };
 pub(crate) use need::{KeptRoom, Need};
-pub(crate) use origin::Origin;
+pub(crate) use origin::{Origin, position_of_share};
 pub(crate) use pending::records_bytes;
 pub(crate) use primary::{Phase, Primary};
 pub(crate) use receipts::{popped, returns_to};

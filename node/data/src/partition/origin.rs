@@ -68,7 +68,8 @@ impl Origin {
     }
 }
 
-fn position_of_share(id: TransactionId) -> u64 {
+/// Returns the position under which the share of a transaction has its origin.
+pub(crate) fn position_of_share(id: TransactionId) -> u64 {
     position_of(&id.0.to_be_bytes())
 }
 

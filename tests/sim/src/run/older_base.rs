@@ -43,7 +43,7 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng) -> Result<Report, Faile
     let report = if has_two_merges {
         two_merges(&ledger, &mut rng).await
     } else if seed % 8 == 1 {
-        unrequested_writes(&ledger, &mut rng).await
+        unrequested_writes(&ledger, &mut rng, seed / 8 % 3).await
     } else {
         phases(&ledger, &mut rng, seed % 4).await
     };
@@ -80,7 +80,8 @@ async fn two_merges(ledger: &Ledger, rng: &mut StdRng) -> Result<Report, String>
 }
 
 /// After its takeover, the base finishes a transaction and expires keys that the other nodes have changed.
-async fn unrequested_writes(ledger: &Ledger, rng: &mut StdRng) -> Result<Report, String> {
+/// `course`: with 1 or 2 the transaction stays open until they return; with 1 they still have tombstones.
+async fn unrequested_writes(ledger: &Ledger, rng: &mut StdRng, course: u64) -> Result<Report, String> {
     let world = &ledger.world;
     wait_healed(world, &mut [], FORM_MAX).await?;
     let mut nodes = [0, 1, 2];
@@ -90,15 +91,24 @@ async fn unrequested_writes(ledger: &Ledger, rng: &mut StdRng) -> Result<Report,
     ledger.write_expiring(third, 300..330, 3 * CHANGE_MS).await;
     let mut writer = Writer::new(world);
     // Only a transaction whose votes are all on the base is committed there.
-    writer.use_only_keys_on(base);
+    if course == 0 {
+        writer.use_only_keys_on(base);
+    }
     let [changed, kept] = ["changed", "kept"].map(|family| writer.transaction(family, "first"));
-    try_join(writer.commit(second, &changed), writer.commit(third, &kept)).await?;
+    if course == 0 {
+        try_join(writer.commit(second, &changed), writer.commit(third, &kept)).await?;
+    } else {
+        writer.commit(third, &kept).await?;
+        writer.commit(base, &changed).await?;
+    }
     world.lock().crash(base, true);
     pass(world, 2 * CHANGE_MS).await?;
     let last = writer.transaction("changed", "last");
     writer.commit(second, &last).await?;
     ledger.write_all(third, 300..330, Some("renewed")).await;
-    change_and_forget(ledger, third).await?;
+    if course != 1 {
+        change_and_forget(ledger, third).await?;
+    }
     pass(world, MARKS_MS).await?;
     world.lock().crash(second, true);
     world.lock().crash(third, true);

@@ -17,7 +17,7 @@ use crate::data::cells::PrimaryState;
 use crate::id::{Epoch, NodeId, Partition};
 use crate::kv::Effect;
 use crate::mutation::{Mutation, planted};
-use crate::partition::{Origin, open_transactions, record, version};
+use crate::partition::{Origin, keys_of_shares, open_transactions, position_of_share, record, version};
 
 /// Records that one write removes.
 const REMOVED_PER_WRITE: usize = 512;
@@ -98,6 +98,28 @@ impl Origins {
             Ok(origins)
         };
         shared.readers.run(read).await
+    }
+
+    /// Returns the origins of the writes in the shares that were open before this version.
+    pub(super) fn of_open_writes(
+        &self,
+        primary: &PrimaryState,
+        partition: Partition,
+        began: u64,
+    ) -> Result<BTreeMap<Bytes, Origin>, CopyError> {
+        let mut writes = BTreeMap::new();
+        let Some(journal) = self.transfers.own_journal(primary, partition)?.whole else { return Ok(writes) };
+        for id in open_transactions(&journal) {
+            let origin = self
+                .read(primary, partition, Some(position_of_share(id)), 0)?
+                .unwrap_or(Origin::Own(journal.version));
+            if origin.version() < began && !planted(Mutation::ShareOutlivesDeletion) {
+                writes.extend(
+                    keys_of_shares(&journal, |other| other == id).into_iter().map(|key| (key, origin)),
+                );
+            }
+        }
+        Ok(writes)
     }
 
     /// Returns the version up to which the merged copies have had every record.

@@ -178,6 +178,8 @@ struct Merge {
     /// The keys of the shares that were open here when the copy was lost. A newer record of such a key shows
     /// that its transaction has ended, so the share must not overwrite it.
     open: BTreeSet<Bytes>,
+    /// The origins of these writes, where they can be compared with the deletions of the copy.
+    inherited: BTreeMap<Bytes, Origin>,
     /// The version up to which a record was deleted if this node lacks it.
     forgotten_here: u64,
     /// Whether a further copy may follow.
@@ -239,8 +241,16 @@ impl Rejoiner {
         let (mut listing, mut positions) = (self.transfers.listing(transfer), Vec::new());
         let (of_journal, mut has_journal) = (position_of(&journal_key(partition)), false);
         let forgotten = self.transfers.forgotten(transfer).await?;
+        let common = self.shared.state().common_term(node, partition);
+        let inherited = self.inherited_writes(
+            transfer,
+            common.map_or(unmerged.first_term, |it| unmerged.first_term.min(it + 1)),
+        );
+        let outlived = inherited.iter().filter(|(_, origin)| forgotten.deletes(0, Some(**origin)));
+        let mut outlived = BTreeMap::from_iter(outlived.map(|(key, _)| (position_of(key), key.clone())));
         let mut deleted = Vec::new();
         while let Some(Stretch { mut mine, theirs }) = listing.next().await? {
+            theirs.iter().for_each(|(position, ..)| drop(outlived.remove(position)));
             deleted.extend(self.compare_origins(partition, &mut mine, &theirs, forgotten).await?);
             has_journal |=
                 theirs.iter().any(|&(position, _, is_tombstone)| position == of_journal && !is_tombstone);
@@ -252,18 +262,21 @@ impl Rejoiner {
             has_journal.then_some(of_journal).into_iter().chain(scattered(&positions)).collect();
         let (work, keys) = (Work::Rejoin(node), positions.len() as u64);
         self.tasks.add_work(work, "rejoin", "data of an older generation", keys, 0);
-        let common = self.shared.state().common_term(node, partition);
         let forgotten_here = self.shared.forgotten_before(partition, unmerged);
         let mut merge = Merge {
             transfer,
             unmerged: *unmerged,
             common,
             open: self.keys_of_older_shares(transfer),
+            inherited,
             forgotten_here,
             needs_origins: self.origins.are_needed(transfer),
         };
         let merged = async {
             let voted = self.merge_positions(&mut merge, &positions).await?;
+            for key in outlived.into_values().filter(|key| !voted.contains(key)) {
+                self.drop_open_write(&merge, key).await?;
+            }
             self.delete_forgotten(&merge, &deleted, &voted, forgotten).await
         };
         let merged = merged.await;
@@ -381,6 +394,12 @@ impl Rejoiner {
             return Ok(Verdict::Leave);
         }
         if current.is_none() && theirs.value.is_none() {
+            // An open share would create the key.
+            if merge.inherited.get(&theirs.key).is_some_and(|origin| origin.version() < theirs.version)
+                && is_unseen(theirs, &merge.unmerged)
+            {
+                return Ok(Verdict::Write);
+            }
             self.order(merge, primary, Vec::from_iter((here > 0).then(|| theirs.clone())), theirs)?;
         }
         Ok(across_branches(
@@ -401,6 +420,46 @@ impl Rejoiner {
         };
         let state = self.shared.state();
         keys_of_shares(&journal, |id| Doubt::of(&state, id).concerns(partition)).into_iter().collect()
+    }
+
+    /// Returns the origins of the writes that were open here before this term.
+    fn inherited_writes(
+        &self,
+        Transfer { partition, term, .. }: Transfer,
+        first: Term,
+    ) -> BTreeMap<Bytes, Origin> {
+        let read =
+            |primary: &mut PrimaryState| self.origins.of_open_writes(primary, partition, version(first, 0));
+        // No share of a damaged journal is applied.
+        self.cells.with_primary(partition, term, read).and_then(Result::ok).unwrap_or_default()
+    }
+
+    /// Returns the journal for the next write, if an older share in it must lose its write of this key.
+    fn journal_without(
+        &self,
+        merge: &Merge,
+        primary: &mut PrimaryState,
+        key: &Bytes,
+    ) -> Result<Option<Record>, CopyError> {
+        if merge.open.contains(key)
+            && let OwnJournal { whole: Some(mut mine), slots } =
+                self.transfers.own_journal(primary, merge.transfer.partition)?
+            && !without_writes(&mut mine, |other| other == key).is_empty()
+        {
+            return self.transfers.order_slots(primary, KEY_RECORDS, mine, &slots).map(Some);
+        }
+        Ok(None)
+    }
+
+    /// Keeps an open share from creating a key that the replica has deleted and forgotten since.
+    async fn drop_open_write(&self, merge: &Merge, key: Bytes) -> Result<(), CopyError> {
+        let write = |primary: &mut PrimaryState| {
+            if let Some(journal) = self.journal_without(merge, primary, &key)? {
+                self.transfers.order(primary, vec![journal]);
+            }
+            Ok(())
+        };
+        self.transfers.when_room(merge.transfer, KEY_RECORDS, write).await
     }
 
     /// Merges the replica's records at these positions. Returns the keys of its shares.
@@ -498,13 +557,7 @@ impl Rejoiner {
             }
             staged.iter().try_for_each(|staged| self.transfers.check_stage(primary, staged))?;
             let mut records = records_for(theirs, staged.as_ref().map_or(0, |staged| staged.id));
-            if merge.open.contains(&theirs.key)
-                && let OwnJournal { whole: Some(mut mine), slots } =
-                    self.transfers.own_journal(primary, transfer.partition)?
-                && !without_writes(&mut mine, |key| *key == theirs.key).is_empty()
-            {
-                records.push(self.transfers.order_slots(primary, KEY_RECORDS, mine, &slots)?);
-            }
+            records.extend(self.journal_without(merge, primary, &theirs.key)?);
             self.order(merge, primary, records, theirs)?;
             Ok(verdict)
         };
@@ -596,7 +649,7 @@ impl Rejoiner {
             if incomplete > 0 {
                 message.push_str(&format!(
                     "; {incomplete} collections were not taken, because the returned node lacks pages of \
-                     them (their keys are in this node's log)"
+                     them (their keys are in this node's log); another returned node may have them whole"
                 ));
             }
             self.shared.report(Severity::Warning, node, message);
