@@ -126,6 +126,23 @@ fn faults_that_show(planted: Option<&str>) -> Profile {
         Some("KeepRebuiltCopy" | "VotersStayPut") => Profile::Absences,
         Some("SwitchPastWrite" | "SwitchPastPop") => Profile::Moves,
         Some("HistoryEndsAtLimit") => Profile::History,
+        Some("TimeOfOwnNode" | "TurnIsStall" | "LockHidesPages") => Profile::Sharing,
+        Some("RefuseAfterOrdering" | "StaysFull") => Profile::Disk,
+        Some("VoteWithoutRoom") => Profile::Full,
+        Some("KeepHungDisk" | "TrustSilence") => Profile::Half,
+        Some(
+            "HeadApart" | "TreeIdOfKey" | "OnlyDeleteFrees" | "SweepStage" | "ExpiringPages" | "MergePages"
+            | "PublishedPages" | "LostPageIsEmpty" | "CallAtOwnTime" | "EntryIdOfClock" | "HideExpiredField"
+            | "HeadUnderProtocol1" | "PointerToVersion" | "HeadBeforePages" | "IgnoreReceipt",
+        ) => Profile::Collections,
+        Some("StepsInPlace" | "SweepShadows" | "NoReserve") => Profile::Steps,
+        Some("PagingDropsExpiry") => Profile::Large,
+        _ => faults_for_losses(planted),
+    }
+}
+
+fn faults_for_losses(planted: Option<&str>) -> Profile {
+    match planted {
         Some(
             "ForgetStandIn"
             | "EmptyAdoptedStandIn"
@@ -149,7 +166,6 @@ fn faults_that_show(planted: Option<&str>) -> Profile {
             | "ReassembleBesidePrimary"
             | "ReassembleUnflushed",
         ) => Profile::Reassembly,
-        Some("TimeOfOwnNode" | "TurnIsStall" | "LockHidesPages") => Profile::Sharing,
         Some("KeepStrayPage") => Profile::GiveUp,
         Some(
             "OlderBaseDecides"
@@ -162,16 +178,6 @@ fn faults_that_show(planted: Option<&str>) -> Profile {
         Some("ReconcileOlderGeneration" | "OverwriteUnmerged" | "TermsOfTheLostSide" | "ServeUncompared") => {
             Profile::Takeover
         }
-        Some("RefuseAfterOrdering" | "StaysFull") => Profile::Disk,
-        Some("VoteWithoutRoom") => Profile::Full,
-        Some("KeepHungDisk" | "TrustSilence") => Profile::Half,
-        Some(
-            "HeadApart" | "TreeIdOfKey" | "OnlyDeleteFrees" | "SweepStage" | "ExpiringPages" | "MergePages"
-            | "PublishedPages" | "LostPageIsEmpty" | "CallAtOwnTime" | "EntryIdOfClock" | "HideExpiredField"
-            | "HeadUnderProtocol1" | "PointerToVersion" | "HeadBeforePages" | "IgnoreReceipt",
-        ) => Profile::Collections,
-        Some("StepsInPlace" | "SweepShadows" | "NoReserve") => Profile::Steps,
-        Some("PagingDropsExpiry") => Profile::Large,
         _ => faults_for_transactions(planted),
     }
 }
