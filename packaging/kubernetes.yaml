@@ -1,3 +1,5 @@
+# Generated from packaging/chart by packaging/manifest.
+#
 # A cluster of three nodes on Kubernetes. Build the image of packaging/Dockerfile, and push it to where your machines
 # pull images. Then begin with the secrets:
 #
@@ -9,12 +11,23 @@
 # To add a node: kubectl scale statefulset caskade --replicas 4. Before you remove one, move its data away:
 # kubectl exec caskade-0 -- caskctl plan leave NODE --commit --wait. Its container then ends with code 78 until you scale
 # down. A new pod on its volume joins as a new node.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: caskade
+spec:
+  # Each key has two copies: a drained machine must not take the second one before the first is back.
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: caskade}
+---
 apiVersion: v1
 kind: Service
 metadata:
   name: caskade
   labels: {app.kubernetes.io/name: caskade}
 spec:
+  type: ClusterIP
   # For clients: any node that is ready takes any request.
   selector: {app.kubernetes.io/name: caskade}
   ports:
@@ -33,16 +46,6 @@ spec:
   ports:
     - {name: peers, port: 7901}
 ---
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: caskade
-spec:
-  # Each key has two copies: a drained machine must not take the second one before the first is back.
-  maxUnavailable: 1
-  selector:
-    matchLabels: {app.kubernetes.io/name: caskade}
----
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -57,7 +60,8 @@ spec:
     matchLabels: {app.kubernetes.io/name: caskade}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: caskade}
+      labels:
+        app.kubernetes.io/name: caskade
     spec:
       # A node hands its partitions over before it stops; it waits up to 4 minutes for copies that others still make.
       terminationGracePeriodSeconds: 300
@@ -65,12 +69,13 @@ spec:
       # The variables that describe the services would begin with CASKADE_, like settings.
       enableServiceLinks: false
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -86,6 +91,10 @@ spec:
       containers:
         - name: caskd
           image: caskade:0.4.0
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
           command: [bash, -ec]
           args:
             - |
@@ -107,18 +116,44 @@ spec:
             - {name: CASKADE_ADVERTISE, value: $(POD_NAME).caskade-nodes.$(NAMESPACE).svc}
             - name: CASKADE_BOOTSTRAP
               value: caskade-0.caskade-nodes:7901,caskade-1.caskade-nodes:7901,caskade-2.caskade-nodes:7901
-            # A cluster is founded only if all three answer and are empty, so a pod that has lost its volume founds none.
+            # A cluster is founded only if all of these answer and are empty, so a pod that has lost its volume founds none.
             - {name: CASKADE_BOOTSTRAP_EXPECT, value: "3"}
             - {name: CASKADE_CLUSTER_SECRET_FILE, value: /run/caskade/secret}
-            # Clients see a single Redis server. Cluster clients need "cluster" instead (docs/clients.md).
+            # With standalone, clients see a single Redis server. Cluster clients need "cluster" instead (docs/clients.md).
             - {name: CASKADE_REDIRECT, value: standalone}
             - name: CASKADE_REQUIREPASS
-              valueFrom: {secretKeyRef: {name: caskade, key: password}}
+              valueFrom: {secretKeyRef: {name: "caskade", key: "password"}}
             - name: CASKADE_HTTP_TOKEN
-              valueFrom: {secretKeyRef: {name: caskade, key: metrics}}
+              valueFrom: {secretKeyRef: {name: "caskade", key: "metrics"}}
             # For caskctl, which you run in this container.
             - name: CASKADE_PASSWORD
-              valueFrom: {secretKeyRef: {name: caskade, key: password}}
+              valueFrom: {secretKeyRef: {name: "caskade", key: "password"}}
+          # Kubernetes may update this pod while another one is down, and no disruption budget applies to an update.
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - bash
+                  - -c
+                  - |
+                    #!/usr/bin/env bash
+                    # Delays the stop of this node while the cluster needs it, for at most $1 seconds.
+                    misses=0
+                    while ((SECONDS < $1)); do
+                        status=$(timeout 5 caskctl --json status | tr -d ' \n')
+                        if [[ $status == *'"state":"serving"'* && $status =~ \"node_id\":\"([^\"]+) ]]; then
+                            misses=0
+                            timeout 15 caskctl node can-stop "${BASH_REMATCH[1]}" && exit
+                        elif ((++misses == 5)); then
+                            # A node that has not served for longer than an election protects no key.
+                            exit 0
+                        fi
+                        sleep 2
+                    done
+                    echo "the cluster still needs this node after $1 s; keys may be unavailable until it returns" >&2
+                    exit 1
+                  - before-stop
+                  - "260"
           ports:
             - {name: redis, containerPort: 7900}
             - {name: peers, containerPort: 7901}
@@ -139,12 +174,11 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
           resources:
-            requests: {cpu: "1", memory: 2Gi}
-            limits: {memory: 2Gi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+            limits:
+              memory: 2Gi
+            requests:
+              cpu: "1"
+              memory: 2Gi
           volumeMounts:
             - {name: data, mountPath: /var/lib/caskade}
             - {name: secret, mountPath: /etc/caskade, readOnly: true}
@@ -153,8 +187,8 @@ spec:
       volumes:
         - name: secret
           secret:
-            secretName: caskade
-            items: [{key: cluster, path: cluster}]
+            secretName: "caskade"
+            items: [{key: "cluster", path: cluster}]
         - name: run
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
         # caskctl keeps the keys of an export, an import or a restore here.

@@ -1,0 +1,117 @@
+"""The rendered commands, probes and hooks work with real nodes."""
+
+import json
+import subprocess
+import unittest
+
+from pods import WAIT_MAX_S, Release, eventually
+from rendering import Failed, render
+
+KEYS = {f"key:{number}": f"value:{number}" for number in range(300)}
+
+
+def status(node):
+    return json.loads(node.caskctl("--json", "status"))
+
+
+def write_keys(node):
+    eventually(lambda: node.caskctl("mset", *(word for pair in KEYS.items() for word in pair)))
+
+
+def upgrade_check(values, *flags):
+    return render(values, "--is-upgrade", *flags)["Job/caskade-check"]
+
+
+class Processes(unittest.TestCase):
+    def assert_keys(self, node):
+        self.assertEqual(eventually(lambda: node.caskctl("mget", *KEYS)).split(), list(KEYS.values()))
+
+    def test_keys_survive_the_replacement_of_every_volume_and_return_from_a_backup(self):
+        release = Release(self, "production")
+        release.secrets["logins"] = {"peers": "the secret of this cluster", "redis-password": "a 'b' $c", "token": "t0ken"}
+        release.issue_certificate("certificate")
+        release.run_job(release.objects["Job/caskade-check"])
+        release.start()
+        nodes = release.nodes
+        self.assertIn("7200000", nodes[0].caskctl("config", "get", "repair_interval_ms"))
+        self.assertRegex(nodes[0].caskctl("config", "get", "together"), r"1\W+3")
+        write_keys(nodes[0])
+        check = upgrade_check("production")
+        eventually(lambda: release.run_job(check))
+        release.run_job(release.objects["CronJob/caskade-backup"])
+
+        [endpoint] = release.objects["ServiceMonitor/caskade"]["spec"]["endpoints"]
+        token = endpoint["authorization"]["credentials"]
+        login = {"Authorization": f"Bearer {release.secrets[token['name']][token['key']]}"}
+        self.assertIn("caskade_lease_held", nodes[1].fetch(endpoint, login))
+
+        # Only the hook and the probe pace these steps, as in Kubernetes.
+        for index in range(3):
+            before = status(nodes[index])
+            nodes[index].delete()
+            release.delete_volume(index)
+            release.create_node(index).wait_for("readinessProbe")
+            after = status(nodes[index])
+            self.assertEqual(after["cluster_id"], before["cluster_id"])
+            self.assertNotEqual(after["node_id"], before["node_id"])
+        self.assert_keys(nodes[0])
+        eventually(lambda: self.assertEqual(len(status(nodes[0])["members"]), 3))
+
+        for index in range(3):
+            nodes[index].crash()
+            release.delete_volume(index)
+        release.start()
+        self.assertEqual(eventually(lambda: nodes[0].caskctl("DBSIZE")), "0")
+        release.run_job(release.objects["CronJob/caskade-restore"])
+        self.assert_keys(nodes[2])
+
+    def test_no_update_stops_a_node_while_another_one_is_down(self):
+        release = Release(self, "default")
+        release.start()
+        nodes = release.nodes
+        write_keys(nodes[0])
+        check = upgrade_check("default", "--set=auth.existingSecret=caskade")
+        eventually(lambda: release.run_job(check))
+        with self.assertRaisesRegex(Failed, "caskade-2 is still a member"):
+            release.run_job(upgrade_check("default", "--set=auth.existingSecret=caskade,nodes=2"))
+
+        nodes[0].crash()
+        for index in 1, 2:
+            nodes[index].caskctl("wait", "node", "caskade-0", "down", "--timeout", "3m")
+            nodes[index].wait_for("readinessProbe")
+        with self.assertRaisesRegex(Failed, "a restart is not safe now"):
+            release.run_job(check)
+        with self.assertRaisesRegex(Failed, "still needs this node after 1 s"):
+            nodes[2].execute(*nodes[2].stop_hook()[:-1], "1")
+
+        hook = nodes[2].spawn(nodes[2].stop_hook(), subprocess.PIPE)
+        for _ in range(2):
+            self.assertIn("must not stop now", hook.stdout.readline())
+        self.assert_keys(nodes[1])
+        release.create_node(0)
+        self.assertIn("can stop now", hook.communicate(timeout=WAIT_MAX_S)[0])
+        self.assertEqual(hook.returncode, 0)
+        nodes[2].crash()
+        self.assert_keys(nodes[1])
+
+    def test_first_pod_alone_founds_no_cluster_and_can_be_deleted(self):
+        node = Release(self, "default").create_node(0)
+        node.wait_for("startupProbe")
+        node.probe("livenessProbe")
+        eventually(lambda: self.assertRaisesRegex(AssertionError, "1 of the 3 empty nodes", node.probe, "readinessProbe"))
+        node.delete()
+
+    def test_single_node_serves_the_users_of_a_mounted_file(self):
+        release = Release(self, "single")
+        release.secrets["users"] = {"acl": "user shop on >word ~* +@all\n"}
+        release.run_job(release.objects["Job/trial-check"])
+        release.start()
+        self.assertEqual(release.nodes[0].caskctl("--user=shop", "--pass=word", "ACL", "WHOAMI"), "shop")
+        self.assertNotIn("lifecycle", release.nodes[0].spec)
+        release.run_job(render("single", "--is-upgrade", "--set=auth.existingSecret=trial")["Job/trial-check"])
+
+    def test_wrong_setting_fails_before_any_node_starts(self):
+        for setting, error in ("replica=3", "--replica"), ("sync=sometimes", "sometimes"):
+            release = Release(self, "default", f"--set=settings.{setting}")
+            with self.assertRaisesRegex(Failed, error):
+                release.run_job(release.objects["Job/caskade-check"])

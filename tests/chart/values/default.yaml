@@ -1,0 +1,2 @@
+# The defaults of the chart, with a secret that it creates.
+{}
