@@ -325,13 +325,17 @@ pub enum Mutation {
     InheritedShareIsNew,
     /// The expiry of a key after a takeover counts as a change of the new generation (R32).
     ExpiryIsNew,
+    /// A merged queue comes without the pops that its copy has not returned.
+    MergeDropsPop,
+    /// The return of popped elements after a takeover counts as a client's change.
+    ReturnIsNew,
     /// A share that is still open at a merge creates a key that the merged copy has deleted since (R32).
     ShareOutlivesDeletion,
 }
 
 impl Mutation {
     /// Every planted bug.
-    pub const ALL: [Self; 159] = [
+    pub const ALL: [Self; 161] = [
         Self::OldTermAfterRestart,
         Self::Gaps,
         Self::AcknowledgePastFailure,
@@ -490,6 +494,8 @@ impl Mutation {
         Self::ForgetOrigins,
         Self::InheritedShareIsNew,
         Self::ExpiryIsNew,
+        Self::MergeDropsPop,
+        Self::ReturnIsNew,
         Self::ShareOutlivesDeletion,
     ];
 }

@@ -172,6 +172,8 @@ fn faults_for_losses(planted: Option<&str>) -> Profile {
             | "ForgetOrigins"
             | "InheritedShareIsNew"
             | "ExpiryIsNew"
+            | "ReturnIsNew"
+            | "MergeDropsPop"
             | "ShareOutlivesDeletion",
         ) => Profile::OlderBase,
         Some("AnyAssignment") => Profile::Membership,

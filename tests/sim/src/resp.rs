@@ -5,6 +5,7 @@
 //! only transactions run, and must succeed again afterwards. [`pipelines`], [`strangers`], [`votes`] and
 //! [`counts`] have seeds of their own.
 
+pub(crate) mod abandoned_pops;
 pub(crate) mod bursts;
 pub(crate) mod caches;
 pub(crate) mod counts;

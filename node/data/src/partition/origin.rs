@@ -1,8 +1,8 @@
 //! The *origins* of records whose versions are newer than their contents (rule R32). Pure.
 //!
 //! In a merge by value, a record of the present generation wins. That is wrong for one that no client of this
-//! generation has asked for: the result of an earlier merge, an expiry, or a share that was already open.
-//! Such a record is written with an origin, which is replicated like it:
+//! generation has asked for: the result of an earlier merge, an expiry, the return of a pop, or a share that
+//! was already open. Such a record is written with an origin, which is replicated like it:
 //!
 //! ```text
 //! version of the key here, or 0 without a record | version of its content | 0, unless it was merged
@@ -80,7 +80,7 @@ pub(super) enum Cause {
     Request,
     /// The share of a transaction, which may have been open before this generation.
     Share(TransactionId),
-    /// The primary's own upkeep, such as the removal of expired keys or fields.
+    /// The primary's own upkeep, such as the removal of expired keys, or the return of popped elements.
     Upkeep,
 }
 
@@ -89,6 +89,9 @@ impl Cause {
         match action {
             Action::TwoPhase(id, _) => Self::Share(*id),
             Action::Transaction(it) if it.keys().next().is_some_and(|key| is_alarm(key)) => Self::Upkeep,
+            Action::Once(once) if once.transaction().is_none() && !planted(Mutation::ReturnIsNew) => {
+                Self::Upkeep
+            }
             action if action.writes() => Self::Request,
             _ => Self::Upkeep,
         }
@@ -160,10 +163,16 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         let of_share = if let Cause::Share(id) = cause { stored(position_of_share(id), 0) } else { None };
         let is_upkeep = matches!(cause, Cause::Upkeep);
         let inherited = |key: &Bytes| {
-            let former =
-                newest(key).filter(|it| is_upkeep || (1..=now.cluster_ms).contains(&it.expiry_ms))?;
-            let own = (former.version < began).then_some(Origin::Own(former.version));
-            stored(position_of(key), former.version).or(own).filter(|_| !planted(Mutation::ExpiryIsNew))
+            let former = self
+                .newest_pending(key)
+                .cloned()
+                .map_or_else(|| node.stored(key).ok(), |it| Some(Some(it)))?;
+            let here = former.as_ref().map_or(0, |it| it.version);
+            let has_expired = former.is_some_and(|it| (1..=now.cluster_ms).contains(&it.expiry_ms));
+            if !(is_upkeep || has_expired) || planted(Mutation::ExpiryIsNew) {
+                return None;
+            }
+            stored(position_of(key), here).or((here < began).then_some(Origin::Own(here)))
         };
         let of_clients =
             records.iter().zip(self.last() + 1..).filter(|(record, _)| !is_internal(&record.key));

@@ -16,6 +16,7 @@ use rand::seq::SliceRandom;
 use super::ledger::{Ledger, key};
 use super::restored::{MARKS_MS, pass};
 use super::{FORM_MAX, Failed, Report, records, wait_healed};
+use crate::resp::abandoned_pops::Queues;
 use crate::resp::restored_votes::Writer;
 use crate::world::{Shape, World};
 
@@ -23,6 +24,8 @@ use crate::world::{Shape, World};
 const PLAIN_WORLDS: u64 = 20;
 /// Time in which a dead node is declared down, or a started one serves, in milliseconds.
 const CHANGE_MS: u64 = 5_000;
+/// Time in which the receipt of a pop expires, in milliseconds.
+const RECEIPT_MS: u64 = 25_000;
 
 /// Runs one seed.
 pub(super) async fn simulate(seed: u64, mut rng: StdRng) -> Result<Report, Failed> {
@@ -42,6 +45,8 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng) -> Result<Report, Faile
     let trace = ledger.world.lock().trace();
     let report = if has_two_merges {
         two_merges(&ledger, &mut rng).await
+    } else if seed % 16 == 10 {
+        returned_pops(&ledger, &mut rng, seed / 16 % 3 == 2).await
     } else if seed % 8 == 1 {
         unrequested_writes(&ledger, &mut rng, seed / 8 % 3).await
     } else {
@@ -125,6 +130,29 @@ async fn unrequested_writes(ledger: &Ledger, rng: &mut StdRng, course: u64) -> R
         [] => Ok(Report { faults: 1, ..ledger.check().await? }),
         stale => Err(format!("{stale:?} lack an acknowledged transaction")),
     }
+}
+
+/// After its takeover, the base returns popped jobs to queues that the other nodes have changed. `is_late`:
+/// these have returned the jobs, too.
+async fn returned_pops(ledger: &Ledger, rng: &mut StdRng, is_late: bool) -> Result<Report, String> {
+    let world = &ledger.world;
+    wait_healed(world, &mut [], FORM_MAX).await?;
+    let mut nodes = [0, 1, 2];
+    nodes.shuffle(rng);
+    let [base, second, third] = nodes;
+    pass(world, MARKS_MS).await?;
+    let mut queues = Queues::abandon(world, base, rng).await?;
+    pass(world, if is_late { RECEIPT_MS } else { CHANGE_MS }).await?;
+    queues.push_more(rng).await?;
+    world.lock().crash(second, true);
+    world.lock().crash(third, true);
+    world.lock().start(base);
+    take_over(world, base).await?;
+    pass(world, RECEIPT_MS).await?;
+    ledger.recover(&mut []).await?;
+    pass(world, RECEIPT_MS).await?;
+    queues.check(rng).await?;
+    Ok(Report { faults: 1, ..ledger.check().await? })
 }
 
 /// `course`: 0 is a takeover, 1 a takeover and a lost disk, 2 a fork, and 3 the restore of a last copy.

@@ -26,7 +26,7 @@ impl Forgotten {
     /// Returns whether a copy that lacks a live record of the primary has deleted it.
     pub(super) fn deletes(self, here: u64, origin: Option<Origin>) -> bool {
         match origin.unwrap_or(Origin::Own(here)) {
-            Origin::Own(version) => version <= self.shared,
+            Origin::Own(version) => (1..=self.shared).contains(&version),
             Origin::Merged(version) => version <= self.own,
         }
     }

@@ -9,7 +9,7 @@
 //! [`gather`] collects the copies that are [`lacking`] a large share of the store, and [`file_pass`] sends
 //! them its files in their order. [`floor`] has the lowest rate of the copies that restore redundancy.
 //! [`forgotten`] has the deletions without a tombstone, and [`origins`] the results of earlier merges.
-//! [`regain`] fetches a lost history.
+//! [`open_pops`] keeps the undelivered elements of merged queues. [`regain`] fetches a lost history.
 
 mod bequest;
 mod copier;
@@ -22,6 +22,7 @@ mod journals;
 mod lacking;
 mod listing;
 mod newest;
+mod open_pops;
 mod origins;
 mod pace;
 mod reconciler;

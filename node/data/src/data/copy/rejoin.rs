@@ -32,6 +32,7 @@ use parking_lot::Mutex;
 use super::forgotten::Forgotten;
 use super::journals::OwnJournal;
 use super::listing::{Stretch, scattered};
+use super::open_pops::OpenPops;
 use super::origins::Origins;
 use super::restage::{has_same_content, head_of, records_for};
 use super::transfer::{CopyError, POSITIONS_PER_ASK, Transfer, Transfers};
@@ -184,6 +185,7 @@ struct Merge {
     forgotten_here: u64,
     /// Whether a further copy may follow.
     needs_origins: bool,
+    pops: OpenPops,
 }
 
 /// Merges copies of an older generation into this node's.
@@ -242,14 +244,15 @@ impl Rejoiner {
         let (of_journal, mut has_journal) = (position_of(&journal_key(partition)), false);
         let forgotten = self.transfers.forgotten(transfer).await?;
         let common = self.shared.state().common_term(node, partition);
-        let inherited = self.inherited_writes(
-            transfer,
-            common.map_or(unmerged.first_term, |it| unmerged.first_term.min(it + 1)),
-        );
+        let first_own = common.map_or(unmerged.first_term, |it| unmerged.first_term.min(it + 1));
+        let inherited = self.inherited_writes(transfer, first_own);
         let outlived = inherited.iter().filter(|(_, origin)| forgotten.deletes(0, Some(**origin)));
         let mut outlived = BTreeMap::from_iter(outlived.map(|(key, _)| (position_of(key), key.clone())));
         let mut deleted = Vec::new();
-        while let Some(Stretch { mut mine, theirs }) = listing.next().await? {
+        let mut pops = OpenPops::default();
+        while let Some(stretch) = listing.next().await? {
+            pops.fetch_settled(&self.transfers, transfer, &stretch, version(first_own, 0)).await?;
+            let Stretch { mut mine, theirs } = stretch;
             theirs.iter().for_each(|(position, ..)| drop(outlived.remove(position)));
             deleted.extend(self.compare_origins(partition, &mut mine, &theirs, forgotten).await?);
             has_journal |=
@@ -271,6 +274,7 @@ impl Rejoiner {
             inherited,
             forgotten_here,
             needs_origins: self.origins.are_needed(transfer),
+            pops,
         };
         let merged = async {
             let voted = self.merge_positions(&mut merge, &positions).await?;
@@ -359,6 +363,9 @@ impl Rejoiner {
         mut records: Vec<Record>,
         theirs: &Record,
     ) -> Result<(), CopyError> {
+        if !records.is_empty() {
+            merge.pops.reopen(&self.transfers, primary, &theirs.key)?;
+        }
         if merge.needs_origins {
             self.origins.add(primary, merge.transfer.partition, &mut records, theirs)?;
         }
@@ -400,7 +407,9 @@ impl Rejoiner {
             {
                 return Ok(Verdict::Write);
             }
-            self.order(merge, primary, Vec::from_iter((here > 0).then(|| theirs.clone())), theirs)?;
+            if here == 0 {
+                self.order(merge, primary, Vec::new(), theirs)?;
+            }
         }
         Ok(across_branches(
             verdict(current.as_ref(), theirs, &merge.unmerged),
@@ -495,6 +504,7 @@ impl Rejoiner {
                         && !is_origin(&record.key)
                         && !voted.contains(&record.key)
                     {
+                        merge.pops.note(&record);
                         self.merge_record(merge, &record, &[]).await?;
                     }
                 }
