@@ -40,7 +40,7 @@ use crate::runtime::check::examine;
 use crate::runtime::listener::listen;
 use crate::runtime::preflight::{self, NotStarted, Preflight};
 use crate::runtime::reload::Reload;
-use crate::runtime::{Node, note_last_words, service_manager};
+use crate::runtime::{Node, known_users, note_last_words, service_manager};
 use crate::supervise::{EXIT_PART_ENDED, Part, PartEnded, Supervisor, contained};
 
 /// Time limit for the process to stop after a part of the node has ended.
@@ -376,7 +376,8 @@ async fn serve(
     reload.set_security(security.clone());
     let ports = Ports::open(&settings, supervisor)?;
     let start = Start::begin();
-    let room = WaitingRoom::new(start.clone(), security.clone(), settings.max_clients as usize);
+    let room = WaitingRoom::new(start.clone(), security.clone(), settings.max_clients as usize)
+        .knowing(&known_users::read(&settings.data_dir), settings.databases);
     let waiting_rooms = ports.answer_while_starting(&start, &security, room.clone())?;
     let starting = async {
         let secret = preflight::finish(checks, &settings, command_line).await?;

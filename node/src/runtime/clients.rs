@@ -91,6 +91,7 @@ impl Node {
                 (node.stats.snapshot().connections_refused, access.denials().throttled)
             }) => match never {},
             never = node.share_default_user(&access) => match never {},
+            never = super::known_users::keep(&node.settings.data_dir, &access) => match never {},
         }
     }
 

@@ -7,6 +7,7 @@ mod from_settings;
 pub(crate) mod fuzz;
 mod inbound;
 mod kept_load;
+pub(crate) mod known_users;
 mod last_words;
 pub(crate) mod listener;
 mod live_settings;

@@ -201,7 +201,20 @@ fn handshake_waits_for_a_slow_store_and_is_checked_afterwards() {
         let mut cluster =
             disks.under(Builder::new(1).variable("CASKADE_DISK_TIMEOUT_MS", "3600000")).start().await?;
         let node = cluster.node_mut(0)?;
+        let mut early = BufReader::new(TcpStream::connect(node.addr()).await?).lines();
+        early
+            .get_mut()
+            .write_all(b"ACL SETUSER app on >word +@all ~* &*\r\nACL SETUSER fixed on >word +set ~*\r\n")
+            .await?;
+        eventually("the node stores its users", SOON, async || {
+            ensure!(std::fs::read_to_string(node.data_dir().join("users.known"))?.contains("fixed"));
+            Ok(())
+        })
+        .await?;
         node.stop().await?;
+        // The node has missed the deletion of a user.
+        let known = node.data_dir().join("users.known");
+        std::fs::write(&known, std::fs::read_to_string(&known)? + "user deleted on >word +@all ~*\n")?;
         node.add_flags(&[("--requirepass", "secret")]);
         disks.delay(0, SlowDisks::HUNG, Duration::ZERO)?;
         node.spawn()?;
@@ -222,6 +235,16 @@ fn handshake_waits_for_a_slow_store_and_is_checked_afterwards() {
         let mut replies = BufReader::new(stream).lines();
         ensure!(replies.next_line().await?.is_some_and(|reply| reply.starts_with("-LOADING")));
         clients.push((replies, ["-LOADING"; 3]));
+        let mut answered = Vec::new();
+        for (user, expected) in [("app", Some("*3")), ("deleted", None), ("fixed", None)] {
+            let mut replies = BufReader::new(TcpStream::connect(node.addr()).await?).lines();
+            let commands = format!("AUTH {user} word\r\nSELECT 1\r\nCLIENT SETNAME x\r\nSUBSCRIBE news\r\n");
+            replies.get_mut().write_all(commands.as_bytes()).await?;
+            for _ in 0..3 {
+                ensure!(replies.next_line().await?.as_deref() == Some("+OK"));
+            }
+            answered.push((replies, expected));
+        }
         eventually("caskctl has the cause", SOON, async || {
             let text =
                 run(tool("caskctl", &node.addr(), &["--pass", "secret", "status"])?).await?.refusal()?;
@@ -230,6 +253,9 @@ fn handshake_waits_for_a_slow_store_and_is_checked_afterwards() {
         })
         .await?;
         disks.delay(0, Duration::ZERO, Duration::ZERO)?;
+        for (mut replies, expected) in answered {
+            ensure!(replies.next_line().await?.as_deref() == expected);
+        }
         for (mut replies, expected) in clients {
             for code in expected {
                 let reply = replies.next_line().await?.context("the connection is closed")?;

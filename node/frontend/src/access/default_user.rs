@@ -72,6 +72,16 @@ impl Access {
         (!user.is_open()).then(|| String::from_utf8_lossy(&user.line()).into_owned())
     }
 
+    /// Returns the users that this node's own settings do not define, in the form of an ACL file.
+    #[doc(hidden)]
+    pub fn users_of_cluster(&self) -> Vec<u8> {
+        let own = Origins::default().usual(&self.options);
+        let is_own = |user: &User| {
+            *user == own || self.has_file() && (user.name != DEFAULT || self.origins.lock().is_defined)
+        };
+        super::file::text(self.users().iter().map(AsRef::as_ref).filter(|user| !is_own(user)))
+    }
+
     /// Returns a warning with its remedy, if the default user is not the one that the settings suggest.
     #[doc(hidden)]
     pub fn default_user_warning(&self) -> Option<&'static str> {

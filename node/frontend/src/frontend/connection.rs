@@ -30,6 +30,7 @@ use super::limits::ClientLimits;
 use super::pipeline::{OUT_BYTES_MAX, Pipeline};
 use super::protocol::{Accepted, ClientProtocol, Halt, Interrupt};
 use super::read_ahead::ReadAhead;
+use super::security::EarlyInput;
 use super::threads::ClientThreads;
 use crate::mutation::{Mutation, planted};
 
@@ -37,6 +38,9 @@ use crate::mutation::{Mutation, planted};
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Upper bound of the output that waits for a batch. A longer one gains nothing, and delays the others.
 const BATCHED_BYTES_MAX: usize = 32 << 10;
+
+/// The only reply that a handshake gets before it has run.
+pub(super) const OK: &str = "+OK\r\n";
 
 /// A connection and its requests in flight.
 pub(super) struct Connection<P: ClientProtocol, S> {
@@ -49,6 +53,8 @@ pub(super) struct Connection<P: ClientProtocol, S> {
     /// Changes when users are changed, deleted or reloaded.
     users: watch::Receiver<u64>,
     input: BytesMut,
+    /// See [`EarlyInput::answered`].
+    answered: BytesMut,
     pipeline: Pipeline<P::Reply>,
     memory: ConnectionMemory,
     /// Read nothing more, but answer every request that was read.
@@ -70,6 +76,7 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
             threads: Arc::clone(&context.threads),
             users: context.security.access.changes(),
             input: BytesMut::new(),
+            answered: BytesMut::new(),
             pipeline: Pipeline::new(&context.stats),
             memory: ConnectionMemory::new(&context.limits, &context.stats),
             batched: None,
@@ -83,8 +90,33 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
     }
 
     /// Begins with input that was read elsewhere.
-    pub(super) fn after_input(self, input: BytesMut) -> Self {
-        Self { input, ..self }
+    pub(super) fn after_input(self, input: EarlyInput) -> Self {
+        Self { input: input.unanswered, answered: input.answered, ..self }
+    }
+
+    /// Runs the handshakes that got their replies while the node started.
+    ///
+    /// # Errors
+    /// One of them fails or cannot start, so the commands behind it must not run.
+    async fn replay(&mut self) -> io::Result<()> {
+        let unanswered = std::mem::replace(&mut self.input, std::mem::take(&mut self.answered));
+        loop {
+            let halt = self.advance(Halt::OutOfInput).await;
+            if self.pipeline.closing
+                || self.pipeline.output.chunks(OK.len()).any(|reply| reply != OK.as_bytes())
+            {
+                return Err(io::ErrorKind::PermissionDenied.into());
+            }
+            self.pipeline.clear_output();
+            match halt {
+                _ if !self.pipeline.is_empty() => self.pipeline.front_settled().await,
+                Halt::GoOn => {}
+                Halt::OutOfInput => break,
+                _ => return Err(io::ErrorKind::ConnectionAborted.into()),
+            }
+        }
+        self.input = unanswered;
+        Ok(())
     }
 
     pub(super) fn sending_by(self, batched: Option<Arc<Socket>>) -> Self {
@@ -104,7 +136,8 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
     /// # Errors
     /// The connection broke.
     pub(super) async fn run(mut self, mut stopping: watch::Receiver<bool>) -> io::Result<()> {
-        let result = self.serve(&mut stopping).await;
+        let replayed = if self.answered.is_empty() { Ok(()) } else { Box::pin(self.replay()).await };
+        let result = if replayed.is_ok() { self.serve(&mut stopping).await } else { replayed };
         self.pipeline.hand_over_counts();
         let mut stream = self.into_stream();
         close(&mut stream).await;
@@ -125,7 +158,8 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         signals.push(users_changed(self.users.clone()).right_future());
         let mut halt = Halt::OutOfInput;
         loop {
-            halt = self.advance(halt).await?;
+            halt = self.advance(halt).await;
+            self.deliver().await?;
             let all_started = halt == Halt::OutOfInput;
             self.wind_down(all_started);
             if self.pipeline.closing && self.pipeline.is_empty() {
@@ -292,8 +326,8 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         self.pipeline.release();
     }
 
-    /// Starts the requests that may start, and writes the replies that are complete. `before`: the last halt.
-    async fn advance(&mut self, before: Halt) -> io::Result<Halt> {
+    /// Starts the requests that may start, and encodes the complete replies. `before`: the last halt.
+    async fn advance(&mut self, before: Halt) -> Halt {
         // No input is read while requests wait to start, and their client may have given up meanwhile.
         // Check the socket early, so that a half-close right after a long pipeline is not mistaken for that.
         if before != Halt::OutOfInput && self.pipeline.age() >= HALF_CLOSE_WITHIN / 50 {
@@ -318,8 +352,7 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         }
         halt = self.protocol.end(halt);
         self.protocol.show(self.input.len() + self.stream.bytes(), &self.pipeline);
-        self.deliver().await?;
-        Ok(halt)
+        halt
     }
 
     fn start_requests(&mut self) -> Halt {

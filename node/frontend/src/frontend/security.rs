@@ -103,12 +103,20 @@ impl Security {
     }
 }
 
-/// A connection that was accepted while the node started, with its unanswered input.
+/// A connection that was accepted while the node started, with its input.
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct Held {
     pub(super) stream: Stream,
-    pub(super) input: BytesMut,
+    pub(super) input: EarlyInput,
+}
+
+/// The input that a client has sent while the node started.
+#[derive(Debug, Default)]
+pub(super) struct EarlyInput {
+    /// Handshakes that have got `OK`, and have yet to run.
+    pub(super) answered: BytesMut,
+    pub(super) unanswered: BytesMut,
 }
 
 /// A client's connection, with or without TLS. Writers must flush it.

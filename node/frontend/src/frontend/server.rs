@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use bytes::BytesMut;
 use futures::FutureExt as _;
 use futures::future::Either;
 use rustix::io::Errno;
@@ -21,7 +20,7 @@ use super::client_stream::ClientStream;
 use super::connection::{Connection, stopped};
 use super::context::FrontEndContext;
 use super::protocol::{Accepted, ClientProtocol, Place};
-use super::security::{Held, Rejection, Stream};
+use super::security::{EarlyInput, Held, Rejection, Stream};
 use super::tls::Tls;
 use crate::machine::OPERATOR_CONNECTIONS;
 use crate::supervise::contained;
@@ -86,7 +85,7 @@ async fn accept<P: ClientProtocol>(
             }
             accepted = entrance.listener.accept() => match accepted {
                 Ok((stream, peer)) if entrance.has_spare() => {
-                    entrance.open(Stream::Plain(stream), peer, BytesMut::new());
+                    entrance.open(Stream::Plain(stream), peer, EarlyInput::default());
                 }
                 Ok((stream, _)) => entrance.trade_for_spare(stream).await,
                 Err(error) if is_out_of_files(&error) => entrance.reject_with_spare(&error).await,
@@ -125,7 +124,7 @@ struct Acceptor<P: ClientProtocol> {
 
 impl<P: ClientProtocol> Acceptor<P> {
     /// Serves a connection that is new, or has this input from the start of the node.
-    fn open(&mut self, stream: Stream, peer: SocketAddr, input: BytesMut) {
+    fn open(&mut self, stream: Stream, peer: SocketAddr, input: EarlyInput) {
         let FrontEndContext { stats, limits, threads, .. } = P::context(&self.state);
         let (open, most) = (stats.connections(), limits.connections_max.load(Ordering::Relaxed));
         let place = if open < most {
@@ -274,7 +273,7 @@ async fn refuse_beyond_limit<P: ClientProtocol>(stream: TcpStream, tls: Option<A
 async fn enter<P: ClientProtocol>(
     state: Arc<P::State>,
     stream: Either<std::net::TcpStream, Stream>,
-    input: BytesMut,
+    input: EarlyInput,
     (peer, place): (SocketAddr, Place),
     stopping: watch::Receiver<bool>,
 ) -> io::Result<()> {
@@ -303,7 +302,7 @@ async fn enter<P: ClientProtocol>(
 async fn serve<P: ClientProtocol>(
     state: Arc<P::State>,
     stream: Stream,
-    input: BytesMut,
+    input: EarlyInput,
     (peer, place): (SocketAddr, Place),
     stopping: watch::Receiver<bool>,
 ) -> io::Result<()> {

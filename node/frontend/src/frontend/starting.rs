@@ -1,10 +1,13 @@
 //! The ports for clients while the node starts. A request gets an error with the cause of the wait, unless
-//! Redis would serve it while it loads: such a *handshake* is held until the front end takes over.
+//! Redis would serve it while it loads: such a *handshake* gets its [`forecast`], or is held until the front
+//! end takes over.
 //!
 //! Invariants: no request has an effect here. The texts name no node, address or path, because no client can
 //! log in before the node has its users. A start that is stuck refuses handshakes, too. Such a connection
 //! ends with the start, because its commands must not run without their AUTH, SELECT or MULTI. During an
-//! ordinary short start nothing is accepted here.
+//! ordinary short start no request gets an error.
+
+mod forecast;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,9 +21,10 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::connection::stopped;
-use super::resp::{CommandCounter, Early};
-use super::security::{Held, Security, Stream};
+use self::forecast::Forecast;
+use super::connection::{OK, stopped};
+use super::resp::Early;
+use super::security::{EarlyInput, Held, Security, Stream};
 use super::server::{ACCEPT_PAUSE, refuse};
 use crate::api::advice::STILL_STARTING;
 use crate::supervise::contained;
@@ -30,10 +34,14 @@ use crate::supervise::contained;
 const HOLD_MAX: Duration = Duration::from_secs(4);
 /// The same time if the node waits for a node that is missing, and may have been started with it.
 const HOLD_FOR_OTHERS_MAX: Duration = Duration::from_secs(2);
+/// Time from the opening of the ports after which handshakes are answered. Some clients wait only a second.
+const FORECAST_AFTER: Duration = Duration::from_millis(700);
 /// Time in which a node of a healthy cluster joins or gets its lease, also during an election.
 const LEASE_PATIENCE: Duration = Duration::from_secs(12);
 /// Time after the start in which a request that is on its way still gets its error.
 const LINGER: Duration = Duration::from_millis(250);
+/// Pause in the input that counts as the end of a pipeline.
+const PIPELINE_GAP: Duration = Duration::from_millis(20);
 /// Time that a client gets to read one error.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes that are read at one time.
@@ -232,12 +240,28 @@ pub struct WaitingRoom {
     places: Arc<Semaphore>,
     /// The connections for the front end, once the start has ended.
     held: Arc<Mutex<Vec<Held>>>,
+    forecast: Option<Arc<Forecast>>,
 }
 
 impl WaitingRoom {
     /// Creates one that keeps at most `connections_max` connections open.
     pub fn new(start: Start, security: Security, connections_max: usize) -> Self {
-        Self { start, security, places: Arc::new(Semaphore::new(connections_max)), held: Arc::default() }
+        Self {
+            start,
+            security,
+            places: Arc::new(Semaphore::new(connections_max)),
+            held: Arc::default(),
+            forecast: None,
+        }
+    }
+
+    /// Lets it answer handshakes, by the node's own users and those that its cluster had.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn knowing(self, users_of_cluster: &[u8], databases: u32) -> Self {
+        let access = &self.security.access;
+        let users = access.draft(&[&access.text(), users_of_cluster].concat()).ok();
+        Self { forecast: users.map(|users| Arc::new(Forecast { users: Arc::new(users), databases })), ..self }
     }
 
     /// Answers the clients of a port until the start ends. Accepts no connection after it has returned.
@@ -259,8 +283,11 @@ impl WaitingRoom {
     }
 
     async fn accept(&self, protocol: Protocol, listener: &TcpListener, connections: &mut JoinSet<()>) {
-        self.start.has_lasted().await;
+        sleep_until(self.start.began + FORECAST_AFTER).await;
         loop {
+            if protocol == Protocol::Memcached || self.places.available_permits() == 0 {
+                self.start.has_lasted().await;
+            }
             let accepted = listener.accept().await;
             while connections.try_join_next().is_some() {}
             let Ok((stream, _)) = accepted else {
@@ -309,56 +336,75 @@ impl WaitingRoom {
         Ok(())
     }
 
-    /// Answers each command, and returns the unanswered input when the start has ended. Returns `None` at
+    /// Answers each command, and returns the input when the start has ended. Returns `None` at
     /// input that a client may not send before its log-in, which needs one last error.
-    async fn answer_commands(&self, stream: &mut Stream) -> io::Result<Option<BytesMut>> {
-        let mut counter = CommandCounter::default();
-        let mut input = BytesMut::new();
+    async fn answer_commands(&self, stream: &mut Stream) -> io::Result<Option<EarlyInput>> {
+        let mut input = EarlyInput::default();
         let mut has_ended = self.start.has_ended();
         let mut is_spoiled = false;
         let mut follows_write = false;
         loop {
-            let next = counter.take(&mut input);
-            match &next {
+            let may_continue = !is_spoiled && !follows_write;
+            let (next, bytes) = Early::first_of(&input.unanswered);
+            let succeeds = tokio::select! {
+                biased;
+                () = stopped(&mut has_ended), if may_continue => return Ok(Some(input)),
+                succeeds = self.wait_for_turn(stream, &mut input, &next, may_continue) => succeeds?,
+            };
+            let command = input.unanswered.split_to(bytes);
+            match next {
                 Early::Rejected => return Ok(None),
-                Early::Incomplete => {
-                    follows_write &= !input.is_empty();
-                    let may_continue = !is_spoiled && !follows_write;
-                    tokio::select! {
-                        biased;
-                        () = stopped(&mut has_ended), if may_continue => return Ok(Some(input)),
-                        read = read_more(stream, &mut input) => read?,
-                    }
-                    continue;
-                }
-                Early::Handshake(command)
-                    if !is_spoiled && !follows_write && self.hold(stream, &mut input).await? =>
-                {
-                    return Ok(Some(command.iter().chain(&input).collect()));
-                }
+                Early::Incomplete => continue,
+                Early::Handshake(_) if succeeds => input.answered.extend_from_slice(&command),
                 Early::Handshake(_) => is_spoiled = true,
                 Early::Write => follows_write = true,
                 Early::Info | Early::Other => {}
             }
-            let reply = self.start.reply(matches!(next, Early::Info));
+            if follows_write && input.unanswered.is_empty() {
+                // A pipeline may arrive in parts. Only what is sent after this reply can know of the error.
+                let read = timeout(PIPELINE_GAP, read_more(stream, &mut input.unanswered)).await;
+                follows_write = matches!(read, Ok(Ok(())));
+            }
+            let reply = if succeeds { OK.to_owned() } else { self.start.reply(matches!(next, Early::Info)) };
             timeout(WRITE_TIMEOUT, stream.write_all(reply.as_bytes())).await??;
             timeout(WRITE_TIMEOUT, stream.flush()).await??;
         }
     }
 
-    /// Waits for the end of the start, and returns `false` if it is stuck. Reads on, so that a client that
-    /// gives up frees its place.
-    async fn hold(&self, stream: &mut Stream, input: &mut BytesMut) -> io::Result<bool> {
-        let mut has_ended = self.start.has_ended();
+    /// Waits until the next command has more bytes, or its reply is due. Returns whether that is `OK`.
+    async fn wait_for_turn(
+        &self,
+        stream: &mut Stream,
+        input: &mut EarlyInput,
+        next: &Early,
+        may_continue: bool,
+    ) -> io::Result<bool> {
+        match next {
+            Early::Incomplete => read_more(stream, &mut input.unanswered).await?,
+            Early::Handshake(words) if may_continue && !self.start.is_stuck() => {
+                let peer = stream.tcp().peer_addr()?.ip();
+                if let Some(forecast) = self.forecast.as_ref().filter(|_| input.answered.len() < READ_BYTES)
+                    && forecast.succeeds(words, peer, !input.answered.is_empty()).await
+                {
+                    return Ok(true);
+                }
+                self.hold(stream, &mut input.unanswered).await?;
+            }
+            _ => self.start.has_lasted().await,
+        }
+        Ok(false)
+    }
+
+    /// Waits until the start is stuck. Reads on, so that a client that gives up frees its place.
+    async fn hold(&self, stream: &mut Stream, input: &mut BytesMut) -> io::Result<()> {
         while !self.start.is_stuck() {
             tokio::select! {
                 biased;
-                () = stopped(&mut has_ended) => return Ok(true),
                 read = read_more(stream, input), if input.len() < READ_BYTES => read?,
                 () = sleep(LINGER) => {}
             }
         }
-        Ok(false)
+        Ok(())
     }
 }
 

@@ -38,7 +38,7 @@ mod written;
 #[cfg(feature = "internals")]
 #[doc(hidden)]
 pub use self::commands::parameter_of;
-pub(super) use self::counter::{CommandCounter, Early};
+pub(super) use self::counter::Early;
 pub use self::serve::serve;
 #[doc(hidden)]
 pub use self::serve::{serve_after_start, serve_streams};
