@@ -41,7 +41,7 @@ spec:
               {{- if eq $job "backup" }}
               command: [caskctl, backup, create, --keep={{ int $backup.keep }}, --rate={{ $backup.rate }}]
               {{- else }}
-              command: [caskctl, backup, restore, --users, --functions, --rate=full]
+              command: [caskctl, backup, restore, --rate=full, --functions{{ if not ($.Values.settings).aclfile }}, --users{{ end }}]
               {{- end }}
               args:
                 - {{ include "caskade.literal" $place | quote }}

@@ -15,7 +15,7 @@ data:
   {{- if and $present (hasKey $present .) }}
   {{ quote . }}: {{ get $present . | quote }}
   {{- else if or $present $.Release.IsUpgrade }}
-  {{- fail (printf "cannot read the key %s of the secret %s, and an upgrade makes no new secrets; restore it, or set auth.existingSecret; a dry run needs --dry-run=server" . $name) }}
+  {{- fail (printf "cannot read the key %s of the secret %s, and an upgrade makes no new secrets; restore it, or set auth.existingSecret; after a failed installation, uninstall first; a dry run needs --dry-run=server" . $name) }}
   {{- else }}
   {{ quote . }}: {{ randAlphaNum 43 | b64enc | quote }}
   {{- end }}
