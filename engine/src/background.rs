@@ -111,7 +111,8 @@ fn run(core: &Core, signal: &Signal) {
                 checked.set(Instant::now());
             }
             core.merges.is_space_low()
-                || core.merges.policy().window.contains(now_ms()) && core.history.can_keep()
+                || (core.merges.is_urgent() || core.merges.policy().window.contains(now_ms()))
+                    && core.history.can_keep()
         };
         if let Err(error) = looked.and_then(|()| run_once(core, &merges)) {
             tracing::warn!(%error, "hint files or merges are postponed");

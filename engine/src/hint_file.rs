@@ -23,6 +23,9 @@ const SECTION_BUFFER_BYTES: usize = 4 << 10;
 /// Sections in memory that one call writes.
 const SECTIONS_PER_WRITE: usize = 32;
 
+/// Bytes that one call reads of a large section: more than the longest entry.
+const PART_READ_BYTES: usize = 256 << 10;
+
 /// Limit of the bytes of entries that wait in memory while their data file is read.
 const KEPT_BYTES_MAX: usize = 24 << 20;
 
@@ -231,6 +234,60 @@ impl HintSource {
     /// Returns the bytes of all sections.
     pub(crate) fn bytes(&self) -> u64 {
         self.heads.iter().map(|head| u64::from(head.bytes)).sum()
+    }
+
+    /// Returns the bytes of one section.
+    pub(crate) fn bytes_of(&self, partition: usize) -> u64 {
+        self.heads.get(partition).map_or(0, |head| head.bytes.into())
+    }
+
+    /// Returns a section with those entries of a partition whose keys are wanted. Holds no others in memory.
+    pub(crate) fn read_part(
+        &self,
+        file_system: &dyn FileSystem,
+        partition: usize,
+        is_wanted: impl Fn(&[u8]) -> bool,
+    ) -> Result<(SectionHead, Vec<u8>), String> {
+        let head = self.heads.get(partition).copied().unwrap_or_default();
+        let mut part = Vec::new();
+        let mut entries = 0;
+        let mut seen = 0;
+        // Returns the bytes of the whole entries.
+        let mut take = |bytes: &[u8]| {
+            let mut rest = bytes;
+            while let Ok((entry, after)) = HintEntry::decode(rest) {
+                seen += 1;
+                if is_wanted(entry.key) {
+                    entry.encode(&mut part);
+                    entries += 1;
+                }
+                rest = after;
+            }
+            bytes.len() - rest.len()
+        };
+        match &self.place {
+            Place::Memory(sections) => _ = take(sections.of(partition as Partition)),
+            Place::File { path, starts, .. } => {
+                let file = open_to_read(file_system, path).map_err(|error| error.to_string())?;
+                let mut at = starts.get(partition).copied().unwrap_or_default();
+                let end = at + u64::from(head.bytes);
+                let mut crc = crc32fast::Hasher::new();
+                let mut buffer = vec![0; PART_READ_BYTES];
+                let mut taken = 1;
+                while at < end && taken > 0 {
+                    buffer.truncate((end - at) as usize);
+                    file.read_exact_at(&mut buffer, at)
+                        .map_err(|e| IoError::new("read", path, e).to_string())?;
+                    taken = take(&buffer);
+                    crc.update(&buffer[..taken]);
+                    at += taken as u64;
+                }
+                if at < end || seen != head.entries || crc.finalize() != head.crc {
+                    return Err(format!("{} is damaged, or of a newer release", path.display()));
+                }
+            }
+        }
+        Ok((SectionHead { bytes: part.len() as u32, entries, crc: crc32fast::hash(&part) }, part))
     }
 
     /// Reads the sections of these partitions, unchecked.

@@ -290,7 +290,20 @@ impl Keydir {
         highest_version: Version,
         keys: Vec<Box<[u8]>>,
     ) {
-        let mut loaded = Slice { tables: Tables::from_sorted(entries), ..Slice::empty(self.index) };
+        self.exchange(partition, Slice::empty(self.index), None);
+        self.load_more(partition, entries, highest_version, keys);
+    }
+
+    /// Continues [`Self::load`] with entries whose positions begin with a higher byte.
+    pub(crate) fn load_more(
+        &self,
+        partition: Partition,
+        entries: &Sorted,
+        highest_version: Version,
+        keys: Vec<Box<[u8]>>,
+    ) {
+        let mut loaded = self.slice(partition).lock();
+        loaded.tables.append_sorted(entries);
         for entry in entries.entries() {
             loaded.count(entry, 1);
             self.figures.add(entry);
@@ -300,8 +313,9 @@ impl Keydir {
         for &(position, expiry_ms) in entries.expiries().iter().filter(|_| self.has_timers) {
             loaded.timers.change(position, false, Some(expiry_ms));
         }
-        loaded.keys = loaded.keys.map(|_| keys.into_iter().collect());
-        self.exchange(partition, loaded, None);
+        if let Some(ordered) = &mut loaded.keys {
+            ordered.append(keys.into_iter().collect());
+        }
     }
 
     /// Replaces a partition's slice and, if one is given, its era. Frees the former slice after the lock is

@@ -47,6 +47,8 @@ pub(crate) struct Merges {
     pub(crate) stop: AtomicBool,
     /// Whether files are also due because tombstones wait for them.
     pub(crate) frees_tombstones: AtomicBool,
+    /// Whether the owner needs the memory of the tombstones.
+    pub(crate) memory_short: AtomicBool,
     /// Files with lower ids are not due, unless space is low.
     pub(crate) held_below: AtomicU64,
     policy: Mutex<Policy>,
@@ -71,6 +73,7 @@ impl Merges {
         Self {
             running: Mutex::new(()),
             frees_tombstones: AtomicBool::new(false),
+            memory_short: AtomicBool::new(false),
             held_below: AtomicU64::new(0),
             stop: AtomicBool::new(false),
             policy: Mutex::new(Policy::of(options)),
@@ -142,6 +145,11 @@ impl Merges {
         if self.space_low.swap(low, Ordering::AcqRel) != low {
             tracing::info!(low, "the low-space state of the store has changed");
         }
+    }
+
+    /// Returns whether space or memory is short, so that merges are due early and at any hour.
+    pub(crate) fn is_urgent(&self) -> bool {
+        self.is_space_low() || self.memory_short.load(Ordering::Relaxed)
     }
 
     /// Returns whether space is low.

@@ -29,6 +29,10 @@ impl FromIterator<Box<[u8]>> for OrderedKeys {
 }
 
 impl OrderedKeys {
+    pub(crate) fn append(&mut self, mut other: Self) {
+        self.0.append(&mut other.0);
+    }
+
     pub(crate) fn insert(&mut self, key: &[u8]) {
         // Most writes are of keys that exist already: those cost no allocation.
         if !self.0.contains(key) {

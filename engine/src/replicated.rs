@@ -689,4 +689,10 @@ impl Store {
     pub fn set_frees_tombstones(&self, frees: bool) {
         self.0.merges.frees_tombstones.store(frees, std::sync::atomic::Ordering::Relaxed);
     }
+
+    /// Lets merges drop tombstones as early as they can.
+    #[doc(hidden)]
+    pub fn set_memory_short(&self, short: bool) {
+        self.0.merges.memory_short.store(short, std::sync::atomic::Ordering::Relaxed);
+    }
 }

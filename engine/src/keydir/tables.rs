@@ -79,14 +79,22 @@ pub(super) struct Tables {
 }
 
 impl Tables {
-    pub(super) fn from_sorted(sorted: &Sorted) -> Self {
-        let other = |(space, entries): (&Space, &Vec<Entry>)| {
-            let mut other =
-                Other { space: *space, table: Table::from_sorted(entries), stats: SpaceStats::default() };
+    /// Adds entries whose positions begin with a higher byte than all present ones.
+    pub(super) fn append_sorted(&mut self, sorted: &Sorted) {
+        self.first.append_sorted(&sorted.first);
+        for (space, entries) in &sorted.others {
+            let other = self.other_mut(*space);
+            other.table.append_sorted(entries);
             entries.iter().for_each(|entry| other.count(entry, 1));
-            other
-        };
-        Self { first: Table::from_sorted(&sorted.first), others: sorted.others.iter().map(other).collect() }
+        }
+    }
+
+    fn other_mut(&mut self, space: Space) -> &mut Other {
+        let index = self.index_of(space).unwrap_or_else(|index| {
+            self.others.insert(index, Other { space, table: Table::EMPTY, stats: SpaceStats::default() });
+            index
+        });
+        &mut self.others[index]
     }
 
     fn index_of(&self, space: Space) -> Result<usize, usize> {
@@ -169,11 +177,7 @@ impl Tables {
         if space == FIRST {
             return self.first.insert(entry);
         }
-        let index = self.index_of(space).unwrap_or_else(|index| {
-            self.others.insert(index, Other { space, table: Table::EMPTY, stats: SpaceStats::default() });
-            index
-        });
-        let other = &mut self.others[index];
+        let other = self.other_mut(space);
         other.table.insert(entry);
         other.count(&entry, 1);
     }

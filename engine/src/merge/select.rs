@@ -186,7 +186,7 @@ fn triggered(core: &Core, mut all: Vec<Candidate>, reach_in_the_way: Option<u64>
     // Any two small files fit into one, so each such merge leaves fewer files, and the merges end.
     let small = policy.small_file.min(core.options.max_file_size / 2);
     let is_small = |candidate: &Candidate| candidate.file.len() < small;
-    let urgent = core.merges.is_space_low() || space::is_bloated(core);
+    let urgent = core.merges.is_urgent() || space::is_bloated(core);
     let trigger = u64::from(policy.trigger).min(if urgent { LOW_TRIGGER } else { 100 });
     // A single small file would only be copied.
     let several_small = all.iter().filter(|candidate| is_small(candidate)).count() > 1;

@@ -83,8 +83,10 @@ pub(super) fn complete_dead_active(core: &Core) -> Result<(), MergeError> {
     let files = core.files.all();
     let Some(active) = files.iter().find(|file| file.is_active()) else { return Ok(()) };
     let figure = core.keydir.figures().of(active.slot);
-    let dead = active.len().saturating_sub(figure.live_bytes + figure.tombstone_bytes);
-    let low = core.merges.is_space_low();
+    // Tombstones leave the memory only by a merge of their file.
+    let needed = if core.merges.memory_short.load(Ordering::Relaxed) { 0 } else { figure.tombstone_bytes };
+    let dead = active.len().saturating_sub(figure.live_bytes + needed);
+    let low = core.merges.is_urgent();
     let is_due = active.len() >= core.log.file_limit() || low || is_bloated(core);
     let trigger = u64::from(core.merges.policy().trigger).min(if low { LOW_TRIGGER } else { 100 });
     let is_dead = dead * 100 >= active.len() * trigger && dead >= DEAD_BYTES_MIN;

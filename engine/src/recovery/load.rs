@@ -1,10 +1,13 @@
 //! Fills the keydir from the hints of all files, one block of partitions at a time.
+//!
+//! A record needs five times the memory of its entry while it is loaded. So a partition that has much of the
+//! store is loaded in passes, each with a range of positions.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::{Source, in_parallel};
+use super::{Source, THREADS, in_parallel};
 use crate::data_file::{DataFile, Location};
 use crate::directory::Directory;
 use crate::error::OpenError;
@@ -20,6 +23,11 @@ use crate::table::{Entry, Fingerprint};
 const BLOCK_BYTES: u64 = 32 << 20;
 /// Bytes of sections up to which one thread loads them all: starting others would take longer.
 const ONE_BLOCK_BYTES_MAX: u64 = 32 << 10;
+
+/// Bytes of sections that a pass loads, unless that takes more than [`PASSES_MAX`].
+const PASS_BYTES: u64 = if cfg!(test) { 4 << 10 } else { 2 << 20 };
+/// Upper bound of the passes of one partition. Each reads all its sections.
+const PASSES_MAX: u64 = 32;
 
 /// The sections of a block, by file.
 type Block = Vec<Vec<(SectionHead, Vec<u8>)>>;
@@ -47,9 +55,26 @@ pub(super) fn load(
     sources: &[Source],
 ) -> Result<Result<u64, BTreeSet<usize>>, OpenError> {
     let bytes: u64 = sources.iter().map(|source| source.hint.bytes()).sum();
-    let blocks = blocks_of(bytes);
+    let passes_of = |partition: usize| {
+        let own: u64 = sources.iter().map(|source| source.hint.bytes_of(partition)).sum();
+        (own / PASS_BYTES.max(bytes / (2 * PASSES_MAX))).next_power_of_two().min(PASSES_MAX)
+    };
+    let passes = Vec::from_iter((0..PARTITIONS.into()).map(passes_of));
+    let mut blocks = Vec::new();
+    for block in blocks_of(bytes) {
+        // All threads together hold the memory of one block.
+        let step = if bytes > PASS_BYTES { block.len().div_ceil(*THREADS) } else { block.len() };
+        let partitions = Vec::from_iter(block);
+        let runs =
+            partitions.chunk_by(|a, b| passes[*a] == 1 && passes[*b] == 1).flat_map(|run| run.chunks(step));
+        blocks.extend(runs.map(|run| run[0]..run[0] + run.len()));
+    }
     let loaded = in_parallel(blocks.len(), |block| {
-        load_block(directory, keydir, sources, blocks.get(block).cloned().unwrap_or_default())
+        let partitions = blocks[block].clone();
+        match passes[partitions.start] {
+            1 => load_block(directory, keydir, sources, partitions),
+            passes => Ok(load_in_passes(directory, keydir, sources, partitions.start, passes)),
+        }
     })?;
     let mut highest_version = 0;
     let mut bad = BTreeSet::new();
@@ -90,12 +115,46 @@ fn load_block(
     }
     let mut highest_version = 0;
     for (at, partition) in partitions.enumerate() {
-        match load_partition(keydir, sources, &block, at, partition as Partition) {
+        match load_partition(keydir, sources, &block, at, partition as Partition, Keydir::load) {
             Ok(version) => highest_version = highest_version.max(version),
             Err(indices) => bad.extend(indices),
         }
     }
     Ok(if bad.is_empty() { BlockLoaded::Whole(highest_version) } else { BlockLoaded::BadHints(bad) })
+}
+
+/// Loads one partition. `passes` is a power of two.
+fn load_in_passes(
+    directory: &Directory,
+    keydir: &Keydir,
+    sources: &[Source],
+    partition: usize,
+    passes: u64,
+) -> BlockLoaded {
+    let mut highest_version = 0;
+    for pass in 0..passes {
+        let is_wanted = |key: &[u8]| position_of(key) >> (u64::BITS - passes.ilog2()) == pass;
+        let mut block = Block::new();
+        let mut bad = Vec::new();
+        for source in sources {
+            match source.hint.read_part(&**directory.file_system(), partition, is_wanted) {
+                Ok(part) => block.push(vec![part]),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot read a hint file; scanning its data file");
+                    bad.push(source.index);
+                }
+            }
+        }
+        if !bad.is_empty() {
+            return BlockLoaded::BadHints(bad);
+        }
+        let store = if pass == 0 { Keydir::load } else { Keydir::load_more };
+        match load_partition(keydir, sources, &block, 0, partition as Partition, store) {
+            Ok(version) => highest_version = highest_version.max(version),
+            Err(bad) => return BlockLoaded::BadHints(bad),
+        }
+    }
+    BlockLoaded::Whole(highest_version)
 }
 
 /// Loads the newest record of each key into the keydir. Returns the highest version of any record.
@@ -105,6 +164,7 @@ fn load_partition(
     block: &Block,
     at: usize,
     partition: Partition,
+    store: impl Fn(&Keydir, Partition, &Sorted, u64, Vec<Box<[u8]>>),
 ) -> Result<u64, Vec<usize>> {
     let mut found = Vec::new();
     let mut bad = Vec::new();
@@ -144,7 +204,7 @@ fn load_partition(
         }
         entries.push(space_of(newest.entry.key), entry, newest.entry.expiry_ms);
     }
-    keydir.load(partition, &entries, highest_of_era, keys);
+    store(keydir, partition, &entries, highest_of_era, keys);
     Ok(highest_version)
 }
 

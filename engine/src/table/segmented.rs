@@ -70,6 +70,18 @@ impl SegmentedTable {
         }
     }
 
+    /// Adds sorted entries whose segments follow those of all present ones.
+    pub(crate) fn append_sorted(&mut self, entries: &[Entry]) {
+        let Some(segments) = &mut self.segments else {
+            let all = Vec::from_iter(self.entries().chain(entries).copied());
+            *self = Self::from_sorted(&all);
+            return;
+        };
+        for own in entries.chunk_by(|a, b| segment_of(a.position) == segment_of(b.position)) {
+            segments.change(own[0].position, |table| *table = Table::segment_from_sorted(own, SEGMENT_BITS));
+        }
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.segments.as_ref().map_or(self.whole.len(), |segments| segments.len)
     }
