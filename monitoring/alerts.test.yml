@@ -99,3 +99,70 @@ tests:
             exp_annotations:
               summary: Database 2 is full, and rejects the writes that add data
               action: Delete keys, or raise the limit with `caskctl database limit`. Start or remove nodes that are down.
+  - name: CaskadeCrashLoop fires only for the node in that state
+    input_series:
+      - {series: 'caskade_recent_crashes{instance="one"}', values: "2x40"}
+      - {series: 'caskade_recent_crashes{instance="two"}', values: "3x40"}
+    interval: 15s
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: CaskadeCrashLoop
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: two}
+            exp_annotations:
+              summary: "two has crashed three times or more within 15 minutes"
+              action: Read the end of its log before each start, and the kernel's log for a kill for lack of memory.
+  - name: CaskadeMemoryFull fires only for the node in that state
+    input_series:
+      - {series: 'caskade_memory_state{instance="one"}', values: "1x40"}
+      - {series: 'caskade_memory_state{instance="two"}', values: "2x40"}
+    interval: 15s
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: CaskadeMemoryFull
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: two}
+            exp_annotations:
+              summary: "two rejects writes that add data: its memory is full"
+              action: Delete keys, add a node, or restart it with more memory. Reads and deletes continue.
+  - name: CaskadeMemoryLow fires only for the node in that state
+    input_series:
+      - {series: 'caskade_memory_state{instance="one"}', values: "0x40"}
+      - {series: 'caskade_memory_state{instance="two"}', values: "1x40"}
+    interval: 15s
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: CaskadeMemoryLow
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: two}
+            exp_annotations:
+              summary: "two uses about two thirds of its memory limit or more"
+              action: Delete keys, add a node, or restart it with more memory. At three quarters it rejects writes.
+  - name: CaskadeCopiesWithoutRoom fires only for the node in that state
+    input_series:
+      - {series: 'caskade_copies_without_room{instance="one"}', values: "0x40"}
+      - {series: 'caskade_copies_without_room{instance="two"}', values: "9x40"}
+    interval: 15s
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: CaskadeCopiesWithoutRoom
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: two}
+            exp_annotations:
+              summary: "two lacks the disk space or memory for new copies"
+              action: Delete keys, add a node, or give it more disk space or memory. The copies continue by themselves.
+  - name: a healthy cluster does not hide a sick one
+    interval: 15s
+    input_series:
+      - {series: 'caskade_cluster_info{instance="one", cluster_id="a"}', values: "1x40"}
+      - {series: 'caskade_cluster_info{instance="two", cluster_id="b"}', values: "1x40"}
+      - {series: 'caskade_coordinator_known{instance="one"}', values: "1x40"}
+      - {series: 'caskade_coordinator_known{instance="two"}', values: "0x40"}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: CaskadeNoCoordinator
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster_id: b}
+            exp_annotations:
+              summary: No node knows a coordinator, so no failover is possible
+              action: Start the voters that are down (`caskctl status`); docs/loss-of-majority.md if they are lost.

@@ -1,4 +1,6 @@
 # Alert rules for Prometheus. Run their tests with: promtool test rules monitoring/alerts*.test.yml
+# Rules about a whole cluster join caskade_cluster_info, so that no other cluster hides it. Their `or` keeps nodes of
+# release 0.3.0 and older, which lack that metric.
 groups:
   - name: caskade
     rules:
@@ -10,14 +12,14 @@ groups:
           summary: "{{ $labels.instance }} does not answer"
           action: Look at its log and start it again. Its keys are served by the other nodes.
       - alert: CaskadeKeysUnavailable
-        expr: max(caskade_cluster_partitions_unavailable) > 0
+        expr: max by (cluster_id) (caskade_cluster_partitions_unavailable * ignoring (cluster_id) group_left (cluster_id) caskade_cluster_info or ignoring (cluster_id) caskade_cluster_partitions_unavailable) > 0
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} of 1024 partitions have no live primary: requests for their keys fail"
           action: Start the nodes that are down. If one is lost for good, see `caskctl partition give-up all`.
       - alert: CaskadeNoCoordinator
-        expr: max(caskade_coordinator_known) == 0
+        expr: max by (cluster_id) (caskade_coordinator_known * ignoring (cluster_id) group_left (cluster_id) caskade_cluster_info or ignoring (cluster_id) caskade_coordinator_known) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -31,7 +33,7 @@ groups:
           summary: "{{ $labels.instance }} has no lease and serves none of its partitions"
           action: Check its network to the other nodes; `caskctl status` at this node has the reason.
       - alert: CaskadeUnderReplicated
-        expr: max(caskade_cluster_partitions_under_replicated) > 0
+        expr: max by (cluster_id) (caskade_cluster_partitions_under_replicated * ignoring (cluster_id) group_left (cluster_id) caskade_cluster_info or ignoring (cluster_id) caskade_cluster_partitions_under_replicated) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -44,6 +46,33 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} rejects writes that add data: its disk is at the minimum"
           action: Delete keys, enlarge the file system or add a node. Reads and deletes continue.
+      - alert: CaskadeCrashLoop
+        expr: max_over_time(caskade_recent_crashes[5m]) >= 3
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has crashed three times or more within 15 minutes"
+          action: Read the end of its log before each start, and the kernel's log for a kill for lack of memory.
+      - alert: CaskadeMemoryFull
+        expr: caskade_memory_state >= 2
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} rejects writes that add data: its memory is full"
+          action: Delete keys, add a node, or restart it with more memory. Reads and deletes continue.
+      - alert: CaskadeMemoryLow
+        expr: caskade_memory_state >= 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses about two thirds of its memory limit or more"
+          action: Delete keys, add a node, or restart it with more memory. At three quarters it rejects writes.
+      - alert: CaskadeCopiesWithoutRoom
+        expr: caskade_copies_without_room > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} lacks the disk space or memory for new copies"
+          action: Delete keys, add a node, or give it more disk space or memory. The copies continue by themselves.
       - alert: CaskadeDiskOverdue
         expr: caskade_disk_overdue == 1
         labels: {severity: critical}
@@ -106,7 +135,7 @@ groups:
           summary: "The certificate of {{ $labels.instance }} ends within two weeks, or has ended"
           action: Replace the files of tls_cert and tls_key. The node uses new ones within seconds.
       - alert: CaskadeDatabaseFull
-        expr: max by (database) (caskade_database_full) > 0
+        expr: max by (cluster_id, database) (caskade_database_full * ignoring (cluster_id, database) group_left (cluster_id) caskade_cluster_info or ignoring (cluster_id) caskade_database_full) > 0
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -114,7 +143,7 @@ groups:
           action: Delete keys, or raise the limit with `caskctl database limit`. Start or remove nodes that are down.
       - alert: CaskadeBackupOld
         # Two days: for daily backups. Raise it if yours are less frequent. A cluster without any backup does not fire.
-        expr: time() - max(caskade_last_backup_timestamp_seconds > 0) > 2 * 86400
+        expr: time() - (max by (cluster_id) (caskade_last_backup_timestamp_seconds * ignoring (cluster_id) group_left (cluster_id) caskade_cluster_info or ignoring (cluster_id) caskade_last_backup_timestamp_seconds) > 0) > 2 * 86400
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -38,6 +38,7 @@ use crate::logging::{self, Level, Log};
 use crate::machine;
 use crate::runtime::check::examine;
 use crate::runtime::listener::listen;
+use crate::runtime::memory::within_memory;
 use crate::runtime::preflight::{self, NotStarted, Preflight};
 use crate::runtime::reload::Reload;
 use crate::runtime::{Node, known_users, note_last_words, service_manager};
@@ -142,7 +143,7 @@ pub fn main_with_version(version: &'static str) -> ExitCode {
     force_end(&supervisor);
     let logs_to_file = settings.log_file.is_some();
     let reload = Reload::new(args.server, settings.clone(), log.clone(), level);
-    let ended = run(within_open_files(settings), command_line, &supervisor, reload);
+    let ended = run(within_memory(within_open_files(settings)), command_line, &supervisor, reload);
     if let Err(error) = &ended
         && logs_to_file
     {

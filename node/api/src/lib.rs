@@ -32,6 +32,8 @@ pub mod pacer;
 mod part;
 #[cfg(feature = "password")]
 pub mod password;
+#[doc(hidden)]
+pub mod pressure;
 pub mod rdb;
 pub mod saved;
 mod size;

@@ -8,6 +8,8 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use rustix::process::{Resource, getrlimit};
+
 use crate::doctor::{Machine, PrivateFile};
 
 /// Returns the facts about this machine and one of its processes, `/proc/self` or `/proc/NUMBER`, whose data
@@ -22,6 +24,15 @@ pub fn read(process: &Path, data_dir: &Path) -> io::Result<Machine> {
     machine.disk.free_bytes = space.f_bavail * space.f_frsize;
     machine.disk.total_bytes = space.f_blocks * space.f_frsize;
     Ok(machine)
+}
+
+/// Returns the memory that this process may use by its machine, its control groups and its rlimits, in bytes.
+#[doc(hidden)]
+pub fn memory_limit() -> Option<u64> {
+    // These count address space, of which the allocator and the threads reserve more than they use.
+    let rlimits =
+        [Resource::Data, Resource::As].map(|resource| getrlimit(resource).current.map(|bytes| bytes / 2));
+    rlimits.into_iter().chain([platform::memory_limit()]).flatten().min()
 }
 
 /// Returns those of the files that exist, with their permissions.

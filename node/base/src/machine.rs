@@ -22,6 +22,12 @@ pub fn memory() -> Memory {
     Memory { own, resident }
 }
 
+/// Keeps the system from giving this process further huge pages.
+#[doc(hidden)]
+pub fn avoid_huge_pages() {
+    platform::avoid_huge_pages();
+}
+
 static PEAK_BYTES: AtomicU64 = AtomicU64::new(0);
 
 /// Returns the highest [`Memory::own`] that was read so far. A node reads it each second.

@@ -116,6 +116,13 @@ impl Member {
         let (state, disks) = (self.topology.state(), self.plane.disks());
         let has_room = |partition, replica: &Replica| match replica.role {
             ReplicaRole::Away => !disks.awaits_room(replica.node),
+            _ if self
+                .reports
+                .row_of(replica.node)
+                .is_some_and(|row| row.pressure.copies_without_room > 0) =>
+            {
+                false
+            }
             _ => !disks.takes_no_copy(&state, partition, replica.node),
         };
         awaited(&state, self.id, has_room)

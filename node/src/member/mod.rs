@@ -15,6 +15,7 @@ mod announcement;
 mod bootstrap;
 pub(crate) mod client_port;
 mod clocks;
+mod crashes;
 mod event_file;
 mod events;
 mod founding;
@@ -119,6 +120,7 @@ pub struct Member {
     reports: Reports,
     events: EventLog,
     load: Mutex<Load>,
+    pub(crate) crashes: crashes::Crashes,
     /// Nodes whose wall clocks are known to be wrong.
     wrong_clocks: Mutex<BTreeSet<NodeId>>,
 }
@@ -150,6 +152,7 @@ impl Member {
             reports: Reports::default(),
             events: EventLog::default(),
             load: Mutex::default(),
+            crashes: crashes::Crashes::default(),
             wrong_clocks: Mutex::default(),
         }
     }

@@ -41,12 +41,17 @@ pub(crate) struct Heard {
 }
 
 /// Decodes a report and what follows it: from version 2 on the mark of the sender's directory, and from
-/// version 4 on the sizes of the homes that the sender leads, if there are any.
+/// version 4 on the sizes of the homes that the sender leads, if there are any. From version 5 on they are
+/// always there, and so is its pressure.
 fn decode(data: &[u8]) -> Result<(NodeReport, Option<u64>, Vec<HomeSize>), wire::WireError> {
-    let (report, used) = wire::decode_first::<NodeReport, REPORT_BYTES_MAX>(data)?;
+    let (mut report, used) = wire::decode_first::<NodeReport, REPORT_BYTES_MAX>(data)?;
     let rest = data.get(used..).unwrap_or_default();
     if rest.is_empty() {
         return Ok((report, None, Vec::new()));
+    }
+    if let Ok((mark, homes, pressure)) = wire::decode::<_, REPORT_BYTES_MAX>(rest) {
+        report.row.pressure = pressure;
+        return Ok((report, Some(mark), homes));
     }
     let (mark, homes) = match wire::decode::<u64, REPORT_BYTES_MAX>(rest) {
         Ok(mark) => (mark, Vec::new()),
@@ -170,6 +175,9 @@ impl Member {
             let homes = self.measure_homes();
             let tells_homes = !homes.is_empty() && self.plane.state().uses_protocol_4();
             self.peers.publish(match self.mark_to_report(report.announcement.incarnation) {
+                Some(mark) if self.plane.state().uses_protocol_5() => {
+                    wire::encode(&(&report, mark, &homes, report.row.pressure))
+                }
                 Some(mark) if tells_homes => wire::encode(&(&report, mark, &homes)),
                 Some(mark) => wire::encode(&(&report, mark)),
                 None => wire::encode(&report),
@@ -224,6 +232,7 @@ impl Member {
         self.note_clock(from, report.row.clock_offset_ms);
         if known.is_some() {
             self.note_disk_word(from, &report.row.disk_state);
+            self.plane.memory().note(from, report.row.pressure.memory_state);
         }
         if let Some(disk) = DiskState::from_word(&report.row.disk_state) {
             self.plane.disks().note(from, disk);

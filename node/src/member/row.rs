@@ -4,6 +4,7 @@ use caskade_engine::slots::all_partitions;
 
 use super::{BUILD, Member};
 use crate::api::NodeRow;
+use crate::api::pressure::Pressure;
 use crate::frontend::stats::Snapshot;
 
 impl Member {
@@ -61,6 +62,10 @@ impl Member {
             disk_trend_s: disk.forecast.map_or(0, |forecast| forecast.base_s),
             damaged_partitions: self.plane.healer().damaged_partitions(),
             damaged_records: self.plane.healer().missing_records().len() as u64,
+            pressure: Pressure {
+                recent_crashes: self.crashes.recent(self.host.wall_ms() / 1000),
+                ..self.plane.pressure()
+            },
             ..NodeRow::default()
         }
     }

@@ -540,6 +540,10 @@ impl Keyspace for NodeKeyspace {
         Box::new(move |local| roster::candidates(&node, &state, local))
     }
 
+    fn cluster_id(&self) -> String {
+        self.0.cluster_id.to_string()
+    }
+
     fn node_stats(&self) -> NodeStats {
         let node = &self.0;
         let (state, coordinator) = (node.topology.state(), node.topology.coordinator());

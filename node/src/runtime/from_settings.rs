@@ -16,7 +16,7 @@ use crate::identity::{ClusterSecret, Identity};
 use crate::net::NetworkConfig;
 use crate::supervise::Supervisor;
 
-/// Maximum of pending writes of one partition.
+/// Pending writes of one partition at which background work waits.
 const PENDING_MAX: usize = 8192;
 /// Maximum of requests that wait for a primary.
 const WAITING_MAX: usize = 65_536;
@@ -69,7 +69,7 @@ pub(super) fn limits(settings: &Settings) -> DataLimits {
         pending_max: PENDING_MAX,
         tombstone_keep_ms: settings.tombstone_keep_s * 1000,
         waiting_max: WAITING_MAX,
-        in_flight_bytes_max: BYTES_UNDER_WAY_MAX,
+        in_flight_bytes_max: super::memory::fitted(settings, BYTES_UNDER_WAY_MAX),
         value_bytes_max: settings.max_value_bytes,
         migration_bytes_per_s: settings.migration_bytes_per_s,
         scrub_bytes_per_s: settings.scrub_bytes_per_s,

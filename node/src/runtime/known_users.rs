@@ -24,7 +24,7 @@ pub(crate) async fn keep(data_dir: &Path, access: &Access) -> Infallible {
         let write =
             move || (read(&data_dir) != users).then(|| durable::replace(&data_dir.join(FILE), &users));
         if let Ok(Some(Err(error))) = tokio::task::spawn_blocking(write).await {
-            tracing::warn!(%error, "cannot store the users; during the next start, log-ins may wait for its end");
+            tracing::warn!(%error, "cannot store the users; log-ins may wait for the end of the next start");
         }
         // The sender lives as long as `access`.
         drop(changes.changed().await);

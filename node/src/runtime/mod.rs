@@ -12,6 +12,7 @@ mod last_words;
 pub(crate) mod listener;
 mod live_settings;
 mod maintenance;
+pub(crate) mod memory;
 mod passwords;
 pub(crate) mod preflight;
 mod private;
@@ -242,7 +243,9 @@ impl Node {
             host.spawn_essential(Part::Measurements, plane.clone().run_backlogs()),
             host.spawn_essential(Part::Measurements, member.clone().run_disk_watch()),
         ];
-        self.tasks.lock().extend(tasks);
+        let guard = memory::limit_of(&self.settings).map(|limit| self.clone().run_memory_guard(limit));
+        let guard = guard.map(|guard| host.spawn_essential(Part::Measurements, guard));
+        self.tasks.lock().extend(tasks.into_iter().chain(guard));
     }
 
     /// Returns the address on which this node listens for peers, as a bootstrap address for others.
@@ -260,6 +263,7 @@ impl Node {
         self.plane.stop_all(SETTLE_TIMEOUT).await;
         self.member.say_goodbye().await;
         self.plane.time().record();
+        self.member.crashes.note_stop();
         self.tasks.lock().drain(..).for_each(|task| task.abort());
         self.topology.shutdown().await;
         self.peers.shutdown().await;

@@ -158,6 +158,7 @@ impl Node {
     fn keep_own_files(self: &Arc<Self>, data_dir: &Path) {
         self.keep_events(data_dir);
         self.keep_load(data_dir);
+        self.member.crashes.note_start(data_dir, self.host.wall_ms() / 1000);
         self.report_last_words(data_dir);
         let reserve = self.host.spawn_essential(Part::Reserve, self.clone().run_reserve());
         self.tasks.lock().push(reserve);

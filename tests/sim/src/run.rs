@@ -267,6 +267,9 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
         crate::resp::draw_settings(&mut rng, &mut settings);
     }
     let world = Arc::new(Mutex::new(World::with_settings(rng.random(), &shape, settings)));
+    if seed % 7 == 3 {
+        world.lock().renew_terms_at(4 << (seed % 5));
+    }
     world.lock().only_disks = profile == Profile::Disk;
     world.lock().promises_progress = matches!(profile, Profile::Mixed | Profile::Membership | Profile::Half);
     world.lock().overlaps_writes = attack.scene == Some(Scene::UnheardFailures);

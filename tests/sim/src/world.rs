@@ -194,6 +194,8 @@ pub struct World {
     pub collections: Vec<Bytes>,
     /// Whether most writes of collections are followed by another one while they are on their way to disk.
     pub overlaps_writes: bool,
+    /// The sequence at which primaries begin a new term, if it is shrunk.
+    renewed_at: Option<u64>,
     history_bytes_max: u64,
     /// The history that the nodes have removed at that limit.
     pub(crate) history_cut: crate::past::Cut,
@@ -266,6 +268,7 @@ impl World {
             moments: Vec::new(),
             collections: Vec::new(),
             overlaps_writes: false,
+            renewed_at: None,
             history_bytes_max: HISTORY_BYTES_MAX,
             history_cut: crate::past::Cut::default(),
             weak_losses: 0,
@@ -438,6 +441,7 @@ impl World {
     ) {
         let (network, id, host) = (self.network.clone(), parts.id, parts.host.clone());
         let node = machine.step(|| Node::assemble(parts, |node| network.serve(id, node)));
+        self.renewed_at.inspect(|sequence| node.plane.renew_terms_at(*sequence));
         let speed = self.nodes[number].speed.clone();
         // The tasks of a half-assembled node run no further; the seed fails.
         let crashed = machine.clone();
@@ -468,6 +472,13 @@ impl World {
         if let Some(process) = processes.find(|process| process.node.plane.has_lease()) {
             self.moments.push((crate::machine::virtual_us(), process.node.plane.cluster_ms()));
         }
+    }
+
+    /// Lets all primaries begin a new term after so many records.
+    pub(crate) fn renew_terms_at(&mut self, sequence: u64) {
+        self.renewed_at = Some(sequence);
+        let processes = self.nodes.iter().filter_map(|node| node.process.as_ref());
+        processes.for_each(|process| process.node.plane.renew_terms_at(sequence));
     }
 
     /// Lets no node keep a history. Call it before the cluster has formed.

@@ -15,6 +15,7 @@ use redis::{RedisError, RedisResult};
 use tokio::task::JoinSet;
 
 use crate::collection_faults;
+use crate::headroom::{caskctl, compact, doctor_finds};
 
 const LIMIT: Duration = Duration::from_secs(240);
 /// Size of a node's file system at the start, and after it was enlarged.
@@ -544,5 +545,38 @@ fn node_starts_reads_and_deletes_on_a_disk_without_one_free_byte() {
         disks[0].remove_filler()?;
         writes_go_on(cluster).await?;
         read_all(cluster, 50..KEYS).await
+    });
+}
+
+#[test]
+fn rebuild_leaves_the_room_of_the_clients_and_ends_when_the_disks_grow() {
+    on_small_disks(3, async |cluster, disks| {
+        let mut client = cluster.node(0)?.client().await?;
+        let keys = 7_500;
+        for first in (0..keys).step_by(100) {
+            client.set_all(&Vec::from_iter((first..first + 100).map(|it| (key(it), value(it))))).await?;
+        }
+        // Each survivor lacks 39 MiB.
+        for node in cluster.nodes() {
+            compact(node).await?;
+        }
+        disks.iter().try_for_each(|disk| disk.leave_free(69 << 20))?;
+        doctor_finds(cluster.node(0)?, "rebuild-would-not-fit").await?;
+        let lost = cluster.node(2)?.status().await?.node_id;
+        cluster.node_mut(2)?.kill9()?;
+        let survivor = cluster.node(0)?;
+        eventually("the rebuild begins", WHOLE_MAX, async || {
+            caskctl(survivor, &["node", "rebuild", &lost]).await?.success()
+        })
+        .await?;
+        doctor_finds(survivor, "copies-without-room").await?;
+        write_keys(&mut client, 200).await?;
+        disks.iter().try_for_each(|disk| disk.grow(GROWN))?;
+        eventually("the rebuild ends", WHOLE_MAX, async || {
+            ensure!(survivor.status().await?.partitions_under_replicated == 0);
+            Ok(())
+        })
+        .await?;
+        read_all(cluster, (0..keys).step_by(10)).await
     });
 }

@@ -44,6 +44,7 @@ mod founding;
 mod frameworks;
 mod give_up;
 mod guides;
+mod headroom;
 mod history_follows;
 mod hostile_clients;
 mod hung_disk;

@@ -113,18 +113,23 @@ pub struct NodeRow {
     pub damaged_partitions: u32,
     /// Records of its store that are damaged and that no copy that answers has whole.
     pub damaged_records: u64,
+    /// Its memory limit, the copies that wait for room, and its recent crashes.
+    #[serde(with = "json_only")]
+    pub pressure: crate::pressure::Pressure,
 }
 
 /// A text that JSON has, and that takes no byte in a binary format.
 mod json_only {
-    use serde::{Deserialize as _, Deserializer, Serializer};
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    pub(super) fn serialize<S: Serializer>(text: &str, to: S) -> Result<S::Ok, S::Error> {
-        if to.is_human_readable() { to.serialize_str(text) } else { to.serialize_unit() }
+    pub(super) fn serialize<S: Serializer>(value: &impl Serialize, to: S) -> Result<S::Ok, S::Error> {
+        if to.is_human_readable() { value.serialize(to) } else { to.serialize_unit() }
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
-        if from.is_human_readable() { String::deserialize(from) } else { Ok(String::new()) }
+    pub(super) fn deserialize<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+        from: D,
+    ) -> Result<T, D::Error> {
+        if from.is_human_readable() { T::deserialize(from) } else { Ok(T::default()) }
     }
 }
 

@@ -8,6 +8,10 @@ use super::members::{
     drained, node_down, node_unreachable, one_voter, too_few_nodes, under_replicated, unguarded_founding,
     writes_refused,
 };
+use super::room::{
+    FREE_MEMORY, MAKE_ROOM, copies_without_room, crash_loop, memory_full, memory_near_limit,
+    rebuild_would_not_fit,
+};
 use super::{Check, Examined, Member};
 use crate::advice::{FREE_SPACE, REGAIN_MAJORITY, REGAIN_PRIMARIES, REGAIN_RECORDS, SET_CLOCK};
 use crate::text::seconds;
@@ -36,6 +40,7 @@ pub(super) const CHECKS: &[Check<Examined>] = checks! {
         "start the voters that are down; if they are lost for good, see docs/loss-of-majority.md";
     "no-lease" Error no_lease: REGAIN_MAJORITY;
     "disk-minimum" Error disk_minimum: FREE_SPACE;
+    "memory-full" Error memory_full: FREE_MEMORY;
     "database-full" Error database_full;
     "disk-overdue" Error disk_overdue:
         "check the device and the kernel's log; the node returns by itself when its disk is quick again";
@@ -71,6 +76,11 @@ pub(super) const CHECKS: &[Check<Examined>] = checks! {
         "finish the upgrade: restart the other nodes with the newest version";
     "clock-wrong" Warning clock_wrong: SET_CLOCK;
 
+    "crash-loop" Warning crash_loop:
+        "read the end of its log before each start, and the kernel's log for a kill for lack of memory";
+    "memory-near-limit" Warning memory_near_limit: FREE_MEMORY;
+    "copies-without-room" Warning copies_without_room: MAKE_ROOM;
+    "rebuild-would-not-fit" Warning rebuild_would_not_fit: MAKE_ROOM;
     "disk-low" Warning disk_low: FREE_SPACE;
     "disk-slow" Warning disk_slow: "look for other programs that use the disk, and check the device";
     "disk-full-soon" Warning disk_full_soon: "enlarge the file system or add a node";

@@ -23,6 +23,7 @@ mod checks;
 mod examined;
 mod machine;
 mod members;
+mod room;
 #[cfg(test)]
 mod tests;
 

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::capacity::{DatabaseLimit, Policy};
+use crate::pressure::MemoryState;
 use crate::{MemberStatus, NodeRow, Nodes, PartitionView, PlanStatus, RingShare, RingView, Status, Task};
 
 const IDS: [&str; 3] = ["node-one", "node-two", "node-three"];
@@ -107,6 +108,7 @@ const PLANTED: &[(&str, Plant)] = &[
     ("no-coordinator", |of| of.status.coordinator = None),
     ("no-lease", |of| of.status.state = "no-lease".into()),
     ("disk-minimum", |of| row(of).disk_state = "minimum".into()),
+    ("memory-full", |of| row(of).pressure.memory_state = MemoryState::Full),
     ("database-full", |of| of.status.limits[0].is_full = true),
     ("disk-overdue", |of| row(of).disk_state = "overdue".into()),
     ("damaged-partitions", |of| row(of).damaged_partitions = 3),
@@ -138,6 +140,16 @@ const PLANTED: &[(&str, Plant)] = &[
     ("plan-paused", |of| of.status.plan = Some(PlanStatus { id: 4, paused: true, ..PlanStatus::default() })),
     ("versions-differ", |of| row(of).build = "0.2.0".into()),
     ("clock-wrong", |of| row(of).clock_offset_ms = Some(-3_000)),
+    ("crash-loop", |of| row(of).pressure.recent_crashes = 3),
+    ("memory-near-limit", |of| row(of).pressure.memory_state = MemoryState::Low),
+    ("copies-without-room", |of| row(of).pressure.copies_without_room = 3),
+    ("rebuild-would-not-fit", |of| {
+        for row in &mut of.nodes.nodes {
+            row.partitions = 683;
+            row.live_bytes = 2 << 30;
+            row.disk_free_bytes = 900 << 20;
+        }
+    }),
     ("disk-low", |of| row(of).disk_state = "low".into()),
     ("disk-slow", |of| row(of).disk_state = "slow".into()),
     ("disk-full-soon", |of| row(of).disk_days_left = Some(2.5)),

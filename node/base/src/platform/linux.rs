@@ -58,6 +58,12 @@ pub(crate) fn open_files_ceiling() -> u64 {
     getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX)
 }
 
+/// Turns transparent huge pages off for this process. A refusal costs only memory.
+pub(crate) fn avoid_huge_pages() {
+    // SAFETY: the call takes only numbers.
+    unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 1_usize, 0_usize, 0_usize, 0_usize) };
+}
+
 /// Lowers the priority of this thread, whose wake-ups then preempt no other. A refusal costs only speed.
 pub(crate) fn give_way() {
     let _ = rustix::process::setpriority_process(None, NICENESS);

@@ -50,6 +50,9 @@ pub(crate) fn open_files_ceiling() -> u64 {
     getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX).min(of_kernel)
 }
 
+/// Does nothing: only Linux has transparent huge pages.
+pub(crate) fn avoid_huge_pages() {}
+
 /// Keeps the thread's priority: outside Linux, `setpriority` would slow the whole process down.
 pub(crate) fn give_way() {}
 

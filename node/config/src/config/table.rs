@@ -357,6 +357,11 @@ settings! {
     /// and for merges. auto: 3 % of the file system, at least 64M and at most 2G; an eighth of a file system
     /// below 512M. 0: off.
     disk_minimum: Mark, FreeSpace, Mark::Auto, Live;
+    /// Memory of the node, without the page cache. At 65 % of it the node warns. At 75 % it rejects writes
+    /// that add data (OOM). The defaults of client_buffer_bytes and max_file_size shrink to an eighth of it.
+    /// auto: the least of the machine's memory, the limit of the control group, and half of an rlimit. 0:
+    /// off.
+    memory_limit: Mark, FreeSpace, Mark::Auto;
     /// Time after which a sync or read of data_dir is overdue. The node then gives its partitions to nodes
     /// whose disks are quicker, and returns by itself.
     disk_timeout_ms: u64, Int(1_000..=3_600_000, "milliseconds"), 5000, Live;

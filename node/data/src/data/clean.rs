@@ -9,17 +9,19 @@
 //! A later change of the committed state does not invalidate a mark: a copy that held everything up to V
 //! still holds it when its node returns, and an outdated or new copy starts empty (rule R16).
 
-use caskade_engine::slots::all_partitions;
+use caskade_engine::slots::{PARTITIONS, all_partitions};
 
 use super::cells::Role;
 use super::maintenance::Maintenance;
 use crate::api::backlog::Job;
+use crate::api::pressure::MemoryState;
 use crate::cluster::state::{ClusterState, Replica, ReplicaRole};
 use crate::id::Partition;
 use crate::mutation::{Mutation, planted};
 
-/// Number of tombstones of one partition above which they are not kept for readers: each takes memory.
-const TOMBSTONES_KEPT_MAX: u64 = 4096;
+/// Number of a node's tombstones up to which all are kept for readers: each takes memory. Beyond it, or while
+/// memory is low, a partition keeps them only within an equal share of this.
+const TOMBSTONES_KEPT_MAX: u64 = 4 << 20;
 
 impl Maintenance {
     /// Marks every partition that is clean and whose primary this node is.
@@ -33,7 +35,11 @@ impl Maintenance {
         let stats = |partition| self.shared.engine.partition_stats(partition);
         let versions = all_partitions().map(|partition| stats(partition).highest_version);
         retention.advance(self.shared.host.monotonic_ms(), keep_ms, versions);
-        let keeps = keep_ms > 0 && self.shared.disks.all_have_room();
+        let memory = self.shared.memory.worst(&state);
+        let keeps = keep_ms > 0 && self.shared.disks.all_have_room() && memory < MemoryState::Full;
+        let keeps_all =
+            memory == MemoryState::Ok && self.shared.engine.stats().tombstones <= TOMBSTONES_KEPT_MAX;
+        let share = if keeps_all { u64::MAX } else { TOMBSTONES_KEPT_MAX / u64::from(PARTITIONS) };
         let awaits_copies = !state.not_returned().is_empty();
         for partition in all_partitions() {
             let stands_in = || state.partition(partition)?.replica(self.shared.node)?.stand_in;
@@ -49,7 +55,7 @@ impl Maintenance {
             };
             self.cells.with_role(partition, |role| {
                 if let Role::Primary(primary) = role {
-                    let keeps = keeps && stats(partition).tombstones <= TOMBSTONES_KEPT_MAX;
+                    let keeps = keeps && stats(partition).tombstones <= share;
                     let limit = if keeps { retention.aged(partition) } else { u64::MAX };
                     primary.mark_clean(copies, self.cells.appends(partition).transferred, limit);
                 }

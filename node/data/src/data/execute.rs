@@ -8,7 +8,7 @@ use bytes::Bytes;
 use caskade_engine::cold::Loaded;
 use caskade_engine::replicated::{PREFETCH_GROUP, position_of, prefetch_to_write};
 use caskade_engine::scan::KeyInfo;
-use caskade_engine::slots::partition_of;
+use caskade_engine::slots::{PARTITIONS, partition_of};
 use caskade_engine::spaces::{Space, is_internal, space_of};
 use caskade_engine::{ReadError, Record};
 use smallvec::SmallVec;
@@ -171,6 +171,11 @@ impl Surroundings for Here<'_> {
     }
 
     fn check_room<A, W, D>(&self, primary: &Primary<A, W, D>, need: partition::Need) -> Result<(), Failure> {
+        if need == partition::Need::Data
+            && self.shared.memory.refuses(primary.followers().iter().map(partition::Follower::node))
+        {
+            return Err(Failure::database_full());
+        }
         let disks = &self.shared.disks;
         disks.check_room(primary, need).map_err(|node| disks.refused(&self.shared.state(), node))
     }
@@ -487,7 +492,7 @@ impl Cells {
             leased: lease.is_some(),
             now_ms,
             cluster_ms,
-            pending_max: self.shared.limits.pending_max,
+            pending_max: self.shared.limits.pending_max.saturating_mul(PARTITIONS.into()),
             value_bytes_max: self.shared.limits.value_bytes_max,
             notified: self.shared.notifications.classes(),
             is_paused: waits_for_moment || gives_times && is_near_whole_second(cluster_ms, error_ms),

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use caskade_engine::slots::all_partitions;
 use parking_lot::Mutex;
@@ -15,9 +16,10 @@ use super::shared::Shared;
 use super::sweeper::Sweeper;
 use crate::cluster::events::Severity;
 use crate::cluster::state::{Change, ClusterState, PrimaryRef};
+use crate::cluster::terms::TERM_MAX;
 use crate::id::NodeId;
 use crate::kv::Failure;
-use crate::partition::{Follower, Phase};
+use crate::partition::{Follower, Phase, PrimaryEvent};
 
 /// Time for which a primary retries the append of a write that other nodes may hold, before it gives the
 /// partition up.
@@ -80,6 +82,7 @@ impl Maintenance {
         let (lag_ms, timeout_ms) = (own_wait_ms + replica_timeout_ms / 3, own_wait_ms + replica_timeout_ms);
         let mut slow_nodes = self.shared.probations.lock().slow_nodes(&state);
         slow_nodes.retain(|_| own_wait_ms < replica_timeout_ms / 3);
+        let renewed_at = self.shared.renewed_at.load(Ordering::Relaxed);
         let (mut lagging, mut timed_out) = (BTreeSet::new(), BTreeSet::new());
         for partition in all_partitions() {
             let stuck = self.cells.with_role(partition, |role| {
@@ -92,6 +95,13 @@ impl Maintenance {
                 // A recovery may need records that only the slow node has (R5).
                 if primary.phase() == Phase::Serving {
                     slow_nodes.iter().for_each(|node| primary.suspend(*node));
+                }
+                // Without a successor, a hand-over gives this node a new term, with fresh sequences.
+                if primary.last() >= renewed_at
+                    && primary.phase() == Phase::Serving
+                    && primary.term() < TERM_MAX
+                {
+                    primary.on_event(PrimaryEvent::HandOverDue { now_ms });
                 }
                 primary.steps_down(now_ms, STUCK_MS).then_some(primary.term())
             });

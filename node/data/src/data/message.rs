@@ -511,6 +511,8 @@ pub(super) enum BulkAction {
     /// Fetches like `Records` the newest records up to a version, also replaced ones. The positions ascend.
     /// Protocol 5.
     Former { up_to: u64, positions: Vec<u64> },
+    /// Asks for the room of a new copy; answered by `Stored` or `NoRoom`. Protocol 5.
+    Reserve { bytes: u64, records: u64 },
 }
 
 /// A step by which a replica inherits the history of its primary: see [`caskade_engine::inheritance`].
@@ -611,6 +613,7 @@ pub(super) enum BulkAnswer {
         own: u64,
         shared: u64,
     },
+    NoRoom,
 }
 
 /// A reader's request for the changes of one partition.

@@ -49,6 +49,7 @@ mod probe;
 mod publish;
 mod publishers;
 mod receive;
+mod reservations;
 mod retention;
 mod roles;
 mod route;

@@ -31,6 +31,7 @@ use super::shared::{
 };
 use super::tasks::TaskBoard;
 use super::walk::Walker;
+use crate::api::pressure::Pressure;
 use crate::api::{HotKeys, PartitionLoads, StoreFile, Task};
 use crate::channels::Channels;
 use crate::cluster::standing::Standing;
@@ -557,6 +558,24 @@ impl Plane {
     #[doc(hidden)]
     pub fn is_overdue(&self, node: NodeId) -> bool {
         self.shared.probations.lock().is_overdue(node)
+    }
+
+    /// Returns the memory of all nodes.
+    #[doc(hidden)]
+    pub fn memory(&self) -> &super::shared::Memory {
+        &self.shared.memory
+    }
+
+    /// Returns the figures of this node's memory and of the copies that wait for it.
+    #[doc(hidden)]
+    pub fn pressure(&self) -> Pressure {
+        Pressure { copies_without_room: self.shared.copies_without_room(), ..self.shared.memory.own() }
+    }
+
+    /// Lets the primaries of a simulation begin a new term at this sequence.
+    #[doc(hidden)]
+    pub fn renew_terms_at(&self, sequence: u64) {
+        self.shared.renewed_at.store(sequence, Ordering::Relaxed);
     }
 
     /// Measures this node's disk, for as long as the node runs.

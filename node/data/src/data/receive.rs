@@ -98,6 +98,9 @@ impl Cells {
             return refuse(reply, "there is no such partition");
         }
         let stores = matches!(action, BulkAction::Store(_) | BulkAction::StoreTimed { .. });
+        if stores && self.shared.has_lost_room(partition) {
+            return refuse(reply, "the copy would take the room that clients need");
+        }
         let admitted = self.with_role(partition, |role| match role {
             Role::Idle { .. } => false,
             _ if self.admits_peer(from, (partition, term, assigned), &action) => true,
@@ -196,6 +199,9 @@ impl Cells {
             }
             BulkAction::Store(records) => store(records, Vec::new(), reply),
             BulkAction::StoreTimed { records, times_ms } => store(records, times_ms, reply),
+            BulkAction::Reserve { bytes, records } => {
+                reply.send(wire::encode(&self.shared.reserve_copy(partition, bytes, records)).into())
+            }
             BulkAction::Forgotten => reply.send(wire::encode(&self.shared.forgotten(partition)).into()),
             BulkAction::Inherit(step) => look_back.inherit(partition, step, reply),
         }

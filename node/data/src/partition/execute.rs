@@ -391,7 +391,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             }
         }
         if self.last() + RECORDS_MAX >= SEQUENCE_MAX {
-            // 2^40 writes in one term: any change of the primary begins a new term.
+            // The primary begins a new term long before, unless this is the last one.
             let text = "the version numbers of this partition's term are used up; nothing was done; restart \
                         the partition's primary";
             return Err(Failure::Refused(text.into()));

@@ -1,6 +1,7 @@
 //! A write between its ordering and its publication, as its primary holds it.
 
 use std::cell::OnceCell;
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use caskade_engine::Record;
@@ -18,34 +19,52 @@ const SEARCHED_MAX: usize = 16;
 /// Number of the pending writes of a partition from which on it has a [`KeyFilter`].
 pub(super) const FILTERED_WRITES: usize = 8;
 /// Number of the buckets of a [`KeyFilter`].
-const FILTER_BUCKETS: usize = 4096;
+const FILTER_BUCKETS: usize = 2048;
 
 /// Spares most searches in a long queue of pending writes, as a database that is kept together has it. Each
 /// bucket has the last sequence of the newest write with a key of that hash, so publications change nothing.
 #[derive(Debug)]
-pub(super) struct KeyFilter(Box<[u64]>);
+pub(super) struct KeyFilter {
+    /// The hash of each bucket's newest key, and that sequence.
+    buckets: Box<[(u64, u64)]>,
+    /// The same for the pending keys that others have displaced from their buckets.
+    displaced: BTreeMap<u64, u64>,
+    /// Number of these at which the published ones are removed.
+    pruned_at: usize,
+}
 
 impl KeyFilter {
     /// Creates the filter of these writes, oldest first.
     pub(super) fn of<'a, A: 'a, W: 'a>(writes: impl Iterator<Item = &'a Pending<A, W>>) -> Self {
-        let mut filter = Self(vec![0; FILTER_BUCKETS].into());
-        writes.for_each(|write| filter.add(write));
+        let mut filter =
+            Self { buckets: vec![(0, 0); FILTER_BUCKETS].into(), displaced: BTreeMap::new(), pruned_at: 0 };
+        writes.for_each(|write| filter.add(write, 0));
         filter
     }
 
-    /// Adds the newest write.
-    pub(super) fn add<A, W>(&mut self, write: &Pending<A, W>) {
-        write.records.iter().for_each(|record| self.0[bucket_of(&record.key)] = write.last);
+    /// Adds the newest write. `published`: the sequence of the newest published record.
+    pub(super) fn add<A, W>(&mut self, write: &Pending<A, W>, published: u64) {
+        for hash in write.records.iter().map(|record| xxh3_64(&record.key)) {
+            let (other, last) =
+                std::mem::replace(&mut self.buckets[hash as usize % FILTER_BUCKETS], (hash, write.last));
+            if other != hash && last > published {
+                self.displaced.insert(other, last);
+            }
+        }
+        if self.displaced.len() > self.pruned_at {
+            self.displaced.retain(|_, last| *last > published);
+            self.pruned_at = 2 * self.displaced.len() + SEARCHED_MAX;
+        }
     }
 
-    /// Returns a sequence after which no write has this key.
+    /// Returns a sequence after which no pending write has this key.
     pub(super) fn bound(&self, key: &[u8]) -> u64 {
-        self.0[bucket_of(key)]
+        let hash = xxh3_64(key);
+        match self.buckets[hash as usize % FILTER_BUCKETS] {
+            (newest, last) if newest == hash => last,
+            _ => self.displaced.get(&hash).copied().unwrap_or(0),
+        }
     }
-}
-
-fn bucket_of(key: &[u8]) -> usize {
-    xxh3_64(key) as usize % FILTER_BUCKETS
 }
 
 /// A write that is ordered but not published.

@@ -336,7 +336,7 @@ impl<A, W, D> Primary<A, W, D> {
         };
         self.actions.push(PrimaryAction::Ordered { bytes: pending.bytes });
         let writes = pending.writes();
-        self.filter.iter_mut().for_each(|filter| filter.add(&pending));
+        self.filter.iter_mut().for_each(|filter| filter.add(&pending, self.published));
         self.pending.push_back(pending);
         if self.filter.is_none() && self.pending.len() >= FILTERED_WRITES {
             self.filter = Some(KeyFilter::of(self.pending.iter()));

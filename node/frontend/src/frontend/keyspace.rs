@@ -575,6 +575,12 @@ pub trait Keyspace: Send + Sync + 'static {
         Box::new(|_| Candidates::default())
     }
 
+    /// Returns the id of the node's cluster.
+    #[doc(hidden)]
+    fn cluster_id(&self) -> String {
+        String::new()
+    }
+
     /// Returns figures for metrics. Takes no lock of the data plane.
     fn node_stats(&self) -> NodeStats {
         NodeStats::default()

@@ -1,7 +1,8 @@
 //! Full disks let data go: commands that add nothing succeed, and each acknowledged key can be read, counted
 //! and deleted.
 //!
-//! In half of the seeds other programs fill all disks. In the others the marks are off, and MSETs fill them.
+//! In half of the seeds other programs fill all disks, or the memory is full. In the others the marks are
+//! off, and MSETs fill them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,12 +47,26 @@ pub(crate) fn has_no_marks(seed: u64) -> bool {
 pub(crate) async fn check(world: &Arc<Mutex<World>>, seed: u64, rng: &mut StdRng) -> Result<u64, String> {
     let site = Site::new(world, Vec::new());
     sleep(RESERVE_PAUSE).await;
-    if has_no_marks(seed) { fill_by_writes(&site, rng).await } else { remove_below_minimum(&site, rng).await }
+    if has_no_marks(seed) {
+        fill_by_writes(&site, rng).await
+    } else {
+        remove_below_minimum(&site, rng, seed % 6 == 5).await
+    }
 }
 
 fn leave_free(site: &Site, bytes: u64) {
     let mut world = site.world.lock();
     (0..world.nodes.len()).for_each(|node| world.apply_fault(&Fault::DiskFull(node, Some(bytes))));
+}
+
+/// Fills the memory of all nodes but one, which must refuse writes for its followers.
+fn fill_memory(site: &Site, rng: &mut StdRng) {
+    let world = site.world.lock();
+    let spared = (world.nodes.len() > 1).then(|| rng.random_range(0..world.nodes.len()));
+    let others = world.nodes.iter().enumerate().filter(|(node, _)| Some(*node) != spared);
+    for process in others.filter_map(|(_, node)| node.process.as_ref()) {
+        process.node.plane.memory().note_own(100 << 20, 80 << 20);
+    }
 }
 
 fn connect(site: &Site, rng: &mut StdRng) -> Result<Wire, String> {
@@ -69,16 +84,23 @@ async fn expect(wire: &mut Wire, commands: &[Words], expected: &Reply) -> Result
     Ok(())
 }
 
-async fn remove_below_minimum(site: &Site, rng: &mut StdRng) -> Result<u64, String> {
+async fn remove_below_minimum(site: &Site, rng: &mut StdRng, is_memory: bool) -> Result<u64, String> {
     let mut wire = connect(site, rng)?;
     let fill = "MSET a 1 b 1 c 1 d 1 e 1 f 1 g 1 h 1 i 1 j 1 k 1 l 1 m 1 kept 1; SADD set x y z; \
         RPUSH list 1 2 3 4";
     expect(&mut wire, &lines(fill), &Reply::Int(4)).await?;
-    leave_free(site, any(rng, &[0, DISK_MINIMUM / 4, DISK_MINIMUM * 3 / 4]));
+    if is_memory {
+        fill_memory(site, rng);
+    } else {
+        leave_free(site, any(rng, &[0, DISK_MINIMUM / 4, DISK_MINIMUM * 3 / 4]));
+    }
     sleep(NOTICE_PAUSE).await;
     for adding in ["SET new 1", "MSET new 1 other 1", "MULTI; DEL kept; RPUSH list 5; EXEC"] {
         let reply = wire.exchange(&lines(adding)).await.pop();
-        if !reply.as_ref().is_some_and(Reply::is_refusal) {
+        if !reply
+            .as_ref()
+            .is_some_and(|it| if is_memory { it.code() == Some("OOM") } else { it.is_refusal() })
+        {
             return Err(format!("{adding} gets {reply:?} below the minimum"));
         }
     }

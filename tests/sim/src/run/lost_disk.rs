@@ -102,6 +102,7 @@ async fn run(clients: u64, mut rng: StdRng, scene: Option<Scene>) -> Result<Repo
     // With a history, a flush drops no partition.
     let has_history = rng.random_ratio(1, 8) && scene != Some(Scene::Flush);
     let ledger = Arc::new(Ledger::new(World::new(World::draw_seed(&mut rng, has_history), &shape)));
+
     let world = Arc::clone(&ledger.world);
     let trace = world.lock().trace();
     let pairs = (clients % 4 == 2).then(|| Pairs::new(world.clone()));

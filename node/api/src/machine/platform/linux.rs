@@ -30,6 +30,13 @@ pub(crate) fn facts(process: &Path, place: &Path) -> Machine {
     machine
 }
 
+/// Returns the memory of the machine, or the lowest limit of this process's control groups.
+pub(crate) fn memory_limit() -> Option<u64> {
+    let of_groups = cgroup::limits(&text("/proc/self/cgroup"), Path::new("/sys/fs/cgroup"));
+    let of_machine = memory_bytes(&text("/proc/meminfo"), "MemTotal:");
+    of_groups.iter().map(|limit| limit.bytes).chain([of_machine]).filter(|bytes| *bytes > 0).min()
+}
+
 fn text(path: impl AsRef<Path>) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }

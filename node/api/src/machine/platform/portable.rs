@@ -10,3 +10,8 @@ use crate::doctor::Machine;
 pub(crate) fn facts(_process: &Path, _place: &Path) -> Machine {
     Machine { open_files_max: getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX), ..Machine::default() }
 }
+
+/// Returns no limit.
+pub(crate) fn memory_limit() -> Option<u64> {
+    None
+}

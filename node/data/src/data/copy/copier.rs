@@ -12,12 +12,14 @@ use super::bequest::Bequest;
 use super::file_pass::Outcome;
 use super::gather::Gatherings;
 use super::reconciler::Reconciler;
-use super::transfer::{Compared, CopyError, RETRY_PAUSE, Sent};
+use super::transfer::{Compared, CopyError, RETRY_PAUSE, Sent, Transfers, unexpected};
 use crate::api::backlog::{Backlog, Job};
+use crate::api::pressure::MemoryState;
 use crate::cluster::state::{
     Change, ClusterState, PartitionState, PrimaryRef, Replica, ReplicaRef, ReplicaRole,
 };
 use crate::data::cells::Cells;
+use crate::data::message::{BulkAction, BulkAnswer};
 use crate::data::shared::{RESUME_PAUSE_MS, Shared};
 use crate::data::tasks::TaskBoard;
 use crate::id::{Epoch, NodeId, Partition, Term};
@@ -31,6 +33,8 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Pause before a copy is retried that failed because a record is damaged on this node.
 const DAMAGED_PAUSE: Duration = Duration::from_secs(10);
+/// Interval at which a copy asks again for room.
+const NO_ROOM_PAUSE: Duration = Duration::from_secs(3);
 /// Interval at which a paused copy checks whether it may continue; progress wakes it earlier.
 const PAUSED_PAUSE: Duration = Duration::from_secs(1);
 
@@ -142,12 +146,16 @@ impl Copier {
                 undecided = Some(self.gatherings.expect());
             }
             let result = self.attempt(copy, &mut sent, &mut bequest, passes_left).await;
-            if matches!(result, Ok(_) | Err(CopyError::Deferred(_) | CopyError::Damaged(_))) {
+            if matches!(
+                result,
+                Ok(_) | Err(CopyError::Deferred(_) | CopyError::Damaged(_) | CopyError::NoRoom)
+            ) {
                 undecided = None;
             }
             match result {
                 Ok(digests) => self.propose_caught_up(copy, digests, sent).await,
                 Err(CopyError::Paused) => {}
+                Err(CopyError::NoRoom) => tokio::time::sleep(NO_ROOM_PAUSE).await,
                 Err(CopyError::Deferred(deferred)) => {
                     let (transfer, lacking) = *deferred;
                     let (outcome, stored) = self.join_pass(copy, transfer, lacking).await;
@@ -193,6 +201,7 @@ impl Copier {
         passes_left: u32,
     ) -> Result<Compared, CopyError> {
         let DueCopy { partition, term, node, .. } = copy;
+        self.reserve(copy).await?;
         let pace = &self.reconciler.pace;
         // A first attempt sends at most a small share, and the pass begins only after all such attempts.
         let is_quick = pace.is_free() || passes_left == PASSES_MAX && pace.suits_passes();
@@ -202,6 +211,26 @@ impl Copier {
         // Before the flip: after it the copies that have the history may be released.
         self.reconciler.bequeath(partition, term, node, bequest).await?;
         Ok(digests)
+    }
+
+    /// Asks for the room of a new copy. One that returns brings deletions too, and must not wait for these.
+    async fn reserve(&self, DueCopy { partition, term, node, .. }: DueCopy) -> Result<(), CopyError> {
+        let state = self.shared.state();
+        let stats = self.shared.engine.partition_stats(partition);
+        let replica = state.partition(partition).and_then(|entry| entry.replica(node));
+        let is_new = replica.is_some_and(|it| {
+            it.unmerged.is_none() && (it.assigned == it.syncing_since || it.stand_in.is_some())
+        });
+        if !is_new || stats.live_keys == 0 || !state.uses_protocol_5() {
+            return Ok(());
+        }
+        let transfers = Transfers::new(&self.cells);
+        let asked = BulkAction::Reserve { bytes: stats.live_bytes, records: stats.live_keys };
+        match transfers.bulk(transfers.begin(partition, term, node)?, asked).await? {
+            BulkAnswer::Stored => Ok(()),
+            BulkAnswer::NoRoom => Err(CopyError::NoRoom),
+            other => Err(unexpected(&other)),
+        }
     }
 
     /// Notes the backlog of the copies. Its age grows only while they restore redundancy or make no progress,
@@ -226,6 +255,7 @@ impl Copier {
         let DueCopy { partition, node, .. } = copy;
         let disks = &self.shared.disks;
         self.reconciler.pace.is_paused(partition, node)
+            || self.shared.memory.of(node) == MemoryState::Critical
             || disks.takes_no_copy(&self.shared.state(), partition, node)
     }
 

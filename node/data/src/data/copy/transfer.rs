@@ -55,6 +55,8 @@ pub(crate) enum CopyError {
     Differ,
     #[error("the store of this node was found damaged: its state of a key may not be the newest")]
     Lost,
+    #[error("the copy would take the room that clients need")]
+    NoRoom,
     #[error("the plan is paused")]
     Paused,
     #[error("the copies differ in more records than one write can carry")]

@@ -15,7 +15,8 @@ pub struct DataLimits {
     /// Time that a write waits for a replica before the primary proposes to suspend it (rule R8), in
     /// milliseconds.
     pub replica_timeout_ms: u64,
-    /// Pending writes of one partition; further ones are refused.
+    /// Pending writes of one partition at which background work waits. Clients may use the places of all
+    /// partitions in one.
     pub pending_max: usize,
     /// Requests that wait for a primary at once; further ones are refused.
     pub waiting_max: usize,

@@ -14,6 +14,7 @@ mod heat;
 mod in_flight;
 mod lease;
 mod limits;
+mod memory;
 mod notices;
 mod pause;
 mod probation;
@@ -23,6 +24,7 @@ mod redundancy;
 mod rolled_back;
 mod view;
 
+use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
@@ -51,6 +53,7 @@ pub(crate) use self::in_flight::{InFlight, Waiting, full};
 pub(crate) use self::lease::{Lease, OwnLease};
 pub use self::limits::DataLimits;
 pub(crate) use self::limits::LiveLimits;
+pub(crate) use self::memory::Memory;
 pub use self::notices::Notice;
 pub(crate) use self::notices::Notices;
 use self::pause::Pause;
@@ -77,7 +80,7 @@ use crate::kv::Functions;
 use crate::kv::collection::InnerPages;
 use crate::mutation::{Mutation, planted};
 use crate::net::{Peers, Refusals};
-use crate::partition::version;
+use crate::partition::{SEQUENCE_MAX, version};
 use crate::tracking::Tracking;
 
 /// Queues of the data plane's proposals to the coordinator. A proposal that finds its queue full is dropped,
@@ -122,6 +125,11 @@ pub(crate) struct Shared {
     pub(crate) time: ClusterTime,
     /// Free disk space of this node and of other nodes.
     pub(crate) disks: Disks,
+    pub(crate) memory: Memory,
+    /// The room that new copies on this node have asked for.
+    pub(super) reservations: Mutex<BTreeMap<Partition, Reservation>>,
+    /// The sequence at which a primary begins a new term.
+    pub(crate) renewed_at: AtomicU64,
     /// Time for which this node has waited for its own disk.
     pub(crate) disk_waits: DiskWaits,
     /// Followers that were too slow.
@@ -185,6 +193,9 @@ impl Shared {
             lease: OwnLease::new(&host, &progress),
             time: ClusterTime::restore(&engine, &host),
             disks: Disks::new(node, &engine, &host, marks, &notices, &progress),
+            memory: Memory::new(node, &engine, &notices),
+            reservations: Mutex::default(),
+            renewed_at: AtomicU64::new(SEQUENCE_MAX / 2),
             disk_waits: DiskWaits::default(),
             probations: Mutex::default(),
             damage: Damage::load(node, &engine, damage, &notices),
@@ -264,4 +275,12 @@ fn load_standing(engine: &Store) -> Option<Standing> {
                                 those that the cluster knows are merged, and deleted keys may stay");
         None
     })
+}
+
+/// The live bytes and records of a partition that is copied to this node.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reservation {
+    pub(super) bytes: u64,
+    pub(super) records: u64,
+    pub(super) is_granted: bool,
 }

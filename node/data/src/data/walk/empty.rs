@@ -11,6 +11,7 @@ use caskade_engine::spaces::{Database, Space, is_receipt};
 use futures::future::join_all;
 
 use super::walker::Walker;
+use crate::cluster::terms::TERM_MAX;
 use crate::data::cells::{PrimaryState, Role};
 use crate::data::message::{Answer, Emptying, Request};
 use crate::id::{NodeId, Partition};
@@ -87,6 +88,8 @@ impl Walker {
         let lacks_followers = primary.followers().len() < shared.redundancy.followers_min();
         let needs_deletions = engine.keeps_history()
             || lacks_followers
+// Each emptying uses a term, and failovers must never run out of them.
+|| primary.term() > TERM_MAX / 2
             || shared.frozen.has(partition)
             || shared.notifications.classes().select(Event::Delete);
         let is_late = shared.time.now_ms() > asked.until_ms;

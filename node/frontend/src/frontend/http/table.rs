@@ -58,6 +58,7 @@ pub(super) struct Readings {
     certificate_end_s: u64,
     last_backup_ms: u64,
     node: NodeStats,
+    cluster_id: String,
     peers: PeerStats,
     healing: HealStats,
     backlogs: Vec<(Job, Reading)>,
@@ -81,6 +82,7 @@ impl Readings {
             certificate_end_s: security.tls.as_ref().map_or(0, |tls| tls.end_s()),
             last_backup_ms: keyspace.document(DocumentName::LastBackup).number(),
             node: keyspace.node_stats(),
+            cluster_id: keyspace.cluster_id(),
             peers: keyspace.peers(),
             healing: keyspace.healing(),
             backlogs: keyspace.backlogs(),
@@ -153,6 +155,10 @@ pub(super) static PROCESS: &[Metric] = metrics! {
 pub(super) static METRICS: &[Metric] = metrics! {
     "build_info", "Version of the build, as a label",
         Gauges |_| vec![(vec![("version", env!("CARGO_PKG_VERSION").to_owned())], 1.0)];
+    "cluster_info", "Id of this node's cluster, as a label",
+        Gauges |f| vec![(vec![("cluster_id", f.cluster_id.clone())], 1.0)];
+    "recent_crashes", "Starts of this node in the last 15 minutes that followed no orderly stop",
+        Gauge |f| f64::from(f.node.row.pressure.recent_crashes);
     "lease_held", "Whether this node has a lease: without one it serves none of its partitions",
         Gauge |f| flag(f.node.has_lease);
     "lease_margin" / "seconds", "Time that was left of the lease when it was extended; 0: it had ended",
@@ -233,6 +239,14 @@ pub(super) static METRICS: &[Metric] = metrics! {
         Gauge |f| count(f.node.row.disk_minimum_bytes);
     "disk_overdue", "1 while a sync or read of this node has taken longer than disk_timeout_ms",
         Gauge |f| count(u64::from(f.node.row.disk_state == caskade_api::DISK_OVERDUE));
+    "memory_limit" / "bytes", "Memory that the node may use; 0: no limit",
+        Gauge |f| count(f.node.row.pressure.memory_limit_bytes);
+    "memory_used" / "bytes", "Memory that counts towards that limit",
+        Gauge |f| count(f.node.row.pressure.memory_used_bytes);
+    "memory_state", "0: there is room; 1: the node warns; 2 or more: writes that add data are rejected",
+        Gauge |f| count(f.node.row.pressure.memory_state as u64);
+    "copies_without_room", "Partitions whose new copies wait for disk space or memory on this node",
+        Gauge |f| f64::from(f.node.row.pressure.copies_without_room);
     "scrubbed" / "bytes", "Data files verified in the background",
         Counter |f| count(f.healing.scrubbed_bytes);
     "damaged_records", "Damaged records by what became of them", Counters |f| by("result", [

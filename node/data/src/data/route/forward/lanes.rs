@@ -2,9 +2,11 @@
 //!
 //! A request takes the lowest free lane, so a partition has as many receipts as it had requests at one time.
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 use std::sync::Arc;
 
+use caskade_engine::slots::PARTITIONS;
 use parking_lot::Mutex;
 
 use crate::id::Partition;
@@ -15,7 +17,10 @@ pub(crate) struct Lanes(Arc<Mutex<Taken>>);
 
 #[derive(Default)]
 struct Taken {
-    lanes: BTreeSet<(Partition, u32)>,
+    /// By partition: the number of its lanes so far, and the free ones.
+    partitions: Vec<(u32, BinaryHeap<Reverse<u32>>)>,
+    /// Number of the lanes that are taken.
+    count: usize,
     /// Number of the requests so far.
     requests: u64,
 }
@@ -31,14 +36,16 @@ pub(crate) struct Lane {
 
 impl Lanes {
     pub(super) fn is_idle(&self) -> bool {
-        self.0.lock().lanes.is_empty()
+        self.0.lock().count == 0
     }
 
     pub(crate) fn take(&self, partition: Partition) -> Lane {
         let mut taken = self.0.lock();
-        let lowest = taken.lanes.range((partition, 0)..=(partition, u32::MAX)).zip(0..);
-        let index = lowest.take_while(|((_, lane), index)| lane == index).count() as u32;
-        taken.lanes.insert((partition, index));
+        taken.partitions.resize_with(PARTITIONS.into(), Default::default);
+        let (made, free) = &mut taken.partitions[usize::from(partition)];
+        let Reverse(index) = free.pop().unwrap_or(Reverse(*made));
+        *made = (*made).max(index + 1);
+        taken.count += 1;
         taken.requests += 1;
         Lane { taken: Arc::clone(&self.0), partition, index, number: taken.requests }
     }
@@ -46,7 +53,9 @@ impl Lanes {
 
 impl Drop for Lane {
     fn drop(&mut self) {
-        self.taken.lock().lanes.remove(&(self.partition, self.index));
+        let mut taken = self.taken.lock();
+        taken.count -= 1;
+        taken.partitions[usize::from(self.partition)].1.push(Reverse(self.index));
     }
 }
 

@@ -1,0 +1,72 @@
+//! Admits new copies to this node only while they leave the disk space and memory that clients need.
+//!
+//! A primary asks before each attempt. The room of the whole partition is reserved, so that the admitted
+//! copies end, rather than all copies stopping halfway. If clients take that room meanwhile, the copy stops
+//! and asks again.
+
+use caskade_engine::stats::PartitionStats;
+
+use super::message::BulkAnswer;
+use super::shared::{Reservation, Shared};
+use crate::api::pressure::{RECORD_MEMORY_BYTES, disk_for_clients};
+use crate::cluster::state::ReplicaRole;
+use crate::id::Partition;
+
+impl Shared {
+    /// Answers the request for the room of a copy with so many live bytes and records.
+    pub(super) fn reserve_copy(&self, partition: Partition, bytes: u64, records: u64) -> BulkAnswer {
+        self.end_reservations();
+        let mut all = self.reservations.lock();
+        let asked = Reservation { bytes, records, is_granted: true };
+        let lacking = |(partition, of): (&Partition, &Reservation)| {
+            let PartitionStats { live_bytes, live_keys, .. } = self.engine.partition_stats(*partition);
+            (of.bytes.saturating_sub(live_bytes), of.records.saturating_sub(live_keys))
+        };
+        if lacking((&partition, &asked)) == (0, 0) {
+            all.remove(&partition);
+            return BulkAnswer::Stored;
+        }
+        all.insert(partition, asked);
+        let granted = all.iter().filter(|(_, it)| it.is_granted).map(lacking);
+        let needed =
+            granted.fold((0_u64, 0_u64), |sum, it| (sum.0.saturating_add(it.0), sum.1.saturating_add(it.1)));
+        let is_granted = self.has_room_for_copies(needed);
+        all.insert(partition, Reservation { is_granted, ..asked });
+        if is_granted { BulkAnswer::Stored } else { BulkAnswer::NoRoom }
+    }
+
+    /// Returns whether a copy must stop, because its reserved room is gone.
+    pub(super) fn has_lost_room(&self, partition: Partition) -> bool {
+        self.reservations.lock().contains_key(&partition)
+            && self.is_copied(partition)
+            && !self.has_room_for_copies((0, 0))
+    }
+
+    fn has_room_for_copies(&self, (bytes, records): (u64, u64)) -> bool {
+        let disk = self.disks.own();
+        let left = disk.space.free_bytes.saturating_sub(bytes);
+        let leaves_enough =
+            |live_bytes| left > disk_for_clients(disk.marks.low, disk.marks.minimum, live_bytes);
+        // The first term spares the sum over all partitions.
+        let fits_disk = leaves_enough(u64::MAX)
+            || disk.space.total_bytes == 0
+            || leaves_enough(self.engine.stats().live_bytes.saturating_add(bytes));
+        fits_disk && records.saturating_mul(RECORD_MEMORY_BYTES) < self.memory.own().memory_for_copies()
+    }
+
+    fn is_copied(&self, partition: Partition) -> bool {
+        let state = &self.view.load().state;
+        let own = state.partition(partition).and_then(|entry| entry.replica(self.node));
+        own.is_some_and(|own| own.role == ReplicaRole::Syncing && !own.is_waiting_stand_in())
+    }
+
+    fn end_reservations(&self) {
+        self.reservations.lock().retain(|partition, _| self.is_copied(*partition));
+    }
+
+    /// Returns the number of the copies that wait for room here.
+    pub(super) fn copies_without_room(&self) -> u32 {
+        self.end_reservations();
+        self.reservations.lock().values().filter(|it| !it.is_granted).count() as u32
+    }
+}
