@@ -6,6 +6,7 @@
 //! The user of a node that left stays until a member commits one: replacing all nodes opens no cluster.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::Node;
@@ -38,6 +39,22 @@ fn is_member(state: &ClusterState, node: &str) -> bool {
 }
 
 impl Node {
+    /// Keeps the users in doubt until this node first serves. Call it before the first client.
+    pub(crate) fn confirm_users(self: &Arc<Self>, access: &Arc<Access>) {
+        if self.member.is_serving() {
+            return;
+        }
+        self.adopt_users(access, &self.topology.state());
+        let former = access.begin_doubt();
+        let node = Arc::clone(self);
+        let access = Arc::clone(access);
+        self.tasks.lock().push(self.host.spawn(async move {
+            node.member.wait_until_serving().await;
+            node.adopt_users(&access, &node.topology.state());
+            access.end_doubt(&former);
+        }));
+    }
+
     /// Gives the front ends the users of a committed state.
     pub(super) fn adopt_users(&self, access: &Access, state: &ClusterState) {
         let (users, settings) =

@@ -265,3 +265,36 @@ fn handshake_waits_for_a_slow_store_and_is_checked_afterwards() {
         Ok(())
     });
 }
+
+#[test]
+fn password_that_was_revoked_while_the_node_was_down_writes_nothing_after_a_start_without_majority() {
+    with_own_nodes(LIMIT, async || {
+        let mut cluster = Builder::new(3).start().await?;
+        let set_user = |password| {
+            redis::cmd("ACL").arg(&["SETUSER", "app", "reset", "on", "+@all", "~*", password]).clone()
+        };
+        cluster.node(0)?.client().await?.ask::<()>(&set_user(">old")).await?;
+        cluster.node_mut(0)?.stop().await?;
+        eventually("the password changes", SOON, async || {
+            Ok(cluster.node(1)?.client().await?.ask::<()>(&set_user(">new")).await?)
+        })
+        .await?;
+        (1..3).try_for_each(|node| cluster.node_mut(node)?.kill9())?;
+        cluster.node_mut(0)?.spawn()?;
+        eventually("the node answers operators", SOON, async || cluster.node(0)?.status().await).await?;
+        let mut replies = BufReader::new(TcpStream::connect(cluster.node(0)?.addr()).await?).lines();
+        replies.get_mut().write_all(b"AUTH app old\r\n").await?;
+        ensure!(replies.next_line().await?.as_deref() == Some("+OK"));
+        (1..3).try_for_each(|node| cluster.node_mut(node)?.spawn())?;
+        while replies.get_mut().write_all(b"SET key 1\r\n").await.is_ok()
+            && let Ok(Some(reply)) = replies.next_line().await
+        {
+            ensure!(reply.starts_with("-TRYAGAIN"), "{reply}");
+        }
+        let value =
+            eventually("the key is read", SOON, async || cluster.node(0)?.client().await?.get("key").await)
+                .await?;
+        ensure!(value.is_none());
+        Ok(())
+    });
+}

@@ -1,7 +1,7 @@
 //! Accounts, which connections share, and the session of a connection.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 
@@ -13,11 +13,13 @@ use super::user::{Refused, User};
 pub struct Account {
     user: ArcSwap<User>,
     ended: AtomicBool,
+    /// Counts the times at which its sessions have ended, although the user stays.
+    era: AtomicU64,
 }
 
 impl Account {
     pub(super) fn new(user: User) -> Self {
-        Self { user: ArcSwap::from_pointee(user), ended: AtomicBool::new(false) }
+        Self { user: ArcSwap::from_pointee(user), ended: AtomicBool::new(false), era: AtomicU64::new(0) }
     }
 
     /// Returns the present state of the user.
@@ -29,6 +31,10 @@ impl Account {
         self.user.store(Arc::new(user));
     }
 
+    pub(super) fn end_sessions(&self) {
+        self.era.fetch_add(1, Ordering::AcqRel);
+    }
+
     pub(super) fn end(&self) {
         self.ended.store(true, Ordering::Release);
     }
@@ -38,13 +44,14 @@ impl Account {
 #[derive(Clone, Debug)]
 pub struct Session {
     account: Arc<Account>,
+    era: u64,
     /// Whether the client logged in, or connected while the default user had no password.
     pub(super) authenticated: bool,
 }
 
 impl Session {
     pub(super) fn new(account: Arc<Account>, authenticated: bool) -> Self {
-        Self { account, authenticated }
+        Self { era: account.era.load(Ordering::Acquire), account, authenticated }
     }
 
     /// Returns the present state of the user.
@@ -54,13 +61,17 @@ impl Session {
 
     /// Returns a session that keeps the present rights of the user, whatever changes them later.
     pub(crate) fn frozen(&self) -> Self {
-        let account = Account { user: ArcSwap::new(self.account.user()), ended: AtomicBool::new(false) };
+        let account = Account {
+            user: ArcSwap::new(self.account.user()),
+            ended: AtomicBool::new(false),
+            era: AtomicU64::new(0),
+        };
         Self::new(Arc::new(account), self.authenticated)
     }
 
     /// Returns whether the user was deleted or replaced: the connection must close.
     pub fn has_ended(&self) -> bool {
-        self.account.ended.load(Ordering::Acquire)
+        self.account.ended.load(Ordering::Acquire) || self.account.era.load(Ordering::Acquire) != self.era
     }
 }
 

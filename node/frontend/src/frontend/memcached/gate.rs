@@ -53,6 +53,9 @@ impl Gate {
         let checked = match &request {
             Request::Say(_) | Request::Refuse(_) | Request::Close(_) | Request::Foreign(_) => Ok(()),
             Request::LogIn { .. } => Ok(()),
+            _ if self.access.is_in_doubt() && !matches!(request, Request::Stats(_)) => {
+                return Request::Refuse(format!("SERVER_ERROR {}", crate::access::USERS_IN_DOUBT).into());
+            }
             Request::Fetch(fetch) => {
                 let command = if fetch.touch.is_some() { "getex" } else { "get" };
                 self.check(command, fetch.keys.iter())

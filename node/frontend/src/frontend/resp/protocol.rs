@@ -17,7 +17,7 @@ use super::caching::Seen;
 use super::client::{Client, Executed, Fate, Order, Replies};
 use super::commands::{self, Command, Context, Handled, Reply, TABLE};
 use super::encoder::{Encoder, Protocol};
-use super::interrupts::{arrived, overrun, pause_over, sighted};
+use super::interrupts::{USERS_PATIENCE, arrived, overrun, pause_over, sighted};
 use super::operator::{Operator, unproven};
 use super::parser::{Args, Batch, Bounds, Parser};
 use super::reply::{count_read, encode_many, encode_one, large_value, write_error};
@@ -270,7 +270,9 @@ impl ClientProtocol for Resp {
         let at_hand = (self.server.as_ref(), &self.client);
         let is_paused = self.pause.is_some_and(|pause| commands::is_paused(pause, at_hand, command, args));
         self.client.registered.show_as_paused(is_paused);
-        if is_paused {
+        let awaits_users =
+            command.is_some_and(|it| commands::awaits_users(self.server.access(), &self.client, it));
+        if is_paused || awaits_users && pipeline.age() < USERS_PATIENCE {
             return ControlFlow::Break(Halt::Paused);
         }
         if command.is_some_and(|command| command.uses_databases) && !self.client.database.enter(&self.user) {

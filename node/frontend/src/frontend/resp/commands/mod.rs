@@ -71,6 +71,7 @@ mod watch;
 mod whole;
 
 pub(super) use self::admit::{handle, reject};
+pub(super) use self::auth::awaits_users;
 pub(super) use self::command::Command;
 pub(super) use self::context::{Context, Handled, Reply};
 pub(super) use self::databases::renew;
