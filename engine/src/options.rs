@@ -59,7 +59,7 @@ pub enum Index {
     #[default]
     Hash,
     /// The hash index, and the live keys in order for [`Engine::range`](crate::Engine::range) and
-    /// [`Engine::prefix`](crate::Engine::prefix): for each key about 42 bytes more, and the key itself.
+    /// [`Engine::prefix`](crate::Engine::prefix): for each key about 67 bytes more, and the key itself.
     Ordered,
 }
 

@@ -25,7 +25,7 @@ const BLOCK_BYTES: u64 = 32 << 20;
 const ONE_BLOCK_BYTES_MAX: u64 = 32 << 10;
 
 /// Bytes of sections that a pass loads, unless that takes more than [`PASSES_MAX`].
-const PASS_BYTES: u64 = if cfg!(test) { 4 << 10 } else { 2 << 20 };
+const PASS_BYTES: u64 = 2 << 20;
 /// Upper bound of the passes of one partition. Each reads all its sections.
 const PASSES_MAX: u64 = 32;
 
@@ -263,5 +263,50 @@ fn keydir_entry(sources: &[Source], found: &Found<'_>) -> Option<Entry> {
 fn lower_reach(sources: &[Source], older: &Found<'_>, bound: u64) {
     if let Some(file) = file_of(sources, older).filter(|file| file.id > bound) {
         file.lower_reach(bound);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::options::Options;
+    use crate::record::Record;
+    use crate::replicated::Store;
+    use crate::slots::partition_of;
+
+    #[test]
+    fn partition_that_is_loaded_in_passes_is_as_it_was_also_with_a_damaged_hint() {
+        let directory = tempfile::tempdir().unwrap();
+        let options = Options { background: false, max_file_size: 4 << 20, ..Options::new(directory.path()) };
+        let record = |version: u64| Record {
+            key: format!("{{a}}{:01000}", version % 7_001).into(),
+            version,
+            expiry_ms: u64::from(version % 5 == 1) << 60,
+            user_flags: 0,
+            value: (!version.is_multiple_of(5)).then(Bytes::new),
+        };
+        let last = 5 * PASS_BYTES / 1_000;
+        let (store, _) = Store::open(options.clone()).unwrap();
+        for records in Vec::from_iter((1..=last).map(record)).chunks(500) {
+            store.apply(records.to_vec()).unwrap();
+        }
+        let stats = store.partition_stats(partition_of(b"{a}"));
+        drop(store);
+        let reopen = || {
+            let (store, recovery) = Store::open(options.clone()).unwrap();
+            assert_eq!(store.partition_stats(partition_of(b"{a}")), stats);
+            assert!((last - 7_000..=last).map(record).all(|it| store.read(&it.key).unwrap() == Some(it)));
+            recovery.scanned_files
+        };
+        reopen();
+        assert_eq!(reopen(), 1);
+        let mut paths = std::fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().path());
+        let hint = paths.find(|path| path.extension().is_some_and(|it| it == "hint")).unwrap();
+        let mut bytes = std::fs::read(&hint).unwrap();
+        bytes[1 << 20] ^= 1;
+        std::fs::write(hint, bytes).unwrap();
+        assert_eq!(reopen(), 2);
     }
 }

@@ -222,6 +222,11 @@ mod tests {
         check(&table, model.clone());
         model.sort_by_key(|entry| entry.position);
         check(&SegmentedTable::from_sorted(&model), model.clone());
+        let mut loaded = SegmentedTable::default();
+        model
+            .chunk_by(|a, b| a.position >> 60 == b.position >> 60)
+            .for_each(|pass| loaded.append_sorted(pass));
+        check(&loaded, model.clone());
 
         let middle: Vec<Entry> = model.drain(1000..model.len() - 1000).collect();
         assert!(middle.iter().all(|entry| table.remove(entry) && !table.remove(entry)));

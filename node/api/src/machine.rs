@@ -12,6 +12,9 @@ use rustix::process::{Resource, getrlimit};
 
 use crate::doctor::{Machine, PrivateFile};
 
+/// Address space of a node's stacks and of its allocator's first pages.
+const RESERVED_BYTES: u64 = 64 << 20;
+
 /// Returns the facts about this machine and one of its processes, `/proc/self` or `/proc/NUMBER`, whose data
 /// directory is `data_dir`. The settings of the node remain to be filled in.
 ///
@@ -30,8 +33,8 @@ pub fn read(process: &Path, data_dir: &Path) -> io::Result<Machine> {
 #[doc(hidden)]
 pub fn memory_limit() -> Option<u64> {
     // These count address space, of which the allocator and the threads reserve more than they use.
-    let rlimits =
-        [Resource::Data, Resource::As].map(|resource| getrlimit(resource).current.map(|bytes| bytes / 2));
+    let usable = |bytes: u64| (bytes.saturating_sub(RESERVED_BYTES) / 2).max(bytes / 4);
+    let rlimits = [Resource::Data, Resource::As].map(|resource| getrlimit(resource).current.map(usable));
     rlimits.into_iter().chain([platform::memory_limit()]).flatten().min()
 }
 

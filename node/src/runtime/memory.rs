@@ -8,8 +8,8 @@ use std::time::Duration;
 use mimalloc as _;
 use rustix::process::{Resource, getrlimit};
 
-use super::Node;
 use crate::config::{Settings, Source};
+use crate::data::Plane;
 use crate::disk::Mark;
 use crate::machine;
 
@@ -61,18 +61,15 @@ pub(crate) fn within_memory(mut settings: Settings) -> Settings {
     settings
 }
 
-impl Node {
-    /// Tells the data plane the use of this limit, for as long as the node runs.
-    pub(super) async fn run_memory_guard(self: Arc<Self>, limit: u64) {
-        loop {
-            let is_near = machine::memory().own > limit / 2;
-            if is_near {
-                // An idle allocator keeps its free memory for good.
-                mi_collect(true);
-            }
-            self.plane.memory().note_own(limit, machine::memory().own);
-            tokio::time::sleep(if is_near || limit <= SMALL_LIMIT_BYTES { NEAR_PAUSE } else { FAR_PAUSE })
-                .await;
+/// Tells the data plane the use of this limit, for as long as the node runs.
+pub(super) async fn run_memory_guard(plane: Arc<Plane>, limit: u64) {
+    loop {
+        let is_near = machine::memory().own > limit / 2;
+        if is_near {
+            // An idle allocator keeps its free memory for good.
+            mi_collect(true);
         }
+        plane.memory().note_own(limit, machine::memory().own);
+        tokio::time::sleep(if is_near || limit <= SMALL_LIMIT_BYTES { NEAR_PAUSE } else { FAR_PAUSE }).await;
     }
 }

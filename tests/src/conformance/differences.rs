@@ -203,7 +203,7 @@ pub const DIFFERENCES: &[Difference] = &[
     Difference {
         commands: &["OBJECT|IDLETIME"],
         what: "it returns an error if the key exists",
-        why: "eviction needs only one bit for each key, so a node keeps no time of use",
+        why: "eviction needs only 8 to 16 bits for each key, so a node keeps no time of use",
         fits: |exchange| exchange.ours.error().is_some(),
     },
     Difference {

@@ -20,7 +20,7 @@ pub(crate) async fn caskctl(node: &Node, args: &[&str]) -> Result<caskade_tests:
 }
 
 pub(crate) async fn compact(node: &Node) -> Result<()> {
-    caskctl(node, &["compact"]).await?.success().map(drop)
+    caskctl(node, &["node", "merge", &node.addr(), "--now", "--wait"]).await?.success().map(drop)
 }
 
 /// Waits until the doctor has the finding of this check.
@@ -140,7 +140,7 @@ fn one_partition_keeps_the_tombstones_of_a_whole_database_for_readers() {
         let keys = Vec::from_iter((0..5_000).map(|number| format!("key{number}")));
         client.set_all(&Vec::from_iter(keys.iter().map(|key| (key, "1")))).await?;
         client.ask::<()>(cmd("DEL").arg(&keys)).await?;
-        let changes = cmd("CASK.CHANGES").arg(&["627", "FROM", "1", "COUNT", "10"]).clone();
+        let changes = cmd("CASK.CHANGES").arg(&["627", "FROM", "1", "COUNT", "10", "TYPES"]).clone();
         let before: Value = client.ask(&changes).await?;
         // A primary marks its partitions as clean every two seconds.
         tokio::time::sleep(Duration::from_secs(3)).await;

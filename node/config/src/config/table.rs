@@ -359,8 +359,8 @@ settings! {
     disk_minimum: Mark, FreeSpace, Mark::Auto, Live;
     /// Memory of the node, without the page cache. At 65 % of it the node warns. At 75 % it rejects writes
     /// that add data (OOM). The defaults of client_buffer_bytes and max_file_size shrink to an eighth of it.
-    /// auto: the least of the machine's memory, the limit of the control group, and half of an rlimit. 0:
-    /// off.
+    /// auto: the least of the machine's memory, the limit of the control group, and under half of an rlimit.
+    /// 0: off.
     memory_limit: Mark, FreeSpace, Mark::Auto;
     /// Time after which a sync or read of data_dir is overdue. The node then gives its partitions to nodes
     /// whose disks are quicker, and returns by itself.
@@ -371,7 +371,7 @@ settings! {
     max_open_files: u64, Int(1..=65_536, "files"), 256;
     /// Read data files through memory mappings. false: one system call for each record.
     map_files: bool, Switch, true;
-    /// Index of the keys in memory. hash: about 29 bytes a key. ordered: in addition about 42 bytes and the
+    /// Index of the keys in memory. hash: about 29 bytes a key. ordered: in addition about 67 bytes and the
     /// key itself, for scans in key order; CASK.RANGE and CASK.PREFIX need it on every node.
     index: Index, Keys, Index::Hash;
     /// Share of dead bytes at which a complete data file is merged.

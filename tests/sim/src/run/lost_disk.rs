@@ -104,6 +104,9 @@ async fn run(clients: u64, mut rng: StdRng, scene: Option<Scene>) -> Result<Repo
     let ledger = Arc::new(Ledger::new(World::new(World::draw_seed(&mut rng, has_history), &shape)));
 
     let world = Arc::clone(&ledger.world);
+    if clients % 7 == 3 {
+        world.lock().renew_terms_at(2);
+    }
     let trace = world.lock().trace();
     let pairs = (clients % 4 == 2).then(|| Pairs::new(world.clone()));
     let hashes = (clients % 8 == 4).then(|| Hashes::new(&world));
