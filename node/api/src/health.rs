@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::pressure::MemoryState;
 use crate::text::seconds;
 use crate::{MemberStatus, NodeCondition, NodeRow, Nodes, Status};
 
@@ -89,8 +90,15 @@ fn judge(status: &Status, nodes: &[NodeRow]) -> (Condition, String) {
             format!("{full} at the minimum of free disk space: writes that add data are rejected{because}"),
         );
     }
+    let full = nodes_that(nodes, |row| row.pressure.memory_state >= MemoryState::Full);
+    if !full.is_empty() {
+        return (
+            Condition::Unavailable,
+            format!("{full} out of memory: writes that add data are rejected{because}"),
+        );
+    }
     if status.partitions_under_replicated > 0 {
-        let cause = if down.is_empty() { missing_copies(status) } else { &because };
+        let cause = if down.is_empty() { missing_copies(status, nodes) } else { &because };
         return (
             Condition::Degraded,
             format!("{} under-replicated{cause}", partitions(status.partitions_under_replicated)),
@@ -138,9 +146,10 @@ fn without_lease(status: &Status, nodes: &[NodeRow], because: &str) -> String {
 }
 
 /// Returns the end of the sentence about copies that are missing although all nodes are up.
-fn missing_copies(status: &Status) -> &'static str {
+fn missing_copies(status: &Status, nodes: &[NodeRow]) -> &'static str {
     match &status.plan {
         Some(plan) if plan.paused => ": the plan that makes their copies is paused",
+        _ if nodes.iter().any(|row| row.pressure.copies_without_room > 0) => ": copies wait for room",
         _ if status.partitions_moving + status.partitions_being_rebuilt > 0 => {
             ": missing copies are being made"
         }
@@ -210,9 +219,12 @@ fn wrong_clocks(nodes: &[NodeRow]) -> Option<String> {
 /// Returns `node X is` or `3 nodes are each` for the nodes whose disks are in one of these states; empty if
 /// none is.
 fn with_disk(nodes: &[NodeRow], states: &[&str]) -> String {
+    nodes_that(nodes, |row| states.contains(&row.disk_state.as_str()))
+}
+
+fn nodes_that(nodes: &[NodeRow], fits: impl Fn(&NodeRow) -> bool) -> String {
     let rows = nodes.iter().filter(|row| row.state == "up");
-    let such: Vec<&str> =
-        rows.filter(|row| states.contains(&row.disk_state.as_str())).map(NodeRow::label).collect();
+    let such: Vec<&str> = rows.filter(|row| fits(row)).map(NodeRow::label).collect();
     match such.as_slice() {
         [] => String::new(),
         [one] => format!("node {one} is"),

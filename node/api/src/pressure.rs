@@ -7,6 +7,11 @@ pub const RECORD_MEMORY_BYTES: u64 = 40;
 /// Time for which a crash counts as recent, in seconds.
 pub const RECENT_CRASH_S: u64 = 900;
 
+/// The remedy for a node that is short of memory.
+pub const FREE_MEMORY: &str = "delete keys, add a node, or restart the node with more memory (memory_limit)";
+/// The remedy for copies that do not fit.
+pub const MAKE_ROOM: &str = "delete keys, add a node, or give the nodes more disk space or memory";
+
 /// The state of a node's memory. Ordered: worse is greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

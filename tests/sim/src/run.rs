@@ -267,15 +267,35 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
         crate::resp::draw_settings(&mut rng, &mut settings);
     }
     let world = Arc::new(Mutex::new(World::with_settings(rng.random(), &shape, settings)));
-    if seed % 7 == 3 {
-        world.lock().renew_terms_at(4 << (seed % 5));
-    }
+    let renewed_at = (seed % 7 == 3).then(|| 4 << (seed % 5));
+    renewed_at.inspect(|sequence| world.lock().renew_terms_at(*sequence));
     world.lock().only_disks = profile == Profile::Disk;
     world.lock().promises_progress = matches!(profile, Profile::Mixed | Profile::Membership | Profile::Half);
     world.lock().overlaps_writes = attack.scene == Some(Scene::UnheardFailures);
     let trace = world.lock().trace();
-    let result = phases(&mut rng, attack, asked, &shape, &world).await;
+    let mut result = phases(&mut rng, attack, asked, &shape, &world).await;
+    if let Some(sequence) = renewed_at.filter(|_| result.is_ok()) {
+        result = check_renewal(&world, sequence).await.and(result);
+    }
     result.map_err(|why| Failed { why, trace: trace.lines() })
+}
+
+/// Checks that no term of a healed cluster lasts which has reached this sequence.
+async fn check_renewal(world: &Arc<Mutex<World>>, sequence: u64) -> Result<(), String> {
+    let used_up = || {
+        let world = world.lock();
+        let state = world.log.state();
+        let stores = || world.nodes.iter().filter_map(|node| Some(&node.process.as_ref()?.engine));
+        let limits =
+            state.partitions().map(|(partition, entry)| (partition, u64::from(entry.term) << 40 | sequence));
+        Vec::from_iter(limits.filter(|(partition, limit)| {
+            stores().any(|it| it.partition_stats(*partition).highest_version >= *limit)
+        }))
+    };
+    let due = used_up();
+    restored::pass(world, if due.is_empty() { 0 } else { 5_000 }).await?;
+    let kept = used_up().into_iter().find(|term| due.contains(term));
+    kept.map_or(Ok(()), |(partition, _)| Err(format!("partition {partition} does not renew its term")))
 }
 
 /// Returns the faults of a profile that names only its clients or its settings; else those that were asked.

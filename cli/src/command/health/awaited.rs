@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use caskade_api::advice::{self, FREE_SPACE, REGAIN_MAJORITY, REGAIN_PRIMARIES, REGAIN_RECORDS, SET_CLOCK};
+use caskade_api::pressure::{FREE_MEMORY, MAKE_ROOM, MemoryState};
 use caskade_api::{
     CLOCK_OFFSET_MS_MAX, Condition, DISK_OVERDUE, Health, MemberStatus, NodeCondition, NodeRow, Nodes,
     PartitionView, RingView, Status,
@@ -110,7 +111,10 @@ impl Answers {
         if any_up(lacks_space) {
             return Some(Obstacle::new(FREE_SPACE, true));
         }
-        if let Some(obstacle) = self.down_nodes() {
+        if any_up(|row| row.pressure.memory_state >= MemoryState::Full) {
+            return Some(Obstacle::of_process(FREE_MEMORY, true));
+        }
+        if let Some(obstacle) = self.down_nodes().or_else(|| self.lack_of_room()) {
             return Some(obstacle);
         }
         if let Some(remedy) = advice::for_too_few_nodes(status) {
@@ -132,6 +136,16 @@ impl Answers {
         }
         let is_merging = status.tasks.iter().any(|task| task.kind == "merge");
         any_up(|row| row.disk_state == "low").then(|| Obstacle::new(FREE_SPACE, !is_merging))
+    }
+
+    /// Returns the obstacle of copies that wait for room. It is final once no other partition moves, and no
+    /// merge frees space.
+    fn lack_of_room(&self) -> Option<Obstacle> {
+        let up = self.nodes.nodes.iter().filter(|row| row.state == "up");
+        let waiting: u32 = up.map(|row| row.pressure.copies_without_room).sum();
+        let is_merging = self.status.tasks.iter().any(|task| task.kind == "merge");
+        (waiting >= self.status.partitions_moving.max(1))
+            .then(|| Obstacle::of_process(MAKE_ROOM, !is_merging))
     }
 
     fn lost_majority(&self) -> Option<Obstacle> {
@@ -170,7 +184,7 @@ impl Answers {
         if self.is_paused() {
             return Some(Obstacle::new(RESUME, true));
         }
-        if let Some(obstacle) = self.lost_majority() {
+        if let Some(obstacle) = self.lost_majority().or_else(|| self.lack_of_room()) {
             return Some(obstacle);
         }
         if !self.needs_ring() || self.ring.partitions.iter().any(|partition| self.can_move(partition)) {
@@ -375,7 +389,15 @@ mod tests {
 
     #[test]
     fn health_that_needs_an_operator_is_stuck_with_its_remedy() {
-        let faults: [(Fault, &str); 8] = [
+        let faults: [(Fault, &str); 10] = [
+            (|of| of.nodes.nodes[1].pressure.memory_state = MemoryState::Full, FREE_MEMORY),
+            (
+                |of| {
+                    of.status.partitions_moving = 3;
+                    of.nodes.nodes[1].pressure.copies_without_room = 3;
+                },
+                MAKE_ROOM,
+            ),
             (kill_last, "`caskctl plan replace node02 db2 --commit`"),
             (lose_majority, REGAIN_MAJORITY),
             (|of| of.nodes.nodes[1].disk_state = "minimum".into(), FREE_SPACE),

@@ -8,12 +8,10 @@ use super::members::{
     drained, node_down, node_unreachable, one_voter, too_few_nodes, under_replicated, unguarded_founding,
     writes_refused,
 };
-use super::room::{
-    FREE_MEMORY, MAKE_ROOM, copies_without_room, crash_loop, memory_full, memory_near_limit,
-    rebuild_would_not_fit,
-};
+use super::room::{copies_without_room, crash_loop, memory_full, memory_near_limit, rebuild_would_not_fit};
 use super::{Check, Examined, Member};
 use crate::advice::{FREE_SPACE, REGAIN_MAJORITY, REGAIN_PRIMARIES, REGAIN_RECORDS, SET_CLOCK};
+use crate::pressure::{FREE_MEMORY, MAKE_ROOM};
 use crate::text::seconds;
 use crate::{CLOCK_OFFSET_MS_MAX, DISK_OVERDUE, DISK_SLOW, NodeCondition};
 

@@ -7,10 +7,6 @@ use crate::{NodeRow, seconds};
 /// Recent crashes from which on a finding is due.
 const CRASHES: u32 = 3;
 
-pub(super) const FREE_MEMORY: &str =
-    "delete keys, add a node, or restart the node with more memory (memory_limit)";
-pub(super) const MAKE_ROOM: &str = "delete keys, add a node, or give this one more disk space or memory";
-
 fn mib(bytes: u64) -> String {
     format!("{} MiB", bytes.div_ceil(1 << 20))
 }
