@@ -8,18 +8,18 @@ use std::sync::atomic::Ordering;
 use caskade_engine::slots::all_partitions;
 use parking_lot::Mutex;
 
-use super::cells::{Cells, Reply, Role};
+use super::cells::{Cells, PrimaryState, Reply, Role};
 use super::expire::Expiry;
 use super::merge_hold::MergeHold;
 use super::retention::Retention;
 use super::shared::Shared;
 use super::sweeper::Sweeper;
 use crate::cluster::events::Severity;
-use crate::cluster::state::{Change, ClusterState, PrimaryRef};
+use crate::cluster::state::{Change, ClusterState, PrimaryRef, ReplicaRole};
 use crate::cluster::terms::TERM_MAX;
-use crate::id::NodeId;
+use crate::id::{NodeId, Partition};
 use crate::kv::Failure;
-use crate::partition::{Follower, Phase, PrimaryEvent};
+use crate::partition::{Follower, Phase, PrimaryEvent, SEQUENCE_MAX};
 
 /// Time for which a primary retries the append of a write that other nodes may hold, before it gives the
 /// partition up.
@@ -97,10 +97,7 @@ impl Maintenance {
                     slow_nodes.iter().for_each(|node| primary.suspend(*node));
                 }
                 // Without a successor, a hand-over gives this node a new term, with fresh sequences.
-                if primary.last() >= renewed_at
-                    && primary.phase() == Phase::Serving
-                    && primary.term() < TERM_MAX
-                {
+                if primary.last() >= renewed_at && may_renew_term(&state, partition, primary) {
                     primary.on_event(PrimaryEvent::HandOverDue { now_ms });
                 }
                 primary.steps_down(now_ms, STUCK_MS).then_some(primary.term())
@@ -163,4 +160,14 @@ impl Maintenance {
             });
         }
     }
+}
+
+/// Returns whether a primary can begin a new term now. That makes its copies begin again, so it waits for
+/// them while it has sequences to spare.
+fn may_renew_term(state: &ClusterState, partition: Partition, primary: &PrimaryState) -> bool {
+    let mut replicas = state.partition(partition).into_iter().flat_map(|entry| &entry.replicas);
+    let is_copied = replicas.any(|it| it.role == ReplicaRole::Syncing && !it.is_waiting_stand_in());
+    primary.phase() == Phase::Serving
+        && primary.term() < TERM_MAX
+        && (!is_copied || primary.last() >= SEQUENCE_MAX / 4 * 3)
 }
