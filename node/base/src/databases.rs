@@ -105,6 +105,12 @@ pub struct Numbering {
     /// Whether the clients of the moving database wait, so that its mover can catch up.
     #[serde(default)]
     pub is_paused: bool,
+    /// The database that must be empty for the change under way. No popped element may return to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vacated: Option<u16>,
+    /// For each number, how often it has got other stored keys.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub changes: BTreeMap<u16, u64>,
     /// Epoch of the text that this one replaced, by which its author recognizes it.
     pub replaces: Epoch,
     /// Epoch in which the document was written.

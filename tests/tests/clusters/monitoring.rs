@@ -32,7 +32,8 @@ const LABELS_HEAD: &str = "
 |---|---|---|
 ";
 /// Labels whose values depend on the build or on the use of a node, with their descriptions.
-const OPEN_LABELS: [(&str, &str); 3] = [
+const OPEN_LABELS: [(&str, &str); 4] = [
+    ("cluster_id", "the id of the node's cluster"),
     ("version", "the node's version"),
     ("command", "the command's name"),
     ("database", "the number of a database that has a [limit](caches.md)"),

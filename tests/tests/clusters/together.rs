@@ -10,6 +10,7 @@ use anyhow::{Context, Result, ensure};
 use caskade_tests::{Builder, Client, Cluster, Workload, binary, eventually, run_for, with_cluster};
 use redis::cmd;
 use serde_json::Value;
+use tokio::io::AsyncWriteExt as _;
 
 /// By default so many that every listing of the partition takes several steps.
 static KEYS: LazyLock<usize> = LazyLock::new(|| caskade_tests::size("CASKADE_TOGETHER_KEYS", 20_000));
@@ -165,4 +166,48 @@ async fn evicts(cluster: &Cluster) -> Result<()> {
         Ok(())
     })
     .await
+}
+
+#[test]
+fn database_with_an_undelivered_job_is_not_empty() {
+    with_cluster(Builder::new(1), STAGE_MAX, async |cluster| {
+        let mut client = in_database(cluster, 1).await?;
+        // The reply fits into no socket's buffer.
+        client.ask::<()>(cmd("RPUSH").arg("jobs").arg(vec![b'j'; 7 << 20])).await?;
+        let socket = tokio::net::TcpSocket::new_v4()?;
+        socket.set_recv_buffer_size(4096)?;
+        let mut worker = socket.connect(cluster.node(0)?.addr().parse()?).await?;
+        worker.write_all(b"SELECT 1\r\nBLPOP jobs 0\r\n").await?;
+        let mut has_jobs = async |count: u64| {
+            eventually("the queue has its length", STAGE_MAX / 4, async || {
+                ensure!(client.ask::<u64>(cmd("LLEN").arg("jobs")).await? == count);
+                Ok(())
+            })
+            .await
+        };
+        has_jobs(0).await?;
+        let mut other = in_database(cluster, 2).await?;
+        ensure!(other.ask::<()>(cmd("CASK.DATABASES").arg("TOGETHER").arg(1)).await.is_err());
+        drop(worker);
+        has_jobs(1).await
+    });
+}
+
+#[test]
+fn watch_notices_a_write_between_three_swaps() {
+    with_cluster(Builder::new(1), STAGE_MAX, async |cluster| {
+        let mut watcher = in_database(cluster, 1).await?;
+        watcher.ask::<()>(cmd("WATCH").arg("key")).await?;
+        let mut writer = in_database(cluster, 1).await?;
+        for [name, first, second] in
+            [["SWAPDB", "1", "2"], ["SET", "key", "1"], ["SWAPDB", "1", "3"], ["SWAPDB", "1", "2"]]
+        {
+            writer.ask::<()>(cmd(name).arg(first).arg(second)).await?;
+        }
+        ensure!(
+            watcher.pipeline::<redis::Value>(redis::pipe().atomic().set("key", 2)).await?
+                == redis::Value::Nil
+        );
+        Ok(())
+    });
 }

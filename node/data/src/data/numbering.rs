@@ -190,12 +190,16 @@ impl Numberings {
         }
     }
 
-    /// Returns whether an element of the paused database is popped, and may still return. A hold needs no
-    /// search, which would delay all clients: it begins only after one, and no pop starts in between.
+    /// Returns whether an element of the paused or vacated database is popped, and may still return. The hold
+    /// of a switch needs no search, which would delay all clients: it begins only after one, and no pop
+    /// starts in between.
     async fn has_open_pop(&self) -> bool {
         let numbering = self.directory().present();
         let paused = numbering.paused().filter(|_| !numbering.is_held && !planted(Mutation::SwitchPastPop));
-        let Some(stored) = paused.map(|number| numbering.databases.stored(number)) else { return false };
+        let Some(stored) = paused.or(numbering.vacated).map(|number| numbering.databases.stored(number))
+        else {
+            return false;
+        };
         let shared = Arc::clone(&self.shared);
         let search = move || {
             let state = shared.state();

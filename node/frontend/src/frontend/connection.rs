@@ -176,8 +176,7 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
                 && !self.pipeline.closing
                 && !self.is_all_read;
             if may_read {
-                let wanted = self.protocol.wanted(&self.input);
-                self.input.reserve(self.memory.room(self.input.len(), wanted));
+                self.input.reserve(self.memory.room(self.input.len(), self.protocol.wanted(&self.input)));
             }
             // Biased: CLIENT KILL and complete replies come before new input, so that input cannot starve
             // them.

@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use self::moves::{Bar, Step};
 use super::keyspace::Keyspace;
-use crate::api::databases::{Databases, Move};
+use crate::api::databases::{DATABASES_MAX, Databases, Move};
 use crate::databases::{Directory, DirectoryUser, Namespace, Numbering};
 use crate::documents::DocumentName;
 use crate::kv::Failure;
@@ -153,6 +153,14 @@ pub(super) enum Change {
 }
 
 impl Change {
+    /// Returns the database that it takes for empty.
+    fn vacates(&self) -> Option<u16> {
+        match *self {
+            Self::Place { number, .. } | Self::Move(Step::Begin { spare: number, .. }) => Some(number),
+            _ => None,
+        }
+    }
+
     /// Returns the databases after the change.
     ///
     /// # Errors
@@ -215,7 +223,8 @@ pub(super) async fn change(keyspace: &dyn Keyspace, mut change: Change) -> Resul
                 return Ok(ControlFlow::Break(free.databases.clone()));
             }
             numberings.settle_all(free.since).await?;
-            match write(keyspace, &free, free.databases.clone(), true).await {
+            let hold = Numbering { is_held: true, vacated: change.vacates(), ..Numbering::clone(&free) };
+            match replace(keyspace, &free, hold).await {
                 Ok(Some(held)) => return Ok(ControlFlow::Continue(held)),
                 Ok(None) => drop(numberings.directory().wait_for(|found| found.since > free.since).await),
                 Err(why) => return Err(ChangeError::from(unchanged(&why))),
@@ -297,7 +306,13 @@ async fn write(
     is_held: bool,
 ) -> Result<Option<Numbering>, String> {
     let is_paused = former.is_paused && is_held;
-    replace(keyspace, former, Numbering { databases, is_held, is_paused, ..Numbering::default() }).await
+    let mut new = Numbering { databases, is_held, is_paused, vacated: None, ..former.clone() };
+    for number in 0..DATABASES_MAX {
+        if new.namespace(number) != former.namespace(number) {
+            *new.changes.entry(number).or_default() += 1;
+        }
+    }
+    replace(keyspace, former, new).await
 }
 
 /// Replaces a numbering. Returns the new one; `None` if another has replaced it.

@@ -157,7 +157,7 @@ fn follow_watched(client: &Client, former: &Numbering) {
     for (key, version) in versions.iter_mut() {
         let Some((number, name)) = former.place_of(key) else { continue };
         match (present.namespace(number).stored_key(name), stamps.get(key)) {
-            _ if was_replaced(&former.databases, &present.databases, number) => *version = CHANGED,
+            _ if was_replaced(former, present, number) => *version = CHANGED,
             (Ok(new), _) if new == *key => {}
             (Ok(new), Some(stamp)) if *version == 0 && partition_of(&new) == partition_of(key) => {
                 added.push((new, stamp.clone()));
@@ -177,9 +177,15 @@ fn follow_watched(client: &Client, former: &Numbering) {
     }
 }
 
-/// Returns whether a number may have stood for keys that neither numbering shows: after a move, or after a
-/// change that another one has reversed.
-fn was_replaced(former: &Databases, present: &Databases, number: u16) -> bool {
+/// Returns whether a number may have stood for keys that neither numbering shows: after a move, or after
+/// several changes. Nodes of release 0.3.0 do not count these, so there only a reversed one shows.
+fn was_replaced(former: &Numbering, present: &Numbering, number: u16) -> bool {
+    let changes = |of: &Numbering| of.changes.get(&number).copied().unwrap_or(0);
+    if changes(present) > changes(former) + 1 {
+        return true;
+    }
+    let former = &former.databases;
+    let present = &present.databases;
     if former.epoch == present.epoch {
         return false;
     }
