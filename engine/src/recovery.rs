@@ -233,7 +233,7 @@ pub(crate) fn recover(
     })?;
     let (sources, highest_version) = loop {
         let sources = sources_of(&readable, &mut reads);
-        match load(directory, keydir, &sources)? {
+        match load(directory, keydir, &sources, options.max_file_size)? {
             Ok(highest_version) => break (sources, highest_version),
             Err(bad) => {
                 // The data file replaces its bad hint. Everything loaded so far is overwritten by the next

@@ -24,7 +24,9 @@ const BLOCK_BYTES: u64 = 32 << 20;
 /// Bytes of sections up to which one thread loads them all: starting others would take longer.
 const ONE_BLOCK_BYTES_MAX: u64 = 32 << 10;
 
-/// Bytes of sections that a pass loads, unless that takes more than [`PASSES_MAX`].
+/// Part of `max_file_size` that a pass loads. A start needs the memory for the hints of such a file anyway.
+const PASS_FILE_PARTS: u64 = 16;
+/// Bytes of sections that a pass may always load.
 const PASS_BYTES: u64 = 2 << 20;
 /// Upper bound of the passes of one partition. Each reads all its sections.
 const PASSES_MAX: u64 = 32;
@@ -53,11 +55,13 @@ pub(super) fn load(
     directory: &Directory,
     keydir: &Keydir,
     sources: &[Source],
+    max_file_size: u64,
 ) -> Result<Result<u64, BTreeSet<usize>>, OpenError> {
     let bytes: u64 = sources.iter().map(|source| source.hint.bytes()).sum();
+    let pass_bytes = PASS_BYTES.max(max_file_size / PASS_FILE_PARTS).max(bytes / (2 * PASSES_MAX));
     let passes_of = |partition: usize| {
         let own: u64 = sources.iter().map(|source| source.hint.bytes_of(partition)).sum();
-        (own / PASS_BYTES.max(bytes / (2 * PASSES_MAX))).next_power_of_two().min(PASSES_MAX)
+        (own / pass_bytes).next_power_of_two().min(PASSES_MAX)
     };
     let passes = Vec::from_iter((0..PARTITIONS.into()).map(passes_of));
     let mut blocks = Vec::new();
