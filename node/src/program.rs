@@ -134,6 +134,8 @@ pub fn main_with_version(version: &'static str) -> ExitCode {
     if let Some(Command::Check { json }) = args.command {
         return check(&settings, warnings, json);
     }
+    // Before the first thread.
+    machine::fit_address_space();
     let (log, level) = start_log(&settings);
     for warning in warnings {
         tracing::warn!(target: LOG, "{warning}");

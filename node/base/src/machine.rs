@@ -28,6 +28,12 @@ pub fn avoid_huge_pages() {
     platform::avoid_huge_pages();
 }
 
+/// Returns whether this process has a limit of its address space, and lets further threads save it then.
+#[doc(hidden)]
+pub fn fit_address_space() -> bool {
+    getrlimit(Resource::As).current.inspect(|_| platform::save_address_space()).is_some()
+}
+
 static PEAK_BYTES: AtomicU64 = AtomicU64::new(0);
 
 /// Returns the highest [`Memory::own`] that was read so far. A node reads it each second.

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mimalloc as _;
-use rustix::process::{Resource, getrlimit};
 
 use crate::config::{Settings, Source};
 use crate::data::Plane;
@@ -54,7 +53,7 @@ pub(crate) fn within_memory(mut settings: Settings) -> Settings {
         settings.max_file_size = fitted(&settings, settings.max_file_size);
     }
     // Mapped files would use up the address space.
-    settings.map_files &= !is_default(&settings, "map_files") || getrlimit(Resource::As).current.is_none();
+    settings.map_files &= !machine::fit_address_space() || !is_default(&settings, "map_files");
     if limit_of(&settings).is_some_and(|limit| limit <= SMALL_LIMIT_BYTES) {
         machine::avoid_huge_pages();
     }

@@ -64,6 +64,15 @@ pub(crate) fn avoid_huge_pages() {
     unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 1_usize, 0_usize, 0_usize, 0_usize) };
 }
 
+/// Keeps the C library from reserving 64 MiB of address space for each further thread.
+pub(crate) fn save_address_space() {
+    // SAFETY: the call takes only numbers.
+    #[cfg(target_env = "gnu")]
+    unsafe {
+        libc::mallopt(libc::M_ARENA_MAX, 1);
+    }
+}
+
 /// Lowers the priority of this thread, whose wake-ups then preempt no other. A refusal costs only speed.
 pub(crate) fn give_way() {
     let _ = rustix::process::setpriority_process(None, NICENESS);

@@ -53,6 +53,9 @@ pub(crate) fn open_files_ceiling() -> u64 {
 /// Does nothing: only Linux has transparent huge pages.
 pub(crate) fn avoid_huge_pages() {}
 
+/// Does nothing: only the GNU C library reserves much of it.
+pub(crate) fn save_address_space() {}
+
 /// Keeps the thread's priority: outside Linux, `setpriority` would slow the whole process down.
 pub(crate) fn give_way() {}
 
