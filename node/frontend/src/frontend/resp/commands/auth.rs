@@ -39,7 +39,8 @@ pub(super) fn check(command: &Command, context: &Context<'_>, args: Args<'_>) ->
         return Ok(());
     }
     if awaits_users(access, client, command) {
-        return Err(format!("TRYAGAIN {USERS_IN_DOUBT}").into());
+        let fork = context.server.keyspace.status().fork.map(|text| format!("; {text}"));
+        return Err(format!("TRYAGAIN {USERS_IN_DOUBT}{}", fork.unwrap_or_default()).into());
     }
     // Backups need this answer, also those of users whose rules are older than the command. It shows no key.
     if args.len() == 1 && command.name == "cask.databases" && access.is_admitted(&client.session) {
