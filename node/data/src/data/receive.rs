@@ -98,7 +98,7 @@ impl Cells {
             return refuse(reply, "there is no such partition");
         }
         let stores = matches!(action, BulkAction::Store(_) | BulkAction::StoreTimed { .. });
-        if stores && self.shared.has_lost_room(partition) {
+        if stores && self.shared.revoke_without_room(partition) {
             return refuse(reply, "the copy would take the room that clients need");
         }
         let admitted = self.with_role(partition, |role| match role {

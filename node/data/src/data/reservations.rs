@@ -35,11 +35,13 @@ impl Shared {
         if is_granted { BulkAnswer::Stored } else { BulkAnswer::NoRoom }
     }
 
-    /// Returns whether a copy must stop, because its reserved room is gone.
-    pub(super) fn has_lost_room(&self, partition: Partition) -> bool {
-        self.reservations.lock().contains_key(&partition)
-            && self.is_copied(partition)
-            && !self.has_room_for_copies((0, 0))
+    /// Revokes the reservation of a copy whose room is gone, and returns whether it has. The copy then asks
+    /// again. Other records still pass, such as the last writes of a failed primary.
+    pub(super) fn revoke_without_room(&self, partition: Partition) -> bool {
+        let mut all = self.reservations.lock();
+        let Some(reservation) = all.get_mut(&partition).filter(|it| it.is_granted) else { return false };
+        reservation.is_granted = !self.is_copied(partition) || self.has_room_for_copies((0, 0));
+        !reservation.is_granted
     }
 
     fn has_room_for_copies(&self, (bytes, records): (u64, u64)) -> bool {
