@@ -61,7 +61,6 @@ pub(in crate::frontend::resp) fn awaits_users(access: &Access, client: &Client, 
         && (command.writes()
             || command.group == "scripting"
             || command.has(flags::READONLY) && !client.readonly)
-        && (command.group != "caskade" || command.writes() || command.uses_databases)
 }
 
 /// Returns whether a session may run a command, whose arity fits. Logs no denial.
