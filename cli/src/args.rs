@@ -1,13 +1,5 @@
 //! The command line of `caskctl`: the list of its commands. Each module has the arguments of one family.
 
-/// The examples at the end of a command's help.
-macro_rules! examples {
-    ($first:literal, $second:literal) => {
-        concat!("Examples:\n  caskctl ", $first, "\n  caskctl ", $second)
-    };
-}
-
-mod backup;
 mod bench;
 mod cluster;
 mod database;
@@ -15,40 +7,30 @@ mod health;
 mod inspection;
 mod keys;
 mod local;
-mod moment;
 mod node;
 mod plan;
 mod redis_names;
 mod spelling;
-mod standby;
-mod store;
-mod transfer;
-mod values;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 
 use caskade_api::manual::Shell;
 use caskade_client::target::{CONNECTION, TargetArgs, exit_with};
+pub(crate) use caskade_transfer::args::*;
+use caskade_transfer::examples;
 use clap::{CommandFactory as _, Parser, Subcommand};
 
-pub(crate) use self::backup::{BackupCommand, BucketUrl, CreateArgs, Place, RestoreArgs, TransferArgs};
 pub(crate) use self::bench::{BenchArgs, Distribution, Load};
 pub(crate) use self::cluster::{ClusterCommand, OrderArgs, PartitionCommand, WholeCommand};
 pub(crate) use self::database::{DatabaseCommand, PlacementArgs};
 pub(crate) use self::health::{Awaited, UpgradeCommand, WaitCommand};
 pub(crate) use self::inspection::{CallArgs, ConfigCommand, DebugCommand, EventsArgs, Severity, SlowlogArgs};
-pub(crate) use self::keys::{KeyCommand, KeysCommand, OutlierArgs, ScanArgs, SetArgs, UndoArgs};
+pub(crate) use self::keys::{KeyCommand, KeysCommand, OutlierArgs, ScanArgs, SetArgs};
 pub(crate) use self::local::{CertCommand, PlaygroundArgs};
-pub(crate) use self::moment::{Moment, time_with_zone};
 pub(crate) use self::node::{LogsArgs, NodeCommand, WorkArgs};
 pub(crate) use self::plan::{PlanArgs, PlanCommand};
 pub(crate) use self::spelling::{SHARED_NAMES, ShellArgs};
-pub(crate) use self::standby::StandbyArgs;
-pub(crate) use self::store::{SnapshotArgs, StoreCommand};
-pub(crate) use self::transfer::{ExportArgs, Form, ImportArgs, WatchArgs};
-pub(crate) use self::values::Rate;
-pub(crate) use self::values::Throttle;
 use self::values::{WatchOption, parse_ttl};
 use crate::output::note;
 

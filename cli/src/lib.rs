@@ -8,27 +8,8 @@
 
 mod advice;
 mod args;
-mod client;
-mod clock;
-mod collections;
 mod command;
-mod compare;
-mod compressed;
-mod delay;
-mod exit;
-mod follow;
-mod members;
-mod mirror;
-mod output;
-mod pace;
-mod partitions;
-mod past;
-mod platform;
-mod read_only;
-mod router;
-mod task;
 mod waiting;
-mod write;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -37,6 +18,10 @@ use anyhow::{Context as _, bail};
 use caskade_api::manual;
 use caskade_client::collected::Collected;
 use caskade_client::target::TargetArgs;
+use caskade_transfer::{
+    backup, client, clock, collections, delay, exit, export, import, members, output, partitions, platform,
+    router, store, undo, watch,
+};
 use clap::CommandFactory as _;
 
 use crate::args::{
@@ -128,10 +113,10 @@ async fn ask(addr: &Addr, command: AskingCommand, out: &mut Output) -> anyhow::R
         Asking::Partition { command } => command::partition::run(addr, &command, out).await,
         Asking::Key { command } => match command {
             KeyCommand::Where { key } => command::copies::key(addr, &key, out).await,
-            KeyCommand::History { key } => command::undo::history(addr, &key, out).await,
-            KeyCommand::Restore { key, at } => command::undo::restore_key(addr, &key, at, out).await,
+            KeyCommand::History { key } => undo::history(addr, &key, out).await,
+            KeyCommand::Restore { key, at } => undo::restore_key(addr, &key, at, out).await,
         },
-        Asking::Restore(args) => command::undo::restore(addr, args, out).await,
+        Asking::Restore(args) => undo::restore(addr, args, out).await,
         Asking::Hotkeys { args, watch } => {
             repeat(watch.every_ms, out, async |out| command::outliers::hotkeys(addr, &args, out).await).await
         }
@@ -144,22 +129,22 @@ async fn ask(addr: &Addr, command: AskingCommand, out: &mut Output) -> anyhow::R
         Asking::Scan(scan) => command::scan::run(addr, &scan, out).await,
         Asking::Events(events) => command::events::run(addr, &events, out).await,
         Asking::Bench(bench) => command::bench::run(addr, &bench, out).await,
-        Asking::Snapshot(snapshot) => command::store::snapshot(addr, &snapshot, out).await,
+        Asking::Snapshot(snapshot) => store::snapshot(addr, &snapshot, out).await,
         Asking::Debug { command: DebugCommand::Collect { file, redact } } => {
             command::debug::collect(addr, &file, redact, out).await
         }
         Asking::Top => command::top::run(addr).await,
-        Asking::Watch(watch) => command::watch::run(addr, &watch, out).await,
+        Asking::Watch(watch) => watch::run(addr, &watch, out).await,
     }
 }
 
 /// Runs a command that connects to no running node, or only for a part of its work.
 async fn run_here(command: LocalCommand, target: &TargetArgs, out: &mut Output) -> anyhow::Result<Exit> {
     match command {
-        LocalCommand::Backup { command } => command::backup::run(&command, target, out).await,
-        LocalCommand::Export(args) => command::export::run(&args, target, out).await,
-        LocalCommand::Import(args) => command::import::run(&args, target, out).await,
-        LocalCommand::Store { command } => tokio::task::block_in_place(|| command::store::run(&command, out)),
+        LocalCommand::Backup { command } => backup::run(&command, target, out).await,
+        LocalCommand::Export(args) => export::run(&args, target, out).await,
+        LocalCommand::Import(args) => import::run(&args, target, out).await,
+        LocalCommand::Store { command } => tokio::task::block_in_place(|| store::run(&command, out)),
         LocalCommand::Cert { command } => command::cert::run(&command, out),
         LocalCommand::HashPassword => command::hash_password::run(&target.read_login()?, out),
         LocalCommand::Playground(playground) => command::playground::run(&playground, out).await,

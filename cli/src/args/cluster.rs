@@ -1,5 +1,6 @@
 //! Arguments of the commands on the cluster as a whole, and on its partitions.
 
+use caskade_transfer::examples;
 use clap::{Args as ClapArgs, Subcommand};
 
 use super::values::WatchOption;

@@ -1,6 +1,7 @@
 //! Arguments of `database`.
 
 use caskade_api::capacity::Policy;
+use caskade_transfer::examples;
 use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]

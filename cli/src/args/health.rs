@@ -1,5 +1,6 @@
 //! Arguments of `wait` and `upgrade`.
 
+use caskade_transfer::examples;
 use clap::{Subcommand, ValueEnum};
 
 #[derive(Debug, Subcommand)]

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+use caskade_transfer::examples;
 use clap::{Args as ClapArgs, Subcommand, ValueEnum};
 
 use super::moment::{Moment, parse_since};

@@ -3,10 +3,11 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+use caskade_transfer::examples;
 use clap::{Args as ClapArgs, Subcommand};
 
-use super::moment::{Moment, parse_moment, parse_past_time};
-use super::values::{RateOption, parse_ttl};
+use super::moment::{Moment, parse_moment};
+use super::values::parse_ttl;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeysCommand {
@@ -134,27 +135,6 @@ pub(crate) enum KeyCommand {
         #[arg(long, value_name = "TIME|VERSION", value_parser = parse_moment)]
         at: Moment,
     },
-}
-
-/// Arguments of `restore`.
-#[derive(Clone, Debug, ClapArgs)]
-pub(crate) struct UndoArgs {
-    /// Restore only keys that begin with this text; '' means all keys. In all databases, or that of --db.
-    #[arg(long, value_name = "TEXT")]
-    pub(crate) prefix: OsString,
-    /// Time of the state to restore: 30s, 10m, 2h or 1d (ago), '2026-01-31 23:59:00' (UTC), or with a
-    /// zone: '2026-01-31 23:59:00+09:00', '2026-01-31 23:59:00[Asia/Tokyo]'.
-    #[arg(long, value_name = "TIME", value_parser = parse_past_time)]
-    pub(crate) at: Moment,
-    /// Execute the plan.
-    #[arg(long)]
-    pub(crate) yes: bool,
-    /// Restore the keys whose past is known, although that of others is not. Those stay as they are, and the
-    /// exit code is 1.
-    #[arg(long)]
-    pub(crate) incomplete: bool,
-    #[command(flatten)]
-    pub(crate) rate: RateOption,
 }
 
 #[derive(Debug, ClapArgs)]

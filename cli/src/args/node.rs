@@ -1,5 +1,6 @@
 //! Arguments of `node` and `logs`.
 
+use caskade_transfer::examples;
 use clap::{Args as ClapArgs, Subcommand};
 
 use super::values::WaitOption;

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use caskade_transfer::examples;
 use clap::{Args as ClapArgs, Subcommand};
 
 use super::values::{Throttle, WatchOption, parse_throttle};

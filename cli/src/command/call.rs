@@ -9,7 +9,7 @@ use crate::client::{Addr, Client};
 use crate::delay;
 use crate::exit::Exit;
 use crate::members::{self, Answer};
-use crate::output::{Output, View, json_bytes};
+use crate::output::{Output, View, json_of};
 
 /// Sends the command, and prints the reply of each node that was asked.
 pub(crate) async fn run(addr: &Addr, args: &CallArgs, out: &mut Output) -> anyhow::Result<Exit> {
@@ -50,24 +50,6 @@ fn header(member: &MemberStatus) -> String {
     match member.label() {
         name if name == member.client_addr => format!("# {name}"),
         name => format!("# {} ({name})", member.client_addr),
-    }
-}
-
-/// Returns a reply as JSON.
-pub(crate) fn json_of(reply: &Value) -> serde_json::Value {
-    match reply {
-        Value::Nil => serde_json::Value::Null,
-        Value::Int(number) => json!(number),
-        Value::Double(number) => json!(number),
-        Value::Boolean(is) => json!(is),
-        Value::Okay => json!("OK"),
-        Value::SimpleString(text) | Value::VerbatimString { text, .. } => json!(text),
-        Value::BulkString(bytes) => json_bytes(bytes),
-        Value::Array(items) | Value::Set(items) => items.iter().map(json_of).collect(),
-        Value::Map(pairs) => {
-            pairs.iter().map(|(name, value)| json!([json_of(name), json_of(value)])).collect()
-        }
-        other => json!(format!("{other:?}")),
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use caskade_api::SettingValue;
+use caskade_kv::refusals::Refused;
 use redis::cmd;
 use serde_json::json;
 
@@ -78,7 +79,7 @@ async fn share(addr: &Addr, command: &redis::Cmd) -> anyhow::Result<()> {
 /// Changes the values that one node keeps over restarts.
 async fn change_saved(addr: &Addr, command: &redis::Cmd) -> anyhow::Result<()> {
     match Client::connect(addr).await?.ask::<String>(command).await {
-        Err(error) if error.to_string().contains("CASK.CONFIG takes") => {
+        Err(error) if error.is(Refused::CONFIG_USAGE) => {
             bail!("this node's version cannot save settings; nothing was changed; upgrade it, or use --all")
         }
         done => Ok(done.map(drop)?),

@@ -10,16 +10,16 @@ use anyhow::Context as _;
 use caskade_api::{MemberStatus, RingView, Status};
 use caskade_engine::slots::{all_partitions, partition_of, slot_of};
 use caskade_kv::collection::Kind;
+use caskade_transfer::undo::stored_key;
 use redis::cmd;
 use serde_json::{Value, json};
 
 use self::differences::Differences;
-use super::undo::stored_key;
 use crate::client::{Addr, Client, ClientError};
 use crate::collections::names::{Key, Keys, NAMED_MAX};
 use crate::collections::{len, present};
 use crate::exit::Exit;
-use crate::members::{self, Answer};
+use crate::members::{self, Answer, Copy};
 use crate::output::{Output, count, json_bytes, note, row, table};
 use crate::router::Router;
 
@@ -29,9 +29,6 @@ const COMPARISONS: u32 = 10;
 const PAUSE: Duration = Duration::from_millis(300);
 /// Maximum number of the records of differing copies that are read, to name their keys.
 const READ_RECORDS_MAX: u64 = 1 << 20;
-
-/// A copy of a partition: role, number of keys, digest, newest version.
-pub(crate) type Copy = (String, u64, String, u64);
 
 /// Runs `key where`.
 pub(crate) async fn key(addr: &Addr, key: &OsStr, out: &mut Output) -> anyhow::Result<Exit> {

@@ -1,11 +1,5 @@
 //! `database`: the numbered databases, their limits, and the placement of their keys.
 
-mod checks;
-mod copy;
-mod feed;
-mod mover;
-mod spare;
-
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
@@ -13,13 +7,15 @@ use caskade_api::capacity::{DatabaseLimit, Policy, read_limit};
 use caskade_api::databases::{Databases, Move};
 use caskade_api::{KeptTogether, Status, show_size};
 use caskade_client::units;
+use caskade_transfer::export::interruption;
+use caskade_transfer::moves::{self, placement};
 use redis::cmd;
 use serde_json::json;
 
 use crate::args::{DatabaseCommand, PlacementArgs};
+use crate::client::info::Info;
 use crate::client::{Addr, Client, ClientError};
-use crate::exit::Exit;
-use crate::follow::as_text;
+use crate::exit::{Exit, as_text};
 use crate::output::{Output, count, table};
 
 /// Runs one command.
@@ -36,22 +32,20 @@ pub(crate) async fn run(addr: &Addr, command: &DatabaseCommand, out: &mut Output
     let PlacementArgs { number, moves, spare } = args;
     let placement = placement(is_together);
     let moved = match moves {
-        true => Box::pin(mover::run(addr, number, is_together, spare)).await.map_err(as_text)?,
+        true => {
+            Box::pin(moves::run(addr, number, is_together, spare, &interruption)).await.map_err(as_text)?
+        }
         false => client.ask(cmd("CASK.DATABASES").arg(placement).arg(number)).await.map(|()| None)?,
     };
     let mut text = format!("the placement of database {number} is: {placement}");
     let mut json = json!({ "database": number, "placement": placement });
-    if let Some(mover::Moved { keys, pause }) = moved {
+    if let Some(moves::Moved { keys, pause }) = moved {
         text += &format!("\n{} keys were moved, with a pause of {:.1}s", count(keys), pause.as_secs_f64());
         json["keys"] = json!(keys);
         json["pause_ms"] = json!(pause.as_millis() as u64);
     }
     out.either(&text, &json)?;
     Ok(Exit::Done)
-}
-
-fn placement(is_together: bool) -> &'static str {
-    if is_together { "together" } else { "spread" }
 }
 
 /// Sets or removes a limit. The node replies when all nodes that are up enforce it.
@@ -141,7 +135,7 @@ async fn list(client: &mut Client, out: &mut Output) -> anyhow::Result<Exit> {
     let moved = Vec::from_iter(moving.iter().flat_map(|moving| [moving.database, moving.spare]));
     let listed = databases.together().chain(limits.iter().map(|limit| limit.database)).chain(moved.clone());
     let mut sizes: BTreeMap<u16, (u64, u64)> = listed.map(|number| (number, (0, 0))).collect();
-    sizes.extend(info.lines().filter_map(size_of_line));
+    sizes.extend(Info::parse(&info).sizes().into_iter().map(|(at, it)| (at as u16, (it.keys, it.expiring))));
     let mut titles = vec![">DATABASE", ">KEYS", ">EXPIRING", "PLACEMENT"];
     if !limits.is_empty() {
         titles.extend([">USED", ">LIMIT", "POLICY", ">EVICTED"]);
@@ -207,15 +201,8 @@ fn cells_of_home(status: &Status, kept: Option<&KeptTogether>) -> [String; 2] {
 pub(super) async fn key_count(client: &mut Client) -> Result<u64, ClientError> {
     let info: String = client.ask(cmd("INFO").arg("keyspace")).await.unwrap_or_default();
     let selected = client.addr().database().unwrap_or(0);
-    match info.lines().filter_map(size_of_line).find(|(number, _)| *number == selected) {
-        Some((_, (keys, _))) => Ok(keys),
+    match Info::parse(&info).sizes().get(&selected.into()) {
+        Some(size) => Ok(size.keys),
         None => client.ask(&cmd("DBSIZE")).await,
     }
-}
-
-/// Reads a line such as `db1:keys=5,expires=2,avg_ttl=0`.
-fn size_of_line(line: &str) -> Option<(u16, (u64, u64))> {
-    let (number, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
-    let (keys, rest) = rest.split_once(",expires=")?;
-    Some((number.parse().ok()?, (keys.parse().ok()?, rest.split(',').next()?.parse().ok()?)))
 }

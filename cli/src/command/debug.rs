@@ -12,11 +12,10 @@ use serde_json::{Value, json};
 
 use crate::client::{Addr, Client, ClientError};
 use crate::clock::now_ms;
-use crate::command::call::json_of;
 use crate::command::redact::{redact, remove_passwords};
 use crate::exit::Exit;
 use crate::members::{self, Answer};
-use crate::output::Output;
+use crate::output::{Output, json_of};
 
 /// The commands whose answers are collected. None of them returns a value; the hashes of passwords are
 /// left out.

@@ -228,7 +228,7 @@ impl Request {
     /// Sends the command; in parts only if a node rejects it because its keys are in several slots.
     async fn ask<T: FromRedisValue>(&self, router: &mut Router) -> anyhow::Result<T> {
         let answer = match (router.ask(&self.command, self.key.as_deref().map(slot_of)).await, &self.parts) {
-            (Err(error), Some(parts)) if error.is_cross_slot() => parts.ask(router).await?,
+            (Err(error), Some(parts)) if error.has_code("CROSSSLOT") => parts.ask(router).await?,
             (answer, _) => answer?,
         };
         redis::from_redis_value(answer)

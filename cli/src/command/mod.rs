@@ -1,6 +1,5 @@
 //! The commands of `caskctl`, one file per family.
 
-pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod call;
 pub(crate) mod cert;
@@ -11,10 +10,8 @@ pub(crate) mod database;
 pub(crate) mod debug;
 pub(crate) mod doctor;
 pub(crate) mod events;
-pub(crate) mod export;
 pub(crate) mod hash_password;
 pub(crate) mod health;
-pub(crate) mod import;
 pub(crate) mod keys;
 pub(crate) mod node;
 pub(crate) mod outliers;
@@ -25,8 +22,5 @@ pub(crate) mod redact;
 pub(crate) mod scan;
 pub(crate) mod shell;
 pub(crate) mod slowlog;
-pub(crate) mod store;
 pub(crate) mod top;
-pub(crate) mod undo;
 pub(crate) mod upgrade;
-pub(crate) mod watch;

@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::database;
 use crate::args::OutlierArgs;
+use crate::client::scan::Walk;
 use crate::client::{Addr, Client};
 use crate::exit::Exit;
 use crate::members::{self, Answer};
@@ -117,18 +118,12 @@ pub(crate) async fn bigkeys(addr: &Addr, args: &OutlierArgs, out: &mut Output) -
     let (mut client, mut router) = (Client::connect(addr).await?, Router::to_primaries(addr).await?);
     let bar = bar("keys", database::key_count(&mut client).await?);
     let mut largest = Largest { keys_max: args.max as usize, found: Vec::new() };
-    let mut cursor = "0".to_owned();
-    loop {
-        let page = cmd("SCAN").arg(&cursor).arg("COUNT").arg(PAGE_KEYS).to_owned();
-        let (next, keys) = client.scan(&page).await?;
+    let mut walk = Walk::new(PAGE_KEYS, true);
+    while let Some(keys) = walk.next(&mut client, b"").await? {
         for (key, (kind, bytes)) in keys.iter().zip(sizes(&mut router, &keys).await?) {
             largest.add(bytes, key.clone(), kind);
         }
         bar.inc(keys.len() as u64);
-        if next == "0" {
-            break;
-        }
-        cursor = next;
     }
     bar.finish_and_clear();
     if out.json {

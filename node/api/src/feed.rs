@@ -17,13 +17,19 @@ pub struct Position {
 }
 
 impl Position {
+    /// Returns whether a horizon hides changes after this position.
+    #[doc(hidden)]
+    pub fn is_passed_by(self, horizon: u64) -> bool {
+        horizon > self.after.max(self.horizon)
+    }
+
     /// Returns the position after a page that was requested at this one.
     ///
     /// Returns `None` if the reader may have missed changes. It then discards the page and its keys of the
     /// partition, and begins at the default position.
     #[must_use]
     pub fn after_page(self, up_to: u64, horizon: u64) -> Option<Self> {
-        let has_gap = self.after > 0 && horizon > self.after.max(self.horizon);
+        let has_gap = self.after > 0 && self.is_passed_by(horizon);
         (!has_gap).then_some(Self { after: up_to.max(self.after), horizon: horizon.max(self.horizon) })
     }
 }

@@ -1,7 +1,7 @@
 //! The file of `caskctl debug collect`: answers of all nodes at one moment. A program can ask the file
 //! instead of the cluster.
 //!
-//! [`Collected::connect`] gives a connection within the process, over which the file answers the collected
+//! It gives a connection within the process, over which the file answers the collected
 //! questions as the node did, and rejects all others. So every command that only reads works on a file.
 
 use std::collections::BTreeMap;
@@ -11,11 +11,12 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use caskade_api::saved;
-use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, RedisConnectionInfo, RedisResult};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, DuplexStream};
+
+use crate::stream::{Stream, Surroundings};
+use crate::target::Address;
 
 /// Beginning of the file, by which it is recognised.
 const MARK: &[u8] = b"{\"caskctl\":";
@@ -76,22 +77,16 @@ impl Collected {
             .with_context(|| format!("{} is damaged: collect it again", path.display()))?;
         Ok(Some(collected))
     }
+}
 
-    /// Connects to the answers of the node with this address for clients.
-    pub(crate) async fn connect(
-        &self,
-        address: &str,
-        config: &AsyncConnectionConfig,
-    ) -> RedisResult<MultiplexedConnection> {
+impl Surroundings for Collected {
+    fn open(&self, address: &Address) -> io::Result<Box<dyn Stream>> {
+        let address = address.to_string();
         let node = self.nodes.iter().find(|node| node.address == address && node.error.is_none());
         let node = node.ok_or_else(|| io::Error::other("the file has no answers of this node"))?.clone();
         let (ours, theirs) = tokio::io::duplex(BUFFER_BYTES);
         tokio::spawn(serve(theirs, node.answers));
-        let info = RedisConnectionInfo::default();
-        let (connection, driver) =
-            MultiplexedConnection::new_with_config(&info, ours, config.clone()).await?;
-        tokio::spawn(driver);
-        Ok(connection)
+        Ok(Box::new(ours))
     }
 }
 

@@ -20,7 +20,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
-use crate::collected::Collected;
+use crate::stream::Surroundings;
 use crate::target::{Address, CONNECTION};
 
 impl fmt::Debug for LoginArgs {
@@ -74,8 +74,8 @@ pub struct Login {
     database: Option<u16>,
     /// Whether connections declare their requests as background work.
     is_background: bool,
-    /// Answers in place of those of running nodes.
-    collected: Option<Arc<Collected>>,
+    #[doc(hidden)]
+    pub surroundings: Option<Arc<dyn Surroundings>>,
 }
 
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -170,9 +170,10 @@ impl LoginArgs {
 }
 
 impl Login {
-    /// Returns the login to the answers of a file.
-    pub(crate) fn to_collected(collected: Collected) -> Self {
-        Self { collected: Some(Arc::new(collected)), ..Self::default() }
+    /// Returns a login without a user, in other surroundings.
+    #[doc(hidden)]
+    pub fn within(surroundings: impl Surroundings + 'static) -> Self {
+        Self { surroundings: Some(Arc::new(surroundings)), ..Self::default() }
     }
 
     /// Returns the user, if one was given.
@@ -236,9 +237,12 @@ impl Login {
         port: u16,
         config: &AsyncConnectionConfig,
     ) -> RedisResult<MultiplexedConnection> {
-        if let Some(collected) = &self.collected {
-            let address = Address { host: host.to_owned(), port };
-            return collected.connect(&address.to_string(), config).await;
+        if let Some(surroundings) = &self.surroundings {
+            let stream = surroundings.open(&Address { host: host.to_owned(), port })?;
+            let (connection, driver) =
+                MultiplexedConnection::new_with_config(&Default::default(), stream, config.clone()).await?;
+            tokio::spawn(driver);
+            return self.log_in(connection).await;
         }
         let client = self.client(host, port)?;
         let connection = client.get_multiplexed_async_connection_with_config(config).await?;

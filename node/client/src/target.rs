@@ -168,7 +168,7 @@ impl TryFrom<Collected> for Target {
         Ok(Self {
             first: first.map_err(anyhow::Error::msg)?,
             others: Vec::new(),
-            login: Login::to_collected(collected),
+            login: Login::within(collected),
         })
     }
 }

@@ -3,11 +3,12 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use caskade_kv::refusals::Refused;
 use caskade_kv::{Deadline, ELEMENTS_MAX, ExpireCondition, Reply, Stop, parse_integer, shrunk};
 
 /// Returns Redis's error for options that do not fit.
 pub fn syntax_error() -> Stop {
-    "ERR syntax error".into()
+    Refused::SYNTAX.0.into()
 }
 
 /// Parses an integer.

@@ -33,6 +33,8 @@ pub mod scan;
 #[cfg(test)]
 mod series_tests;
 mod set;
+#[doc(hidden)]
+pub mod set_options;
 pub mod sort;
 mod sorted_set;
 mod spec;

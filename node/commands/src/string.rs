@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use caskade_kv::{Event, NewEntry, Reply, Stop, View, parse_integer};
 
-use crate::arguments::{Unit, syntax_error};
 use crate::row::*;
+use crate::set_options::{Grammar, SetOptions};
 
 pub(crate) const COMMANDS: &[Command] = &[spec("msetex", -4, "string", WRITE | DENYOOM | MOVABLEKEYS)
     .on(&[counted(1, 2, OW | UPDATE)])
@@ -23,16 +23,16 @@ fn msetex(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
     let parts = args.get(2..).and_then(|rest| rest.split_at_checked(2 * count as usize));
     let (pairs, options) = parts.ok_or("ERR wrong number of key-value pairs")?;
     let (pairs, _) = pairs.as_chunks();
-    let Options { present, keeps_expiry, time } = Options::read(options)?;
+    let options = SetOptions::read(options.iter().map(|word| &word[..]), Grammar::Msetex)?;
     let now_ms = view.now_ms();
-    let deadline = time.map(|(unit, text)| unit.positive(text, "msetex", now_ms)).transpose()?;
+    let deadline = options.time.map(|(unit, text)| unit.positive(text, "msetex", now_ms)).transpose()?;
     for [key, _] in pairs {
-        if present == Some(view.get(key)?.is_none()) {
+        if !options.condition.holds(view.get(key)?.as_ref().map(|entry| &entry.value)) {
             return Ok(Reply::Integer(0));
         }
     }
     for [key, value] in pairs {
-        let kept_ms = view.get(key)?.filter(|_| keeps_expiry).map_or(0, |entry| entry.expiry_ms);
+        let kept_ms = view.get(key)?.filter(|_| options.is_timeless).map_or(0, |entry| entry.expiry_ms);
         let expiry_ms = deadline.map_or(kept_ms, |deadline| deadline.at_ms(now_ms));
         view.put(key, NewEntry { value: value.clone(), user_flags: 0, expiry_ms })?;
         // Redis's order, which is the opposite of that of SET.
@@ -42,38 +42,6 @@ fn msetex(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
         view.notify(key, Event::Set);
     }
     Ok(Reply::Integer(1))
-}
-
-/// Options of MSETEX.
-#[derive(Default)]
-struct Options<'a> {
-    /// Whether all keys must be present (XX) or absent (NX).
-    present: Option<bool>,
-    keeps_expiry: bool,
-    /// Not parsed yet: Redis reports a syntax error before an invalid time.
-    time: Option<(Unit, &'a Bytes)>,
-}
-
-impl<'a> Options<'a> {
-    /// Reads the options. As in Redis, one may be repeated, and the last time counts.
-    fn read(words: &'a [Bytes]) -> Result<Self, Stop> {
-        let (mut options, mut words) = (Self::default(), words.iter());
-        while let Some(word) = words.next() {
-            match &word.to_ascii_lowercase()[..] {
-                b"nx" if options.present != Some(true) => options.present = Some(false),
-                b"xx" if options.present != Some(false) => options.present = Some(true),
-                b"keepttl" if options.time.is_none() => options.keeps_expiry = true,
-                _ => {
-                    let fits = |unit: &Unit| {
-                        !options.keeps_expiry && options.time.is_none_or(|(former, _)| former == *unit)
-                    };
-                    let time = Unit::of_option(word).filter(fits).zip(words.next());
-                    options.time = Some(time.ok_or_else(syntax_error)?);
-                }
-            }
-        }
-        Ok(options)
-    }
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 
 use std::cell::Cell;
 
+use crate::refusals::Refused;
 use crate::{Answer, Failure, Stop};
 
 /// Cost of an element in a reply.
@@ -18,20 +19,17 @@ const ARGUMENT_BUDGET: u64 = 4 << 10;
 /// Upper bound of that budget.
 pub const SHORT_COST_MAX: u64 = 8 << 20;
 
-/// Entry nodes recognize this text in the answers of primaries.
-const LONG: &str = "the command takes too long for the primary of its keys; nothing was done; retry";
-
 impl Failure {
     /// Returns the refusal of long work.
     #[doc(hidden)]
     pub fn long() -> Self {
-        Self::Refused(LONG.into())
+        Self::Refused(Refused::LONG.0.into())
     }
 
     /// Returns whether an evaluation has ended because it is long. Nothing was done.
     #[doc(hidden)]
     pub fn is_long(&self) -> bool {
-        matches!(self, Self::Refused(text) if text == LONG)
+        matches!(self, Self::Refused(text) if text == Refused::LONG.0)
     }
 }
 
@@ -61,7 +59,7 @@ impl Budget {
     #[inline]
     pub(crate) fn spend(&self, cost: u64) -> Result<(), Stop> {
         self.spent.set(self.spent.get().saturating_add(cost));
-        if self.is_exceeded() { Err(LONG.into()) } else { Ok(()) }
+        if self.is_exceeded() { Err(Refused::LONG.0.into()) } else { Ok(()) }
     }
 }
 

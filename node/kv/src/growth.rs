@@ -3,34 +3,29 @@
 use bytes::Bytes;
 
 use crate::collection::{Collection, Kind, NoPages, PAGE_BYTES};
+use crate::refusals::Refused;
 use crate::{Failure, NewEntry};
-
-/// Redis's text behind the code `OOM`.
-const OUT_OF_MEMORY: &str = "command not allowed when used memory > 'maxmemory'.";
-
-/// The text of Redis for a write that would have too few copies.
-const NO_REPLICAS: &str = "Not enough good replicas to write.";
 
 impl Failure {
     /// Returns the refusal of a write for which its database has no room.
     #[doc(hidden)]
     pub fn database_full() -> Self {
-        Self::NoRoom(OUT_OF_MEMORY.to_owned())
+        Self::NoRoom(Refused::OUT_OF_MEMORY.0.to_owned())
     }
 
     /// Returns whether the limit of a database has refused the write.
     pub fn is_database_full(&self) -> bool {
-        matches!(self, Self::NoRoom(text) if text == OUT_OF_MEMORY)
+        matches!(self, Self::NoRoom(text) if text == Refused::OUT_OF_MEMORY.0)
     }
 
     /// Returns the failure of a write that fewer nodes would take than `min_replicas_to_write` demands.
     pub fn no_replicas() -> Self {
-        Self::NoRoom(NO_REPLICAS.to_owned())
+        Self::NoRoom(Refused::NO_REPLICAS.0.to_owned())
     }
 
     /// Returns whether this is [`Failure::no_replicas`].
     pub fn is_no_replicas(&self) -> bool {
-        matches!(self, Self::NoRoom(text) if text == NO_REPLICAS)
+        matches!(self, Self::NoRoom(text) if text == Refused::NO_REPLICAS.0)
     }
 }
 

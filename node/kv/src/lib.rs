@@ -32,6 +32,8 @@ mod outcome;
 mod page_request;
 #[doc(hidden)]
 pub mod paged;
+#[doc(hidden)]
+pub mod refusals;
 mod results;
 #[doc(hidden)]
 pub mod staging;

@@ -5,23 +5,23 @@
 use std::cell::Cell;
 
 use crate::REDIS_STRING_BYTES;
-use crate::stop::{TOO_LARGE_TO_DUMP, TOO_MANY_ELEMENTS};
+use crate::refusals::Refused;
+use crate::stop::TOO_LARGE_TO_DUMP;
 use crate::{Action, ActionError, Failure, Flaw, Operation, Outcome, Reply, Step};
 
 /// Reason of the refusal of a transaction that has to copy a large collection.
-pub const TOO_LARGE_TO_COPY: &str = "the collection is too large to be copied within a transaction or a \
-                                     script; nothing was done; send the command alone";
-const ADVICE: &str = "; nothing was done; divide the work into smaller commands";
+pub const TOO_LARGE_TO_COPY: &str = Refused::TOO_LARGE_TO_COPY.0;
 
 /// Returns the refusal of a request that exceeds a fixed limit.
 pub fn beyond_limit(why: &str) -> Failure {
-    Failure::Refused(format!("{why}{ADVICE}"))
+    Failure::Refused(format!("{why}{}", Refused::BEYOND_LIMIT.0))
 }
 
 impl Failure {
     /// Returns whether the request exceeds a fixed limit, so that a retry fails again.
     pub fn is_beyond_limit(&self) -> bool {
-        matches!(self, Self::Refused(text) if text.ends_with(ADVICE)) || self.is_too_large_to_copy()
+        matches!(self, Self::Refused(text) if text.ends_with(Refused::BEYOND_LIMIT.0))
+            || self.is_too_large_to_copy()
     }
 
     /// Returns whether a transaction would have to copy a large collection.
@@ -39,7 +39,7 @@ impl Failure {
 pub fn check_not_refused(step: &Step, result: &Result<Outcome, ActionError>) -> Result<(), Failure> {
     let why = match result {
         _ if Flaw::CommitAfterRefusal.is_planted() => return Ok(()),
-        Ok(Outcome::Reply(Reply::Error(text))) if text == TOO_MANY_ELEMENTS => {
+        Ok(Outcome::Reply(Reply::Error(text))) if text == Refused::TOO_MANY_ELEMENTS.0 => {
             "would read, return or store too many elements"
         }
         Ok(Outcome::Reply(Reply::Error(text))) if text == TOO_LARGE_TO_DUMP => {

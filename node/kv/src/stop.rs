@@ -5,13 +5,10 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use super::outcome::ActionError;
+use crate::refusals::Refused;
 
-/// The error of a command beyond its limits. Entry nodes recognize this text in the answers of primaries.
-pub(super) const TOO_MANY_ELEMENTS: &str = "ERR the command would read, return or store too many elements at \
-    once; nothing was changed; work in ranges, or with HSCAN, SSCAN and ZSCAN";
-/// The same for DUMP and RESTORE.
-pub const TOO_LARGE_TO_DUMP: &str = "ERR the collection is too large for DUMP, RESTORE and MIGRATE; nothing \
-    was changed; copy it with `caskctl export` or `caskctl import`";
+/// The error of DUMP and RESTORE beyond their limit.
+pub const TOO_LARGE_TO_DUMP: &str = Refused::TOO_LARGE_TO_DUMP.0;
 
 /// Reason why a command has no effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -49,6 +46,6 @@ impl Stop {
 
     /// Returns the error of a command that would read, return or write more than one command may.
     pub fn too_large() -> Self {
-        TOO_MANY_ELEMENTS.into()
+        Refused::TOO_MANY_ELEMENTS.0.into()
     }
 }

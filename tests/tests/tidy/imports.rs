@@ -10,7 +10,8 @@ use super::exceptions::Found;
 use super::paths::{Names, names};
 use super::source::{SOURCES, Source};
 
-const CRATES: [&str; 5] = ["engine/src/", "cli/src/", "tui/src/", "tests/src/", "tests/sim/src/"];
+const CRATES: [&str; 6] =
+    ["engine/src/", "cli/src/", "cli/transfer/src/", "tui/src/", "tests/src/", "tests/sim/src/"];
 /// Crates of the node that name each other's folders under `crate::`, so that they have one tree of modules.
 /// The compiler keeps a crate from importing a higher one.
 const NODE: [&str; 6] = [

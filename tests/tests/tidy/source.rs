@@ -105,7 +105,7 @@ impl Source {
 
     /// Returns whether a line is part of a program for users.
     pub(crate) fn is_product_at(&self, line: usize) -> bool {
-        let folders = ["node/", "cli/src/", "tui/src/"];
+        let folders = ["node/", "cli/src/", "cli/transfer/src/", "tui/src/"];
         folders.iter().any(|folder| self.path.starts_with(folder)) && !self.is_test_at(line)
     }
 }

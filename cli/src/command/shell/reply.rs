@@ -7,8 +7,7 @@ use redis::Value;
 use serde_json::json;
 
 use super::words::{Words, quoted};
-use crate::command::call::json_of;
-use crate::output::{Output, View};
+use crate::output::{Output, View, json_of};
 
 /// The form in which replies are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -16,6 +16,7 @@ use super::locks::Stage;
 use super::primary::Primary;
 use crate::cluster::state::{ClusterState, Replica};
 use crate::id::{Epoch, Incarnation, NodeId, Partition};
+use crate::kv::refusals::Refused;
 use crate::kv::{Answer, Failure, TransactionId, TwoPhase};
 use crate::mutation::{Mutation, planted};
 
@@ -23,17 +24,15 @@ use crate::mutation::{Mutation, planted};
 const HAS_FINGERPRINT: u16 = 1 << 15;
 const NUMBER_BITS: u32 = 40;
 const FINGERPRINT_SHIFT: u32 = NUMBER_BITS + 8;
-/// Entry nodes recognize this text in the answers of primaries.
-const EARLY: &str = "a copy that is not merged yet may have this transaction; nothing was done; retry later";
 
 /// Returns the refusal of a primary that cannot tell yet whether it has had a transaction.
 pub(crate) fn early_denial() -> Failure {
-    Failure::Refused(EARLY.into())
+    Failure::Refused(Refused::EARLY_DENIAL.0.into())
 }
 
 /// Returns whether an answer is an [`early_denial`].
 pub(crate) fn is_early_denial(answer: &Answer) -> bool {
-    matches!(answer, Err(Failure::Refused(text)) if text == EARLY)
+    matches!(answer, Err(Failure::Refused(text)) if text == Refused::EARLY_DENIAL.0)
 }
 
 /// Returns the fingerprint of the takeovers, forks, restores and restarts that may have lost writes.

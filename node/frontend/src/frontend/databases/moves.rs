@@ -20,6 +20,7 @@ use crate::databases::Numbering;
 use crate::frontend::keyspace::Keyspace;
 use crate::id::Partition;
 use crate::kv::Failure;
+use crate::kv::refusals::Refused;
 use crate::mutation::{Mutation, planted};
 
 /// Longest search for changes before a switch. All clients wait for the last one.
@@ -37,7 +38,7 @@ pub(in crate::frontend) enum Bar {
         .0.database
     )]
     Reserved(Move),
-    #[error("this move has ended, or another caskctl continues it; nothing was done")]
+    #[error("{}; nothing was done", Refused::MOVE_ENDED.0)]
     Ended,
 }
 
@@ -193,7 +194,7 @@ async fn check_group(
             let has_gap = page.horizon > *version || page.up_to < *version;
             let is_of_copy = |key: &[u8]| copies.map(Space::Keys).contains(&space_of(key));
             if has_gap || page.records.iter().any(|record| is_of_copy(&record.key)) {
-                return Err(unchanged("keys have changed since they were compared"));
+                return Err(unchanged(Refused::KEYS_CHANGED.0));
             }
             *version = page.up_to;
             if page.digest.is_some() {

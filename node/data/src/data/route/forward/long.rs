@@ -34,23 +34,3 @@ impl Router {
         self.shared.host.spawn(async move { receiver.send(router.execute_long(operation).await) });
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use crate::kv::{Failure, TOO_LARGE_TO_COPY, is_long};
-
-    /// Nodes of all releases tell these refusals apart by their texts.
-    #[test]
-    fn refusals_keep_the_texts_that_peers_decode() {
-        let refused = |text: &str| Failure::Refused(text.to_owned());
-        let long = refused("the command takes too long for the primary of its keys; nothing was done; retry");
-        assert_eq!(Failure::long(), long);
-        assert!(is_long(&Err(long)));
-        assert!(refused("any; nothing was done; divide the work into smaller commands").is_beyond_limit());
-        assert_eq!(
-            TOO_LARGE_TO_COPY,
-            "the collection is too large to be copied within a transaction or a script; nothing was done; \
-             send the command alone"
-        );
-    }
-}

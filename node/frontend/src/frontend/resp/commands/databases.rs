@@ -26,12 +26,12 @@ use crate::frontend::resp::parser::{Args, OwnedArgs};
 use crate::frontend::resp::reply::{Refusal, Shape};
 use crate::frontend::resp::state::ServerState;
 use crate::frontend::resp::watched::Watches;
+use crate::kv::refusals::Refused;
 use crate::kv::{Failure, KEYS_MAX, Step};
 
 const REFUSED: &str = "ERR the last SELECT of this connection was refused, so its commands on keys are too; \
                        nothing was done; repeat the SELECT, or send SELECT 0";
 const SAME: &str = "ERR source and destination objects are the same";
-const OUT_OF_RANGE: &str = "ERR DB index is out of range";
 /// A version that no record has: a key that is watched with it has changed.
 const CHANGED: u64 = u64::MAX;
 
@@ -51,8 +51,9 @@ impl From<ChangeError> for Refusal {
     fn from(error: ChangeError) -> Self {
         match error {
             ChangeError::NotEmpty(number, keys) => format!(
-                "ERR database {number} is not empty (keys: {keys}); nothing was changed; with --move, \
-                 `caskctl database together` and `spread` copy its keys while its clients continue"
+                "ERR database {number} {} {keys}); nothing was changed; with --move, \
+                 `caskctl database together` and `spread` copy its keys while its clients continue",
+                Refused::NOT_EMPTY.0
             )
             .into(),
             ChangeError::Unfit(why) => format!("ERR {why}").into(),
@@ -204,7 +205,10 @@ fn number(server: &ServerState, text: &[u8]) -> Result<u16, Refusal> {
             format!("ERR value is out of range, value must between {} and {}", i32::MIN, i32::MAX).into()
         );
     }
-    u16::try_from(number).ok().filter(|number| *number < server.databases).ok_or_else(|| OUT_OF_RANGE.into())
+    u16::try_from(number)
+        .ok()
+        .filter(|number| *number < server.databases)
+        .ok_or_else(|| Refused::NO_DATABASE.0.into())
 }
 
 /// Checks that the cluster has other databases than 0.

@@ -32,8 +32,9 @@ use crate::data::LookBack;
 use crate::frontend::resp::encoder::Encoder;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
+use crate::kv::refusals::Refused;
 
-const USAGE: &str = "ERR CASK.HISTORY takes KEY key, GET key version [TYPES], CHANGED partition after until \
+const USAGE: &str = "KEY key, GET key version [TYPES], CHANGED partition after until \
                      prefix from [LATER] [TYPES], or PAGES partition id version (number checksum)...";
 /// Upper bound of the pages in one question.
 const PAGES_MAX: usize = 4096;
@@ -55,7 +56,7 @@ pub(super) fn history(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         (b"get", 4..) => get(context, look_back, args),
         (b"changed", 7..) => changed(context, look_back, args),
         (b"pages", len @ 7..) if len % 2 == 1 => pages(context, look_back, args),
-        _ => Err(USAGE.into()),
+        _ => Err(Refused::HISTORY_USAGE.with(USAGE).into()),
     }
 }
 
@@ -68,7 +69,7 @@ fn stored_key(context: &Context<'_>, name: &[u8]) -> Result<Bytes, Refusal> {
 fn options<const N: usize>(args: Args<'_>, from: usize, names: [&str; N]) -> Result<[bool; N], Refusal> {
     let given = names.map(|name| args.from(from).any(|option| option.eq_ignore_ascii_case(name.as_bytes())));
     let count = given.iter().filter(|is_given| **is_given).count();
-    if from + count == args.len() { Ok(given) } else { Err(USAGE.into()) }
+    if from + count == args.len() { Ok(given) } else { Err(Refused::HISTORY_USAGE.with(USAGE).into()) }
 }
 
 fn is_head(record: &Record) -> bool {

@@ -17,15 +17,16 @@ use crate::data::{Moment, MomentPage};
 use crate::frontend::resp::encoder::Encoder;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
+use crate::kv::refusals::Refused;
 
 const USAGE: &str = "ERR CASK.MOMENT takes TAKE, READ id partition version, or END id";
-const NOT_OFFERED: &str = "ERR the cluster takes no moments until all nodes use version 2 of the peer \
+const NOT_OFFERED: &str = "until all nodes use version 2 of the peer \
                            protocol; nothing was done; finish the upgrade";
 
 /// `CASK.MOMENT TAKE | READ id partition version | END id`
 pub(super) fn moment(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let moments = context.server.keyspace.moments().filter(|moments| moments.are_offered());
-    let moments = moments.cloned().ok_or(NOT_OFFERED)?;
+    let moments = moments.cloned().ok_or_else(|| Refused::NO_MOMENTS.with(NOT_OFFERED))?;
     let (what, mut room) = (args.get(1).to_ascii_lowercase(), context.room());
     match (&what[..], args.len()) {
         (b"take", 2) => {

@@ -22,6 +22,7 @@ use crate::frontend::keyspace::Keyspace;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
 use crate::kv::collection::{Head, Kind, PATCH_BYTES_MAX, PageWalk, Pointer, check_foreign};
+use crate::kv::refusals::Refused;
 use crate::kv::{Action, Failure, NewEntry, Operation, Outcome, PageRequest, is_head, paged};
 
 /// Upper bound of the bytes of the pages of one command, unless it has only one.
@@ -35,11 +36,9 @@ const USAGE: &str = "ERR CASK.STAGE takes BEGIN key, PAGES key id number page ..
                      KEEP|REPLACE expiry_ms flags head, or PATCH key expiry_ms flags head number page ...";
 const NO_PATCH: &str = "ERR the head and its pages do not continue the collection of this key; the key was \
                         not changed; load it through a stage";
-const NO_STAGE: &str = "ERR this key has no open stage with this id: it has ended, or was unused for too \
-                        long; the key was not changed; begin a new stage";
+const NO_STAGE: &str = "this key has no open stage with this id: it has ended, or was unused for too long";
 const NO_HEAD: &str = "ERR the value is not the head of a collection of this type; nothing was written";
-const OTHER_PAGES: &str = "ERR the stage does not have exactly the pages that this head names; the key was \
-                           not changed; begin a new stage";
+const OTHER_PAGES: &str = "the stage does not have exactly the pages that this head names";
 
 /// Returns whether a head may have these flags.
 pub(super) fn are_of_head(flags: u64) -> bool {
@@ -84,7 +83,7 @@ pub(super) fn stage(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         return Err("ERR CASK.STAGE is not allowed in a transaction; send it alone".into());
     }
     let stages = Stages { keyspace: Arc::clone(&context.server.keyspace), key: args.bytes(2) };
-    let id = || args.get(3).try_into().map(TreeId::from_be_bytes).map_err(|_| NO_STAGE);
+    let id = || args.get(3).try_into().map(TreeId::from_be_bytes).map_err(|_| lost(NO_STAGE));
     match (&args.get(1).to_ascii_lowercase()[..], args.len()) {
         (b"begin", 3) => later(context, async move { stages.begin().await }, |id, to| to.bulk(&id)),
         (b"pages", count) if count >= 6 && count.is_multiple_of(2) => {
@@ -167,14 +166,14 @@ impl Stages {
     async fn begin(&self) -> Result<Bytes, Refusal> {
         match self.request(PageRequest::Begin).await? {
             Outcome::Value(Some(id)) => Ok(id),
-            _ => Err(NO_STAGE.into()),
+            _ => Err(lost(NO_STAGE)),
         }
     }
 
     async fn put(&self, id: TreeId, pages: Vec<(u64, Bytes)>, seals: bool) -> Result<(), Refusal> {
         match self.request(PageRequest::Put { id, pages, seals }).await? {
             Outcome::Changed(true) => Ok(()),
-            _ => Err(NO_STAGE.into()),
+            _ => Err(lost(NO_STAGE)),
         }
     }
 
@@ -186,7 +185,7 @@ impl Stages {
         match self.request(PageRequest::Attach { id, entry, pages, replace }).await {
             Ok(Outcome::Transaction(Some(loaded))) => Ok((loaded == [Ok(Outcome::Integer(1))]).into()),
             Ok(Outcome::Unmet) => Err(self.abandon(id).await),
-            Ok(_) => Err(NO_STAGE.into()),
+            Ok(_) => Err(lost(NO_STAGE)),
             Err(Failure::Unknown(why)) => {
                 let text = format!("UNKNOWN the outcome of this write is not known: {why}");
                 Err(Refusal(text.into_bytes().into()))
@@ -210,7 +209,7 @@ impl Stages {
     async fn abandon(&self, id: TreeId) -> Refusal {
         // If this fails, the stage ends by its time.
         drop(self.request(PageRequest::Abandon(id)).await);
-        OTHER_PAGES.into()
+        lost(OTHER_PAGES)
     }
 
     /// Returns whether the key has this stage already: the reply to an earlier ATTACH may have been lost.
@@ -234,7 +233,9 @@ impl Stages {
             }
             let read =
                 PageRequest::Read { id, numbers: batch.iter().map(|pointer| pointer.number).collect() };
-            let Outcome::Pages(pages) = self.request(read).await? else { return Err(NO_STAGE.into()) };
+            let Outcome::Pages(pages) = self.request(read).await? else {
+                return Err(lost(NO_STAGE));
+            };
             let mut pages = pages.into_iter().map(|(_, page)| page);
             for pointer in batch {
                 if !seen.insert(pointer.number) || walk.accept(pointer, pages.next().flatten()).is_err() {
@@ -244,4 +245,8 @@ impl Stages {
         }
         Ok(seen.len() as u64)
     }
+}
+
+fn lost(why: &str) -> Refusal {
+    format!("ERR {why}; {}", Refused::STAGE_LOST.0).into()
 }

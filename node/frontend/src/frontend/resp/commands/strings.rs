@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use caskade_commands::arguments::Unit;
+use caskade_commands::set_options::{Grammar, SetOptions, comparison};
 
 use super::context::{Context, Handled, Reply};
 use super::errors::{integer, syntax_error, wrong_arity};
@@ -33,82 +34,13 @@ fn plain(value: Bytes) -> Action {
     }
 }
 
-/// Parsed options of SET.
-struct SetOptions {
-    expiry: Option<ExpiryPolicy>,
-    condition: Condition,
-    return_old: bool,
-}
-
-impl SetOptions {
-    fn read(args: Args<'_>) -> Result<Self, Refusal> {
-        let mut options = Self { expiry: None, condition: Condition::Always, return_old: false };
-        // As in Redis, a syntax error of any option is reported before an invalid expiry, so the expiry is
-        // parsed last.
-        let (mut time, mut index) = (None, 3);
-        while index < args.len() {
-            let is = |name: &str| args.get(index).eq_ignore_ascii_case(name.as_bytes());
-            if is("get") {
-                options.return_old = true;
-            } else if is("nx") && matches!(options.condition, Condition::Always | Condition::Absent) {
-                options.condition = Condition::Absent;
-            } else if is("xx") && matches!(options.condition, Condition::Always | Condition::Present) {
-                options.condition = Condition::Present;
-            } else if options.condition == Condition::Always
-                && let Some(comparison) = comparison(args, index)?
-            {
-                options.condition = Condition::Value(comparison);
-                index += 1;
-            } else if time.is_none() && is("keepttl") {
-                options.expiry = Some(ExpiryPolicy::Keep);
-            } else if options.expiry.is_none()
-                && index + 1 < args.len()
-                && let Some(unit) = Unit::of_option(args.get(index))
-                && time.is_none_or(|(other, _)| other == unit)
-            {
-                index += 1;
-                time = Some((unit, args.get(index)));
-            } else {
-                return Err(syntax_error());
-            }
-            index += 1;
-        }
-        if let Some((unit, text)) = time {
-            options.expiry = Some(ExpiryPolicy::Until(positive(unit, text, "set")?));
-        }
-        Ok(options)
-    }
-}
-
-/// Reads `IFEQ value`, `IFNE value`, `IFDEQ digest` or `IFDNE digest` at this index; `None`: there is
-/// no comparison.
-///
-/// # Errors
-/// The argument after IFDEQ or IFDNE is not a digest.
-fn comparison(args: Args<'_>, index: usize) -> Result<Option<Comparison>, Refusal> {
-    if index + 1 >= args.len() {
-        return Ok(None);
-    }
-    let digest = || {
-        let text = std::str::from_utf8(args.get(index + 1)).ok().filter(|text| text.len() == 16);
-        let digest = text.and_then(|text| u64::from_str_radix(text, 16).ok());
-        digest.ok_or_else(|| Refusal::from("ERR a digest has 16 hexadecimal digits, as DIGEST returns it"))
-    };
-    Ok(Some(match args.get(index).to_ascii_lowercase().as_slice() {
-        b"ifeq" => Comparison::Equal(args.bytes(index + 1)),
-        b"ifne" => Comparison::NotEqual(args.bytes(index + 1)),
-        b"ifdeq" => Comparison::DigestEqual(digest()?),
-        b"ifdne" => Comparison::DigestNotEqual(digest()?),
-        _ => return Ok(None),
-    }))
-}
-
 /// `DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]`
 pub(super) fn delex(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let action = match args.len() {
         2 => Action::Delete,
         4 => Action::DeleteIf(
-            comparison(args, 2)?.ok_or("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE")?,
+            comparison(args.get(2), args.get(3))?
+                .ok_or("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE")?,
         ),
         _ => return Err(wrong_arity("delex")),
     };
@@ -130,15 +62,20 @@ pub(super) fn set(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     if args.len() == 3 {
         return Ok(Reply::One(context.submit(args.bytes(1), plain(args.bytes(2))), Shape::Stored));
     }
-    let options = SetOptions::read(args)?;
+    let options = SetOptions::read(args.from(3), Grammar::Set)?;
+    let expiry = match options.time {
+        Some((unit, text)) => ExpiryPolicy::Until(positive(unit, text, "set")?),
+        None if options.is_timeless => ExpiryPolicy::Keep,
+        None => ExpiryPolicy::Clear,
+    };
     let action = Action::Set {
         value: args.bytes(2),
         user_flags: 0,
-        expiry: options.expiry.unwrap_or(ExpiryPolicy::Clear),
+        expiry,
         condition: options.condition,
-        return_old: options.return_old,
+        return_old: options.returns_old,
     };
-    let shape = if options.return_old { Shape::OldValue } else { Shape::Stored };
+    let shape = if options.returns_old { Shape::OldValue } else { Shape::Stored };
     Ok(Reply::One(context.submit(args.bytes(1), action), shape))
 }
 
@@ -202,22 +139,10 @@ pub(super) fn getdel(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 }
 
 pub(super) fn getex(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    let (mut persist, mut time, mut index) = (false, None, 2);
-    while index < args.len() {
-        let unit = Unit::of_option(args.get(index)).filter(|_| index + 1 < args.len() && !persist);
-        if args.get(index).eq_ignore_ascii_case(b"persist") && time.is_none() {
-            persist = true;
-            index += 1;
-        } else if let Some(unit) = unit.filter(|unit| time.is_none_or(|(other, _)| other == *unit)) {
-            time = Some((unit, args.get(index + 1)));
-            index += 2;
-        } else {
-            return Err(syntax_error());
-        }
-    }
-    let action = match time {
+    let options = SetOptions::read(args.from(2), Grammar::Getex)?;
+    let action = match options.time {
         Some((unit, text)) => Action::ReadUntil(ExpiryPolicy::Until(positive(unit, text, "getex")?)),
-        None if persist => Action::ReadUntil(ExpiryPolicy::Clear),
+        None if options.is_timeless => Action::ReadUntil(ExpiryPolicy::Clear),
         None => Action::Read,
     };
     Ok(Reply::One(context.submit(args.bytes(1), action), Shape::Taken))

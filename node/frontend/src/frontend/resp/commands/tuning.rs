@@ -17,9 +17,10 @@ use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
 use crate::frontend::resp::state::ServerState;
 use crate::glob;
+use crate::kv::refusals::Refused;
 
-const USAGE: &str = "ERR CASK.CONFIG takes GET [pattern ...], SET or SAVE name value [name value ...], or \
-                     RESET or UNSAVE name [name ...]";
+const USAGE: &str =
+    "GET [pattern ...], SET or SAVE name value [name value ...], or RESET or UNSAVE name [name ...]";
 
 /// Parameters, each with a new value, or `None` to remove its value.
 type Edits = Vec<(Parameter, Option<String>)>;
@@ -38,7 +39,7 @@ pub(super) fn config(context: &mut Context<'_>, args: Args<'_>) -> Handled {
             let removal = |name| read_name(&server, name).map(|parameter| (parameter, None));
             args.from(2).map(removal).collect::<Result<_, _>>()?
         }
-        _ => return Err(USAGE.into()),
+        _ => return Err(Refused::CONFIG_USAGE.with(USAGE).into()),
     };
     let changed = async move {
         if what.ends_with(b"save") { save(&server, edits).await } else { share(&server, edits).await }

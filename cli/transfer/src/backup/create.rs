@@ -1,0 +1,200 @@
+//! The steps of a new backup that are equal for a directory and an object store: its begin, its description
+//! and its report.
+
+use anyhow::ensure;
+use caskade_api::Status;
+use caskade_api::databases::Databases;
+use caskade_client::units;
+use caskade_engine::replicated::Store;
+use caskade_engine::slots::all_partitions;
+use redis::cmd;
+use serde_json::{Map, Value, json};
+
+use super::description::{Description, FORMAT, FORMAT_WITH_TYPES, PartitionState};
+use super::setup;
+use super::trees::Broken;
+use super::warning::warn;
+use crate::client::{Addr, Client, ClientError};
+use crate::clock::now_ms;
+use crate::collections::names::are_alike;
+use crate::compressed::COMPRESSION;
+use crate::exit::Exit;
+use crate::members;
+use crate::mirror::{Copied, Updated};
+use crate::output::{Output, count};
+
+/// The cluster at the begin of a backup.
+pub(super) struct Begun {
+    pub(super) status: Status,
+    setup: Map<String, Value>,
+    /// Time of this machine, and of the cluster, in milliseconds since 1970.
+    began_ms: u64,
+    cluster_ms: Option<u64>,
+}
+
+/// The records of a backup, in figures.
+pub(super) struct Contents {
+    /// The state of each partition.
+    pub(super) partitions: Vec<PartitionState>,
+    /// Number of live keys of clients, and bytes of their records.
+    pub(super) keys: u64,
+    pub(super) bytes: u64,
+    /// Whether the files have a record of a collection, or a key of another database than 0.
+    pub(super) has_types: bool,
+}
+
+impl Contents {
+    /// Returns the figures of a store.
+    pub(super) fn of(records: &Store) -> Self {
+        let partitions = all_partitions().map(|partition| records.partition_stats(partition));
+        let partitions =
+            partitions.map(|it| PartitionState { version: it.highest_version, digest: it.digest });
+        let (keys, bytes) = (records.client_keys(), records.stats().live_bytes);
+        Self { partitions: partitions.collect(), keys, bytes, has_types: records.has_had_types() }
+    }
+}
+
+impl Begun {
+    /// Reads status, setup and time of the cluster.
+    pub(super) async fn at(addr: &Addr) -> anyhow::Result<Self> {
+        let mut client = Client::connect(addr).await?;
+        let status = members::status(&mut client).await?;
+        ensure!(!status.cluster_id.is_empty(), "{addr} belongs to no cluster yet; nothing was copied");
+        let setup = setup::read(&mut client, &status).await?;
+        let cluster_ms = match client.time_ms().await {
+            Err(ClientError::Refused { .. }) => None,
+            time => Some(time?),
+        };
+        Ok(Self { status, setup, began_ms: now_ms(), cluster_ms })
+    }
+
+    /// Describes the records that were copied since the begin, as a backup that follows the `earlier` ones.
+    ///
+    /// # Errors
+    /// Another cluster, or another generation of it, has taken the addresses meanwhile.
+    pub(super) async fn describe(
+        &self,
+        addr: &Addr,
+        contents: Contents,
+        updated: &Updated,
+        earlier: &[(u32, Description)],
+    ) -> anyhow::Result<Description> {
+        let status = &self.status;
+        // The backup is complete even if the node that described the cluster has failed since.
+        if let Ok(now) = async { members::status(&mut Client::connect(addr).await?).await }.await {
+            let is_same = (&now.cluster_id, now.generation) == (&status.cluster_id, status.generation);
+            ensure!(
+                is_same || now.cluster_id.is_empty(),
+                "the cluster was replaced or taken over during the backup; no backup was made; repeat the \
+                 command"
+            );
+        }
+        let has_types = contents.has_types || !are_alike(&updated.databases, &Databases::default());
+        let mut description = Description {
+            format: if has_types { FORMAT_WITH_TYPES } else { FORMAT },
+            id: format!("{:032x}", rand::random::<u128>()),
+            compression: COMPRESSION.to_owned(),
+            began_ms: self.began_ms,
+            ended_ms: now_ms(),
+            moment_ms: updated.moment_ms,
+            cluster_ms: self.cluster_ms,
+            follows_ms: None,
+            cluster_id: status.cluster_id.clone(),
+            generation: status.generation,
+            build: status.build.clone(),
+            replication_factor: status.replication_factor,
+            members: status.members.clone(),
+            setup: self.setup.clone(),
+            databases: updated.databases.clone(),
+            damaged_collections: 0,
+            keys: contents.keys,
+            bytes: contents.bytes,
+            partitions: contents.partitions,
+        };
+        description.follow(earlier.iter().map(|(_, earlier)| earlier));
+        Ok(description)
+    }
+}
+
+/// Records the time of a complete backup in the cluster, and prints the result.
+pub(super) async fn finish(
+    addr: &Addr,
+    number: u32,
+    description: &Description,
+    copied: Copied,
+    removed: &[u32],
+    out: &mut Output,
+) -> anyhow::Result<Exit> {
+    if let Err(error) = record(addr, description.time_ms()).await {
+        // The backup is complete: only alerts about old backups do not know of it.
+        let advice = if error.to_string().contains("NOPERM") { "; allow the user +cask.backup" } else { "" };
+        warn(&format!("cannot record the time of this backup in the cluster: {error}{advice}"));
+    }
+    setup::omissions(&description.setup).for_each(|omission| warn(&omission));
+    print(number, description, copied, removed, out)
+}
+
+/// Prints the result of a backup that has all keys of the cluster, of which some collections are damaged. It
+/// is no reason to remove an older one, and no reason for alerts about old backups to end.
+pub(super) fn finish_damaged(
+    number: u32,
+    description: &Description,
+    copied: Copied,
+    broken: &Broken,
+    out: &mut Output,
+) -> anyhow::Result<Exit> {
+    print(number, description, copied, &[], out)?;
+    warn(&format!(
+        "in the cluster, and so in backup {number}, {}; no older backup was removed; restore these keys from \
+         one, or delete them; `caskctl backup restore --damaged` restores the other keys of this backup",
+        broken.problem().unwrap_or_default()
+    ));
+    Ok(Exit::No)
+}
+
+fn print(
+    number: u32,
+    description: &Description,
+    sums: Copied,
+    removed: &[u32],
+    out: &mut Output,
+) -> anyhow::Result<Exit> {
+    let took_ms = description.ended_ms.saturating_sub(description.began_ms);
+    let mut text = format!(
+        "backup {number}: {} keys, {}; {} new records, {} copied in {:.1} s",
+        count(description.keys),
+        units::bytes(description.bytes as f64),
+        count(sums.records),
+        units::bytes(sums.bytes as f64),
+        took_ms as f64 / 1000.0
+    );
+    if let Some(moment_ms) = description.moment_ms {
+        text.push_str(&format!("\nit has the state of {} UTC", units::date_and_time(moment_ms)));
+    }
+    if sums.again > 0 {
+        text.push_str(&format!(
+            "\n{} partitions were copied as a whole, because the nodes no longer knew all their changes; a \
+             tombstone_keep_s above the time between two backups avoids most of that, except after a flush",
+            count(sums.again)
+        ));
+    }
+    let json = json!({
+        "number": number,
+        "moment_ms": description.moment_ms,
+        "keys": description.keys,
+        "bytes": description.bytes,
+        "copied_records": sums.records,
+        "copied_bytes": sums.bytes,
+        "ms": took_ms,
+        "partitions_copied_again": sums.again,
+        "removed": removed,
+    });
+    out.either(&text, &json)?;
+    out.flush()?;
+    Ok(Exit::Done)
+}
+
+/// Records the time of a backup in the cluster.
+async fn record(addr: &Addr, time_ms: u64) -> Result<(), ClientError> {
+    Client::connect(addr).await?.ask(cmd("CASK.BACKUP").arg(time_ms)).await
+}

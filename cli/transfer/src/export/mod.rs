@@ -1,0 +1,366 @@
+//! Writes all keys of a cluster, or of a stopped node's store, into a file that other programs read.
+//!
+//! The keys of a cluster are first copied into a store, as they are at one moment; a repeated command
+//! continues that copy. Memory holds the index of that store and one page. A file gets its name when it is
+//! complete and synced, and replaces no other file. An output that ends early ends within a record.
+
+mod commands;
+mod encoder;
+pub mod follow;
+mod json;
+mod sink;
+mod workplace;
+
+use std::fs::File;
+use std::io::{self, IsTerminal as _, Write as _};
+use std::os::fd::AsFd as _;
+use std::sync::Arc;
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use caskade_api::databases::Databases;
+use caskade_api::{Status, escape};
+use caskade_client::target::TargetArgs;
+use caskade_commands::dump;
+use caskade_engine::options::Budget;
+use caskade_engine::replicated::Store;
+use caskade_engine::slots::{Partition, all_partitions};
+use caskade_engine::spaces::{Database, Space, client_key, space_of};
+use caskade_engine::{Record, Version};
+use caskade_kv::collection::{Kind, name_of};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::oneshot;
+
+use self::encoder::{Encoder, Survey, torso};
+pub(crate) use self::json::line;
+use self::sink::Sink;
+use self::workplace::{Job, Workplace};
+use crate::args::{ExportArgs, Form};
+use crate::backup::setup::Part;
+use crate::client::{Addr, Client};
+use crate::clock::block_in_place;
+use crate::collections::names::number_of;
+use crate::collections::{self, StoredPages, head_of};
+use crate::exit::Exit;
+use crate::mirror::{self, Mirror};
+use crate::output::{Output, bar, count};
+use crate::read_only;
+use crate::store::store_in;
+
+/// Bytes of records that are read together from a store.
+const PAGE_BYTES: u64 = 4 << 20;
+/// Maximum number of copies of a cluster whose databases are swapped meanwhile.
+const COPIES_MAX: u32 = 10;
+
+/// The keys of an export, in a store that nothing changes any more.
+#[derive(Clone)]
+struct Keys {
+    store: Store,
+    prefix: Arc<[u8]>,
+    /// The numbers by which clients know the stored databases.
+    databases: Databases,
+    /// The one database that is exported, as database 0; `None`: all are.
+    only: Option<Database>,
+    /// Time up to which keys have expired, in milliseconds since 1970; 0: unknown.
+    time_ms: u64,
+    /// Whether keys are missing, or older than they were.
+    is_damaged: bool,
+    /// Whether the store is a node's, of which the readable keys are better than none.
+    is_rescue: bool,
+}
+
+impl Keys {
+    /// Returns the database that a stored key has in the output; `None` if it is not exported.
+    fn database_of(&self, key: &[u8]) -> Option<Database> {
+        let (stored, ..) = client_key(key).filter(|(.., name)| name.starts_with(&self.prefix))?;
+        let number = number_of(&self.databases, stored)?;
+        self.only.map_or(Some(number), |only| (only == number).then_some(0))
+    }
+
+    /// Passes the exported records to a function, with their databases. Returns whether all could be read.
+    fn each(
+        &self,
+        what: &'static str,
+        mut take: impl FnMut(Database, &Record) -> anyhow::Result<()>,
+    ) -> anyhow::Result<bool> {
+        let (bar, mut is_whole) = (bar(what, all_partitions().len() as u64), true);
+        for partition in all_partitions() {
+            let mut after = Some(0);
+            while let Some(from) = after {
+                let (page, unreadable) = self.store.readable_changes(partition, from, PAGE_BYTES);
+                is_whole &= unreadable == 0;
+                ensure!(is_whole || self.is_rescue, "the copy of the keys on this machine is damaged");
+                after = page.more.then_some(page.up_to);
+                for record in page.records.iter().filter(|record| record.is_present(self.time_ms)) {
+                    self.database_of(&record.key).map_or(Ok(()), |database| take(database, record))?;
+                }
+            }
+            bar.inc(1);
+        }
+        bar.finish_and_clear();
+        Ok(is_whole)
+    }
+
+    fn survey(&self) -> anyhow::Result<Survey> {
+        let mut survey = Survey::default();
+        self.each("read", |database, record| {
+            let head = Kind::of(record.user_flags).zip(head_of(record));
+            survey.version =
+                survey.version.max(head.map(|(kind, head)| dump::version_for(kind, head.alarm_ms != 0)));
+            survey.has_databases |= database != 0;
+            Ok(())
+        })?;
+        Ok(survey)
+    }
+}
+
+/// Keeps only name and version of the keys without the prefix: the digests need no more.
+impl Mirror for Keys {
+    fn highest_version(&self, partition: Partition) -> Version {
+        self.store.highest_version(partition)
+    }
+
+    fn digest(&self, partition: Partition) -> u64 {
+        self.store.digest(partition)
+    }
+
+    fn apply(&self, mut records: Vec<Record>) -> anyhow::Result<()> {
+        // A page does not name its key.
+        let is_needed = |key: &[u8]| {
+            space_of(key) == Space::Pages
+                || client_key(key).is_some_and(|(.., name)| name.starts_with(&self.prefix))
+        };
+        for record in records.iter_mut().filter(|record| !is_needed(&record.key)) {
+            record.value = record.value.take().map(|_| Default::default());
+        }
+        Mirror::apply(&self.store, records).context("cannot keep the keys on this machine")
+    }
+
+    fn clear(&self, partition: Partition) -> anyhow::Result<()> {
+        self.store.clear(partition)
+    }
+
+    fn mark_clean(&self, partition: Partition, up_to: Version) {
+        self.store.mark_clean(partition, up_to);
+    }
+}
+
+/// The progress of an export, as far as it matters after a failure.
+#[derive(Default)]
+struct Progress {
+    workplace: Option<Workplace>,
+    /// Whether the output has begun.
+    is_writing: bool,
+    /// Number of the cluster's libraries of functions, which no format has.
+    libraries: usize,
+}
+
+/// Exports the records.
+pub async fn run(args: &ExportArgs, target: &TargetArgs, out: &mut Output) -> anyhow::Result<Exit> {
+    if let Some((path, url)) = args.standby.follow.as_ref().zip(args.standby.to.as_ref()) {
+        return follow::run(path, url, &args.standby, target, out).await.map_err(crate::exit::as_text);
+    }
+    let mut progress = Progress::default();
+    let outcome = tokio::select! {
+        biased;
+        error = interruption() => Err(error),
+        outcome = export(args, target, &mut progress) => outcome,
+    };
+    let (encoder, is_damaged) = outcome.map_err(|error| explain(&error, args, &progress))?;
+    // If standard error is closed, the exit code still shows the result.
+    let say = |text: &str| drop(writeln!(io::stderr(), "{}", escape::line(text)));
+    say(&format!("{} keys exported", count(encoder.keys)));
+    encoder.changes().iter().for_each(|change| say(&format!("caskctl: {change}")));
+    if progress.libraries > 0 && matches!(args.format, Form::Resp | Form::Rdb) {
+        say(&format!(
+            "caskctl: the output lacks {} libraries of functions; FUNCTION LIST WITHCODE has their code, and \
+             `export --follow` copies them",
+            progress.libraries
+        ));
+    }
+    let extension = args.output.as_ref().and_then(|output| output.extension()?.to_str());
+    let named = extension.unwrap_or_default().to_ascii_lowercase();
+    if args.format == Form::Jsonl && ["csv", "resp", "rdb"].contains(&named.as_str()) {
+        say(&format!("caskctl: the file has JSON lines, despite its name; you may want --format {named}"));
+    }
+    if let Some(workplace) = progress.workplace {
+        let path = workplace.path.clone();
+        if let Err(error) = block_in_place(|| workplace.remove()) {
+            say(&format!("caskctl: the export is complete, but {} stays: {error}", path.display()));
+        }
+    }
+    if is_damaged {
+        say("caskctl: the store is damaged: keys are missing in the output, or older than they were; \
+             `caskctl store inspect --verify` lists the places");
+    }
+    Ok(Exit::yes(!is_damaged))
+}
+
+/// Returns when a signal asks the program to end, so that it removes its temporary directory.
+pub async fn interruption() -> anyhow::Error {
+    match (signal(SignalKind::interrupt()), signal(SignalKind::terminate())) {
+        (Ok(mut interrupt), Ok(mut terminate)) => tokio::select! {
+            _ = interrupt.recv() => anyhow!("interrupted"),
+            _ = terminate.recv() => anyhow!("terminated"),
+            _ = hangup() => anyhow!("the terminal was closed"),
+        },
+        _ => std::future::pending().await,
+    }
+}
+
+/// Returns at SIGHUP, unless that may be ignored, as under `nohup`: a handler would end the ignoring.
+async fn hangup() -> Option<()> {
+    if crate::platform::hears_hangup()
+        && let Ok(mut hangup) = signal(SignalKind::hangup())
+    {
+        return hangup.recv().await;
+    }
+    std::future::pending().await
+}
+
+/// Returns an error with its meaning for the output. The result is text only: an export into a closed pipe
+/// is not done.
+fn explain(error: &anyhow::Error, args: &ExportArgs, progress: &Progress) -> anyhow::Error {
+    match (&args.output, &progress.workplace) {
+        (Some(_), None) => anyhow!("{error:#}"),
+        (Some(output), Some(workplace)) => anyhow!(
+            "{error:#}; the export has not made {}; repeat the command to continue, or remove {}",
+            output.display(),
+            workplace.path.display()
+        ),
+        (None, _) => {
+            let mut stdout = io::stdout();
+            if !progress.is_writing && !stdout.is_terminal() {
+                // An empty output would be that of an empty cluster.
+                let _ = stdout.write_all(torso(args.format)).and_then(|()| stdout.flush());
+            }
+            anyhow!("{error:#}; the output is not complete")
+        }
+    }
+}
+
+/// Returns the encoder with its counts, and whether the store is damaged.
+async fn export(
+    args: &ExportArgs,
+    target: &TargetArgs,
+    progress: &mut Progress,
+) -> anyhow::Result<(Encoder, bool)> {
+    let mut keys = collect(args, target, progress).await?;
+    let beside = progress.workplace.as_ref().filter(|_| args.output.is_some());
+    let out = match beside {
+        Some(workplace) => workplace.create_output()?,
+        // `Stdout` would end its writes at line ends.
+        None => File::from(io::stdout().as_fd().try_clone_to_owned()?),
+    };
+    progress.is_writing = true;
+    let format = (args.format, args.exact, args.redis_6);
+    let (is_file, (done, written)) = (beside.is_some(), oneshot::channel());
+    // The runtime would wait for a thread of its own at the end, also while a pipe blocks it.
+    std::thread::spawn(move || {
+        let written = write(&mut keys, format, out, is_file).map(|encoder| (encoder, keys.is_damaged));
+        drop(keys);
+        drop(done.send(written));
+    });
+    let (encoder, is_damaged) =
+        written.await.context("a thread ended by a panic; this is a bug of caskctl")??;
+    block_in_place(|| beside.map_or(Ok(()), Workplace::finish))?;
+    Ok((encoder, is_damaged))
+}
+
+/// Opens the store to export, or copies the cluster into one.
+async fn collect(args: &ExportArgs, target: &TargetArgs, progress: &mut Progress) -> anyhow::Result<Keys> {
+    let place = &mut progress.workplace;
+    let prefix = args.prefix.as_encoded_bytes();
+    let job = |cluster_id| Job { cluster_id, prefix: prefix.to_vec() };
+    if let Some(directory) = &args.store {
+        let path = store_in(directory);
+        if !path.is_dir() {
+            bail!("{} is no directory", path.display());
+        }
+        let (store, recovery) = block_in_place(|| read_only::open(&path))?;
+        *place = args.output.as_ref().map(|output| Workplace::beside(output, &job(None))).transpose()?;
+        return Ok(Keys {
+            store,
+            prefix: prefix.into(),
+            databases: Databases::default(),
+            only: target.read().ok().and_then(|target| target.login.database()),
+            time_ms: 0,
+            is_damaged: recovery.is_damaged(),
+            is_rescue: true,
+        });
+    }
+    let addr = Addr::of(target.read()?).await;
+    let mut client = Client::connect(&addr).await?;
+    let status = client.question(&redis::cmd("CASK.STATUS")).await?;
+    // A user who may only read keys can still export them.
+    progress.libraries = Part::Functions.save(&mut client).await.map_or(0, |libraries| libraries.len());
+    let workplace = place.insert(match &args.output {
+        Some(output) => Workplace::beside(output, &job(Some(client.read::<Status>(&status)?.cluster_id)))?,
+        None => Workplace::temporary()?,
+    });
+    let store = block_in_place(|| workplace.records())?;
+    let (databases, only) = (client.databases().await?, addr.database());
+    let mut keys = Keys {
+        store,
+        prefix: prefix.into(),
+        databases,
+        only,
+        time_ms: 0,
+        is_damaged: false,
+        is_rescue: false,
+    };
+    for _ in 0..COPIES_MAX {
+        let updated = mirror::update(&addr, "export", &keys, &Budget::default()).await?;
+        keys.time_ms = updated.moment_ms.unwrap_or(0);
+        if std::mem::replace(&mut keys.databases, updated.databases) == keys.databases {
+            return Ok(keys);
+        }
+    }
+    bail!("clients swap the databases again and again, so that their numbers at the moment are unknown")
+}
+
+/// Encodes all keys. Blocks.
+fn write(
+    keys: &mut Keys,
+    (form, is_exact, is_for_redis_6): (Form, bool, bool),
+    out: File,
+    is_file: bool,
+) -> anyhow::Result<Encoder> {
+    let failed = "cannot write the output";
+    let (is_terminal, mut sink) = (out.is_terminal(), Sink::new(out));
+    let mut add = |part: Vec<u8>| match is_terminal {
+        true => sink.add(escape::lines(&part).as_bytes()).context(failed),
+        false => sink.add(&part).context(failed),
+    };
+    let survey = if form == Form::Jsonl { Survey::default() } else { keys.survey()? };
+    let (mut encoder, first) = Encoder::begin(form, is_exact, survey);
+    if is_for_redis_6 {
+        encoder.restrict_to_redis_6()?;
+    }
+    add(first)?;
+    let (pages, mut lacks_pages) = (StoredPages(&keys.store), false);
+    let is_whole = keys.each("write", |database, stored| {
+        // The head of a string that lacks a page is no collection either.
+        let record = Record {
+            key: name_of(&stored.key),
+            ..collections::whole(stored, &pages).unwrap_or_else(|_| stored.clone())
+        };
+        if !caskade_kv::is_head(record.user_flags) {
+            return encoder.string(database, &record, &mut add);
+        }
+        let collection = collections::open(stored, &pages);
+        // A collection is whole or absent.
+        if keys.is_rescue && !collection.as_ref().is_ok_and(|collection| collection.check().is_ok()) {
+            lacks_pages = true;
+            return Ok(());
+        }
+        let written = encoder.collection((database, &record), &collection?, keys.time_ms, &mut add);
+        written.with_context(|| format!("cannot export {}", escape::quoted(&record.key)))
+    })?;
+    keys.is_damaged |= lacks_pages || !is_whole;
+    add(encoder.end())?;
+    let out = sink.finish().context(failed)?;
+    if is_file {
+        out.sync_all().context(failed)?;
+    }
+    Ok(encoder)
+}

@@ -1,0 +1,37 @@
+//! The part of `caskctl` that moves data, with its connections and its output. No item is a stable interface.
+//!
+//! `feed` reads changes, `compare` judges keys, and `load` writes them. A `mirror` copies a moment, and
+//! `follow` pushes it to a target. Connections come from the caller's login and time from its runtime, so the
+//! simulator runs [`moves`] and the standby unchanged.
+#![doc(hidden)]
+
+pub mod args;
+pub mod backup;
+pub mod client;
+pub mod clock;
+pub mod collections;
+mod compare;
+mod compressed;
+pub mod delay;
+pub mod exit;
+pub mod export;
+mod faults;
+mod feed;
+mod follow;
+pub mod import;
+mod load;
+pub mod members;
+mod mirror;
+pub mod moves;
+pub mod output;
+mod pace;
+pub mod partitions;
+mod past;
+pub mod platform;
+mod read_only;
+pub mod router;
+pub mod store;
+mod task;
+pub mod undo;
+pub mod watch;
+mod write;

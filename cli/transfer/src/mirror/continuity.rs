@@ -1,0 +1,72 @@
+//! Detects that a cluster has gone back since the last update of a mirror.
+//!
+//! An update compares keys and versions only. That suffices while a version has one content, so not after all
+//! nodes have started from older copies of their directories.
+
+use caskade_api::Status;
+use caskade_engine::ContentSum;
+use caskade_engine::options::Budget;
+use caskade_engine::replicated::Store;
+use caskade_engine::slots::Partition;
+use caskade_kv::collection::add_content;
+
+use crate::client::{Addr, Client};
+use crate::clock::block_in_place;
+use crate::members;
+use crate::partitions::Source;
+use crate::task::each_partition;
+
+/// Connections that compare partitions concurrently.
+const CONNECTIONS: usize = 8;
+/// Bytes of records that are read together from a store.
+const PAGE_BYTES: u64 = 1 << 20;
+
+/// Returns the `run_id` of each node that reports it: a random name of its process.
+pub(crate) async fn runs(addr: &Addr, status: &Status) -> Vec<String> {
+    let up = status.members.iter().filter(|member| member.state == "up").cloned().collect();
+    let question =
+        |mut client: Client| async move { client.ask::<String>(redis::cmd("INFO").arg("server")).await };
+    let run_id = |info: String| info.lines().find_map(|line| Some(line.strip_prefix("run_id:")?.to_owned()));
+    let answers = members::ask(addr, up, question).await;
+    answers.into_iter().filter_map(|answer| run_id(answer.answer.ok()?)).collect()
+}
+
+/// Returns whether a node has run at both times, which proves that the cluster has not gone back. A user who
+/// may not call INFO cannot find out.
+pub(crate) fn is_continued(earlier: &[String], runs: &[String]) -> bool {
+    runs.is_empty() || runs.iter().any(|run| earlier.contains(run))
+}
+
+/// Returns the partitions whose values in the store are not those in the cluster, or that clients change.
+pub(crate) async fn partitions_of_other_content(
+    addr: &Addr,
+    what: &'static str,
+    store: &Store,
+    budget: &Budget,
+) -> anyhow::Result<Vec<Partition>> {
+    let store = store.clone();
+    let compare = move |mut source: Source, partition| {
+        let store = store.clone();
+        async move {
+            let now_ms = source.time_ms(partition).await?;
+            let is_equal = match block_in_place(|| sum(&store, partition, now_ms)) {
+                Some(sum) => source.sum(partition).await? == sum,
+                None => false,
+            };
+            Ok((source, (!is_equal).then_some(partition)))
+        }
+    };
+    let sources = Source::several(addr, CONNECTIONS, budget).await?;
+    Ok(each_partition(addr, what, sources, compare).await?.into_iter().flatten().collect())
+}
+
+/// Returns the sum of a partition's keys at a time; `None` if a record cannot be read.
+fn sum(store: &Store, partition: Partition, now_ms: u64) -> Option<ContentSum> {
+    let (mut sum, mut after) = (ContentSum::default(), Some(0));
+    while let Some(from) = after {
+        let (page, 0) = store.readable_changes(partition, from, PAGE_BYTES) else { return None };
+        after = page.more.then_some(page.up_to);
+        page.records.iter().for_each(|record| add_content(&mut sum, record, now_ms));
+    }
+    Some(sum)
+}

@@ -1,0 +1,363 @@
+//! Reads whole partitions of a running cluster (`CASK.CHANGES`).
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use caskade_api::{MemberStatus, PartitionView, RingView};
+use caskade_engine::options::Budget;
+use caskade_engine::slots::Partition;
+use caskade_engine::{ContentSum, Record, Version};
+use caskade_kv::refusals::Refused;
+use redis::{Cmd, ToRedisArgs, Value};
+
+use crate::client::{Addr, Client, ClientError};
+use crate::clock::in_ms;
+use crate::{delay, members};
+
+/// Maximum number of attempts per page.
+const ATTEMPTS_MAX: u32 = 10;
+/// Pause before a page is requested again, from the next node.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// Records of each page of [`Source::first_pages`], so that all of them together stay small.
+const FIRST_PAGE_RECORDS: u32 = 100;
+
+/// Bytes that each record counts more than it has, in the rate of a backup or restore: for the work that does
+/// not depend on its size.
+pub const RECORD_COST: u64 = 256;
+
+/// Returns the bytes that these records count in the rate of a backup or restore.
+pub fn cost(records: &[Record]) -> u64 {
+    records.iter().map(|record| record.stored_bytes() + RECORD_COST).sum()
+}
+
+/// Records of a partition that are newer than a version, in the order of their versions.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Page {
+    /// The records, tombstones included.
+    pub records: Vec<Record>,
+    /// Version after which the next page begins.
+    pub up_to: Version,
+    /// Digest of the partition at that version, if this is the last page.
+    pub digest: Option<u64>,
+    /// Version after which the node knows every change.
+    pub horizon: Version,
+}
+
+/// The copy of a partition that is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Role {
+    Primary,
+    /// That of a follower, so that the primary is spared; without a follower, that of the primary.
+    Follower,
+}
+
+/// Connections for reading partitions: each from a node that has a copy or, if that failed, from another one.
+#[derive(Clone)]
+pub struct Source {
+    cluster: Arc<Cluster>,
+    clients: BTreeMap<(usize, Role), Client>,
+    /// The options of CASK.CHANGES that are tried, and for each connection how many its node does not know.
+    options: &'static [&'static str],
+    unknown_options: BTreeMap<(usize, Role), usize>,
+    /// Nodes that failed.
+    failed: BTreeSet<usize>,
+    /// Pace of the pages of all sources that [`Source::several`] returned together.
+    budget: Budget,
+}
+
+struct Cluster {
+    nodes: Vec<Addr>,
+    /// Indices of the nodes with a complete copy of each partition, that of the primary first.
+    copies: Vec<Vec<usize>>,
+}
+
+impl Cluster {
+    async fn read(addr: &Addr) -> anyhow::Result<Self> {
+        let members = members::up(addr).await?;
+        let mut client = Client::connect(addr).await?;
+        let ring = client.question(&redis::cmd("CASK.RING")).await?;
+        let ring: RingView = client.read(&ring)?;
+        let node = |(share, role): &(usize, String)| {
+            let id = &ring.shares.get(*share).filter(|_| role == "in-sync")?.id;
+            members.iter().position(|member| member.id == *id)
+        };
+        let copies = |partition: &PartitionView| partition.replicas.iter().filter_map(node).collect();
+        let copies = ring.partitions.iter().map(copies).collect();
+        let address =
+            |member: &MemberStatus| member.client_addr.parse().map_or(addr.clone(), |at| addr.at(at));
+        // The given address may be the only one that leads to the cluster from here.
+        let nodes = members.iter().map(address).chain([addr.clone()]).collect();
+        Ok(Self { nodes, copies })
+    }
+}
+
+impl Source {
+    /// Returns `count` sources of one cluster, which share a budget.
+    ///
+    /// # Errors
+    /// The node at `addr` does not name the members.
+    pub async fn several(addr: &Addr, count: usize, budget: &Budget) -> anyhow::Result<Vec<Self>> {
+        let (cluster, budget) = (Arc::new(Cluster::read(addr).await?), budget.clone());
+        let (clients, unknown_options, failed) = Default::default();
+        Ok(vec![Self { cluster, clients, options: &STORED, unknown_options, failed, budget }; count])
+    }
+
+    /// Returns a source whose pages have each string as one record, however it is stored.
+    pub fn with_whole_strings(self) -> Self {
+        Self { options: &STORED[1..], ..self }
+    }
+
+    /// Returns the addresses of the nodes; the last is the given one.
+    pub fn nodes(&self) -> &[Addr] {
+        &self.cluster.nodes
+    }
+
+    /// Returns a source of the same cluster that reads at full speed.
+    pub fn without_limit(&self) -> Self {
+        Self { budget: Budget::new(0), ..self.clone() }
+    }
+
+    /// Returns the records of a partition that are newer than `after`: a version, or `$` for the newest one.
+    ///
+    /// # Errors
+    /// No node answered, in [`ATTEMPTS_MAX`] attempts.
+    pub async fn page(
+        &mut self,
+        role: Role,
+        partition: Partition,
+        after: impl ToRedisArgs,
+    ) -> Result<Page, ClientError> {
+        let mut command = redis::cmd("CASK.CHANGES");
+        command.arg(partition).arg("FROM").arg(after);
+        let page = self.ask(role, partition, (&command, true), read_page).await?;
+        tokio::time::sleep(self.budget.take(cost(&page.records))).await;
+        Ok(page)
+    }
+
+    /// Returns a first, short page of each of these partitions, with one round trip to each primary. Each has
+    /// the version after which its page begins, or `$`. Makes one attempt, and needs nodes that know PAGES:
+    /// where it returns `None`, ask by [`Source::page`].
+    pub async fn first_pages(&mut self, asked: &[(Partition, String)]) -> Vec<Option<Page>> {
+        let mut by_node = BTreeMap::<usize, (Vec<usize>, redis::Pipeline)>::new();
+        for (place, (partition, after)) in asked.iter().enumerate() {
+            let (places, commands) = by_node.entry(self.node_for(Role::Primary, *partition)).or_default();
+            places.push(place);
+            commands.cmd("CASK.CHANGES").arg(partition).arg("FROM").arg(after);
+            commands.arg("COUNT").arg(FIRST_PAGE_RECORDS).arg(STORED[0]);
+        }
+        let mut pages = Vec::from_iter(asked.iter().map(|_| None));
+        for (node, (places, commands)) in by_node {
+            let answers = async { self.client(node, Role::Primary).await?.ask_all(&commands).await };
+            for (place, answer) in places.into_iter().zip(answers.await.unwrap_or_default()) {
+                pages[place] = read_page(answer);
+            }
+        }
+        pages
+    }
+
+    /// Returns number and hash of the live keys of a partition. The reading is not of one moment.
+    ///
+    /// # Errors
+    /// As [`Source::page`].
+    pub async fn sum(&mut self, partition: Partition) -> Result<ContentSum, ClientError> {
+        let (mut sum, mut after) = (ContentSum::default(), 0);
+        loop {
+            let mut command = redis::cmd("CASK.CHANGES");
+            command.arg(partition).arg("FROM").arg(after).arg("SUM");
+            let page = self.ask(Role::Primary, partition, (&command, true), read_sum).await?;
+            (sum, after) = (sum.plus(page.sum), page.up_to);
+            tokio::time::sleep(self.budget.take(page.bytes + page.sum.keys * RECORD_COST)).await;
+            if page.is_last {
+                return Ok(sum);
+            }
+        }
+    }
+
+    /// Returns the time of the cluster, in milliseconds since 1970.
+    pub async fn time_ms(&mut self, partition: Partition) -> Result<u64, ClientError> {
+        let read = |answer| redis::from_redis_value(answer).ok().map(in_ms);
+        self.ask(Role::Primary, partition, (&redis::cmd("TIME"), false), read).await
+    }
+
+    /// Asks the node with a copy or, if it fails, other nodes. The flag: the command takes the option TYPES.
+    async fn ask<T>(
+        &mut self,
+        role: Role,
+        partition: Partition,
+        command: (&Cmd, bool),
+        read: impl Fn(Value) -> Option<T>,
+    ) -> Result<T, ClientError> {
+        let mut attempt = 1;
+        loop {
+            let node = self.node_for(role, partition);
+            let addr = self.cluster.nodes[node].clone();
+            match delay::explained(&addr, self.try_node((node, role), command, &read)).await {
+                Err(error) if attempt < ATTEMPTS_MAX && error.may_pass() => {
+                    self.clients.remove(&(node, role));
+                    self.unknown_options.remove(&(node, role));
+                    self.failed.insert(node);
+                    attempt += 1;
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+                answer => return answer,
+            }
+        }
+    }
+
+    /// Returns the index of the node to ask about a partition.
+    fn node_for(&mut self, role: Role, partition: Partition) -> usize {
+        let nodes = self.cluster.nodes.len();
+        if self.failed.len() >= nodes {
+            self.failed.clear();
+        }
+        let copies = self.cluster.copies.get(usize::from(partition)).map_or(&[][..], Vec::as_slice);
+        let follower = copies.get(1).filter(|_| role == Role::Follower);
+        // Any node answers, with the help of the primary.
+        let others = (0..nodes).map(|place| (place + usize::from(partition)) % nodes);
+        let mut order = follower.into_iter().chain(copies).copied().chain(others);
+        order.find(|node| !self.failed.contains(node)).unwrap_or(0)
+    }
+
+    /// Returns the connection to a node, which it opens on first use.
+    async fn client(&mut self, node: usize, role: Role) -> Result<&mut Client, ClientError> {
+        Ok(match self.clients.entry((node, role)) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(place) => {
+                let mut client = Client::connect(&self.cluster.nodes[node]).await?;
+                if role == Role::Follower {
+                    client.ask::<()>(&redis::cmd("READONLY")).await?;
+                }
+                place.insert(client)
+            }
+        })
+    }
+
+    async fn try_node<T>(
+        &mut self,
+        (node, role): (usize, Role),
+        (command, takes_types): (&Cmd, bool),
+        read: impl Fn(Value) -> Option<T>,
+    ) -> Result<T, ClientError> {
+        let mut client = self.client(node, role).await?.clone();
+        let options = if takes_types { self.options } else { &[] };
+        let answer = ask_with_first_known(
+            &mut client,
+            command,
+            options,
+            self.unknown_options.entry((node, role)).or_default(),
+        )
+        .await?;
+        read(answer).ok_or_else(|| client.unreadable(&"it has another form than this build knows"))
+    }
+}
+
+/// The options by which the releases return records as they are stored, the newest first.
+pub const STORED: [&str; 2] = ["PAGES", "TYPES"];
+
+/// Sends a command with the first option that the node knows, or without any. `unknown` counts the others.
+pub async fn ask_with_first_known(
+    client: &mut Client,
+    command: &Cmd,
+    options: &[&str],
+    unknown: &mut usize,
+) -> Result<Value, ClientError> {
+    while let Some(option) = options.get(*unknown) {
+        match client.ask(command.clone().arg(option)).await {
+            Err(error) if error.is(Refused::SYNTAX) => *unknown += 1,
+            answer => return answer,
+        }
+    }
+    client.ask(command).await
+}
+
+pub fn read_page(answer: Value) -> Option<Page> {
+    let [up_to, digest, horizon, records] = <[Value; 4]>::try_from(array(answer)?).ok()?;
+    let digest = match digest {
+        Value::Nil => None,
+        digest => Some(hexadecimal(digest)?),
+    };
+    let records = array(records)?.into_iter().map(read_record).collect::<Option<_>>()?;
+    Some(Page { records, up_to: number(&up_to)?, digest, horizon: number(&horizon)? })
+}
+
+/// A page of [`Source::sum`].
+#[derive(Debug, PartialEq, Eq)]
+struct SumPage {
+    sum: ContentSum,
+    /// Bytes of the records that the node read for it.
+    bytes: u64,
+    /// Version after which the next page begins.
+    up_to: Version,
+    is_last: bool,
+}
+
+fn read_sum(answer: Value) -> Option<SumPage> {
+    let [up_to, digest, _horizon, sum] = <[Value; 4]>::try_from(array(answer)?).ok()?;
+    let [keys, hash, bytes] = <[Value; 3]>::try_from(array(sum)?).ok()?;
+    let sum = ContentSum { keys: number(&keys)?, hash: hexadecimal(hash)? };
+    Some(SumPage { sum, bytes: number(&bytes)?, up_to: number(&up_to)?, is_last: digest != Value::Nil })
+}
+
+/// Reads a record: key, value, version, expiry, flags.
+pub fn read_record(answer: Value) -> Option<Record> {
+    let [key, value, version, expiry_ms, flags] = <[Value; 5]>::try_from(array(answer)?).ok()?;
+    let value = match value {
+        Value::Nil => None,
+        value => Some(bytes(value)?.into()),
+    };
+    Some(Record {
+        key: bytes(key)?.into(),
+        version: number(&version)?,
+        expiry_ms: number(&expiry_ms)?,
+        user_flags: number(&flags)?,
+        value,
+    })
+}
+
+pub fn array(answer: Value) -> Option<Vec<Value>> {
+    if let Value::Array(items) = answer { Some(items) } else { None }
+}
+
+pub fn bytes(answer: Value) -> Option<Vec<u8>> {
+    if let Value::BulkString(bytes) = answer { Some(bytes) } else { None }
+}
+
+pub fn hexadecimal(answer: Value) -> Option<u64> {
+    u64::from_str_radix(std::str::from_utf8(&bytes(answer)?).ok()?, 16).ok()
+}
+
+pub fn number(answer: &Value) -> Option<u64> {
+    if let Value::Int(number) = answer { u64::try_from(*number).ok() } else { None }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pages_are_read_and_other_answers_are_not() {
+        let bulk = |text: &str| Value::BulkString(text.as_bytes().to_vec());
+        let record =
+            |value| Value::Array(vec![bulk("k"), value, Value::Int(5), Value::Int(0), Value::Int(9)]);
+        let page = |digest, record| {
+            Value::Array(vec![Value::Int(7), digest, Value::Int(2), Value::Array(vec![record])])
+        };
+        let found = read_page(page(bulk("00000000000000ff"), record(bulk("v")))).unwrap();
+        assert_eq!((found.up_to, found.digest, found.records[0].user_flags), (7, Some(255), 9));
+        assert_eq!(found.records[0].value.as_deref(), Some(&b"v"[..]));
+        let removed = read_page(page(Value::Nil, record(Value::Nil))).unwrap();
+        assert_eq!((removed.digest, &removed.records[0].value), (None, &None));
+        for wrong in [Value::Nil, page(bulk("x"), record(Value::Nil)), page(Value::Nil, Value::Int(1))] {
+            assert_eq!(read_page(wrong), None);
+        }
+        let sum = |hash| {
+            let sum = Value::Array(vec![Value::Int(3), hash, Value::Int(9)]);
+            read_sum(Value::Array(vec![Value::Int(7), Value::Nil, Value::Int(2), sum]))
+        };
+        let expected = SumPage { sum: ContentSum { keys: 3, hash: 16 }, bytes: 9, up_to: 7, is_last: false };
+        assert_eq!((sum(bulk("10")), sum(Value::Int(1))), (Some(expected), None));
+    }
+}

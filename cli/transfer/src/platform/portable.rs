@@ -1,0 +1,17 @@
+//! Without `/proc`, these facts about processes are unknown, and each caller makes the cautious choice.
+
+use std::path::PathBuf;
+
+/// Returns `None`: only its age then shows that a backup's note in an object store is abandoned.
+pub fn process_namespace() -> Option<String> {
+    None
+}
+
+pub fn process_folder(_id: &str) -> Option<PathBuf> {
+    None
+}
+
+/// Returns `false`, so that `nohup` keeps working. SIGHUP then ends an export without a clean-up.
+pub fn hears_hangup() -> bool {
+    false
+}

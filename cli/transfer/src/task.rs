@@ -1,0 +1,143 @@
+//! Works on all partitions concurrently, as a task of the cluster (`caskctl tasks`, casktop) that operators
+//! pause and cancel.
+//!
+//! A node that does not answer the reports stops nothing. A pause begins before the next partition.
+
+use std::io::{self, Write as _};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use caskade_api::TaskOrder;
+use caskade_engine::slots::{Partition, all_partitions};
+use indicatif::ProgressBar;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use crate::client::{Addr, Client, ClientError};
+use crate::output::bar;
+
+/// Interval of the reports about the progress.
+const REPORT_EVERY: Duration = Duration::from_secs(1);
+
+/// Number in the ids of this program's tasks: several passes of one kind are one task to an operator.
+static NUMBER: LazyLock<u32> = LazyLock::new(rand::random);
+
+/// Whether the user may not report. Each further attempt would add a denial to the node's ACL log.
+static IS_FORBIDDEN: AtomicBool = AtomicBool::new(false);
+
+/// The progress of this program, as the node at `addr` shows it.
+struct Report<'a> {
+    addr: &'a Addr,
+    client: Option<Client>,
+    kind: &'static str,
+    id: String,
+}
+
+impl Report<'_> {
+    /// Reports the number of partitions that are done. Returns the order of the operator; `None`: the node
+    /// does not answer.
+    async fn send(&mut self, done: u64) -> Option<TaskOrder> {
+        if IS_FORBIDDEN.load(Ordering::Relaxed) {
+            return None;
+        }
+        let answer = tokio::time::timeout(REPORT_EVERY, self.ask(done)).await;
+        if matches!(&answer, Ok(Err(error)) if error.cause().contains("NOPERM")) {
+            IS_FORBIDDEN.store(true, Ordering::Relaxed);
+            let _ = writeln!(
+                io::stderr(),
+                "caskctl: this user may not report tasks (+cask.task|report): `caskctl tasks` does not show \
+                 this one, and cannot pause or cancel it"
+            );
+        }
+        let answer = answer.ok().and_then(Result::ok);
+        if answer.is_none() {
+            self.client = None;
+        }
+        serde_json::from_str(&answer?).ok()
+    }
+
+    async fn ask(&mut self, done: u64) -> Result<String, ClientError> {
+        let client = match &mut self.client {
+            Some(client) => client,
+            none => none.insert(Client::connect(self.addr).await?),
+        };
+        let mut command = redis::cmd("CASK.TASK");
+        command.arg("REPORT").arg(self.kind).arg(&self.id).arg(done).arg(all_partitions().len());
+        client.ask(&command).await
+    }
+}
+
+/// Calls `work` with every partition, on all workers concurrently, and returns the results. `what` names the
+/// progress bar and the task.
+///
+/// # Errors
+/// The first error of `work`, or an operator has cancelled the task; the rest is not done then.
+pub(crate) async fn each_partition<W, T, F>(
+    addr: &Addr,
+    what: &'static str,
+    workers: Vec<W>,
+    work: impl Fn(W, Partition) -> F + Clone + Send + 'static,
+) -> anyhow::Result<Vec<T>>
+where
+    W: Send + 'static,
+    T: Send + 'static,
+    F: Future<Output = anyhow::Result<(W, T)>> + Send,
+{
+    let (next, bar) = (Arc::new(AtomicU16::new(0)), bar(what, all_partitions().len() as u64));
+    let (paused, pause) = watch::channel(false);
+    let mut working = JoinSet::new();
+    for mut worker in workers {
+        let (next, bar, work, mut pause) = (Arc::clone(&next), bar.clone(), work.clone(), pause.clone());
+        working.spawn(async move {
+            let mut results = Vec::new();
+            loop {
+                pause.wait_for(|paused| !paused).await?;
+                let partition = next.fetch_add(1, Ordering::Relaxed);
+                if !all_partitions().contains(&partition) {
+                    return anyhow::Ok(results);
+                }
+                let (free, result) = work(worker, partition).await?;
+                (worker, _) = (free, results.push(result));
+                bar.inc(1);
+            }
+        });
+    }
+    let id = format!("{what}/{:08x}", *NUMBER);
+    let mut report = Report { addr, client: None, kind: what, id };
+    let results = follow(working, &mut report, &bar, &paused).await;
+    bar.finish_and_clear();
+    // The node would show the last progress until it misses the reports.
+    report.send(all_partitions().len() as u64).await;
+    results
+}
+
+/// Collects the results of the workers. Meanwhile reports the progress, and obeys the orders of operators.
+async fn follow<T: 'static>(
+    mut working: JoinSet<anyhow::Result<Vec<T>>>,
+    report: &mut Report<'_>,
+    bar: &ProgressBar,
+    paused: &watch::Sender<bool>,
+) -> anyhow::Result<Vec<T>> {
+    let mut report_due = tokio::time::interval(REPORT_EVERY);
+    let mut results = Vec::new();
+    loop {
+        tokio::select! {
+            biased;
+            done = working.join_next() => match done {
+                Some(done) => {
+                    results.extend(done.context("a task ended by a panic; this is a bug of caskctl")??);
+                }
+                None => return Ok(results),
+            },
+            _ = report_due.tick() => match report.send(bar.position()).await {
+                Some(TaskOrder::Cancel) => {
+                    bail!("an operator cancelled it; what is done stays; repeat the command to continue");
+                }
+                Some(order) => drop(paused.send_replace(order == TaskOrder::Pause)),
+                None => {}
+            },
+        }
+    }
+}
