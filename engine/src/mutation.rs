@@ -37,6 +37,8 @@ pub enum Flaw {
     CommitAfterRefusal,
     StepsInPlace,
     PagingDropsExpiry,
+    FinishWithoutPull,
+    MoverKeepsDeleted,
 }
 
 #[cfg(all(feature = "mutations", debug_assertions))]

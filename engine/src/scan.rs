@@ -38,6 +38,9 @@ const PAGE_KEYS_MAX: usize = 10_000;
 /// two multiples are in the same page. A page number within its partition takes 43 bits. This leaves 10 bits
 /// for the partition in an integer that a double represents exactly.
 pub const POSITION_STEP: u64 = 1 << 21;
+/// Further low bits of a page number that are zero, so that a cursor can carry a mark in them.
+#[doc(hidden)]
+pub const FREE_BITS: u32 = 6;
 
 /// A live key, without its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,7 +81,7 @@ pub(crate) fn keys_page(
     listed: Listed,
     mut keep: impl FnMut(&Record) -> bool,
 ) -> Result<KeysPage, ReadError> {
-    let (entries, next) = core.keydir.page(partition, from, limit, POSITION_STEP, listed);
+    let (entries, next) = core.keydir.page(partition, from, limit, POSITION_STEP << FREE_BITS, listed);
     let mut keys = Vec::with_capacity(entries.len());
     let is_listed = |record: &Record| match listed {
         Listed::Of(space) => space_of(&record.key) == space,

@@ -7,6 +7,7 @@
 //! never switches to a copy that got a write with an unknown outcome: that write could arrive later, and
 //! replace a client's value.
 
+mod backlog;
 mod checks;
 mod copy;
 mod copying;
@@ -21,7 +22,7 @@ use caskade_kv::refusals::Refused;
 use redis::{Cmd, cmd};
 use tokio::time::Instant;
 
-use self::copy::LocalKeys;
+use self::copy::{LocalKeys, NO_PLACE};
 use self::copying::Copying;
 use self::spare::Spare;
 use crate::client::{Addr, Client, ClientError};
@@ -202,7 +203,7 @@ impl Mover {
         let Move { database, spare, is_switched, .. } = self.moving;
         ensure!(!is_switched && self.databases.is_together(spare) == is_together, TakenOver);
         let mut work = Copying::new(&self.addr, LocalKeys::new(self.databases.clone(), self.moving)?).await?;
-        work.changes.note_database(spare);
+        work.backlog.changes.note_database(spare);
         note(&format!("reading database {database}"));
         work.pull().await?;
         let bytes = work.bytes.get();
@@ -228,11 +229,14 @@ impl Mover {
     }
 
     async fn push(&mut self, work: &mut Copying) -> anyhow::Result<()> {
-        if !work.changes.databases.is_empty() {
-            // The names of the deleted keys are unknown.
+        if !work.backlog.changes.databases.is_empty() {
+            // A mover that was taken over may have left keys.
             patiently("cannot empty the spare database", async || self.spare.empty().await).await?;
         }
-        push(&work.copy, &mut self.spare, &mut work.changes, false).await?;
+        while !work.backlog.is_empty() {
+            push(&work.copy, &mut self.spare, &mut work.backlog.changes, false).await?;
+            work.backlog.refill(self.moving.spare).context(NO_PLACE)?;
+        }
         // Each switch follows a call of this function, with no write in between.
         ensure!(!self.addr.has_doubt(), Doubt);
         Ok(())
@@ -264,7 +268,8 @@ impl Mover {
             work.pull().await?;
             self.push(work).await?;
             let took = began.elapsed();
-            if took <= NEAR || took > last / 4 * 3 {
+            // While no pause is long enough, any progress counts.
+            if took <= NEAR || took >= if took > PAUSE_MAX { last } else { last / 4 * 3 } {
                 return Ok(took);
             }
             last = took;
@@ -276,7 +281,7 @@ impl Mover {
         client.ask::<()>(&command("PAUSE", self.moving.pass)).await?;
         loop {
             work.pull().await?;
-            if work.changes.is_empty() {
+            if work.backlog.is_empty() {
                 match client.ask(command("SWITCH", self.moving.pass).arg(work.versions())).await {
                     // A popped element has returned, or a client of another database has written to this one.
                     Err(error) if error.is(Refused::KEYS_CHANGED) => {}

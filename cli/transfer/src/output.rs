@@ -84,6 +84,11 @@ impl Output {
         }
     }
 
+    /// Creates an output that nobody sees.
+    pub fn unseen() -> Self {
+        Self { frame: Some(Vec::new()), ..Self::new(false) }
+    }
+
     /// Makes a closed pipe no error, for a command whose exit code is its result: an early end would be
     /// exit code 0.
     pub fn outlast_reader(&mut self) {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use caskade_api::databases::Databases;
 use caskade_api::{MemberStatus, PartitionView, RingView};
 use caskade_engine::options::Budget;
 use caskade_engine::slots::Partition;
@@ -180,6 +181,15 @@ impl Source {
     pub async fn time_ms(&mut self, partition: Partition) -> Result<u64, ClientError> {
         let read = |answer| redis::from_redis_value(answer).ok().map(in_ms);
         self.ask(Role::Primary, partition, (&redis::cmd("TIME"), false), read).await
+    }
+
+    /// Returns the epoch of the last change of the databases; 0 for nodes that have only one.
+    pub(crate) async fn databases_epoch(&mut self, partition: Partition) -> Result<u64, ClientError> {
+        let read = |answer| Some(serde_json::from_slice::<Databases>(&bytes(answer)?).ok()?.epoch);
+        match self.ask(Role::Primary, partition, (&redis::cmd("CASK.DATABASES"), false), read).await {
+            Err(error) if error.is(Refused::UNKNOWN_COMMAND) => Ok(0),
+            epoch => epoch,
+        }
     }
 
     /// Asks the node with a copy or, if it fails, other nodes. The flag: the command takes the option TYPES.

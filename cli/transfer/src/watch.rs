@@ -9,19 +9,20 @@
 //! A position is valid in one cluster only: `watch` rejects the state of another cluster, and ends if another
 //! one takes its addresses.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{ErrorKind, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use caskade_api::databases::Databases;
+use caskade_api::databases::{DATABASES_MAX, Databases};
 use caskade_api::feed::Position;
 use caskade_engine::Record;
 use caskade_engine::options::Budget;
 use caskade_engine::slots::{Partition, all_partitions, partition_of};
-use caskade_engine::spaces::Database;
-use caskade_kv::collection::Kind;
+use caskade_engine::spaces::{Database, client_key};
+use caskade_kv::collection::{Kind, name_of};
 use redis::cmd;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -61,7 +62,34 @@ enum State {
 struct Selection<'a> {
     prefix: &'a [u8],
     database: Option<Database>,
+    /// The databases of moves in which the reader has no key, so that deletions do not concern it.
+    vacant: BTreeSet<Database>,
     databases: Databases,
+}
+
+impl Selection<'_> {
+    /// Returns the key of a record, if it is to be printed.
+    fn key_of(&self, record: &Record) -> Option<Key> {
+        let database = self.databases.number_of(client_key(&record.key)?.0);
+        let is_shown = match record.value {
+            Some(_) => self.spare() != Some(database),
+            // A client may have deleted it before the move began.
+            None => !self.vacant.contains(&database),
+        };
+        let is_asked = self.database.map_or(database < DATABASES_MAX, |only| only == database);
+        Some(Key { database, name: name_of(&record.key) })
+            .filter(|key| is_shown && is_asked && key.name.starts_with(self.prefix))
+    }
+
+    fn spare(&self) -> Option<Database> {
+        self.databases.moving().map(|moving| moving.spare)
+    }
+
+    /// Notes that the reader has no key.
+    fn begin_again(&mut self) {
+        let was_moved = |number: &Database| self.databases.moved_after(0, |it| it == *number).is_some();
+        self.vacant = (0..DATABASES_MAX).filter(was_moved).chain(self.spare()).collect();
+    }
 }
 
 /// The result of one look at the cluster.
@@ -87,8 +115,15 @@ pub async fn run(addr: &Addr, args: &WatchArgs, out: &mut Output) -> anyhow::Res
             None if args.all => (vec![Position::default(); all_partitions().len()], databases.swapped_ms),
             None => (newest(&mut source).await?, databases.swapped_ms),
         };
-    let mut selection =
-        Selection { prefix: args.prefix.as_encoded_bytes(), database: addr.database(), databases };
+    let mut selection = Selection {
+        prefix: args.prefix.as_encoded_bytes(),
+        database: addr.database(),
+        vacant: BTreeSet::new(),
+        databases,
+    };
+    if positions.iter().all(|position| position.after == 0) {
+        selection.begin_again();
+    }
     let (mut nodes, mut saved) = (Vec::new(), Vec::new());
     loop {
         match primaries(addr, &cluster_id, &mut nodes).await {
@@ -105,13 +140,17 @@ pub async fn run(addr: &Addr, args: &WatchArgs, out: &mut Output) -> anyhow::Res
                     positions.fill(Position::default());
                     swapped_ms = selection.databases.swapped_ms;
                     saved.clear();
+                    selection.begin_again();
                 }
+                let mut is_current = look.newest.len() == positions.len();
                 for (partition, newest) in look.newest {
                     let position = positions.get_mut(usize::from(partition));
                     if let Some(position) = position.filter(|position| position.after < newest) {
-                        print(&mut source, (partition, newest), position, &selection, out).await?;
+                        is_current &=
+                            print(&mut source, (partition, newest), position, &mut selection, out).await?;
                     }
                 }
+                selection.vacant.extend(selection.spare().filter(|_| is_current));
                 out.flush()?;
                 if let Some(state) = args.state.as_ref().filter(|_| saved != positions) {
                     write(state, &cluster_id, &positions, swapped_ms)?;
@@ -187,14 +226,15 @@ async fn primaries(addr: &Addr, cluster_id: &str, nodes: &mut Vec<Client>) -> an
     Ok(Some(Look { newest: found, databases }))
 }
 
-/// Prints the records of a partition that are newer than those printed.
+/// Prints the records of a partition that are newer than those printed. Returns `false` if the databases
+/// have changed, so that the next look must name them.
 async fn print(
     source: &mut Source,
     (partition, newest): (Partition, u64),
     position: &mut Position,
-    selection: &Selection<'_>,
+    selection: &mut Selection<'_>,
     out: &mut Output,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<bool> {
     loop {
         let page = source.page(Role::Primary, partition, position.after).await?;
         let Some(next) = position.after_page(page.up_to, page.horizon) else {
@@ -202,18 +242,21 @@ async fn print(
             *position = Position::default();
             continue;
         };
+        // Only a record that is newer than the look can belong to other databases.
+        if page.up_to > newest && source.databases_epoch(partition).await? > selection.databases.epoch {
+            return Ok(false);
+        }
         for record in &page.records {
-            if let Some(key) = Key::of(&selection.databases, &record.key)
-                && key.name.starts_with(selection.prefix)
-                && selection.database.is_none_or(|only| only == key.database)
-            {
-                out.line(&change(key, record).to_string())?;
+            if let Some(key) = selection.key_of(record) {
+                selection.vacant.remove(&key.database);
+                let version = record.version + selection.databases.version_offset(key.database);
+                out.line(&change(key, &Record { version, ..record.clone() }).to_string())?;
             }
         }
         *position = next;
         // A partition with a busy string in pages never has a last page.
         if page.digest.is_some() || position.after >= newest {
-            return Ok(());
+            return Ok(true);
         }
     }
 }

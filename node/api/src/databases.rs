@@ -54,12 +54,22 @@ pub struct Databases {
     /// By lasting name, the cluster time at which a move last replaced all keys, in milliseconds since 1970.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     moved_ms: BTreeMap<u16, u64>,
+    /// By number, the amount by which the versions that clients see exceed the stored ones.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub version_offsets: BTreeMap<u16, u64>,
 }
 
 impl Databases {
     /// Returns the stored database of a number.
     pub fn stored(&self, number: u16) -> u16 {
         self.stored.get(&number).copied().unwrap_or(number)
+    }
+
+    /// Returns the amount by which the versions that clients see in a database exceed the stored ones.
+    #[doc(hidden)]
+    pub fn version_offset(&self, number: u16) -> u64 {
+        self.version_offsets.get(&number).copied().unwrap_or(0)
     }
 
     /// Returns the number of a stored database.

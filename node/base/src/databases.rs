@@ -111,6 +111,9 @@ pub struct Numbering {
     /// For each number, how often it has got other stored keys.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub changes: BTreeMap<u16, u64>,
+    /// A version below all those that the present move has written.
+    #[serde(default)]
+    pub copied_after: u64,
     /// Epoch of the text that this one replaced, by which its author recognizes it.
     pub replaces: Epoch,
     /// Epoch in which the document was written.

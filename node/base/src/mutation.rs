@@ -331,11 +331,19 @@ pub enum Mutation {
     ReturnIsNew,
     /// A share that is still open at a merge creates a key that the merged copy has deleted since (R32).
     ShareOutlivesDeletion,
+    /// `export --finish` promotes the last snapshot, without asking the source.
+    FinishWithoutPull,
+    /// A mover ignores the deletions of clients (R28).
+    MoverKeepsDeleted,
+    /// A SCAN continues at its cursor, although the keys have another order (R28).
+    CursorOutlivesSwitch,
+    /// Clients see the stored versions, although their keys have changed partitions (R28).
+    VersionsOfNewPartition,
 }
 
 impl Mutation {
     /// Every planted bug.
-    pub const ALL: [Self; 161] = [
+    pub const ALL: [Self; 165] = [
         Self::OldTermAfterRestart,
         Self::Gaps,
         Self::AcknowledgePastFailure,
@@ -497,6 +505,10 @@ impl Mutation {
         Self::MergeDropsPop,
         Self::ReturnIsNew,
         Self::ShareOutlivesDeletion,
+        Self::FinishWithoutPull,
+        Self::MoverKeepsDeleted,
+        Self::CursorOutlivesSwitch,
+        Self::VersionsOfNewPartition,
     ];
 }
 
@@ -519,6 +531,8 @@ pub fn plant(mutation: Mutation) {
         Mutation::StepsInPlace => Flaw::StepsInPlace.plant(),
         Mutation::PagingDropsExpiry => Flaw::PagingDropsExpiry.plant(),
         Mutation::CommitAfterRefusal => Flaw::CommitAfterRefusal.plant(),
+        Mutation::MoverKeepsDeleted => Flaw::MoverKeepsDeleted.plant(),
+        Mutation::FinishWithoutPull => Flaw::FinishWithoutPull.plant(),
         _ => {}
     }
 }

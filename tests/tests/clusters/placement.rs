@@ -1,5 +1,6 @@
 //! `database together --move` and `spread --move`: a database changes its placement under its clients.
 
+mod continuity;
 mod load;
 mod tools;
 

@@ -10,7 +10,7 @@ use super::values::parse_ttl;
 /// The flags of an export into a file.
 const OF_FILES: [&str; 5] = ["format", "output", "prefix", "store", "exact"];
 
-#[derive(Debug, ClapArgs)]
+#[derive(Debug, Default, ClapArgs)]
 #[group(conflicts_with_all = OF_FILES)]
 pub struct StandbyArgs {
     /// Keep the target of --to equal to a recent consistent snapshot, until --finish. This directory holds a

@@ -1,12 +1,15 @@
 //! The steps of a new backup that are equal for a directory and an object store: its begin, its description
 //! and its report.
 
+use std::collections::BTreeMap;
+
 use anyhow::ensure;
 use caskade_api::Status;
 use caskade_api::databases::Databases;
 use caskade_client::units;
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::all_partitions;
+use caskade_engine::spaces::{Database, Space};
 use redis::cmd;
 use serde_json::{Map, Value, json};
 
@@ -39,6 +42,8 @@ pub(super) struct Contents {
     /// Number of live keys of clients, and bytes of their records.
     pub(super) keys: u64,
     pub(super) bytes: u64,
+    /// The same keys by stored database.
+    pub(super) by_database: BTreeMap<Database, u64>,
     /// Whether the files have a record of a collection, or a key of another database than 0.
     pub(super) has_types: bool,
 }
@@ -50,7 +55,19 @@ impl Contents {
         let partitions =
             partitions.map(|it| PartitionState { version: it.highest_version, digest: it.digest });
         let (keys, bytes) = (records.client_keys(), records.stats().live_bytes);
-        Self { partitions: partitions.collect(), keys, bytes, has_types: records.has_had_types() }
+        let mut by_database = BTreeMap::new();
+        for (space, stats) in all_partitions().flat_map(|partition| records.spaces(partition)) {
+            if let Space::Keys(stored) = space {
+                *by_database.entry(stored).or_default() += stats.live_keys;
+            }
+        }
+        Self {
+            partitions: partitions.collect(),
+            keys,
+            bytes,
+            by_database,
+            has_types: records.has_had_types(),
+        }
     }
 }
 
@@ -90,6 +107,7 @@ impl Begun {
             );
         }
         let has_types = contents.has_types || !are_alike(&updated.databases, &Databases::default());
+        let spare = updated.databases.moving().map(|moving| updated.databases.stored(moving.spare));
         let mut description = Description {
             format: if has_types { FORMAT_WITH_TYPES } else { FORMAT },
             id: format!("{:032x}", rand::random::<u128>()),
@@ -108,6 +126,7 @@ impl Begun {
             databases: updated.databases.clone(),
             damaged_collections: 0,
             keys: contents.keys,
+            spare_keys: spare.and_then(|spare| contents.by_database.get(&spare)).copied().unwrap_or(0),
             bytes: contents.bytes,
             partitions: contents.partitions,
         };
@@ -162,7 +181,7 @@ fn print(
     let took_ms = description.ended_ms.saturating_sub(description.began_ms);
     let mut text = format!(
         "backup {number}: {} keys, {}; {} new records, {} copied in {:.1} s",
-        count(description.keys),
+        count(description.shown_keys()),
         units::bytes(description.bytes as f64),
         count(sums.records),
         units::bytes(sums.bytes as f64),
@@ -181,7 +200,7 @@ fn print(
     let json = json!({
         "number": number,
         "moment_ms": description.moment_ms,
-        "keys": description.keys,
+        "keys": description.shown_keys(),
         "bytes": description.bytes,
         "copied_records": sums.records,
         "copied_bytes": sums.bytes,

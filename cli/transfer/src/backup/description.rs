@@ -59,6 +59,9 @@ pub(super) struct Description {
     pub(super) damaged_collections: u64,
     /// Number of live keys of clients: see [`Description::counts_reserved_keys`].
     pub(super) keys: u64,
+    /// Number of those that are the second copy of a move, and so are not shown.
+    #[serde(default)]
+    pub(super) spare_keys: u64,
     /// Bytes of the keys' records.
     pub(super) bytes: u64,
     pub(super) partitions: Vec<PartitionState>,
@@ -74,6 +77,10 @@ pub(super) struct PartitionState {
 }
 
 impl Description {
+    pub(super) fn shown_keys(&self) -> u64 {
+        self.keys.saturating_sub(self.spare_keys)
+    }
+
     /// Returns the text of the description, with its checksum.
     pub(super) fn encode(&self) -> anyhow::Result<Vec<u8>> {
         seal(self)

@@ -24,7 +24,7 @@ pub(super) fn print(
                 "time_ms": backup.time_ms(),
                 "moment_ms": backup.moment_ms,
                 "cluster_id": backup.cluster_id,
-                "keys": backup.keys,
+                "keys": backup.shown_keys(),
                 "bytes": backup.bytes,
             })
         });
@@ -35,7 +35,7 @@ pub(super) fn print(
             vec![
                 number.to_string(),
                 units::date_and_time(backup.time_ms()),
-                count(backup.keys),
+                count(backup.shown_keys()),
                 units::bytes(backup.bytes as f64),
                 backup.members.len().to_string(),
                 if backup.moment_ms.is_some() { "yes" } else { "no" }.to_owned(),

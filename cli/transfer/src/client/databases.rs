@@ -19,6 +19,14 @@ impl Addr {
 }
 
 impl Client {
+    /// Returns the spare database of a move. For a user who may not ask, there is none.
+    pub(crate) async fn spare(&mut self) -> Result<Option<u16>, ClientError> {
+        match self.databases().await {
+            Err(error) if error.is_not_offered() => Ok(None),
+            databases => Ok(databases?.moving().map(|moving| moving.spare)),
+        }
+    }
+
     /// Returns the limits of the databases; `None` if the node is of a release without limits.
     pub async fn limits(&mut self) -> Result<Option<Vec<DatabaseLimit>>, ClientError> {
         match self.question(redis::cmd("CASK.DATABASES").arg("LIMITS")).await {

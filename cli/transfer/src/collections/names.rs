@@ -102,6 +102,7 @@ pub fn number_of(databases: &Databases, stored: Database) -> Option<Database> {
 pub fn are_alike(one: &Databases, other: &Databases) -> bool {
     let mut other = other.clone();
     (other.count, other.epoch, other.swapped_ms) = (one.count, one.epoch, one.swapped_ms);
+    other.version_offsets.clone_from(&one.version_offsets);
     *one == other
 }
 

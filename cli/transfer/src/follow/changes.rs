@@ -96,7 +96,7 @@ impl Changes {
 
     /// Returns whether the changes of so many shards like this one should be pushed before they grow further.
     pub(crate) fn is_large(&self, shards: usize) -> bool {
-        self.bytes * shards > NAMES_BYTES_MAX / 2
+        self.bytes * shards > caskade_kv::sized(NAMES_BYTES_MAX as u64 / 2, 200) as usize
     }
 }
 

@@ -117,8 +117,10 @@ pub(crate) async fn filled(
     target: &Addr,
     covers: impl Fn(Database) -> bool,
 ) -> anyhow::Result<BTreeSet<Database>> {
-    let sizes = Client::connect(target).await?.info().await?.sizes();
-    Ok(sizes.into_keys().map(narrowed).filter(|database| covers(*database)).collect())
+    let mut client = Client::connect(target).await?;
+    let info = client.info().await?;
+    let spare = if info.text("caskade_version").is_empty() { None } else { client.spare().await? };
+    Ok(info.sizes().into_keys().map(narrowed).filter(|it| covers(*it) && Some(*it) != spare).collect())
 }
 
 /// Checks, before the first write into a target, that its keys may be replaced.

@@ -41,7 +41,8 @@ pub(super) async fn find(import: &mut Import, treatment: Treatment) -> anyhow::R
         search(import, treatment, &mut surplus.keys).await?;
         return Ok(surplus);
     }
-    for number in 0..=Database::MAX {
+    let spare = Client::connect(&import.addr).await?.spare().await?;
+    for number in (0..=Database::MAX).filter(|number| Some(*number) != spare) {
         if let Some(refusal) = import.select(number).await? {
             if refusal.starts_with("NOPERM") {
                 import

@@ -23,7 +23,8 @@ use crate::collections::names::Key;
 use crate::follow::push::{Names, Origin};
 use crate::follow::store;
 
-const NO_PLACE: &str = "cannot keep the keys in a temporary directory; TMPDIR selects another place";
+pub(super) const NO_PLACE: &str =
+    "cannot keep the keys in a temporary directory; TMPDIR selects another place";
 
 pub(super) struct LocalKeys {
     store: Store,

@@ -26,7 +26,7 @@ use crate::host::blocking;
 use crate::id::{Epoch, Incarnation, NodeId, Partition};
 use crate::kv::Failure;
 use crate::mutation::{Mutation, planted};
-use crate::partition::returns_to;
+use crate::partition::{SEQUENCE_MAX, returns_to};
 use crate::tracking::Invalidation;
 
 /// Name of the store's metadata with the epoch of the last confirmed numbering, in decimal.
@@ -106,6 +106,20 @@ impl Numberings {
              upgrade them, and remove their setting protocol_max",
             old.join(", ")
         ))
+    }
+
+    /// Returns whether all members keep versions and cursors valid across a change.
+    pub fn has_continuity(&self) -> bool {
+        self.shared.state().uses_protocol_5()
+    }
+
+    /// Returns for each partition a version above those of its former terms, and below all future ones.
+    pub fn term_floors(&self) -> Vec<u64> {
+        self.shared
+            .state()
+            .partitions()
+            .map(|(_, entry)| u64::from(entry.term) * (SEQUENCE_MAX + 1))
+            .collect()
     }
 
     /// Checks that all members know moves of databases.

@@ -6,6 +6,7 @@
 //! numbering without a change, so that no other command runs beside it. The steps of [`moves`] are changes,
 //! too.
 
+pub(super) mod continuity;
 pub(super) mod moves;
 
 use std::convert::Infallible;
@@ -61,6 +62,11 @@ impl Selected {
 
     pub(super) fn numbering(&self) -> &Arc<Numbering> {
         &self.numbering
+    }
+
+    /// Returns the amount by which the versions that the client sees exceed the stored ones.
+    pub(super) fn version_offset(&self) -> u64 {
+        self.numbering.databases.version_offset(self.number)
     }
 
     pub(super) fn is_refused(&self) -> bool {
@@ -161,6 +167,11 @@ impl Change {
         }
     }
 
+    /// Returns the versions of all partitions, if it has checked them.
+    fn versions(&self) -> Option<&[u64]> {
+        if let Self::Move(Step::Switch { versions, .. }) = self { Some(versions) } else { None }
+    }
+
     /// Returns the databases after the change.
     ///
     /// # Errors
@@ -223,7 +234,10 @@ pub(super) async fn change(keyspace: &dyn Keyspace, mut change: Change) -> Resul
                 return Ok(ControlFlow::Break(free.databases.clone()));
             }
             numberings.settle_all(free.since).await?;
-            let hold = Numbering { is_held: true, vacated: change.vacates(), ..Numbering::clone(&free) };
+            let mut hold = Numbering { is_held: true, vacated: change.vacates(), ..Numbering::clone(&free) };
+            if free.databases.moving().is_none() {
+                hold.copied_after = numberings.term_floors().into_iter().min().unwrap_or(0);
+            }
             match replace(keyspace, &free, hold).await {
                 Ok(Some(held)) => return Ok(ControlFlow::Continue(held)),
                 Ok(None) => drop(numberings.directory().wait_for(|found| found.since > free.since).await),
@@ -237,7 +251,12 @@ pub(super) async fn change(keyspace: &dyn Keyspace, mut change: Change) -> Resul
     };
     let prepared = async {
         numberings.settle_all(held.since).await?;
-        change.apply(keyspace, &held).await
+        let mut after = change.apply(keyspace, &held).await?;
+        let raised = continuity::raise_offsets(keyspace, &held, &mut after, change.versions());
+        let raised =
+            timeout(moves::CHECK_MAX, raised).await.map_err(|_| unchanged("the nodes were too slow"))?;
+        raised.map_err(|why| unchanged(&why))?;
+        Ok(after)
     };
     let mut databases = match prepared.await {
         Ok(databases) => databases,

@@ -100,7 +100,8 @@ fn other_tools_leave_the_spare_database_out_and_a_watch_notices_the_switch() {
         talk(&mut wire, &[("INCR doubled", "2")])?;
         catch_up(source, &target).await?;
         check_filled(&target, &[0, 1]).await?;
-        succeeds(source, &format!("backup create {path}/backups --rate full")).await?;
+        let created = succeeds(source, &format!("backup create {path}/backups --rate full")).await?;
+        ensure!(created.stdout.contains(": 3 keys"), "{created:?}");
 
         talk(&mut mover, &[("DEL doubled", "1")])?;
         talk(

@@ -3,11 +3,11 @@
 //! A key is known by 96 bits of its hash, so that it takes 24 bytes whatever its length. Two keys with one
 //! hash would show as a wrong digest; the hash has a new seed in each run.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::LazyLock;
 
 use caskade_engine::replicated::digest_of;
-use caskade_engine::spaces::is_internal;
+use caskade_engine::spaces::{Database, client_key, is_internal};
 use caskade_engine::{Record, Version};
 use caskade_kv::collection::needs_types;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
@@ -35,6 +35,8 @@ pub(super) struct Index {
     /// Number of the live keys of clients, and bytes of all live records.
     pub(super) keys: u64,
     pub(super) bytes: u64,
+    /// The same keys by stored database.
+    pub(super) by_database: BTreeMap<Database, u64>,
     /// Whether it has had a record of a collection, or a key of another database than 0.
     pub(super) has_types: bool,
 }
@@ -46,6 +48,7 @@ impl Index {
         let (hash, entry) = (hash_of(&record.key), Entry { version: record.version.to_le_bytes(), bytes });
         let key = u64::from(!is_internal(&record.key));
         self.has_types |= needs_types(record);
+        let former_keys = self.keys;
         if let Some(former) = self.entries.insert(hash, entry) {
             let version = Version::from_le_bytes(former.version);
             if version >= record.version {
@@ -60,6 +63,10 @@ impl Index {
         if bytes > 0 {
             self.digest = self.digest.wrapping_add(digest_of([record]));
             (self.keys, self.bytes) = (self.keys + key, self.bytes + u64::from(bytes));
+        }
+        if let Some((stored, ..)) = client_key(&record.key) {
+            let keys = self.by_database.entry(stored).or_default();
+            *keys = *keys + self.keys - former_keys;
         }
         self.highest_version = self.highest_version.max(record.version);
         true

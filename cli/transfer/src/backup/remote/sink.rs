@@ -130,12 +130,21 @@ impl Sink {
     pub(super) fn finish(&self) -> anyhow::Result<(Contents, Chain)> {
         let mut sent = self.0.sent.lock();
         self.send_all(&mut sent)?;
-        let mut contents = Contents { partitions: Vec::new(), keys: 0, bytes: 0, has_types: false };
+        let mut contents = Contents {
+            partitions: Vec::new(),
+            keys: 0,
+            bytes: 0,
+            by_database: Default::default(),
+            has_types: false,
+        };
         for index in &self.0.indexes {
             let index = index.lock();
             contents.partitions.push(PartitionState { version: index.highest_version, digest: index.digest });
             (contents.keys, contents.bytes) = (contents.keys + index.keys, contents.bytes + index.bytes);
             contents.has_types |= index.has_types;
+            for (stored, keys) in &index.by_database {
+                *contents.by_database.entry(*stored).or_default() += keys;
+            }
         }
         Ok((contents, sent.progress.chain.clone()))
     }

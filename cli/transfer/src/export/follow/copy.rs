@@ -126,11 +126,23 @@ impl LocalCopy {
     /// the begin or the end of a move for its spare database, whose changes are not noted in between.
     pub(super) fn renumber(&mut self, databases: Databases) {
         let mut noted = self.noted.lock();
-        let is_replaced =
-            |number: &Database| stored_of(&databases, *number) != stored_of(&self.databases, *number);
+        let has_keys = |of: &Databases, number| {
+            let is_in = |stored| {
+                all_partitions().any(|it| self.store.space_stats(it, Space::Keys(stored)).live_keys > 0)
+            };
+            stored_of(of, number).is_some_and(is_in)
+        };
+        // A move may have begun and ended since the last moment.
+        let moved_ms = |of: &Databases, number: Database| of.moved_after(0, |it| it == number);
+        let is_replaced = |&number: &Database| {
+            stored_of(&databases, number) != stored_of(&self.databases, number)
+                || moved_ms(&databases, number) != moved_ms(&self.databases, number)
+        };
         for number in (0..DATABASES_MAX).filter(is_replaced) {
             noted.changes.note_database(number);
-            if noted.awaits_write(number) {
+            if noted.awaits_write(number)
+                && (has_keys(&databases, number) || has_keys(&self.databases, number))
+            {
                 noted.write = Some(format!("database {number}"));
             }
         }

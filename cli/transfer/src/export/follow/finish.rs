@@ -5,6 +5,7 @@
 
 use anyhow::{Context as _, ensure};
 use caskade_client::units;
+use caskade_engine::Flaw;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -29,7 +30,7 @@ impl Standby {
             self.push().await?;
         }
         let asks_source = self.state.phase != Phase::Promote && !request.accepts_loss;
-        let checked = self.check(asks_source).await;
+        let checked = self.check(asks_source && !Flaw::FinishWithoutPull.is_planted()).await;
         // The next attempt removes the files if this one cannot.
         drop(kept::discard(&self.directory.path));
         let keys = match checked? {

@@ -24,7 +24,7 @@ use crate::kv::refusals::Refused;
 use crate::mutation::{Mutation, planted};
 
 /// Longest search for changes before a switch. All clients wait for the last one.
-const CHECK_MAX: Duration = Duration::from_millis(1_500);
+pub(super) const CHECK_MAX: Duration = Duration::from_millis(1_500);
 /// Partitions that it reads one after the other. Such groups are read concurrently.
 const CHECKED_IN_TURN: usize = 16;
 

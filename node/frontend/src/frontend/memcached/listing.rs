@@ -7,8 +7,9 @@ use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
 use crate::data::Listing;
-use crate::databases::{Namespace, name_of};
+use crate::databases::{Numbering, name_of};
 use crate::exchange::Ticket;
+use crate::frontend::databases::continuity::Mark;
 use crate::frontend::keyspace::Keyspace;
 use crate::kv::{Action, Failure, Meta, Operation, Outcome, is_head};
 
@@ -21,10 +22,12 @@ const PAGE_KEYS: usize = 500;
 /// A part of the keys cannot be read now.
 pub(super) async fn page(
     keyspace: &dyn Keyspace,
-    namespace: Namespace,
+    numbering: &Numbering,
     cursor: u64,
 ) -> Result<(Vec<u8>, Option<u64>), Failure> {
-    let page = keyspace.scan_of(Listing { namespace, type_flags: Some(0) }, cursor, PAGE_KEYS).await?;
+    let mark = Mark::of(keyspace, numbering, 0);
+    let listing = Listing { namespace: numbering.namespace(0), type_flags: Some(0) };
+    let page = keyspace.scan_of(listing, mark.place(cursor), PAGE_KEYS).await?;
     let inspect = |key: &Bytes| keyspace.submit(Operation { key: key.clone(), action: Action::Inspect });
     let tickets: Vec<Ticket> = page.keys.iter().map(inspect).collect();
     let mut lines = String::new();
@@ -33,10 +36,12 @@ pub(super) async fn page(
         if let Outcome::Meta(Some(meta)) = ticket.wait().await?
             && !is_head(meta.user_flags)
         {
-            add_line(&mut lines, name_of(key), &meta);
+            let version = meta.version + numbering.databases.version_offset(0);
+            add_line(&mut lines, name_of(key), &Meta { version, ..meta });
         }
     }
-    Ok((lines.into_bytes(), Some(page.next).filter(|next| *next != 0)))
+    let next = if page.next == 0 { mark.after_end(keyspace, 0, mark.place(cursor)) } else { page.next };
+    Ok((lines.into_bytes(), Some(mark.cursor(next)).filter(|next| *next != 0)))
 }
 
 /// The bytes of a key that memcached writes with `%`.

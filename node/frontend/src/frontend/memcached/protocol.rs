@@ -21,12 +21,13 @@ use crate::databases::DirectoryUser;
 use crate::exchange::Ticket;
 use crate::frontend::context::FrontEndContext;
 use crate::frontend::databases::Selected;
+use crate::frontend::databases::continuity::stored_version;
 use crate::frontend::keyspace::Keyspace;
 use crate::frontend::order::{KeyHash, following, of_only_step};
 use crate::frontend::pipeline::{Pending, PendingReply, answer_of, poll_settled, settle};
 use crate::frontend::protocol::{Accepted, ClientProtocol, Halt};
 use crate::frontend::{monitor, server};
-use crate::kv::{Action, Answer, Failure, Operation};
+use crate::kv::{Action, Answer, Failure, Operation, Recache};
 
 type Pipeline = crate::frontend::pipeline::Pipeline<Waiting>;
 
@@ -240,7 +241,7 @@ impl ClientProtocol for Memcached {
                 pipeline.output.extend(stats::text(&self.server, &name).await);
             }
             Some(Request::List(cursor)) => {
-                match listing::page(&*self.server.keyspace, self.server.namespace(), cursor).await {
+                match listing::page(&*self.server.keyspace, &self.server.directory.present(), cursor).await {
                     Ok((lines, next)) => {
                         pipeline.output.extend(lines);
                         // The next page follows when this one is written.
@@ -304,6 +305,11 @@ impl Memcached {
 
     /// Starts an operation on the stored key of its key.
     fn submit_stored(&mut self, mut operation: Operation, follows: bool) -> Ticket {
+        if let Action::IfVersion(version, _) | Action::Recache(Recache { version, .. }) =
+            &mut operation.action
+        {
+            *version = stored_version(*version, self.database.version_offset());
+        }
         let namespace = self.database.namespace();
         let checked = match self.database.is_plain() {
             true => namespace.check(&operation.key),
@@ -391,7 +397,10 @@ impl Memcached {
     }
 
     fn write_answer(&mut self, answer: Answer, shape: &Shape, pipeline: &mut Pipeline) {
-        let answer = of_only_step(answer);
+        let mut answer = of_only_step(answer);
+        if let (offset @ 1.., Ok(outcome)) = (self.database.version_offset(), &mut answer) {
+            outcome.renumber(&|version| version.wrapping_add(offset));
+        }
         let of_retrieval = matches!(shape, Shape::Value { .. });
         if of_retrieval && self.failed {
             return;

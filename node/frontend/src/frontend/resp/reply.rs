@@ -172,12 +172,12 @@ pub(super) enum Shape {
     IdleTime,
     /// OK, or an error if the key exists (RESTORE).
     Restored,
-    /// The value and its version, or null (CASK.GETV).
-    Versioned,
+    /// The value and its version plus this offset, or null (CASK.GETV).
+    Versioned(u64),
     /// Value, version, expiry and flags, or null (CASK.RECORD).
     Record,
-    /// The written version, or null (CASK.CAS).
-    NewVersion,
+    /// The written version plus this offset, or null (CASK.CAS).
+    NewVersion(u64),
     /// An empty list, or an error if the key exists: SORT while no key can hold a collection.
     NoList,
     /// The new number and the one that was added (INCREX).
@@ -208,7 +208,7 @@ impl Shape {
                 | Self::References
                 | Self::Frequency
                 | Self::IdleTime
-                | Self::Versioned
+                | Self::Versioned(_)
                 | Self::NoList
                 | Self::ReadingCall
         )
@@ -287,8 +287,8 @@ pub(super) fn encode_one(answer: Answer, shape: Shape, to: &mut Encoder<'_>, tal
         (Shape::Restored, Outcome::Set { version: None, .. }) => {
             write_error(b"BUSYKEY Target key name already exists.", to, tally);
         }
-        (Shape::NewVersion, Outcome::Set { version: Some(version), .. }) => to.integer(version as i64),
-        (Shape::NewVersion, Outcome::Set { .. } | Outcome::Unmet | Outcome::Absent) => to.null(),
+        (Shape::NewVersion(by), Outcome::Set { version: Some(it), .. }) => to.integer(shown(it, by)),
+        (Shape::NewVersion(_), Outcome::Set { .. } | Outcome::Unmet | Outcome::Absent) => to.null(),
         (Shape::Dump, Outcome::Reply(reply)) => encode_dump(&reply, to, tally),
         (_, Outcome::Reply(reply)) => encode_reply(&reply, to, tally),
         (shape, Outcome::Sum { value, added }) => encode_sum([value, added], shape, to),
@@ -298,7 +298,7 @@ pub(super) fn encode_one(answer: Answer, shape: Shape, to: &mut Encoder<'_>, tal
         (Shape::NoList, Outcome::Meta(None)) => to.array(0),
         (Shape::NoList, Outcome::Meta(Some(_))) => write_error(WRONG_TYPE, to, tally),
         (
-            Shape::Digest | Shape::Dump | Shape::Encoding | Shape::References | Shape::Versioned,
+            Shape::Digest | Shape::Dump | Shape::Encoding | Shape::References | Shape::Versioned(_),
             Outcome::Entry(None),
         ) => {
             count_read(false, tally);
@@ -448,9 +448,15 @@ fn encode_entry(entry: &Entry, shape: Shape, to: &mut Encoder<'_>) {
         _ => {
             to.array(2);
             to.bulk(&entry.value);
-            to.integer(entry.version as i64);
+            let offset = if let Shape::Versioned(offset) = shape { offset } else { 0 };
+            to.integer(shown(entry.version, offset));
         }
     }
+}
+
+/// Returns a version as clients see it. The write of a running script has none yet, which 0 says.
+fn shown(version: u64, offset: u64) -> i64 {
+    if version == 0 { 0 } else { version.wrapping_add(offset).cast_signed() }
 }
 
 fn encode_record(found: Option<&Entry>, to: &mut Encoder<'_>) {

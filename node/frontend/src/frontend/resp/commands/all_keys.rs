@@ -75,14 +75,26 @@ pub(super) fn scan(context: &mut Context<'_>, args: Args<'_>) -> Handled {
             return Err(syntax_error());
         }
     }
-    walk.listing.namespace = databases::present(context)?;
-    let write = |page: ScanPage, to: &mut Encoder<'_>| {
+    let (namespace, mark) = databases::to_scan(context)?;
+    walk.listing.namespace = namespace;
+    let cursor = mark.place(cursor);
+    let write = move |page: ScanPage, to: &mut Encoder<'_>| {
         to.array(2);
-        to.bulk(page.next.to_string().as_bytes());
+        to.bulk(mark.cursor(page.next).to_string().as_bytes());
         write_names(page, to);
     };
     match context.within {
-        None => later(context, walk.page(cursor, count), write),
+        None => {
+            let number = context.client.database.number();
+            let page = async move {
+                let mut page = walk.clone().page(cursor, count).await?;
+                if page.next == 0 {
+                    page.next = mark.after_end(&*walk.keyspace, number, cursor);
+                }
+                Ok(page)
+            };
+            later(context, page, write)
+        }
         Some(within) => within.read(context, move |workspace| walk.page_in(workspace, cursor, count), write),
     }
 }

@@ -19,6 +19,7 @@ use crate::api::databases::Databases;
 use crate::data::{Limit, Numberings};
 use crate::databases::{DirectoryUser, KeyError, Namespace, Numbering, name_of};
 use crate::frontend::capacity::{limits, set_limit};
+use crate::frontend::databases::continuity::Mark;
 use crate::frontend::databases::moves::{self, Bar};
 use crate::frontend::databases::{Change, ChangeError, Selected, change};
 use crate::frontend::resp::client::Client;
@@ -95,9 +96,15 @@ pub(super) fn with_stored_keys(
 /// # Errors
 /// The connection's SELECT was refused, or a move bars it.
 pub(super) fn present(context: &Context<'_>) -> Result<Namespace, Refusal> {
+    to_scan(context).map(|(namespace, _)| namespace)
+}
+
+/// Returns the same, with the mark of the cursors that belong to these keys.
+pub(super) fn to_scan(context: &Context<'_>) -> Result<(Namespace, Mark), Refusal> {
     let numbering = context.server.directory.present();
     check(&context.client.database, &numbering)?;
-    Ok(numbering.namespace(context.client.database.number()))
+    let number = context.client.database.number();
+    Ok((numbering.namespace(number), Mark::of(&*context.server.keyspace, &numbering, number)))
 }
 
 fn check(selected: &Selected, numbering: &Numbering) -> Result<(), Refusal> {

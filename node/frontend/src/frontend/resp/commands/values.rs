@@ -6,6 +6,7 @@ use caskade_engine::USER_FLAGS_MAX;
 use super::context::{Context, Handled, Reply};
 use super::errors::{integer, syntax_error, unknown_subcommand, wrong_arity};
 use super::expiry::positive;
+use crate::frontend::databases::continuity::stored_version;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
 use crate::frontend::resp::reply::Shape;
@@ -38,7 +39,8 @@ pub(super) fn object(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 
 /// `CASK.GETV key`: the value and its version.
 pub(super) fn getv(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    Ok(Reply::One(context.submit(args.bytes(1), Action::Read), Shape::Versioned))
+    let shape = Shape::Versioned(context.client.database.version_offset());
+    Ok(Reply::One(context.submit(args.bytes(1), Action::Read), shape))
 }
 
 /// `CASK.CAS key version value [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`: writes only if the key has this
@@ -54,11 +56,12 @@ pub(super) fn cas(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     };
     let value = args.bytes(3);
     let store = |condition| Action::Set { value, user_flags: 0, expiry, condition, return_old: false };
+    let offset = context.client.database.version_offset();
     let action = match version {
         0 => store(Condition::Absent),
-        _ => Action::IfVersion(version, Box::new(store(Condition::Always))),
+        _ => Action::IfVersion(stored_version(version, offset), Box::new(store(Condition::Always))),
     };
-    Ok(Reply::One(context.submit(args.bytes(1), action), Shape::NewVersion))
+    Ok(Reply::One(context.submit(args.bytes(1), action), Shape::NewVersion(offset)))
 }
 
 /// `CASK.LOAD KEEP|REPLACE key expiry_ms flags value [key expiry_ms flags value ...]`: writes all values at
