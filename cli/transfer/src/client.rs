@@ -490,7 +490,10 @@ impl ClientError {
 
     /// Returns whether another attempt, or another node, may succeed.
     pub fn may_pass(&self) -> bool {
-        self.is_silence() || self.has_code("TRYAGAIN") || self.has_code("UNKNOWN")
+        self.is_silence()
+            || self.has_code("TRYAGAIN")
+            || self.has_code("UNKNOWN")
+            || self.is(Refused::UNCONFIRMED)
     }
 
     /// Returns whether the command may have been executed.

@@ -38,6 +38,7 @@ impl Refused {
     pub const NO_MOMENTS: Self = Self("ERR the cluster takes no moments");
     pub const HISTORY_USAGE: Self = Self("ERR CASK.HISTORY takes");
     pub const CONFIG_USAGE: Self = Self("ERR CASK.CONFIG takes");
+    pub const UNCONFIRMED: Self = Self("the change may or may not have been made");
     // Those of Redis.
     pub const NO_DATABASE: Self = Self("ERR DB index is out of range");
     pub const SYNTAX: Self = Self("ERR syntax error");
@@ -67,6 +68,7 @@ mod tests {
         let of_moves = [Refused::NOT_EMPTY, Refused::MOVE_ENDED, Refused::KEYS_CHANGED, Refused::STAGE_LOST];
         let others =
             [Refused::BEYOND_LIMIT, Refused::NO_MOMENTS, Refused::HISTORY_USAGE, Refused::CONFIG_USAGE];
+        assert_eq!(Refused::UNCONFIRMED.0, "the change may or may not have been made");
         let texts: String =
             [&of_peers[..], &of_sizes, &of_moves, &others].concat().iter().map(|it| it.0).collect();
         assert_eq!(xxhash_rust::xxh3::xxh3_64(texts.as_bytes()), 0x4d9_b5c8_0d5a_5a29);

@@ -8,6 +8,7 @@ use super::Admin;
 use crate::cluster::state::{Change, Verdict};
 use crate::documents::{DOCUMENT_BYTES_MAX, DocumentName};
 use crate::id::Epoch;
+use crate::kv::refusals::Refused;
 
 /// Time for which a change waits for this node to receive the committed text.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(3);
@@ -32,10 +33,7 @@ impl Admin {
         }
         let change = Change::WriteDocument { name, replaces, text };
         let verdicts = self.control.propose(vec![change]).await.map_err(|reason| {
-            format!(
-                "{reason}; the change may or may not have been made; list the users, functions or \
-                 settings to find out"
-            )
+            format!("{reason}; {}; list the users, functions or settings to find out", Refused::UNCONFIRMED.0)
         })?;
         let is_written = verdicts == [Verdict::Applied];
         let mut states = self.topology.watch();

@@ -50,6 +50,11 @@ async fn has_own_users(client: &mut Client) -> Result<bool, ClientError> {
 
 /// Creates the user, and returns its password; `None` if the target allows no such user.
 pub(super) async fn create(target: &Addr, is_cluster: bool, user: &str) -> anyhow::Result<Option<String>> {
+    patiently("cannot create the user of the standby", async || try_create(target, is_cluster, user).await)
+        .await
+}
+
+async fn try_create(target: &Addr, is_cluster: bool, user: &str) -> anyhow::Result<Option<String>> {
     let (mut client, password) = (Client::connect(target).await?, hex::encode(rand::random::<[u8; 32]>()));
     let creating = async {
         if is_cluster && has_own_users(&mut client).await? {
