@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, DuplexStream};
 
-use crate::stream::{Stream, Surroundings};
+use crate::surroundings::{Stream, Surroundings};
 use crate::target::Address;
 
 /// Beginning of the file, by which it is recognised.
@@ -80,8 +80,8 @@ impl Collected {
 }
 
 impl Surroundings for Collected {
-    fn open(&self, address: &Address) -> io::Result<Box<dyn Stream>> {
-        let address = address.to_string();
+    fn open(&self, host: &str, port: u16) -> io::Result<Box<dyn Stream>> {
+        let address = Address { host: host.to_owned(), port }.to_string();
         let node = self.nodes.iter().find(|node| node.address == address && node.error.is_none());
         let node = node.ok_or_else(|| io::Error::other("the file has no answers of this node"))?.clone();
         let (ours, theirs) = tokio::io::duplex(BUFFER_BYTES);
@@ -166,6 +166,8 @@ fn encode(value: &Value, reply: &mut Vec<u8>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use redis::aio::MultiplexedConnection;
+    use redis::{RedisConnectionInfo, RedisResult};
     use serde_json::json;
 
     fn answers() -> BTreeMap<String, Value> {
@@ -186,9 +188,14 @@ mod tests {
         let silent =
             CollectedNode { address: "db2:7900".to_owned(), error: Some("down".to_owned()), ..node.clone() };
         let collected = Collected { nodes: vec![node, silent], ..Collected::default() };
-        let config = AsyncConnectionConfig::new();
-        assert!(collected.connect("db2:7900", &config).await.is_err());
-        let mut connection = collected.connect("db1:7900", &config).await.unwrap();
+        assert!(collected.open("db2", 7900).is_err());
+        let stream = collected.open("db1", 7900).unwrap();
+        let info = RedisConnectionInfo::default();
+        let (mut connection, driver) =
+            MultiplexedConnection::new_with_config(&info, stream, redis::AsyncConnectionConfig::new())
+                .await
+                .unwrap();
+        tokio::spawn(driver);
         let mut ask = async |words: &[&str]| -> RedisResult<redis::Value> {
             redis::Cmd::new().arg(words).query_async(&mut connection).await
         };

@@ -12,5 +12,6 @@ pub mod scan;
 #[doc(hidden)]
 pub mod slots;
 pub mod stream;
+mod surroundings;
 pub mod target;
 pub mod units;

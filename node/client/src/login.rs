@@ -13,15 +13,15 @@ use clap::Args;
 use crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 use redis::aio::MultiplexedConnection;
 use redis::{
-    AsyncConnectionConfig, ClientTlsConfig, ConnectionAddr, IntoConnectionInfo as _, RedisResult,
-    TlsCertificates,
+    AsyncConnectionConfig, ClientTlsConfig, ConnectionAddr, IntoConnectionInfo as _, RedisConnectionInfo,
+    RedisResult, TlsCertificates,
 };
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
-use crate::stream::Surroundings;
-use crate::target::{Address, CONNECTION};
+use crate::surroundings::Surroundings;
+use crate::target::CONNECTION;
 
 impl fmt::Debug for LoginArgs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -72,6 +72,8 @@ pub struct Login {
     password: Option<String>,
     tls: Option<Tls>,
     database: Option<u16>,
+    /// The name of the library in CLIENT LIST; `None`: that of `caskctl`.
+    program: Option<&'static str>,
     /// Whether connections declare their requests as background work.
     is_background: bool,
     #[doc(hidden)]
@@ -211,6 +213,12 @@ impl Login {
         Self { is_background: true, ..self.clone() }
     }
 
+    /// Returns the same login for another program than `caskctl`.
+    #[doc(hidden)]
+    pub fn of_program(&self, name: &'static str) -> Self {
+        Self { program: Some(name), ..self.clone() }
+    }
+
     /// Returns the same login for another database.
     #[must_use]
     pub fn in_database(&self, number: u16) -> Self {
@@ -238,7 +246,7 @@ impl Login {
         config: &AsyncConnectionConfig,
     ) -> RedisResult<MultiplexedConnection> {
         if let Some(surroundings) = &self.surroundings {
-            let stream = surroundings.open(&Address { host: host.to_owned(), port })?;
+            let stream = surroundings.open(host, port)?;
             let (connection, driver) =
                 MultiplexedConnection::new_with_config(&Default::default(), stream, config.clone()).await?;
             tokio::spawn(driver);
@@ -280,9 +288,15 @@ impl Login {
 
     fn client(&self, host: &str, port: u16) -> RedisResult<redis::Client> {
         let host = host.to_owned();
-        let Some(tls) = &self.tls else { return redis::Client::open(ConnectionAddr::Tcp(host, port)) };
+        let named = RedisConnectionInfo::default()
+            .set_lib_name(self.program.unwrap_or("caskctl"), env!("CARGO_PKG_VERSION"));
+        let info_of =
+            |addr: ConnectionAddr| addr.into_connection_info().map(|it| it.set_redis_settings(named));
+        let Some(tls) = &self.tls else {
+            return redis::Client::open(info_of(ConnectionAddr::Tcp(host, port))?);
+        };
         let addr = ConnectionAddr::TcpTls { host, port, insecure: false, tls_params: None };
-        let info = addr.into_connection_info()?;
+        let info = info_of(addr)?;
         let client_tls =
             tls.own.clone().map(|(client_cert, client_key)| ClientTlsConfig { client_cert, client_key });
         redis::Client::build_with_tls(info, TlsCertificates { client_tls, root_cert: tls.ca.clone() })

@@ -7,37 +7,12 @@ use std::sync::Arc;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use crate::login::{Login, Tls};
+pub use crate::surroundings::{Stream, Surroundings};
 use crate::target::Address;
-
-/// A connection, plain or with TLS.
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
-
-/// The servers and the clock that a program has in place of the real ones.
-#[doc(hidden)]
-pub trait Surroundings: Send + Sync + std::panic::RefUnwindSafe {
-    /// Connects to a server.
-    fn open(&self, address: &Address) -> io::Result<Box<dyn Stream>>;
-
-    /// Returns the time of day in milliseconds since 1970, if it is not that of this machine.
-    fn now_ms(&self) -> Option<u64> {
-        None
-    }
-}
-
-impl PartialEq for dyn Surroundings {
-    fn eq(&self, other: &Self) -> bool {
-        std::ptr::addr_eq(self, other)
-    }
-}
-
-impl Eq for dyn Surroundings {}
 
 /// Connects to a node with the certificates of `login`. Sends no password, and has no time limit.
 ///
@@ -45,7 +20,7 @@ impl Eq for dyn Surroundings {}
 /// The certificates cannot be used, or the connection fails.
 pub async fn open(address: &Address, login: &Login) -> io::Result<Box<dyn Stream>> {
     if let Some(surroundings) = &login.surroundings {
-        return surroundings.open(address);
+        return surroundings.open(&address.host, address.port);
     }
     let stream = TcpStream::connect((address.host.as_str(), address.port)).await?;
     stream.set_nodelay(true)?;

@@ -46,7 +46,7 @@ impl FromStr for Address {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let wrong = || format!("'{}' is not HOST:PORT, such as 127.0.0.1:7900 or [::1]:7900", shown(text));
-        let (host, port) = text.rsplit_once(':').ok_or_else(wrong)?;
+        let (host, port) = text.rsplit_once(':').unwrap_or(("127.0.0.1", text));
         let port = port.parse().ok().filter(|port| *port != 0).ok_or_else(wrong)?;
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
         let host = bare.or_else(|| (!host.contains([':', '[', ']', '/', '@'])).then_some(host));
@@ -416,7 +416,7 @@ password_command = 'echo secret; echo more'";
     #[test]
     fn wrong_addresses_and_profiles_are_errors_that_show_no_password() {
         for text in
-            ["7900", "host", ":7900", "host:0", "::1:7900", "u@h:1", "[]:1", "h:99999", "redis+unix:///s"]
+            ["0", "host", ":7900", "host:0", "::1:7900", "u@h:1", "[]:1", "h:99999", "redis+unix:///s"]
         {
             assert!(text.parse::<Place>().is_err(), "{text}");
         }

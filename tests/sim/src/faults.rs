@@ -77,6 +77,8 @@ pub enum Profile {
     Deliveries,
     /// A database changes its placement under its clients, with faults between the steps.
     Moves,
+    /// `export --follow` into a second cluster until `--finish`, with faults in both.
+    Standby,
     /// A lasting load, small files and a node that stays away: all background work must level off.
     Soak,
     /// Nodes and whole zones that stay away until their copies are rebuilt and their votes replaced.

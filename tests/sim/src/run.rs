@@ -12,6 +12,7 @@ mod pairs;
 mod restored;
 mod restored_votes;
 mod soak;
+mod standby;
 
 use std::cell::RefCell;
 use std::fmt;
@@ -218,6 +219,7 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
         Profile::Restored => return restored::simulate(rng, asked).await,
         Profile::RestoredVotes => return restored_votes::simulate(seed, rng).await,
         Profile::Caches => return caches::simulate(seed, rng).await,
+        Profile::Standby => return standby::simulate(seed, rng).await,
         Profile::Soak => return soak::simulate(rng).await,
         Profile::Absences => return absences::simulate(seed, rng).await,
         Profile::Flush => return flush::simulate(rng).await,

@@ -38,7 +38,7 @@ use crate::socket::Socket;
 use crate::takeover::note_superseded;
 use crate::together;
 
-/// Name of the cluster of all simulations.
+/// Name of the cluster of a simulation that has only one.
 const CLUSTER: ClusterId = ClusterId::from_bytes([0xca; 16]);
 /// Size at which a data file is sealed, in bytes: a few hundred records.
 const MAX_FILE_SIZE: u64 = 64 << 10;
@@ -158,6 +158,7 @@ pub struct SimNode {
 
 /// The simulated cluster.
 pub struct World {
+    cluster_id: ClusterId,
     /// Beginning of the simulation.
     pub began: Instant,
     /// Randomness of the choice of faults.
@@ -234,7 +235,12 @@ impl World {
     }
 
     /// Does the same with these settings, as far as shape and seed leave them.
-    pub(crate) fn with_settings(seed: u64, shape: &Shape, mut settings: Settings) -> Self {
+    pub(crate) fn with_settings(seed: u64, shape: &Shape, settings: Settings) -> Self {
+        Self::named(CLUSTER, seed, shape, settings)
+    }
+
+    /// Does the same for one of several clusters. With a name of its own, it has right clocks.
+    pub(crate) fn named(cluster_id: ClusterId, seed: u64, shape: &Shape, mut settings: Settings) -> Self {
         crate::machine::begin(Instant::now());
         let mut rng = StdRng::seed_from_u64(seed);
         let network = SimNetwork::new(rng.random());
@@ -250,6 +256,7 @@ impl World {
         // The budget of background work runs on real time, which no seed may depend on.
         settings.background_bytes_per_s = 0;
         let mut world = Self {
+            cluster_id,
             began: Instant::now(),
             rng,
             network,
@@ -313,8 +320,13 @@ impl World {
         // In these seeds the coordinator places the homes later, as after `caskctl database together`.
         changes.retain(|change| !seed.is_multiple_of(3) || !matches!(change, Change::WeighHomes { .. }));
         let rebuild_delay_ms = self.settings.rebuild_delay_ms;
-        let found =
-            Change::Found { cluster_id: CLUSTER, replication_factor, lease_ms, rebuild_delay_ms, founder };
+        let found = Change::Found {
+            cluster_id: self.cluster_id,
+            replication_factor,
+            lease_ms,
+            rebuild_delay_ms,
+            founder,
+        };
         let mut state = ClusterState::default();
         changes.insert(0, found);
         state.apply(&changes);
@@ -363,7 +375,11 @@ impl World {
         let mut id = [0xff; 32];
         // Beyond 256 nodes the second byte distinguishes them.
         (id[0], id[1]) = (number as u8, 0xff - (number >> 8) as u8);
-        let clocks = Clocks::draw(&mut self.rng);
+        let mut clocks = Clocks::draw(&mut self.rng);
+        if self.cluster_id != CLUSTER {
+            clocks.drift_ppm = 0;
+            clocks.set_wall_clock(0);
+        }
         self.nodes.push(SimNode {
             id: NodeId::from_bytes(id),
             disk: FaultyFileSystem::new(),
@@ -409,7 +425,7 @@ impl World {
             id: node.id,
             incarnation,
             next_incarnation: Box::new(move || Ok(counter.fetch_add(1, Ordering::SeqCst) + 1)),
-            cluster_id: CLUSTER,
+            cluster_id: self.cluster_id,
             coordinator_hint: self.log.leader().filter(|leader| *leader != node.id),
             heard_addrs: HashMap::new(),
             settings: self.settings.clone(),

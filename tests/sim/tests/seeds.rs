@@ -31,6 +31,7 @@ const STRANGERS: u64 = 32;
 const SENTINELS: u64 = 20;
 const DELIVERIES: u64 = 40;
 const MOVES: u64 = 12;
+const STANDBY: u64 = 10;
 const SOAK: u64 = 3;
 const ABSENCES: u64 = 24;
 const LOST_DISK: u64 = 30;
@@ -221,6 +222,11 @@ fn failure_of_another_node_fails_no_write_and_returns_no_delivered_job() {
 #[test]
 fn database_that_moves_loses_no_write_and_no_job() {
     must_be_clean("moves", MOVES);
+}
+
+#[test]
+fn standby_that_is_finished_equals_its_source() {
+    must_be_clean("standby", STANDBY);
 }
 
 #[test]

@@ -1,32 +1,33 @@
 //! A database changes its placement twice while clients use it, with faults between the steps of its mover.
 //!
 //! **No acknowledged write and no popped job is lost** (rule R28). Without faults no client gets an error,
-//! and a pause keeps none of another database waiting. The mover is a model of `caskctl`.
+//! and a pause keeps none of another database waiting. Versions only grow, and each SCAN finds all keys that
+//! stay. The mover is that of `caskctl`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use caskade_engine::slots::all_partitions;
 use caskade_node::api::databases::Databases;
-use futures::future::{try_join, try_join_all, try_join3};
+use caskade_node::documents::DocumentName;
+use futures::future::{try_join, try_join_all, try_join3, try_join4};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::reply::{Reply, lines};
 use super::stage::{Stage, demand};
+use super::tools::succeed;
 use super::wire::{PATIENCE, PAUSE, Wire, any, dawdle};
-use crate::faults::Fault;
 use crate::world::World;
 
 const DATABASE: u16 = 1;
 const OTHER: u16 = 2;
-const SPARE: u16 = 9;
 /// The counters of the moving database. A client of another database writes the last one, past each pause.
 const COUNTERS: [&str; 4] = ["a", "b", "c", "d"];
-const READ_ALL: &str = "MGET a b c d; LRANGE queue 0 -1";
+/// Number of the keys that never change.
+const LASTING: usize = 24;
 /// Longest wait of a client of another database during a pause.
 const BYSTANDER_WAIT: Duration = Duration::from_millis(500);
 /// Time within which a move must end.
@@ -56,9 +57,16 @@ pub(crate) async fn play(world: &Arc<Mutex<World>>, seed: u64, rng: &mut StdRng)
         faults: Mutex::new((0, Instant::now())),
         jobs: Mutex::default(),
     };
+    let pairs: String = (0..LASTING).map(|number| format!(" s{number} 1")).collect();
+    scene
+        .stage
+        .site
+        .insist(rng, &lines(&format!("SELECT {OTHER}; INCR a; SELECT {DATABASE}; MSET{pairs}")))
+        .await?;
     let mut new_rng = || StdRng::seed_from_u64(rng.random());
     let counts = try_join_all((0..COUNTERS.len()).map(|place| scene.count(place, new_rng())));
     let queue = try_join(scene.produce(new_rng()), scene.work(new_rng()));
+    let others = try_join3(scene.fence(new_rng()), scene.scan(new_rng()), scene.delete(new_rng()));
     let moves = async {
         // Its job can return only when its receipt expires.
         let _stalled = if seed % 2 == 1 { Some(scene.stall(rng).await) } else { None };
@@ -68,17 +76,9 @@ pub(crate) async fn play(world: &Arc<Mutex<World>>, seed: u64, rng: &mut StdRng)
         scene.stage.site.stop();
         Ok(())
     };
-    let (counts, ..) = try_join3(counts, queue, moves).await?;
+    let (counts, ..) = try_join4(counts, queue, others, moves).await?;
     scene.check(rng, &counts).await?;
     Ok(scene.stage.site.next_number())
-}
-
-/// Returns the replies to commands, if all have arrived and none is an error.
-async fn succeed(wire: &mut Wire, text: &str) -> Option<Vec<Reply>> {
-    let commands = lines(text);
-    let replies = wire.exchange(&commands).await;
-    tracing::info!("moves: {text:.120} -> {replies:?}");
-    (replies.len() == commands.len() && replies.iter().all(|it| it.code().is_none())).then_some(replies)
 }
 
 /// The clients.
@@ -118,6 +118,62 @@ impl Scene {
             dawdle(&mut rng, pause_ms).await;
         }
         Ok(last)
+    }
+
+    /// Checks that the versions of a key only grow, and that no former one lets a write pass.
+    async fn fence(&self, mut rng: StdRng) -> Result<(), String> {
+        let mut seen: Vec<i64> = Vec::new();
+        while !self.stage.site.is_stopped() {
+            dawdle(&mut rng, 800).await;
+            let last = seen.last().copied().unwrap_or(0);
+            let text = any(&mut rng, &["DEL lock; CASK.CAS lock 0 x", "CASK.GETV lock"]);
+            let (version, least) = match self.request(&mut rng, DATABASE, text).await? {
+                Some(Reply::Int(version)) => (version, last + 1),
+                Some(Reply::List(found)) if let [_, Reply::Int(version)] = found[..] => (version, last),
+                _ => continue,
+            };
+            demand(version >= least, || format!("the version of a key falls from {last} to {version}"))?;
+            seen.push(version);
+            let former = any(&mut rng, &seen);
+            let written = self.request(&mut rng, DATABASE, &format!("CASK.CAS lock {former} y")).await?;
+            demand(former == version || !matches!(written, Some(Reply::Int(_))), || {
+                format!("the former version {former} lets a write pass")
+            })?;
+        }
+        Ok(())
+    }
+
+    async fn scan(&self, mut rng: StdRng) -> Result<(), String> {
+        let mut cursor = "0".to_owned();
+        let mut found = BTreeSet::new();
+        while !self.stage.site.is_stopped() || cursor != "0" {
+            dawdle(&mut rng, 1_000).await;
+            let scan = format!("SCAN {cursor} MATCH s* COUNT 4");
+            let Some(page) = self.request(&mut rng, DATABASE, &scan).await? else { continue };
+            let mut texts = page.texts().into_iter().map(str::to_owned);
+            cursor = texts.next().unwrap_or_default();
+            found.extend(texts);
+            if cursor == "0" {
+                demand(found.len() == LASTING, || format!("a SCAN ends with only {found:?}"))?;
+                found.clear();
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that deleted keys stay deleted.
+    async fn delete(&self, mut rng: StdRng) -> Result<(), String> {
+        let mut check = format!("SELECT {DATABASE}; EXISTS none");
+        while !self.stage.site.is_stopped() {
+            let key = format!(" gone{}", self.stage.site.next_number());
+            let set = self.request(&mut rng, DATABASE, &format!("SET{key} 1")).await?;
+            dawdle(&mut rng, 1_500).await;
+            if set.and(self.request(&mut rng, DATABASE, &format!("DEL{key}")).await?).is_some() {
+                check += &key;
+            }
+        }
+        let found = self.stage.site.insist(&mut rng, &lines(&check)).await?;
+        demand(found == Reply::Int(0), || format!("{found:?} deleted keys have returned"))
     }
 
     /// Checks that a pause keeps no client of another database waiting.
@@ -183,139 +239,75 @@ impl Scene {
                 format!("counter {key} was {last}, and is {value:?}")
             })?;
         }
-        let left = site.insist(rng, &lines(&format!("SELECT {SPARE}; DBSIZE"))).await?;
-        demand(left == Reply::Int(0), || format!("the spare database has {left:?} keys"))
+        let sizes = site.insist(rng, &lines("INFO keyspace")).await?.texts().concat();
+        demand(sizes.matches(":keys=").count() == 3, || format!("a spare database has keys: {sizes}"))
     }
 }
 
-/// The mover. Each of its attempts is a new process, which takes the move over.
+/// The operator, who repeats the command until it succeeds.
 impl Scene {
     async fn move_to(&self, rng: &mut StdRng, is_together: bool) -> Result<(), String> {
         let end = Instant::now() + MOVE_TIME;
         let mut former = None;
-        loop {
+        while !self.run_mover(rng, is_together, former).await? {
             demand(Instant::now() < end, || "the move does not end".to_owned())?;
+            former = self.numbering().0.moving().map(|moving| moving.pass);
             sleep(8 * PAUSE).await;
-            let Some(databases) = self.databases(rng).await else { continue };
-            if databases.moving().is_none() && databases.is_together(DATABASE) == is_together {
-                return demand(!databases.is_together(SPARE), || "the spare database stays together".into());
+        }
+        let (databases, _) = self.numbering();
+        let is_placed =
+            databases.moving().is_none() && databases.together().eq(is_together.then_some(DATABASE));
+        demand(is_placed, || format!("the mover reports success, and leaves {databases:?}"))
+    }
+
+    /// Returns the committed databases, and whether clients are paused without a hold.
+    fn numbering(&self) -> (Databases, bool) {
+        let state = self.stage.site.world.lock().log.state();
+        let text = state.documents.get(&DocumentName::DATABASES).map_or(&[][..], |document| &document.text);
+        let json: serde_json::Value = serde_json::from_slice(text).unwrap_or_default();
+        let databases = serde_json::from_value(json["databases"].clone()).unwrap_or_default();
+        (databases, json["is_paused"] == true && json["is_held"] == false)
+    }
+
+    /// Runs one process, with faults at its steps. Returns whether it has succeeded. `former`: an old pass.
+    async fn run_mover(
+        &self,
+        rng: &mut StdRng,
+        is_together: bool,
+        former: Option<u16>,
+    ) -> Result<bool, String> {
+        let site = &self.stage.site;
+        let mut mover = std::pin::pin!(site.run_mover(any(rng, &self.stage.nodes), DATABASE, is_together));
+        let mut last = self.numbering();
+        loop {
+            // The mover runs only here, so any other wait suspends it.
+            if let Ok(moved) = timeout(PAUSE / 10, &mut mover).await {
+                return moved.map(|()| true).or_else(|why| if self.is_calm { Err(why) } else { Ok(false) });
             }
-            let Some(Reply::Int(pass)) = self.step(rng, &format!("MOVE {DATABASE} {SPARE}")).await else {
+            let now = self.numbering();
+            if now == last {
                 continue;
-            };
-            let pass = pass as u16;
-            for stranger in [Some(SPARE), former.replace(pass)].into_iter().flatten() {
-                let write = async { succeed(&mut self.in_database(rng, stranger).await?, "SET e 1").await };
-                demand(write.await.is_none(), || format!("database {stranger} takes a foreign write"))?;
             }
-            let has_switched = self.databases(rng).await.map(|it| it.is_together(DATABASE) == is_together);
-            if has_switched == Some(false) {
-                self.compare(rng, pass).await;
-                if self.step(rng, &format!("PAUSE {pass}")).await.is_none() {
-                    continue;
-                }
-                if self.is_calm {
-                    self.stand_by(rng).await?;
+            if let Some(moving) = now.0.moving().filter(|_| now.1 && self.is_calm) {
+                self.stand_by(rng).await?;
+                for stranger in former.into_iter().chain([moving.spare]) {
+                    let write =
+                        async { succeed(&mut self.in_database(rng, stranger).await?, "SET e 1").await };
+                    demand(write.await.is_none(), || format!("database {stranger} takes a foreign write"))?;
                 }
             }
-            if has_switched == Some(true) || self.switch(rng, pass).await.is_some() {
-                self.end(rng, pass).await;
+            last = now;
+            let (count, due) = *self.faults.lock();
+            if count == FAULTS || Instant::now() < due || rng.random_ratio(2, 3) {
+                continue;
+            }
+            let length = Duration::from_millis(rng.random_range(200..6_000));
+            *self.faults.lock() = (count + 1, Instant::now() + length + Duration::from_secs(5));
+            match rng.random_range(0..if self.is_calm { 2 } else { 6 }) {
+                0 => return Ok(false),
+                1 => sleep(length).await,
+                _ => site.disturb(rng, length),
             }
         }
-    }
-
-    async fn databases(&self, rng: &mut StdRng) -> Option<Databases> {
-        let mut wire = self.stage.site.connect(rng).await;
-        // This read waits until the node has the newest numbering.
-        let reply = succeed(&mut wire, "EXISTS a; CASK.DATABASES").await?.pop()?;
-        serde_json::from_str(reply.texts().first()?).ok()
-    }
-
-    async fn switch(&self, rng: &mut StdRng, pass: u16) -> Option<()> {
-        for _ in 0..4 {
-            // Before the comparison, so that the nodes check all changes since then.
-            let versions = self.versions();
-            if self.compare(rng, pass).await?
-                && self.step(rng, &format!("SWITCH {pass} {versions}")).await.is_some()
-            {
-                return Some(());
-            }
-        }
-        None
-    }
-
-    async fn end(&self, rng: &mut StdRng, pass: u16) -> Option<()> {
-        self.disturb(rng).await;
-        succeed(&mut self.in_database(rng, pass).await?, "DEL a b c d queue").await?;
-        self.step(rng, &format!("END {pass}")).await.map(drop)
-    }
-
-    async fn step(&self, rng: &mut StdRng, words: &str) -> Option<Reply> {
-        self.disturb(rng).await;
-        let mut wire = self.stage.site.connect(rng).await;
-        wire.socket.steady();
-        succeed(&mut wire, &format!("CASK.DATABASES {words}")).await?.pop()
-    }
-
-    /// Returns whether the spare database has the keys of the moving one. If not, writes them.
-    async fn compare(&self, rng: &mut StdRng, pass: u16) -> Option<bool> {
-        let mut wire = self.stage.site.connect(rng).await;
-        wire.socket.steady();
-        let read = succeed(&mut wire, &format!("MULTI; SELECT {DATABASE}; {READ_ALL}; EXEC")).await?.pop()?;
-        let Reply::List(read) = read else { return None };
-        let [_, Reply::List(values), queue] = &read[..] else { return None };
-        succeed(&mut wire, &format!("SELECT {pass}")).await?;
-        if succeed(&mut wire, READ_ALL).await? == read[1..] {
-            return Some(true);
-        }
-        let mut writes = vec!["DEL queue".to_owned()];
-        for (key, value) in COUNTERS.iter().zip(values) {
-            writes.extend(value.texts().first().map(|value| format!("SET {key} {value}")));
-        }
-        writes
-            .extend((!queue.texts().is_empty()).then(|| format!("RPUSH queue {}", queue.texts().join(" "))));
-        succeed(&mut wire, &writes.join(";")).await.map(|_| false)
-    }
-
-    /// Returns the newest version of each partition, as `CASK.CHANGES` has it at the primary.
-    fn versions(&self) -> String {
-        let world = self.stage.site.world.lock();
-        let state = world.log.state();
-        let newest = |partition| {
-            let primary = world.nodes.iter().find(|node| Some(node.id) == state.primary(partition))?;
-            Some(primary.process.as_ref()?.node.plane.walker().newest_version(partition))
-        };
-        Vec::from_iter(all_partitions().map(|partition| newest(partition).unwrap_or(0).to_string())).join(",")
-    }
-
-    /// Lets the mover sleep for longer than a pause, or begins a fault that ends by itself, or does nothing.
-    async fn disturb(&self, rng: &mut StdRng) {
-        let (count, due) = *self.faults.lock();
-        if count == FAULTS || Instant::now() < due || rng.random_ratio(3, 4) {
-            return;
-        }
-        let length = Duration::from_millis(rng.random_range(200..6_000));
-        *self.faults.lock() = (count + 1, Instant::now() + length + Duration::from_secs(5));
-        if self.is_calm || rng.random_ratio(1, 5) {
-            return sleep(length).await;
-        }
-        let node = any(rng, &self.stage.nodes);
-        let others = self.stage.nodes.into_iter().filter(|other| *other != node);
-        let links = Vec::from_iter(others.flat_map(|other| [(node, other), (other, node)]));
-        let (begin, end): (Vec<Fault>, Vec<Fault>) = match rng.random_range(0..4) {
-            0 => (vec![Fault::Kill(node)], vec![Fault::Restart(node)]),
-            1 => (vec![Fault::Pause(node)], vec![Fault::Resume(node)]),
-            2 => (vec![Fault::LateLog(node, 1_000)], vec![Fault::LateLog(node, 0)]),
-            _ => links.into_iter().map(|(from, to)| (Fault::Block(from, to), Fault::Open(from, to))).unzip(),
-        };
-        let world = Arc::clone(&self.stage.site.world);
-        // So that the fault also falls into the next step.
-        let delay = Duration::from_millis(rng.random_range(0..400));
-        tokio::spawn(async move {
-            for (wait, faults) in [(delay, begin), (length, end)] {
-                sleep(wait).await;
-                faults.iter().for_each(|fault| world.lock().apply_fault(fault));
-            }
-        });
     }
 }

@@ -71,7 +71,9 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng, profile: Profile) -> Re
     if profile == Profile::Steps {
         settings.page_bytes = 64;
     }
-    use_small_sizes(profile == Profile::Steps || has_slots(seed, profile));
+    use_small_sizes(
+        profile == Profile::Steps || has_slots(seed, profile) || profile == Profile::Moves && seed % 5 < 2,
+    );
     let has_history = match profile {
         Profile::Steps => rng.random_ratio(1, 4),
         Profile::Votes => Ambush::needs_history(seed),
