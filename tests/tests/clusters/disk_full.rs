@@ -580,3 +580,27 @@ fn rebuild_leaves_the_room_of_the_clients_and_ends_when_the_disks_grow() {
         read_all(cluster, (0..keys).step_by(10)).await
     });
 }
+
+#[test]
+fn three_full_nodes_outlast_a_death_beyond_the_rebuild_and_take_writes_after_deletions() {
+    on_small_disks(3, async |cluster, disks| {
+        let mut client = cluster.node(0)?.client().await?;
+        write_keys(&mut client, KEYS).await?;
+        disks.iter().try_for_each(|disk| disk.leave_free(MINIMUM_BYTES + (4 << 20)))?;
+        let (written, _) = write_until_refused(&mut client).await?;
+        let lost = cluster.node(2)?.status().await?.node_id;
+        cluster.node_mut(2)?.kill9()?;
+        let rebuild = async || caskctl(cluster.node(0)?, &["node", "rebuild", &lost]).await?.success();
+        eventually("the rebuild begins", WHOLE_MAX, rebuild).await?;
+        doctor_finds(cluster.node(0)?, "copies-without-room").await?;
+        cluster.node_mut(2)?.restart().await?;
+        read_all(cluster, 0..KEYS).await?;
+        let read = client.get_all(&written).await?;
+        ensure!(read.into_iter().eq((0..written.len()).map(|it| Some(value(it)))), "a write is lost");
+        delete(&mut client, 0..KEYS).await?;
+        eventually("writes resume", WHOLE_MAX, async || write_keys(&mut client, 50).await).await?;
+        cluster.wait_converged(WHOLE_MAX).await?;
+        cluster.assert_copies_equal(2).await?;
+        Ok(())
+    });
+}

@@ -8,7 +8,7 @@ use caskade_engine::stats::PartitionStats;
 
 use super::message::BulkAnswer;
 use super::shared::{Reservation, Shared};
-use crate::api::pressure::{RECORD_MEMORY_BYTES, disk_for_clients};
+use crate::api::pressure::{MemoryState, RECORD_MEMORY_BYTES, disk_for_clients};
 use crate::cluster::state::ReplicaRole;
 use crate::id::Partition;
 
@@ -69,6 +69,12 @@ impl Shared {
     /// Returns the number of the copies that wait for room here.
     pub(super) fn copies_without_room(&self) -> u32 {
         self.end_reservations();
+        // No primary asks such a node.
+        if self.disks.own_state().refuses() || self.memory.own().memory_state == MemoryState::Critical {
+            let state = self.state();
+            let incomplete = state.replicas_on(self.node).filter(|(_, it)| it.role != ReplicaRole::InSync);
+            return incomplete.filter(|(_, it)| !it.is_waiting_stand_in()).count() as u32;
+        }
         self.reservations.lock().values().filter(|it| !it.is_granted).count() as u32
     }
 }
