@@ -32,7 +32,7 @@ const MAY_IMPORT: [(&str, &[&str]); 25] = [
     ("documents", &[]),
     ("databases", &["documents"]),
     ("tracking", &["databases"]),
-    ("cluster", &["documents"]),
+    ("cluster", &["databases", "documents"]),
     ("platform", &[]),
     ("host", &["platform", "supervise"]),
     ("net", &["exchange", "identity", "supervise", "reserve"]),
