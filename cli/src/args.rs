@@ -216,7 +216,7 @@ pub(crate) enum AskingCommand {
         #[command(subcommand)]
         command: ConfigCommand,
     },
-    /// List the numbered databases, limit the size of one, or keep it in one partition.
+    /// List the numbered databases, limit the size of one, or keep it on one primary.
     #[command(after_help = examples!("database list", "database limit 1 20G --policy allkeys-lru"))]
     Database {
         #[command(subcommand)]

@@ -41,7 +41,7 @@ use crate::runtime::listener::listen;
 use crate::runtime::memory::within_memory;
 use crate::runtime::preflight::{self, NotStarted, Preflight};
 use crate::runtime::reload::Reload;
-use crate::runtime::{Node, known_users, note_last_words, service_manager};
+use crate::runtime::{Node, founded, known_users, note_last_words, service_manager};
 use crate::supervise::{EXIT_PART_ENDED, Part, PartEnded, Supervisor, contained};
 
 /// Time limit for the process to stop after a part of the node has ended.
@@ -51,24 +51,36 @@ const FLUSH_MAX: Duration = Duration::from_secs(1);
 /// Target of the log lines of this module: the name of the program.
 const LOG: &str = "caskd";
 
+const EXAMPLES: &str = "\
+Examples (--help lists all settings):
+  caskd --redirect standalone --data-dir n1
+  caskd --redirect standalone --data-dir n2 --bootstrap 7901 \\
+        --listen 7910 --peer-listen 7911 --http-listen 7918";
+
 const AFTER_HELP: &str = "\
 Signals:
-  SIGTERM, SIGINT  hand over partitions to other nodes, answer the clients' open requests, and stop;
-                   waits up to 4 minutes while other nodes copy partitions that only this one has
-  SIGHUP           reopen the log file; read the settings file, the ACL file and the certificates again;
-                   settings that --help marks as changing do so at once; the log names those that
-                   need a restart
+  SIGTERM, SIGINT  hand over partitions to other nodes, answer the clients'
+                   open requests, and stop; waits up to 4 minutes while other
+                   nodes copy partitions that only this one has
+  SIGHUP           reopen the log file; read the settings file, the ACL file
+                   and the certificates again; settings that --help marks as
+                   changing do so at once; the log names those that need a
+                   restart
 
 Exit codes:
-  0   stopped on request, and can start again; or left the cluster, and then needs --join-afresh
-  1   not started, or stopped for a reason that a restart alone does not remove: see standard error
+  0   stopped on request, and can start again; or left the cluster, and then
+      needs --join-afresh
+  1   not started, or stopped for a reason that a restart alone does not
+      remove: see standard error
   2   wrong arguments
   70  a part of the node ended unexpectedly: start it again
-  78  no member of its cluster any more: start it with --join-afresh, or not at all";
+  78  no member of its cluster any more: start it with --join-afresh, or not
+      at all";
 
 /// One node of a Caskade cluster: a Bitcask store, a share of the ring, and a possible coordinator.
 #[derive(Parser)]
-#[command(name = "caskd", version, after_help = AFTER_HELP)]
+#[command(name = "caskd", version, after_help = EXAMPLES)]
+#[command(after_long_help = format!("{EXAMPLES}\n\n{AFTER_HELP}"))]
 struct Args {
     #[command(flatten)]
     server: ServerArgs,
@@ -587,6 +599,7 @@ fn listen_for_http(settings: &Settings) -> anyhow::Result<Option<TcpListener>> {
 /// Prints the ready line to standard output once the node serves; never returns.
 async fn announce_when_ready(node: &Node) -> Infallible {
     node.member.wait_until_serving().await;
+    founded::warn_of_ignored(node);
     let line = node.ready_line() + "\n";
     // A separate thread, which nothing waits for: standard output may be a pipe that nobody reads.
     let write = move || {

@@ -51,11 +51,15 @@ fn failures(model: &Model) -> String {
 
 /// Returns the number of keys in the cluster, and whether it is an estimate.
 ///
-/// Nodes count the copies they hold. The sum is divided by the average number of in-sync copies per partition
-/// on live nodes, which is not exact while copies are being made.
+/// Each node counts the keys of which it is the primary. Older nodes count the records of all their copies:
+/// their sum is divided by the average number of in-sync copies per partition on live nodes.
 pub fn keys(model: &Model) -> Option<(u64, bool)> {
     let snapshot = model.snapshot.as_ref()?;
     let live = || snapshot.nodes.nodes.iter().filter(|row| row.state != "down" && model.has_figures(row));
+    if let Some(keys) = live().map(|row| row.keys).sum() {
+        let counted: usize = live().map(|row| row.primaries as usize).sum();
+        return Some((keys, counted != model.ring.partitions.len()));
+    }
     let records: u64 = live().map(|row| row.records_live).sum();
     let in_sync: u32 = model
         .ring
@@ -213,5 +217,13 @@ mod tests {
             Some((800, false)),
             "with a ring: divided by the in-sync copies per partition"
         );
+    }
+
+    #[test]
+    fn pages_and_other_records_of_the_nodes_are_no_keys() {
+        let mut model = cluster(|_| {});
+        let row = NodeRow { records_live: 944, keys: Some(1), report_age_ms: Some(1), ..NodeRow::default() };
+        model.snapshot.as_mut().unwrap().nodes.nodes = vec![row];
+        assert_eq!(keys(&model), Some((1, false)));
     }
 }

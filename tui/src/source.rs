@@ -318,7 +318,8 @@ async fn connect(addr: &str, login: &Login, answer_ms: u64) -> Result<Multiplexe
     let config = AsyncConnectionConfig::new()
         .set_connection_timeout(Some(Duration::from_millis(CONNECT_MS)))
         .set_response_timeout(Some(Duration::from_millis(answer_ms)));
-    let connecting = connect_to(addr, login, &config);
+    let login = login.of_program("casktop");
+    let connecting = connect_to(addr, &login, &config);
     // The library's own time limit does not include resolving the host name.
     match tokio::time::timeout(Duration::from_millis(2 * CONNECT_MS), connecting).await {
         Ok(connected) => connected,

@@ -331,6 +331,7 @@ fn take_round(model: &mut Model, round: Round) {
     say_if_switched(model, &snapshot, &round.failures);
     model.failures.clear();
     snapshot.nodes.judge(&snapshot.status);
+    snapshot.nodes.nodes.sort_by_cached_key(|node| caskade_api::name_order(&node.name));
     remember_load(model, &snapshot.nodes.nodes);
     model.withdrawn = withdrawn(&snapshot);
     if let Some(ring) = snapshot.ring.take() {

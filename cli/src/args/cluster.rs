@@ -48,13 +48,13 @@ pub(crate) enum ClusterCommand {
 #[derive(Debug, ClapArgs)]
 #[group(multiple = false)]
 pub(crate) struct OrderArgs {
-    /// Pause this backup or restore.
+    /// Pause this task of caskctl, such as a backup or a move.
     #[arg(long, value_name = "ID")]
     pub(crate) pause: Option<String>,
-    /// Continue this paused backup or restore.
+    /// Continue this paused task.
     #[arg(long, value_name = "ID")]
     pub(crate) resume: Option<String>,
-    /// Cancel this backup or restore. The work that is done stays, and the command can be repeated.
+    /// Cancel this task. The work that is done stays, and the command can be repeated.
     #[arg(long, value_name = "ID")]
     pub(crate) cancel: Option<String>,
 }

@@ -26,7 +26,7 @@ pub(crate) enum DatabaseCommand {
         #[arg(long)]
         policy: Option<Policy>,
     },
-    /// Keep all keys of a database in one partition.
+    /// Keep all keys of a database on one primary.
     ///
     /// Its transactions and scripts are then faster, but it lives on one set of replicas, however large it
     /// grows. All nodes must be up. A database that has keys needs --move.

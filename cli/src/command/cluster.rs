@@ -4,7 +4,7 @@ mod nodes;
 
 use caskade_api::{
     DiskStatus, MemberStatus, NodeCondition, Nodes, PartitionView, PeerStats, RingShare, RingView, Status,
-    TakeoverAnswer, Task,
+    TakeoverAnswer, Task, name_order,
 };
 use caskade_client::ring::{Receiving, is_in_place, receiving, role_name};
 use caskade_client::units;
@@ -87,7 +87,7 @@ fn old_state(status: &Status) -> &'static str {
     }
 }
 
-/// Pauses, continues or cancels a backup or restore, which reports to one of the nodes.
+/// Pauses, continues or cancels a task of caskctl, which reports to one of the nodes.
 async fn order_task(addr: &Addr, order: &str, id: &str, out: &mut Output) -> anyhow::Result<Exit> {
     let mut command = redis::cmd("CASK.TASK");
     command.arg(order).arg(id);
@@ -96,7 +96,7 @@ async fn order_task(addr: &Addr, order: &str, id: &str, out: &mut Output) -> any
     if let Some(why) = answers.iter().find_map(|answer| answer.answer.as_ref().err()).filter(|_| !found) {
         anyhow::bail!("a node did not take the order: {why}; the task may continue; see `caskctl tasks`");
     }
-    let text = if found { "done: it follows within a second" } else { "no backup or restore has this id" };
+    let text = if found { "done: it follows within a second" } else { "no task of caskctl has this id" };
     out.either(text, &json!({ "found": found }))?;
     out.flush()?;
     Ok(Exit::yes(found))
@@ -185,7 +185,9 @@ fn status(status: &Status) -> String {
         ]
     };
     let header = ["NODE", "STATE", "CLIENTS", "PEERS", "ZONE", ">WEIGHT", ">INCARNATION"];
-    text + &table(&header, status.members.iter().map(member_row)) + MARKS + old_state(status)
+    let mut members = Vec::from_iter(&status.members);
+    members.sort_by_cached_key(|member| name_order(&member.name));
+    text + &table(&header, members.into_iter().map(member_row)) + MARKS + old_state(status)
 }
 
 /// Returns the word for the condition of a member, or a dash if it is unknown.
@@ -265,7 +267,7 @@ fn ring(view: &RingView, status: &Status, with_partitions: bool) -> String {
         view.ring_hash,
         view.replication_factor,
         view.partitions.len(),
-        table(&header, view.shares.iter().zip(receiving(view)).map(row)),
+        table(&header, by_name(view.shares.iter().zip(receiving(view)).map(row).collect())),
     );
     if with_partitions {
         let rows = view.partitions.iter().map(|partition| partition_row(view, status, partition));
@@ -306,9 +308,11 @@ fn tasks(tasks: &[Task], status: &Status) -> String {
             units::bytes_per_s(task.bytes_per_s),
             task.eta_s.map_or_else(|| "-".into(), |seconds| units::seconds(seconds.max(0.0).ceil() as u64)),
             task.cause.clone(),
+            task.id.clone(),
         ]
     };
-    let header = ["KIND", "FROM", "TO", "PHASE", ">PARTITIONS", ">KEYS", ">BYTES", ">RATE", ">LEFT", "CAUSE"];
+    let header =
+        ["KIND", "FROM", "TO", "PHASE", ">PARTITIONS", ">KEYS", ">BYTES", ">RATE", ">LEFT", "CAUSE", "ID"];
     table(&header, tasks.iter().map(row))
 }
 
@@ -318,6 +322,12 @@ fn marked(name: &str, coordinator: bool, asked: bool) -> String {
 
 fn or_dash(text: &str) -> String {
     if text.is_empty() { "-".to_owned() } else { text.to_owned() }
+}
+
+/// Orders rows that begin with the name of a node.
+fn by_name(mut rows: Vec<Vec<String>>) -> Vec<Vec<String>> {
+    rows.sort_by_cached_key(|row| row.first().map(|name| name_order(name)));
+    rows
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use caskade_api::{KeptTogether, Status, show_size};
 use caskade_client::units;
 use caskade_transfer::export::interruption;
 use caskade_transfer::moves::{self, placement};
+use caskade_transfer::task::as_task;
 use redis::cmd;
 use serde_json::json;
 
@@ -32,9 +33,9 @@ pub(crate) async fn run(addr: &Addr, command: &DatabaseCommand, out: &mut Output
     let PlacementArgs { number, moves, spare } = args;
     let placement = placement(is_together);
     let moved = match moves {
-        true => {
-            Box::pin(moves::run(addr, number, is_together, spare, &interruption)).await.map_err(as_text)?
-        }
+        true => as_task(addr, "move-database", moves::run(addr, number, is_together, spare, &interruption))
+            .await
+            .map_err(as_text)?,
         false => client.ask(cmd("CASK.DATABASES").arg(placement).arg(number)).await.map(|()| None)?,
     };
     let mut text = format!("the placement of database {number} is: {placement}");

@@ -115,6 +115,8 @@ async fn ask_member(mut client: Client) -> Result<Member, ClientError> {
         needs_no_password: users.iter().any(|user| is_open(user)),
     };
     member.note_status(&members::status(&mut client).await?);
+    // A user may lack this right.
+    member.note_clients(&client.ask::<String>(cmd("CLIENT").arg("LIST")).await.unwrap_or_default());
     Ok(member)
 }
 

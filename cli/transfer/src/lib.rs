@@ -31,7 +31,7 @@ pub mod platform;
 mod read_only;
 pub mod router;
 pub mod store;
-mod task;
+pub mod task;
 pub mod undo;
 pub mod watch;
 mod write;

@@ -21,6 +21,8 @@ use crate::output::bar;
 /// Interval of the reports about the progress.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 
+const CANCELLED: &str = "an operator cancelled it; what is done stays; repeat the command to continue";
+
 /// Number in the ids of this program's tasks: several passes of one kind are one task to an operator.
 static NUMBER: LazyLock<u32> = LazyLock::new(rand::random);
 
@@ -33,6 +35,8 @@ struct Report<'a> {
     client: Option<Client>,
     kind: &'static str,
     id: String,
+    /// Number of its partitions; 0: it counts none.
+    total: usize,
 }
 
 impl Report<'_> {
@@ -64,9 +68,46 @@ impl Report<'_> {
             none => none.insert(Client::connect(self.addr).await?),
         };
         let mut command = redis::cmd("CASK.TASK");
-        command.arg("REPORT").arg(self.kind).arg(&self.id).arg(done).arg(all_partitions().len());
+        command.arg("REPORT").arg(self.kind).arg(&self.id).arg(done).arg(self.total);
         client.ask(&command).await
     }
+}
+
+/// Does work of an unknown amount as a task. A pause suspends it wherever it is.
+pub async fn as_task<T>(
+    addr: &Addr,
+    kind: &'static str,
+    work: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
+    let (orders, mut order) = watch::channel(TaskOrder::Run);
+    let addr = addr.clone();
+    // A task of its own, because the work may block this one.
+    let reports = tokio::spawn(async move {
+        let mut report =
+            Report { addr: &addr, client: None, kind, id: format!("{kind}/{:08x}", *NUMBER), total: 0 };
+        while tokio::time::timeout(REPORT_EVERY, orders.closed()).await.is_err() {
+            if let Some(order) = report.send(0).await {
+                orders.send_replace(order);
+            }
+        }
+        if report.client.is_some() {
+            report.send(1).await;
+        }
+    });
+    let mut work = Box::pin(work);
+    let result = loop {
+        let present = *order.borrow_and_update();
+        if present == TaskOrder::Cancel {
+            break Err(anyhow::anyhow!(CANCELLED));
+        }
+        tokio::select! {
+            result = &mut work, if present == TaskOrder::Run => break result,
+            changed = order.changed() => changed?,
+        }
+    };
+    drop(order);
+    reports.await?;
+    result
 }
 
 /// Calls `work` with every partition, on all workers concurrently, and returns the results. `what` names the
@@ -105,7 +146,7 @@ where
         });
     }
     let id = format!("{what}/{:08x}", *NUMBER);
-    let mut report = Report { addr, client: None, kind: what, id };
+    let mut report = Report { addr, client: None, kind: what, id, total: all_partitions().len() };
     let results = follow(working, &mut report, &bar, &paused).await;
     bar.finish_and_clear();
     // The node would show the last progress until it misses the reports.
@@ -133,7 +174,7 @@ async fn follow<T: 'static>(
             },
             _ = report_due.tick() => match report.send(bar.position()).await {
                 Some(TaskOrder::Cancel) => {
-                    bail!("an operator cancelled it; what is done stays; repeat the command to continue");
+                    bail!(CANCELLED);
                 }
                 Some(order) => drop(paused.send_replace(order == TaskOrder::Pause)),
                 None => {}

@@ -1,4 +1,4 @@
-//! Adapter of Caskade's engine for the comparison harness: see docs/performance.md.
+//! Adapter of Caskade's engine for the comparison harness.
 use super::*;
 use caskade_engine::{Engine as Store, Options, SyncPolicy};
 

@@ -28,6 +28,18 @@ pub const FREE_SPACE: &str = "delete keys, enlarge the file system, or add a nod
 pub const SET_CLOCK: &str =
     "correct the clock (NTP); expiry does not depend on it, but logs and certificates do";
 
+/// The settings by which the replies to a client would depend on its node.
+pub const SHARED_SETTINGS: [&str; 6] = [
+    "redirect",
+    "databases",
+    "sentinel_master",
+    "atomic_keys",
+    "notify_keyspace_events",
+    "min_replicas_to_write",
+];
+/// Further settings that all nodes should share. Each has a check of its own.
+pub const CHECKED_SETTINGS: [&str; 4] = ["sync", "index", "max_value_bytes", "request_timeout_ms"];
+
 /// Distance between the ports of nodes that share a machine, as in the README and the playground.
 const PORT_STEP: u16 = 10;
 
@@ -133,6 +145,7 @@ fn start_in_place_of(lost: &MemberStatus, weight: u32, status: &Status) -> Strin
 }
 
 fn start(flags: &str, ports: Option<Ports>, status: &Status) -> String {
+    let flags = status.shared_flags.iter().fold(flags.to_owned(), |all, flag| all + " " + &quoted(flag));
     let mut live: Vec<&MemberStatus> = status.members.iter().filter(|member| member.state == "up").collect();
     // The asked node runs for certain.
     live.sort_by_key(|member| member.id != status.node_id);

@@ -42,6 +42,8 @@ mod text;
 pub use answers::*;
 pub use condition::NodeCondition;
 pub use health::{CLOCK_OFFSET_MS_MAX, Condition, DISK_OVERDUE, DISK_SLOW, Health};
+#[doc(hidden)]
+pub use naming::name_order;
 pub use own::{KeyHistory, KeyVersion, LoadHistory, PartitionLoads, SettingValue, StoreFile};
 pub use part::{EXIT_NO_MEMBER, EXIT_PART_ENDED, Part};
 pub use size::{read_size, show_size};

@@ -75,6 +75,17 @@ impl Status {
     }
 }
 
+/// Returns the key by which lists order the names of nodes: `node2` precedes `node10`.
+#[doc(hidden)]
+pub fn name_order(name: &str) -> String {
+    let runs = name.as_bytes().chunk_by(|one, other| one.is_ascii_digit() == other.is_ascii_digit());
+    let padded = |run: &[u8]| {
+        let width = if run.iter().all(u8::is_ascii_digit) { 10 } else { 0 };
+        format!("{:0>width$}", String::from_utf8_lossy(run))
+    };
+    runs.map(padded).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -11,4 +11,6 @@ pub mod net;
 pub mod topology;
 
 use caskade_api as api;
-use caskade_base::{clock, documents, durable, exchange, id, identity, mutation, reserve, supervise};
+use caskade_base::{
+    clock, databases, documents, durable, exchange, id, identity, mutation, reserve, supervise,
+};

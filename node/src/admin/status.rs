@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use caskade_api::STORE_FOLDER;
-use caskade_api::advice::NO_SECRET_WARNING;
+use caskade_api::advice::{CHECKED_SETTINGS, NO_SECRET_WARNING, SHARED_SETTINGS};
 use caskade_engine::slots::all_partitions;
 
 use super::Admin;
@@ -58,6 +58,7 @@ impl Admin {
         status.disk = self.disk_status();
         status.limits = self.plane.capacity().limits();
         status.together = self.member.kept_together(&state);
+        status.shared_flags = self.shared_flags();
         status.rolled_back = self.plane.rolled_back();
         status.warnings.extend(self.disk_warnings(&state));
         status.plan = plan::status(&state, &status.tasks);
@@ -84,6 +85,13 @@ impl Admin {
             );
         }
         status
+    }
+
+    fn shared_flags(&self) -> Vec<String> {
+        let is_shared = |key: &str| SHARED_SETTINGS.contains(&key) || CHECKED_SETTINGS.contains(&key);
+        let mut given = crate::config::pairs(&self.settings);
+        given.retain(|(key, _)| is_shared(key) && self.settings.is_explicit(key));
+        given.iter().map(|(key, value)| format!("--{}={value}", key.replace('_', "-"))).collect()
     }
 
     /// Returns the status by the committed state, with the conditions of this node and of the members.

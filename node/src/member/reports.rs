@@ -42,15 +42,16 @@ pub(crate) struct Heard {
 
 /// Decodes a report and what follows it: from version 2 on the mark of the sender's directory, and from
 /// version 4 on the sizes of the homes that the sender leads, if there are any. From version 5 on they are
-/// always there, and so is its pressure.
+/// always there, and so are its pressure and the number of its keys.
 fn decode(data: &[u8]) -> Result<(NodeReport, Option<u64>, Vec<HomeSize>), wire::WireError> {
     let (mut report, used) = wire::decode_first::<NodeReport, REPORT_BYTES_MAX>(data)?;
     let rest = data.get(used..).unwrap_or_default();
     if rest.is_empty() {
         return Ok((report, None, Vec::new()));
     }
-    if let Ok((mark, homes, pressure)) = wire::decode::<_, REPORT_BYTES_MAX>(rest) {
+    if let Ok((mark, homes, pressure, keys)) = wire::decode::<_, REPORT_BYTES_MAX>(rest) {
         report.row.pressure = pressure;
+        report.row.keys = keys;
         return Ok((report, Some(mark), homes));
     }
     let (mark, homes) = match wire::decode::<u64, REPORT_BYTES_MAX>(rest) {
@@ -176,7 +177,7 @@ impl Member {
             let tells_homes = !homes.is_empty() && self.plane.state().uses_protocol_4();
             self.peers.publish(match self.mark_to_report(report.announcement.incarnation) {
                 Some(mark) if self.plane.state().uses_protocol_5() => {
-                    wire::encode(&(&report, mark, &homes, report.row.pressure))
+                    wire::encode(&(&report, mark, &homes, report.row.pressure, report.row.keys))
                 }
                 Some(mark) if tells_homes => wire::encode(&(&report, mark, &homes)),
                 Some(mark) => wire::encode(&(&report, mark)),

@@ -16,7 +16,7 @@ impl Member {
         let seconds = (now_ms.saturating_sub(*then_ms) as f64 / 1000.0).max(0.001);
         let rate = |now: u64, then: u64| now.saturating_sub(then) as f64 / seconds;
         let held = state.replicas_on(self.id).count() as u32;
-        let primaries = all_partitions().filter(|p| state.primary(*p) == Some(self.id)).count() as u32;
+        let led = all_partitions().filter(|p| state.primary(*p) == Some(self.id));
         let named: usize = state.ring.iter().map(|(_, nodes)| nodes.len()).sum();
         let mine: usize = state.ring.iter().filter(|(_, nodes)| nodes.contains(&self.id)).count();
         NodeRow {
@@ -49,7 +49,8 @@ impl Member {
             latency_p50_us: now.latency_p50_us,
             latency_p99_us: now.latency_p99_us,
             partitions: held,
-            primaries,
+            primaries: led.clone().count() as u32,
+            keys: Some(led.map(|partition| self.plane.engine().client_stats(partition).live_keys).sum()),
             ring_share: mine as f64 / (named.max(1)) as f64,
             clock_offset_ms: self.plane.time_report().offset_ms,
             live_bytes: engine.live_bytes,

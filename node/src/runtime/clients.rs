@@ -565,7 +565,7 @@ impl Keyspace for NodeKeyspace {
     }
 
     fn settings(&self) -> Vec<(String, String)> {
-        config::pairs(&self.0.live.in_effect())
+        config::pairs(&super::founded::in_force(&self.0.live.in_effect(), &self.0.plane.state()))
     }
 
     fn apply_settings(&self, settings: &Settings) {

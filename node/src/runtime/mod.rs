@@ -2,6 +2,7 @@
 
 pub(crate) mod check;
 mod clients;
+pub(crate) mod founded;
 mod from_settings;
 #[cfg(any(test, feature = "internals"))]
 pub(crate) mod fuzz;

@@ -106,8 +106,8 @@ pub const DIFFERENCES: &[Difference] = &[
     },
     Difference {
         commands: &["DBSIZE", "CLUSTER|COUNTKEYSINSLOT", "CLUSTER|GETKEYSINSLOT"],
-        what: "expired keys are not counted",
-        why: "Redis counts them until it removes them",
+        what: "a key that a command has written with an expiry in the past is not counted",
+        why: "Redis counts it until it removes it",
         fits: counts_fewer,
     },
     Difference {

@@ -158,6 +158,11 @@ const PLANTED: &[(&str, Plant)] = &[
     }),
     ("index-differs", |of| of.set("index", "ordered")),
     ("timeouts-differ", |of| of.set("request_timeout_ms", "100")),
+    ("settings-differ", |of| of.set("redirect", "standalone")),
+    ("clients-need-standalone", |of| {
+        *of.at(1, "CLIENT LIST", "")? = json!("id=5 addr=10.0.0.9:4 lib-name=SE.Redis");
+        Ok(())
+    }),
     ("clients-near-limit", |of| of.count("connected_clients", 9500)),
     ("few-open-files", |of| of.count("maxclients", 500)),
     ("buffers-near-limit", |of| of.count("caskade_client_buffer_bytes", 1 << 30)),
@@ -185,7 +190,7 @@ const PLANTED: &[(&str, Plant)] = &[
     ("no-secret", |of| {
         let (settings, place) = of.setting(1, "cluster_secret_file")?;
         settings.drain(place..place + 2);
-        Ok(())
+        of.set("peer_listen", "0.0.0.0:7901")
     }),
     ("insecure", |of| of.set("insecure", "true")),
     ("no-protection", |of| of.set("protected_mode", "false")),

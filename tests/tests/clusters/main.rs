@@ -40,6 +40,7 @@ mod expiry;
 mod failover;
 mod feed;
 mod field_expiry;
+mod first_hour;
 mod founding;
 mod frameworks;
 mod give_up;

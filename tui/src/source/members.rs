@@ -168,6 +168,7 @@ impl Members {
             let settings = ask(connection.clone(), &["CONFIG", "GET", "*"]).await?;
             let info: String = ask(connection.clone(), &["INFO", "everything"]).await?;
             let users: Vec<String> = ask(connection.clone(), &["ACL", "LIST"]).await?;
+            let clients: String = ask(connection.clone(), &["CLIENT", "LIST"]).await.unwrap_or_default();
             let status: String = ask(connection, &["CASK.STATUS"]).await?;
             let pairs = info.lines().filter_map(|line| line.split_once(':'));
             let mut member = doctor::Member {
@@ -177,6 +178,7 @@ impl Members {
                 needs_no_password: users.iter().any(|user| user.starts_with("user default on nopass ")),
             };
             member.note_status(&serde_json::from_str(&status).unwrap_or_default());
+            member.note_clients(&clients);
             Ok(member)
         };
         let answers = self.ask(members, login, question).await;

@@ -7,6 +7,9 @@ use super::{activity, events, nodes, ring, summary, tasks};
 use crate::keymap::Hits;
 use crate::model::Model;
 
+/// Height of a table of five nodes.
+const NODE_ROWS_FIRST: u16 = 8;
+
 /// Heights of the panels, from the top.
 #[derive(Debug, PartialEq, Eq)]
 struct Heights {
@@ -32,7 +35,6 @@ fn heights(area: Rect, summary: u16, nodes_wanted: u16, tasks: u16) -> Heights {
         33..=40 => 8,
         _ => 11,
     };
-    let rest = rest - load;
     // With few rows, omit the task panel if no task runs.
     let without_tasks = tasks == 0 && !beside && area.height < 30;
     // Keep at least three rows for each list below.
@@ -41,6 +43,9 @@ fn heights(area: Rect, summary: u16, nodes_wanted: u16, tasks: u16) -> Heights {
         (false, true) => 3,
         (false, false) => 6,
     };
+    // The curves give way to the first nodes.
+    let load = if rest < load + below_min + nodes_wanted.min(NODE_ROWS_FIRST) { 0 } else { load };
+    let rest = rest - load;
     let nodes = nodes_wanted.min(rest.saturating_sub(below_min)).max(rest.min(4));
     let rest = rest - nodes;
     let tasks = match tasks {
@@ -115,5 +120,14 @@ mod tests {
         assert_eq!((all.tasks, all.events), (0, 7));
         let all = heights(Rect::new(0, 0, 80, 22), 5, 7, 0);
         assert_eq!((all.nodes, all.events), (7, 5), "four nodes and a warning");
+    }
+
+    #[test]
+    fn curves_give_way_to_the_fourth_node_of_the_playground() {
+        for tasks in 0..3 {
+            for summary in 4..8 {
+                assert_eq!(heights(Rect::new(0, 0, 80, 20), summary, 7, tasks).nodes, 7);
+            }
+        }
     }
 }

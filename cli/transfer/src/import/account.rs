@@ -277,7 +277,10 @@ impl Account {
         for (kind, (why, keys)) in &self.skipped {
             let (number, kind) = (count(keys.count), shown(kind.as_bytes()));
             text.push_str(&match why {
-                Why::Type | Why::FileDatabase | Why::ServerDatabase => {
+                Why::ServerDatabase => {
+                    format!("\n{number} keys {} were skipped", kind.trim_start_matches("any "))
+                }
+                Why::Type | Why::FileDatabase => {
                     format!("\n{number} keys of type {kind} were skipped")
                 }
                 Why::NoKey => format!("\n{number} parts that are no keys were skipped: {kind}"),

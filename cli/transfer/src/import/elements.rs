@@ -21,6 +21,17 @@ pub(super) fn bytes(json: Value) -> anyhow::Result<Vec<u8>> {
     hex::decode(hex).ok().context("hex does not have two hexadecimal digits for each byte")
 }
 
+/// Returns a number of at most 63 bits, also as tools for tables write it: in quotes, or with `.0`.
+pub(super) fn whole_number(json: &Value) -> Option<u64> {
+    let number = match json {
+        Value::String(text) => &text.trim().parse().ok()?,
+        other => other.as_number()?,
+    };
+    // A larger fraction may have been rounded.
+    let exact = || number.as_f64().filter(|it| it.fract() == 0.0 && it.abs() < 2_f64.powi(53));
+    number.as_i64().or_else(|| exact().map(|it| it as i64))?.try_into().ok()
+}
+
 /// The fields of an object that are not read yet.
 struct Object(Map<String, Value>);
 
@@ -41,11 +52,14 @@ impl Object {
     }
 
     fn number(&mut self, name: &'static str) -> anyhow::Result<u64> {
-        let number = self.take(name)?.as_i64().and_then(|number| number.try_into().ok());
-        number.with_context(|| format!("{name} is no whole number of at most 63 bits"))
+        whole_number(&self.take(name)?)
+            .with_context(|| format!("{name} is no whole number of at most 63 bits"))
     }
 
     fn optional(&mut self, name: &'static str) -> anyhow::Result<Option<u64>> {
+        if self.0.get(name) == Some(&Value::Null) {
+            self.0.remove(name);
+        }
         self.0.contains_key(name).then(|| self.number(name)).transpose()
     }
 

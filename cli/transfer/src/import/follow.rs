@@ -47,6 +47,7 @@ use crate::follow::repairs::Repairs;
 use crate::follow::time::{QUIET, compare_clocks};
 use crate::members;
 use crate::output::{Output, count, note};
+use crate::task::as_task;
 
 /// Shortest time from one round to the next. A key that changes often is written once in a round.
 const ROUND_EVERY: Duration = Duration::from_millis(200);
@@ -106,6 +107,10 @@ pub(super) async fn run(
         ControlFlow::Break(exit) => return Ok(exit),
         ControlFlow::Continue(directory) => Follower::start(directory, args, Addr::of(target).await).await?,
     };
+    as_task(&follower.addr.clone(), "import", follow(&mut follower, out)).await
+}
+
+async fn follow(follower: &mut Follower<'_>, out: &mut Output) -> anyhow::Result<Exit> {
     loop {
         let Some(request) = follower.directory.request()? else {
             follower.round(out).await.or_else(|error| if may_pass(&error) { Ok(()) } else { Err(error) })?;

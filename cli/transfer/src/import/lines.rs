@@ -9,12 +9,13 @@ use std::sync::Arc;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use caskade_engine::USER_FLAGS_MAX;
 use caskade_kv::collection::Kind;
-use serde::Deserialize;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 use super::account::{Account, Counted, shown};
 use super::build::{Builder, Built};
-use super::elements::{bytes, element};
+use super::elements::{bytes, element, whole_number};
 use super::spill::Spill;
 use super::stage::{Content, Entry, Stage};
 use crate::output::count;
@@ -88,20 +89,26 @@ fn next_line(from: &mut impl BufRead, utf_16: Option<Unit>) -> anyhow::Result<Op
 struct Line {
     key: Value,
     value: Value,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "number_or_null")]
     expires_ms: u64,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "number_or_null")]
     flags: u64,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "number_or_null")]
     database: u64,
     /// Type of a collection, whose `value` is an array of elements.
     r#type: Option<String>,
     /// Number of the lines of this collection before this one.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "number_or_null")]
     part: u64,
     /// Whether the collection continues in the next line.
     #[serde(default)]
     more: bool,
+}
+
+fn number_or_null<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
+    let json = Value::deserialize(from)?;
+    let number = if json.is_null() { Some(0) } else { json.as_u64().or_else(|| whole_number(&json)) };
+    number.ok_or_else(|| D::Error::custom("expected a whole number from 0 on"))
 }
 
 /// Database, key, type and expiry of a collection, and the number of one of its lines.
@@ -120,7 +127,8 @@ impl Records<'_> {
         let Line { value, expires_ms: expiry_ms, flags: user_flags, database, part, more, .. } = line;
         let key = bytes(line.key).context("key")?;
         let missing = "a line of a collection is missing; its lines must stay together, and in their order";
-        let Some(name) = line.r#type.filter(|name| name != "string") else {
+        let Some(name) = line.r#type.map(|name| name.to_ascii_lowercase()).filter(|name| name != "string")
+        else {
             ensure!(self.open.is_none() && part == 0 && !more, missing);
             let content = Content::String(bytes(value).context("value")?);
             return Ok(Some((database, Entry { key, content, expiry_ms, user_flags })));
@@ -189,5 +197,21 @@ mod tests {
         for line in [r#"{"key":"a"}"#, r#"{"key":"a","value":"b","ttl":1}"#, r#"["a","b"]"#] {
             assert!(first_entry(line).is_err(), "{line}");
         }
+    }
+
+    #[test]
+    fn other_spellings_with_one_meaning_are_read() {
+        let expiry = |text: &str| {
+            first_entry(&format!(r#"{{"key":"a","type":"STRING","value":"b","expires_ms":{text}}}"#))
+        };
+        for text in ["4102444800000.0", r#""4102444800000""#, "4.1024448e12"] {
+            assert_eq!(expiry(text).unwrap().expiry_ms, 4_102_444_800_000);
+        }
+        assert_eq!(expiry("null").unwrap().expiry_ms, 0);
+        for text in ["1.5", "-1", "1e17", r#""soon""#, "true"] {
+            assert!(expiry(text).is_err(), "{text}");
+        }
+        let hash = r#"{"key":"a","type":"Hash","value":[{"field":"f","value":"v","expires_ms":null}]}"#;
+        assert!(matches!(first_entry(hash).unwrap().content, Content::Collection(Kind::Hash, _)));
     }
 }

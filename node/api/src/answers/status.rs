@@ -76,6 +76,10 @@ pub struct Status {
     /// The keys of transactions that the asked node has rolled back after a loss of data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rolled_back: Option<RolledBack>,
+    /// The flags by which a new node gets those settings of the asked one that all nodes should share.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub shared_flags: Vec<String>,
 }
 
 /// A database whose keys are all in one partition. In [`Status`].

@@ -1,16 +1,20 @@
 //! The checks: each looks for one cause of trouble.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use super::Severity::{Error, Warning};
 use super::capacity::{cache_enlarges_backups, cache_shortens_history, database_full, database_near_limit};
+use super::examined::NEED_STANDALONE;
 use super::members::{
     drained, node_down, node_unreachable, one_voter, too_few_nodes, under_replicated, unguarded_founding,
     writes_refused,
 };
 use super::room::{copies_without_room, crash_loop, memory_full, memory_near_limit, rebuild_would_not_fit};
 use super::{Check, Examined, Member};
-use crate::advice::{FREE_SPACE, REGAIN_MAJORITY, REGAIN_PRIMARIES, REGAIN_RECORDS, SET_CLOCK};
+use crate::advice::{
+    FREE_SPACE, REGAIN_MAJORITY, REGAIN_PRIMARIES, REGAIN_RECORDS, SET_CLOCK, SHARED_SETTINGS,
+};
 use crate::pressure::{FREE_MEMORY, MAKE_ROOM};
 use crate::text::seconds;
 use crate::{CLOCK_OFFSET_MS_MAX, DISK_OVERDUE, DISK_SLOW, NodeCondition};
@@ -95,6 +99,11 @@ pub(super) const CHECKS: &[Check<Examined>] = checks! {
     "index-differs" Warning index_differs:
         "set index to ordered on all nodes, or CASK.RANGE and CASK.PREFIX fail";
     "timeouts-differ" Warning timeouts_differ: "set request_timeout_ms to the same value on all nodes";
+    "settings-differ" Warning settings_differ:
+        "give all nodes the same value: the replies to a client depend on its node";
+    "clients-need-standalone" Warning clients_need_standalone:
+        "restart the nodes with --redirect standalone, or with --redirect cluster if these clients run in \
+         cluster mode; see docs/clients.md";
 
     "clients-near-limit" Warning clients_near_limit:
         "raise max_clients, or find the clients that keep connections (CLIENT LIST)";
@@ -109,7 +118,8 @@ pub(super) const CHECKS: &[Check<Examined>] = checks! {
     "backup-old" Warning backup_old:
         "make a backup (see `caskctl backup create --help`), and find out why it no longer runs by itself";
     "no-secret" Warning no_secret:
-        "set cluster_secret_file: without it everyone who reaches the peer port is a peer";
+        "stop all nodes, give them the same cluster_secret_file, and start them: a node with a secret cannot \
+         join those without one";
     "insecure" Warning insecure: "set a cluster secret and a password, then remove insecure";
     "no-protection" Warning no_protection:
         "set a password, or protected_mode to true: other machines may read and change the data";
@@ -359,9 +369,30 @@ fn debug_commands(of: &Examined) -> Vec<String> {
 }
 
 fn no_secret(of: &Examined) -> Vec<String> {
-    let answered = of.members.iter().filter(|(_, member)| !member.settings.is_empty());
-    let without = answered.filter(|(_, member)| !member.settings.contains_key("cluster_secret_file"));
-    without.map(|(id, _)| format!("node {} has no cluster secret", of.status.name_of(id))).collect()
+    let is_local = |address: &String| address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback());
+    let is_open = |Member { settings, .. }: &Member| {
+        !settings.contains_key("cluster_secret_file")
+            && settings.get("peer_listen").is_some_and(|it| !is_local(it))
+    };
+    let open = of.members.iter().filter(|(_, member)| is_open(member));
+    let names = Vec::from_iter(open.map(|(id, _)| of.status.name_of(id))).join(", ");
+    let cause = format!("no cluster secret protects {names}: everyone who reaches a peer port is a peer");
+    sentence((!names.is_empty()).then_some(cause))
+}
+
+fn settings_differ(of: &Examined) -> Vec<String> {
+    SHARED_SETTINGS.iter().flat_map(|name| differ(of, name)).collect()
+}
+
+fn clients_need_standalone(of: &Examined) -> Vec<String> {
+    let cause = |(id, _): (&str, &str)| {
+        let clients = of.members.get(id)?.info.get(NEED_STANDALONE)?;
+        Some(format!(
+            "{clients} may take node {} for Redis Cluster, and reject commands",
+            of.status.name_of(id)
+        ))
+    };
+    of.setting("redirect").filter(|(_, redirect)| *redirect == "proxy").filter_map(cause).collect()
 }
 
 fn certificate_ends(of: &Examined) -> Vec<String> {

@@ -32,8 +32,26 @@ pub struct Member {
 
 /// Name of the figure that has the text about a member's rolled back transactions.
 pub(super) const ROLLED_BACK: &str = "rolled_back";
+/// Name of the figure that lists a member's clients that need `redirect = standalone`.
+pub(super) const NEED_STANDALONE: &str = "need_standalone";
+/// The libraries that turn into cluster clients by themselves, as CLIENT LIST names them.
+const DETECTING: [&str; 4] = ["rueidis", "SE.Redis", "NRedisStack", "Glide"];
 
 impl Member {
+    /// Adds all that the checks need from this member's CLIENT LIST to its figures.
+    #[doc(hidden)]
+    pub fn note_clients(&mut self, list: &str) {
+        let first_of = |library: &&str| {
+            // The id 0 marks a client of another node.
+            let mut own = list.lines().filter(|line| !line.starts_with("id=0 "));
+            let name = format!(" lib-name={library}");
+            let mut fields = own.find(|line| line.contains(&name))?.split(' ');
+            Some(format!("{library} at {}", fields.find_map(|field| field.strip_prefix("addr="))?))
+        };
+        let found = Vec::from_iter(DETECTING.iter().filter_map(first_of)).join(", ");
+        self.info.extend((!found.is_empty()).then(|| (NEED_STANDALONE.to_owned(), found)));
+    }
+
     /// Adds all that the checks need from this member's own `CASK.STATUS` to its figures.
     pub fn note_status(&mut self, own: &Status) {
         self.note_ages(own);

@@ -16,7 +16,9 @@ fn healthy() -> Examined {
         ("insecure", "false"),
         ("max_clients", "10000"),
         ("max_value_bytes", "67108864"),
+        ("peer_listen", "10.0.0.1:7901"),
         ("protected_mode", "true"),
+        ("redirect", "proxy"),
         ("request_timeout_ms", "5000"),
         ("sync", "always"),
         ("tls_auth_clients", "no"),
@@ -165,6 +167,8 @@ const PLANTED: &[(&str, Plant)] = &[
     }),
     ("index-differs", |of| set(of, "index", "ordered")),
     ("timeouts-differ", |of| set(of, "request_timeout_ms", "100")),
+    ("settings-differ", |of| set(of, "redirect", "standalone")),
+    ("clients-need-standalone", |of| member(of).note_clients("id=5 addr=10.0.0.9:4 lib-name=rueidis")),
     ("clients-near-limit", |of| count(of, "connected_clients", "9500")),
     ("few-open-files", |of| count(of, "maxclients", "500")),
     ("buffers-near-limit", |of| count(of, "caskade_client_buffer_bytes", "1073000000")),
@@ -318,4 +322,13 @@ fn counted_trouble_is_a_finding_for_a_minute() {
             assert_eq!(examine(&cluster).len(), findings, "{counter} after {age_s} s");
         }
     }
+}
+
+#[test]
+fn nodes_that_only_this_machine_reaches_need_no_secret() {
+    let mut cluster = healthy();
+    member(&mut cluster).settings.remove("cluster_secret_file");
+    assert!(examine(&cluster)[0].remedy.starts_with("stop all nodes"));
+    set(&mut cluster, "peer_listen", "127.0.0.1:7901");
+    assert_eq!(examine(&cluster), []);
 }

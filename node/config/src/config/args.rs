@@ -42,6 +42,21 @@ const HEADINGS: [(&str, &str); 8] = [
     ("debug_commands", "Process and log"),
 ];
 
+/// The settings that `-h` shows.
+const USUAL: [&str; 11] = [
+    "data_dir",
+    "listen",
+    "peer_listen",
+    "http_listen",
+    "bootstrap",
+    "cluster_secret_file",
+    "replicas",
+    "requirepass",
+    "redirect",
+    "together",
+    "log_file",
+];
+
 fn flag(setting: &'static Setting, name: &'static str, default: Option<toml::Value>) -> Arg {
     let default = default.map_or_else(|| "not set".to_owned(), |value| value.to_string());
     let changes = match setting.is_changeable() {
@@ -57,7 +72,8 @@ fn flag(setting: &'static Setting, name: &'static str, default: Option<toml::Val
     let arg = Arg::new(setting.key)
         .long(name)
         .value_name(setting.value_name())
-        .help(setting.help())
+        .help(setting.help().split(". ").next().unwrap_or_default().trim_end_matches('.').to_owned())
+        .hide_short_help(!USUAL.contains(&setting.key))
         .long_help(long_help)
         .global(true);
     match setting.shape() {

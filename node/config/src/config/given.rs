@@ -43,7 +43,9 @@ impl Given {
 
     /// Returns whether this is the winning text of a key.
     pub(super) fn has(&self, key: &str, text: &str) -> bool {
-        self.entries.get(key).is_some_and(|entry| entry.texts.iter().any(|given| given.trim() == text))
+        self.entries
+            .get(key)
+            .is_some_and(|entry| entry.texts.iter().any(|given| super::kind::word(given) == text))
     }
 
     /// Parses the winning texts of a row. Adds a problem if they are not an allowed value.

@@ -185,7 +185,7 @@ impl Describe for FreeSpace {
 
 impl Kind<Mark> for FreeSpace {
     fn read(&self, text: &str) -> Option<Mark> {
-        match text.trim() {
+        match word(text).as_str() {
             "auto" => Some(Mark::Auto),
             text => read_size(text).map(Mark::Bytes),
         }
@@ -288,7 +288,7 @@ impl Describe for Switch {
 
 impl Kind<bool> for Switch {
     fn read(&self, text: &str) -> Option<bool> {
-        match text.trim() {
+        match word(text).as_str() {
             "true" | "1" | "yes" => Some(true),
             "false" | "0" | "no" => Some(false),
             _ => None,
@@ -319,7 +319,7 @@ impl Kind<SyncPolicy> for Durability {
             SyncPolicy::Interval(ms) => (1..=60_000).contains(ms),
             SyncPolicy::Always | SyncPolicy::Never => true,
         };
-        text.trim().parse().ok().filter(allowed)
+        word(text).parse().ok().filter(allowed)
     }
 
     fn show(&self, value: &SyncPolicy) -> Option<Value> {
@@ -344,7 +344,7 @@ impl Kind<MergeWindow> for Window {
     fn read(&self, text: &str) -> Option<MergeWindow> {
         // The engine rejects an empty window.
         let allowed = |window: &MergeWindow| !matches!(window, MergeWindow::Daily(from, to) if from == to);
-        text.trim().parse().ok().filter(allowed)
+        word(text).parse().ok().filter(allowed)
     }
 
     fn show(&self, value: &MergeWindow) -> Option<Value> {
@@ -367,7 +367,7 @@ impl Describe for Keys {
 
 impl Kind<Index> for Keys {
     fn read(&self, text: &str) -> Option<Index> {
-        text.trim().parse().ok()
+        word(text).parse().ok()
     }
 
     fn show(&self, value: &Index) -> Option<Value> {
@@ -390,7 +390,7 @@ impl Describe for Format {
 
 impl Kind<LogFormat> for Format {
     fn read(&self, text: &str) -> Option<LogFormat> {
-        match text.trim() {
+        match word(text).as_str() {
             "human" => Some(LogFormat::Human),
             "json" => Some(LogFormat::Json),
             _ => None,
@@ -421,7 +421,7 @@ impl Describe for ByItself {
 
 impl Kind<PairTakeover> for ByItself {
     fn read(&self, text: &str) -> Option<PairTakeover> {
-        match text.trim() {
+        match word(text).as_str() {
             "manual" => Some(PairTakeover::Manual),
             "auto" => Some(PairTakeover::Auto),
             _ => None,
@@ -455,7 +455,7 @@ impl Describe for Elsewhere {
 
 impl Kind<Redirect> for Elsewhere {
     fn read(&self, text: &str) -> Option<Redirect> {
-        match text.trim() {
+        match word(text).as_str() {
             "proxy" | STANDALONE => Some(Redirect::Proxy),
             "moved" => Some(Redirect::Moved),
             "cluster" => Some(Redirect::Cluster),
@@ -515,7 +515,7 @@ impl Describe for Certificates {
 
 impl Kind<ClientCertificates> for Certificates {
     fn read(&self, text: &str) -> Option<ClientCertificates> {
-        match text.trim() {
+        match word(text).as_str() {
             "no" => Some(ClientCertificates::No),
             "optional" => Some(ClientCertificates::Optional),
             "yes" => Some(ClientCertificates::Yes),
@@ -572,7 +572,7 @@ impl Describe for Filter {
 impl Kind<String> for Filter {
     fn read(&self, text: &str) -> Option<String> {
         // `tracing` takes a single unknown word as the name of a module, and would silence all other modules.
-        let known = ["error", "warn", "info", "debug", "trace", "off"].contains(&text.trim());
+        let known = ["error", "warn", "info", "debug", "trace", "off"].contains(&word(text).as_str());
         let filter = text.contains(['=', ':']) && tracing_subscriber::EnvFilter::try_new(text).is_ok();
         (known || filter).then(|| text.trim().to_owned())
     }
@@ -605,7 +605,8 @@ impl Describe for Peers {
     }
 
     fn allowed(&self) -> String {
-        "HOST:PORT or a multiaddr such as /dns4/db1/tcp/7901, several separated by commas".into()
+        "HOST:PORT, a local PORT or a multiaddr such as /dns4/db1/tcp/7901, several separated by commas"
+            .into()
     }
 
     fn shape(&self) -> Shape {
@@ -616,7 +617,9 @@ impl Describe for Peers {
 impl Kind<Vec<String>> for Peers {
     fn read(&self, text: &str) -> Option<Vec<String>> {
         let peers = text.split(',').map(str::trim).filter(|peer| !peer.is_empty());
-        peers.map(|peer| Self::is_peer(peer).then(|| peer.to_owned())).collect()
+        let whole =
+            |peer: &str| peer.parse::<u16>().map_or_else(|_| peer.to_owned(), |it| format!("127.0.0.1:{it}"));
+        peers.map(whole).map(|peer| Self::is_peer(&peer).then_some(peer)).collect()
     }
 
     fn show(&self, value: &Vec<String>) -> Option<Value> {
@@ -659,4 +662,9 @@ impl Kind<Vec<u16>> for DatabaseNumbers {
     fn read_all(&self, texts: &[String]) -> Option<Vec<u16>> {
         self.read(&texts.join(","))
     }
+}
+
+/// Returns a keyword in the spelling that the settings compare.
+pub(super) fn word(text: &str) -> String {
+    text.trim().to_ascii_lowercase()
 }

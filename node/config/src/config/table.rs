@@ -188,7 +188,7 @@ macro_rules! settings {
                     _ => return None,
                 }
                 if key == REDIRECT {
-                    self.hides_cluster = text.trim() == STANDALONE;
+                    self.hides_cluster = super::kind::word(text) == STANDALONE;
                 }
                 Some(())
             }

@@ -65,7 +65,8 @@ impl ToolTasks {
     pub(super) fn running(&self) -> Vec<Task> {
         let all = self.0.lock();
         let running = all.values().filter(|tool| tool.reported.elapsed() < SILENCE);
-        let running = running.filter(|tool| tool.task.partitions_done < tool.task.partitions_total);
+        // A task that counts no partitions reports 0 of 0.
+        let running = running.filter(|tool| tool.task.partitions_done < tool.task.partitions_total.max(1));
         running.map(ToolTask::show).collect()
     }
 }

@@ -23,6 +23,8 @@ fn operator_browses_keys_approves_a_plan_and_outlasts_the_asked_node() {
         command.args(["--addr", &cluster.node(0)?.addr(), "--interval", "200"]).current_dir(folder.path());
         let mut top = Terminal::start(command, 120, 40)?;
         top.wait_for("● live", STEP).await?;
+        let clients: String = cluster.node(0)?.client().await?.ask(redis::cmd("CLIENT").arg("LIST")).await?;
+        ensure!(clients.contains("lib-name=casktop"), "{clients}");
         browse(cluster, &top).await?;
         approve(cluster, &top).await?;
 

@@ -262,3 +262,19 @@ fn clocks_that_differ_are_refused_in_both_directions() {
         Ok(())
     });
 }
+
+#[test]
+fn follower_is_a_task_that_an_operator_can_cancel() {
+    with_node(async |node, _| {
+        let Redis { server, .. } = &mut Redis::start(PROMPT).await?;
+        let mut follower =
+            Follower::following(&node.addr, &format!("import redis://{}", server.addr)).await?;
+        let id = eventually("the task is shown", LIMIT, async || {
+            let task = node.client.tasks().await?.into_iter().find(|task| task.kind == "import");
+            task.map(|task| task.id).ok_or_else(|| anyhow::anyhow!("nothing is running"))
+        })
+        .await?;
+        node.caskctl(0, &["tasks", "--cancel", &id]).await?;
+        follower.ends(2, "an operator cancelled it").await
+    });
+}

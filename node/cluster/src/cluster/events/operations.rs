@@ -2,10 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use caskade_api::databases::{Databases, Move};
+
 use super::partitions::STEP;
 use super::{Differences, Kind, Severity, counted};
 use crate::cluster::operations::Promotion;
-use crate::documents::{DocumentName, SharedSettings};
+use crate::databases::Numbering;
+use crate::documents::{Document, DocumentName, SharedSettings};
 use crate::id::{Epoch, NodeId, Partition};
 
 /// Maximum number of nodes with an event each for the same fact; beyond it, one event summarizes all.
@@ -74,6 +77,13 @@ impl Differences<'_> {
         if old.manual_rebalance != new.manual_rebalance {
             let what = if new.manual_rebalance { "wait for a rebalance" } else { "receive data at once" };
             self.report(Severity::Info, Kind::Plan, None, format!("nodes that join {what}"));
+        }
+        let texts = [old, new].map(|state| state.documents.get(&DocumentName::DATABASES));
+        let read = |text: Option<&Document>| text.map(Numbering::read).unwrap_or_default().databases;
+        if texts[0] != texts[1]
+            && let Some(step) = step_of_move(&read(texts[0]), &read(texts[1]))
+        {
+            self.report(Severity::Info, Kind::Admin, None, step);
         }
         let of_operators =
             new.documents.iter().filter(|(name, _)| !matches!(name, DocumentName::Part { .. }));
@@ -154,4 +164,18 @@ fn sums(promotions: &[(Partition, Promotion)]) -> String {
         sum(|promotion| promotion.source_digest),
         sum(|promotion| promotion.target_digest)
     )
+}
+
+/// Describes the step that a move has taken between two states, if it has.
+fn step_of_move(former: &Databases, present: &Databases) -> Option<String> {
+    let step = present.moving().or(former.moving()).filter(|_| former.moving() != present.moving());
+    let Move { database, spare, is_switched, .. } = step?;
+    let placement = |number| if present.is_together(number) { "kept together" } else { "spread" };
+    Some(match (present.moving().is_some(), is_switched) {
+        (true, false) => {
+            format!("database {database} is copied into database {spare}, to be {}", placement(spare))
+        }
+        (true, true) => format!("clients use the new copy of database {database}"),
+        (false, _) => format!("the move of database {database} has ended: it is {}", placement(database)),
+    })
 }

@@ -28,7 +28,7 @@ const CHANGES: &[(&str, &[&str])] = &[
     ("cask.backup", &[]),
     ("cask.commit", &[]),
     ("cask.config", &["set", "reset", "save", "unsave"]),
-    ("cask.databases", &["together", "spread", "limit", "move", "pause", "switch", "end"]),
+    ("cask.databases", &["together", "spread", "limit", "move"]),
     ("cask.drain", &[]),
     ("cask.giveup", &["confirm"]),
     ("cask.plan", &["pause", "resume", "abort", "throttle", "auto", "stage", "unstage"]),

@@ -13,6 +13,7 @@ use super::config::{NewValues, all, failed, read_changes, read_name};
 use super::context::{Context, Handled, Reply, later};
 use super::parameter::Parameter;
 use super::sources::{refresh, share};
+use crate::config::{self, Changes, SETTINGS};
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
 use crate::frontend::resp::state::ServerState;
@@ -55,12 +56,18 @@ fn get(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     };
     let all = all(server, 0);
     let tuned = server.tuned.lock();
+    let own = BTreeMap::from_iter(config::pairs(&tuned.configured.node));
+    let is_founded =
+        |name: &str| SETTINGS.iter().any(|it| it.key == name && it.changes() == Changes::AtFounding);
     let with_source = |(name, value): (String, String)| {
         let shown = match Parameter::named(&name) {
             Some(parameter) => SettingValue {
                 value: parameter.value_in(&tuned.in_effect, &server.slowlog),
                 source: tuned.value(parameter).1,
             },
+            None if is_founded(&name) && own.get(&name) != Some(&value) => {
+                SettingValue { value, source: "state of the cluster".to_owned() }
+            }
             None => {
                 let source = tuned.configured.node.source(&name);
                 SettingValue { value, source: source.map_or_else(|| "fixed".to_owned(), ToString::to_string) }
