@@ -11,7 +11,8 @@ pub enum Grammar {
     Set,
     Msetex,
     Getex,
-    /// A command that has succeeded. Servers differ in the conditions that they combine.
+    /// A command that has succeeded. Servers differ in the conditions that they combine, and rewrite only one
+    /// of several times.
     Logged,
 }
 
@@ -34,7 +35,7 @@ impl<'a> SetOptions<'a> {
         while let Some(word) = words.next() {
             let is_free = is_logged || it.condition == Condition::Always && grammar != Grammar::Getex;
             let fits = |unit: &Unit| !it.is_timeless && it.time.is_none_or(|(former, _)| former == *unit);
-            if let Some(unit) = Unit::of_option(word).filter(fits) {
+            if let Some(unit) = Unit::of_option(word).filter(|unit| is_logged || fits(unit)) {
                 it.time = Some((unit, words.next().ok_or_else(syntax_error)?));
             } else if is(word, "nx") && (is_free || it.condition == Condition::Absent) {
                 it.condition = Condition::Absent;
