@@ -195,9 +195,9 @@ fn whole(status: &Status, nodes: usize) -> Result<()> {
         status.partitions_under_replicated
     );
     ensure!(status.partitions_moving == 0, "{id}: {} moving", status.partitions_moving);
-    // A scrub begins again and again.
-    let all_scrubs = status.tasks.iter().all(|task| task.kind == "scrub");
-    ensure!(all_scrubs, "{id}: tasks {:?}", status.tasks);
+    // A scrub begins again and again, and an import is a client that follows until its switch.
+    let are_endless = status.tasks.iter().all(|task| task.kind == "scrub" || task.kind == "import");
+    ensure!(are_endless, "{id}: tasks {:?}", status.tasks);
     Ok(())
 }
 
