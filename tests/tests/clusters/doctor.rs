@@ -118,7 +118,7 @@ const PLANTED: &[(&str, Plant)] = &[
         of.at(1, "CASK.STATUS", "")?["rolled_back"] = json!({"count": 1, "keys": ["\"key\""], "age_s": 9});
         Ok(())
     }),
-    ("writes-refused", |of| of.set("min_replicas_to_write", "2")),
+    ("writes-refused", |of| (0..3).try_for_each(|node| of.set_at(node, "min_replicas_to_write", "2"))),
     ("node-down", |of| of.status("/members/1/state", &json!("down"))),
     ("node-silent", |of| of.row("report_age_ms", &json!(60_000))),
     ("node-unreachable", |of| {
