@@ -23,6 +23,9 @@ from .servers import Cluster, Servers, start_peer, start_redis, start_replicated
 
 Function = Callable[..., None]
 
+# The flags of a cluster whose databases have each placement.
+PLACEMENTS = {"spread": "", "together": "--together 0,1,2,3"}
+
 
 @dataclass(frozen=True)
 class Case:

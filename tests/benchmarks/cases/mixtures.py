@@ -71,15 +71,19 @@ ROWS: dict[str, tuple[str, Load]] = {
 }
 
 
-def compare(run: Run, sides: Sequence[Servers], rows: Sequence[tuple[str, Load]], rounds: int, sizes: Sizes) -> None:
-    """Fills both sides, and prints a row for each load."""
+def compare(
+    run: Run, sides: Sequence[Servers], rows: Sequence[tuple[str, Load]], rounds: int, sizes: Sizes
+) -> dict[str, float]:
+    """Fills both sides, and prints a row for each load. Returns the ratios of throughput by label."""
     # `pipe` would wait until the servers are idle, which six nodes on a busy machine never seem to be.
     for servers in sides:
         connection = servers.connect()
         for command in strings(range(sizes.keys), batch=200):
             connection.ask(*command)
-    for label, load in rows:
-        run.ratios(label, [(load(sides[0], sizes), load(sides[1], sizes)) for _ in range(rounds)])
+    return {
+        label: run.ratios(label, [(load(sides[0], sizes), load(sides[1], sizes)) for _ in range(rounds)])
+        for label, load in rows
+    }
 
 
 @case("cc", "redis-server-8", "node:bullmq", seconds=1.0, keys=200, clients=6)

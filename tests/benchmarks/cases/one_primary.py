@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from ..case import Run, case
+from ..case import Run, case, span
 from ..client import Connection
 from ..delays import SlowSyncs
 from ..servers import Cluster, Servers
@@ -44,4 +44,8 @@ def one_primary(
     syncs.delay(delay_ms)
     run.comparison("Redis with a replica")
     chosen = [row for key, row in ROWS.items() if key in rows]
-    mixtures.compare(run, sides, chosen, rounds, mixtures.Sizes(keys, clients, seconds))
+    ratios = mixtures.compare(run, sides, chosen, rounds, mixtures.Sizes(keys, clients, seconds))
+    queue = ratios.pop("BullMQ", None)
+    if ratios and queue is not None:
+        text = f"GET and SET {span(ratios.values())}, BullMQ {queue:.1f} times Redis with a replica"
+        run.headlines.append((f"one primary, with {delay_ms} ms more for each sync", text))

@@ -9,7 +9,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 
-from ..case import Run, case
+from ..case import PLACEMENTS, Run, case
 from ..client import Command, Connection, ReplyError
 from ..closed_loop import ClosedLoop, allow_connections
 from ..processes import RUN_S_MAX, Failure, spawn, wait_until
@@ -49,7 +49,7 @@ KEY_KINDS: dict[str, tuple[str, Callable[[int, int, int], Pipelines]]] = {
 }
 
 
-@case(connections=(5, 20), depths=(16,), seconds=0.5, warm_up=0.2)
+@case(connections=(5, 20), depths=(16,), key_kinds=("zipf",), seconds=0.5, warm_up=0.2)
 def crowds(
     run: Run,
     *,
@@ -58,18 +58,20 @@ def crowds(
     key_kinds: tuple[str, ...] = tuple(KEY_KINDS),
     seconds: float = WINDOW_S,
     warm_up: float = WARM_UP_S,
+    placements: tuple[str, ...] = tuple(PLACEMENTS),
 ) -> None:
     """The rate of pipelined INCR on three nodes, as clients are added. Fails on an error, or below half the peak."""
     allow_connections(max(connections))
     run.table("pipeline", *(f"{count:,} clients" for count in connections), "lowest ÷ peak", "errors")
     failures = []
-    for kind, depth in itertools.product(key_kinds, depths):
+    for placement, kind, depth in itertools.product(placements, key_kinds, depths):
         keys, draw = KEY_KINDS[kind]
-        label = f"{depth} INCR of {keys}"
+        label = f"{depth} INCR of {keys}, {placement}"
         rates = []
         errors = 0
         for count in connections:
-            load = ClosedLoop(run.stack, run.caskade(3).ports, (draw(client, count, depth) for client in range(count)))
+            ports = run.caskade(3, PLACEMENTS[placement]).ports
+            load = ClosedLoop(run.stack, ports, (draw(client, count, depth) for client in range(count)))
             load.run(warm_up)
             began = time.monotonic()
             earlier_errors = load.errors.total()

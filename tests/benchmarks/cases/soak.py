@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple, TextIO
 
-from ..case import Run, case
+from ..case import PLACEMENTS, Run, case
 from ..client import Connection
 from ..mixed_load import REPLY_S_MAX, MixedLoad
 from ..pages import ROOT
@@ -165,16 +165,16 @@ class Soak:
             run.shortfalls += [f"no level for {gauge.name} in the third '{title}'" for title in rising]
 
 
-def start(run: Run, clients: int, keys: int) -> tuple[Cluster, MixedLoad]:
-    cluster = run.caskade(3, FLAGS)
+def start(run: Run, placement: str, clients: int, keys: int) -> tuple[Cluster, MixedLoad]:
+    cluster = run.caskade(3, f"{FLAGS} {PLACEMENTS[placement]}")
     load = MixedLoad(cluster.ports[:ABSENT], clients, keys)
     run.stack.callback(load.stopping.set)
     return cluster, load
 
 
-def highest_rate(run: Run, clients: int, keys: int, seconds: float) -> float:
+def highest_rate(run: Run, placement: str, clients: int, keys: int, seconds: float) -> float:
     """Returns the writes a second that a cluster of its own takes, once its merges and evictions have begun."""
-    _cluster, load = start(run, clients, keys)
+    _cluster, load = start(run, placement, clients, keys)
     load.start(0)
     time.sleep(seconds / 3)
     began = time.monotonic()
@@ -202,15 +202,16 @@ def soak(
     warm_up: float = 45.0,
     clients: int = 16,
     keys: int = 100_000,
+    placement: str = "spread",
     log: str = "target/speed/soak.jsonl",
 ) -> None:
     """Three nodes at 0.8 of their highest rate, one away for a third. Fails on a loss, or a figure without a level."""
     log_path = ROOT / log
     log_path.parent.mkdir(parents=True, exist_ok=True)
     with log_path.open("w") as log_file:
-        highest = highest_rate(run, clients, keys, warm_up)
+        highest = highest_rate(run, placement, clients, keys, warm_up)
         run.note(f"The highest rate is {highest:,.0f} writes a second.")
-        cluster, load = start(run, clients, keys)
+        cluster, load = start(run, placement, clients, keys)
         run.stack.callback(keep_logs, cluster, log_path)
         watcher = Soak(cluster, load, log_file)
         load.start(SHARE_OF_HIGHEST_RATE * highest)
