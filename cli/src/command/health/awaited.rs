@@ -129,7 +129,8 @@ impl Answers {
             let is_damaged =
                 any_up(|row| row.damaged_partitions > 0) && status.partitions_under_replicated > 0;
             // These tasks can last for days, and heal nothing.
-            let is_idle = status.tasks.iter().all(|task| task.kind == "import" || task.kind == "move");
+            let is_idle =
+                status.tasks.iter().all(|task| task.kind == "import" || task.kind == "move-database");
             return is_damaged.then(|| Obstacle::of_process(REGAIN_RECORDS, is_idle));
         }
         if any_up(|row| row.clock_offset_ms.is_some_and(|off| off.unsigned_abs() > CLOCK_OFFSET_MS_MAX)) {
