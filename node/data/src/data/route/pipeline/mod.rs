@@ -6,6 +6,7 @@
 
 mod here;
 mod item;
+mod permits;
 mod reads;
 mod running;
 mod slice;

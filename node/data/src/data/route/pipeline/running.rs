@@ -8,6 +8,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use caskade_engine::slots::partition_of;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -288,12 +289,18 @@ impl Running {
                 all.extend(steps.steps.drain(..));
             }
         }
+        let steps = all.len();
         let operation = Arc::new(as_one(all));
-        let ticket = match self.committer().filter(|_| way == Way::KeyQueue) {
-            Some(committer) => committer.router.submit_in_run(Arc::clone(&operation)),
-            None => self.sequencer.store.submit((*operation).clone()),
+        let sequencer = &*self.sequencer;
+        let piece = || async { sequencer.store.submit((*operation).clone()).wait().await };
+        let answer = match &sequencer.committer {
+            Some(it) if way == Way::KeyQueue => it.router.submit_in_run(Arc::clone(&operation)).wait().await,
+            Some(it) => {
+                let permits = &sequencer.permits[usize::from(partition_of(&operation.key))];
+                Box::pin(permits.run(steps, it.shared.live.request_timeout_ms(), piece())).await
+            }
+            None => piece().await,
         };
-        let answer = ticket.wait().await;
         if let Ok(Outcome::Transaction(Some(outcomes))) = answer {
             self.answer(Done { outcomes, ..Done::default() }, Vec::new());
             return Ok(());
