@@ -56,10 +56,11 @@ impl Shared {
         fits_disk && records.saturating_mul(RECORD_MEMORY_BYTES) < self.memory.own().memory_for_copies()
     }
 
+    /// A waiting stand-in counts, because its primary may learn of the rebuild first and ask for room.
     fn is_copied(&self, partition: Partition) -> bool {
         let state = &self.view.load().state;
         let own = state.partition(partition).and_then(|entry| entry.replica(self.node));
-        own.is_some_and(|own| own.role == ReplicaRole::Syncing && !own.is_waiting_stand_in())
+        own.is_some_and(|own| own.role == ReplicaRole::Syncing)
     }
 
     fn end_reservations(&self) {
