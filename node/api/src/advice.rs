@@ -85,15 +85,17 @@ pub fn for_down_node(lost: &MemberStatus, status: &Status, nodes: &Nodes) -> Str
     }
     let start = start_in_place_of(lost, 0, status);
     let command = replace(&quoted(given_name(lost).unwrap_or(&lost.client_addr)));
+    let in_place = match status.protocol {
+        5.. => {
+            "\nif only its disk is lost, start it as before with an empty data directory: it then takes its \
+                place without a command"
+        }
+        _ => "",
+    };
     let mut steps = format!(
-        "{restart}\nif it is lost for good, {start}\nwhen the new node is ready, give it the place of the \
-         lost one: {command}"
+        "{restart}{in_place}\nif it is lost for good, {start}\nwhen the new node is ready, give it the place \
+         of the lost one: {command}"
     );
-    if status.protocol >= 5 {
-        steps.push_str(
-            "\nor start it as before with an empty data directory: it then takes its place without a command",
-        );
-    }
     if data_nodes(status) > usize::from(status.replication_factor) {
         steps.push_str(&format!("\nor continue with one node fewer: {remove}"));
     }
