@@ -104,6 +104,14 @@ pub struct Task {
     pub eta_s: Option<f64>,
 }
 
+impl Task {
+    /// Returns whether a `caskctl` runs it. Such a task can last for days, and restores no copy.
+    #[doc(hidden)]
+    pub fn is_of_tool(&self) -> bool {
+        matches!(self.kind.as_str(), "import" | "move-database")
+    }
+}
+
 /// `CASK.TASK REPORT`: what an operator wants a backup or restore to do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

@@ -8,7 +8,7 @@ use caskade_api::advice::{self, FREE_SPACE, REGAIN_MAJORITY, REGAIN_PRIMARIES, R
 use caskade_api::pressure::{FREE_MEMORY, MAKE_ROOM, MemoryState};
 use caskade_api::{
     CLOCK_OFFSET_MS_MAX, Condition, DISK_OVERDUE, Health, MemberStatus, NodeCondition, NodeRow, Nodes,
-    PartitionView, RingView, Status,
+    PartitionView, RingView, Status, Task,
 };
 
 use crate::args::{Awaited, WaitCommand};
@@ -128,9 +128,7 @@ impl Answers {
             // A damaged store is no source of copies (rule R4).
             let is_damaged =
                 any_up(|row| row.damaged_partitions > 0) && status.partitions_under_replicated > 0;
-            // These tasks can last for days, and heal nothing.
-            let is_idle =
-                status.tasks.iter().all(|task| task.kind == "import" || task.kind == "move-database");
+            let is_idle = status.tasks.iter().all(Task::is_of_tool);
             return is_damaged.then(|| Obstacle::of_process(REGAIN_RECORDS, is_idle));
         }
         if any_up(|row| row.clock_offset_ms.is_some_and(|off| off.unsigned_abs() > CLOCK_OFFSET_MS_MAX)) {
@@ -326,7 +324,7 @@ fn lacks_space(row: &NodeRow) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use caskade_api::{PlanStatus, RingShare, Task};
+    use caskade_api::{PlanStatus, RingShare};
 
     use super::*;
 
@@ -418,6 +416,8 @@ mod tests {
                 |of| {
                     of.nodes.nodes[1].damaged_partitions = 1;
                     of.status.partitions_under_replicated = 1;
+                    let task = |kind: &str| Task { kind: kind.into(), ..Task::default() };
+                    of.status.tasks = vec![task("import"), task("move-database")];
                 },
                 REGAIN_RECORDS,
             ),

@@ -19,7 +19,7 @@ impl Addr {
 }
 
 impl Client {
-    /// Returns the spare database of a move. For a user who may not ask, there is none.
+    /// Returns the spare database of a move. Without the right to ask for it, a tool cannot hide it.
     pub(crate) async fn spare(&mut self) -> Result<Option<u16>, ClientError> {
         match self.databases().await {
             Err(error) if error.is_not_offered() => Ok(None),
