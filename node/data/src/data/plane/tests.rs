@@ -22,9 +22,12 @@ use crate::kv::{self, Action, Condition, ExpiryPolicy, Failure, Outcome, Step, T
 use crate::net::{Class, Done, NetStats, Refusals, Transport, wire};
 
 mod copied_directories;
+mod crowds;
 mod former_appends;
+mod guessed_time;
 mod history;
 mod reads;
+mod reservations;
 mod unread;
 
 /// Peers whose calls the test answers.

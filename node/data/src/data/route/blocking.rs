@@ -119,6 +119,9 @@ impl Blocking {
         if planted(Mutation::PopWithoutReceipt) {
             return (router.submit(operation).wait().await, None);
         }
+        if let Err(failure) = router.shared.await_time().await {
+            return (Err(failure), None);
+        }
         while passed.len() < PASSED_LANES_MAX {
             let mut operation = operation.clone();
             let (Some(lane), Action::Once(once)) =

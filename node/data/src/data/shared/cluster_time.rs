@@ -1,6 +1,7 @@
 //! This node's estimate of cluster time, and its record on disk.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use caskade_engine::replicated::Store;
 use parking_lot::Mutex;
@@ -9,12 +10,15 @@ use super::Shared;
 use crate::cluster::time::{ClusterClock, TimeRecord, TimeReport};
 use crate::data::numbers::read_metadata;
 use crate::host::{Host, blocking};
+use crate::kv::Failure;
 
 /// Name of the engine's metadata entry with the record.
 const NAME: &str = "cluster-time";
 /// Distance from the estimate beyond which a shown time no longer counts, in microseconds. It may stem from a
 /// guess.
 const SHOWN_WITHIN_US: u64 = 1_000_000;
+/// Pause between two checks of a request whether cluster time has arrived.
+const GUESS_PAUSE_MS: u64 = 50;
 
 /// This node's estimate of cluster time.
 #[doc(hidden)]
@@ -117,6 +121,31 @@ impl ClusterTime {
 }
 
 impl Shared {
+    /// Returns whether this node only guesses cluster time, as from a reboot until its first lease.
+    pub(crate) fn guesses_time(&self) -> bool {
+        !self.lease.is_held() && self.time.clock.lock().is_guess()
+    }
+
+    /// Waits until this node may decide expiries. A guess can be wrong by months.
+    ///
+    /// # Errors
+    /// The request time-out has passed.
+    pub(crate) async fn await_time(&self) -> Result<(), Failure> {
+        let mut waited_ms = 0;
+        while self.guesses_time() {
+            if waited_ms >= self.live.request_timeout_ms() {
+                return Err(Failure::Refused(format!(
+                    "this node has not received cluster time since its start (waited {waited_ms} ms); \
+                     nothing was done; retry; `caskctl status` shows which nodes are down{}",
+                    self.lease.missing_reason()
+                )));
+            }
+            tokio::time::sleep(Duration::from_millis(GUESS_PAUSE_MS)).await;
+            waited_ms += GUESS_PAUSE_MS;
+        }
+        Ok(())
+    }
+
     /// Returns the time in the history for a write that no client sent; `None` if each copy chooses its own.
     pub(crate) fn history_time_ms(&self) -> Option<u64> {
         let gives_times = self.engine.keeps_history() && self.state().uses_protocol_2();

@@ -3,9 +3,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use caskade_engine::slots::all_partitions;
+
 use super::contention::Contention;
 use super::counts::Counters;
 use super::forgets::Forgets;
+use super::permits::Permits;
 use super::recent::RecentWrites;
 use crate::data::route::forward::router::Router;
 use crate::data::route::read::reader::Reader;
@@ -24,6 +27,8 @@ pub(crate) struct Committer {
     pub(crate) counters: Counters,
     pub(super) forgets: Forgets,
     pub(super) recent: RecentWrites,
+    /// By partition.
+    pub(super) permits: Box<[Permits]>,
     attempts: AtomicU64,
 }
 
@@ -37,6 +42,7 @@ impl Committer {
             counters: Counters::default(),
             forgets: Forgets::default(),
             recent: RecentWrites::default(),
+            permits: all_partitions().map(|_| Permits::new()).collect(),
             attempts: AtomicU64::new(0),
             router,
         }

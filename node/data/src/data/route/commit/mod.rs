@@ -3,7 +3,7 @@
 //! A transaction locks keys by a [`hold`], within the limits of [`contention`], and spares round trips by
 //! [`guesses`]. It commits by [`two_phase`] after [`staged`] pages, and in [`parallel`] if it can. It sends
 //! its messages in [`rounds`], leaves [`forgets`] to later ones, and may stay [`unfinished`]. [`counts`]
-//! shows all that.
+//! shows all that. A transaction of one partition needs only [`permits`].
 
 pub(super) mod committer;
 pub(super) mod contention;
@@ -13,6 +13,7 @@ mod guesses;
 pub(super) mod hold;
 pub(super) mod ordered;
 mod parallel;
+pub(super) mod permits;
 mod placement;
 mod recent;
 pub(super) mod rounds;

@@ -7,12 +7,13 @@ use futures::future::join_all;
 
 use super::groups::Member;
 use super::store::Driver;
-use super::work::{Done, Ended, Part, Piece, Work};
+use super::work::{Done, Ended, Part, Piece, Presence, Work};
 use super::workspace::Abort;
 use crate::data::cells::Cells;
 use crate::data::heal::Healer;
 use crate::data::route::commit::committer::Committer;
 use crate::data::route::commit::ordered::Fate;
+use crate::data::route::commit::permits::is_short;
 use crate::data::route::forward::router::Router;
 use crate::data::shared::full;
 use crate::exchange::{AnswerSender, Ticket, abandoned};
@@ -47,7 +48,13 @@ impl Driver {
         {
             let step = |part| if let Part::Step(step) = part { Some(step) } else { None };
             let steps = work.parts.into_iter().filter_map(step).collect();
-            let outcomes = self.submit(Transaction { watched: work.watched, steps }).await?;
+            let transaction = Transaction { watched: work.watched, steps };
+            let outcomes = match committer.filter(|_| !is_short(transaction.keys().count())) {
+                Some(committer) => {
+                    outcomes_of(self.submit_in_turn(committer, transaction, work.presence).wait().await?)?
+                }
+                None => self.submit(transaction).await?,
+            };
             return Ok(outcomes.map(|outcomes| Done { outcomes, ..Done::default() }));
         }
         let Some(committer) = committer else { return self.execute_locked(work).await };
@@ -79,12 +86,34 @@ impl Driver {
 
     async fn order(&self, work: Arc<Work>, piece: Piece) -> Ended {
         check_step_count(work.parts.len())?;
+        if let Some(committer) = self.site.committer() {
+            committer.shared.await_time().await?;
+        }
         let (member, ended) = Member::new(work, piece);
         match self.site.committer() {
             Some(committer) => self.enqueue(committer, member),
             None => self.execute_on_bare_store(member).await,
         }
         ended.await.unwrap_or_else(|_| Err(abandoned().into()))
+    }
+
+    /// Queues a transaction of one partition. It gets a task, so that a stalled client keeps no permits.
+    fn submit_in_turn(
+        &self,
+        committer: &Arc<Committer>,
+        transaction: Transaction,
+        presence: Option<Presence>,
+    ) -> Ticket {
+        let key = transaction.keys().next().cloned().unwrap_or_default();
+        let operation = Operation { key, action: Action::Transaction(transaction) };
+        let (sender, answer) = AnswerSender::new();
+        let store = Arc::clone(&self.store);
+        let queue = Arc::clone(committer);
+        committer.shared.host.spawn(async move {
+            let has_left = || presence.as_ref().is_some_and(Presence::has_ended);
+            sender.send(queue.in_turn(operation, has_left, |it| store.submit(it)).await);
+        });
+        Ticket::Waiting { answer, ordered: false }
     }
 
     /// Executes a transaction of steps alone: at its primary, if its keys are of one partition.

@@ -119,6 +119,10 @@ impl Receipts {
         if !fits || incarnation == 0 || !self.shared.view.load().state.uses_protocol_2() {
             return None;
         }
+        // Its expiry would be a guess, too.
+        if self.shared.guesses_time() {
+            return None;
+        }
         let partition = partition_of(key);
         // A pop that is not settled blocks its lane, and must not cost another write its receipt.
         let (lanes, kind) = if undo.is_some() { (&self.lanes_of_pops, 'p') } else { (&self.lanes, '.') };

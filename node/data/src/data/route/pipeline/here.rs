@@ -7,10 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use caskade_engine::slots::all_partitions;
 
 use super::item::impossible;
-use super::permits::Permits;
 use crate::data::cells::Reply;
 use crate::data::execute::Executed;
 use crate::data::route::commit::committer::Committer;
@@ -29,15 +27,12 @@ pub struct Sequencer {
     /// Executes single commands, and may answer reads without a lease.
     pub(super) store: Arc<dyn Store>,
     pub(super) host: Host,
-    /// By partition.
-    pub(super) permits: Box<[Permits]>,
 }
 
 impl Sequencer {
     /// Creates it for the clients of a store.
     pub fn new(driver: Driver, store: Arc<dyn Store>, host: Host) -> Arc<Self> {
-        let permits = all_partitions().map(|_| Permits::new()).collect();
-        Arc::new(Self { committer: driver.site.committer().cloned(), driver, store, host, permits })
+        Arc::new(Self { committer: driver.site.committer().cloned(), driver, store, host })
     }
 
     /// Executes an operation on this node, if it ends at once or enters the log of the only copies. Its

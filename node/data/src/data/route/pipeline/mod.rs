@@ -6,7 +6,6 @@
 
 mod here;
 mod item;
-mod permits;
 mod reads;
 mod running;
 mod slice;

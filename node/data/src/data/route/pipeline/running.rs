@@ -8,7 +8,6 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use caskade_engine::slots::partition_of;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -17,6 +16,7 @@ use super::item::{Item, Results, Steps, What, as_one, behind_failure, impossible
 use super::reads::Unchecked;
 use super::unpublished::Unpublished;
 use crate::data::route::commit::committer::Committer;
+use crate::data::route::commit::permits::is_short;
 use crate::data::route::driver::{Abort, Done, Part, Piece, Presence, Work};
 use crate::data::route::way::{Kind, Way, next_piece};
 use crate::kv::{Action, ActionError, Answer, Failure, Outcome};
@@ -292,14 +292,18 @@ impl Running {
         let steps = all.len();
         let operation = Arc::new(as_one(all));
         let sequencer = &*self.sequencer;
-        let piece = || async { sequencer.store.submit((*operation).clone()).wait().await };
         let answer = match &sequencer.committer {
-            Some(it) if way == Way::KeyQueue => it.router.submit_in_run(Arc::clone(&operation)).wait().await,
-            Some(it) => {
-                let permits = &sequencer.permits[usize::from(partition_of(&operation.key))];
-                Box::pin(permits.run(steps, it.shared.live.request_timeout_ms(), piece())).await
+            Some(it) if way == Way::KeyQueue && is_short(steps) => {
+                it.router.submit_in_run(Arc::clone(&operation)).wait().await
             }
-            None => piece().await,
+            Some(it) => {
+                let start = |operation| match way {
+                    Way::KeyQueue => it.router.submit_in_run(Arc::new(operation)),
+                    _ => sequencer.store.submit(operation),
+                };
+                Box::pin(it.in_turn((*operation).clone(), || self.flow.presence.has_ended(), start)).await
+            }
+            None => sequencer.store.submit((*operation).clone()).wait().await,
         };
         if let Ok(Outcome::Transaction(Some(outcomes))) = answer {
             self.answer(Done { outcomes, ..Done::default() }, Vec::new());
