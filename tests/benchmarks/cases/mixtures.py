@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from ..case import Run, case
+from ..case import Run, case, span
 from ..client import REPLY_S_MAX, Command
 from ..closed_loop import STAMP, ClosedLoop
 from ..delays import SlowSyncs
@@ -66,7 +66,6 @@ ROWS: dict[str, tuple[str, Load]] = {
     "in_turn": ("GET and SET in turn, 16 commands", pipelines(*["GET", "SET"] * 8)),
     "sets": ("16 SET", pipelines(*["SET"] * 16)),
     "gets": ("16 GET", pipelines(*["GET"] * 16)),
-    "bullmq": ("BullMQ", bullmq("bull")),
     "tagged": ("BullMQ with a hash tag in its prefix", bullmq("{bull}")),
 }
 
@@ -105,4 +104,9 @@ def mixtures(
         sides = other, run.caskade(nodes).servers()
     syncs.delay(delay_ms)
     run.comparison("Redis with a replica")
-    compare(run, sides, [row for key, row in ROWS.items() if key in rows], rounds, Sizes(keys, clients, seconds))
+    chosen = [row for key, row in ROWS.items() if key in rows]
+    ratios = compare(run, sides, chosen, rounds, Sizes(keys, clients, seconds))
+    ratios.pop(ROWS["tagged"][0], None)
+    if ratios:
+        label = f"pipelines of spread keys through any node, with {delay_ms} ms more for each sync"
+        run.headlines.append((label, f"{span(ratios.values())} times Redis with a replica"))

@@ -63,9 +63,7 @@ def forwarded(run: Run, *, rounds: int = 3, keys: int = KEYS) -> None:
     cluster = run.caskade(3)
     run.table("", "cluster clients", "through one node", "CPU", "throughput")
     sides = cluster.servers(routed=True), cluster.servers()
-    ratios = sets_and_gets(run, sides, rounds, keys, {16: (50_000, 250_000)})
-    label = "three nodes, pipelines through one of them"
-    run.headlines.append((label, f"{span(ratios)} times the rate of cluster clients"))
+    sets_and_gets(run, sides, rounds, keys, {16: (50_000, 250_000)})
 
 
 @case("redis-benchmark", "redis-server")

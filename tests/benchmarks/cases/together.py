@@ -109,7 +109,7 @@ def waits(run: Run, cluster: Cluster, victim: int, keys: int) -> list[float]:
 
 
 @case(keys=20_000, rounds=1)
-def together(run: Run, *, rounds: int = 3, keys: int = 10_000_000, copies: int = 2) -> None:
+def together(run: Run, *, rounds: int = 1, keys: int = 2_000_000, copies: int = 2) -> None:
     """Three nodes with database 0 spread or kept together. The killed node is the primary of the latter."""
     spread: list[list[float]] = []
     kept: list[list[float]] = []
