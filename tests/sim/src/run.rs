@@ -265,6 +265,10 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
         6 => 3 + (seed / OLD_PROTOCOLS_EVERY % 2) as u16,
         _ => 0,
     };
+    if asked == Profile::History {
+        // The first nodes need it at their start, or they receive their copies without a history.
+        settings.history_keep_s = 3600;
+    }
     if asked == Profile::Scripts {
         crate::resp::draw_settings(&mut rng, &mut settings);
     }

@@ -251,7 +251,9 @@ impl World {
         settings.rebuild_delay_ms = shape.rebuild_delay_ms;
         settings.protocol_max = if shape.is_old { 1 } else { settings.protocol_max };
         (settings.disk_low, settings.disk_minimum) = (Mark::Bytes(DISK_LOW), Mark::Bytes(DISK_MINIMUM));
-        settings.history_keep_s = HISTORY_KEEP_S[(seed % HISTORY_KEEP_S.len() as u64) as usize];
+        if settings.history_keep_s == 0 {
+            settings.history_keep_s = HISTORY_KEEP_S[(seed % HISTORY_KEEP_S.len() as u64) as usize];
+        }
         settings.tombstone_keep_s = TOMBSTONE_KEEP_S[(seed % TOMBSTONE_KEEP_S.len() as u64) as usize];
         // The budget of background work runs on real time, which no seed may depend on.
         settings.background_bytes_per_s = 0;
@@ -504,7 +506,6 @@ impl World {
 
     /// Lets the histories reach their size limit within seconds. Call it before the cluster has formed.
     pub(crate) fn keep_small_histories(&mut self) {
-        self.settings.history_keep_s = 3600;
         self.history_bytes_max = SMALL_HISTORY_BYTES_MAX;
     }
 
