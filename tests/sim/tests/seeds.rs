@@ -279,13 +279,16 @@ fn nothing_is_lost_in_a_database_that_is_kept_together() {
 /// 20081: a node that has just joined lists no keys of another database than 0.
 /// 87: the first nodes receive copies long before they serve clients, and need their history then.
 /// 8200004: a node that has rebooted with a wrong clock pops a job, and dies.
+/// 8300001: a move holds the source's writers while `--finish` watches for writes.
+/// 8300073: the answer to the creation of the standby's user is lost.
 #[test]
 fn seeds_that_have_found_a_bug_are_clean() {
     let mixed = ["10282", "11192", "11823"].map(|seed| ("mixed", seed));
     let collections = ["2051", "5046"].map(|seed| ("collections", seed));
     let resp = ["1032", "1082", "1149"].map(|seed| ("resp", seed));
+    let standby = ["8300001", "8300073"].map(|seed| ("standby", seed));
     let others = [("history", "87"), ("flush --together", "20081"), ("resp --together", "8200004")];
-    for (faults, seed) in mixed.into_iter().chain(collections).chain(resp).chain(others) {
+    for (faults, seed) in mixed.into_iter().chain(collections).chain(resp).chain(standby).chain(others) {
         run_clean(faults, seed, "1");
     }
 }

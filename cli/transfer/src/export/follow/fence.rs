@@ -10,7 +10,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::view::Scope;
 use crate::client::{Addr, Client, ClientError};
-use crate::faults::{patiently, request_of};
+use crate::faults::{cause, may_pass, patiently, request_of};
 use crate::members;
 use crate::output::note;
 
@@ -50,32 +50,34 @@ async fn has_own_users(client: &mut Client) -> Result<bool, ClientError> {
 
 /// Creates the user, and returns its password; `None` if the target allows no such user.
 pub(super) async fn create(target: &Addr, is_cluster: bool, user: &str) -> anyhow::Result<Option<String>> {
-    patiently("cannot create the user of the standby", async || try_create(target, is_cluster, user).await)
-        .await
-}
-
-async fn try_create(target: &Addr, is_cluster: bool, user: &str) -> anyhow::Result<Option<String>> {
-    let (mut client, password) = (Client::connect(target).await?, hex::encode(rand::random::<[u8; 32]>()));
-    let creating = async {
-        if is_cluster && has_own_users(&mut client).await? {
-            return Ok(false);
-        }
-        // This closes the connections of an earlier process, which a new password would not.
-        client.ask::<()>(cmd("ACL").arg("DELUSER").arg(user)).await?;
-        let hash = format!("#{}", hex::encode(Sha256::digest(&password)));
-        client.ask::<()>(cmd("ACL").arg(&["SETUSER", user, "on", &hash, "~*", "+@all"])).await.map(|()| true)
-    };
-    let reason = match creating.await {
+    let password = hex::encode(rand::random::<[u8; 32]>());
+    let reason = match try_create(target, is_cluster, user, &password).await {
         Ok(true) => return await_nodes(target, is_cluster, user, true).await.map(|()| Some(password)),
         Ok(false) => "its nodes have their users in files".to_owned(),
-        Err(error) if error.may_pass() => return Err(error.into()),
-        Err(error) => error.cause(),
+        Err(error) if may_pass(&error) => return Err(error),
+        Err(error) => cause(&error),
     };
     note(&format!(
         "cannot create the user {user} at {target}: {reason}; writing with the login of --to instead; before \
          you promote the target without --finish, revoke that login"
     ));
     Ok(None)
+}
+
+/// Repeats each step alone, so that a node which lists the user at the end has this password.
+async fn try_create(target: &Addr, is_cluster: bool, user: &str, password: &str) -> anyhow::Result<bool> {
+    let what = "cannot create the user of the standby";
+    let ask = async || Ok(has_own_users(&mut Client::connect(target).await?).await?);
+    if is_cluster && patiently(what, ask).await? {
+        return Ok(false);
+    }
+    // This closes the connections of an earlier process, which a new password would not.
+    delete(target, is_cluster, user).await?;
+    let hash = format!("#{}", hex::encode(Sha256::digest(password)));
+    let rules = ["SETUSER", user, "on", &hash, "~*", "+@all"];
+    patiently(what, async || Ok(Client::connect(target).await?.ask::<()>(cmd("ACL").arg(&rules)).await?))
+        .await?;
+    Ok(true)
 }
 
 /// Deletes the user, which closes its connections.

@@ -15,14 +15,25 @@ use super::state::{Identity, Moment, Phase};
 use super::writer::Writer;
 use super::{NO_SNAPSHOT, Standby, fence, kept};
 use crate::backup::setup::Part;
-use crate::client::Client;
+use crate::client::{Addr, Client};
 use crate::clock::{ServerClock, block_in_place};
-use crate::faults::{cause, may_pass};
+use crate::faults::{cause, may_pass, patiently};
 use crate::follow::changes::Changes;
 use crate::follow::directory::{Request, Verdict};
 use crate::follow::repairs::CLIENTS_WRITE;
 use crate::follow::time::QUIET;
 use crate::output::count;
+
+/// Waits while a move or a swap of databases holds the clients of the source, whose writers seem idle then.
+async fn await_release(source: &Addr) -> anyhow::Result<()> {
+    let asked = async {
+        let moving = Client::connect(source).await?.databases().await?.moving();
+        let database = source.in_database(moving.map_or(0, |moving| moving.database));
+        Client::connect(&database).await?.ask::<()>(&redis::cmd("DBSIZE")).await
+    };
+    // A node holds a command before it checks the right to it.
+    asked.await.or_else(|error| if error.is_not_offered() { Ok(()) } else { Err(error.into()) })
+}
 
 impl Standby {
     pub(super) async fn finish(&mut self, request: &Request) -> anyhow::Result<Verdict> {
@@ -101,6 +112,11 @@ impl Standby {
         self.adopt(moment).await?;
         self.push().await?;
         tokio::time::sleep(QUIET.saturating_sub(began.elapsed())).await;
+        patiently("waiting for the databases of the source", async || await_release(&self.source).await)
+            .await
+            .map_err(lost)?;
+        // The writes that were held run now.
+        tokio::time::sleep(QUIET / 2).await;
         self.copy.watch(Some(clock));
         let moment = self.pull().await;
         let write = self.copy.watch(None);
