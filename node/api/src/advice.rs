@@ -85,13 +85,14 @@ pub fn for_down_node(lost: &MemberStatus, status: &Status, nodes: &Nodes) -> Str
     }
     let start = start_in_place_of(lost, 0, status);
     let command = replace(&quoted(given_name(lost).unwrap_or(&lost.client_addr)));
-    let in_place = match status.protocol {
-        5.. => {
-            "\nif only its disk is lost, start it as before with an empty data directory: it then takes its \
-                place without a command"
-        }
-        _ => "",
-    };
+    // Its former settings may name no peer, as those of a founder do. It would then found a second cluster.
+    let in_place = live_peer(status).filter(|_| status.protocol >= 5).map_or_else(String::new, |peer| {
+        format!(
+            "\nif only its disk is lost, start it with its settings, an empty data directory and --bootstrap \
+             {}: it then takes its place without a command",
+            quoted(&peer)
+        )
+    });
     let mut steps = format!(
         "{restart}{in_place}\nif it is lost for good, {start}\nwhen the new node is ready, give it the place \
          of the lost one: {command}"
@@ -146,12 +147,17 @@ fn start_in_place_of(lost: &MemberStatus, weight: u32, status: &Status) -> Strin
     start(&flags, Ports::on_loopback(lost), status)
 }
 
-fn start(flags: &str, ports: Option<Ports>, status: &Status) -> String {
-    let flags = status.shared_flags.iter().fold(flags.to_owned(), |all, flag| all + " " + &quoted(flag));
+/// Returns the peer address of a member that is up.
+fn live_peer(status: &Status) -> Option<String> {
     let mut live: Vec<&MemberStatus> = status.members.iter().filter(|member| member.state == "up").collect();
     // The asked node runs for certain.
     live.sort_by_key(|member| member.id != status.node_id);
-    let Some(peer) = live.into_iter().find_map(peer_address) else {
+    live.into_iter().find_map(peer_address)
+}
+
+fn start(flags: &str, ports: Option<Ports>, status: &Status) -> String {
+    let flags = status.shared_flags.iter().fold(flags.to_owned(), |all, flag| all + " " + &quoted(flag));
+    let Some(peer) = live_peer(status) else {
         return format!("start a new node with a peer address of this cluster as --bootstrap, and{flags}");
     };
     let listen = ports.map_or_else(String::new, |Ports { clients, peers }| {
@@ -338,5 +344,13 @@ mod tests {
         ];
         assert_eq!(commands(&for_too_few_nodes(&on_one_machine(1)).unwrap()), steps);
         assert_eq!(for_too_few_nodes(&on_one_machine(2)), None);
+    }
+
+    #[test]
+    fn founder_without_its_disk_is_told_to_join_a_live_peer() {
+        let mut status = Status { protocol: 5, ..on_one_machine(3) };
+        status.members[0].state = "down".into();
+        let steps = for_down_node(&status.members[0], &status, &Nodes::default());
+        assert!(steps.contains("an empty data directory and --bootstrap 127.0.0.1:7911:"), "{steps}");
     }
 }
