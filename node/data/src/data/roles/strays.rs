@@ -17,11 +17,11 @@ use crate::cluster::state::Tail;
 use crate::data::copy::CopyError;
 use crate::id::Partition;
 use crate::mutation::{Mutation, planted};
-use crate::partition::version;
+use crate::partition::{first_reversal, reversal_version};
 
 /// Returns the index of the start that makes a version a stray.
 fn lacking(starts: &[TermStart], found: u64) -> Option<usize> {
-    starts.iter().rposition(|start| start.tail.highest < found && found < version(start.term, 0))
+    starts.iter().rposition(|start| start.tail.highest < found && found < first_reversal(start.term))
 }
 
 impl Roles {
@@ -74,8 +74,9 @@ impl Roles {
                 if let Some(earlier) = lacking(&starts[..strays.len()], record.version) {
                     strays[earlier].insert(position_of(&record.key));
                 }
-                let version =
-                    reversals.get(&record.key).map_or(version(start.term, 0), |later| later.version);
+                let version = reversals
+                    .get(&record.key)
+                    .map_or(reversal_version(start.term, &record.key), |later| later.version);
                 reversals.insert(record.key.clone(), Record { version, ..record });
             }
         }
@@ -108,9 +109,10 @@ impl Roles {
                 tracing::debug!(partition, "the files lack the records that strays have replaced");
                 return Ok(None);
             };
-            // No primary gives this version out. It is above the strays, and below every later write.
             reversals.extend(
-                records.into_iter().map(|record| Record { version: version(start.term, 0), ..record }),
+                records
+                    .into_iter()
+                    .map(|record| Record { version: reversal_version(start.term, &record.key), ..record }),
             );
         }
         Ok(Some(reversals))
