@@ -106,6 +106,8 @@ struct Periods {
     /// Whether the store may have lost records since the former process.
     has_lost: bool,
     returned: Returned,
+    /// The metadata entry of the bases among them, as the disk has it.
+    saved_bases: Option<Vec<u8>>,
 }
 
 impl Periods {
@@ -175,13 +177,15 @@ impl LookBack {
         });
         let none = || vec![Period { since_ms: NOT_YET, ..Period::default() }; PARTITIONS.into()];
         let of = noted.unwrap_or_else(none);
+        let saved_bases = shared.engine.read_metadata(returned::NAME).unwrap_or_default();
+        let returned = Returned::decode(saved_bases.as_deref().unwrap_or_default(), &of);
         shared.engine.set_clock(clock_of(shared));
         // With weaker sync, a reboot may have taken records that were not synced.
         let has_rebooted = shared.time.with_clock(|clock, _| clock.is_guess());
         let has_lost = is_damaged || has_rebooted && shared.engine.sync_policy() != SyncPolicy::Always;
         Self {
             shared: Arc::clone(shared),
-            periods: Mutex::new(Periods { of, has_lost, ..Periods::default() }),
+            periods: Mutex::new(Periods { of, has_lost, returned, saved_bases, ..Periods::default() }),
             lookups: Semaphore::new(LOOKUPS_MAX),
             inheritances: Semaphore::new(LOOKUPS_MAX),
             walks: Mutex::default(),
@@ -267,6 +271,9 @@ impl LookBack {
         if has_new || periods.is_urgent {
             self.save(&mut periods);
         }
+        if periods.saved_bases.is_some() {
+            self.save_bases(&mut periods);
+        }
         // With the former periods, the next process would claim changes that a copy has missed.
         if has_new
             && periods.is_unsaved
@@ -274,6 +281,30 @@ impl LookBack {
         {
             tracing::error!(%error, "cannot remove outdated times of the history; after a restart an undo \
                 may miss changes; check the disk");
+        }
+    }
+
+    /// Notes the former periods of the bases on disk, because a promotion may commit after this process ends.
+    pub(super) fn prepare_promotion(&self) {
+        self.save_bases(&mut self.periods.lock());
+    }
+
+    fn save_bases(&self, periods: &mut Periods) {
+        let bases = periods.returned.encode(&periods.of);
+        if bases == periods.saved_bases {
+            return;
+        }
+        // A promoted base has its period back, and leaves the entry.
+        if periods.is_unsaved {
+            self.save(periods);
+        }
+        let saved = blocking(|| match &bases {
+            Some(bytes) => self.shared.engine.write_metadata(returned::NAME, bytes),
+            None => self.shared.engine.remove_metadata(returned::NAME),
+        });
+        match saved {
+            Ok(()) => periods.saved_bases = bases,
+            Err(error) => tracing::warn!(%error, "cannot note since when the returned copies are complete"),
         }
     }
 

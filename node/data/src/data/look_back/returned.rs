@@ -9,7 +9,14 @@ use std::collections::BTreeMap;
 
 use super::{AT_ONCE, NOT_YET, Period};
 use crate::cluster::state::{ClusterState, Replica, ReplicaRole};
+use crate::data::numbers;
 use crate::id::{Epoch, NodeId, Partition};
+
+/// Name of the engine's metadata entry with the former periods of the bases that may be promoted.
+pub(super) const NAME: &str = "history-of-bases";
+/// First bytes of the entry. Each base has its partition, the epoch of its present period, the two times of
+/// its former one, and its digest and highest version at its return.
+const MAGIC: [u8; 8] = *b"CASKHSB1";
 
 /// The former periods of the returned copies that are not in-sync yet, each with the copy's digest at its
 /// return.
@@ -41,6 +48,32 @@ pub(super) fn as_registered(replica: &Replica, registration: Option<Epoch>) -> O
 }
 
 impl Returned {
+    /// Returns the metadata entry, beside these present periods; `None` if no base has a former period.
+    pub(super) fn encode(&self, present: &[Period]) -> Option<Vec<u8>> {
+        let row = |(partition, (former, digest)): (&Partition, &(Period, u64))| {
+            let begun = present.get(usize::from(*partition))?.begun;
+            let highest = *self.highest.get(partition)?;
+            Some([u64::from(*partition), begun, former.since_ms, former.store_ms, *digest, highest])
+        };
+        let rows = Vec::from_iter(self.periods.iter().filter_map(row).flatten());
+        (!rows.is_empty()).then(|| numbers::encode(MAGIC, rows))
+    }
+
+    /// Reads the bases that are still in the same period. A damaged entry has none.
+    pub(super) fn decode(bytes: &[u8], present: &[Period]) -> Self {
+        let rows = numbers::decode(MAGIC, bytes, (bytes.len() / 8).saturating_sub(1)).unwrap_or_default();
+        let mut returned = Self::default();
+        for &[partition, begun, since_ms, store_ms, digest, highest] in rows.as_chunks::<6>().0 {
+            if present.get(partition as usize).is_some_and(|it| it.begun == begun && it.since_ms == NOT_YET) {
+                returned
+                    .periods
+                    .insert(partition as Partition, (Period { begun, since_ms, store_ms }, digest));
+                returned.highest.insert(partition as Partition, highest);
+            }
+        }
+        returned
+    }
+
     /// Lets a returned base count as complete until it receives a newer record. A digest would not show a key
     /// that was written and deleted during its absence.
     pub(super) fn presume(
@@ -120,5 +153,17 @@ mod tests {
         assert_eq!(claim_after(&[back, (Syncing, 6, true, 8), (InSync, 6, false, 8)]), 90);
         assert_eq!(claim_after(&[back, (Away, 5, false, 7), (InSync, 5, false, 7)]), 90);
         assert_eq!(claim_after(&[back, (InSync, 6, false, 7)]), 90, "a state was missed");
+    }
+
+    #[test]
+    fn former_period_of_a_base_outlasts_a_restart_only_within_its_present_period() {
+        let former = Period { begun: 7, since_ms: 100, store_ms: 0 };
+        let present = |begun| [Period { begun, since_ms: NOT_YET, store_ms: 0 }];
+        let base = Returned { periods: [(0, (former, 11))].into(), highest: [(0, 22)].into() };
+        let bytes = base.encode(&present(7)).unwrap();
+        let read = Returned::decode(&bytes, &present(7));
+        assert_eq!((read.periods, read.highest), (base.periods, base.highest));
+        assert!(Returned::decode(&bytes, &present(8)).periods.is_empty());
+        assert!(Returned::decode(&bytes[1..], &present(7)).periods.is_empty());
     }
 }

@@ -101,6 +101,7 @@ impl Roles {
                 }
             }
             if last == Some(Attempt::Complete) {
+                self.look_back.prepare_promotion();
                 self.shared.propose(Change::Reassembled { partition, term, base });
             }
             sleep(if last.is_some() { PAUSE_MAX } else { pause }).await;
