@@ -195,8 +195,8 @@ fn whole(status: &Status, nodes: usize) -> Result<()> {
         status.partitions_under_replicated
     );
     ensure!(status.partitions_moving == 0, "{id}: {} moving", status.partitions_moving);
-    // A scrub begins again and again.
-    let are_endless = status.tasks.iter().all(|task| task.kind == "scrub" || task.is_of_tool());
+    // A scrub begins again and again, and an import is a client that follows until its switch.
+    let are_endless = status.tasks.iter().all(|task| task.kind == "scrub" || task.kind == "import");
     ensure!(are_endless, "{id}: tasks {:?}", status.tasks);
     Ok(())
 }
