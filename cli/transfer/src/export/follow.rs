@@ -15,6 +15,8 @@ mod patch;
 mod pull;
 mod server;
 mod state;
+#[cfg(test)]
+mod tests;
 mod view;
 mod watch;
 mod writer;

@@ -5,7 +5,7 @@
 //! was given. Each database that is followed alone has a user of its own.
 
 use anyhow::ensure;
-use redis::cmd;
+use redis::{Cmd, FromRedisValue, cmd};
 use sha2::{Digest as _, Sha256};
 
 use super::view::Scope;
@@ -42,20 +42,22 @@ pub(super) async fn refuse_overlap(target: &Addr, scope: &Scope) -> anyhow::Resu
     Ok(())
 }
 
-/// Returns whether each node of a cluster has users of its own.
-async fn has_own_users(client: &mut Client) -> Result<bool, ClientError> {
-    let file: Vec<String> = client.ask(cmd("CONFIG").arg("GET").arg("aclfile")).await?;
-    Ok(file.get(1).is_some_and(|file| !file.is_empty()))
+/// Sends a command of the creation. The inner error is the target's lasting objection to this very command.
+async fn request<T: FromRedisValue>(target: &Addr, command: &Cmd) -> anyhow::Result<Result<T, String>> {
+    patiently("cannot create the user of the standby", async || {
+        match Client::connect(target).await?.ask(command).await.map_err(anyhow::Error::from) {
+            Err(error) if may_pass(&error) => Err(error),
+            answer => Ok(answer.map_err(|error| cause(&error))),
+        }
+    })
+    .await
 }
 
 /// Creates the user, and returns its password; `None` if the target allows no such user.
 pub(super) async fn create(target: &Addr, is_cluster: bool, user: &str) -> anyhow::Result<Option<String>> {
     let password = hex::encode(rand::random::<[u8; 32]>());
-    let reason = match try_create(target, is_cluster, user, &password).await {
-        Ok(true) => return await_nodes(target, is_cluster, user, true).await.map(|()| Some(password)),
-        Ok(false) => "its nodes have their users in files".to_owned(),
-        Err(error) if may_pass(&error) => return Err(error),
-        Err(error) => cause(&error),
+    let Some(reason) = try_create(target, is_cluster, user, &password).await? else {
+        return await_nodes(target, is_cluster, user, true).await.map(|()| Some(password));
     };
     note(&format!(
         "cannot create the user {user} at {target}: {reason}; writing with the login of --to instead; before \
@@ -64,20 +66,29 @@ pub(super) async fn create(target: &Addr, is_cluster: bool, user: &str) -> anyho
     Ok(None)
 }
 
-/// Repeats each step alone, so that a node which lists the user at the end has this password.
-async fn try_create(target: &Addr, is_cluster: bool, user: &str, password: &str) -> anyhow::Result<bool> {
-    let what = "cannot create the user of the standby";
-    let ask = async || Ok(has_own_users(&mut Client::connect(target).await?).await?);
-    if is_cluster && patiently(what, ask).await? {
-        return Ok(false);
+/// Returns the reason if the target allows no such user. Repeats each step alone, so that a node which lists
+/// the user at the end has this password.
+async fn try_create(
+    target: &Addr,
+    is_cluster: bool,
+    user: &str,
+    password: &str,
+) -> anyhow::Result<Option<String>> {
+    if is_cluster {
+        match request::<Vec<String>>(target, cmd("CONFIG").arg("GET").arg("aclfile")).await? {
+            Ok(file) if file.get(1).is_none_or(String::is_empty) => {}
+            Ok(_) => return Ok(Some("its nodes have their users in files".to_owned())),
+            Err(reason) => return Ok(Some(reason)),
+        }
     }
     // This closes the connections of an earlier process, which a new password would not.
-    delete(target, is_cluster, user).await?;
+    if let Err(reason) = request::<()>(target, cmd("ACL").arg("DELUSER").arg(user)).await? {
+        return Ok(Some(reason));
+    }
+    await_nodes(target, is_cluster, user, false).await?;
     let hash = format!("#{}", hex::encode(Sha256::digest(password)));
     let rules = ["SETUSER", user, "on", &hash, "~*", "+@all"];
-    patiently(what, async || Ok(Client::connect(target).await?.ask::<()>(cmd("ACL").arg(&rules)).await?))
-        .await?;
-    Ok(true)
+    Ok(request::<()>(target, cmd("ACL").arg(&rules)).await?.err())
 }
 
 /// Deletes the user, which closes its connections.
