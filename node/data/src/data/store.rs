@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use caskade_engine::replicated::Appended;
+use caskade_engine::replicated::{Appended, position_of};
+use caskade_engine::slots::partition_of;
 use caskade_engine::{AppendError, Record};
 
 use super::cells::{Cells, Completion, REPLICA_ACTIONS, ReplicaState, Role};
@@ -10,7 +11,7 @@ use crate::cluster::events::Severity;
 use crate::id::{Partition, Term};
 use crate::mutation::{Mutation, planted};
 use crate::net::Responder;
-use crate::partition::{Rejection, ReplicaAction, ReplicaEvent, records_bytes};
+use crate::partition::{Rejection, ReplicaAction, ReplicaEvent, is_reversal, records_bytes};
 
 impl Cells {
     /// Performs the actions that a replica has put into its list.
@@ -71,7 +72,17 @@ impl Cells {
     /// Returns whether a primary sent a record whose version this node holds with other content (rule R1): a
     /// version was then given twice. Reports it to the operator; the caller must not acknowledge the records.
     pub(super) fn contradicts(&self, records: &[Record]) -> bool {
-        let Some(conflict) = self.shared.engine.find_conflict(records) else { return false };
+        let engine = &self.shared.engine;
+        if engine.find_conflict(records).is_none() {
+            return false;
+        }
+        // The versions of reversals are hashes, so two keys may share one.
+        let is_comparable = |it: &&Record| {
+            !is_reversal(it.version)
+                || engine.has_version(partition_of(&it.key), position_of(&it.key), it.version)
+        };
+        let comparable = Vec::from_iter(records.iter().filter(is_comparable).cloned());
+        let Some(conflict) = engine.find_conflict(&comparable) else { return false };
         let message = format!(
             "two records have the same version: {conflict} on node {}, and the partition's primary sent \
              another record with this version. This copy rejects it, so the primary will suspend this \

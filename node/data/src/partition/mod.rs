@@ -94,6 +94,6 @@ pub(crate) use transaction::{
     check_step_count,
 };
 pub(crate) use two_phase::{Unfinished, check_share};
-pub(crate) use version::{SEQUENCE_MAX, first_reversal, reversal_version, term_of, version};
+pub(crate) use version::{SEQUENCE_MAX, first_reversal, is_reversal, reversal_version, term_of, version};
 pub(crate) use votes::Awaits;
 pub(crate) use waiters::{RENEWAL_MS, Waiters};

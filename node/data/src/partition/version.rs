@@ -33,8 +33,8 @@ pub(crate) fn term_of(version: u64) -> Term {
 
 /// Returns the version of the record that takes a stray of this key back at the start of a term (rule R31).
 ///
-/// It is above the strays, and below every write of that term. It follows from a hash of the key, so keys
-/// differ in it (rule R1) and all nodes agree on it. As in any write, a head is newer than its pages.
+/// It is above the strays, and below every write of that term. It follows from a hash of the key, so all
+/// nodes agree on it, and few keys share it. As in any write, a head is newer than its pages.
 pub(crate) fn reversal_version(term: Term, key: &[u8]) -> u64 {
     let half = REVERSALS / 2;
     first_reversal(term) + position_of(key) % half + if is_internal(key) { 0 } else { half }
@@ -43,6 +43,11 @@ pub(crate) fn reversal_version(term: Term, key: &[u8]) -> u64 {
 /// Returns the lowest of these versions.
 pub(crate) fn first_reversal(term: Term) -> u64 {
     version(term, 0).saturating_sub(REVERSALS)
+}
+
+/// Returns whether a version is one of these.
+pub(crate) fn is_reversal(version: u64) -> bool {
+    version & SEQUENCE_MAX > SEQUENCE_MAX - REVERSALS
 }
 
 #[cfg(test)]
