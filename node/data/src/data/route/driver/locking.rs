@@ -9,7 +9,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caskade_engine::slots::partition_of;
+use futures::FutureExt as _;
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::task::unconstrained;
 use tokio::time::{Instant, timeout};
 
 use super::attempt::{Attempt, Halt};
@@ -52,7 +54,8 @@ impl Attempt<'_> {
             self.wait_for_disks(committer, home).await?;
             self.disk_time = began.elapsed();
             self.wait_for_turn(hold, home).await?;
-            return timeout(self.patience(), permits).await.map_err(|_| {
+            // Those who have the permits may be waiting for these locks.
+            return unconstrained(permits).now_or_never().ok_or_else(|| {
                 self.group.members.iter_mut().for_each(|member| member.home = None);
                 *self.deadline = Instant::now() + self.driver.site.timeout();
                 Halt::Conflict
