@@ -26,5 +26,6 @@ pub use driver::{
 pub(crate) use forward::router::Router;
 #[cfg(test)]
 pub(crate) use forward::{outbox::CALL_KEYS_MAX, reads::VALUE_BYTES_MAX, runs::RUN_BYTES_MAX};
-pub use pipeline::{Alone, InFlight, Sequencer, Slice, behind_failure, stops_pipeline};
+pub use pipeline::{Alone, InFlight, Sequencer, Slice, behind_failure};
 pub use read::stamps::{Reading, Together};
+pub use way::stops_pipeline;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 
 use crate::id::{NodeId, Partition};
+use crate::kv::Failure;
 
 /// Number of the writes that cost less one by one than as a transaction.
 const FEW_WRITES: usize = 2;
@@ -101,6 +102,12 @@ pub(super) fn way_of(command: &Command<'_>, placement: &impl Primaries) -> Way {
 pub(super) fn starts_here(command: &Command<'_>, placement: &impl Placement) -> bool {
     let is_busy = || command.is_call && command.key.is_some_and(|key| placement.is_busy(key));
     command.partitions.len() <= 1 && (command.kind == Kind::Read || placement.is_sole() && !is_busy())
+}
+
+/// Returns whether the commands behind a write with this failure must not run. Redis has no such failures, so
+/// programs do not expect the write to be missing.
+pub fn stops_pipeline(failure: &Failure) -> bool {
+    matches!(failure, Failure::Refused(_) | Failure::Unknown(_)) && !failure.is_beyond_limit()
 }
 
 /// Returns how many of the first commands of a pipeline run together, and how.

@@ -1,28 +1,76 @@
-//! More transactions of one partition than its primary can answer within the time-out.
+//! More transactions than the primaries can answer at once.
+
+use futures::FutureExt as _;
+use tokio::time::{sleep, timeout};
 
 use super::*;
 use crate::data::{Driver, Part, Work};
+use crate::kv::TwoPhase;
 
-#[tokio::test(start_paused = true)]
-async fn large_transactions_wait_at_their_entry_node_and_none_times_out() {
-    const CLIENTS: usize = 40;
+/// Number of the transactions of 500 keys that have permits at one time.
+const AT_ONCE: usize = 8;
+
+fn entry_node_with_driver() -> (Arc<Plane>, Arc<Asked>, Driver) {
     let (plane, asked) = entry_node();
     let mut state = founded();
     state.epoch += 1;
     state.protocol_version = 2;
     plane.follow(Arc::new(state), 1);
     let driver = Driver::of(&plane.committer);
-    let clients = futures::future::join_all((0..CLIENTS).map(|client| {
-        let add = |key| Operation { key: format!("{{tag}}{client}:{key}").into(), action: Action::Add(1) };
-        driver.execute(Work::of((0..500).map(add).map(Step::One).map(Part::Step).collect()))
-    }));
+    (plane, asked, driver)
+}
+
+fn additions(keys: impl IntoIterator<Item = String>) -> Work {
+    let add = |key: String| Part::Step(Step::One(Operation { key: key.into(), action: Action::Add(1) }));
+    Work::of(keys.into_iter().map(add).collect())
+}
+
+fn large(client: usize) -> Work {
+    additions((0..500).map(|key| format!("{{tag}}{client}:{key}")))
+}
+
+fn grant(done: Done) {
+    answer(done, &Answer::Outcome(Outcome::Transaction(Some(Vec::new()))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_transactions_wait_at_their_entry_node_and_none_times_out() {
+    let count = AT_ONCE + limits().waiting_max;
+    let (plane, asked, driver) = entry_node_with_driver();
+    let clients = futures::future::join_all((0..count).map(|client| driver.execute(large(client))));
     let primary = async {
-        for _ in 0..CLIENTS {
-            let (_, done) = asked.next().await;
-            tokio::time::sleep(Duration::from_millis(limits().request_timeout_ms / 12)).await;
-            answer(done, &Answer::Outcome(Outcome::Transaction(Some(Vec::new()))));
+        let round = Duration::from_millis(limits().request_timeout_ms * 2 / 3);
+        for left in (1..=count).rev().step_by(AT_ONCE) {
+            sleep(round).await;
+            assert_eq!(plane.shared.in_flight.counts().1, left.saturating_sub(AT_ONCE), "the queue");
+            let calls = std::mem::take(&mut *asked.0.lock());
+            assert_eq!(calls.len(), left.min(AT_ONCE));
+            calls.into_iter().for_each(|(_, done)| grant(done));
         }
     };
     let (answers, ()) = tokio::join!(clients, primary);
-    assert_eq!(answers.iter().filter(|answer| answer.is_ok()).count(), CLIENTS);
+    assert_eq!(answers.iter().filter(|answer| answer.is_ok()).count(), count);
+    assert_eq!(plane.shared.in_flight.counts(), (0, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn transaction_keeps_no_lock_while_it_waits_for_permits() {
+    let (plane, asked, driver) = entry_node_with_driver();
+    let contention = &plane.committer.contention;
+    let take = || tokio::task::unconstrained(contention.permits(2)).now_or_never();
+    let permits = Vec::from_iter(std::iter::from_fn(take));
+    contention.stalled.mark(partition_of(b"one"));
+    tokio::spawn(async move { driver.execute(additions(["one", "other"].map(String::from))).await });
+    let next = async || match timeout(contention.patience() / 10, asked.next()).await {
+        Ok((Action::TwoPhase(_, message), done)) => {
+            grant(done);
+            Some(message)
+        }
+        _ => None,
+    };
+    assert!(matches!(next().await, Some(TwoPhase::Lock { waits: true, .. })));
+    assert!(matches!(next().await, Some(TwoPhase::Finish { committed: false })));
+    assert!(next().await.is_none());
+    drop(permits);
+    assert!(matches!(next().await, Some(TwoPhase::Lock { .. })));
 }

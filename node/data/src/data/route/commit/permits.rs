@@ -15,6 +15,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::committer::Committer;
 use crate::data::route::forward::forwards::unanswered;
+use crate::data::route::way::stops_pipeline;
+use crate::data::shared::full;
 use crate::exchange::Ticket;
 use crate::kv::{Action, Answer, Failure, Operation, sized};
 
@@ -24,15 +26,6 @@ const PERMITS_MAX: u64 = 4096;
 const SHORT_MAX: u64 = 32;
 /// Longest time for which an operation keeps its permits. It is then *overdue*, perhaps for a locked key.
 const HELD_MAX: Duration = Duration::from_secs(1);
-/// Longest wait in a queue after which the work of a client that has closed its connection still begins.
-pub(in crate::data::route) const DESERTED_WAIT_MAX: Duration = Duration::from_secs(2);
-
-/// Returns the refusal of such work.
-pub(in crate::data::route) fn deserted() -> Failure {
-    let why = "this client has closed its connection while the node was overloaded; nothing was done; keep \
-               the connection open until the replies arrive";
-    Failure::Refused(why.to_owned())
-}
 
 /// Returns whether an operation with so many keys is short. A key counts once for each step.
 pub(in crate::data::route) fn is_short(keys: usize) -> bool {
@@ -44,7 +37,6 @@ impl Committer {
     pub(in crate::data::route) async fn in_turn(
         &self,
         operation: Operation,
-        has_left: impl Fn() -> bool,
         start: impl FnOnce(Operation) -> Ticket,
     ) -> Answer {
         let mut keys = SmallVec::<[u32; 16]>::new();
@@ -52,8 +44,15 @@ impl Committer {
             keys.extend(transaction.keys().map(|key| crc32fast::hash(key)));
         }
         let permits = &self.permits[usize::from(partition_of(&operation.key))];
-        let answer = async { start(operation).wait().await };
-        permits.run(&keys, self.shared.live.request_timeout_ms(), has_left, answer).await
+        let must_wait = permits.queue(keys.len()).available_permits() < keys.len().min(permits.size);
+        let waiting =
+            must_wait.then(|| self.router.begin_waiting(&operation).ok_or_else(full)).transpose()?;
+        let answer = async {
+            // Its primary counts it from here on.
+            drop(waiting);
+            start(operation).wait().await
+        };
+        permits.run(&keys, self.shared.live.request_timeout_ms(), answer).await
     }
 }
 
@@ -106,33 +105,27 @@ impl Permits {
     }
 
     /// Runs an operation in its turn. Refuses it if the primary answers nothing for `timeout_ms` until then.
-    async fn run(
-        &self,
-        keys: &[u32],
-        timeout_ms: u64,
-        has_left: impl Fn() -> bool,
-        operation: impl Future<Output = Answer>,
-    ) -> Answer {
+    async fn run(&self, keys: &[u32], timeout_ms: u64, operation: impl Future<Output = Answer>) -> Answer {
         let arrived = Instant::now();
         let take = |queue| self.take(queue, keys.len(), arrived, timeout_ms);
-        let mut permits = take(if is_short(keys.len()) { &self.short } else { &self.long }).await?;
+        let mut permits = take(self.queue(keys.len())).await?;
         if self.has_overdue(keys) {
             drop(permits);
             permits = take(&self.aside).await?;
-        }
-        if has_left() && arrived.elapsed() > DESERTED_WAIT_MAX {
-            return Err(deserted());
         }
         let mut operation = pin!(operation);
         let prompt = timeout(HELD_MAX, &mut operation).await;
         let _overdue = prompt.is_err().then(|| Overdue::new(self, keys));
         drop(permits);
         let answer = if let Ok(answer) = prompt { answer } else { operation.await };
-        if !matches!(&answer, Err(it @ (Failure::Refused(_) | Failure::Unknown(_))) if !it.is_beyond_limit())
-        {
+        if !answer.as_ref().is_err_and(stops_pipeline) {
             *self.answered.lock() = Some(Instant::now());
         }
         answer
+    }
+
+    fn queue(&self, keys: usize) -> &Semaphore {
+        if is_short(keys) { &self.short } else { &self.long }
     }
 
     fn has_overdue(&self, keys: &[u32]) -> bool {
@@ -177,7 +170,7 @@ mod tests {
 
     /// Sends a million steps with this key, and then a long and a short operation of bystanders. Returns the
     /// answers, and their times.
-    async fn crowd(key: u32, per_step: Duration, has_left: bool) -> Vec<(Answer, Duration)> {
+    async fn crowd(key: u32, per_step: Duration) -> Vec<(Answer, Duration)> {
         let permits = Permits::new();
         let primary = tokio::sync::Mutex::new(());
         let began = Instant::now();
@@ -191,7 +184,7 @@ mod tests {
                 Outcome::Absent
             };
             let piece = async { timeout(TIMEOUT, served).await.map_err(|_| unanswered(true, 5000)) };
-            (permits.run(&keys, 5000, || has_left && keys[0] == key, piece).await, began.elapsed())
+            (permits.run(&keys, 5000, piece).await, began.elapsed())
         };
         let all = std::iter::repeat_n(vec![key; 500], CROWD).chain([vec![8; 500], vec![9; 16]]);
         let answers = join_all(all.map(send)).await;
@@ -201,29 +194,21 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn crowd_waits_beyond_the_time_out_without_an_error_and_a_short_operation_passes_it() {
-        let answers = crowd(1, STEP, false).await;
+        let answers = crowd(1, STEP).await;
         assert!(answers.iter().all(|(answer, _)| answer.is_ok()));
         assert!(answers[CROWD].1 > 3 * TIMEOUT && answers[CROWD + 1].1 < HELD_MAX);
     }
 
     #[tokio::test(start_paused = true)]
     async fn time_outs_at_a_silent_primary_do_not_add_up() {
-        let answers = crowd(1, TIMEOUT, false).await;
+        let answers = crowd(1, TIMEOUT).await;
         assert!(answers.iter().all(|(_, took)| *took < 2 * TIMEOUT + HELD_MAX));
         assert!(matches!(answers[CROWD - 1].0, Err(Failure::Refused(_))));
     }
 
     #[tokio::test(start_paused = true)]
     async fn bystander_passes_a_crowd_that_waits_for_a_locked_key() {
-        let answers = crowd(LOCKED, STEP, false).await;
+        let answers = crowd(LOCKED, STEP).await;
         assert!(answers[CROWD].0.is_ok() && answers[CROWD].1 < 2 * HELD_MAX, "{:?}", answers[CROWD]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn clients_that_have_left_lose_their_place_only_after_a_long_wait() {
-        let answers = crowd(1, STEP, true).await;
-        assert!(answers[100].0.is_ok());
-        assert_eq!(answers[CROWD - 1].0, Err(deserted()));
-        assert!(answers[CROWD].0.is_ok() && answers[CROWD].1 < DESERTED_WAIT_MAX + HELD_MAX);
     }
 }

@@ -10,6 +10,7 @@
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_engine::slots::partition_of;
@@ -23,10 +24,10 @@ use super::workspace::Abort;
 use crate::data::route::commit::committer::Committer;
 use crate::data::route::commit::contention::Queue;
 use crate::data::route::commit::ordered::Ordered;
-use crate::data::route::commit::permits::{self, DESERTED_WAIT_MAX};
 use crate::data::route::way::Placement as _;
 use crate::host::Heavy;
 use crate::id::Partition;
+use crate::kv::Failure;
 use crate::mutation::{Mutation, planted};
 
 /// Upper bounds of the parts, and of the bytes of the steps, up to which a group takes further members.
@@ -34,6 +35,8 @@ const GROUP_PARTS_MAX: usize = 2048;
 const GROUP_BYTES_MAX: u64 = 512 << 10;
 /// Upper bound of the unpublished commits of one queue. With more, its groups would only get smaller.
 const ORDERED_MAX: usize = 3;
+/// Longest wait in a queue after which the work of a client that has closed its connection still begins.
+const DESERTED_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Factor of the patience after which a group counts as slow.
 const SLOW_PATIENCES: u32 = 2;
 
@@ -215,12 +218,14 @@ impl Group {
     /// clients. Returns whether there were any. `was_short_of_permits`: that shows the overload. Otherwise a
     /// member must have missed a turn, because a single slow group, as in a failover, is no overload.
     pub(super) fn dismiss_deserted(&mut self, was_short_of_permits: bool) -> bool {
+        let why = "this client has closed its connection while the node was overloaded; nothing was done; \
+                   keep the connection open until the replies arrive";
         let turn = self.turn;
         let deserted = self.take_if(|member| {
             (was_short_of_permits || turn > member.turns_before + 1) && member.is_deserted()
         });
         let has_any = !deserted.is_empty();
-        deserted.into_iter().for_each(|member| member.end(Err(permits::deserted().into())));
+        deserted.into_iter().for_each(|member| member.end(Err(Failure::Refused(why.to_owned()).into())));
         has_any
     }
 

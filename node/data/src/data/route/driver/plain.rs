@@ -7,7 +7,7 @@ use futures::future::join_all;
 
 use super::groups::Member;
 use super::store::Driver;
-use super::work::{Done, Ended, Part, Piece, Presence, Work};
+use super::work::{Done, Ended, Part, Piece, Work};
 use super::workspace::Abort;
 use crate::data::cells::Cells;
 use crate::data::heal::Healer;
@@ -50,9 +50,7 @@ impl Driver {
             let steps = work.parts.into_iter().filter_map(step).collect();
             let transaction = Transaction { watched: work.watched, steps };
             let outcomes = match committer.filter(|_| !is_short(transaction.keys().count())) {
-                Some(committer) => {
-                    outcomes_of(self.submit_in_turn(committer, transaction, work.presence).wait().await?)?
-                }
+                Some(committer) => outcomes_of(self.submit_in_turn(committer, transaction).wait().await?)?,
                 None => self.submit(transaction).await?,
             };
             return Ok(outcomes.map(|outcomes| Done { outcomes, ..Done::default() }));
@@ -98,20 +96,14 @@ impl Driver {
     }
 
     /// Queues a transaction of one partition. It gets a task, so that a stalled client keeps no permits.
-    fn submit_in_turn(
-        &self,
-        committer: &Arc<Committer>,
-        transaction: Transaction,
-        presence: Option<Presence>,
-    ) -> Ticket {
+    fn submit_in_turn(&self, committer: &Arc<Committer>, transaction: Transaction) -> Ticket {
         let key = transaction.keys().next().cloned().unwrap_or_default();
         let operation = Operation { key, action: Action::Transaction(transaction) };
         let (sender, answer) = AnswerSender::new();
         let store = Arc::clone(&self.store);
         let queue = Arc::clone(committer);
         committer.shared.host.spawn(async move {
-            let has_left = || presence.as_ref().is_some_and(Presence::has_ended);
-            sender.send(queue.in_turn(operation, has_left, |it| store.submit(it)).await);
+            sender.send(queue.in_turn(operation, |it| store.submit(it)).await);
         });
         Ticket::Waiting { answer, ordered: false }
     }

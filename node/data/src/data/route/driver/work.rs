@@ -70,7 +70,7 @@ impl Presence {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    pub(in crate::data::route) fn has_ended(&self) -> bool {
+    pub(super) fn has_ended(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 }

@@ -18,12 +18,6 @@ use crate::kv::{Action, ActionError, Answer, Failure, Operation, Outcome, Step, 
 /// The execution of a command by itself. Returns whether the commands behind it must not run.
 pub type Alone = BoxFuture<'static, bool>;
 
-/// Returns whether the commands behind a write with this failure must not run. Redis has no such failures, so
-/// programs do not expect the write to be missing.
-pub fn stops_pipeline(failure: &Failure) -> bool {
-    matches!(failure, Failure::Refused(_) | Failure::Unknown(_)) && !failure.is_beyond_limit()
-}
-
 /// Returns the failure of those commands.
 pub fn behind_failure() -> Failure {
     let why = "an earlier command of this pipeline was refused, or its outcome is unknown; nothing was done; \

@@ -12,5 +12,5 @@ mod slice;
 mod unpublished;
 
 pub use here::Sequencer;
-pub use item::{Alone, behind_failure, stops_pipeline};
+pub use item::{Alone, behind_failure};
 pub use slice::{InFlight, Slice};

@@ -12,13 +12,13 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::here::Sequencer;
-use super::item::{Item, Results, Steps, What, as_one, behind_failure, impossible, stops_pipeline};
+use super::item::{Item, Results, Steps, What, as_one, behind_failure, impossible};
 use super::reads::Unchecked;
 use super::unpublished::Unpublished;
 use crate::data::route::commit::committer::Committer;
 use crate::data::route::commit::permits::is_short;
 use crate::data::route::driver::{Abort, Done, Part, Piece, Presence, Work};
-use crate::data::route::way::{Kind, Way, next_piece};
+use crate::data::route::way::{Kind, Way, next_piece, stops_pipeline};
 use crate::kv::{Action, ActionError, Answer, Failure, Outcome};
 use crate::mutation::{Mutation, planted};
 
@@ -301,7 +301,7 @@ impl Running {
                     Way::KeyQueue => it.router.submit_in_run(Arc::new(operation)),
                     _ => sequencer.store.submit(operation),
                 };
-                Box::pin(it.in_turn((*operation).clone(), || self.flow.presence.has_ended(), start)).await
+                Box::pin(it.in_turn((*operation).clone(), start)).await
             }
             None => sequencer.store.submit((*operation).clone()).wait().await,
         };

@@ -4,8 +4,9 @@
 use std::collections::VecDeque;
 use std::pin::pin;
 
-use super::item::{Item, Results, stops_pipeline};
+use super::item::{Item, Results};
 use crate::data::route::commit::ordered::{Fate, Ordered};
+use crate::data::route::way::stops_pipeline;
 
 /// The ordered pieces of a slice, oldest first.
 #[derive(Default)]
