@@ -18,6 +18,8 @@ const BUFFER_PARTS: u64 = 8;
 const BUFFER_BYTES_MIN: u64 = 8 << 20;
 /// Limit up to which the process uses no huge pages, which waste some tens of MiB.
 const SMALL_LIMIT_BYTES: u64 = 1 << 30;
+/// Limit from which on the guard leaves enough room for a failover, a compaction or many deletions.
+const ADVISED_LIMIT_BYTES: u64 = 256 << 20;
 /// Pause between two measurements once half of the limit is used, or if it is small.
 const NEAR_PAUSE: Duration = Duration::from_millis(100);
 /// The same pause otherwise.
@@ -62,6 +64,14 @@ pub(crate) fn within_memory(mut settings: Settings) -> Settings {
 
 /// Tells the data plane the use of this limit, for as long as the node runs.
 pub(super) async fn run_memory_guard(plane: Arc<Plane>, limit: u64) {
+    if limit < ADVISED_LIMIT_BYTES {
+        tracing::warn!(
+            "the memory limit is only {} MiB; a failover, a compaction or many deletions can exceed it, and \
+             the system may then end this process; give the node at least {} MiB (memory_limit)",
+            limit >> 20,
+            ADVISED_LIMIT_BYTES >> 20
+        );
+    }
     loop {
         let is_near = machine::memory().own > limit / 2;
         if is_near {

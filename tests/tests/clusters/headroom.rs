@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use caskade_tests::{Builder, Cluster, Node, binary, eventually, run, with_cluster};
+use caskade_tests::{Builder, Cluster, Node, binary, eventually, run, wait_for_log, with_cluster};
 use redis::{Value, cmd};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
@@ -50,6 +50,8 @@ fn full_memory_refuses_new_keys_and_copies_until_keys_are_deleted() {
         .arg("--index", "ordered")
         .arg("--rebuild-delay-ms", "1000");
     with_cluster(builder, LIMIT, async |cluster| {
+        let first = cluster.node(0)?;
+        wait_for_log("the memory limit is only 96 MiB", SOON, || first.log()).await?;
         let mut batches = 0;
         // Buffers count too, so the first refusals may pass.
         let mut refusals = 0;
