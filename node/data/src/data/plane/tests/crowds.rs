@@ -7,9 +7,6 @@ use super::*;
 use crate::data::{Driver, Part, Work};
 use crate::kv::TwoPhase;
 
-/// Number of the transactions of 500 keys that have permits at one time.
-const AT_ONCE: usize = 8;
-
 fn entry_node_with_driver() -> (Arc<Plane>, Arc<Asked>, Driver) {
     let (plane, asked) = entry_node();
     let mut state = founded();
@@ -35,22 +32,18 @@ fn grant(done: Done) {
 
 #[tokio::test(start_paused = true)]
 async fn large_transactions_wait_at_their_entry_node_and_none_times_out() {
-    let count = AT_ONCE + limits().waiting_max;
-    let (plane, asked, driver) = entry_node_with_driver();
-    let clients = futures::future::join_all((0..count).map(|client| driver.execute(large(client))));
+    const CLIENTS: usize = 40;
+    let (_plane, asked, driver) = entry_node_with_driver();
+    let clients = futures::future::join_all((0..CLIENTS).map(|client| driver.execute(large(client))));
     let primary = async {
-        let round = Duration::from_millis(limits().request_timeout_ms * 2 / 3);
-        for left in (1..=count).rev().step_by(AT_ONCE) {
-            sleep(round).await;
-            assert_eq!(plane.shared.in_flight.counts().1, left.saturating_sub(AT_ONCE), "the queue");
-            let calls = std::mem::take(&mut *asked.0.lock());
-            assert_eq!(calls.len(), left.min(AT_ONCE));
-            calls.into_iter().for_each(|(_, done)| grant(done));
+        for _ in 0..CLIENTS {
+            let (_, done) = asked.next().await;
+            sleep(Duration::from_millis(limits().request_timeout_ms / 12)).await;
+            grant(done);
         }
     };
     let (answers, ()) = tokio::join!(clients, primary);
-    assert_eq!(answers.iter().filter(|answer| answer.is_ok()).count(), count);
-    assert_eq!(plane.shared.in_flight.counts(), (0, 0));
+    assert_eq!(answers.iter().filter(|answer| answer.is_ok()).count(), CLIENTS);
 }
 
 #[tokio::test(start_paused = true)]

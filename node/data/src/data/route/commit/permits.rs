@@ -2,6 +2,7 @@
 //!
 //! Invariants (rule R26): overload is a queue in front of the request time-out. An operation waits here for
 //! as long as its primary answers others. Those that may wait for a locked key step aside for the rest.
+//! The limits on clients bound the queue. In the budget of requests in flight, it would shut bystanders out.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -16,7 +17,6 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::committer::Committer;
 use crate::data::route::forward::forwards::unanswered;
 use crate::data::route::way::stops_pipeline;
-use crate::data::shared::full;
 use crate::exchange::Ticket;
 use crate::kv::{Action, Answer, Failure, Operation, sized};
 
@@ -44,14 +44,7 @@ impl Committer {
             keys.extend(transaction.keys().map(|key| crc32fast::hash(key)));
         }
         let permits = &self.permits[usize::from(partition_of(&operation.key))];
-        let must_wait = permits.queue(keys.len()).available_permits() < keys.len().min(permits.size);
-        let waiting =
-            must_wait.then(|| self.router.begin_waiting(&operation).ok_or_else(full)).transpose()?;
-        let answer = async {
-            // Its primary counts it from here on.
-            drop(waiting);
-            start(operation).wait().await
-        };
+        let answer = async { start(operation).wait().await };
         permits.run(&keys, self.shared.live.request_timeout_ms(), answer).await
     }
 }
@@ -108,7 +101,7 @@ impl Permits {
     async fn run(&self, keys: &[u32], timeout_ms: u64, operation: impl Future<Output = Answer>) -> Answer {
         let arrived = Instant::now();
         let take = |queue| self.take(queue, keys.len(), arrived, timeout_ms);
-        let mut permits = take(self.queue(keys.len())).await?;
+        let mut permits = take(if is_short(keys.len()) { &self.short } else { &self.long }).await?;
         if self.has_overdue(keys) {
             drop(permits);
             permits = take(&self.aside).await?;
@@ -122,10 +115,6 @@ impl Permits {
             *self.answered.lock() = Some(Instant::now());
         }
         answer
-    }
-
-    fn queue(&self, keys: usize) -> &Semaphore {
-        if is_short(keys) { &self.short } else { &self.long }
     }
 
     fn has_overdue(&self, keys: &[u32]) -> bool {
