@@ -6,7 +6,6 @@
 use anyhow::{Context as _, ensure};
 use caskade_client::units;
 use caskade_engine::Flaw;
-use caskade_engine::spaces::Database;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -21,25 +20,19 @@ use crate::clock::{ServerClock, block_in_place};
 use crate::faults::{cause, may_pass, patiently};
 use crate::follow::changes::Changes;
 use crate::follow::directory::{Request, Verdict};
-use crate::follow::push::Origin as _;
 use crate::follow::repairs::CLIENTS_WRITE;
 use crate::follow::time::QUIET;
 use crate::output::count;
 
 /// Waits while a move or a swap of databases holds the clients of the source, whose writers seem idle then.
-/// A user who may not ask which database moves waits for each of the `followed` ones.
-pub(super) async fn await_release(source: &Addr, followed: &[Database]) -> anyhow::Result<()> {
-    let databases = match Client::connect(source).await?.databases().await {
-        Err(error) if error.is_not_offered() => followed.to_vec(),
-        databases => vec![databases?.moving().map_or(0, |moving| moving.database)],
+async fn await_release(source: &Addr) -> anyhow::Result<()> {
+    let asked = async {
+        let moving = Client::connect(source).await?.databases().await?.moving();
+        let database = source.in_database(moving.map_or(0, |moving| moving.database));
+        Client::connect(&database).await?.ask::<()>(&redis::cmd("DBSIZE")).await
     };
-    for database in databases {
-        let asked =
-            async { Client::connect(&source.in_database(database)).await?.ask(&redis::cmd("DBSIZE")).await };
-        // A node holds a command before it checks the right to it.
-        asked.await.or_else(|error| if error.is_not_offered() { Ok(()) } else { Err(error) })?;
-    }
-    Ok(())
+    // A node holds a command before it checks the right to it.
+    asked.await.or_else(|error| if error.is_not_offered() { Ok(()) } else { Err(error.into()) })
 }
 
 impl Standby {
@@ -119,15 +112,9 @@ impl Standby {
         self.adopt(moment).await?;
         self.push().await?;
         tokio::time::sleep(QUIET.saturating_sub(began.elapsed())).await;
-        let followed = match self.state.scope.only {
-            Some(pair) => vec![pair.source],
-            None => self.copy.sizes().into_iter().map(|(database, _)| database).chain([0]).collect(),
-        };
-        patiently("waiting for the databases of the source", async || {
-            await_release(&self.source, &followed).await
-        })
-        .await
-        .map_err(lost)?;
+        patiently("waiting for the databases of the source", async || await_release(&self.source).await)
+            .await
+            .map_err(lost)?;
         // The writes that were held run now.
         tokio::time::sleep(QUIET / 2).await;
         self.copy.watch(Some(clock));

@@ -1,32 +1,25 @@
 //! The steps of a standby at a server that refuses single commands.
 
-use std::sync::Arc;
-
 use caskade_client::login::Login;
-use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::{fence, finish};
+use super::fence;
 use crate::client::Addr;
 
-type Log = Arc<Mutex<Vec<String>>>;
-
-/// Starts a server that refuses the commands which begin with this text, and notes all commands.
-async fn refusing(refused: &'static str) -> (Addr, Log) {
+/// Starts a server that refuses the commands which begin with this text.
+async fn refusing(refused: &'static str) -> Addr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string().parse().unwrap();
-    let log = Log::default();
-    let written = Arc::clone(&log);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(serve(stream, refused, Arc::clone(&written)));
+            tokio::spawn(serve(stream, refused));
         }
     });
-    (Addr::new(address, Login::default()), log)
+    Addr::new(address, Login::default())
 }
 
-async fn serve(stream: TcpStream, refused: &str, log: Log) -> Option<()> {
+async fn serve(stream: TcpStream, refused: &str) -> Option<()> {
     let mut lines = BufReader::new(stream).lines();
     loop {
         let mut words = Vec::new();
@@ -40,7 +33,6 @@ async fn serve(stream: TcpStream, refused: &str, log: Log) -> Option<()> {
             "CONFIG" => "*0\r\n",
             _ => "+OK\r\n",
         };
-        log.lock().push(command);
         lines.get_mut().write_all(reply.as_bytes()).await.ok()?;
     }
 }
@@ -48,7 +40,7 @@ async fn serve(stream: TcpStream, refused: &str, log: Log) -> Option<()> {
 #[tokio::test]
 async fn standby_goes_without_its_user_only_if_the_creation_itself_is_refused() {
     let create = async |refused, is_cluster| {
-        fence::create(&refusing(refused).await.0.in_database(1), is_cluster, fence::USER).await
+        fence::create(&refusing(refused).await.in_database(1), is_cluster, fence::USER).await
     };
     assert!(create("FLUSHALL", false).await.unwrap().is_some());
     for (refused, is_cluster) in [("CONFIG", true), ("ACL DELUSER", true), ("ACL SETUSER", false)] {
@@ -56,12 +48,4 @@ async fn standby_goes_without_its_user_only_if_the_creation_itself_is_refused() 
     }
     assert!(create("SELECT", false).await.is_err(), "the login has failed");
     assert!(create("CASK.", true).await.is_err(), "the nodes are unknown");
-}
-
-#[tokio::test]
-async fn user_who_cannot_see_moves_waits_for_each_followed_database() {
-    let (source, log) = refusing("CASK.DATABASES").await;
-    finish::await_release(&source, &[3, 7]).await.unwrap();
-    log.lock().retain(|command| !command.starts_with("CLIENT"));
-    assert_eq!(*log.lock(), ["CASK.DATABASES", "SELECT 3", "DBSIZE", "SELECT 7", "DBSIZE"]);
 }
