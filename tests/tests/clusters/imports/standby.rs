@@ -163,6 +163,20 @@ fn planned_move_to_a_second_cluster_loses_nothing() {
 }
 
 #[test]
+fn finish_says_why_a_target_without_the_user_of_the_standby_gets_no_users() {
+    with_node(async |node, _| {
+        let (_cluster, mut target) = second_cluster().await?;
+        node.run("SET a 1; ACL SETUSER shop on >pw ~* +@read").await?;
+        target.run("ACL SETUSER weak on >pw ~* +@all -acl").await?;
+        let command = format!("export --to redis://weak:pw@{}", target.addr);
+        let reason = "users were not copied: the target did not allow the user caskade-standby";
+        Follower::following(&node.addr, &command).await?.run("--finish", 0, reason).await?;
+        ensure!(target.ask::<Vec<String>>("ACL USERS").await? == ["default", "weak"]);
+        target.has("a=1").await
+    });
+}
+
+#[test]
 fn planned_move_to_redis_loses_nothing() {
     with_node(async |node, _| {
         let Redis { server, .. } = &mut Redis::start_as(REDIS_8, "").await?;

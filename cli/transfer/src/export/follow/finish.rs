@@ -203,11 +203,17 @@ impl Standby {
         match &users {
             None => notes.push("users were not copied: the source's user lacks +acl|list".to_owned()),
             Some(users) if users.is_empty() => {}
-            Some(users) if is_cluster && self.state.password.is_some() && self.state.scope.only.is_none() => {
+            Some(_) if !is_cluster || self.state.scope.only.is_some() => {
+                notes.push("users were not copied: the target has its own".to_owned());
+            }
+            Some(_) if self.state.password.is_none() => notes.push(format!(
+                "users were not copied: the target did not allow the user {}; create them there yourself",
+                self.state.user()
+            )),
+            Some(users) => {
                 let different = Part::Users.load(target, users, false).await?;
                 notes.extend(different.iter().map(|name| format!("the target keeps its own user {name}")));
             }
-            Some(_) => notes.push("users were not copied: the target has its own".to_owned()),
         }
         Ok(notes)
     }
