@@ -100,7 +100,17 @@ fn doctor_names_a_node_that_crashes_again_and_again() {
 
 #[test]
 fn pipelines_of_one_partition_wait_for_a_stalled_follower_and_for_a_failover() {
-    let builder = Builder::new(3).arg("--together", "0").arg("--request-timeout-ms", "60000");
+    pipelines_wait(Builder::new(3), 24);
+}
+
+#[test]
+fn pipelines_that_would_fill_a_small_memory_wait_in_their_connections() {
+    pipelines_wait(Builder::new(3).arg("--memory-limit", "256M"), 200);
+}
+
+/// Checks that so many long pipelines get no error from a stalled follower, or from a failover.
+fn pipelines_wait(builder: Builder, count: usize) {
+    let builder = builder.arg("--together", "0").arg("--request-timeout-ms", "60000");
     with_cluster(builder, LIMIT, async |cluster| {
         for kills_primary in [false, true] {
             cluster.wait_converged(SOON).await?;
@@ -114,7 +124,7 @@ fn pipelines_of_one_partition_wait_for_a_stalled_follower_and_for_a_failover() {
             let (entry, stalled) = if kills_primary { (others[0], vec![primary]) } else { (primary, others) };
             stalled.iter().try_for_each(|node| cluster.node_mut(*node)?.pause())?;
             let mut clients = Vec::new();
-            for client in 0..24 {
+            for client in 0..count {
                 let mut stream = TcpStream::connect(cluster.node(entry)?.addr()).await?;
                 let writes = Vec::from_iter((0..1_000).map(|number| format!("SET {client}:{number} 1\r\n")));
                 stream.write_all(format!("CASK.ORDER KEY\r\n{}", writes.concat()).as_bytes()).await?;

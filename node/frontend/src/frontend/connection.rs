@@ -26,7 +26,7 @@ use super::arrival;
 use super::batched::Socket;
 use super::clients::departure::{Departure, HALF_CLOSE_WITHIN, Probe, RESET_WITHIN, Side};
 use super::connection_memory::{ConnectionMemory, NO_MEMORY, Silence};
-use super::limits::ClientLimits;
+use super::depth::Depth;
 use super::pipeline::{OUT_BYTES_MAX, Pipeline};
 use super::protocol::{Accepted, ClientProtocol, Halt, Interrupt};
 use super::read_ahead::ReadAhead;
@@ -48,7 +48,7 @@ pub(super) struct Connection<P: ClientProtocol, S> {
     /// The socket of the stream, if its writes can join those of other connections.
     batched: Option<Arc<Socket>>,
     protocol: P,
-    limits: Arc<ClientLimits>,
+    depth: Depth,
     threads: Arc<ClientThreads>,
     /// Changes when users are changed, deleted or reloaded.
     users: watch::Receiver<u64>,
@@ -72,7 +72,7 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         let context = P::context(&state);
         Self {
             stream: ReadAhead::new(stream, &context.limits, &context.stats),
-            limits: Arc::clone(&context.limits),
+            depth: Depth::new(&context.limits),
             threads: Arc::clone(&context.threads),
             users: context.security.access.changes(),
             input: BytesMut::new(),
@@ -176,7 +176,7 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
                 && !self.pipeline.closing
                 && !self.is_all_read;
             if may_read {
-                self.input.reserve(self.memory.room(self.input.len(), self.protocol.wanted(&self.input)));
+                self.reserve_input(halt);
             }
             // Biased: CLIENT KILL and complete replies come before new input, so that input cannot starve
             // them.
@@ -224,6 +224,14 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
                     Silence::TooLong => self.memory.note_activity(0),
                 },
             }
+        }
+    }
+
+    /// Makes room for the next read.
+    fn reserve_input(&mut self, halt: Halt) {
+        // Growing ahead would double the buffers of all pipelines that wait.
+        if halt != Halt::Gathering || self.input.len() == self.input.capacity() {
+            self.input.reserve(self.memory.room(self.input.len(), self.protocol.wanted(&self.input)));
         }
     }
 
@@ -339,6 +347,7 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         self.pipeline.is_background = self.protocol.is_background();
         let mut halt = self.start_requests();
         if halt == Halt::Alone {
+            self.depth.note(0);
             self.protocol.run_alone(&mut self.pipeline).await;
             halt = Halt::GoOn;
         }
@@ -349,12 +358,14 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
             // it.
             halt = Halt::GoOn;
         }
+        self.depth.note(self.pipeline.len());
         halt = self.protocol.end(halt);
         self.protocol.show(self.input.len() + self.stream.bytes(), &self.pipeline);
         halt
     }
 
     fn start_requests(&mut self) -> Halt {
+        let depth = self.depth.allowed();
         while !self.pipeline.closing {
             // Before parsing: the error for unreadable input comes after all that is in the output.
             if self.pipeline.is_output_full() {
@@ -369,7 +380,7 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
                 break;
             }
             let much_waits = self.protocol.waiting_bytes(&self.pipeline) >= OUT_BYTES_MAX;
-            if self.pipeline.len() >= self.limits.pipeline_max || much_waits {
+            if self.pipeline.len() >= depth || much_waits {
                 return Halt::MustWait;
             }
             if let ControlFlow::Break(halt) = self.protocol.start(&mut self.pipeline) {

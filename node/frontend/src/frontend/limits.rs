@@ -1,6 +1,6 @@
 //! Limits of the resources that clients may use: one set for all front ends together.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::config::Settings;
@@ -33,6 +33,8 @@ pub struct ClientLimits {
     pub debug_commands: bool,
     /// Bytes of requests and replies in memory now, over all connections.
     pub(super) buffer_bytes: AtomicU64,
+    /// Commands in flight that count in the [budget](super::depth) of all connections.
+    pub(super) pipelined: AtomicUsize,
 }
 
 impl Default for ClientLimits {
@@ -55,6 +57,7 @@ impl ClientLimits {
             buffer_bytes_max: settings.client_buffer_bytes,
             debug_commands: settings.debug_commands,
             buffer_bytes: AtomicU64::new(0),
+            pipelined: AtomicUsize::new(0),
         }
     }
 

@@ -20,6 +20,7 @@ mod connection;
 mod connection_memory;
 pub mod context;
 mod databases;
+mod depth;
 mod error_codes;
 pub mod flush;
 pub mod http;

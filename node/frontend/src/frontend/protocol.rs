@@ -40,7 +40,7 @@ pub(super) enum Halt {
     OutOfInput,
     /// The next request must wait for pending replies.
     MustWait,
-    /// The same, but input is still read, because the waiting requests will start together.
+    /// The same, but input is still read, because the waiting requests will start or fail together.
     Gathering,
     /// The output must be written before further requests are started.
     GoOn,

@@ -25,7 +25,7 @@ use crate::mutation::{Mutation, planted};
 const SLICE_BYTES_MAX: usize = 1 << 20;
 /// Upper bound of the commands of a MULTI that joins a slice.
 const JOINED_COMMANDS_MAX: usize = 512;
-/// Bytes of input up to which a connection reads on while its commands wait for a slice.
+/// Bytes of input up to which a connection reads on while its commands wait in their order.
 const GATHERED_BYTES_MAX: usize = 32 << 10;
 
 /// Checks that a command may start now, and notes for its handler how. `has_next`: input follows it.
@@ -172,7 +172,7 @@ impl Order {
             // If the slice has no pending reply, nothing else would wake the next command.
             return if halt == Halt::MustWait { Halt::GoOn } else { halt };
         }
-        let gathers = matches!(self.in_flight, InFlight::Closed | InFlight::Scripts)
+        let gathers = matches!(self.in_flight, InFlight::Closed | InFlight::Scripts | InFlight::Logged)
             && !self.has_waited
             && self.unparsed_bytes < GATHERED_BYTES_MAX;
         if halt == Halt::MustWait && gathers { Halt::Gathering } else { halt }
