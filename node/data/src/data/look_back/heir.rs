@@ -63,7 +63,7 @@ impl LookBack {
             InheritStep::Begin => send(reply, &self.begin_inheritance(partition)),
             InheritStep::Doubt => {
                 self.doubt(partition);
-                send(reply, &BulkAnswer::Stored);
+                self.send_when_saved(reply, BulkAnswer::Stored);
             }
             InheritStep::Compare(offer) => {
                 self.shared.host.spawn(Arc::clone(self).compare(partition, offer.into(), reply));
@@ -71,9 +71,23 @@ impl LookBack {
             InheritStep::Add { records, times_ms } => self.add(partition, records, times_ms, reply),
             InheritStep::End { syncing_since, since_ms, store_ms } => {
                 let period = Period { begun: syncing_since, since_ms, store_ms };
-                send(reply, &self.end_inheritance(partition, period));
+                self.send_when_saved(reply, self.end_inheritance(partition, period));
             }
         }
+    }
+
+    /// Replies once the changed periods are on disk, because the primary acts on the answer even if this
+    /// process ends. Steps that arrive together share the write.
+    fn send_when_saved(self: &Arc<Self>, reply: Responder, answer: BulkAnswer) {
+        let look_back = Arc::clone(self);
+        self.shared.host.spawn(async move {
+            let mut periods = look_back.periods.lock();
+            if periods.is_urgent {
+                look_back.save(&mut periods);
+            }
+            drop(periods);
+            send(reply, &answer);
+        });
     }
 
     /// Lets the history of a copy begin after the write by which its primary settles their differences.
