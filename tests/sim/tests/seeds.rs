@@ -283,12 +283,14 @@ fn nothing_is_lost_in_a_database_that_is_kept_together() {
 /// 8300073: the answer to the creation of the standby's user is lost.
 /// 8300189: a base takes the strays of two keys back, and each needs a version of its own.
 /// 8300029 and 8300059: a base with a history restarts between its proposal and its promotion.
+/// 8600049: a node is killed after it has inherited a history, and before it learns that it is in-sync.
+/// 8600147: a node publishes before it has learned of a new member with a subscriber.
 #[test]
 fn seeds_that_have_found_a_bug_are_clean() {
     let mixed = ["10282", "11192", "11823", "8300189"].map(|seed| ("mixed", seed));
     let collections = ["2051", "5046"].map(|seed| ("collections", seed));
-    let resp = ["1032", "1082", "1149"].map(|seed| ("resp", seed));
-    let membership = ["8300029", "8300059"].map(|seed| ("membership", seed));
+    let resp = ["1032", "1082", "1149", "8600147"].map(|seed| ("resp", seed));
+    let membership = ["8300029", "8300059", "8600049"].map(|seed| ("membership", seed));
     let standby = ["8300001", "8300073"].map(|seed| ("standby", seed));
     let others = [("history", "87"), ("flush --together", "20081"), ("resp --together", "8200004")];
     for (faults, seed) in

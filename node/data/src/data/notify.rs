@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::publishers::Publishers;
 use super::shared::Shared;
 use crate::channels::Message;
+use crate::cluster::state::ClusterState;
 use crate::id::NodeId;
 use crate::kv::{EventClasses, KeyEvent};
 
@@ -50,6 +51,8 @@ impl Notifications {
 pub(super) struct Gaps {
     /// For each member with a gap that is not reported yet, the time of the newest message that it missed.
     pub(super) missed: Mutex<BTreeMap<NodeId, Instant>>,
+    /// The time of the newest message, and the state whose members have got it or have a gap.
+    newest: Mutex<Option<(Instant, Arc<ClusterState>)>>,
     /// Last reading of the monotonic clock with a lease; `None` once the node counts itself as cut off.
     pub(super) leased_at_ms: Mutex<Option<u64>>,
     /// The newest place of the delivered messages of recent keys. A key's hash selects its slot.
@@ -58,6 +61,17 @@ pub(super) struct Gaps {
 }
 
 impl Gaps {
+    /// Notes a gap for each new member, which may have had subscribers before this node learned of it.
+    /// `sent_at`: the time of a message that now leaves for the members of this state.
+    pub(super) fn note_members(&self, state: &Arc<ClusterState>, sent_at: Option<Instant>) {
+        let mut newest = self.newest.lock();
+        if let Some((at, former)) = newest.as_ref().filter(|(_, former)| !Arc::ptr_eq(former, state)) {
+            let joined = state.members.keys().filter(|node| former.member(**node).is_none());
+            joined.for_each(|node| self.note(*node, *at));
+        }
+        *newest = newest.take().map(|(at, _)| at).max(sent_at).map(|at| (at, Arc::clone(state)));
+    }
+
     /// Notes that a node missed a message which was sent at this time.
     pub(super) fn note(&self, node: NodeId, sent_at: Instant) {
         let mut missed = self.missed.lock();

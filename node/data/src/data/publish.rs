@@ -1,8 +1,9 @@
 //! Sends messages to the subscribers on all nodes, and ends the subscribers that miss one.
 //!
-//! A node misses a message if the sender counts it as down, or if the call fails. The sender remembers the
-//! time of the newest such message, and reports it when the node can be reached again. A node also ends its
-//! subscribers itself when it is declared down or stays without a lease, because no report may reach it.
+//! A node misses a message if the sender counts it as down or does not know it yet, or if the call fails. The
+//! sender remembers the time of the newest such message, and reports it when the node can be reached. A node
+//! also ends its subscribers itself when it is declared down or stays without a lease, because no report may
+//! reach it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -162,6 +163,7 @@ impl Shared {
     /// `counter` returns the receiver of the counts of each other node that is up.
     fn send_to_all(self: &Arc<Self>, request: &Bytes, mut counter: impl FnMut() -> Option<Counter>) {
         let (state, now) = (self.state(), Instant::now());
+        self.notifications.gaps.note_members(&state, Some(now));
         for &node in state.members.keys().filter(|node| **node != self.node) {
             if state.is_up(node) {
                 self.send_message(node, request.clone(), now, counter());
@@ -189,9 +191,10 @@ impl Shared {
     pub(super) fn attend_to_gaps(self: &Arc<Self>) {
         let (state, gaps) = (self.state(), &self.notifications.gaps);
         gaps.publishers.follow(&state, &self.channels);
+        gaps.note_members(&state, None);
         let is_due = |node: &NodeId, _: &mut Instant| state.is_up(*node) || state.member(*node).is_none();
         let due: Vec<(NodeId, Instant)> = gaps.missed.lock().extract_if(.., is_due).collect();
-        for (node, at) in due.into_iter().filter(|(node, _)| state.is_up(*node)) {
+        for (node, at) in due.into_iter().filter(|(node, _)| state.is_up(*node) && *node != self.node) {
             self.send_message(node, encoded(Message::gap(at.elapsed())), at, None);
         }
         let (now_ms, mut leased_at_ms) = (self.host.monotonic_ms(), gaps.leased_at_ms.lock());
