@@ -166,8 +166,8 @@ impl Surroundings for Here<'_> {
         self.lease.is_some_and(|lease| self.shared.lease.held_until_now(lease))
     }
 
-    fn check_in_flight(&self) -> Result<(), Failure> {
-        if self.shared.in_flight.is_full() { Err(full()) } else { Ok(()) }
+    fn check_in_flight(&self, action: &Action) -> Result<(), Failure> {
+        if self.shared.in_flight.admits(|| action.bytes()) { Ok(()) } else { Err(full()) }
     }
 
     fn check_room<A, W, D>(&self, primary: &Primary<A, W, D>, need: partition::Need) -> Result<(), Failure> {

@@ -128,7 +128,7 @@ pub(crate) trait Surroundings {
     fn kept_lease(&self) -> bool;
 
     /// Fails if the operations in flight on the node have reached their limit of bytes.
-    fn check_in_flight(&self) -> Result<(), Failure>;
+    fn check_in_flight(&self, action: &Action) -> Result<(), Failure>;
 
     /// Fails if the disk of a copy has no room for a write.
     fn check_room<A, W, D>(&self, primary: &Primary<A, W, D>, need: Need) -> Result<(), Failure>;
@@ -385,7 +385,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             return Err(overloaded(self.pending_len()));
         }
         if action.writes() {
-            node.check_in_flight()?;
+            node.check_in_flight(action)?;
             if self.followers().len() < node.followers_min() && self.is_new_write(action) {
                 return Err(Failure::no_replicas());
             }

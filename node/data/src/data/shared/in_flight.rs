@@ -5,6 +5,11 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use crate::kv::Failure;
 
+/// Upper bound of the bytes of a small operation.
+const SMALL_BYTES_MAX: u64 = 4 << 10;
+/// Part of the limit by which small operations may exceed it, so that large ones do not shut them out.
+const RESERVE_PARTS: u64 = 4;
+
 /// Count of the operations in flight, with its limits.
 #[derive(Debug)]
 pub(crate) struct InFlight {
@@ -33,6 +38,12 @@ impl InFlight {
         self.bytes.load(Ordering::Acquire) >= self.bytes_max
     }
 
+    /// Returns whether there is room for an operation of this size.
+    pub(crate) fn admits(&self, bytes: impl FnOnce() -> u64) -> bool {
+        let beyond = self.bytes.load(Ordering::Acquire).checked_sub(self.bytes_max);
+        beyond.is_none_or(|beyond| beyond < self.bytes_max / RESERVE_PARTS && bytes() <= SMALL_BYTES_MAX)
+    }
+
     /// Counts the bytes of a write that became pending.
     pub(crate) fn add(&self, bytes: u64) {
         self.bytes.fetch_add(bytes, Ordering::AcqRel);
@@ -45,7 +56,7 @@ impl InFlight {
 
     /// Counts a request as waiting until the guard is dropped. Returns `None` if a limit is reached.
     pub(crate) fn begin_waiting(self: &Arc<Self>, bytes: u64) -> Option<Waiting> {
-        if self.is_full() {
+        if !self.admits(|| bytes) {
             return None;
         }
         let waiting = Waiting { in_flight: Arc::clone(self), bytes };

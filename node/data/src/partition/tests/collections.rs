@@ -99,7 +99,7 @@ impl Surroundings for Store {
         true
     }
 
-    fn check_in_flight(&self) -> Result<(), Failure> {
+    fn check_in_flight(&self, _: &Action) -> Result<(), Failure> {
         Ok(())
     }
 

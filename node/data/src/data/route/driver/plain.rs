@@ -15,7 +15,7 @@ use crate::data::route::commit::committer::Committer;
 use crate::data::route::commit::ordered::Fate;
 use crate::data::route::commit::permits::is_short;
 use crate::data::route::forward::router::Router;
-use crate::data::shared::full;
+use crate::data::shared::{Waiting, full};
 use crate::exchange::{AnswerSender, Ticket, abandoned};
 use crate::kv::{Action, ActionError, Answer, Failure, Operation, Outcome, Step, Transaction};
 use crate::partition::{check_size, check_step_count};
@@ -56,7 +56,7 @@ impl Driver {
             return Ok(outcomes.map(|outcomes| Done { outcomes, ..Done::default() }));
         }
         let Some(committer) = committer else { return self.execute_locked(work).await };
-        let _waiting = committer.shared.in_flight.begin_waiting(work.bytes()).ok_or_else(full)?;
+        let _waiting = begin_queueing(committer).ok_or_else(full)?;
         if work.follows_runs {
             for run in committer.router.runs.queue_several(work.keys()) {
                 // The sender is dropped without a message.
@@ -90,7 +90,8 @@ impl Driver {
         let (member, ended) = Member::new(work, piece);
         match self.site.committer() {
             Some(committer) => self.enqueue(committer, member),
-            None => self.execute_on_bare_store(member).await,
+            // Boxed, or each transaction that waits in a queue would hold the memory of an execution.
+            None => Box::pin(self.execute_on_bare_store(member)).await,
         }
         ended.await.unwrap_or_else(|_| Err(abandoned().into()))
     }
@@ -136,8 +137,14 @@ pub(crate) fn request_path(cells: &Arc<Cells>, healer: &Arc<Healer>) -> Arc<Comm
     })
 }
 
+/// Counts a transaction without its bytes. The buffers of clients bound those of a queue, which would
+/// otherwise leave no room for the writes at its own head.
+fn begin_queueing(committer: &Committer) -> Option<Waiting> {
+    committer.shared.in_flight.begin_waiting(0)
+}
+
 fn begin(committer: &Arc<Committer>, transaction: Transaction) -> Ticket {
-    let Some(waiting) = committer.shared.in_flight.begin_waiting(transaction.bytes()) else {
+    let Some(waiting) = begin_queueing(committer) else {
         return Ticket::Ready(Err(full()));
     };
     let (sender, answer) = AnswerSender::new();

@@ -5,7 +5,7 @@
 //! and a key that many clients write costs its primary one record a run, not one a write. A transaction that
 //! only reads the key joins a run like a write, so that it does not divide the writes around it. Invariant:
 //! the end of a run, whatever its result, starts the next one unless that has started. Refuses writes that
-//! waited for the request time-out.
+//! waited for the request time-out, but only behind a run that the primary did not serve (rule R26).
 //!
 //! Writes of a collection form runs on its primary's node, too, so that a run writes each page once. There
 //! a long run starts as soon as the one before it is ordered, and is evaluated during the sync of that one.
@@ -14,6 +14,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_engine::slots::partition_of;
@@ -26,6 +27,7 @@ use super::forwards::Receive;
 use super::once::InLane;
 use super::router::Router;
 use crate::data::route::shape::only_step;
+use crate::data::route::way::stops_pipeline;
 use crate::data::shared::{Waiting, full};
 use crate::exchange::{self, AnswerSender, Ticket};
 use crate::kv::{Action, ActionError, Answer, Failure, Newest, Operation, Outcome, Step, Transaction, sized};
@@ -79,6 +81,7 @@ impl Receiver {
         if let Self::Run(run) = self
             && let Some(router) = run.router.upgrade()
         {
+            run.is_served = true;
             let (mut queues, key) = router.runs.lock(&run.key);
             let Some(queue) = queues.get_mut(&key) else { return };
             if queue.is_long() {
@@ -235,14 +238,23 @@ impl Runs {
     }
 
     /// Removes the writes of the next run from the queue of a key whose run has ended, and, apart from them,
-    /// writes whose deadline has passed. If no write is left, the key has no run.
-    fn take_next(&self, key: &Bytes, is_primary: bool) -> (Vec<Write>, Vec<Write>) {
+    /// writes whose deadline has passed. If no write is left, the key has no run. The time-out of the next
+    /// run's writes begins again if it is `renewed`.
+    fn take_next(
+        &self,
+        key: &Bytes,
+        is_primary: bool,
+        renewed: Option<Duration>,
+    ) -> (Vec<Write>, Vec<Write>) {
         let (now, (mut runs, key)) = (Instant::now(), self.lock(key));
         let (mut next, mut late, mut steps, mut bytes) = (Vec::new(), Vec::new(), 0, 0);
         let Some(queue) = runs.get_mut(&key) else { return (next, late) };
         let (size, queue) =
             (if is_primary { queue.overlapping_size() } else { RUN_WRITES_MAX }, &mut queue.waiting);
-        while let Some(queued) = queue.pop_front() {
+        while let Some(mut queued) = queue.pop_front() {
+            if let (Queued::Write(write), Some(timeout)) = (&mut queued, renewed) {
+                write.deadline = now + timeout;
+            }
             match queued {
                 Queued::Write(write) if write.deadline <= now => late.push(write),
                 Queued::Write(write) if next.is_empty() || write.joins(size.saturating_sub(steps), bytes) => {
@@ -284,6 +296,8 @@ pub(crate) struct Run {
     writes: Vec<Write>,
     /// Whether its writes are the steps of a new transaction.
     is_joined: bool,
+    /// Whether its primary has ordered or answered it.
+    is_served: bool,
     /// The offer that it has made to its queue. If that is gone, a write has started the next run.
     offer: Option<Weak<()>>,
 }
@@ -292,6 +306,7 @@ impl Run {
     /// Gives each write its answer.
     fn end(mut self, answer: Answer) {
         self.withdraw_offer();
+        self.is_served = !answer.as_ref().is_err_and(stops_pipeline);
         let writes = std::mem::take(&mut self.writes);
         match answer {
             Ok(Outcome::Transaction(Some(outcomes))) if self.is_joined => {
@@ -347,7 +362,7 @@ impl Run {
     fn start_next(&mut self) {
         self.withdraw_offer();
         if let Some(router) = std::mem::take(&mut self.router).upgrade() {
-            router.start_next_run(&self.key);
+            router.start_next_run(&self.key, self.is_served);
         }
     }
 }
@@ -378,7 +393,7 @@ impl Router {
                     let (router, key) = (Arc::clone(self), entry.key().1.clone());
                     drop(queues);
                     // The thread that evaluates the run copies its steps, too.
-                    self.shared.host.spawn(async move { router.start_next_run(&key) });
+                    self.shared.host.spawn(async move { router.start_next_run(&key, true) });
                 }
             }
             Entry::Vacant(place) => {
@@ -397,10 +412,12 @@ impl Router {
         if self.runs.has_any(keys.iter()) { None } else { self.cells.newest(keys) }
     }
 
-    fn start_next_run(self: &Arc<Self>, key: &Bytes) {
+    fn start_next_run(self: &Arc<Self>, key: &Bytes, was_served: bool) {
+        let timeout_ms = self.shared.live.request_timeout_ms();
+        let renewed = was_served.then(|| Duration::from_millis(timeout_ms));
         let primary = self.shared.view.load().primaries[usize::from(partition_of(key))];
-        let (next, late) = self.runs.take_next(key, primary == Some(self.shared.node));
-        refuse(late, &waited(self.shared.live.request_timeout_ms()));
+        let (next, late) = self.runs.take_next(key, primary == Some(self.shared.node), renewed);
+        refuse(late, &waited(timeout_ms));
         if !next.is_empty() {
             self.start_run(next);
         }
@@ -412,8 +429,14 @@ impl Router {
             [write] => (Operation::clone(&write.operation), false),
             _ => (as_one(&writes), true),
         };
-        let run =
-            Run { router: Arc::downgrade(self), key: operation.key.clone(), writes, is_joined, offer: None };
+        let run = Run {
+            router: Arc::downgrade(self),
+            key: operation.key.clone(),
+            writes,
+            is_joined,
+            is_served: false,
+            offer: None,
+        };
         self.send_on(operation, Receiver::Run(run));
     }
 
