@@ -10,6 +10,7 @@ use mimalloc as _;
 use crate::config::{Settings, Source};
 use crate::data::Plane;
 use crate::disk::Mark;
+use crate::frontend::limits::ClientLimits;
 use crate::machine;
 
 /// Part of the limit that each kind of buffers may take by default.
@@ -20,6 +21,8 @@ const BUFFER_BYTES_MIN: u64 = 8 << 20;
 const SMALL_LIMIT_BYTES: u64 = 1 << 30;
 /// Limit from which on the guard leaves enough room for a failover, a compaction or many deletions.
 const ADVISED_LIMIT_BYTES: u64 = 256 << 20;
+/// Percentage of the limit up to which clients may take more memory.
+const CLIENTS_PERCENT: u64 = 85;
 /// Pause between two measurements once half of the limit is used, or if it is small.
 const NEAR_PAUSE: Duration = Duration::from_millis(100);
 /// The same pause otherwise.
@@ -62,8 +65,8 @@ pub(crate) fn within_memory(mut settings: Settings) -> Settings {
     settings
 }
 
-/// Tells the data plane the use of this limit, for as long as the node runs.
-pub(super) async fn run_memory_guard(plane: Arc<Plane>, limit: u64) {
+/// Tells the data plane and the front ends the use of this limit, for as long as the node runs.
+pub(super) async fn run_memory_guard(plane: Arc<Plane>, clients: Arc<ClientLimits>, limit: u64) {
     if limit < ADVISED_LIMIT_BYTES {
         tracing::warn!(
             "the memory limit is only {} MiB; a failover, a compaction or many deletions can exceed it, and \
@@ -78,7 +81,9 @@ pub(super) async fn run_memory_guard(plane: Arc<Plane>, limit: u64) {
             // An idle allocator keeps its free memory for good.
             mi_collect(true);
         }
-        plane.memory().note_own(limit, machine::memory().own);
+        let own = machine::memory().own;
+        plane.memory().note_own(limit, own);
+        clients.note_free_memory((limit / 100 * CLIENTS_PERCENT).saturating_sub(own));
         tokio::time::sleep(if is_near || limit <= SMALL_LIMIT_BYTES { NEAR_PAUSE } else { FAR_PAUSE }).await;
     }
 }

@@ -244,8 +244,8 @@ impl Node {
             host.spawn_essential(Part::Measurements, plane.clone().run_backlogs()),
             host.spawn_essential(Part::Measurements, member.clone().run_disk_watch()),
         ];
-        let guard =
-            memory::limit_of(&self.settings).map(|limit| memory::run_memory_guard(plane.clone(), limit));
+        let guard = memory::limit_of(&self.settings)
+            .map(|limit| memory::run_memory_guard(plane.clone(), self.client_limits.clone(), limit));
         let guard = guard.map(|guard| host.spawn_essential(Part::Measurements, guard));
         self.tasks.lock().extend(tasks.into_iter().chain(guard));
     }

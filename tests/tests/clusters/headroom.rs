@@ -100,12 +100,70 @@ fn doctor_names_a_node_that_crashes_again_and_again() {
 
 #[test]
 fn pipelines_of_one_partition_wait_for_a_stalled_follower_and_for_a_failover() {
-    pipelines_wait(Builder::new(3), 24);
+    pipelines_wait(Builder::new(3), 200);
 }
 
 #[test]
 fn pipelines_that_would_fill_a_small_memory_wait_in_their_connections() {
     pipelines_wait(Builder::new(3).arg("--memory-limit", "256M"), 200);
+}
+
+#[test]
+fn pipelines_of_large_values_wait_in_their_connections() {
+    let builder = Builder::new(2).arg("--client-buffer-bytes", "16M").arg("--request-timeout-ms", "60000");
+    with_cluster(builder, LIMIT, async |cluster| {
+        cluster.wait_converged(SOON).await?;
+        let addr = cluster.node(0)?.addr();
+        let value = "x".repeat(50_000);
+        let mut clients = tokio::task::JoinSet::new();
+        cluster.node_mut(1)?.pause()?;
+        for client in 0..4 {
+            let mut stream = TcpStream::connect(&addr).await?;
+            let writes =
+                String::from_iter((0..300).map(|number| format!("SET {client}:{number} {value}\r\n")));
+            clients.spawn(async move {
+                stream.write_all(format!("CASK.ORDER KEY\r\n{writes}").as_bytes()).await?;
+                let mut replies = BufReader::new(stream).lines();
+                for _ in 0..=300 {
+                    let reply = replies.next_line().await?;
+                    ensure!(reply.as_deref() == Some("+OK"), "{reply:?}");
+                }
+                Ok(())
+            });
+        }
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        cluster.node_mut(1)?.resume()?;
+        clients.join_all().await.into_iter().collect()
+    });
+}
+
+#[test]
+fn node_without_memory_refuses_a_crowd_and_serves_its_clients_and_operators() {
+    with_cluster(Builder::new(1).arg("--memory-limit", "1M"), LIMIT, async |cluster| {
+        let node = cluster.node(0)?;
+        let mut first = node.client().await?;
+        eventually("the node has measured its memory", SOON, async || {
+            ensure!(
+                write_batch(cluster, 0).await.is_err_and(|error| error.to_string().contains("used memory"))
+            );
+            Ok(())
+        })
+        .await?;
+        let mut crowd = Vec::new();
+        let refusal = loop {
+            let mut stream = BufReader::new(TcpStream::connect(node.addr()).await?);
+            let mut reply = String::new();
+            stream.write_all(b"EXISTS key\r\n").await?;
+            stream.read_line(&mut reply).await?;
+            if reply != ":0\r\n" || crowd.len() > 256 {
+                break reply;
+            }
+            crowd.push(stream);
+        };
+        ensure!(refusal.contains("max number of clients") && crowd.len() > 200, "{}: {refusal}", crowd.len());
+        ensure!(first.ask::<usize>(cmd("DEL").arg("key")).await? == 0);
+        caskctl(node, &["status"]).await?.success().map(drop)
+    });
 }
 
 /// Checks that so many long pipelines get no error from a stalled follower, or from a failover.

@@ -110,7 +110,7 @@ pub(super) const CHECKS: &[Check<Examined>] = checks! {
     "few-open-files" Warning few_open_files:
         "let the process open more files (LimitNOFILE of systemd, ulimit -n)";
     "buffers-near-limit" Warning buffers_near_limit: "raise client_buffer_bytes, or use smaller pipelines";
-    "clients-rejected" Warning clients_rejected: "see max_clients, protected_mode and the log";
+    "clients-rejected" Warning clients_rejected: "see max_clients, memory_limit, protected_mode and the log";
     "log-lines-dropped" Warning log_lines_dropped: "check the disk of the log, or the program that reads it";
 
     "certificate-ends" Warning certificate_ends:

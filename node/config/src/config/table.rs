@@ -435,7 +435,7 @@ settings! {
     /// the same master to a client, unless their addresses show that it cannot reach them.
     sentinel_names_self: bool, Switch, false;
     /// Memory for the requests and replies of all client connections together. The node closes a connection
-    /// that would exceed it, unless that connection holds at most 64 KiB.
+    /// that would exceed it, unless that connection holds at most 64 KiB, or 8 KiB near memory_limit.
     client_buffer_bytes: u64, Size(1 << 20..=1 << 40, "bytes"), 1 << 30;
     /// Close a client connection after this many seconds without input. 0: never.
     client_idle_s: u64, Int(0..=2_147_483_647, "seconds"), 0, Live;

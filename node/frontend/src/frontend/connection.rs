@@ -347,7 +347,7 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         self.pipeline.is_background = self.protocol.is_background();
         let mut halt = self.start_requests();
         if halt == Halt::Alone {
-            self.depth.note(0);
+            self.depth.note(0, false);
             self.protocol.run_alone(&mut self.pipeline).await;
             halt = Halt::GoOn;
         }
@@ -358,14 +358,14 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
             // it.
             halt = Halt::GoOn;
         }
-        self.depth.note(self.pipeline.len());
+        self.depth.note(self.pipeline.len(), self.protocol.orders_by_key());
         halt = self.protocol.end(halt);
         self.protocol.show(self.input.len() + self.stream.bytes(), &self.pipeline);
         halt
     }
 
     fn start_requests(&mut self) -> Halt {
-        let depth = self.depth.allowed();
+        let depth = self.depth.allowed(self.protocol.orders_by_key(), || self.protocol.bytes(&self.pipeline));
         while !self.pipeline.closing {
             // Before parsing: the error for unreadable input comes after all that is in the output.
             if self.pipeline.is_output_full() {

@@ -2,7 +2,8 @@
 //!
 //! - Memory: unfinished requests and unsent replies of all connections together stay within
 //!   [`ClientLimits::buffer_bytes_max`]. A connection that would exceed it is closed, unless the connection
-//!   holds at most [`SMALL_BYTES`]: small requests are served whatever other clients send.
+//!   holds at most [`SMALL_BYTES`]: small requests are served whatever other clients send. Near the
+//!   memory limit of the node, that holds only up to [`TINY_BYTES`].
 //! - Time: a connection is closed if its client reads no replies for [`ClientLimits::patience`], or sends
 //!   nothing for [`ClientLimits::idle_s`] seconds. After [`RELEASE_AFTER`] without traffic a connection frees
 //!   its unused buffers.
@@ -24,9 +25,11 @@ use super::stats::{Cut, Stats};
 /// Error reply to a client whose connection would exceed the memory limit of all connections.
 pub(super) const NO_MEMORY: &str = "out of memory: the requests and replies of all clients have reached \
     client_buffer_bytes. This connection is closed; commands without a reply may or may not have been \
-    executed. Send less at once, or raise client_buffer_bytes";
-/// Bytes that a connection may always hold in memory.
+    executed. Send less at once, or raise client_buffer_bytes if the node has the memory";
+/// Bytes that a connection may hold as long as the node has memory.
 pub(super) const SMALL_BYTES: u64 = 64 * 1024;
+/// Bytes that a connection may always hold.
+const TINY_BYTES: u64 = 8 * 1024;
 /// Read buffer of a connection with little input, in bytes: most commands fit.
 const ROOM_LEAST: usize = 1024;
 /// Read buffer of a connection that fills its buffer repeatedly, in bytes.
@@ -100,7 +103,9 @@ impl ConnectionMemory {
             return true;
         }
         let all = used.fetch_add(bytes - before, Ordering::Relaxed) + (bytes - before);
-        let may = bytes <= SMALL_BYTES || all <= self.limits.buffer_bytes_max;
+        let may = bytes <= TINY_BYTES
+            || all <= self.limits.buffer_bytes_max
+            || bytes <= SMALL_BYTES && all <= self.limits.buffer_bytes_fitting.load(Ordering::Relaxed);
         if !may {
             self.stats.connection_cut(Cut::Memory);
         }
@@ -252,5 +257,18 @@ mod tests {
         let error = memory.send(&mut here, [&[7; 64], &[], &[]]).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
         assert_eq!(stats.snapshot().cut_for_unread, 1);
+    }
+
+    #[tokio::test]
+    async fn crowd_of_small_buffers_stops_where_the_memory_ends() {
+        let (limits, stats) = of(ClientLimits { buffer_bytes_max: 1_000_000, ..ClientLimits::default() });
+        let new = || ConnectionMemory::new(&limits, &stats);
+        for (free, fitting) in [(0, 20), (6_000_000, 40), (u64::MAX, 100)] {
+            limits.note_free_memory(free);
+            let mut crowd = Vec::from_iter((0..100).map(|_| new()));
+            crowd.retain_mut(|memory| memory.hold(50_000));
+            assert_eq!(crowd.len(), fitting);
+            assert!(new().hold(4000), "a bystander is served");
+        }
     }
 }

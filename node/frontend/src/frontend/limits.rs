@@ -9,6 +9,13 @@ use crate::config::Settings;
 /// a reply beyond the largest value.
 const OVERHEAD_BYTES: usize = 16 << 20;
 
+/// Free memory for each connection, because all may start a transaction at once.
+const CONNECTION_BYTES: u64 = 80 << 10;
+/// Connections that a node accepts without free memory, so that clients can still read and delete.
+const CONNECTIONS_MIN: u64 = 256;
+/// Memory that a byte of a pipeline is expected to take, with its commands in flight.
+const BUFFER_WEIGHT: u64 = 3;
+
 /// Limits of connections, memory and pipelines. `connections_max`, `idle_s` and the patience can change
 /// while the node runs.
 #[derive(Debug)]
@@ -35,6 +42,12 @@ pub struct ClientLimits {
     pub(super) buffer_bytes: AtomicU64,
     /// Commands in flight that count in the [budget](super::depth) of all connections.
     pub(super) pipelined: AtomicUsize,
+    /// Those of them in the order by key.
+    pub(super) pipelined_by_key: AtomicUsize,
+    /// The value of `buffer_bytes` at which the node's memory would be used up.
+    pub(super) buffer_bytes_fitting: AtomicU64,
+    /// Connections that fit into that memory.
+    pub(super) connections_fitting: AtomicU64,
 }
 
 impl Default for ClientLimits {
@@ -58,7 +71,17 @@ impl ClientLimits {
             debug_commands: settings.debug_commands,
             buffer_bytes: AtomicU64::new(0),
             pipelined: AtomicUsize::new(0),
+            pipelined_by_key: AtomicUsize::new(0),
+            buffer_bytes_fitting: AtomicU64::new(u64::MAX),
+            connections_fitting: AtomicU64::new(u64::MAX),
         }
+    }
+
+    /// Lets clients take so much more memory until the next call. A crowd grows faster than measurements.
+    #[doc(hidden)]
+    pub fn note_free_memory(&self, bytes: u64) {
+        self.buffer_bytes_fitting.store(self.buffer_bytes() + bytes / BUFFER_WEIGHT, Ordering::Relaxed);
+        self.connections_fitting.store((bytes / CONNECTION_BYTES).max(CONNECTIONS_MIN), Ordering::Relaxed);
     }
 
     /// Returns the present time without progress in sending a reply after which a connection is closed.

@@ -103,6 +103,11 @@ pub(super) trait ClientProtocol: Send + Sized + 'static {
         false
     }
 
+    /// Returns whether commands on different keys run concurrently.
+    fn orders_by_key(&self) -> bool {
+        true
+    }
+
     /// Waits until an operator closes the connection. Cancel safe.
     fn killed(&self) -> impl Future<Output = ()> + Send {
         std::future::pending()

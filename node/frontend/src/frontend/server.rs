@@ -62,6 +62,7 @@ async fn accept<P: ClientProtocol>(
 ) {
     let mut stop = stopping.clone();
     let mut entrance = Acceptor::<P> {
+        operators: Arc::default(),
         state,
         listener,
         stopping,
@@ -115,6 +116,8 @@ struct Acceptor<P: ClientProtocol> {
     connections: JoinSet<()>,
     /// Permits for rejecting clients with time to read the reason.
     refusals: Arc<Semaphore>,
+    /// Counts the connections in the places of operators.
+    operators: Arc<()>,
     /// A spare file descriptor. When no other is free, it is closed to accept a client and reject it with an
     /// error.
     spare: Option<File>,
@@ -127,9 +130,11 @@ impl<P: ClientProtocol> Acceptor<P> {
     fn open(&mut self, stream: Stream, peer: SocketAddr, input: EarlyInput) {
         let FrontEndContext { stats, limits, threads, .. } = P::context(&self.state);
         let (open, most) = (stats.connections(), limits.connections_max.load(Ordering::Relaxed));
-        let place = if open < most {
+        // Each connection of an operator holds a clone.
+        let operators = Arc::strong_count(&self.operators) as u64 - 1;
+        let place = if open < most.min(limits.connections_fitting.load(Ordering::Relaxed)) {
             Place::Client
-        } else if P::OPERATORS && open < most.saturating_add(OPERATOR_CONNECTIONS) {
+        } else if P::OPERATORS && open.saturating_sub(most).max(operators) < OPERATOR_CONNECTIONS {
             Place::Operator
         } else {
             if let Stream::Plain(stream) = stream {
@@ -155,10 +160,11 @@ impl<P: ClientProtocol> Acceptor<P> {
         };
         let Some((runtime, token)) = threads.least_used() else { return };
         let guard = stats.connection_opened(place == Place::Client);
+        let operator = (place == Place::Operator).then(|| Arc::clone(&self.operators));
         let (state, stopping) = (Arc::clone(&self.state), self.stopping.clone());
         // A panic in this task ends only this connection: no client may end the node with one bad request.
         let serve = contained(async move {
-            let _open = (guard, token);
+            let _open = (operator, guard, token);
             let served = enter::<P>(state, stream, input, (peer, place), stopping).await;
             match served {
                 Ok(()) => tracing::trace!(front_end = P::NAME, %peer, "client connection closed"),

@@ -172,6 +172,10 @@ impl ClientProtocol for Resp {
         self.client.name == caskade_api::pacer::BACKGROUND_CLIENT
     }
 
+    fn orders_by_key(&self) -> bool {
+        !self.client.order.is_wanted || self.client.readonly
+    }
+
     fn is_admitted(&self) -> bool {
         self.server.access().is_admitted(&self.client.session)
     }
