@@ -38,6 +38,17 @@ async fn export_and_watch_lack_the_copy(source: &Cluster, folder: &Path) -> Resu
     Ok(())
 }
 
+async fn switch(wire: &mut Wire, pass: u16) -> Result<()> {
+    let switch = format!("CASK.DATABASES SWITCH {pass} {}", versions(wire)?);
+    eventually("the nodes switch", WAIT, async || {
+        talk(wire, &[(&format!("CASK.DATABASES PAUSE {pass}"), "OK")])?;
+        let reply = shown(&wire.ask(&Vec::from_iter(switch.split(' ')))?);
+        ensure!(reply == "OK", "{reply}");
+        Ok(())
+    })
+    .await
+}
+
 async fn movers_say_why_they_end(cluster: &Cluster, folder: &Path) -> Result<()> {
     let mut wire = Wire::connect(&cluster.node(0)?.addr())?;
     let (placement, mut former) = reach(cluster, folder, "reading database").await?;
@@ -89,14 +100,7 @@ fn other_tools_leave_the_spare_database_out_and_a_watch_notices_the_switch() {
         eventually("the standby lacks the copy", WAIT, async || check_filled(&target, &[0, 1]).await).await?;
         export_and_watch_lack_the_copy(source, folder.path()).await?;
 
-        let switch = format!("CASK.DATABASES SWITCH {pass} {}", versions(&mut wire)?);
-        eventually("the nodes switch", WAIT, async || {
-            talk(&mut wire, &[(&format!("CASK.DATABASES PAUSE {pass}"), "OK")])?;
-            let reply = shown(&wire.ask(&Vec::from_iter(switch.split(' ')))?);
-            ensure!(reply == "OK", "{reply}");
-            Ok(())
-        })
-        .await?;
+        switch(&mut wire, pass).await?;
         talk(&mut wire, &[("INCR doubled", "2")])?;
         catch_up(source, &target).await?;
         check_filled(&target, &[0, 1]).await?;
@@ -121,5 +125,32 @@ fn other_tools_leave_the_spare_database_out_and_a_watch_notices_the_switch() {
         ensure!(restored.contains("wrote 3 keys") && restored.contains("copy of a move"), "{restored}");
         check_filled(&target, &[0, 1]).await?;
         movers_say_why_they_end(source, folder.path()).await
+    });
+}
+
+#[test]
+fn backup_after_a_move_shares_the_records_that_a_backup_during_it_has_copied() {
+    with_cluster(Builder::new(1), LIMIT, async |cluster| {
+        let folder = tempfile::tempdir()?;
+        let create = format!("--json backup create {} --rate full", folder.path().display());
+        let back_up = async || {
+            let report: serde_json::Value = serde_json::from_str(&succeeds(cluster, &create).await?.stdout)?;
+            ensure!(report["keys"] == 1, "{report}");
+            Ok(report["copied_bytes"].as_u64().map(|bytes| bytes / 10_000))
+        };
+        let mut wire = Wire::connect(&cluster.node(0)?.addr())?;
+        let write = format!("SET doubled {}", "x".repeat(10_000));
+        talk(&mut wire, &[(&write, "OK")])?;
+        ensure!(back_up().await? == Some(1));
+        let begin = async || Ok(ask(&mut wire, "CASK.DATABASES MOVE 0 15")?.parse::<u16>()?);
+        let pass = eventually("the move begins", WAIT, begin).await?;
+        let mut mover = Wire::connect(&cluster.node(0)?.addr())?;
+        talk(&mut mover, &[(&format!("SELECT {pass}"), "OK"), (&write, "OK")])?;
+        ensure!(back_up().await? == Some(1));
+        switch(&mut wire, pass).await?;
+        talk(&mut mover, &[("DEL doubled", "1")])?;
+        talk(&mut wire, &[(&format!("CASK.DATABASES END {pass}"), "OK")])?;
+        ensure!(back_up().await? == Some(0));
+        Ok(())
     });
 }
