@@ -284,6 +284,16 @@ fn tasks_while_a_node_joins() {
 }
 
 #[test]
+fn move_of_a_database_shows_no_figures() {
+    let mut snapshot = common::healthy(&common::addrs(3));
+    snapshot.tasks = vec![Task { kind: "move-database".to_owned(), ..Task::default() }];
+    let text = shown(&watched(&snapshot, Screen::Tasks), 80, 24);
+    assert!(text.contains("it reports no progress") && !text.contains("0/0"), "{text}");
+    let text = shown(&watched(&snapshot, Screen::Overview), 200, 50);
+    assert!(text.contains("move-dat") && !text.contains("no estimate"), "{text}");
+}
+
+#[test]
 fn tasks_when_there_are_none() {
     expect("tasks-none", &watched(&common::healthy(&common::addrs(3)), Screen::Tasks));
 }

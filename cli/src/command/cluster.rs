@@ -297,15 +297,17 @@ fn tasks(tasks: &[Task], status: &Status) -> String {
         return "nothing is running".to_owned();
     }
     let row = |task: &Task| {
+        let figure = |text: String| if task.has_progress() { text } else { "-".to_owned() };
+        let [bytes_done, bytes_total] = [task.bytes_done, task.bytes_total].map(|it| units::bytes(it as f64));
         vec![
             task.kind.clone(),
             status.name_of(&task.source).to_owned(),
             status.name_of(&task.target).to_owned(),
             task.phase.clone(),
-            format!("{}/{}", task.partitions_done, task.partitions_total),
-            format!("{}/{}", count(task.keys_done), count(task.keys_total)),
-            format!("{}/{}", units::bytes(task.bytes_done as f64), units::bytes(task.bytes_total as f64)),
-            units::bytes_per_s(task.bytes_per_s),
+            figure(format!("{}/{}", task.partitions_done, task.partitions_total)),
+            figure(format!("{}/{}", count(task.keys_done), count(task.keys_total))),
+            figure(format!("{bytes_done}/{bytes_total}")),
+            figure(units::bytes_per_s(task.bytes_per_s)),
             task.eta_s.map_or_else(|| "-".into(), |seconds| units::seconds(seconds.max(0.0).ceil() as u64)),
             task.cause.clone(),
             task.id.clone(),
@@ -402,5 +404,11 @@ mod tests {
             "{text}"
         );
         assert_eq!(tasks(&[], &Status::default()), "nothing is running");
+    }
+
+    #[test]
+    fn move_of_a_database_shows_no_figures() {
+        let text = tasks(&[Task { kind: "move-database".into(), ..Task::default() }], &Status::default());
+        assert!(text.contains("move-database") && !text.contains('0'), "{text}");
     }
 }

@@ -110,6 +110,12 @@ impl Task {
     pub fn is_of_tool(&self) -> bool {
         matches!(self.kind.as_str(), "import" | "move-database")
     }
+
+    /// Returns whether its figures of progress mean anything. A tool that follows changes reports none.
+    #[doc(hidden)]
+    pub fn has_progress(&self) -> bool {
+        !self.is_of_tool() || self.partitions_total > 0
+    }
 }
 
 /// `CASK.TASK REPORT`: what an operator wants a backup or restore to do.

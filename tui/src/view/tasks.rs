@@ -68,6 +68,9 @@ pub(super) fn compact(model: &Model, area: Rect, buf: &mut Buffer) {
 /// Returns one line about a task.
 pub(super) fn short_line(model: &Model, task: &Task, width: usize) -> Line<'static> {
     let who = who(model, task, width, width >= NARROW + 2 * model.name_width(width));
+    if !task.has_progress() {
+        return who;
+    }
     let (done, left) = (units::percent(part_done(task)), time_left(task));
     let mut tail = format!(" {done:>5} {:>10} {left:>14}", units::bytes_per_s(task.bytes_per_s));
     if who.width() + BAR_WIDTH_MIN + tail.len() > width {
@@ -140,6 +143,9 @@ fn long_lines(model: &Model, task: &Task, width: usize) -> [Line<'static>; 3] {
     let mut head = who(model, task, width, true);
     let cause = cut(&task.cause, width.saturating_sub(head.width() + 1));
     head.push_span(Span::styled(format!(" {cause}"), theme::text()));
+    if !task.has_progress() {
+        return [head, Line::styled("  it reports no progress", theme::muted()), Line::default()];
+    }
     let percent = format!(" {:>5}", units::percent(part_done(task)));
     let mut progress = Line::from("  ");
     let tail = format!("  {:>10} {:>14}", units::bytes_per_s(task.bytes_per_s), time_left(task));
