@@ -35,7 +35,7 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 const REFUSALS_MAX: usize = 64;
 /// Time a client gets to read the reason when the node has no file descriptor for other clients.
 const SHORT_REFUSAL_TIMEOUT: Duration = Duration::from_millis(250);
-/// Interval at which the lack of file descriptors is logged.
+/// Interval at which the lack of file descriptors or of memory is logged.
 const SHORT_LOGGED_EVERY: Duration = Duration::from_secs(10);
 /// Maximum reads of a rejected client's input, which is dropped.
 const UNREAD_READS_MAX: usize = 64;
@@ -121,7 +121,7 @@ struct Acceptor<P: ClientProtocol> {
     /// A spare file descriptor. When no other is free, it is closed to accept a client and reject it with an
     /// error.
     spare: Option<File>,
-    /// Time of the last log line about missing file descriptors.
+    /// Time of the last log line about missing file descriptors or memory.
     short: Option<Instant>,
 }
 
@@ -132,7 +132,17 @@ impl<P: ClientProtocol> Acceptor<P> {
         let (open, most) = (stats.connections(), limits.connections_max.load(Ordering::Relaxed));
         // Each connection of an operator holds a clone.
         let operators = Arc::strong_count(&self.operators) as u64 - 1;
-        let place = if open < most.min(limits.connections_fitting.load(Ordering::Relaxed)) {
+        let fitting = limits.connections_fitting.load(Ordering::Relaxed);
+        if (fitting..most).contains(&open) && is_due(&mut self.short) {
+            tracing::warn!(
+                front_end = P::NAME,
+                connections = open,
+                "too little memory is free for another busy client: the node rejects new clients until \
+                 others disconnect, whatever max_clients allows; use fewer connections, or give the node \
+                 more memory (memory_limit)"
+            );
+        }
+        let place = if open < most.min(fitting) {
             Place::Client
         } else if P::OPERATORS && open.saturating_sub(most).max(operators) < OPERATOR_CONNECTIONS {
             Place::Operator
@@ -239,9 +249,7 @@ impl<P: ClientProtocol> Acceptor<P> {
 
     /// Logs that no file descriptor is left, at most once in [`SHORT_LOGGED_EVERY`].
     fn log_shortage(&mut self, error: &io::Error) {
-        let now = Instant::now();
-        if self.short.is_none_or(|logged| now.saturating_duration_since(logged) >= SHORT_LOGGED_EVERY) {
-            self.short = Some(now);
+        if is_due(&mut self.short) {
             tracing::warn!(
                 front_end = P::NAME,
                 %error,
@@ -251,6 +259,15 @@ impl<P: ClientProtocol> Acceptor<P> {
             );
         }
     }
+}
+
+/// Returns whether a shortage may be logged again, and then notes the present time.
+fn is_due(logged: &mut Option<Instant>) -> bool {
+    let is_due = logged.is_none_or(|logged| logged.elapsed() >= SHORT_LOGGED_EVERY);
+    if is_due {
+        *logged = Some(Instant::now());
+    }
+    is_due
 }
 
 fn spare_file() -> Option<File> {
