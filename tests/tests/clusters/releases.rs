@@ -7,6 +7,7 @@ mod absence;
 mod collections;
 mod databases;
 mod importer;
+mod incidents;
 mod keys;
 mod remake;
 mod rounds;
@@ -33,8 +34,9 @@ const SECOND: &str = "8164da6";
 const THIRD: &str = "9eda546e";
 const FOURTH: &str = "4eb06182";
 const FIFTH: &str = "20c9f0b0";
+const SIXTH: &str = "22c73549";
 /// All releases, the oldest first.
-const RELEASES: [&str; 5] = [FIRST, SECOND, THIRD, FOURTH, FIFTH];
+const RELEASES: [&str; 6] = [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH];
 const LAST: &str = RELEASES[RELEASES.len() - 1];
 /// Words with which the programs report a file that they cannot use.
 const UNREADABLE: [&str; 6] =
@@ -182,6 +184,11 @@ fn stored_cluster_of_4eb06182_comes_up_whole_with_its_databases_and_commits_its_
 #[test]
 fn stored_cluster_of_20c9f0b0_comes_up_whole_with_its_databases_and_commits_its_open_votes() {
     stored_cluster_comes_up_whole(FIFTH);
+}
+
+#[test]
+fn stored_cluster_of_22c73549_comes_up_whole_with_its_databases_and_commits_its_open_votes() {
+    stored_cluster_comes_up_whole(SIXTH);
 }
 
 #[test]

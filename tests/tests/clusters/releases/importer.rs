@@ -9,7 +9,7 @@ use caskade_tests::{Client, Node, Program, binary, with_own_nodes};
 
 use super::collections::{each, expect};
 use super::standby::{new_target, node_from};
-use super::{FIFTH, LIMIT, STEP_MAX, caskctl, copy_folder, ensure_all_read, program_of, stored};
+use super::{FIFTH, LIMIT, SIXTH, STEP_MAX, caskctl, copy_folder, ensure_all_read, program_of, stored};
 use crate::backup_types::state::ask;
 use crate::imports::Redis;
 
@@ -49,10 +49,19 @@ pub(super) async fn make(release: &str, made: &Path) -> Result<()> {
 
 #[test]
 fn stored_import_of_20c9f0b0_continues_and_finishes() {
+    continues_and_finishes(FIFTH);
+}
+
+#[test]
+fn stored_import_of_22c73549_continues_and_finishes() {
+    continues_and_finishes(SIXTH);
+}
+
+fn continues_and_finishes(release: &str) {
     with_own_nodes(LIMIT, async || {
         let copy = tempfile::tempdir()?;
         let folder = copy.path();
-        copy_folder(&stored(FIFTH).join(FOLDER), folder, &|_| true)?;
+        copy_folder(&stored(release).join(FOLDER), folder, &|_| true)?;
         let (redis, mut client) = source(folder).await?;
         ask::<()>(&mut client, "MSET changed second later second").await?;
         ask::<()>(&mut client, "DEL deleted").await?;

@@ -2,7 +2,8 @@
 //!
 //! Each release leaves the directories of two nodes, the identity of their cluster, payloads of DUMP, and a
 //! backup, or a snapshot if it has no backups. From 4eb06182 on it also leaves a standby, and from 20c9f0b0
-//! on an import and a cluster with an absent node. Fails if a file contains a path of the machine.
+//! on an import and a cluster with an absent node. From 22c73549 on it leaves clusters after incidents. Fails
+//! if a file contains a path of the machine.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,9 +17,9 @@ use caskade_tests::{Cluster, SlowDisks, eventually, with_own_nodes};
 use redis::cmd;
 
 use super::{
-    FIFTH, FIRST, FOURTH, RELEASES, STEP_MAX, THIRD, UPGRADE_LIMIT, absence, at_stored_host, caskctl,
-    collections, copy_folder, databases, identity, importer, is_since, keys, program_of, standby, stored,
-    stored_settings, use_release,
+    FIFTH, FIRST, FOURTH, RELEASES, SIXTH, STEP_MAX, THIRD, UPGRADE_LIMIT, absence, at_stored_host, caskctl,
+    collections, copy_folder, databases, identity, importer, incidents, is_since, keys, program_of, standby,
+    stored, stored_settings, use_release,
 };
 
 /// Entries after which a node has a snapshot of its topology log.
@@ -83,6 +84,9 @@ async fn remake(cluster: &mut Cluster, release: &str, disks: &SlowDisks) -> Resu
     if is_since(release, FIFTH) {
         importer::make(release, made.path()).await?;
         absence::make(release, made.path()).await?;
+    }
+    if is_since(release, SIXTH) {
+        incidents::make(release, made.path()).await?;
     }
     // Reserves are megabytes of zeros, and events name the folders of snapshots.
     let left_out = ["reserve", "notes.reserve", "events.jsonl", "load.jsonl"];

@@ -13,7 +13,7 @@ use caskade_tests::{
 
 use super::rounds::Rounds;
 use super::{
-    FIRST, FOURTH, LAST, SECOND, STEP_MAX, THIRD, UPGRADE_LIMIT, check_keys, collections, databases,
+    FIFTH, FIRST, FOURTH, LAST, SECOND, STEP_MAX, THIRD, UPGRADE_LIMIT, check_keys, collections, databases,
     ensure_protocol, ensure_whole, files_of, identity, is_since, keys, program_of, use_release, versions,
 };
 
@@ -29,6 +29,13 @@ enum Build {
 /// Two nodes are upgraded, one of them returns to the release, and then all are upgraded.
 const PARTLY_BACK: [(usize, Build); 5] =
     [(0, Build::New), (1, Build::New), (0, Build::Old), (0, Build::New), (2, Build::New)];
+
+/// All nodes are upgraded with the protocol of the release, return to it, and are upgraded for good.
+const WHOLLY_BACK: [[(usize, Build); 3]; 3] = [all(Build::HeldBack), all(Build::Old), all(Build::New)];
+
+const fn all(build: Build) -> [(usize, Build); 3] {
+    [(0, build), (1, build), (2, build)]
+}
 
 /// Waits until the load has 200 more acknowledged writes.
 async fn progress(load: &Load) -> Result<()> {
@@ -83,6 +90,18 @@ fn upgrade_of_4eb06182_node_by_node_and_back_under_load_fails_no_request() {
     upgrade_node_by_node(FOURTH, &PARTLY_BACK);
 }
 
+#[test]
+#[ignore = "needs the programs of a release: bash tests/releases/run"]
+fn upgrade_of_20c9f0b0_node_by_node_and_back_under_all_kinds_of_writes() {
+    upgrade_node_by_node(FIFTH, WHOLLY_BACK.as_flattened());
+}
+
+#[test]
+#[ignore = "needs the programs of a release: bash tests/releases/run"]
+fn upgrade_of_20c9f0b0_while_one_node_is_away() {
+    upgrade_while_one_node_is_away(FIFTH);
+}
+
 /// Returns whether the programs of the last release are built; otherwise the test is skipped.
 fn has_last_release() -> Result<bool> {
     let Err(missing) = program_of(LAST, "caskd") else { return Ok(true) };
@@ -97,19 +116,22 @@ fn has_last_release() -> Result<bool> {
 
 #[test]
 fn last_release_is_upgraded_downgraded_and_upgraded_under_all_kinds_of_writes() -> Result<()> {
-    let passes = [Build::HeldBack, Build::Old, Build::New].map(|build| [0, 1, 2].map(|node| (node, build)));
     if has_last_release()? {
-        upgrade_node_by_node(LAST, passes.as_flattened());
+        upgrade_node_by_node(LAST, WHOLLY_BACK.as_flattened());
     }
     Ok(())
 }
 
 #[test]
 fn last_release_is_upgraded_while_one_node_is_away() -> Result<()> {
-    if !has_last_release()? {
-        return Ok(());
+    if has_last_release()? {
+        upgrade_while_one_node_is_away(LAST);
     }
-    let prepare = |cluster: &mut Cluster| use_release(cluster, Some(LAST));
+    Ok(())
+}
+
+fn upgrade_while_one_node_is_away(old: &str) {
+    let prepare = |cluster: &mut Cluster| use_release(cluster, Some(old));
     with_prepared(Builder::new(3), UPGRADE_LIMIT, prepare, async |cluster| {
         keys::write(cluster.node(0)?, async || Ok(())).await?;
         let before = identity(cluster).await?;
@@ -119,14 +141,13 @@ fn last_release_is_upgraded_while_one_node_is_away() -> Result<()> {
             let load = Workload::new(cluster.addrs()[..2].to_vec(), 4).seed(index as u64 + 1).start();
             progress(&load).await?;
             history.merge(load.stop().await?);
-            ensure!(cluster.node(0)?.status().await?.protocol == versions::protocol_of(LAST));
+            ensure!(cluster.node(0)?.status().await?.protocol == versions::protocol_of(old));
             cluster.node_mut(index)?.set_caskd(None);
             cluster.node_mut(index)?.restart().await?;
         }
         ensure_whole(cluster, &before).await?;
         history.check(&mut cluster.node(2)?.client().await?).await
     });
-    Ok(())
 }
 
 fn upgrade_node_by_node(old: &str, steps: &[(usize, Build)]) {
@@ -139,7 +160,8 @@ fn upgrade_node_by_node(old: &str, steps: &[(usize, Build)]) {
         if is_since(old, FOURTH) {
             databases::write(cluster.node(0)?).await?;
         }
-        let mut rounds = if old == LAST { Some(Rounds::begin(cluster.node(0)?).await?) } else { None };
+        let mut rounds =
+            if is_since(old, FIFTH) { Some(Rounds::begin(cluster.node(0)?).await?) } else { None };
         if rounds.is_some() {
             wait_for_balanced_databases(cluster).await?;
         }
