@@ -127,12 +127,6 @@ impl Draft {
         self.budget.spent.get()
     }
 
-    /// Returns the bytes of the written values and pages, and of the kept answers.
-    #[doc(hidden)]
-    pub fn created_bytes(&self) -> usize {
-        self.created.values + self.created.elements
-    }
-
     /// Returns a number that grows with each write.
     pub fn changes(&self) -> u64 {
         self.changes

@@ -59,6 +59,7 @@ mod live_settings;
 mod locks;
 mod logs;
 mod long_pipelines;
+mod long_scripts;
 mod lost_disk;
 mod lua_limits;
 mod memcached;

@@ -8,7 +8,6 @@
 
 mod attempt;
 mod execution;
-mod extent;
 mod groups;
 mod inputs;
 mod locked;

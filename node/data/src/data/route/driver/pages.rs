@@ -72,12 +72,6 @@ fn tree_name(page: &[u8]) -> Option<TreeName> {
     Some((partition_of(page), tree_of(page)?.0))
 }
 
-/// Returns the tree of a key's record, if the key has pages.
-pub(super) fn tree_id(entry: &Entry) -> Option<TreeId> {
-    let head = is_head(entry.user_flags).then(|| Head::decode(&entry.value))??;
-    Some(head.paging?.id)
-}
-
 fn bytes_of(page: Option<&Bytes>) -> u64 {
     page.map_or(0, |page| page.len() as u64)
 }
@@ -92,7 +86,8 @@ impl Pages {
 
     /// Drops the pages that were fetched for a head that has proved outdated.
     pub(super) fn forget(&mut self, key: &Bytes, entry: &Entry) {
-        let name = tree_id(entry).map(|id| (partition_of(key), id));
+        let head = is_head(entry.user_flags).then(|| Head::decode(&entry.value)).flatten();
+        let name = head.and_then(|head| Some((partition_of(key), head.paging?.id)));
         if let Some(tree) = name.and_then(|name| self.trees.get_mut(&name)) {
             tree.pages.clear();
         }

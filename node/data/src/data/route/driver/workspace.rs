@@ -12,9 +12,7 @@ use futures::FutureExt as _;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::extent::Extent;
 use super::inputs::{Fetched, Inputs, Mode, of_read, void};
-use super::pages::tree_id;
 use super::store::Driver;
 use crate::channels::Message;
 use crate::data::route::commit::two_phase::UNNUMBERED;
@@ -76,7 +74,6 @@ pub struct Workspace {
     sent_bytes: usize,
     /// Cost of those steps of the present run that exceed [`TASK_COST`].
     long_cost: u64,
-    extent: Extent,
 }
 
 impl Workspace {
@@ -97,7 +94,6 @@ impl Workspace {
             reply_bytes: 0,
             sent_bytes: 0,
             long_cost: 0,
-            extent: Extent::default(),
         }))
     }
 
@@ -159,7 +155,6 @@ impl Workspace {
         self.messages.clear();
         (self.effects, self.aborted, self.inputs.has_waited) = (0, None, false);
         self.long_cost = 0;
-        self.extent = Extent::default();
     }
 
     /// Executes a step of a body. A record of this transaction has no version yet, and shows 0.
@@ -204,19 +199,9 @@ impl Workspace {
         let is_shared = self.is_shared() && self.inputs.mode == Mode::Thread;
         let budget_of_thread = if is_shared { SHORT_COST_MAX } else { u64::MAX };
         self.draft.set_budget(if shares_thread { TASK_COST } else { budget_of_thread });
-        let result = self.draft.step(step, |key| {
-            let entry = self.inputs.read(key)?;
-            // A run on a shared thread earns nothing, so it is spared the bookkeeping.
-            if !shares_thread && space_of(key) == Space::Pages {
-                self.extent.note_page(key, entry.as_ref().map_or(0, |page| page.value.len()));
-            }
-            Ok(entry)
-        });
-        if !shares_thread {
-            let long_cost = if self.draft.spent() > TASK_COST { self.draft.spent() } else { 0 };
-            self.long_cost = self.long_cost.saturating_add(long_cost);
-            let tree_of = |key: &Bytes| tree_id(self.draft.written_state(key)??);
-            self.extent.end_step(&step.few_keys(), tree_of, self.draft.created_bytes(), long_cost);
+        let result = self.draft.step(step, |key| self.inputs.read(key));
+        if !shares_thread && self.draft.spent() > TASK_COST {
+            self.long_cost = self.long_cost.saturating_add(self.draft.spent());
         }
         if self.size() > SHORT_COST_MAX / 2 && !self.inputs.driver.heavy.is_set() {
             self.inputs.driver.heavy.set();
@@ -228,14 +213,6 @@ impl Workspace {
     /// units of a budget.
     pub fn size(&self) -> u64 {
         self.long_cost.saturating_add(KEY_COST * (self.inputs.keys.len() + self.effects) as u64)
-    }
-
-    /// Returns [`Self::size`] without the steps that met only data that the run had met already.
-    #[doc(hidden)]
-    pub fn distinct_size(&self) -> u64 {
-        let keys = self.inputs.keys.len();
-        let writes = self.effects.min(self.extent.writes_max(keys));
-        self.extent.long_cost.saturating_add(KEY_COST * (keys + writes) as u64)
     }
 
     /// Counts a reply for a client.

@@ -261,7 +261,7 @@ fn error(refusal: &Refusal) -> Reply {
 
 impl Commands for Arc<Mutex<Calls>> {
     fn size(&self) -> u64 {
-        self.lock().workspace.lock().distinct_size()
+        self.lock().workspace.lock().size()
     }
 
     fn seed(&self) -> u64 {
