@@ -134,13 +134,16 @@ pub(crate) enum AskingCommand {
     Health(WatchOption),
     /// Ask all nodes, and print causes of trouble with their remedies.
     ///
-    /// Exit codes: 0 nothing found, 1 warnings, 3 errors.
+    /// Exit codes: 0 nothing found, or only advice; 1 warnings; 3 errors.
     #[command(after_help = examples!("doctor", "doctor --local"))]
     Doctor {
         /// Examine this machine instead, on which the asked node runs: clock, disk, memory, limits, modes of
         /// files.
         #[arg(long)]
         local: bool,
+        /// Count advice as a warning, so that it gives exit code 1.
+        #[arg(long)]
+        strict: bool,
     },
     /// Prepare an upgrade to the version of this program.
     #[command(after_help = examples!("upgrade check", "--addr db1:7900 upgrade check --json"))]

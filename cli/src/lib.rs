@@ -95,8 +95,8 @@ async fn ask(addr: &Addr, command: AskingCommand, out: &mut Output) -> anyhow::R
         Asking::Health(watch) => {
             repeat(watch.every_ms, out, async |out| command::health::health(addr, out).await).await
         }
-        Asking::Doctor { local: false } => command::doctor::cluster(addr, out).await,
-        Asking::Doctor { local: true } => command::doctor::local(addr, out).await,
+        Asking::Doctor { local: false, strict } => command::doctor::cluster(addr, strict, out).await,
+        Asking::Doctor { local: true, strict } => command::doctor::local(addr, strict, out).await,
         Asking::Upgrade { command: UpgradeCommand::Check } => command::upgrade::check(addr, out).await,
         Asking::Wait { command, timeout_ms } => {
             command::health::wait(addr, &command, timeout_ms.map(Duration::from_millis), out).await

@@ -7,6 +7,7 @@ use anyhow::Context as _;
 use caskade_api::doctor::{self, Examined, Finding, Member, Severity};
 use caskade_api::{MemberStatus, Status, machine};
 use redis::cmd;
+use serde::Serialize;
 
 use super::database::about_move;
 use crate::advice;
@@ -15,8 +16,16 @@ use crate::exit::Exit;
 use crate::members::{self, Answer};
 use crate::output::Output;
 
+/// One element of the output with `--json`.
+#[derive(Serialize)]
+struct JsonFinding<'a> {
+    #[serde(flatten)]
+    finding: &'a Finding,
+    advice: bool,
+}
+
 /// Runs `caskctl doctor`.
-pub(crate) async fn cluster(addr: &Addr, out: &mut Output) -> anyhow::Result<Exit> {
+pub(crate) async fn cluster(addr: &Addr, is_strict: bool, out: &mut Output) -> anyhow::Result<Exit> {
     let mut client = Client::connect(addr).await?;
     let status = client.question(&cmd("CASK.STATUS")).await?;
     let nodes = client.question(&cmd("CASK.NODES")).await?;
@@ -29,11 +38,11 @@ pub(crate) async fn cluster(addr: &Addr, out: &mut Output) -> anyhow::Result<Exi
     if let Some((cause, remedy)) = client.databases().await.ok().as_ref().and_then(about_move) {
         found.push(Finding { check: "database-move", severity: Severity::Warning, cause, remedy });
     }
-    report(found, doctor::checks(), out)
+    report(found, doctor::checks(), is_strict, out)
 }
 
 /// Runs `caskctl doctor --local`: examines this machine, on which the asked node runs.
-pub(crate) async fn local(addr: &Addr, out: &mut Output) -> anyhow::Result<Exit> {
+pub(crate) async fn local(addr: &Addr, is_strict: bool, out: &mut Output) -> anyhow::Result<Exit> {
     let mut client = Client::connect(addr).await?;
     let settings: BTreeMap<String, String> = client.ask(cmd("CONFIG").arg("GET").arg("*")).await?;
     let info: String = client.ask(cmd("INFO").arg("server")).await?;
@@ -58,7 +67,7 @@ pub(crate) async fn local(addr: &Addr, out: &mut Output) -> anyhow::Result<Exit>
     found.private_files = machine::private_files(
         [path("cluster_secret_file"), path("tls_key"), Some(data_dir.join("node.key"))].into_iter().flatten(),
     );
-    report(doctor::examine_machine(&found), doctor::machine_checks(), out)
+    report(doctor::examine_machine(&found), doctor::machine_checks(), is_strict, out)
 }
 
 /// Returns the exit code for findings, the most urgent first.
@@ -75,7 +84,8 @@ pub(crate) fn list(found: &[Finding]) -> String {
     found.iter().map(|finding| format!("{finding}\n")).collect()
 }
 
-fn report(mut found: Vec<Finding>, checks: usize, out: &mut Output) -> anyhow::Result<Exit> {
+fn report(mut found: Vec<Finding>, checks: usize, is_strict: bool, out: &mut Output) -> anyhow::Result<Exit> {
+    found.sort_by_key(|finding| (finding.severity, finding.is_advice()));
     for finding in &mut found {
         finding.remedy = advice::for_this_cluster(&finding.remedy);
     }
@@ -84,11 +94,13 @@ fn report(mut found: Vec<Finding>, checks: usize, out: &mut Output) -> anyhow::R
         1 => ", 1 finding".to_owned(),
         more => format!(", {more} findings"),
     };
+    let rows = found.iter().map(|finding| JsonFinding { finding, advice: finding.is_advice() });
     match out.json {
-        true => out.line(&serde_json::to_string(&found)?)?,
+        true => out.line(&serde_json::to_string(&Vec::from_iter(rows))?)?,
         false => out.report(&format!("{}{checks} checks{findings}", list(&found)))?,
     }
     out.flush()?;
+    found.retain(|finding| is_strict || !finding.is_advice());
     Ok(exit_of(&found))
 }
 

@@ -10,7 +10,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use caskade_api::backlog::Job;
 use caskade_api::capacity::{DatabaseLimit, Policy};
-use caskade_tests::{Builder, Client, Cluster, Faketime, Program, binary, eventually, run, with_cluster};
+use caskade_tests::{
+    Builder, Client, Cluster, Faketime, Program, binary, eventually, run, with_cluster, with_prepared,
+};
 use serde_json::{Value, json};
 
 use super::bootstrap::{caskd, write_private};
@@ -210,7 +212,8 @@ pub(super) async fn doctor(arguments: &[&str]) -> Result<Vec<String>> {
     command.args(arguments).args(["--json", "doctor"]);
     let done = run(command).await?;
     let found: Vec<Value> = serde_json::from_str(&done.stdout).with_context(|| format!("{done:?}"))?;
-    ensure!(done.code == Some(0) || !found.is_empty(), "nothing is found, but the code is {:?}", done.code);
+    let counts = found.iter().any(|finding| finding["advice"] != true);
+    ensure!((done.code != Some(0)) == counts, "the code is {:?} for {found:?}", done.code);
     let mut names: Vec<String> =
         found.iter().filter_map(|finding| Some(finding["check"].as_str()?.to_owned())).collect();
     names.dedup();
@@ -293,6 +296,30 @@ fn nothing_is_found_in_a_healthy_cluster_and_each_fault_in_its_answers() {
         let shown = run(command).await?.success()?;
         let checks = PLANTED.len() + Job::ALL.len();
         ensure!(shown.trim() == format!("{checks} checks found nothing"), "{shown}");
+        Ok(())
+    });
+}
+
+#[test]
+fn advice_on_a_healthy_cluster_changes_the_exit_code_only_with_strict() {
+    let builder = Builder::new(3).arg("--disk-low", "0").arg("--disk-minimum", "0");
+    // As in the operating guide: one list for all nodes, and no `bootstrap_expect`.
+    let share_list = |cluster: &mut Cluster| {
+        let list = Vec::from_iter(cluster.nodes().iter().map(|node| node.peer_addr())).join(",");
+        cluster.nodes_mut().iter_mut().for_each(|node| node.set_bootstrap(Some(list.clone())));
+        Ok(())
+    };
+    with_prepared(builder, LIMIT, share_list, async |cluster| {
+        ctl(cluster, &["wait", "healthy", "--timeout", "60s"]).await?;
+        let shown = ctl(cluster, &["doctor"]).await?;
+        ensure!(shown.starts_with("advice: ") && shown.contains("(bootstrap-expect)"), "{shown}");
+        let found: Value = serde_json::from_str(&ctl(cluster, &["--json", "doctor"]).await?)?;
+        ensure!(found[0]["severity"] == "warning" && found[0]["advice"] == true, "{found}");
+
+        let mut command = Command::new(binary("caskctl")?);
+        command.args(["--addr", &cluster.node(0)?.addr(), "doctor", "--strict"]);
+        let strict = run(command).await?;
+        ensure!(strict.code == Some(1) && strict.stdout == shown, "{strict:?}");
         Ok(())
     });
 }

@@ -55,7 +55,7 @@ pub struct PrivateFile {
     pub mode: u32,
 }
 
-const CHECKS: &[Check<Machine>] = checks! {
+pub(super) const CHECKS: &[Check<Machine>] = checks! {
     "file-readable" Error file_readable: "run `chmod 600` on it; if others may have read it, replace it";
     "disk-minimum" Error disk_minimum: "delete files, or enlarge the file system: the node rejects writes";
 

@@ -69,11 +69,32 @@ pub struct Finding {
     pub remedy: String,
 }
 
+/// The checks that only advise against a harm that may come.
+///
+/// People's monitoring reads the exit code of `caskctl doctor`, so an upgrade must not change it on a cluster
+/// that works. A new check therefore belongs here, unless it finds a present harm.
+const ADVICE: [&str; 5] = [
+    "bootstrap-expect",
+    "memory-near-limit",
+    "rebuild-would-not-fit",
+    "settings-differ",
+    "clients-need-standalone",
+];
+
+impl Finding {
+    /// Returns whether it is a [`Severity::Warning`] that leaves the exit code of `caskctl doctor` at 0.
+    #[doc(hidden)]
+    pub fn is_advice(&self) -> bool {
+        ADVICE.contains(&self.check)
+    }
+}
+
 /// A line with severity and cause, and the indented lines of the remedy.
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { check, severity, cause, remedy } = self;
-        write!(f, "{}: {cause} ({check})\n  {}", severity.word(), remedy.replace('\n', "\n  "))
+        let word = if self.is_advice() { "advice" } else { severity.word() };
+        write!(f, "{word}: {cause} ({check})\n  {}", remedy.replace('\n', "\n  "))
     }
 }
 

@@ -212,6 +212,34 @@ fn each_check_finds_the_fault_planted_for_it_and_no_other() {
     assert_eq!(planted, all);
 }
 
+/// The checks of release 0.3.0. This list never changes.
+const OF_RELEASE_0_3: &str = "\
+    keys-unavailable no-coordinator no-lease disk-minimum database-full disk-overdue damaged-partitions \
+    damaged-records value-limits-differ two-generations transactions-rolled-back node-down node-silent \
+    node-unreachable node-behind under-replicated too-few-nodes one-voter one-zone unbalanced drained \
+    waiting-for-data plan-paused versions-differ clock-wrong disk-low disk-slow disk-full-soon \
+    database-near-limit cache-shortens-history cache-enlarges-backups sync-differs weak-sync-of-one-copy \
+    index-differs timeouts-differ clients-near-limit few-open-files buffers-near-limit clients-rejected \
+    log-lines-dropped certificate-ends backup-old no-secret insecure no-protection node-open \
+    foreign-peers other-cluster guessed-passwords debug-commands file-readable disk-minimum disk-low \
+    temporary-data remote-data clock-not-synchronized few-open-files few-mappings memory-low swap \
+    huge-pages";
+
+#[test]
+fn newer_check_changes_the_exit_code_only_for_a_present_harm() {
+    let harms = [
+        ("memory-full", "writes are rejected"),
+        ("writes-refused", "writes are rejected"),
+        ("crash-loop", "a node keeps crashing"),
+        ("copies-without-room", "keys lack a copy"),
+    ];
+    let counts = OF_RELEASE_0_3.split(' ').chain(harms.map(|(name, _harm)| name));
+    let of_cluster = checks::CHECKS.iter().map(|check| check.name);
+    let all = of_cluster.chain(machine::CHECKS.iter().map(|check| check.name));
+    let found = all.filter(|name| !ADVICE.contains(name));
+    assert_eq!(std::collections::BTreeSet::from_iter(found), counts.collect());
+}
+
 #[test]
 fn job_is_a_finding_only_beyond_its_limit() {
     for job in Job::ALL {
