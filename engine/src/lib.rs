@@ -124,7 +124,7 @@ pub use crate::first_release::*;
 pub use crate::format::HEAD;
 pub use crate::iter::Iter;
 #[doc(hidden)]
-pub use crate::mutation::{Flaw, test_stages_copy};
+pub use crate::mutation::{BugSwitch, Flaw, test_stages_copy};
 pub use crate::options::{Options, SyncPolicy};
 pub use crate::record::{ContentSum, Record, USER_FLAGS_MAX, Version};
 pub use crate::recovery::Recovery;

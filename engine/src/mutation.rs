@@ -23,46 +23,91 @@ pub(crate) const fn drops_tombstones_by_age() -> bool {
     false
 }
 
-/// A planted bug in the pure code of collections, which shares no other crate with the node's switches. The
-/// node's planted bug of the same name describes it.
+/// The active one of a list of planted bugs, by its number; 0: none.
 #[doc(hidden)]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Flaw {
-    TreeIdOfKey = 1,
-    ExpiringPages,
-    LostPageIsEmpty,
-    CallAtOwnTime,
-    EntryIdOfClock,
-    HideExpiredField,
-    CommitAfterRefusal,
-    StepsInPlace,
-    PagingDropsExpiry,
-    FinishWithoutPull,
-    MoverKeepsDeleted,
+#[derive(Debug, Default)]
+pub struct BugSwitch(std::sync::atomic::AtomicU8);
+
+impl BugSwitch {
+    /// Whether this build has planted bugs.
+    pub const IS_BUILT: bool = cfg!(all(feature = "mutations", debug_assertions));
+
+    /// Creates a switch without an active bug.
+    pub const fn new() -> Self {
+        Self(std::sync::atomic::AtomicU8::new(0))
+    }
+
+    /// Activates the bug with this number in place of any other.
+    pub fn set(&self, number: u8) {
+        self.0.store(number, std::sync::atomic::Ordering::Relaxed);
+    }
+
+    /// Returns whether the bug with this number is active: the constant `false` in a build without bugs.
+    #[inline]
+    pub fn is(&self, number: u8) -> bool {
+        Self::IS_BUILT && self.0.load(std::sync::atomic::Ordering::Relaxed) == number
+    }
 }
 
-#[cfg(all(feature = "mutations", debug_assertions))]
-static FLAW: std::sync::atomic::AtomicU8 = std::sync::atomic::AtomicU8::new(0);
+/// Declares an enum of planted bugs, with its list and its switch. Each crate declares the bugs that it
+/// contains, so that a new one does not compile the crates below it again.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! planted_bugs {
+    (
+        $(#[$about:meta])*
+        pub enum $name:ident {
+            $(#[$about_first:meta])* $first:ident,
+            $( $(#[$about_bug:meta])* $bug:ident, )*
+        }
+    ) => {
+        $(#[$about])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[repr(u8)]
+        pub enum $name { $(#[$about_first])* $first = 1, $( $(#[$about_bug])* $bug, )* }
 
-impl Flaw {
-    /// Activates it in this process.
-    #[cfg(all(feature = "mutations", debug_assertions))]
-    pub fn plant(self) {
-        FLAW.store(self as u8, std::sync::atomic::Ordering::Relaxed);
-    }
+        const _: () = {
+            static PLANTED: $crate::BugSwitch = $crate::BugSwitch::new();
 
-    /// Returns whether it is active.
-    #[cfg(all(feature = "mutations", debug_assertions))]
-    #[inline]
-    pub fn is_planted(self) -> bool {
-        FLAW.load(std::sync::atomic::Ordering::Relaxed) == self as u8
-    }
+            impl $name {
+                /// Every bug of this list.
+                #[doc(hidden)]
+                pub const LIST: [Self; [$name::$first, $($name::$bug),*].len()] =
+                    [Self::$first, $(Self::$bug),*];
 
-    /// Returns whether it is active: never in this build.
-    #[cfg(not(all(feature = "mutations", debug_assertions)))]
-    #[inline]
-    pub const fn is_planted(self) -> bool {
-        false
+                /// Activates it in this process, if this build has planted bugs.
+                #[doc(hidden)]
+                pub fn plant(self) {
+                    PLANTED.set(self as u8);
+                }
+
+                /// Returns whether it is active.
+                #[doc(hidden)]
+                #[inline]
+                pub fn is_planted(self) -> bool {
+                    PLANTED.is(self as u8)
+                }
+            }
+        };
+    };
+}
+
+planted_bugs! {
+    /// A planted bug in the pure code of collections, which shares no other crate with the node's switches.
+    /// The node's planted bug of the same name describes it.
+    #[doc(hidden)]
+    pub enum Flaw {
+        TreeIdOfKey,
+        ExpiringPages,
+        LostPageIsEmpty,
+        CallAtOwnTime,
+        EntryIdOfClock,
+        HideExpiredField,
+        CommitAfterRefusal,
+        StepsInPlace,
+        PagingDropsExpiry,
+        FinishWithoutPull,
+        MoverKeepsDeleted,
     }
 }
 

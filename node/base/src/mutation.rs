@@ -3,13 +3,14 @@
 //! Only builds with the feature `mutations` and debug assertions contain them: those of the simulator and of
 //! tests. Even there a bug acts only after `plant` names it. In all other builds `planted` is the constant
 //! `false`.
+//!
+//! [`Mutation`] is a promised type, so its bugs stay here. Declare a new bug in the crate that contains it.
 
+caskade_engine::planted_bugs! {
 /// A planted bug, named by the rule that it breaks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
 pub enum Mutation {
     /// R1: the last in-sync replica restarts in the term in which it ordered writes before.
-    OldTermAfterRestart = 1,
+    OldTermAfterRestart,
     /// R2: a replica accepts a record although an earlier one of the session is missing.
     Gaps,
     /// R2: a replica acknowledges a write although the append of an earlier one of the same session failed.
@@ -340,186 +341,18 @@ pub enum Mutation {
     /// Clients see the stored versions, although their keys have changed partitions (R28).
     VersionsOfNewPartition,
 }
-
-impl Mutation {
-    /// Every planted bug.
-    pub const ALL: [Self; 165] = [
-        Self::OldTermAfterRestart,
-        Self::Gaps,
-        Self::AcknowledgePastFailure,
-        Self::NoConsent,
-        Self::TrustDamage,
-        Self::NoTail,
-        Self::RevealUnpublished,
-        Self::SecondTry,
-        Self::Overtake,
-        Self::OwnSuspension,
-        Self::LeaseFromAnswer,
-        Self::ForgetfulVoter,
-        Self::StaleReads,
-        Self::CleanWhileAway,
-        Self::HideExpired,
-        Self::SplitBatch,
-        Self::EarlyRelease,
-        Self::AnyAssignment,
-        Self::NoFencing,
-        Self::EarlyAcknowledgement,
-        Self::PromoteSyncing,
-        Self::BlindFlip,
-        Self::AgedTombstones,
-        Self::NoLease,
-        Self::ReconcileOlderGeneration,
-        Self::OverwriteUnmerged,
-        Self::TermsOfTheLostSide,
-        Self::ServeUncompared,
-        Self::EntryNodeClock,
-        Self::RefuseAfterOrdering,
-        Self::StaysFull,
-        Self::RevealPrepared,
-        Self::CommitUnlocked,
-        Self::ForgetEarly,
-        Self::HideGap,
-        Self::HideAbandoned,
-        Self::KeepHungDisk,
-        Self::TrustSilence,
-        Self::TrustOlderDirectory,
-        Self::WalkPastPrepared,
-        Self::LateLock,
-        Self::MomentWithoutPause,
-        Self::MomentWithoutShares,
-        Self::ShareAtOwnTime,
-        Self::HeadApart,
-        Self::TreeIdOfKey,
-        Self::OnlyDeleteFrees,
-        Self::SweepStage,
-        Self::ExpiringPages,
-        Self::MergePages,
-        Self::PublishedPages,
-        Self::LostPageIsEmpty,
-        Self::CallAtOwnTime,
-        Self::EntryIdOfClock,
-        Self::HideExpiredField,
-        Self::HeadUnderProtocol1,
-        Self::PointerToVersion,
-        Self::HeadBeforePages,
-        Self::IgnoreReceipt,
-        Self::KeepUndelivered,
-        Self::ReportLineOnce,
-        Self::PopWithoutReceipt,
-        Self::ConfirmEarly,
-        Self::ReadOnce,
-        Self::AbsentUnlocked,
-        Self::CommitGuess,
-        Self::LateLockWaits,
-        Self::UnlockAtPrepare,
-        Self::ColdReadUnchecked,
-        Self::EmptyOnPrimaryOnly,
-        Self::StepsInPlace,
-        Self::SweepShadows,
-        Self::NoReserve,
-        Self::PagingDropsExpiry,
-        Self::EvictRewritten,
-        Self::EvictLocked,
-        Self::EvictPersistent,
-        Self::LimitFollowsNumber,
-        Self::CountOnlyHeads,
-        Self::CountEvictedPages,
-        Self::ForgetPagesAtFailover,
-        Self::ReadIsNoUse,
-        Self::OutrunEviction,
-        Self::SharesIgnoreLimit,
-        Self::LimitStopsReturn,
-        Self::EndlessTombstones,
-        Self::CommitAfterRefusal,
-        Self::PopForGoneClient,
-        Self::RerunInLaterDatabase,
-        Self::ScanAgainAtRerun,
-        Self::AbortAlone,
-        Self::FinishWithoutNote,
-        Self::PollKeepsLock,
-        Self::PollUnpublished,
-        Self::AbortUnpublished,
-        Self::ReadPastShare,
-        Self::MomentIgnoresVotes,
-        Self::TimeOfFirstLock,
-        Self::WatchWithinGroup,
-        Self::UnlockBeforeMessages,
-        Self::LocksOvertake,
-        Self::ReadBeforeOwnWrites,
-        Self::TrustKeyOrder,
-        Self::ContinueAfterUnknown,
-        Self::FollowBeforeLog,
-        Self::DeliverOvertaken,
-        Self::ReadsStartEarly,
-        Self::ReadPastLock,
-        Self::TrustEarlyReads,
-        Self::TrimUnderLocks,
-        Self::RepeatAbandonedLock,
-        Self::PatientLocks,
-        Self::PatientVotes,
-        Self::PermitsWhileStalled,
-        Self::NoPermits,
-        Self::VoteWithoutRoom,
-        Self::JournalWithoutShare,
-        Self::RestoredVoterDenies,
-        Self::ExpireByWalk,
-        Self::ScrubFollowsWrites,
-        Self::TombstonesAwaitDeadNode,
-        Self::KeepRebuiltCopy,
-        Self::VotersStayPut,
-        Self::EvictUsedUnderPressure,
-        Self::SwitchPastWrite,
-        Self::SwitchPastPop,
-        Self::HistoryEndsAtLimit,
-        Self::ForgetStandIn,
-        Self::EmptyAdoptedStandIn,
-        Self::ReleaseUnreplaced,
-        Self::AloneUnrecorded,
-        Self::AloneWithoutMajority,
-        Self::PendingPastStandIn,
-        Self::UnsharedTail,
-        Self::LastStandInOnly,
-        Self::TrustReturnedBase,
-        Self::TrustOlderBase,
-        Self::IgnoreStrays,
-        Self::KeepStrayOfBase,
-        Self::KeepStrayOfStandIn,
-        Self::KeepStrayPage,
-        Self::ReassembleBesidePrimary,
-        Self::ReassembleUnflushed,
-        Self::TimeOfOwnNode,
-        Self::TurnIsStall,
-        Self::UndeclaredPublisher,
-        Self::EndlessOrderedGroups,
-        Self::UnlockAtOrdering,
-        Self::ReplyAtOrdering,
-        Self::PublishBeforeDurable,
-        Self::PieceAfterLostPiece,
-        Self::LockHidesPages,
-        Self::StandInDropsTombstones,
-        Self::ReassembleWithoutJournal,
-        Self::OlderBaseDecides,
-        Self::ForgetOrigins,
-        Self::InheritedShareIsNew,
-        Self::ExpiryIsNew,
-        Self::MergeDropsPop,
-        Self::ReturnIsNew,
-        Self::ShareOutlivesDeletion,
-        Self::FinishWithoutPull,
-        Self::MoverKeepsDeleted,
-        Self::CursorOutlivesSwitch,
-        Self::VersionsOfNewPartition,
-    ];
 }
 
-#[cfg(all(feature = "mutations", debug_assertions))]
-static PLANTED: std::sync::atomic::AtomicU8 = std::sync::atomic::AtomicU8::new(0);
+impl Mutation {
+    /// Every planted bug of this type.
+    pub const ALL: [Self; Self::LIST.len()] = Self::LIST;
+}
 
 /// Activates a bug in this process; only one can be active.
 #[cfg(all(feature = "mutations", debug_assertions))]
 pub fn plant(mutation: Mutation) {
     use caskade_engine::Flaw;
-    PLANTED.store(mutation as u8, std::sync::atomic::Ordering::Relaxed);
+    mutation.plant();
     match mutation {
         Mutation::AgedTombstones => caskade_engine::mutation::drop_tombstones_by_age(),
         Mutation::TreeIdOfKey => Flaw::TreeIdOfKey.plant(),
@@ -537,18 +370,9 @@ pub fn plant(mutation: Mutation) {
     }
 }
 
-/// Returns whether [`plant`] has activated the bug.
-#[cfg(all(feature = "mutations", debug_assertions))]
+/// Returns whether `plant` has activated the bug.
 #[doc(hidden)]
 #[inline]
 pub fn planted(mutation: Mutation) -> bool {
-    PLANTED.load(std::sync::atomic::Ordering::Relaxed) == mutation as u8
-}
-
-/// Returns false: this build has no planted bugs.
-#[cfg(not(all(feature = "mutations", debug_assertions)))]
-#[doc(hidden)]
-#[inline]
-pub const fn planted(_: Mutation) -> bool {
-    false
+    mutation.is_planted()
 }
