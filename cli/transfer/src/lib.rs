@@ -7,6 +7,7 @@
 
 pub mod args;
 pub mod backup;
+pub mod bugs;
 pub mod client;
 pub mod clock;
 pub mod collections;

@@ -10,6 +10,7 @@
 //! its next start on. No log has more than one next log, and no next log has a rival.
 
 mod fork;
+mod steering;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,14 +23,14 @@ use caskade_node::id::{Epoch, NodeId, Partition};
 use caskade_node::topology::{Agreement, Committed, Proposal, ProposeError, choose_voters};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use rand::rngs::StdRng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
-use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::machine::SimMachine;
 use crate::network::SimNetwork;
+use crate::streams::RandomStreams;
 
 /// Time until voters without a message of a leader elect one, in milliseconds.
 const ELECTION_MS: std::ops::Range<u64> = 1100..1400;
@@ -58,7 +59,7 @@ struct Part {
 }
 
 struct Log {
-    rng: StdRng,
+    streams: RandomStreams,
     /// Newest committed states, by number.
     states: BTreeMap<u64, Arc<ClusterState>>,
     /// Copies that were taken out of the in-sync set, by the number of the state.
@@ -78,6 +79,8 @@ struct Log {
     left_behind: Vec<Vec<Change>>,
     /// Nodes that receive committed states late, with the maximum delay in milliseconds.
     late: BTreeMap<NodeId, u64>,
+    /// Nodes that receive no newer committed states.
+    held: BTreeSet<NodeId>,
     elections: u64,
     /// Time at which each epoch was committed, in microseconds.
     epochs: Vec<(Epoch, u64)>,
@@ -111,7 +114,7 @@ impl ModelLog {
     /// Creates an empty log, and the task that elects its leaders.
     pub fn new(seed: u64, network: SimNetwork) -> Self {
         let log = Log {
-            rng: StdRng::seed_from_u64(seed),
+            streams: RandomStreams::new(seed),
             states: BTreeMap::from([(0, Arc::default())]),
             suspended: BTreeMap::new(),
             term: 0,
@@ -125,6 +128,7 @@ impl ModelLog {
             applied: BTreeMap::new(),
             left_behind: Vec::new(),
             late: BTreeMap::new(),
+            held: BTreeSet::new(),
             elections: 0,
             epochs: Vec::new(),
             next: None,
@@ -165,7 +169,7 @@ impl ModelLog {
         let at_us = crate::machine::virtual_us();
         let parted_us =
             log.epochs.iter().find(|(epoch, _)| *epoch > known).map_or(at_us, |(_, since)| *since);
-        let mut next = Self::new(log.rng.random(), self.network.clone());
+        let mut next = Self::new(log.streams.of("next log").random(), self.network.clone());
         next.generation = self.generation + 1;
         let number = log.newest().0 + NUMBERS_PER_TAKEOVER;
         {
@@ -215,7 +219,7 @@ impl ModelLog {
         let mut log = self.log.lock();
         let applied = log.applied.get(&id).copied().unwrap_or(0);
         // The disk may lack the last applied states.
-        let first = applied.saturating_sub(log.rng.random_range(0..3));
+        let first = applied.saturating_sub(log.streams.of(("restart", id)).random_range(0..3));
         let first = *log
             .states
             .range(first..)
@@ -282,7 +286,7 @@ impl ModelLog {
         let mut log = self.log.lock();
         let candidates: Vec<NodeId> =
             log.voters.iter().copied().filter(|id| self.majority(&log, *id, u64::MAX)).collect();
-        let Some(elected) = candidates.choose(&mut log.rng).copied() else { return };
+        let Some(elected) = candidates.choose(log.streams.of("election")).copied() else { return };
         self.begin_term(&mut log, elected);
         drop(log);
         self.grown.send_modify(|count| *count += 1);
@@ -293,7 +297,7 @@ impl ModelLog {
     fn stand(&self, id: NodeId) {
         let mut log = self.log.lock();
         let elects = log.voters.contains(&id) && log.leader != Some(id) && self.majority(&log, id, u64::MAX);
-        if !elects || log.rng.random_ratio(1, 10) {
+        if !elects || log.streams.of("election").random_ratio(1, 10) {
             return;
         }
         self.begin_term(&mut log, id);
@@ -311,8 +315,8 @@ impl ModelLog {
         }
         log.leader = Some(elected);
         log.led_at = Instant::now();
-        log.election_ms = log.rng.random_range(ELECTION_MS);
-        if log.rng.random_bool(0.5) {
+        log.election_ms = log.streams.of("election").random_range(ELECTION_MS);
+        if log.streams.of("election").random_bool(0.5) {
             // Changes that its predecessor could not commit may have reached it.
             let left = std::mem::take(&mut log.left_behind);
             left.iter().for_each(|changes| drop(log.commit(changes)));
@@ -360,8 +364,9 @@ impl ModelLog {
             let delay = {
                 let log = &mut *self.log.lock();
                 let late_us = log.late.get(&id).map_or(0, |late_ms| late_ms * 1000);
-                let micros = if log.rng.random_ratio(1, 40) { 20_000..400_000 } else { 200..6_000 };
-                log.rng.random_range(micros.start..micros.end.max(late_us))
+                let rng = log.streams.of(("delivery", id));
+                let micros = if rng.random_ratio(1, 40) { 20_000..400_000 } else { 200..6_000 };
+                rng.random_range(micros.start..micros.end.max(late_us))
             };
             tokio::time::sleep(Duration::from_micros(delay)).await;
             if machine.is_dead() || !machine.running().await {
@@ -381,7 +386,7 @@ impl ModelLog {
         if !takes_part || !self.network.can_talk(leader, id) {
             return;
         }
-        if log.applied.get(&id).is_none_or(|applied| *applied < newest) {
+        if !log.held.contains(&id) && log.applied.get(&id).is_none_or(|applied| *applied < newest) {
             let Some(state) = log.states.get(&newest).cloned() else { return };
             log.applied.insert(id, newest);
             if let Some(part) = log.parts.get(&id) {
@@ -404,13 +409,13 @@ impl ModelLog {
         if elected.is_some_and(|elected| elected != term) {
             return Err(ProposeError::Unknown("it was decided in another term".into()));
         }
-        self.pause(300..4_000).await;
+        self.pause("proposal", 300..4_000).await;
         let began = Instant::now();
         loop {
             if let Some(committed) = self.try_commit(id, term, &changes)? {
                 self.grown.send_modify(|count| *count += 1);
-                self.pause(100..1_000).await;
-                if self.log.lock().rng.random_ratio(1, 50) {
+                self.pause("proposal", 100..1_000).await;
+                if self.log.lock().streams.of("lost answer").random_ratio(1, 50) {
                     return Err(ProposeError::Unknown("the answer was lost".into()));
                 }
                 return Ok(committed);
@@ -441,7 +446,7 @@ impl ModelLog {
         }
         let verdicts = log.commit(changes);
         let committed = Committed { epoch: log.newest().1.epoch, verdicts };
-        if log.rng.random_ratio(1, 100) {
+        if log.streams.of("repetition").random_ratio(1, 100) {
             // A proposal that was sent twice.
             log.commit(changes);
         }
@@ -455,7 +460,7 @@ impl ModelLog {
         };
         let began = Instant::now();
         while began.elapsed() < CONFIRM_TIMEOUT {
-            self.pause(200..3_000).await;
+            self.pause("confirmation", 200..3_000).await;
             if self.leads(id) != Some(term) {
                 return Err(ProposeError::NotCoordinator(None));
             }
@@ -494,7 +499,7 @@ impl ModelLog {
         let Some(term) = self.leads(id) else {
             return Err(ProposeError::NotCoordinator(None));
         };
-        self.pause(1_000..10_000).await;
+        self.pause("membership", 1_000..10_000).await;
         let mut log = self.log.lock();
         let former = std::mem::replace(&mut log.voters, voters.clone());
         if log.leader != Some(id) || log.term != term || !self.majority(&log, id, term) {
@@ -527,8 +532,8 @@ impl ModelLog {
         self.log.lock().parts.get(&id)?.leads
     }
 
-    async fn pause(&self, micros: std::ops::Range<u64>) {
-        let micros = self.log.lock().rng.random_range(micros);
+    async fn pause(&self, stream: &str, micros: std::ops::Range<u64>) {
+        let micros = self.log.lock().streams.of(stream).random_range(micros);
         tokio::time::sleep(Duration::from_micros(micros)).await;
     }
 }
@@ -669,7 +674,7 @@ impl Agreement for Member {
 
     fn found_next(&self, change: Change) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
-            self.log.pause(FOUND_NEXT_US).await;
+            self.log.pause("next log", FOUND_NEXT_US).await;
             self.log.found_next(self.id, change)
         })
     }

@@ -27,7 +27,10 @@ pub mod schedule;
 pub mod sequences;
 mod sides;
 mod socket;
+mod streams;
 mod takeover;
 pub mod together;
 mod walks;
 pub mod world;
+
+pub use resp::former_bugs::{FORMER_BUGS, FormerBug};

@@ -248,7 +248,7 @@ impl Machine for Handle {
     }
 
     fn random(&self) -> u64 {
-        crate::pace::random()
+        crate::pace::random(&self.0.name)
     }
 
     fn time_of(&self, work: Work) -> Duration {
@@ -256,7 +256,7 @@ impl Machine for Handle {
         self.0
             .computed_us
             .fetch_max(self.0.elapsed_us() + self.random() % COMPUTING_US_MAX, Ordering::Relaxed);
-        crate::pace::time_of(work)
+        crate::pace::time_of(&self.0.name, work)
     }
 
     fn guard(&self, task: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {

@@ -9,10 +9,10 @@ use std::time::Instant;
 use caskade_node::api::PROTOCOL_MAX;
 use caskade_node::mutation::Mutation;
 use caskade_sim::faults::{Attack, Profile};
-use caskade_sim::run::{Failed, Report, run};
+use caskade_sim::run::{Failed, Report, run, run_scene};
 use caskade_sim::schedule::Scene;
 use caskade_sim::sequences::{LAYOUTS, Layout, search};
-use caskade_sim::together;
+use caskade_sim::{FORMER_BUGS, FormerBug, together};
 use clap::{Parser, ValueEnum};
 use parking_lot::Mutex;
 use tracing_subscriber::fmt::format::Writer;
@@ -48,6 +48,15 @@ struct Args {
     /// Prints the bugs that can be planted.
     #[arg(long)]
     list: bool,
+    /// Plays the scene of a former bug: a name that `--list-former-bugs` prints.
+    #[arg(long, value_parser = former_bug, conflicts_with_all = ["faults", "scene", "together", "plant"])]
+    former_bug: Option<&'static FormerBug>,
+    /// Plants the former bug, so that its scene must fail.
+    #[arg(long, requires = "former_bug")]
+    unmended: bool,
+    /// Prints the former bugs.
+    #[arg(long)]
+    list_former_bugs: bool,
     /// Runs one seed in this process, as every seed is run.
     #[arg(long, hide = true)]
     one: Option<u64>,
@@ -72,7 +81,15 @@ struct Args {
     protocol: Option<u16>,
 }
 
+fn former_bug(name: &str) -> Result<&'static FormerBug, &'static str> {
+    FORMER_BUGS.iter().find(|bug| bug.name == name).ok_or("--list-former-bugs prints all names")
+}
+
 impl Args {
+    fn run(&self, seed: u64) -> Result<Report, Failed> {
+        self.former_bug.map_or_else(|| run(seed, self.attack()), |bug| run_scene(seed, bug))
+    }
+
     fn attack(&self) -> Attack {
         let planted = self.plant.as_deref();
         let scene = match planted {
@@ -92,6 +109,10 @@ impl Args {
 
     /// Returns the arguments that select the same faults and databases.
     fn flags(&self) -> Vec<String> {
+        if let Some(bug) = self.former_bug {
+            let flags = ["--former-bug", bug.name].into_iter().chain(self.unmended.then_some("--unmended"));
+            return flags.map(str::to_owned).collect();
+        }
         let Attack { profile, scene } = self.attack();
         let mut flags = vec!["--faults".to_owned(), name(&profile)];
         flags.extend(scene.iter().flat_map(|scene| ["--scene".to_owned(), name(scene)]));
@@ -284,6 +305,11 @@ fn main() -> ExitCode {
         Mutation::ALL.iter().for_each(|mutation| println!("{mutation:?}"));
         return ExitCode::SUCCESS;
     }
+    if args.list_former_bugs {
+        FORMER_BUGS.iter().for_each(|bug| println!("{}", bug.name));
+        return ExitCode::SUCCESS;
+    }
+    args.former_bug.iter().filter(|_| args.unmended).for_each(|bug| (bug.plant)());
     if let Some(docs) = &args.scale {
         return match caskade_sim::scale::page::write(docs) {
             Ok(()) => ExitCode::SUCCESS,
@@ -320,13 +346,13 @@ fn main() -> ExitCode {
         together::turn_on();
     }
     if let Some(seed) = args.one {
-        return print_result(seed, &args, run(seed, attack));
+        return print_result(seed, &args, args.run(seed));
     }
     if let Some(seed) = args.replay {
         let filter = tracing_subscriber::EnvFilter::try_from_default_env();
         let filter = filter.unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("debug"));
         tracing_subscriber::fmt().with_env_filter(filter).with_timer(Clock).with_ansi(false).init();
-        return print_result(seed, &args, run(seed, attack));
+        return print_result(seed, &args, args.run(seed));
     }
     let jobs = args.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let began = Instant::now();

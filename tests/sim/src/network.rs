@@ -5,7 +5,7 @@
 //! learns whether it was handled. Its messages may arrive all the same, seconds late and after those of the
 //! next connection, as happens where a kernel sends on for a process that has closed or died. A paused
 //! process finds the messages that had arrived before. Calls of different classes overtake each other. Gossip
-//! may be lost. The seed draws all delays.
+//! may be lost. The seed draws all delays, from a stream for each direction and class of a link.
 
 mod silent;
 
@@ -19,13 +19,13 @@ use caskade_node::net::{CallError, Class, Done, Responder, Transport};
 use caskade_node::runtime::Node;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use rand::rngs::StdRng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
-use rand::{RngExt, SeedableRng};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use crate::machine::SimMachine;
+use crate::streams::RandomStreams;
 
 /// Chance in a thousand that a gossiped report is lost.
 const GOSSIP_LOSS: u32 = 100;
@@ -44,6 +44,14 @@ struct Lane {
     to: NodeId,
     class: u8,
     answers: bool,
+}
+
+/// The purpose of a link's random numbers. Each has its own stream.
+#[derive(Clone, Copy, Hash)]
+enum Draw {
+    Calls { class: u8, answers: bool },
+    Gossip,
+    Failures,
 }
 
 /// Process that takes part.
@@ -100,7 +108,7 @@ impl Heard {
 }
 
 struct State {
-    rng: StdRng,
+    streams: RandomStreams,
     endpoints: BTreeMap<NodeId, Endpoint>,
     /// Lanes of the present connections.
     lanes: BTreeMap<Lane, mpsc::UnboundedSender<Parcel>>,
@@ -116,6 +124,8 @@ struct State {
     blocked: BTreeMap<Pair, u32>,
     /// Nodes with slow messages, and the factor.
     slow: BTreeMap<NodeId, u32>,
+    /// Directions whose messages take this much longer.
+    delayed: BTreeMap<Pair, Duration>,
     /// The time that every message takes, unless the seed draws it.
     fixed: Option<Duration>,
     /// Most unanswered calls at one time.
@@ -134,7 +144,7 @@ impl SimNetwork {
     /// Creates a network without nodes.
     pub fn new(seed: u64) -> Self {
         let state = State {
-            rng: StdRng::seed_from_u64(seed),
+            streams: RandomStreams::new(seed),
             endpoints: BTreeMap::new(),
             lanes: BTreeMap::new(),
             connections: BTreeMap::new(),
@@ -144,6 +154,7 @@ impl SimNetwork {
             next: 0,
             blocked: BTreeMap::new(),
             slow: BTreeMap::new(),
+            delayed: BTreeMap::new(),
             fixed: None,
             calls_max: 0,
             heard: BTreeMap::new(),
@@ -216,6 +227,7 @@ impl SimNetwork {
         let mut state = self.state.lock();
         state.blocked.clear();
         state.slow.clear();
+        state.delayed.clear();
         drop(state);
         self.changed.send_modify(|count| *count += 1);
     }
@@ -223,6 +235,16 @@ impl SimNetwork {
     /// Multiplies the delays of a node's messages, sent and received; 1 is normal.
     pub fn slow_down(&self, id: NodeId, factor: u32) {
         self.state.lock().slow.insert(id, factor);
+    }
+
+    /// Lets the messages from one node to the other take this much longer.
+    pub(crate) fn delay_link(&self, from: NodeId, to: NodeId, delay: Duration) {
+        self.state.lock().delayed.insert((from, to), delay);
+    }
+
+    /// Lets no message of a connection that is broken now arrive.
+    pub(crate) fn drop_late_messages(&self) {
+        self.state.lock().late.clear();
     }
 
     /// Lets each message take exactly this time, so that a duration is a count of round trips.
@@ -233,7 +255,7 @@ impl SimNetwork {
     /// Breaks the connections between two nodes.
     pub fn break_connection(&self, a: NodeId, b: NodeId) {
         // One side may use a new connection before it learns the outcome of calls on the old one.
-        let millis = self.state.lock().rng.random_range(1..300);
+        let millis = self.state.lock().streams.of((a, b, Draw::Failures)).random_range(1..300);
         self.break_connections(|pair| *pair == ordered(a, b), Duration::from_millis(millis));
     }
 
@@ -259,21 +281,20 @@ impl SimNetwork {
     /// Ends the calls on the connections of these pairs, at their senders, within `notice`.
     fn break_connections(&self, which: impl Fn(&Pair) -> bool, notice: Duration) {
         let mut state = self.state.lock();
-        let broken: Vec<u64> = state
-            .connections
-            .iter()
-            .filter(|(pair, _)| which(pair))
-            .map(|(_, connection)| *connection)
-            .collect();
-        state.connections.retain(|pair, _| !which(pair));
-        state.lanes.retain(|lane, _| !broken.contains(&lane.connection));
-        for connection in &broken {
-            if state.rng.random_ratio(LATE_OF_1000, 1000) {
-                let late_ms = *LATE_MS_MAX.choose(&mut state.rng).unwrap_or(&1);
-                let late = Duration::from_millis(state.rng.random_range(0..late_ms));
-                state.late.insert(*connection, Instant::now() + late);
+        let mut broken = Vec::new();
+        let mut delay = notice;
+        for ((a, b), connection) in Vec::from_iter(state.connections.extract_if(.., |pair, _| which(pair))) {
+            broken.push(connection);
+            let rng = state.streams.of((a, b, Draw::Failures));
+            // One draw serves for all these connections.
+            delay = notice.mul_f64(rng.random_range(0.1..1.0));
+            if rng.random_ratio(LATE_OF_1000, 1000) {
+                let late_ms = *LATE_MS_MAX.choose(rng).unwrap_or(&1);
+                let late = Duration::from_millis(rng.random_range(0..late_ms));
+                state.late.insert(connection, Instant::now() + late);
             }
         }
+        state.lanes.retain(|lane, _| !broken.contains(&lane.connection));
         let lost: Vec<u64> = state
             .calls
             .iter()
@@ -287,7 +308,6 @@ impl SimNetwork {
                 ends.push((sender, call.done));
             }
         }
-        let delay = notice.mul_f64(state.rng.random_range(0.1..1.0));
         drop(state);
         tokio::spawn(async move {
             tokio::time::sleep(delay).await;
@@ -308,7 +328,8 @@ impl SimNetwork {
         let there = state.endpoints.get(&to).is_some_and(answers);
         if !state.connections.contains_key(&pair) && (blocked || !there) {
             // A new connection has no peer: it is refused soon, or times out.
-            let delay = Duration::from_millis(if blocked { state.rng.random_range(20..1000) } else { 1 });
+            let rng = state.streams.of((from, to, Draw::Failures));
+            let delay = Duration::from_millis(if blocked { rng.random_range(20..1000) } else { 1 });
             drop(state);
             let machine = Arc::clone(&sender.machine);
             tokio::spawn(async move {
@@ -363,7 +384,8 @@ impl SimNetwork {
     }
 
     fn send(&self, state: &mut State, lane: Lane, deliver: Box<dyn FnOnce(&Endpoint) + Send>) {
-        let due = Instant::now() + state.delay(lane.from, lane.to);
+        let due = Instant::now()
+            + state.delay(lane.from, lane.to, Draw::Calls { class: lane.class, answers: lane.answers });
         let machine = state.endpoints.get(&lane.to).map(|endpoint| Arc::clone(&endpoint.machine));
         let parcels = state.lanes.entry(lane).or_insert_with(|| {
             let (sender, receiver) = mpsc::unbounded_channel();
@@ -424,10 +446,11 @@ impl SimNetwork {
         for to in others {
             state.heard.entry(to).or_default().add(data.len());
             let is_cut = state.blocked.contains_key(&(from, to)) || state.is_silent(from, to);
-            if state.rng.random_ratio(GOSSIP_LOSS, 1000) || is_cut {
+            if state.streams.of((from, to, Draw::Gossip)).random_ratio(GOSSIP_LOSS, 1000) || is_cut {
                 continue;
             }
-            let (delay, data, network) = (state.delay(from, to), Arc::clone(&data), self.clone());
+            let (delay, data, network) =
+                (state.delay(from, to, Draw::Gossip), Arc::clone(&data), self.clone());
             tokio::spawn(async move {
                 tokio::time::sleep(delay).await;
                 let endpoint = network.state.lock().endpoints.get(&to).cloned();
@@ -447,14 +470,16 @@ impl State {
         self.next
     }
 
-    fn delay(&mut self, from: NodeId, to: NodeId) -> Duration {
-        let micros = match self.rng.random_range(0..100) {
-            0 => self.rng.random_range(5_000..60_000),
-            1..=9 => self.rng.random_range(1_000..5_000),
-            _ => self.rng.random_range(50..1_000),
+    fn delay(&mut self, from: NodeId, to: NodeId, draw: Draw) -> Duration {
+        let rng = self.streams.of((from, to, draw));
+        let micros = match rng.random_range(0..100) {
+            0 => rng.random_range(5_000..60_000),
+            1..=9 => rng.random_range(1_000..5_000),
+            _ => rng.random_range(50..1_000),
         };
         let slow = |id| self.slow.get(&id).copied().unwrap_or(1);
-        self.fixed.unwrap_or(Duration::from_micros(micros)) * slow(from).max(slow(to))
+        let added = self.delayed.get(&(from, to)).copied().unwrap_or_default();
+        self.fixed.unwrap_or(Duration::from_micros(micros)) * slow(from).max(slow(to)) + added
     }
 }
 
@@ -504,5 +529,29 @@ impl Transport for Port {
     fn shutdown(&self) -> BoxFuture<'static, ()> {
         self.network.detach(self.id, Duration::from_millis(2));
         Box::pin(std::future::ready(()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn further_messages_change_no_delay_of_another_link_or_class() {
+        let [a, b, c] = [1, 2, 3].map(|byte| NodeId::from_bytes([byte; 32]));
+        let calls = |class| Draw::Calls { class, answers: false };
+        let delays = |seed, others: &[(NodeId, NodeId, Draw)]| {
+            let network = SimNetwork::new(seed);
+            let mut state = network.state.lock();
+            Vec::from_iter((0..20).map(|_| {
+                for &(from, to, draw) in others {
+                    state.delay(from, to, draw);
+                }
+                state.delay(a, b, calls(0))
+            }))
+        };
+        let others = [(b, a, calls(0)), (a, c, calls(0)), (a, b, calls(1)), (a, b, Draw::Gossip)];
+        assert_eq!(delays(1, &others), delays(1, &[]));
+        assert_ne!(delays(2, &[]), delays(1, &[]));
     }
 }

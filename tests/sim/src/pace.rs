@@ -4,8 +4,9 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use caskade_node::host::Work;
-use rand::rngs::StdRng;
-use rand::{RngExt, SeedableRng};
+use rand::RngExt;
+
+use crate::streams::RandomStreams;
 
 /// The speed of scripts.
 #[derive(Clone, Copy)]
@@ -19,24 +20,25 @@ pub(crate) enum Pace {
 }
 
 thread_local! {
-    static RNG: RefCell<StdRng> = RefCell::new(StdRng::seed_from_u64(0));
+    static STREAMS: RefCell<RandomStreams> = RefCell::new(RandomStreams::new(0));
     static PACE: Cell<Pace> = const { Cell::new(Pace::Drawn) };
 }
 
 pub(crate) fn seed(seed: u64) {
-    RNG.set(StdRng::seed_from_u64(seed));
+    STREAMS.set(RandomStreams::new(seed));
 }
 
 pub(crate) fn set(pace: Pace) {
     PACE.set(pace);
 }
 
-pub(crate) fn random() -> u64 {
-    RNG.with_borrow_mut(|rng| rng.random())
+/// Returns the next random number of the machine with this name.
+pub(crate) fn random(machine: &str) -> u64 {
+    STREAMS.with_borrow_mut(|streams| streams.of(machine).random())
 }
 
-pub(crate) fn time_of(work: Work) -> Duration {
-    match (PACE.get(), work, random() % 200) {
+pub(crate) fn time_of(machine: &str, work: Work) -> Duration {
+    match (PACE.get(), work, random(machine) % 200) {
         (Pace::Slow(time), Work::Thread, _) => time,
         (Pace::Drawn, Work::Thread, 0..8) => Duration::from_secs(4),
         (Pace::Drawn, Work::Thread, 8..60) => Duration::from_millis(40),

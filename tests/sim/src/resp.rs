@@ -12,6 +12,7 @@ pub(crate) mod counts;
 pub(crate) mod deliveries;
 mod draw;
 mod early_reads;
+pub(crate) mod former_bugs;
 pub(crate) mod full;
 pub(crate) mod hashes;
 mod messages;

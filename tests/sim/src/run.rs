@@ -31,6 +31,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
+use crate::FormerBug;
 use crate::clients::{Clients, halves, is_pair, partitions};
 use crate::collections::{self, Collections};
 use crate::faults::{Attack, Fault, Profile};
@@ -55,7 +56,7 @@ const EVERY_PARTITION: u64 = 16;
 const OLD_PROTOCOLS_EVERY: u64 = 7;
 /// Time limits for a cluster to form, and to heal.
 const FORM_MAX: Duration = Duration::from_secs(120);
-const HEAL_MAX: Duration = Duration::from_secs(180);
+pub(crate) const HEAL_MAX: Duration = Duration::from_secs(180);
 /// Pause between two checks of the invariants.
 const LOOK_PAUSE: Duration = Duration::from_millis(40);
 /// Time in which a write on its way reaches all copies of a healed cluster, and the pause between two looks.
@@ -193,6 +194,21 @@ pub fn run(seed: u64, attack: Attack) -> Result<Report, Failed> {
             search(LAYOUTS[(seed.saturating_sub(1) % LAYOUTS.len() as u64) as usize], PROTOCOL_MAX)?;
         return Ok(Report { faults: searched.states as u64, ..Report::default() });
     }
+    on_virtual_time(seed, move || simulate(seed, attack))
+}
+
+/// Plays the scene of a former bug, as [`run`] runs a seed.
+///
+/// # Errors
+/// The scene shows the bug, or does not reach its end.
+pub fn run_scene(seed: u64, bug: &'static FormerBug) -> Result<Report, Failed> {
+    on_virtual_time(seed, move || bug.play(StdRng::seed_from_u64(seed)))
+}
+
+fn on_virtual_time<F: Future<Output = Result<Report, Failed>>>(
+    seed: u64,
+    simulation: impl FnOnce() -> F + Send + 'static,
+) -> Result<Report, Failed> {
     note_panics();
     #[cfg(debug_assertions)]
     if !seed.is_multiple_of(EVERY_PARTITION) {
@@ -200,14 +216,14 @@ pub fn run(seed: u64, attack: Attack) -> Result<Report, Failed> {
     }
     crate::randomness::seed(seed);
     // On a thread of its own: earlier draws on this thread, by a log for instance, then change nothing.
-    let simulation = std::thread::spawn(move || run_here(seed, attack));
+    let simulation = std::thread::spawn(move || run_here(simulation()));
     simulation.join().unwrap_or_else(|_| Err(Failed { why: "it panicked".into(), trace: Vec::new() }))
 }
 
-fn run_here(seed: u64, attack: Attack) -> Result<Report, Failed> {
+fn run_here(simulation: impl Future<Output = Result<Report, Failed>>) -> Result<Report, Failed> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     let runtime = runtime.map_err(|error| Failed { why: error.to_string(), trace: Vec::new() })?;
-    runtime.block_on(simulate(seed, attack))
+    runtime.block_on(simulation)
 }
 
 async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
@@ -501,7 +517,7 @@ fn look(world: &Arc<Mutex<World>>, watched: &mut [Box<dyn Watch>]) -> Result<(),
 
 /// Waits until every partition has all its copies, in-sync and on the nodes of the ring, and every node
 /// serves.
-async fn wait_healed(
+pub(crate) async fn wait_healed(
     world: &Arc<Mutex<World>>,
     watched: &mut [Box<dyn Watch>],
     limit: Duration,

@@ -26,6 +26,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
 use self::returned::{Returned, as_registered, registration_between};
+use super::bugs::DataBug;
 use super::numbers::{self, read_metadata};
 use super::shared::Shared;
 use crate::api::{KeyHistory, KeyVersion};
@@ -238,6 +239,7 @@ impl LookBack {
         if let Some(limits) = configured.map(|configured| configured(state))
             && limits.keep_ms > 0
             && self.limits().keep_ms == 0
+            && !DataBug::HistoryAwaitsClients.is_planted()
         {
             self.store_limits(limits);
         }
@@ -249,7 +251,9 @@ impl LookBack {
         let before = periods.of.clone();
         let mut has_new = false;
         let Periods { of, returned, .. } = &mut *periods;
-        let can_inherit = state.uses_protocol_2();
+        let keeps_past =
+            DataBug::ReturnedCopyKeepsPast.is_planted() || DataBug::ClaimsUncomparedPast.is_planted();
+        let can_inherit = state.uses_protocol_2() && !keeps_past;
         let absences = state.absences();
         // A node follows no state between its registration and the check of its directory.
         let registration = registration_between(&self.shared.state(), state, self.shared.node);
@@ -286,7 +290,9 @@ impl LookBack {
 
     /// Notes the former periods of the bases on disk, because a promotion may commit after this process ends.
     pub(super) fn prepare_promotion(&self) {
-        self.save_bases(&mut self.periods.lock());
+        if !DataBug::BaseForgetsPast.is_planted() {
+            self.save_bases(&mut self.periods.lock());
+        }
     }
 
     fn save_bases(&self, periods: &mut Periods) {
@@ -312,7 +318,11 @@ impl LookBack {
         // An inherited period counts only with the begin of the store's history. If that has waited for
         // cluster time, the engine would note it only at its next maintenance.
         let has_inherited = periods.of.iter().any(|period| period.store_ms != 0);
-        if periods.is_urgent && has_inherited && !std::mem::replace(&mut periods.has_saved_store, true) {
+        if periods.is_urgent
+            && has_inherited
+            && !std::mem::replace(&mut periods.has_saved_store, true)
+            && !DataBug::InheritsWithoutStoreTime.is_planted()
+        {
             self.store_limits(self.limits());
         }
         match blocking(|| self.shared.engine.write_metadata(NAME, &encode(&periods.of))) {
@@ -392,13 +402,18 @@ impl LookBack {
         if planted(Mutation::HistoryEndsAtLimit) && removed_ms > 0 {
             return Some(self.shared.time.now_ms());
         }
+        if DataBug::ClaimsRemovedInheritance.is_planted() {
+            return Some(since_ms);
+        }
         Some(since_ms.max(removed_ms))
     }
 
     /// Returns whether a history is kept, and cluster time is not known yet. Until then this node can pass no
     /// history on, and a write of its own would end the one that it has. Its first lease brings the time.
     pub(super) fn awaits_time(&self) -> bool {
-        self.shared.engine.keeps_history() && known_ms(&self.shared).is_none()
+        self.shared.engine.keeps_history()
+            && known_ms(&self.shared).is_none()
+            && !DataBug::CopiesWithoutTime.is_planted()
     }
 
     /// Locks the periods. They begin if cluster time is known by now.

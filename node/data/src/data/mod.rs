@@ -18,6 +18,7 @@
 mod ask;
 mod authorize;
 mod backlogs;
+mod bugs;
 mod capacity;
 mod cells;
 mod clean;
@@ -63,6 +64,8 @@ mod turns;
 mod uses;
 mod walk;
 
+#[doc(hidden)]
+pub use bugs::DataBug;
 #[doc(hidden)]
 pub use capacity::Capacity;
 #[doc(hidden)]

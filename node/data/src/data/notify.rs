@@ -11,6 +11,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::bugs::DataBug;
 use super::publishers::Publishers;
 use super::shared::Shared;
 use crate::channels::Message;
@@ -64,6 +65,9 @@ impl Gaps {
     /// Notes a gap for each new member, which may have had subscribers before this node learned of it.
     /// `sent_at`: the time of a message that now leaves for the members of this state.
     pub(super) fn note_members(&self, state: &Arc<ClusterState>, sent_at: Option<Instant>) {
+        if DataBug::NewMemberMissesSilently.is_planted() {
+            return;
+        }
         let mut newest = self.newest.lock();
         if let Some((at, former)) = newest.as_ref().filter(|(_, former)| !Arc::ptr_eq(former, state)) {
             let joined = state.members.keys().filter(|node| former.member(**node).is_none());

@@ -6,6 +6,7 @@ use caskade_engine::replicated::{Appended, position_of};
 use caskade_engine::slots::partition_of;
 use caskade_engine::{AppendError, Record};
 
+use super::bugs::DataBug;
 use super::cells::{Cells, Completion, REPLICA_ACTIONS, ReplicaState, Role};
 use crate::cluster::events::Severity;
 use crate::id::{Partition, Term};
@@ -79,6 +80,7 @@ impl Cells {
         // The versions of reversals are hashes, so two keys may share one.
         let is_comparable = |it: &&Record| {
             !is_reversal(it.version)
+                || DataBug::StraysShareVersion.is_planted()
                 || engine.has_version(partition_of(&it.key), position_of(&it.key), it.version)
         };
         let comparable = Vec::from_iter(records.iter().filter(is_comparable).cloned());

@@ -19,7 +19,7 @@ impl ModelLog {
     /// keeps its other nodes, and never reaches these voters again.
     pub(crate) fn fork(&self, voters: &[NodeId], state: Arc<ClusterState>) -> Self {
         let mut log = self.log.lock();
-        let branch = Self::new(log.rng.random(), self.network.clone());
+        let branch = Self::new(log.streams.of("next log").random(), self.network.clone());
         {
             let mut forked = branch.log.lock();
             (forked.voters, forked.learners) = (log.voters.clone(), log.learners.clone());

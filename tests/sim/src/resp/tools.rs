@@ -22,7 +22,7 @@ use crate::machine::{WALL_BEGIN_MS, virtual_us};
 use crate::socket::Socket;
 use crate::world::World;
 
-struct Cluster(AssertUnwindSafe<Arc<Mutex<World>>>);
+pub(super) struct Cluster(pub(super) AssertUnwindSafe<Arc<Mutex<World>>>);
 
 impl Surroundings for Cluster {
     fn open(&self, host: &str, _port: u16) -> io::Result<Box<dyn Stream>> {

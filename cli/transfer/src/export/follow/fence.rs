@@ -9,6 +9,7 @@ use redis::{Cmd, FromRedisValue, cmd};
 use sha2::{Digest as _, Sha256};
 
 use super::view::Scope;
+use crate::bugs::TransferBug;
 use crate::client::{Addr, Client, ClientError};
 use crate::faults::{cause, may_pass, patiently, request_of};
 use crate::members;
@@ -56,7 +57,11 @@ async fn request<T: FromRedisValue>(target: &Addr, command: &Cmd) -> anyhow::Res
 /// Creates the user, and returns its password; `None` if the target allows no such user.
 pub(super) async fn create(target: &Addr, is_cluster: bool, user: &str) -> anyhow::Result<Option<String>> {
     let password = hex::encode(rand::random::<[u8; 32]>());
-    let Some(reason) = try_create(target, is_cluster, user, &password).await? else {
+    let tried = try_create(target, is_cluster, user, &password).await;
+    if TransferBug::NewPasswordAtRetry.is_planted() && tried.is_err() {
+        return Box::pin(create(target, is_cluster, user)).await;
+    }
+    let Some(reason) = tried? else {
         return await_nodes(target, is_cluster, user, true).await.map(|()| Some(password));
     };
     note(&format!(
@@ -85,9 +90,12 @@ async fn try_create(
     if let Err(reason) = request::<()>(target, cmd("ACL").arg("DELUSER").arg(user)).await? {
         return Ok(Some(reason));
     }
-    await_nodes(target, is_cluster, user, false).await?;
     let hash = format!("#{}", hex::encode(Sha256::digest(password)));
     let rules = ["SETUSER", user, "on", &hash, "~*", "+@all"];
+    if TransferBug::NewPasswordAtRetry.is_planted() {
+        return Ok(Client::connect(target).await?.ask::<()>(cmd("ACL").arg(&rules)).await.map(|()| None)?);
+    }
+    await_nodes(target, is_cluster, user, false).await?;
     Ok(request::<()>(target, cmd("ACL").arg(&rules)).await?.err())
 }
 

@@ -15,6 +15,7 @@ use super::state::{Identity, Moment, Phase};
 use super::writer::Writer;
 use super::{NO_SNAPSHOT, Standby, fence, kept};
 use crate::backup::setup::Part;
+use crate::bugs::TransferBug;
 use crate::client::{Addr, Client};
 use crate::clock::{ServerClock, block_in_place};
 use crate::faults::{cause, may_pass, patiently};
@@ -26,6 +27,9 @@ use crate::output::count;
 
 /// Waits while a move or a swap of databases holds the clients of the source, whose writers seem idle then.
 async fn await_release(source: &Addr) -> anyhow::Result<()> {
+    if TransferBug::FinishPastHeldWriters.is_planted() {
+        return Ok(());
+    }
     let asked = async {
         let moving = Client::connect(source).await?.databases().await?.moving();
         let database = source.in_database(moving.map_or(0, |moving| moving.database));

@@ -10,6 +10,7 @@ use caskade_engine::slots::partition_of;
 use caskade_engine::{AppendError, Record};
 
 use super::{AT_ONCE, LookBack, Period, known_ms};
+use crate::data::bugs::DataBug;
 use crate::data::message::{BulkAnswer, InheritStep};
 use crate::id::Partition;
 use crate::net::{Responder, wire};
@@ -82,7 +83,7 @@ impl LookBack {
         let look_back = Arc::clone(self);
         self.shared.host.spawn(async move {
             let mut periods = look_back.periods.lock();
-            if periods.is_urgent {
+            if periods.is_urgent && !DataBug::ConfirmsUnsavedHistory.is_planted() {
                 look_back.save(&mut periods);
             }
             drop(periods);
@@ -161,7 +162,7 @@ impl LookBack {
         if since_ms(&inherited) < since_ms(period) {
             *period = inherited;
             (periods.is_unsaved, periods.is_urgent) = (true, true);
-        } else if since_ms(period) < compared_ms {
+        } else if since_ms(period) < compared_ms && !DataBug::ClaimsUncomparedPast.is_planted() {
             period.since_ms = compared_ms;
             periods.is_unsaved = true;
         }

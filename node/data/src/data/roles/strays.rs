@@ -14,6 +14,7 @@ use super::fetch::Newer;
 use super::follow::Roles;
 use crate::cluster::absence::TermStart;
 use crate::cluster::state::Tail;
+use crate::data::bugs::DataBug;
 use crate::data::copy::CopyError;
 use crate::id::Partition;
 use crate::mutation::{Mutation, planted};
@@ -22,6 +23,11 @@ use crate::partition::{first_reversal, reversal_version};
 /// Returns the index of the start that makes a version a stray.
 fn lacking(starts: &[TermStart], found: u64) -> Option<usize> {
     starts.iter().rposition(|start| start.tail.highest < found && found < first_reversal(start.term))
+}
+
+/// Returns the version with which a record takes a stray back at this start.
+fn version_of(start: &TermStart, record: &Record) -> u64 {
+    reversal_version(start.term, if DataBug::StraysShareVersion.is_planted() { b"" } else { &record.key })
 }
 
 impl Roles {
@@ -74,9 +80,8 @@ impl Roles {
                 if let Some(earlier) = lacking(&starts[..strays.len()], record.version) {
                     strays[earlier].insert(position_of(&record.key));
                 }
-                let version = reversals
-                    .get(&record.key)
-                    .map_or(reversal_version(start.term, &record.key), |later| later.version);
+                let version =
+                    reversals.get(&record.key).map_or(version_of(start, &record), |later| later.version);
                 reversals.insert(record.key.clone(), Record { version, ..record });
             }
         }
@@ -110,9 +115,7 @@ impl Roles {
                 return Ok(None);
             };
             reversals.extend(
-                records
-                    .into_iter()
-                    .map(|record| Record { version: reversal_version(start.term, &record.key), ..record }),
+                records.into_iter().map(|record| Record { version: version_of(start, &record), ..record }),
             );
         }
         Ok(Some(reversals))

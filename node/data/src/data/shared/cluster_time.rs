@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 
 use super::Shared;
 use crate::cluster::time::{ClusterClock, TimeRecord, TimeReport};
+use crate::data::bugs::DataBug;
 use crate::data::numbers::read_metadata;
 use crate::host::{Host, blocking};
 use crate::kv::Failure;
@@ -123,7 +124,7 @@ impl ClusterTime {
 impl Shared {
     /// Returns whether this node only guesses cluster time, as from a reboot until its first lease.
     pub(crate) fn guesses_time(&self) -> bool {
-        !self.lease.is_held() && self.time.clock.lock().is_guess()
+        !self.lease.is_held() && self.time.clock.lock().is_guess() && !DataBug::DatesByGuess.is_planted()
     }
 
     /// Waits until this node may decide expiries. A guess can be wrong by months.

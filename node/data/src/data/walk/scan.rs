@@ -14,6 +14,7 @@ use futures::stream::FuturesOrdered;
 
 use super::walker::{Reach, Walker};
 use crate::data::ask::damaged;
+use crate::data::bugs::DataBug;
 use crate::data::message::{Answer, Listing, Request};
 use crate::id::Partition;
 use crate::kv::collection::Kind;
@@ -115,7 +116,11 @@ impl Walker {
     /// Returns the empty answer for keys that need peer protocol 2. Fails without a lease, because a node
     /// that has just joined does not know the cluster's protocol yet.
     pub(super) fn empty_before_protocol_2<T: Default>(&self) -> Result<T, Failure> {
-        if self.shared.lease.is_held() { Ok(T::default()) } else { Err(self.shared.no_primary(0, 0)) }
+        if self.shared.lease.is_held() || DataBug::ListsWithoutState.is_planted() {
+            Ok(T::default())
+        } else {
+            Err(self.shared.no_primary(0, 0))
+        }
     }
 
     /// Returns the first `count` of these partitions that may have keys for a walk.

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use crate::data::bugs::DataBug;
 use crate::data::cells::{Cells, Reply};
 use crate::data::execute::Executed;
 use crate::id::Partition;
@@ -124,7 +125,9 @@ impl Parked {
         operation: &Operation,
         reply: Reply,
     ) -> Executed {
-        if let Action::TwoPhase(id, TwoPhase::Finish { committed: false }) = operation.action {
+        if let Action::TwoPhase(id, TwoPhase::Finish { committed: false }) = operation.action
+            && !DataBug::AbandonedLockStays.is_planted()
+        {
             self.withdraw(partition, id);
         }
         if asks_for_locks(operation)

@@ -1,0 +1,34 @@
+//! The planted bugs that this crate declares. [`crate::mutation`] has further ones, and the rules.
+
+caskade_engine::planted_bugs! {
+    /// A planted bug of the data plane.
+    #[doc(hidden)]
+    pub enum DataBug {
+        /// A copy that returns from a restart keeps its claim to the past, whatever it has received alone.
+        ReturnedCopyKeepsPast,
+        /// It also keeps the times that are too old for the comparison with its primary.
+        ClaimsUncomparedPast,
+        /// A primary with a history reconciles a copy before it knows cluster time.
+        CopiesWithoutTime,
+        /// An inherited period is saved without the begin of the store's history.
+        InheritsWithoutStoreTime,
+        /// A copy confirms an inherited history before it has saved the period.
+        ConfirmsUnsavedHistory,
+        /// A copy claims an inherited history whose files it has removed.
+        ClaimsRemovedInheritance,
+        /// A new node begins its history only when it serves clients.
+        HistoryAwaitsClients,
+        /// A base has its former period only in memory when it proposes its promotion.
+        BaseForgetsPast,
+        /// R1: the records that take strays back share one version, and count as a contradiction.
+        StraysShareVersion,
+        /// R26: a request for locks stays parked after its transaction has given up.
+        AbandonedLockStays,
+        /// A node without the committed state lists no keys of other databases than 0.
+        ListsWithoutState,
+        /// R21: a node dates a receipt by its guess of cluster time.
+        DatesByGuess,
+        /// A publisher reports no gap to a member that it did not know yet.
+        NewMemberMissesSilently,
+    }
+}

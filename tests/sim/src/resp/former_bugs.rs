@@ -1,0 +1,73 @@
+//! A scene for each bug that a random seed has found.
+//!
+//! A seed meets its bug by chance, and stops doing so when the node's timing changes. A scene causes each
+//! fault at the state that it needs, so any seed plays it. Each bug can be planted again, and its scene must
+//! then fail: that shows that the scene still reaches the mended code.
+
+mod cluster;
+mod history;
+mod replication;
+mod requests;
+mod standby;
+
+use caskade_node::data::DataBug;
+use caskade_node::mutation::Mutation;
+use caskade_transfer::bugs::TransferBug;
+use futures::future::LocalBoxFuture;
+use rand::rngs::StdRng;
+
+use self::cluster::Traces;
+use crate::pace::{self, Pace};
+use crate::run::{Failed, Report};
+
+type Scene = for<'a> fn(&'a mut StdRng, &'a Traces) -> LocalBoxFuture<'a, Result<(), String>>;
+
+/// A bug that was mended, and the scene that shows it.
+pub struct FormerBug {
+    /// The name of the planted bug, which has the description.
+    pub name: &'static str,
+    /// Brings the bug back in this process.
+    pub plant: fn(),
+    scene: Scene,
+}
+
+macro_rules! former_bugs {
+    ($( $list:ident::$bug:ident => $scene:path, )+) => {
+        &[ $( FormerBug {
+            name: stringify!($bug),
+            plant: || $list::$bug.plant(),
+            scene: |rng, traces| Box::pin($scene(rng, traces)),
+        } ),+ ]
+    };
+}
+
+/// All former bugs.
+pub const FORMER_BUGS: &[FormerBug] = former_bugs! {
+    DataBug::ReturnedCopyKeepsPast => history::copy_returns_to_a_primary_with_a_shorter_history,
+    DataBug::ClaimsUncomparedPast => history::copy_returns_with_a_write_beyond_the_kept_time,
+    DataBug::CopiesWithoutTime => history::copy_returns_to_a_primary_without_cluster_time,
+    DataBug::InheritsWithoutStoreTime => history::new_node_dies_when_it_has_inherited,
+    DataBug::ConfirmsUnsavedHistory => history::new_node_dies_when_it_has_inherited,
+    DataBug::ClaimsRemovedInheritance => history::copy_removes_files_from_before_its_own_history,
+    DataBug::HistoryAwaitsClients => history::new_node_receives_copies_before_it_serves_clients,
+    DataBug::BaseForgetsPast => history::base_dies_at_its_promotion,
+    DataBug::StraysShareVersion => replication::base_takes_the_strays_of_several_keys_back,
+    Mutation::HeadBeforePages => replication::append_fails_before_the_copy_of_its_key,
+    DataBug::AbandonedLockStays => requests::transaction_gives_up_behind_a_lock,
+    DataBug::ListsWithoutState => requests::new_node_lists_another_database,
+    DataBug::DatesByGuess => requests::rebooted_node_with_a_wrong_clock_dies_at_a_pop,
+    DataBug::NewMemberMissesSilently => requests::node_publishes_before_it_knows_a_new_member,
+    TransferBug::FinishPastHeldWriters => standby::move_holds_the_writers_during_finish,
+    TransferBug::NewPasswordAtRetry => standby::answer_to_the_creation_of_the_user_is_lost,
+};
+
+impl FormerBug {
+    /// Plays its scene.
+    pub(crate) async fn play(&self, mut rng: StdRng) -> Result<Report, Failed> {
+        pace::set(Pace::Fast);
+        let traces = Traces::default();
+        let played = (self.scene)(&mut rng, &traces).await;
+        played.map_err(|why| Failed { why, trace: traces.lines() })?;
+        Ok(Report { simulated_ms: crate::machine::virtual_us() / 1000, ..Report::default() })
+    }
+}

@@ -1,0 +1,72 @@
+//! Scenes about writes that reach only some copies.
+
+use std::time::Duration;
+
+use caskade_node::cluster::state::Change;
+use caskade_node::config::Settings;
+use rand::rngs::StdRng;
+
+use super::cluster::{SceneCluster, Traces, sleep_ms};
+use crate::faults::Fault;
+use crate::resp::reply::Reply;
+use crate::resp::stage::demand;
+
+/// The former values are together larger than one message of a copy, so the partner receives them apart.
+const STRAYS: usize = 8;
+const VALUE_BYTES: usize = 30_000;
+const THROTTLE: u64 = 128 << 10;
+
+pub(super) async fn base_takes_the_strays_of_several_keys_back(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let cluster = SceneCluster::form(rng, traces, 5, Settings::default()).await?;
+    let (tag, [base, partner]) = cluster.key_beside_coordinator();
+    let keys = Vec::from_iter((0..STRAYS).map(|number| format!("{{{tag}}}{number}")));
+    let value = "v".repeat(VALUE_BYTES);
+    for key in &keys {
+        cluster.ask(0, &format!("SET {key} {value}")).await?;
+    }
+    // A throttled copy sends small messages, one after the other.
+    cluster
+        .world()
+        .operate("copies are to be throttled", |_| Change::SetThrottle { bytes_per_s: Some(THROTTLE) });
+    cluster.apply(&[Fault::Block(base, partner)]);
+    let _strays = cluster.send(base, &format!("MSET {} stray", keys.join(" stray ")))?;
+    sleep_ms(50).await;
+    cluster.kill_blocked([base, partner]);
+    sleep_ms(4_000).await;
+    cluster.apply(&[Fault::Kill(partner)]);
+    sleep_ms(4_000).await;
+    cluster.apply(&[Fault::Restart(base)]);
+    cluster.until_primary(base, &tag).await?;
+    // The partner returns, and must accept the records that replace the strays.
+    cluster.wait_whole().await?;
+    let found = cluster.ask(base, &format!("MGET {}", keys.join(" "))).await?;
+    demand(found.texts() == [value.as_str(); STRAYS], || "a key does not have its former value".to_owned())
+}
+
+/// The COPY shares no written key with the XADD whose entry it has read.
+pub(super) async fn append_fails_before_the_copy_of_its_key(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let cluster = SceneCluster::form(rng, traces, 3, Settings::default()).await?;
+    let (tag, [primary, follower]) = cluster.key_beside_coordinator();
+    cluster.ask(primary, &format!("XADD {{{tag}}}source * field first")).await?;
+    cluster.world().nodes[follower].speed.fix(Duration::from_millis(100));
+    // The primary does not learn of the failure, so the follower stays in-sync.
+    let [from, to] = [follower, primary].map(|node| cluster.id(node));
+    cluster.world().network.delay_link(from, to, Duration::from_secs(1));
+    cluster.apply(&[Fault::WriteFindsNoRoom(follower)]);
+    let _adding = cluster.send(primary, &format!("XADD {{{tag}}}source * field second"))?;
+    sleep_ms(50).await;
+    let _copying = cluster.send(primary, &format!("COPY {{{tag}}}source {{{tag}}}copy"))?;
+    sleep_ms(250).await;
+    cluster.apply(&[Fault::Kill(primary)]);
+    sleep_ms(4_000).await;
+    let lengths = format!("MULTI; XLEN {{{tag}}}source; XLEN {{{tag}}}copy; EXEC");
+    let found = cluster.ask(follower, &lengths).await?;
+    let is_prefix = [[1, 0], [2, 0], [2, 2]].iter().any(|it| found == Reply::List(it.map(Reply::Int).into()));
+    demand(is_prefix, || format!("the source and its copy have the lengths {found:?}"))
+}

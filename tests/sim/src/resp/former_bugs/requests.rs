@@ -1,0 +1,94 @@
+//! Scenes about the replies to clients.
+
+use std::time::Duration;
+
+use caskade_node::config::Settings;
+use caskade_node::data::Listing;
+use rand::rngs::StdRng;
+use tokio::time::timeout;
+
+use super::cluster::{SceneCluster, Traces, sleep_ms};
+use crate::faults::Fault;
+use crate::resp::reply::Reply;
+use crate::resp::stage::demand;
+
+const WRONG_CLOCK_MS: i64 = 200 * 86_400_000;
+
+pub(super) async fn transaction_gives_up_behind_a_lock(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let mut settings = Settings::default();
+    settings.request_timeout_ms = 300;
+    let cluster = SceneCluster::form(rng, traces, 3, settings).await?;
+    let (key, [primary, follower]) = cluster.key_beside_coordinator();
+    let (other, _) = cluster.key_beside_coordinator();
+    let transaction = format!("MULTI; INCR {key}; INCR {other}; EXEC");
+    // The first transaction keeps its lock for as long as its vote waits for the disk.
+    cluster.apply(&[Fault::HungDisk(primary, true)]);
+    let _holder = cluster.send(follower, &transaction)?;
+    sleep_ms(50).await;
+    let refusal = cluster.send(cluster.coordinator(), &transaction)?.replies(4).await.pop();
+    demand(refusal.as_ref().and_then(Reply::code).is_some(), || format!("the second one gets {refusal:?}"))?;
+    cluster.apply(&[Fault::HungDisk(primary, false)]);
+    sleep_ms(200).await;
+    // A key that stays locked fails this write at the request time-out.
+    cluster.ask(primary, &format!("INCR {key}")).await.map(drop)
+}
+
+pub(super) async fn new_node_lists_another_database(rng: &mut StdRng, traces: &Traces) -> Result<(), String> {
+    let cluster = SceneCluster::form(rng, traces, 3, Settings::default()).await?;
+    cluster.ask(0, "SELECT 1; SET key 1").await?;
+    let plane = cluster.plane(cluster.join())?;
+    let mut listing = Listing::default();
+    listing.namespace.stored = 1;
+    let page = plane.walker().scan_of(listing, 0, 10_000).await;
+    demand(!page.is_ok_and(|page| page.keys.is_empty() && page.next == 0), || "it lists no key".to_owned())
+}
+
+pub(super) async fn rebooted_node_with_a_wrong_clock_dies_at_a_pop(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let cluster = SceneCluster::form(rng, traces, 5, Settings::default()).await?;
+    let (queue, copies @ [primary, _]) = cluster.key_beside_coordinator();
+    let is_apart = |node: &usize| !copies.contains(node) && *node != cluster.coordinator();
+    let entry = (0..5).find(is_apart).ok_or("no node is left for the client")?;
+    cluster.ask(primary, &format!("RPUSH {queue} job")).await?;
+    cluster.apply(&[Fault::PowerLoss(entry)]);
+    cluster.world().nodes[entry].clocks.set_wall_clock(WRONG_CLOCK_MS);
+    cluster.withhold_leases(entry, 1_000);
+    cluster.apply(&[Fault::Restart(entry)]);
+    // The answer to the pop does not reach the entry node.
+    let [from, to] = [primary, entry].map(|node| cluster.id(node));
+    sleep_ms(100).await;
+    let _worker = cluster.send(entry, &format!("BLPOP {queue} 0"))?;
+    let store = cluster.plane(primary)?;
+    cluster.world().network.delay_link(from, to, Duration::from_millis(100));
+    cluster.until("the job is popped", || !store.engine().is_live(queue.as_bytes())).await?;
+    sleep_ms(20).await;
+    cluster.apply(&[Fault::Kill(entry)]);
+    cluster.until("the undelivered job returns", || store.engine().is_live(queue.as_bytes())).await
+}
+
+pub(super) async fn node_publishes_before_it_knows_a_new_member(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let cluster = SceneCluster::form(rng, traces, 3, Settings::default()).await?;
+    let publisher = (cluster.coordinator() + 1) % 3;
+    cluster.hold_states(publisher, true);
+    let node = cluster.join();
+    let plane = cluster.plane(node)?;
+    cluster
+        .until("the new node has a lease", || plane.has_lease() && plane.state().uses_protocol_2())
+        .await?;
+    let mut subscriber = cluster.send(node, "SUBSCRIBE news")?;
+    let confirmation = subscriber.read().await;
+    demand(matches!(confirmation, Some(Reply::List(_))), || format!("SUBSCRIBE gets {confirmation:?}"))?;
+    sleep_ms(100).await;
+    cluster.ask(publisher, "PUBLISH news missed").await?;
+    cluster.hold_states(publisher, false);
+    let ended = timeout(Duration::from_secs(10), subscriber.read()).await;
+    demand(ended.is_ok(), || "the subscriber gets no message, and stays connected".to_owned())
+}
