@@ -10,6 +10,10 @@ on:
         description: Draws other cases, and installs the newest client libraries. Empty means the fixed seeds.
         type: string
         default: ""
+      tier:
+        description: The tier of .ci/run, gate or long.
+        type: string
+        default: gate
 
 permissions:
   contents: read
@@ -34,11 +38,12 @@ jobs:
           init-shell: none
       # The clone belongs to the runner's user, and the container runs as root.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: env ${SEED:+"CASKADE_FRESH=$SEED"} bash .ci/run
+      - run: env ${SEED:+"CASKADE_FRESH=$SEED"} bash .ci/run "$TIER"
         env:
+          TIER: ${{ inputs.tier || 'gate' }}
           SEED: ${{ inputs.seed }}
       - if: failure()
         uses: actions/upload-artifact@v4
         with:
-          name: gate-logs-${{ github.run_attempt }}
-          path: target/gate
+          name: ${{ inputs.tier || 'gate' }}-logs-${{ github.run_attempt }}
+          path: target/${{ inputs.tier || 'gate' }}

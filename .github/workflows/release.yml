@@ -21,7 +21,13 @@ jobs:
 
   gate:
     needs: tag
+    strategy:
+      fail-fast: false
+      matrix:
+        tier: [gate, long]
     uses: ./.github/workflows/gate.yml
+    with:
+      tier: ${{ matrix.tier }}
 
   packages:
     needs: tag

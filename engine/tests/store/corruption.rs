@@ -158,6 +158,7 @@ fn damage_by_steps(
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn any_damage_to_a_sealed_file_without_a_hint_is_reported() {
     damage_everywhere(&without_hint(&sealed_store()), DATA, |image, what| {
         assert_eq!(check_nothing_false(image, what), Outcome::Reported, "{what}");
@@ -165,6 +166,7 @@ fn any_damage_to_a_sealed_file_without_a_hint_is_reported() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn any_damage_to_a_sealed_file_with_a_hint_is_reported_when_it_is_read() {
     damage_everywhere(&sealed_store(), DATA, |image, what| {
         // The damaged record may be dead.
@@ -219,6 +221,7 @@ fn store_of_two_sealed_files() -> FaultyFileSystem {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn merge_of_a_damaged_file_hides_nothing() {
     let store = store_of_two_sealed_files();
     for (path, with_hint) in [(DATA, true), (DATA, false), (SECOND_DATA, true), (SECOND_DATA, false)] {

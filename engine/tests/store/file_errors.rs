@@ -174,6 +174,7 @@ fn refused_write_leaves_nothing_and_the_store_goes_on() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn failed_sync_stops_the_log_and_nothing_acknowledged_is_lost() {
     for sync in [SyncPolicy::Always, SyncPolicy::Never] {
         let fired = fail_each(
@@ -191,6 +192,7 @@ fn failed_sync_stops_the_log_and_nothing_acknowledged_is_lost() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn sync_that_finds_no_room_takes_the_write_back_and_the_store_goes_on() {
     for call in [FileCall::Sync, FileCall::SetLen] {
         let fired = fail_each(
@@ -208,6 +210,7 @@ fn sync_that_finds_no_room_takes_the_write_back_and_the_store_goes_on() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn failing_upkeep_of_the_directory_costs_nothing_acknowledged() {
     for sync in [SyncPolicy::Always, SyncPolicy::Never] {
         for call in [

@@ -244,6 +244,7 @@ impl Case {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn heir_has_the_state_of_the_model_at_every_time_that_it_claims() {
     let cases = std::env::var("CASKADE_MODEL_CASES").map_or(CASES, |cases| cases.parse().unwrap());
     (0..cases).for_each(|seed| Case::new(seed).run());

@@ -49,6 +49,7 @@ fn assert_continues(disk: &FaultyFileSystem, migrated: &[Vec<u8>; 2], what: &str
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn crash_or_full_disk_at_any_call_loses_nothing() {
     let whole = disk_with(&stored(LOG));
     let before = whole.calls();
@@ -145,6 +146,7 @@ fn founder() -> NodeId {
 }
 
 #[tokio::test]
+#[ignore = "slow; the gate runs it"]
 async fn entries_that_were_not_known_as_committed_lead_to_the_same_state() {
     let (entries, last) = history();
     let wanted = last.to_present().unwrap();

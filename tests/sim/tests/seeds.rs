@@ -1,6 +1,8 @@
 //! Seeds that must be clean, and planted bugs that must be found.
 //!
-//! `CASKADE_SIM_SEEDS` sets the number of seeds of each kind of faults, `CASKADE_SIM_FROM` the first one.
+//! The gate runs the first quarter of the seeds of each kind of faults. With `CASKADE_SIM_REST`, as in the
+//! long tier, the others run. `CASKADE_SIM_SEEDS` sets the number of seeds of each kind, `CASKADE_SIM_FROM`
+//! the first one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -50,12 +52,17 @@ const TOGETHER: [(&str, u64); 8] = [
     ("collections", 6),
     ("order", 8),
 ];
+/// Fewest seeds of a kind that the gate runs, if it has as many. Several kinds choose a scene by the seed.
+const GATE_SEEDS_MIN: u64 = 8;
+/// Seeds with which each scene of a former bug is played.
+const SCENE_SEEDS: &str = "3";
 /// Seeds within which every planted bug must be found.
 const BUG_SEEDS_MAX: u64 = 2_000;
 /// Each planted bug with a seed that shows it, which is tried before a search. A change of the node's timing
 /// moves these seeds, and the searches then take minutes.
 const BUG_TABLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/planted_bugs.txt");
-const REWRITE_TABLE: &str = "CASKADE_BLESS=1 cargo test --workspace --test seeds planted_bugs";
+const REWRITE_TABLE: &str =
+    "CASKADE_BLESS=1 cargo test --workspace --profile optimized --test seeds planted_bugs -- --ignored";
 
 fn simulate(args: &[&str]) -> (bool, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_caskade-sim")).args(args).output();
@@ -84,9 +91,14 @@ fn run_clean(faults: &str, from: &str, seeds: &str) -> String {
 }
 
 fn must_be_clean(faults: &str, seeds: u64) {
-    let seeds = number("CASKADE_SIM_SEEDS").unwrap_or(seeds).to_string();
-    let from = number("CASKADE_SIM_FROM").unwrap_or(1).to_string();
-    let output = run_clean(faults, &from, &seeds);
+    let first = number("CASKADE_SIM_FROM").unwrap_or(1);
+    let of_gate = seeds.div_ceil(4).max(GATE_SEEDS_MIN).min(seeds);
+    let (from, seeds) = match number("CASKADE_SIM_SEEDS") {
+        Some(seeds) => (first, seeds),
+        None if std::env::var_os("CASKADE_SIM_REST").is_some() => (first + of_gate, seeds - of_gate),
+        None => (first, of_gate),
+    };
+    let output = run_clean(faults, &from.to_string(), &seeds.to_string());
     print_figure(&format!(
         "{faults}: {output}more of them: \
          cargo run -p caskade-sim --profile seeds -- --faults {faults} --from 10000 --seeds 20000"
@@ -271,32 +283,15 @@ fn nothing_is_lost_in_a_database_that_is_kept_together() {
     TOGETHER.iter().for_each(|(faults, seeds)| must_be_clean(&format!("{faults} --together"), *seeds));
 }
 
-/// 10282: a copy returns with an unacknowledged write that is older than `history_keep_s`.
-/// 11192 and 11823: a copy returns with an unacknowledged commit, to a primary that does not know the time.
-/// 1032 and 1149: a lock is granted after its entry node has given up, and so is that of each retry.
-/// 1082: all nodes restart just after a new one has inherited a history.
-/// 2051: a copy removes files of an inherited history that are older than its own history.
-/// 20081: a node that has just joined lists no keys of another database than 0.
-/// 87: the first nodes receive copies long before they serve clients, and need their history then.
-/// 8200004: a node that has rebooted with a wrong clock pops a job, and dies.
-/// 8300001: a move holds the source's writers while `--finish` watches for writes.
-/// 8300073: the answer to the creation of the standby's user is lost.
-/// 8300189: a base takes the strays of two keys back, and each needs a version of its own.
-/// 8300029 and 8300059: a base with a history restarts between its proposal and its promotion.
-/// 8600049: a node is killed after it has inherited a history, and before it learns that it is in-sync.
-/// 8600147: a node publishes before it has learned of a new member with a subscriber.
 #[test]
-fn seeds_that_have_found_a_bug_are_clean() {
-    let mixed = ["10282", "11192", "11823", "8300189"].map(|seed| ("mixed", seed));
-    let collections = ["2051", "5046"].map(|seed| ("collections", seed));
-    let resp = ["1032", "1082", "1149", "8600147"].map(|seed| ("resp", seed));
-    let membership = ["8300029", "8300059", "8600049"].map(|seed| ("membership", seed));
-    let standby = ["8300001", "8300073"].map(|seed| ("standby", seed));
-    let others = [("history", "87"), ("flush --together", "20081"), ("resp --together", "8200004")];
-    for (faults, seed) in
-        mixed.into_iter().chain(collections).chain(resp).chain(membership).chain(standby).chain(others)
-    {
-        run_clean(faults, seed, "1");
+fn scene_of_each_former_bug_is_clean_and_fails_with_that_bug() {
+    let from = number("CASKADE_SIM_FROM").unwrap_or(1).to_string();
+    for bug in caskade_sim::FORMER_BUGS {
+        let scene = ["--former-bug", bug.name, "--from", &from, "--seeds", SCENE_SEEDS];
+        let (clean, output) = simulate(&scene);
+        assert!(clean, "{}: {output}", bug.name);
+        let (clean, output) = simulate(&[&scene[..], &["--unmended"]].concat());
+        assert!(!clean && output.contains(" FAILED"), "the scene of {} misses its bug: {output}", bug.name);
     }
 }
 
@@ -309,6 +304,7 @@ fn find(bug: &str, from: u64, seeds: u64) -> Result<u64, String> {
 }
 
 #[test]
+#[ignore = "a search for moved seeds takes minutes; the long tier runs it"]
 fn planted_bugs_are_found() {
     let table = std::fs::read_to_string(BUG_TABLE).unwrap();
     let rows = table.lines().filter_map(|line| line.split_once(' '));
@@ -327,6 +323,9 @@ fn planted_bugs_are_found() {
             searched
                 .unwrap_or_else(|output| panic!("{bug} was not found within {BUG_SEEDS_MAX} seeds: {output}"))
         });
+        if known != Some(&seed) {
+            print_figure(&format!("{bug}: seed {seed} shows it"));
+        }
         found.push_str(&format!("{bug} {seed}\n"));
     }
     print_figure(&format!("{} planted bugs were found", bugs.len()));

@@ -1,11 +1,11 @@
-//! Checks that the gate runs every test that `cargo test --workspace` leaves out.
+//! Checks that the tiers of `.ci/run` run every test that `cargo test --workspace` leaves out.
 
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
 
 use super::function_name;
-use super::source::{FILES, SOURCES, Source, read};
+use super::source::{FILES, SOURCES, Source, read, root};
 
 const GATE: &str = ".ci/run";
 /// Ends of the only reasons for which neither tier runs a test.
@@ -59,7 +59,44 @@ fn the_gate_names_every_ignored_test() -> Result<()> {
             }
         }
     }
-    ensure!(named("tests")? == ignored, "the tests of {GATE} must be {ignored:#?}");
+    ensure!(&named("tests")? | &array("long_tests")? == ignored, "the tests of {GATE} must be {ignored:#?}");
+    Ok(())
+}
+
+#[test]
+fn budgets_of_the_gate_fit_an_hour_on_two_processors() -> Result<()> {
+    let mut is_long = false;
+    let mut sum = 0;
+    for line in read(GATE)?.lines() {
+        is_long = line.starts_with("long") && line.ends_with('{') || is_long && line != "}";
+        let step = line.rsplit("|| ").next().unwrap_or(line).trim_start().strip_prefix("step ");
+        if let Some((budget, _)) = step.and_then(|step| step.split_once(' ')) {
+            let budget: u32 = budget.parse().with_context(|| format!("{line}: the step has no budget"))?;
+            sum += if is_long { 0 } else { budget };
+        }
+    }
+    ensure!((1..=2 * 3600).contains(&sum), "the budgets add up to {sum} s; move work to the long tier");
+    Ok(())
+}
+
+#[test]
+fn every_row_of_the_changed_paths_names_files_and_tests() -> Result<()> {
+    let seeds = read("tests/sim/tests/seeds.rs")?;
+    let steps = read(".ci/changed")?;
+    for row in read(".ci/changed.txt")?.lines().filter(|row| !row.is_empty() && !row.starts_with('#')) {
+        let mut words = row.split_whitespace();
+        let path = words.next().unwrap_or_default();
+        ensure!(path.starts_with('*') || root().join(path).exists(), "{path} does not exist");
+        for word in words {
+            let exists = match word.split_once(':') {
+                Some(("unit", folder)) => root().join(folder).join("Cargo.toml").exists(),
+                Some(("clusters", name)) => root().join(format!("tests/tests/clusters/{name}.rs")).exists(),
+                Some(("faults", kind)) => seeds.contains(&format!("must_be_clean(\"{kind}\"")),
+                _ => steps.contains(&format!("selects {word} ")),
+            };
+            ensure!(exists, "{path}: {word} selects nothing");
+        }
+    }
     Ok(())
 }
 

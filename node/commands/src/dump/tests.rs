@@ -174,6 +174,7 @@ fn restore_has_the_conditions_and_times_of_redis() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn collection_beyond_the_limit_is_refused_with_advice() {
     let mut store = Store::default();
     let list = |count: u64, len: usize| {

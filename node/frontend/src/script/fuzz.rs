@@ -159,6 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "slow; the gate runs it"]
     fn every_function_takes_extreme_numbers_and_leaves_the_interpreter_sound() {
         for name in ["unpack", "string.gfind", "table.insert", "struct.unpack", "redis.call", "math.ldexp"] {
             assert!(FUNCTIONS.iter().any(|known| known == name), "{name} is not among {FUNCTIONS:?}");

@@ -246,6 +246,7 @@ fn every_two_nodes_have_partitions_in_common() {
 
 /// The limit allows for busy machines; an idle one takes 5 to 50 ms.
 #[test]
+#[ignore = "asserts a time, which needs an optimized build; the gate runs it"]
 fn a_ring_of_many_nodes_follows_a_join_or_leave_quickly() {
     for (count, zones) in [(3, 1), (200, 1), (200, 3), (200, 100), (1000, 1), (1000, 5)] {
         let zone = |n: u16| {

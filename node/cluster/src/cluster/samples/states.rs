@@ -7,11 +7,13 @@ use super::{announcement, node};
 use crate::cluster::state::{Change, ClusterState, PrimaryRef, Replica, ReplicaRef, ReplicaRole, Verdict};
 use crate::id::{ClusterId, Incarnation, NodeId, Partition};
 
-/// Returns the number of cases of a property test: `PROPTEST_CASES`, or a default that keeps the build fast.
+/// Returns the number of cases of a property test: `PROPTEST_CASES`, or `cases` in the gate, which sets
+/// `CASKADE_ALL_CASES`. Otherwise it is a tenth of that, because the default build is not optimized.
 pub(crate) fn cases(cases: u32) -> ProptestConfig {
     match std::env::var_os("PROPTEST_CASES") {
         Some(_) => ProptestConfig::default(),
-        None => ProptestConfig::with_cases(cases),
+        None if std::env::var_os("CASKADE_ALL_CASES").is_some() => ProptestConfig::with_cases(cases),
+        None => ProptestConfig::with_cases(cases.div_ceil(10)),
     }
 }
 

@@ -109,6 +109,7 @@ fn settle(voters: &BTreeSet<NodeId>, members: &BTreeMap<NodeId, Member>) -> BTre
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn voters_end_as_evenly_as_any_choice_for_every_order_of_joins_and_every_absent_zone() {
     const ZONES: [&str; 4] = ["a", "b", "c", ""];
     // The first node is in zone a in all layouts, because the names of zones are interchangeable.
