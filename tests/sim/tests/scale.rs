@@ -15,6 +15,7 @@ const REPORT_BYTES_MAX: u64 = 1000;
 const IN_PER_S_MAX: u64 = 640 << 10;
 
 #[test]
+#[ignore = "takes minutes; the long tier runs it"]
 fn thousand_nodes_admit_another_one_within_two_seconds_and_none_hears_more_than_fifty_reports_a_second() {
     let seen = grow(1000).unwrap_or_else(|error| panic!("{error}"));
     println!("{seen:?}");

@@ -83,7 +83,7 @@ fn budgets_of_the_gate_fit_an_hour_on_two_processors() -> Result<()> {
 fn every_row_of_the_changed_paths_names_files_and_tests() -> Result<()> {
     let seeds = read("tests/sim/tests/seeds.rs")?;
     let steps = read(".ci/changed")?;
-    for row in read(".ci/changed.txt")?.lines().filter(|row| !row.is_empty() && !row.starts_with('#')) {
+    for row in rows_of(&read(".ci/changed.txt")?) {
         let mut words = row.split_whitespace();
         let path = words.next().unwrap_or_default();
         ensure!(path.starts_with('*') || root().join(path).exists(), "{path} does not exist");
@@ -100,8 +100,8 @@ fn every_row_of_the_changed_paths_names_files_and_tests() -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn every_row_of_the_demands_names_a_test() -> Result<()> {
+/// Returns the full names of the tests with real processes.
+fn tests_with_processes() -> Vec<String> {
     let mut tests = Vec::new();
     for source in SOURCES.iter() {
         let file = source.path.strip_prefix("tests/tests/").and_then(|path| path.split_once('/'));
@@ -110,7 +110,36 @@ fn every_row_of_the_demands_names_a_test() -> Result<()> {
         let names = source.text.split("#[test]").skip(1).filter_map(|it| it.lines().find_map(function_name));
         tests.extend(names.map(|name| format!("{module}::{name}")));
     }
-    for row in read("tests/demands.txt")?.lines().filter(|row| !row.is_empty() && !row.starts_with('#')) {
+    tests
+}
+
+/// Returns the rows of a table, without its comments.
+fn rows_of(table: &str) -> impl Iterator<Item = &str> {
+    table.lines().filter(|row| !row.is_empty() && !row.starts_with('#'))
+}
+
+#[test]
+fn long_tier_takes_no_test_of_a_promise_of_the_readme_or_of_a_release() -> Result<()> {
+    let rules = read("docs/rules.md")?;
+    let promises = Vec::from_iter(rules.lines().filter(|row| row.starts_with("| P")));
+    ensure!(promises.len() == 6, "docs/rules.md must have a row for each promise");
+    let modules = promises.iter().flat_map(|row| row.split('`').skip(1).step_by(2));
+    let kept = Vec::from_iter(modules.chain(["lost_disk", "releases"]).map(|module| format!("{module}::")));
+    let tests = tests_with_processes();
+    for row in rows_of(&read(".ci/long.txt")?) {
+        ensure!(tests.iter().any(|test| test.starts_with(row)), "{row}: no test has such a name");
+        // A filter matches anywhere in a name.
+        for test in tests.iter().filter(|test| test.contains(row)) {
+            ensure!(!kept.iter().any(|module| test.starts_with(module)), "{test} must stay in the gate");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn every_row_of_the_demands_names_a_test() -> Result<()> {
+    let tests = tests_with_processes();
+    for row in rows_of(&read("tests/demands.txt")?) {
         let (kind, start) = row.split_once(' ').unwrap_or_default();
         ensure!(["alone", "heavy", "calm", "faults"].contains(&kind), "{row}: the kind is unknown");
         ensure!(tests.iter().any(|test| test.starts_with(start)), "{row}: no test has such a name");
