@@ -41,10 +41,11 @@ fn finite_script_that_reads_the_same_sets_again_and_again_finishes() {
     with_cluster(Builder::new(1), LIMIT, async |cluster| {
         let node = cluster.node(0)?;
         fill_sets(&mut node.client().await?).await?;
-        // By the processor's time, so that a fast machine needs as long as a slow one.
+        // By the processor's time, so that a fast machine needs as long as a slow one. The empty loop makes
+        // the interpreter check the time, which it does only after some of its own instructions.
         let script = format!(
             "local began, common = os.clock() repeat common = {INTERSECT} until os.clock() - began > {} \
-             return common",
+             for i = 1, 1e6 do end return common",
             BEYOND_FIRST_USE.as_secs()
         );
         ensure!(spawn_script(&node.addr(), 0, script).await?? == MEMBERS);

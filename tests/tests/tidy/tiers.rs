@@ -68,7 +68,8 @@ fn budgets_of_the_gate_fit_an_hour_on_two_processors() -> Result<()> {
     let mut is_long = false;
     let mut sum = 0;
     for line in read(GATE)?.lines() {
-        is_long = line.starts_with("long") && line.ends_with('{') || is_long && line != "}";
+        // The functions of the long tier have such names, and no empty line.
+        is_long = line.starts_with("long") || is_long && !line.is_empty();
         let step = line.rsplit("|| ").next().unwrap_or(line).trim_start().strip_prefix("step ");
         if let Some((budget, _)) = step.and_then(|step| step.split_once(' ')) {
             let budget: u32 = budget.parse().with_context(|| format!("{line}: the step has no budget"))?;
@@ -121,7 +122,8 @@ fn rows_of(table: &str) -> impl Iterator<Item = &str> {
 #[test]
 fn long_tier_takes_no_test_of_a_promise_of_the_readme_or_of_a_release() -> Result<()> {
     let rules = read("docs/rules.md")?;
-    let promises = Vec::from_iter(rules.lines().filter(|row| row.starts_with("| P")));
+    let is_promise = |row: &&str| row.strip_prefix("| P").is_some_and(|it| it.starts_with(char::is_numeric));
+    let promises = Vec::from_iter(rules.lines().filter(is_promise));
     ensure!(promises.len() == 6, "docs/rules.md must have a row for each promise");
     let modules = promises.iter().flat_map(|row| row.split('`').skip(1).step_by(2));
     let kept = Vec::from_iter(modules.chain(["lost_disk", "releases"]).map(|module| format!("{module}::")));
