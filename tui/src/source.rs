@@ -309,7 +309,7 @@ pub(crate) async fn send_words(addr: &str, login: &Login, order: &[String]) -> R
             words(&error)
         ),
     })?;
-    let accepted: Accepted = serde_json::from_str(&answer)
+    let accepted: Accepted = serde_json::from_slice(answer.as_bytes())
         .map_err(|error| format!("the node accepted the order, but its answer is unreadable: {error}"))?;
     Ok(accepted.message)
 }
@@ -350,7 +350,7 @@ async fn question<T: DeserializeOwned>(
         .query_async(&mut connection.clone())
         .await
         .map_err(|error| format!("{name}: {}", words(&error)))?;
-    serde_json::from_str(&answer).map_err(|error| {
+    serde_json::from_slice(answer.as_bytes()).map_err(|error| {
         format!("{name}: cannot read the answer: {error}; use casktop and caskd of the same version")
     })
 }

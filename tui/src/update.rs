@@ -5,6 +5,7 @@ mod typing;
 
 use std::collections::BTreeMap;
 
+use caskade_api::sorting::IndexSort;
 use caskade_api::{MemberStatus, NodeRow};
 use crossterm::event::{KeyEvent, KeyEventKind, MouseButton, MouseEvent, MouseEventKind};
 use ratatui::layout::Position;
@@ -331,7 +332,7 @@ fn take_round(model: &mut Model, round: Round) {
     say_if_switched(model, &snapshot, &round.failures);
     model.failures.clear();
     snapshot.nodes.judge(&snapshot.status);
-    snapshot.nodes.nodes.sort_by_cached_key(|node| caskade_api::name_order(&node.name));
+    snapshot.nodes.nodes.index_sort_by_key(|node| caskade_api::name_order(&node.name));
     remember_load(model, &snapshot.nodes.nodes);
     model.withdrawn = withdrawn(&snapshot);
     if let Some(ring) = snapshot.ring.take() {

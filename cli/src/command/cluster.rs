@@ -2,6 +2,7 @@
 
 mod nodes;
 
+use caskade_api::sorting::IndexSort;
 use caskade_api::{
     DiskStatus, MemberStatus, NodeCondition, Nodes, PartitionView, PeerStats, RingShare, RingView, Status,
     TakeoverAnswer, Task, name_order,
@@ -186,7 +187,7 @@ fn status(status: &Status) -> String {
     };
     let header = ["NODE", "STATE", "CLIENTS", "PEERS", "ZONE", ">WEIGHT", ">INCARNATION"];
     let mut members = Vec::from_iter(&status.members);
-    members.sort_by_cached_key(|member| name_order(&member.name));
+    members.index_sort_by_key(|member| name_order(&member.name));
     text + &table(&header, members.into_iter().map(member_row)) + MARKS + old_state(status)
 }
 
@@ -328,7 +329,7 @@ fn or_dash(text: &str) -> String {
 
 /// Orders rows that begin with the name of a node.
 fn by_name(mut rows: Vec<Vec<String>>) -> Vec<Vec<String>> {
-    rows.sort_by_cached_key(|row| row.first().map(|name| name_order(name)));
+    rows.index_sort_by_key(|row| row.first().map(|name| name_order(name)));
     rows
 }
 

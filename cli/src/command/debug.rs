@@ -106,6 +106,6 @@ fn without_hashes(users: &Value) -> Value {
 
 /// Returns an answer that is JSON in a text as that JSON.
 fn readable(answer: Value) -> Value {
-    let parsed = answer.as_str().and_then(|text| serde_json::from_str(text).ok());
+    let parsed = answer.as_str().and_then(|text| serde_json::from_slice(text.as_bytes()).ok());
     parsed.unwrap_or(answer)
 }

@@ -5,6 +5,7 @@ use std::fs;
 
 use anyhow::Context as _;
 use caskade_api::doctor::{self, Examined, Finding, Member, Severity};
+use caskade_api::sorting::IndexSort;
 use caskade_api::{MemberStatus, Status, machine};
 use redis::cmd;
 use serde::Serialize;
@@ -85,7 +86,7 @@ pub(crate) fn list(found: &[Finding]) -> String {
 }
 
 fn report(mut found: Vec<Finding>, checks: usize, is_strict: bool, out: &mut Output) -> anyhow::Result<Exit> {
-    found.sort_by_key(|finding| (finding.severity, finding.is_advice()));
+    found.index_sort_by_key(|finding| (finding.severity, finding.is_advice()));
     for finding in &mut found {
         finding.remedy = advice::for_this_cluster(&finding.remedy);
     }

@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::io::{self, Write as _};
 use std::time::Duration;
 
+use caskade_api::sorting::IndexSort;
 use caskade_api::{Event, Status, escape};
 use caskade_client::units;
 use clap::ValueEnum as _;
@@ -101,7 +102,7 @@ fn merged(of_nodes: Vec<Vec<Event>>) -> Vec<Event> {
             }
         }
     }
-    merged.sort_by_key(|event| (event.epoch, event.time_ms));
+    merged.index_sort_by_key(|event| (event.epoch, event.time_ms));
     merged
 }
 

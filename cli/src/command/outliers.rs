@@ -1,6 +1,7 @@
 //! `hotkeys` and `bigkeys`: the keys with the most operations, and those with the largest values.
 
 use anyhow::Context as _;
+use caskade_api::sorting::IndexSort;
 use caskade_api::{HotKey, HotKeys, MemberStatus};
 use caskade_client::units;
 use caskade_engine::slots::{partition_of, slot_of};
@@ -33,7 +34,7 @@ pub(crate) async fn hotkeys(addr: &Addr, args: &OutlierArgs, out: &mut Output) -
         ops_per_s += hot.ops_per_s;
         keys.extend(hot.keys.into_iter().map(|key| (member.clone(), key)));
     }
-    keys.sort_by(|(_, a), (_, b)| b.ops_per_s.total_cmp(&a.ops_per_s));
+    keys.index_sort_by(|(_, a), (_, b)| b.ops_per_s.total_cmp(&a.ops_per_s));
     keys.truncate(keys_max as usize);
     if out.json {
         let key = |(node, hot): &(MemberStatus, HotKey)| {

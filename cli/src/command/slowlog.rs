@@ -2,6 +2,7 @@
 
 use std::io::{self, Write as _};
 
+use caskade_api::sorting::IndexSort;
 use caskade_client::units;
 use redis::cmd;
 use serde_json::json;
@@ -40,7 +41,7 @@ pub(crate) async fn run(addr: &Addr, args: &SlowlogArgs, out: &mut Output) -> an
         entries.extend(of_node.into_iter().map(|entry| (addr.to_string(), entry)));
     }
     // The clock of a node has whole seconds here; its numbers have the order within one.
-    entries.sort_by_key(|(_, (number, time_s, ..))| std::cmp::Reverse((*time_s, *number)));
+    entries.index_sort_by_key(|(_, (number, time_s, ..))| std::cmp::Reverse((*time_s, *number)));
     entries.truncate(args.max as usize);
     if out.json {
         for (node, (_, time_s, took_us, command, client, name)) in entries {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use caskade_api::doctor::{Finding, Severity};
+use caskade_api::sorting::IndexSort;
 use caskade_api::{
     Condition, Health, MemberStatus, NodeRow, Nodes, PROTOCOL_MAX, PROTOCOL_MIN, RingView, Status,
 };
@@ -131,7 +132,7 @@ fn obstacles(status: &Status, nodes: &Nodes, ring: &RingView) -> Vec<Finding> {
             found.push(finding("health", Severity::Warning, health.text, "run `caskctl doctor`"));
         }
     }
-    found.sort_by_key(|finding| finding.severity);
+    found.index_sort_by_key(|finding| finding.severity);
     found
 }
 
@@ -162,7 +163,7 @@ fn order<'a>(status: &Status, nodes: &'a Nodes) -> Vec<&'a NodeRow> {
     if order.is_empty() {
         order = up().collect();
     }
-    order.sort_by_key(|row| (row.coordinator, status.voters.contains(&row.id), &row.zone, &row.id));
+    order.index_sort_by_key(|row| (row.coordinator, status.voters.contains(&row.id), &row.zone, &row.id));
     order
 }
 

@@ -424,7 +424,7 @@ impl Client {
 
     /// Parses an answer of [`Client::question`].
     pub fn read<T: DeserializeOwned>(&self, json: &str) -> Result<T, ClientError> {
-        serde_json::from_str(json).map_err(|error| self.unreadable(&error))
+        serde_json::from_slice(json.as_bytes()).map_err(|error| self.unreadable(&error))
     }
 
     /// Returns the error for an answer that this build cannot read.

@@ -3,6 +3,7 @@
 use std::future::Future;
 
 use anyhow::bail;
+use caskade_api::sorting::IndexSort;
 use caskade_api::{MemberStatus, PartitionView, RingView, Status};
 use caskade_client::ring::role_name;
 use redis::{Cmd, FromRedisValue, cmd};
@@ -129,7 +130,7 @@ where
             });
         }
         let mut of_some = asking.join_all().await;
-        of_some.sort_by_key(|(place, _)| *place);
+        of_some.index_sort_by_key(|(place, _)| *place);
         answers.extend(of_some.into_iter().map(|(_, answer)| answer));
     }
     answers

@@ -59,7 +59,7 @@ impl Report<'_> {
         if answer.is_none() {
             self.client = None;
         }
-        serde_json::from_str(&answer?).ok()
+        serde_json::from_slice(answer?.as_bytes()).ok()
     }
 
     async fn ask(&mut self, done: u64) -> Result<String, ClientError> {

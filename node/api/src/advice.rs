@@ -5,6 +5,7 @@
 
 use std::net::SocketAddr;
 
+use crate::sorting::IndexSort;
 use crate::text::short;
 use crate::{MemberStatus, NodeRow, Nodes, Status};
 
@@ -151,7 +152,7 @@ fn start_in_place_of(lost: &MemberStatus, weight: u32, status: &Status) -> Strin
 fn live_peer(status: &Status) -> Option<String> {
     let mut live: Vec<&MemberStatus> = status.members.iter().filter(|member| member.state == "up").collect();
     // The asked node runs for certain.
-    live.sort_by_key(|member| member.id != status.node_id);
+    live.index_sort_by_key(|member| member.id != status.node_id);
     live.into_iter().find_map(peer_address)
 }
 

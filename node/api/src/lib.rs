@@ -37,6 +37,8 @@ pub mod pressure;
 pub mod rdb;
 pub mod saved;
 mod size;
+#[doc(hidden)]
+pub mod sorting;
 mod text;
 
 pub use answers::*;

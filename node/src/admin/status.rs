@@ -9,6 +9,7 @@ use caskade_api::advice::{CHECKED_SETTINGS, NO_SECRET_WARNING, SHARED_SETTINGS};
 use caskade_engine::slots::all_partitions;
 
 use super::Admin;
+use crate::api::sorting::IndexSort;
 use crate::api::{Event, NodeCondition, NodeRow, Nodes, PeerStats, SnapshotMade, Status, Task};
 use crate::cluster::operations::Membership;
 use crate::cluster::state::{ClusterState, MemberStatus};
@@ -225,7 +226,7 @@ impl Admin {
                 tasks.extend(heard.report.tasks);
             }
         }
-        tasks.sort_by(|a, b| a.id.cmp(&b.id));
+        tasks.index_sort_by(|a, b| a.id.cmp(&b.id));
         tasks
     }
 

@@ -15,6 +15,7 @@ use bytes::Bytes;
 
 use super::Control;
 use super::message::{ControlAnswer, ControlRequest, Envelope};
+use crate::api::sorting::IndexSort;
 
 use crate::cluster::state::ClusterState;
 use crate::cluster::takeover::Generation;
@@ -201,7 +202,7 @@ pub(crate) fn record_superseded(
 ) -> anyhow::Result<()> {
     // First the node that reported it: others may be lost.
     let mut members: Vec<_> = state.members.iter().collect();
-    members.sort_by_key(|(node, _)| Some(**node) != from);
+    members.index_sort_by_key(|(node, _)| Some(**node) != from);
     let addrs = members.into_iter().flat_map(|(_, member)| member.announcement.peer_addrs.iter().cloned());
     note(&Returning { generation: newer.number, addrs: addrs.collect() })
 }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::file::LoadFile;
 use crate::api::LoadHistory;
+use crate::api::sorting::IndexSort;
 use crate::frontend::stats::Snapshot;
 
 /// Maximum of samples by the second: ten minutes.
@@ -107,7 +108,7 @@ impl Load {
     /// Puts the samples of former processes before the own ones, but none from the future and none that is
     /// too old to be kept.
     pub(super) fn restore(&mut self, mut former: Vec<Dated>, now_ms: u64, wall_ms: u64) {
-        former.sort_by_key(|dated| dated.sample.at_ms);
+        former.index_sort_by_key(|dated| dated.sample.at_ms);
         for Dated { is_minute, sample } in former.into_iter().rev() {
             let (samples, most, step_ms) = match is_minute {
                 true => (&mut self.minutes, MINUTES_MAX, MINUTE_MS),

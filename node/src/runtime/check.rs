@@ -4,6 +4,7 @@ use caskade_api::doctor::{self, Finding, Severity};
 use caskade_api::{advice, machine};
 
 use super::preflight;
+use crate::api::sorting::IndexSort;
 use crate::config::{Settings, Source};
 use crate::disk::Marks;
 use crate::machine::OpenFiles;
@@ -35,7 +36,7 @@ pub(crate) fn examine(settings: &Settings, warnings: Vec<String>) -> Vec<Finding
         // The finding about the directory has the cause.
         Err(_) => {}
     }
-    found.sort_by_key(|finding| finding.severity);
+    found.index_sort_by_key(|finding| finding.severity);
     found
 }
 

@@ -287,16 +287,13 @@ impl FormatTime for Clock {
 
 /// Plants a bug, if this build has them.
 #[cfg(debug_assertions)]
-fn plant(mutation: Mutation) -> bool {
+fn plant(mutation: Mutation) {
     caskade_node::mutation::plant(mutation);
-    true
 }
 
 /// Plants nothing: programs built to be used have no planted bugs.
 #[cfg(not(debug_assertions))]
-fn plant(_: Mutation) -> bool {
-    false
-}
+fn plant(_: Mutation) {}
 
 fn main() -> ExitCode {
     let args = Args::parse();
@@ -308,6 +305,12 @@ fn main() -> ExitCode {
     if args.list_former_bugs {
         FORMER_BUGS.iter().for_each(|bug| println!("{}", bug.name));
         return ExitCode::SUCCESS;
+    }
+    if (args.unmended || args.plant.is_some()) && !cfg!(debug_assertions) {
+        println!(
+            "this build has no bugs to plant: build the simulator with debug assertions (the dev profile)"
+        );
+        return ExitCode::FAILURE;
     }
     args.former_bug.iter().filter(|_| args.unmended).for_each(|bug| (bug.plant)());
     if let Some(docs) = &args.scale {
@@ -325,12 +328,7 @@ fn main() -> ExitCode {
             println!("there is no bug with the name {name}: --list prints all names");
             return ExitCode::FAILURE;
         };
-        if !plant(mutation) {
-            println!(
-                "this build has no bugs to plant: build the simulator with debug assertions (the dev profile)"
-            );
-            return ExitCode::FAILURE;
-        }
+        plant(mutation);
     }
     if args.search {
         return print_searches(&args);

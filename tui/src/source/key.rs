@@ -115,6 +115,6 @@ async fn read_history(
         return Ok(None);
     }
     let answer: RedisResult<String> = cmd("CASK.HISTORY").arg("KEY").arg(key).query_async(connection).await;
-    let history = serde_json::from_str(&answer.map_err(|error| words(&error))?);
+    let history = serde_json::from_slice(answer.map_err(|error| words(&error))?.as_bytes());
     history.map(Some).map_err(|error| format!("the answer is unreadable: {error}"))
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use caskade_api::doctor;
+use caskade_api::sorting::IndexSort;
 use caskade_api::{LoadHistory, MemberStatus, StoreFile};
 use redis::aio::MultiplexedConnection;
 use redis::{FromRedisValue, RedisResult, cmd};
@@ -111,7 +112,7 @@ impl Members {
             answer.unwrap_or_default().into_iter().map(move |entry| row(&node, entry))
         });
         let mut rows: Vec<SlowRow> = rows.collect();
-        rows.sort_by_key(|row| std::cmp::Reverse(row.time_s));
+        rows.index_sort_by_key(|row| std::cmp::Reverse(row.time_s));
         rows
     }
 
@@ -123,7 +124,9 @@ impl Members {
     ) -> Vec<PartitionStats> {
         let question = |connection: MultiplexedConnection| ask::<String>(connection, &["CASK.PARTITIONS"]);
         let answers = self.ask(members, login, question).await;
-        by_partition(answers.into_values().filter_map(|answer| serde_json::from_str(&answer.ok()?).ok()))
+        by_partition(
+            answers.into_values().filter_map(|answer| serde_json::from_slice(answer.ok()?.as_bytes()).ok()),
+        )
     }
 
     /// Returns the data files of a member, or the reason why it did not answer.
@@ -137,7 +140,7 @@ impl Members {
         let question = |connection: MultiplexedConnection| ask::<String>(connection, &["CASK.FILES"]);
         let answer = self.ask(&asked, login, question).await.remove(node);
         let text = answer.unwrap_or_else(|| Err("the node is down".to_owned()))?;
-        serde_json::from_str(&text).map_err(|error| format!("cannot read its answer: {error}"))
+        serde_json::from_slice(text.as_bytes()).map_err(|error| format!("cannot read its answer: {error}"))
     }
 
     /// Returns the load that each member keeps. A member that does not answer has none.
@@ -153,7 +156,7 @@ impl Members {
         };
         let answers = self.ask(members, login, question).await;
         let read = |(node, answer): (String, Result<String, String>)| {
-            Some((node, serde_json::from_str(&answer.ok()?).ok()?))
+            Some((node, serde_json::from_slice(answer.ok()?.as_bytes()).ok()?))
         };
         answers.into_iter().filter_map(read).collect()
     }
@@ -177,7 +180,7 @@ impl Members {
                 info: pairs.map(|(name, value)| (name.to_owned(), value.trim_end().to_owned())).collect(),
                 needs_no_password: users.iter().any(|user| user.starts_with("user default on nopass ")),
             };
-            member.note_status(&serde_json::from_str(&status).unwrap_or_default());
+            member.note_status(&serde_json::from_slice(status.as_bytes()).unwrap_or_default());
             member.note_clients(&clients);
             Ok(member)
         };

@@ -1,5 +1,6 @@
 //! The columns of each table, and the usual order of its rows.
 
+use caskade_api::sorting::IndexSort;
 use caskade_api::{DISK_OVERDUE, DISK_SLOW, Event, NodeCondition, NodeRow, Task};
 
 use super::{Column, Row};
@@ -71,7 +72,7 @@ impl Row for NodeRow {
     fn all(model: &Model) -> Vec<&Self> {
         let rows = model.snapshot.as_ref().map_or(&[][..], |snapshot| &snapshot.nodes.nodes);
         let mut rows: Vec<&Self> = rows.iter().collect();
-        rows.sort_by_cached_key(|row| std::cmp::Reverse(state_of_node(row, model).1));
+        rows.index_sort_by_key(|row| std::cmp::Reverse(state_of_node(row, model).1));
         rows
     }
 

@@ -1,6 +1,7 @@
 //! The columns of alerts, clients, slow commands and data files.
 
 use caskade_api::StoreFile;
+use caskade_api::sorting::IndexSort;
 
 use super::columns::{filling, number, text};
 use super::{Column, Row};
@@ -129,7 +130,7 @@ impl Row for StoreFile {
         let files =
             model.snapshot.iter().flat_map(|snapshot| snapshot.details.files.iter().flatten().flatten());
         let mut files: Vec<&Self> = files.collect();
-        files.sort_by_key(|file| std::cmp::Reverse(file.dead_bytes()));
+        files.index_sort_by_key(|file| std::cmp::Reverse(file.dead_bytes()));
         files
     }
 

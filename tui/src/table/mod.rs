@@ -11,6 +11,7 @@ pub use detail_columns::dead_share;
 
 use std::cmp::Ordering;
 
+use caskade_api::sorting::IndexSort;
 use caskade_api::{Event, NodeRow, StoreFile, Task};
 
 use crate::details::{Alert, ClientRow, SlowRow};
@@ -87,7 +88,7 @@ pub fn rows<T: Row>(model: &Model) -> Vec<&T> {
             let order = compare(*a, *b, column, model);
             if sort.reversed { order.reverse() } else { order }
         };
-        rows.sort_by(order);
+        rows.index_sort_by(order);
     }
     rows
 }

@@ -11,6 +11,7 @@ use crate::model::Model;
 use crate::theme;
 use crate::units;
 use caskade_api::LoadHistory;
+use caskade_api::sorting::IndexSort;
 
 /// Width of the labels of the vertical axis, in columns.
 const LABEL_WIDTH: u16 = 12;
@@ -129,7 +130,7 @@ fn draw_heat(loads: &[(&str, &LoadHistory)], span_s: u64, area: Rect, buf: &mut 
     buf.set_line(head.x + LABEL_WIDTH, head.y, &Line::from(legend), head.width - LABEL_WIDTH);
     let highest = |load: &LoadHistory| load.latency_p99_us.iter().copied().fold(0.0, f64::max);
     let mut slowest: Vec<_> = loads.iter().collect();
-    slowest.sort_by(|(_, a), (_, b)| highest(b).total_cmp(&highest(a)));
+    slowest.index_sort_by(|(_, a), (_, b)| highest(b).total_cmp(&highest(a)));
     for ((node, load), row) in slowest.into_iter().zip(rows) {
         let width = usize::from(LABEL_WIDTH) - 2;
         buf.set_stringn(row.x, row.y, format!("{:>width$}", cut_name(node, width)), width, theme::text());

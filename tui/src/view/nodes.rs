@@ -14,6 +14,7 @@ use crate::model::Model;
 use crate::table::{Column, state_of_node};
 use crate::theme::{self, Level};
 use crate::units;
+use caskade_api::sorting::IndexSort;
 use caskade_api::{NodeCondition, NodeRow};
 
 /// Returns the number of rows that the panel needs for all nodes.
@@ -114,7 +115,7 @@ fn zones<'a>(rows: &'a [NodeRow], model: &Model) -> Vec<(&'a str, Zone)> {
     let mut zones: BTreeMap<&str, Zone> = BTreeMap::new();
     rows.iter().for_each(|row| zones.entry(&row.zone).or_default().add(row, model));
     let mut zones: Vec<_> = zones.into_iter().collect();
-    zones.sort_by_key(|(_, zone)| std::cmp::Reverse(zone.nodes - zone.up));
+    zones.index_sort_by_key(|(_, zone)| std::cmp::Reverse(zone.nodes - zone.up));
     zones
 }
 

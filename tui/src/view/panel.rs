@@ -1,5 +1,6 @@
 //! The panel of the playground, below every screen: counters, addresses, keys and the last notice.
 
+use caskade_api::sorting::IndexSort;
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::style::{Modifier, Style};
@@ -48,7 +49,7 @@ fn counters(panel: &Panel, width: usize) -> Line<'static> {
 /// Returns the addresses, those of running nodes first; with the names if one line has room for them.
 fn addresses(panel: &Panel, width: usize) -> Vec<Line<'static>> {
     let mut nodes: Vec<&PanelNode> = panel.nodes.iter().collect();
-    nodes.sort_by_key(|node| !node.is_running);
+    nodes.index_sort_by_key(|node| !node.is_running);
     let in_lines = |with_names: bool| {
         let mut all = Vec::new();
         let mut line = Line::from(Span::styled(CONNECT, theme::muted()));

@@ -2,6 +2,7 @@
 //! limit, and one if it is kept together.
 
 use caskade_api::capacity::DatabaseLimit;
+use caskade_api::sorting::IndexSort;
 use caskade_api::{KeptTogether, PartitionView, Status};
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
@@ -55,7 +56,7 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) {
 /// Returns the rows of the databases that are kept together: those without a primary first, then the largest.
 fn together(model: &Model) -> Vec<String> {
     let mut all = Vec::from_iter(model.snapshot.iter().flat_map(|snapshot| &snapshot.status.together));
-    all.sort_by_key(|kept| (kept.primary.is_some(), std::cmp::Reverse(kept.bytes)));
+    all.index_sort_by_key(|kept| (kept.primary.is_some(), std::cmp::Reverse(kept.bytes)));
     let row = |kept: &&KeptTogether| {
         format!(
             "database {}: together, primary {}, {} keys, {}",
@@ -73,7 +74,7 @@ fn together(model: &Model) -> Vec<String> {
 /// Returns the rows of the databases that have a limit, the full ones first.
 fn limits(model: &Model) -> Vec<String> {
     let mut all = Vec::from_iter(model.snapshot.iter().flat_map(|snapshot| &snapshot.status.limits));
-    all.sort_by_key(|limit| !limit.is_full);
+    all.index_sort_by_key(|limit| !limit.is_full);
     let size = |bytes: u64| units::bytes(bytes as f64);
     let row = |limit: &&DatabaseLimit| {
         format!(

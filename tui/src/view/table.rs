@@ -1,5 +1,6 @@
 //! Draws any table: the width decides which columns it has, the header names the order.
 
+use caskade_api::sorting::IndexSort;
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::style::{Modifier, Style};
@@ -116,7 +117,7 @@ fn pages<T: Row>(widths: &[u16], width: u16) -> Vec<Vec<usize>> {
     let fixed: Vec<usize> = (0..all.len()).filter(|at| all[*at].rank == 0).collect();
     let fixed_width = fixed.iter().map(|at| widths[*at] + 1).sum::<u16>().saturating_sub(1);
     let mut ranked: Vec<usize> = (0..all.len()).filter(|at| all[*at].rank > 0 && widths[*at] > 0).collect();
-    ranked.sort_by_key(|at| all[*at].rank);
+    ranked.index_sort_by_key(|at| all[*at].rank);
     let (mut pages, mut page, mut used) = (Vec::new(), fixed.clone(), fixed_width);
     for at in ranked {
         let needed = 1 + widths[at];

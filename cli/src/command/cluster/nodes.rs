@@ -1,5 +1,6 @@
 //! The table of `caskctl nodes`. A figure that is unknown or old is a dash.
 
+use caskade_api::sorting::IndexSort;
 use caskade_api::{NodeCondition, NodeRow, Nodes, Status, name_order};
 use caskade_client::units;
 
@@ -79,7 +80,7 @@ pub(super) fn nodes(answer: &Nodes, status: &Status, wide: bool) -> String {
     // A node of an older release has not judged its rows.
     let mut answer = answer.clone();
     answer.judge(status);
-    answer.nodes.sort_by_cached_key(|node| name_order(&node.name));
+    answer.nodes.index_sort_by_key(|node| name_order(&node.name));
     let more = if wide { &COLUMNS_WIDE[..] } else { &[] };
     let columns = || COLUMNS.iter().chain(more);
     let header: Vec<&str> = columns().map(|(header, _)| *header).collect();

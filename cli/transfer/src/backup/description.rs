@@ -11,6 +11,7 @@
 use anyhow::{Context as _, bail, ensure};
 use caskade_api::MemberStatus;
 use caskade_api::databases::Databases;
+use caskade_api::sorting::IndexSort;
 use caskade_engine::slots::all_partitions;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -146,7 +147,7 @@ impl Description {
 
 /// Orders backups by their time, the newest last. `of` returns number and description of an item.
 pub(super) fn sort_by_time<T>(backups: &mut [T], of: impl Fn(&T) -> (u32, &Description)) {
-    backups.sort_by_key(|backup| {
+    backups.index_sort_by_key(|backup| {
         let (number, description) = of(backup);
         (description.order_ms(), number)
     });

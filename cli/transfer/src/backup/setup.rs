@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, bail, ensure};
 use caskade_api::capacity::DatabaseLimit;
+use caskade_api::sorting::IndexSort;
 use caskade_api::{SettingValue, Status};
 use caskade_client::slots;
 use redis::{Cmd, cmd};
@@ -351,7 +352,7 @@ async fn restore(
         Part::Users => Some(client.ask(cmd("ACL").arg("WHOAMI")).await?),
         _ => None,
     };
-    due.sort_by_key(|(name, _)| Some(*name) == own.as_ref());
+    due.index_sort_by_key(|(name, _)| Some(*name) == own.as_ref());
     for (at, (name, content)) in due.iter().enumerate() {
         let is_own = Some(*name) == own.as_ref();
         if !dry_run {

@@ -5,6 +5,7 @@
 use std::future::Future;
 use std::time::Duration;
 
+use caskade_api::sorting::IndexSort;
 use caskade_client::target::Address;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -102,7 +103,7 @@ impl Choice {
                 Err(_) => {}
             }
         }
-        errors.sort_by_key(|(place, _)| *place);
+        errors.index_sort_by_key(|(place, _)| *place);
         Err(errors.into_iter().map(|(_, error)| error).collect())
     }
 }

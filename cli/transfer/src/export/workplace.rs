@@ -89,7 +89,9 @@ impl Workplace {
         let found = path.symlink_metadata()?;
         ensure!(found.is_dir() && found.uid() == rustix::process::geteuid().as_raw(), foreign());
         let marker = File::options().read(true).write(true).open(path.join(MARKER)).map_err(|_| foreign())?;
-        let former: Job = serde_json::from_reader((&marker).take(MARKER_BYTES_MAX)).map_err(|_| foreign())?;
+        let mut json = Vec::new();
+        (&marker).take(MARKER_BYTES_MAX).read_to_end(&mut json).map_err(|_| foreign())?;
+        let former: Job = serde_json::from_slice(&json).map_err(|_| foreign())?;
         marker.try_lock().map_err(|error| anyhow!("another export uses {name}: {error}"))?;
         let other = if former.cluster_id == job.cluster_id { "prefix" } else { "cluster" };
         ensure!(

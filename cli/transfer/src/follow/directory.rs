@@ -248,8 +248,9 @@ impl Directory {
 }
 
 fn decode<T: DeserializeOwned>(file: File) -> anyhow::Result<T> {
-    let document: Document<Value> =
-        serde_json::from_reader(io::BufReader::new(file.take(DOCUMENT_BYTES_MAX)))?;
+    let mut json = Vec::new();
+    file.take(DOCUMENT_BYTES_MAX).read_to_end(&mut json)?;
+    let document: Document<Value> = serde_json::from_slice(&json)?;
     ensure!(document.format == FORMAT, "it has format {}, and this caskctl reads {FORMAT}", document.format);
     Ok(serde_json::from_value(document.content)?)
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use caskade_api::KeyVersion;
+use caskade_api::sorting::IndexSort;
 use caskade_client::units::date_and_time;
 use caskade_engine::Record;
 use caskade_engine::options::Budget;
@@ -44,7 +45,7 @@ impl Versions {
         if histories.iter().any(|(_, history)| history.complete_since_ms.is_some()) {
             histories.retain(|(_, history)| history.complete_since_ms.is_some());
         }
-        histories.sort_by_key(|(_, history)| history.complete_since_ms);
+        histories.index_sort_by_key(|(_, history)| history.complete_since_ms);
         let since_ms = histories.first().and_then(|(_, history)| history.complete_since_ms);
         let mut known = BTreeMap::new();
         for (addr, history) in histories {

@@ -35,6 +35,7 @@ use self::examined::Advised;
 pub use self::examined::{Examined, Member};
 pub use self::machine::{Machine, PrivateFile, examine_machine, machine_checks};
 use crate::backlog::Job;
+use crate::sorting::IndexSort;
 
 /// Urgency of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -128,6 +129,6 @@ fn run<T>(checks: &[Check<T>], examined: &T) -> Vec<Finding> {
         })
     });
     let mut found: Vec<Finding> = found.collect();
-    found.sort_by_key(|finding| finding.severity);
+    found.index_sort_by_key(|finding| finding.severity);
     found
 }

@@ -9,12 +9,13 @@ pub use caskade_commands::keys::KeyAccess;
 use caskade_commands::{Spec, acl, flags};
 
 use super::categories::Categories;
+use crate::api::sorting::IndexSort;
 use crate::rows;
 
 /// The rows of all commands and subcommands, sorted by name.
 static SPECS: LazyLock<Vec<&Spec>> = LazyLock::new(|| {
     let mut specs: Vec<_> = rows::specs().collect();
-    specs.sort_by_key(|spec| spec.name);
+    specs.index_sort_by_key(|spec| spec.name);
     specs
 });
 

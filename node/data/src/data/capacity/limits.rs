@@ -20,6 +20,7 @@ use super::steward::Steward;
 use crate::api::backlog::Job;
 use crate::api::capacity::DatabaseLimit;
 use crate::api::databases::Databases;
+use crate::api::sorting::IndexSort;
 use crate::cluster::state::ClusterState;
 use crate::data::cells::Cells;
 use crate::data::message::{Answer, Request};
@@ -143,7 +144,7 @@ impl Capacity {
                 is_full: balance.total.is_some_and(|total| total.fill != Fill::Open),
             });
         }
-        limits.sort_unstable_by_key(|limit| limit.database);
+        limits.index_sort_by_key(|limit| limit.database);
         limits
     }
 

@@ -18,6 +18,7 @@ use tokio::sync::oneshot;
 use super::missing::Missing;
 use super::names::{owner_of, shown};
 use crate::api::HealStats;
+use crate::api::sorting::IndexSort;
 use crate::cluster::events::Severity;
 use crate::cluster::state::ReplicaRole;
 use crate::data::ask::damaged;
@@ -140,7 +141,7 @@ impl Healer {
         let (state, mut otherwise) = (self.shared.state(), Healed::NoCopy);
         let mut replicas = state.partition(partition).map(|it| it.replicas.clone()).unwrap_or_default();
         replicas.retain(|replica| replica.node != self.shared.node && state.is_up(replica.node));
-        replicas.sort_by_key(|replica| replica.role != ReplicaRole::InSync);
+        replicas.index_sort_by_key(|replica| replica.role != ReplicaRole::InSync);
         for replica in replicas {
             match self.shared.fetch_from(replica.node, partition, position, version).await {
                 Ok(Some(record)) => return Ok((record, Some(replica.node))),

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 
 use super::local::{LocalMoments, MOMENTS_MAX, UNUSED_MS};
 use super::message::{Moment, MomentAnswer, MomentPage, MomentRequest, Step};
+use crate::api::sorting::IndexSort;
 use crate::data::cells::Cells;
 use crate::data::message::{Answer, Request};
 use crate::data::shared::{PAUSE_MS_MAX, Shared, View};
@@ -137,7 +138,7 @@ impl Moments {
     ) -> Result<Vec<MomentAnswer>, Failure> {
         // This node's own step runs at once, so it comes last: the others work meanwhile.
         let mut asked = Vec::from_iter(primaries);
-        asked.sort_by_key(|(node, _)| **node == self.shared.node);
+        asked.index_sort_by_key(|(node, _)| **node == self.shared.node);
         let ask = |(node, partitions): (&NodeId, &Vec<Partition>)| {
             self.ask(*node, MomentRequest { id, step: step(partitions) })
         };

@@ -13,6 +13,7 @@ use caskade_engine::slots::PARTITIONS;
 use caskade_engine::spaces::is_internal;
 use parking_lot::Mutex;
 
+use crate::api::sorting::IndexSort;
 use crate::api::{HotKey, HotKeys};
 use crate::databases::Numbering;
 use crate::host::Host;
@@ -202,7 +203,7 @@ impl Table {
             Some(HotKey { key, partition: counted.partition, ops_per_s, database })
         };
         let mut keys: Vec<HotKey> = self.keys.iter().filter_map(row).collect();
-        keys.sort_by(|a, b| b.ops_per_s.total_cmp(&a.ops_per_s).then_with(|| a.key.cmp(&b.key)));
+        keys.index_sort_by(|a, b| b.ops_per_s.total_cmp(&a.ops_per_s).then_with(|| a.key.cmp(&b.key)));
         keys.truncate(count);
         HotKeys { ops_per_s: self.total * rate, keys }
     }

@@ -37,7 +37,9 @@ impl CatchUp {
         }
         // Read after the status, so that the ring includes the entry that registered this node.
         let ring = keyspace.admin(AdminRequest::Ring, None).await;
-        let Some(ring) = ring.ok().and_then(|ring| serde_json::from_str(&ring).ok()) else { return true };
+        let Some(ring) = ring.ok().and_then(|ring| serde_json::from_slice(ring.as_bytes()).ok()) else {
+            return true;
+        };
         let copies = judge(status, &ring);
         if copies == Copies::Complete {
             *self.complete_in.lock() = Some(own.incarnation);

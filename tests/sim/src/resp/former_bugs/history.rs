@@ -180,7 +180,8 @@ pub(super) async fn new_node_dies_when_it_has_inherited(
     let then_ms = cluster.write_past(&keys()).await?;
     let (heir, key) = cluster.join_for(&keys()).await?;
     let giver = cluster.site.copies_of(&key).1[0];
-    let (plane, epoch) = (cluster.plane(heir)?, cluster.world().log.state().epoch);
+    let plane = cluster.plane(heir)?;
+    let epoch = cluster.world().log.state().epoch;
     cluster.until("the new node knows its copies", || plane.state().epoch >= epoch).await?;
     // A later state, or its periodic work, would make it save its periods.
     cluster.hold_states(heir, true);

@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, Weak};
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 
 use super::groups::Member;
 use super::store::Driver;
@@ -27,8 +27,9 @@ impl Driver {
     ///
     /// # Errors
     /// A part was refused, the keys cannot be read or written, or other transactions keep taking them.
-    pub async fn execute(&self, work: Work) -> Result<Option<Done>, Abort> {
-        self.execute_piece(work, None).await
+    pub fn execute(&self, work: Work) -> BoxFuture<'_, Result<Option<Done>, Abort>> {
+        // An `async fn` would be compiled again, with all that it awaits, in each crate that calls it.
+        Box::pin(self.execute_piece(work, None))
     }
 
     /// Does the same. A piece of a pipeline may end when it is [ordered](Done::ordered).

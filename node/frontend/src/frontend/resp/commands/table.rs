@@ -11,6 +11,7 @@ use super::{
     latency, memory, migrate, moment, monitor, pubsub, range, record, scripting, sentinel, sort, stage,
     strings, tracking, transactions, tuning, values, wait, watch,
 };
+use crate::api::sorting::IndexSort;
 use crate::rows;
 
 const GROUPS: &[(&[Spec], &[Handler])] = &[
@@ -35,7 +36,7 @@ pub(in crate::frontend::resp) static TABLE: LazyLock<CommandTable> = LazyLock::n
     let runs =
         |spec: &Spec| if spec.has(flags::BLOCKING) { Runs::Handler(blocking::run) } else { Runs::Call };
     all.extend(caskade_commands::all().map(|command| Command::of(command.spec, runs(&command.spec))));
-    all.sort_by_key(|command| command.name);
+    all.index_sort_by_key(|command| command.name);
     let (subcommands, commands) = all.into_iter().partition(|command| command.name.contains('|'));
     CommandTable::new(commands, subcommands)
 });
