@@ -7,5 +7,7 @@ caskade_engine::planted_bugs! {
         FinishPastHeldWriters,
         /// After a lost answer, the standby's user is created again with another password.
         NewPasswordAtRetry,
+        /// A standby deletes keys that it never had, under the present number of their database.
+        PushesIdleTombstones,
     }
 }

@@ -14,6 +14,7 @@ pub mod collections;
 mod compare;
 mod compressed;
 pub mod delay;
+mod durable;
 pub mod exit;
 pub mod export;
 mod faults;

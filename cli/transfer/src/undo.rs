@@ -328,6 +328,7 @@ pub async fn restore(addr: &Addr, args: UndoArgs, out: &mut Output) -> anyhow::R
             "a client has swapped databases during the restore; keys may be set back in the wrong one; check \
              both"
         );
+        crate::durable::sync_cluster(addr).await?;
     }
     undone.swapped_ms = Some(databases.swapped_ms).filter(|swapped_ms| *swapped_ms > after_ms);
     undone.unsettled = unsettled;

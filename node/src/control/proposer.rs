@@ -96,6 +96,7 @@ impl Control {
     async fn bring(&self, mut changes: Vec<Change>) {
         // Each partition asks for the whole node.
         let mut may_ask = self.topology.state().may_write_alone(&self.topology.voters());
+        changes.retain(|change| !matches!(change, Change::PublishAlone { .. }) || may_ask);
         changes.retain(|change| !matches!(change, Change::WriteAlone { .. }) || std::mem::take(&mut may_ask));
         if changes.is_empty() {
             return;

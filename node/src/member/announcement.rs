@@ -1,8 +1,7 @@
 //! The announcement that a node makes of each of its starts.
 
-use super::store::condition;
 use crate::cluster::names::build_with_name;
-use crate::cluster::state::Announcement;
+use crate::cluster::state::{Announcement, StoreCondition};
 use crate::config::Settings;
 use crate::coordinator::supported_versions;
 use crate::id::{Incarnation, NodeId};
@@ -11,12 +10,11 @@ use crate::id::{Incarnation, NodeId};
 pub const BUILD: &str = env!("CARGO_PKG_VERSION");
 
 /// Returns the announcement of a node that other nodes reach at `peer_addrs`, and clients at `client_addr`.
-/// `damaged` reports whether its store was found damaged.
 pub(crate) fn announcement(
     settings: &Settings,
     (node, incarnation): (NodeId, Incarnation),
     (client_addr, peer_addrs): (&str, &[String]),
-    damaged: bool,
+    store: StoreCondition,
 ) -> Announcement {
     let versions = supported_versions();
     Announcement {
@@ -33,6 +31,6 @@ pub(crate) fn announcement(
             cap => cap.clamp(*versions.start(), *versions.end()),
         },
         protocol_min: *versions.start(),
-        store: condition(settings, damaged),
+        store,
     }
 }

@@ -150,6 +150,9 @@ impl Member {
                 if let Some(coordinator) = coordinator.filter(|node| *node != self.id) {
                     *self.coordinator_hint.lock() = Some(coordinator);
                 }
+                if self.topology.state().member(peer).is_some() && coordinator.is_some() {
+                    self.relocation.note_listed_member();
+                }
                 self.addresses.learn(peer, members);
                 true
             }

@@ -112,6 +112,7 @@ impl Member {
         let known = self.topology.coordinator().or(*self.coordinator_hint.lock());
         let coordinator =
             known.ok_or("no coordinator is known: too few voters are reachable to elect one")?;
+        self.check_relocation(coordinator).await?;
         // The lease counts from its request (rule R9).
         let asked_ms = self.host.monotonic_ms();
         let answer = tokio::select! {

@@ -8,7 +8,7 @@
 //! Invariant: a mark is reported only once it is durable, so that no crash makes a directory look older. A
 //! damaged file is evidence of nothing. The file exists from version 2 of the peer protocol on.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -77,6 +77,8 @@ pub(super) struct Marks {
     kept: Mutex<Kept>,
     /// Contents of the last write, and the store's count of appends then. Locked during a write.
     written: Mutex<(Kept, u64)>,
+    /// The members that have reported a mark to this process.
+    heard: Mutex<BTreeSet<NodeId>>,
     /// Whether the file was whole, or did not exist.
     is_readable: bool,
     /// The present value for [`Kept::born`].
@@ -99,7 +101,13 @@ impl Marks {
         let created = std::fs::metadata(data_dir.join("node.key")).and_then(|file| file.created());
         let born = created.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
         let kept = kept.unwrap_or_default();
-        Self { written: Mutex::new((kept.clone(), 0)), kept: Mutex::new(kept), is_readable, born }
+        Self {
+            written: Mutex::new((kept.clone(), 0)),
+            kept: Mutex::new(kept),
+            heard: Mutex::default(),
+            is_readable,
+            born,
+        }
     }
 
     /// Reads the file, and gives the data plane its former progress. Blocks.
@@ -140,8 +148,14 @@ impl Marks {
         self.kept.lock().reported.get(&node).copied()
     }
 
+    /// Returns whether a member has reported a mark since this process began.
+    pub(super) fn has_heard(&self, node: NodeId) -> bool {
+        self.heard.lock().contains(&node)
+    }
+
     /// Records a member's mark, if `followed` has its start: the former mark was compared with that start.
     pub(super) fn note(&self, followed: &ClusterState, node: NodeId, mark: Mark) {
+        self.heard.lock().insert(node);
         if self.reported(node) != Some(mark)
             && followed.starts(node).last().is_some_and(|start| start.incarnation == mark.incarnation)
         {

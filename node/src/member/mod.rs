@@ -7,12 +7,14 @@
 //! [`bootstrap`] (found again after all nodes have moved), [`client_port`] (given by mistake). Also
 //! [`clocks`] (cluster time, wrong wall clocks), [`overdue_disk`], [`events`], [`row`]. New nodes choose one
 //! founder ([`founding`]). Each [`start`] is compared with the [`marks`] of its directory. The reports
-//! also carry the sizes of the [`homes`]. A node at a new address first looks for its [`original`].
+//! also carry the sizes of the [`homes`]. A node at a new address first looks for its [`original`], and
+//! then asks the coordinator to admit its [`relocation`]. A weak store may have lost its [`unsynced`] writes.
 
 mod address_book;
 mod addresses;
 mod announcement;
 mod bootstrap;
+mod bugs;
 pub(crate) mod client_port;
 mod clocks;
 mod crashes;
@@ -29,11 +31,13 @@ mod marks;
 pub(crate) mod original;
 mod overdue_disk;
 pub(crate) mod rejoin_as_new;
+mod relocation;
 mod reports;
 mod row;
 mod start;
 mod states;
 pub(crate) mod store;
+mod unsynced;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -47,6 +51,8 @@ pub(crate) use self::addresses::{client_addr, peer_addrs};
 pub use self::announcement::BUILD;
 pub(crate) use self::announcement::announcement;
 pub(crate) use self::bootstrap::keep_connected;
+#[doc(hidden)]
+pub use self::bugs::MemberBug;
 pub(crate) use self::clocks::clock_text;
 pub(crate) use self::event_file::EventFile;
 pub(crate) use self::events::EventLog;
@@ -58,12 +64,14 @@ pub(crate) use self::leaving::{HAND_OVER_TIMEOUT, has_successors};
 pub(crate) use self::load::LoadFile;
 use self::load::{Dated, Load};
 use self::marks::Marks;
+use self::original::Relocation;
 pub(crate) use self::overdue_disk::overdue_text;
 pub(crate) use self::reports::Heard;
 use self::reports::Reports;
 use self::start::Checks;
+use self::unsynced::UnsyncedNote;
 use crate::api::{LoadHistory, NodeRow};
-use crate::cluster::state::Announcement;
+use crate::cluster::state::{Announcement, StoreCondition};
 use crate::config::Settings;
 use crate::context::Context;
 use crate::control::Control;
@@ -111,6 +119,8 @@ pub struct Member {
     incarnations: Incarnations,
     marks: Marks,
     checks: Checks,
+    relocation: Relocation,
+    pub(crate) unsynced: UnsyncedNote,
     /// Possible coordinator, while the topology log names none.
     coordinator_hint: Mutex<Option<NodeId>>,
     /// Whether the node has given its partitions away, because its disk is overdue.
@@ -140,6 +150,8 @@ impl Member {
             control: parts.control,
             coordinator: parts.coordinator,
             takeovers: parts.takeovers,
+            relocation: Relocation::new(&context.topology.state(), context.id, parts.addresses.own()),
+            unsynced: UnsyncedNote::begin(context.plane.engine(), context.host.boot()),
             addresses: parts.addresses,
             stats: parts.stats,
             client_addr: parts.client_addr,
@@ -179,7 +191,14 @@ impl Member {
     /// Returns the node's announcement.
     pub(crate) fn announcement(&self) -> Announcement {
         let addrs = (self.client_addr.as_str(), self.addresses.own());
-        announcement(&self.settings, (self.id, self.incarnation()), addrs, self.plane.is_damaged())
+        let store = if self.plane.is_damaged() {
+            StoreCondition::Damaged
+        } else if self.unsynced.may_have_lost() {
+            StoreCondition::Unsynced
+        } else {
+            StoreCondition::Whole
+        };
+        announcement(&self.settings, (self.id, self.incarnation()), addrs, store)
     }
 
     /// Returns the name of a node, for messages.

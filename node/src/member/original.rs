@@ -2,76 +2,147 @@
 //!
 //! A copy knows the addresses of the real cluster, and would displace its *original* there. So a member at a
 //! new address first dials the registered addresses under a temporary key. It is a copy if its original
-//! answers. While the original is down, it is a copy if its directory is older and its bootstrap list names
-//! none of the cluster. Copies with another cluster secret reach nobody, and so become a cluster of their
-//! own.
+//! answers, and its store then remembers that. While the original is down, the running members judge its
+//! [relocation](super::relocation). Copies with another cluster secret reach nobody, and so become a cluster
+//! of their own.
 
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use caskade_engine::replicated::Store;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use tokio::time::timeout;
+use xxhash_rust::xxh3::xxh3_64;
 
-use super::Member;
 use super::marks::Marks;
-use crate::api::Event;
+use crate::api::STORE_FOLDER;
 use crate::cluster::starts::Mark;
 use crate::cluster::state::ClusterState;
 use crate::config::Settings;
 use crate::control::{ControlAnswer, ControlRequest, Envelope, Moved, ask};
 use crate::id::NodeId;
-use crate::identity::Identity;
+use crate::identity::{ClusterSecret, Identity};
 use crate::lifecycle::Refusal;
-use crate::net::Network;
+use crate::net::{NetError, Network};
 
 /// Time limit for one address. Those from which a cluster has moved may drop all packets.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum of the other members that are asked.
 const ASKED_MAX: usize = 4;
-/// Maximum of the characters of a peer's address in an event.
-const ADDR_CHARS_MAX: usize = 256;
+/// Name of the store's metadata entry that marks a directory which has found its original running.
+const COPY_NOTE: &str = "copy";
 
 /// Returns whether a member announces other addresses than those with which it is registered.
-pub(crate) fn has_moved(state: &ClusterState, node: NodeId, addrs: &[String]) -> bool {
+fn has_moved(state: &ClusterState, node: NodeId, addrs: &[String]) -> bool {
     state.member(node).is_some_and(|member| member.announcement.peer_addrs != addrs)
 }
 
-/// Checks that a member at the new addresses `addrs` is no copy. `network` has a temporary key.
-///
-/// # Errors
-/// It is one; nothing was changed.
-pub(crate) async fn check(
-    network: &Network,
-    (settings, engine): (&Settings, &Store),
-    state: &ClusterState,
-    (identity, addrs): (&Identity, &[String]),
-) -> Result<(), Refusal> {
-    let node = identity.node;
-    let running = running_at(network, state, registered_addrs(state, node)).await;
-    let mut moved = Moved { node, addr: addrs.first().cloned().unwrap_or_default(), apart: None };
-    if let Some((_, addr)) = running.iter().find(|(peer, _)| *peer == node) {
-        // Only for its event: a node of an older release does not know the request.
-        is_refused(network, node, &moved).await;
-        return Err(refusal(&format!("node {} runs at {addr}", state.name_of(node))));
+/// The progress of a process with the check of its [relocation](super::relocation).
+pub(super) struct Relocation {
+    /// Whether its directory knows the node at another address.
+    pub(super) has_moved: bool,
+    pub(super) is_admitted: AtomicBool,
+    /// Monotonic time at which it first knew a coordinator.
+    pub(super) began_ms: OnceLock<u64>,
+}
+
+impl Relocation {
+    /// Creates it for a node with these addresses, whose directory has this state.
+    pub(super) fn new(state: &ClusterState, node: NodeId, addrs: &[String]) -> Self {
+        let has_moved = has_moved(state, node, addrs);
+        Self { has_moved, is_admitted: AtomicBool::new(!has_moved), began_ms: OnceLock::new() }
     }
-    if running.is_empty()
-        || settings.bootstrap.len() < 2
-        || !running_at(network, state, settings.bootstrap.iter().collect()).await.is_empty()
-    {
-        return Ok(());
+
+    /// Notes that a member has introduced itself at a bootstrap address.
+    pub(super) fn note_listed_member(&self) {
+        self.is_admitted.store(true, Ordering::Release);
     }
-    let count = Marks::load(engine, &settings.data_dir).found().unwrap_or(u64::MAX);
-    moved.apart = Some(Mark { incarnation: identity.incarnation, count });
-    for (peer, addr) in running {
-        if is_refused(network, peer, &moved).await {
-            return Err(refusal(&format!(
-                "the cluster at {addr} knows a newer directory of node {}, and --bootstrap names none of its \
-                 running nodes (add one if you restore that node on purpose)",
-                state.name_of(node)
-            )));
+}
+
+/// A member's directory at a start, and the settings with which it starts.
+pub(crate) struct StartingDirectory<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) engine: &'a Store,
+    pub(crate) state: &'a ClusterState,
+    pub(crate) identity: &'a Identity,
+    pub(crate) secret: Option<&'a ClusterSecret>,
+    /// Its present addresses for peers.
+    pub(crate) addrs: &'a [String],
+    /// Starts a network that only dials, under a temporary key.
+    pub(crate) temporary_network: &'a (dyn Fn() -> BoxFuture<'static, Result<Network, NetError>> + Sync),
+}
+
+impl StartingDirectory<'_> {
+    /// Checks that the directory is no copy.
+    ///
+    /// # Errors
+    /// A [`Refusal`] if it is one; no key was changed.
+    pub(crate) async fn check(&self) -> anyhow::Result<()> {
+        let node = self.identity.node;
+        let note = self.engine.read_metadata(COPY_NOTE)?;
+        if note.as_ref().is_some_and(|note| *note == self.copy_note()) {
+            return Err(self.known_copy().into());
         }
+        if has_moved(self.state, node, self.addrs) || note.is_some() {
+            let network = (self.temporary_network)().await?;
+            let checked = self.ask_cluster(&network, note.is_some()).await;
+            network.peers().shutdown().await;
+            checked?;
+        }
+        if note.is_some() {
+            // With its new secret it has reached no node of the original's cluster.
+            self.engine.remove_metadata(COPY_NOTE)?;
+        }
+        Ok(())
     }
-    Ok(())
+
+    async fn ask_cluster(&self, network: &Network, is_known_copy: bool) -> anyhow::Result<()> {
+        let Self { state, identity, .. } = *self;
+        let node = identity.node;
+        let running = running_at(network, state, registered_addrs(state, node)).await;
+        let mut moved = Moved { node, addr: self.addrs.first().cloned().unwrap_or_default(), apart: None };
+        if let Some((_, addr)) = running.iter().find(|(peer, _)| *peer == node) {
+            if let Err(error) = self.engine.write_metadata(COPY_NOTE, &self.copy_note()) {
+                tracing::error!(%error, "cannot record that this directory is a copy; do not start it again");
+            }
+            // Only for its event: a node of an older release does not know the request.
+            ask_moved(network, node, &moved).await;
+            return Err(refusal(&format!("node {} runs at {addr}", state.name_of(node))).into());
+        }
+        if running.is_empty() {
+            return Ok(());
+        }
+        if is_known_copy {
+            return Err(self.known_copy().into());
+        }
+        if !running_at(network, state, self.settings.bootstrap.iter().collect()).await.is_empty() {
+            return Ok(());
+        }
+        let count = Marks::load(self.engine, &self.settings.data_dir).found().unwrap_or(u64::MAX);
+        moved.apart = Some(Mark { incarnation: identity.incarnation, count });
+        for (peer, addr) in running {
+            if let Some(ControlAnswer::Refused(_)) = ask_moved(network, peer, &moved).await {
+                return Err(older_directory(&format!("the cluster at {addr}"), &state.name_of(node)).into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the note of a copy with the present secret. It has too few bits to reveal the secret.
+    fn copy_note(&self) -> Vec<u8> {
+        let checksum = xxh3_64(self.secret.map_or(&[], ClusterSecret::expose)) as u32;
+        format!("this directory is a copy; checksum of the secret of its original: {checksum:08x}\n")
+            .into_bytes()
+    }
+
+    fn known_copy(&self) -> Refusal {
+        let name = self.state.name_of(self.identity.node);
+        refusal(&format!(
+            "at an earlier start it has found the original node {name} running (if that one is lost for \
+             good, and this copy should take its place, delete {STORE_FOLDER}/{COPY_NOTE}.kept here)"
+        ))
+    }
 }
 
 /// Returns the addresses of a member, and those of some others.
@@ -104,9 +175,17 @@ async fn greet<'a>(
         .then_some((peer, addr))
 }
 
-async fn is_refused(network: &Network, peer: NodeId, moved: &Moved) -> bool {
+async fn ask_moved(network: &Network, peer: NodeId, moved: &Moved) -> Option<ControlAnswer> {
     let question = Envelope::without_state(ControlRequest::Moved(moved.clone()));
-    matches!(ask(&network.peers(), peer, &question, ANSWER_TIMEOUT).await, Ok(ControlAnswer::Refused(_)))
+    ask(&network.peers(), peer, &question, ANSWER_TIMEOUT).await.ok()
+}
+
+/// Returns the refusal of a directory of which `judge` knows a newer one.
+pub(super) fn older_directory(judge: &str, name: &str) -> Refusal {
+    refusal(&format!(
+        "{judge} knows a newer directory of node {name}, at another address, and --bootstrap names none of \
+         its running nodes (add one if you restore that node on purpose)"
+    ))
 }
 
 fn refusal(evidence: &str) -> Refusal {
@@ -115,32 +194,4 @@ fn refusal(evidence: &str) -> Refusal {
          separate cluster of copied directories, give all copies a new --cluster-secret-file. To add a node \
          to the running cluster, start it with an empty --data-dir"
     ))
-}
-
-impl Member {
-    /// Answers [`ControlRequest::Moved`], and reports a copy as an event.
-    pub(crate) fn answer_moved(&self, Moved { node, addr, apart }: &Moved) -> ControlAnswer {
-        let state = self.topology.state();
-        let reported = self.marks.reported(*node);
-        let is_older = |mark: Mark| {
-            reported.is_some_and(|it| it.count > mark.count || it.incarnation >= mark.incarnation)
-        };
-        if *node != self.id && !apart.is_some_and(is_older) {
-            return ControlAnswer::LastMark(reported);
-        }
-        let message = format!(
-            "a copy of the data directory of node {} was started at {addr:.ADDR_CHARS_MAX$}, and has stopped \
-             without any effect; give the copies their own cluster secret",
-            state.name_of(*node)
-        );
-        self.events.add(Event {
-            time_ms: self.host.wall_ms(),
-            epoch: state.epoch,
-            severity: "warning".to_owned(),
-            kind: "member".to_owned(),
-            node: node.to_string(),
-            message: message.clone(),
-        });
-        ControlAnswer::Refused(message)
-    }
 }

@@ -20,6 +20,7 @@ use crate::cluster::branch::Branch;
 use crate::cluster::started::{LostBranch, Started};
 use crate::cluster::state::{Change, ClusterState};
 use crate::control::{BRANCH_BYTES_MAX, BRANCH_NOTE, ControlAnswer, ControlRequest};
+use crate::host::blocking;
 use crate::id::{Epoch, Incarnation, NodeId};
 use crate::mutation::{Mutation, planted};
 use crate::net::wire;
@@ -115,6 +116,9 @@ impl Member {
             let member = Arc::clone(self);
             self.host.spawn(async move {
                 member.marks.save(&member.plane, &member.plane.state(), false);
+                if member.unsynced.may_have_lost() && member.is_serving() && !member.plane.is_recovering() {
+                    blocking(|| member.unsynced.end_loss());
+                }
                 member.checks.saving.store(false, Ordering::Release);
             });
         }

@@ -12,10 +12,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use caskade_engine::{Options, SyncPolicy, replicated};
+use caskade_engine::{Options, replicated};
 
-use crate::cluster::state::StoreCondition;
-use crate::config::Settings;
 use crate::data::DamageFound;
 use crate::id::{ClusterId, NodeId};
 use crate::identity::{IdentityError, replace_file};
@@ -93,15 +91,6 @@ pub(crate) struct Store {
     data_dir: PathBuf,
     node: NodeId,
     holds_records: bool,
-}
-
-/// Returns the condition of the store that a node announces.
-pub(crate) fn condition(settings: &Settings, damaged: bool) -> StoreCondition {
-    match settings.sync {
-        _ if damaged => StoreCondition::Damaged,
-        SyncPolicy::Always => StoreCondition::Whole,
-        _ => StoreCondition::Unsynced,
-    }
 }
 
 /// Opens the store, unless all its files are missing; returns its damage.

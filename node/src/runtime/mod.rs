@@ -269,8 +269,11 @@ impl Node {
         self.tasks.lock().drain(..).for_each(|task| task.abort());
         self.topology.shutdown().await;
         self.peers.shutdown().await;
-        if let Err(error) = self.plane.engine().clone().close() {
-            tracing::error!(%error, "the store was not closed cleanly; all acknowledged writes are durable");
+        match self.plane.engine().clone().close() {
+            Ok(()) => self.member.unsynced.note_closed(),
+            Err(error) => {
+                tracing::error!(%error, "the store was not closed cleanly; all synced writes are durable");
+            }
         }
     }
 }

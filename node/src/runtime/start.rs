@@ -15,7 +15,7 @@ use super::listener::backlog;
 use super::wiring::{Inbound, LogTransport, temporary_network};
 use super::{Node, Parts, passwords, private};
 use crate::cluster::standing::STANDING_NOTE;
-use crate::cluster::state::{Change, ClusterState};
+use crate::cluster::state::{Change, ClusterState, StoreCondition};
 use crate::config::Settings;
 use crate::control::{NoteSuperseded, Returning};
 use crate::first_release;
@@ -259,7 +259,7 @@ async fn rule_out_takeover(
     let Search { settings, network, topology, start } = search;
     let state = state_for_comparison(topology).await?;
     let data_dir = settings.data_dir.clone();
-    let standing = state.standing(own);
+    let standing = state.standing(own).map(|standing| standing.under(settings.sync));
     let engine = engine.clone();
     let note: NoteSuperseded = Box::new(move |returning| {
         standing.iter().try_for_each(|it| engine.write_metadata(STANDING_NOTE, &it.encode()))?;
@@ -297,12 +297,16 @@ async fn join_cluster(
     let state = topology.state();
     if state.epoch > 0 {
         store.claim(state.cluster_id, Past::Member)?;
-        if original::has_moved(&state, identity.node, addrs.1) {
-            let temporary = temporary_network(secret).await?;
-            let checked = original::check(&temporary, (settings, engine), &state, (identity, addrs.1)).await;
-            temporary.peers().shutdown().await;
-            checked?;
-        }
+        let directory = original::StartingDirectory {
+            settings,
+            engine,
+            state: &state,
+            identity,
+            secret: secret.as_ref(),
+            addrs: addrs.1,
+            temporary_network: &|| Box::pin(temporary_network(secret.clone())),
+        };
+        directory.check().await?;
         if !settings.serve_alone && votes_alone(topology, identity.node).await {
             rule_out_takeover(search, engine, identity.node).await?;
         }
@@ -333,7 +337,7 @@ async fn join_cluster(
     let cluster_id = ClusterId::from_bytes(rand::random());
     store.claim(cluster_id, past)?;
     // The founder's store is empty.
-    let founder = announcement(settings, (identity.node, identity.incarnation), addrs, false);
+    let founder = announcement(settings, (identity.node, identity.incarnation), addrs, StoreCondition::Whole);
     tracing::info!(cluster = %cluster_id, "this node founds a cluster");
     let (replication_factor, lease_ms) = (settings.replicas, settings.lease_ms);
     // The founder's version is the version in use from now on.

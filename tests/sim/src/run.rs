@@ -52,7 +52,7 @@ use crate::world::{Shape, SimNode, World};
 const FEW_PARTITIONS: u16 = 128;
 #[cfg(debug_assertions)]
 const EVERY_PARTITION: u64 = 16;
-/// Of so many seeds, one has peer protocol 2 and one has 3 or 4, whose rules an upgrade still uses.
+/// Of so many seeds, one has peer protocol 2 and one has 3, 4 or 5, whose rules an upgrade still uses.
 const OLD_PROTOCOLS_EVERY: u64 = 7;
 /// Time limits for a cluster to form, and to heal.
 const FORM_MAX: Duration = Duration::from_secs(120);
@@ -278,7 +278,7 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
     let mut settings = Settings::default();
     settings.protocol_max = match seed % OLD_PROTOCOLS_EVERY {
         0 => 2,
-        6 => 3 + (seed / OLD_PROTOCOLS_EVERY % 2) as u16,
+        6 => 3 + (seed / OLD_PROTOCOLS_EVERY % 3) as u16,
         _ => 0,
     };
     if asked == Profile::History {

@@ -266,6 +266,7 @@ impl<'a> Follower<'a> {
         }
         // Keys and fields have expired meanwhile.
         self.push(false).await?;
+        crate::durable::sync_cluster(self.shadow.import.get_mut().router.addr()).await?;
         let copied = self.copy_functions(&primaries).await;
         let (keys, account) = (self.keys(), &mut self.shadow.import.get_mut().account);
         match copied {

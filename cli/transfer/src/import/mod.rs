@@ -78,6 +78,9 @@ pub async fn run(args: &ImportArgs, target: &TargetArgs, out: &mut Output) -> an
             .await
             .context("cannot find the keys that only the cluster has")?,
     };
+    if !args.verify {
+        crate::durable::sync_cluster(import.router.addr()).await?;
+    }
     import.state.take().map_or(Ok(()), State::finish)?;
     report(&import, (&surplus, treatment), out)?;
     let remedies = import.account.remedies();

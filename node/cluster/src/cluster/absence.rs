@@ -3,7 +3,7 @@
 //! A *base* is a copy that was in-sync. Invariant: together with the copies that it *needs*, it has every
 //! write that a primary has published. A primary follows only committed states, so the followers of all these
 //! states are enough. Whatever breaks the invariant ends the base's claim: a write without a follower, a
-//! damaged or restored store, weak sync, or the release of a needed copy.
+//! damaged or restored store, a power failure under weak sync, or the release of a needed copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,9 +31,9 @@ pub struct Absence {
     pub bases: Vec<Base>,
     /// The unsettled terms in which a primary may have served, the newest last.
     pub starts: Vec<TermStart>,
-    /// Whether the primary may acknowledge writes, although it has no follower.
+    /// Whether the primary may publish writes, although it has no follower.
     pub writes_alone: bool,
-    /// Cluster time in seconds since which writes may have only one copy.
+    /// Cluster time in seconds since which acknowledged writes may have only one copy.
     pub alone_since_s: Option<u64>,
     /// Whether an operator has made an incomplete copy the primary, which has yet to fetch the other copies.
     pub is_given_up: bool,
@@ -102,6 +102,12 @@ impl Absence {
     /// serves.
     pub fn awaits_start(&self, entry: &PartitionState) -> bool {
         !entry.settled && self.starts.last().is_none_or(|start| start.term != entry.term)
+    }
+
+    /// Returns whether the primary may also acknowledge writes without a follower.
+    #[doc(hidden)]
+    pub fn acknowledges_alone(&self) -> bool {
+        self.writes_alone && self.alone_since_s.is_some()
     }
 
     /// Ends the claims of all bases.
@@ -228,13 +234,21 @@ impl ClusterState {
     }
 
     fn suspects(&self, former: &Former, epoch: Epoch) -> Suspects {
-        let members = former.members.values().chain(self.members.values()).map(|member| &member.announcement);
+        let members = former.members.values().chain(self.members.values());
+        let is_weak = |member: &&Member| match member.announcement.store {
+            StoreCondition::Whole => false,
+            StoreCondition::Damaged => true,
+            // It has lost only writes from before this start.
+            StoreCondition::Unsynced => {
+                !self.uses_protocol_6() || member.status == MemberStatus::Up && member.since == epoch
+            }
+        };
         let went_back = |node: &NodeId| {
             self.starts(*node).iter().any(|start| start.went_back == Some(epoch))
                 && !planted(Mutation::TrustOlderBase)
         };
         Suspects {
-            weak: members.filter(|it| it.store != StoreCondition::Whole).map(|it| it.node).collect(),
+            weak: members.filter(is_weak).map(|it| it.announcement.node).collect(),
             older: self.started_after(epoch - 1).filter(went_back).collect(),
         }
     }

@@ -60,6 +60,7 @@ impl ClusterState {
         self.keep_branch_copies(epoch);
         self.release_spare_stand_ins();
         self.release_replaced();
+        self.release_former_primaries();
         self.name_stand_ins(epoch);
         let absences = self.follow_absences(former, epoch);
         self.finish_plan(&absences);
@@ -206,7 +207,14 @@ impl ClusterState {
             None if self.replace_predecessor(announcement, epoch) => {}
             None => self.place_new(announcement, epoch),
             Some(former) => {
-                let stores = (former.announcement.store, announcement.store);
+                let stores = match former.announcement.store {
+                    // That was about the start before. A node that still lacks the lost writes announces it
+                    // again.
+                    StoreCondition::Unsynced if self.uses_protocol_6() => {
+                        (StoreCondition::Whole, announcement.store)
+                    }
+                    store => (store, announcement.store),
+                };
                 let (members, partitions) = (&self.members, &mut self.partitions);
                 partitions
                     .iter_mut()

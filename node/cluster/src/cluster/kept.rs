@@ -6,8 +6,9 @@
 
 use std::sync::Arc;
 
+use super::bugs::ClusterBug;
 use super::state::{ClusterState, PartitionState, Replica, ReplicaRole, StandIn};
-use crate::id::NodeId;
+use crate::id::{NodeId, Partition};
 use crate::mutation::{Mutation, planted};
 
 impl PartitionState {
@@ -44,6 +45,22 @@ impl PartitionState {
 }
 
 impl ClusterState {
+    /// Releases the copies outside the ring that stayed only as primaries. A crash, a restart or a suspension
+    /// ends that role without a hand-over, and no later copy may be left whose end would release them.
+    pub(super) fn release_former_primaries(&mut self) {
+        if !self.uses_protocol_6() || ClusterBug::FormerPrimaryStays.is_planted() {
+            return;
+        }
+        let has_surplus = |(partition, entry): &(Partition, &PartitionState)| {
+            let target = self.ring.replicas(*partition);
+            entry.replicas.len() > target.len()
+                && target.iter().all(|node| entry.is_in_sync(*node))
+                && entry.replicas.iter().skip(1).any(|replica| !target.contains(&replica.node))
+        };
+        let due = Vec::from_iter(self.partitions().filter(has_surplus).map(|(partition, _)| partition));
+        due.into_iter().for_each(|partition| self.arrange(partition));
+    }
+
     /// Releases the stand-ins that other copies have replaced: those that are away, and the second complete
     /// one for the same node.
     pub(super) fn release_replaced(&mut self) {

@@ -4,6 +4,8 @@
 pub mod absence;
 mod apply;
 pub mod branch;
+#[doc(hidden)]
+pub mod bugs;
 mod drain;
 pub mod emptied;
 pub mod events;

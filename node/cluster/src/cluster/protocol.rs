@@ -34,6 +34,7 @@ impl Change {
             | Self::Empty { .. } => 2,
             Self::WeighHomes { .. } | Self::Outdate { .. } => 4,
             Self::BeginTerm { .. } | Self::WriteAlone { .. } | Self::Reassembled { .. } => 5,
+            Self::PublishAlone { .. } => 6,
             Self::Found { .. }
             | Self::Register(_)
             | Self::DeclareDown { .. }
@@ -103,6 +104,13 @@ impl ClusterState {
     #[doc(hidden)]
     pub fn uses_protocol_5(&self) -> bool {
         self.protocol_version >= 5
+    }
+
+    /// Returns whether all members suspect a weak store only after a restart of its machine, and know
+    /// [`Change::PublishAlone`].
+    #[doc(hidden)]
+    pub fn uses_protocol_6(&self) -> bool {
+        self.protocol_version >= 6
     }
 
     /// Returns the names of the members that do not support version 2.

@@ -90,6 +90,9 @@ impl ClusterState {
             Change::WriteAlone { node, incarnation, time_s } => {
                 Some(self.write_alone(&mut edits, *node, *incarnation, *time_s))
             }
+            Change::PublishAlone { primary, acknowledges_since_s } => {
+                Some(self.publish_alone(&mut edits, primary, *acknowledges_since_s))
+            }
             Change::Reassembled { partition, term, base } => {
                 Some(self.promote_base(&mut edits, (*partition, *term), base, epoch))
             }
@@ -152,7 +155,7 @@ impl ClusterState {
     ) -> Result<(), Rejected> {
         self.check_up(node, incarnation)?;
         let mut result = Err("no partition of the node waits for a follower".to_owned());
-        for (partition, absence) in edits.absences.0.iter_mut().filter(|(_, it)| !it.writes_alone) {
+        for (partition, absence) in edits.absences.0.iter_mut().filter(|(_, it)| !it.acknowledges_alone()) {
             let entry = &self.partitions[usize::from(*partition)];
             if entry.primary() == Some(node) && entry.followers().next().is_none() {
                 absence.writes_alone = true;
@@ -162,6 +165,26 @@ impl ClusterState {
             }
         }
         result
+    }
+
+    fn publish_alone(
+        &self,
+        edits: &mut Edits,
+        primary: &PrimaryRef,
+        acknowledges_since_s: Option<u64>,
+    ) -> Result<(), Rejected> {
+        self.check_primary(primary)?;
+        let has_follower = self.partitions[usize::from(primary.partition)].followers().next().is_some();
+        let absence = edits.absence(primary.partition)?;
+        match acknowledges_since_s {
+            None if has_follower || absence.writes_alone => {
+                return Err("the writes of the partition wait no longer".to_owned());
+            }
+            None => absence.writes_alone = true,
+            Some(time_s) => absence.alone_since_s = absence.alone_since_s.or(Some(time_s)),
+        }
+        absence.end_claims();
+        Ok(())
     }
 
     fn promote_base(

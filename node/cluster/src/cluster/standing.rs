@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use caskade_engine::SyncPolicy;
 use serde::{Deserialize, Serialize};
 
 use super::lineage::Lineage;
@@ -56,9 +57,13 @@ pub struct KeptCopy {
 impl KeptCopy {
     /// Returns the highest version that all primaries after this term began with.
     pub fn continued_from(&self, term: Term) -> u64 {
-        let later = self.failovers.iter().filter(|(began, _)| *began > term);
-        later.map(|(_, highest)| *highest).min().unwrap_or(u64::MAX)
+        continued_from(&self.failovers, term)
     }
+}
+
+fn continued_from(failovers: &[(Term, u64)], term: Term) -> u64 {
+    let later = failovers.iter().filter(|(began, _)| *began > term);
+    later.map(|(_, highest)| *highest).min().unwrap_or(u64::MAX)
 }
 
 impl Standing {
@@ -75,6 +80,17 @@ impl Standing {
         let body = Some(body).filter(|body| crc32fast::hash(body) == u32::from_le_bytes(*crc))?;
         let config = bincode::config::standard().with_limit::<STANDING_BYTES_MAX>();
         bincode::serde::decode_from_slice(body, config).ok().map(|(standing, _)| standing)
+    }
+
+    /// Returns the standing of a store with this policy. With a weak one, a key that it lacks may have been
+    /// lost at a power failure, and so proves no deletion.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn under(mut self, sync: SyncPolicy) -> Self {
+        if sync != SyncPolicy::Always {
+            self.copies.values_mut().for_each(|copy| copy.collected = 0);
+        }
+        self
     }
 
     /// Adds a copy of the store that is newer than the state: a power failure can take the last applied
@@ -170,6 +186,13 @@ impl ClusterState {
             copies.insert(partition, copy);
         }
         Some(Standing { generation: self.generation, lineage: self.lineage(), copies })
+    }
+
+    /// Returns the highest version that all primaries of a partition after this term began with.
+    #[doc(hidden)]
+    pub fn continued_from(&self, partition: Partition, term: Term) -> u64 {
+        let failovers: Failovers = self.part(FAILOVERS, None);
+        continued_from(failovers.get(&partition).map_or(&[], |it| it), term)
     }
 
     /// Returns the bounds with which the last takeover gave up the copies of each partition.

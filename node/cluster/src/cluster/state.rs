@@ -53,10 +53,10 @@ pub struct Announcement {
 /// acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StoreCondition {
-    /// The store has all acknowledged writes: it is not damaged, and acknowledged writes are synced.
+    /// The store has all acknowledged writes, and is not damaged.
     Whole,
-    /// The store is not damaged, but acknowledged writes are not synced at once: the last ones may be missing
-    /// after a power failure.
+    /// The store is not damaged, but its last acknowledged writes may be missing: they were not synced at
+    /// once, and its machine has restarted. Nodes up to release 0.4.0 announce this with every weak `sync`.
     Unsynced,
     /// The store has damage that is not healed: any record may be missing, or older than it should be (rule
     /// R4).
@@ -460,6 +460,16 @@ pub enum Change {
         term: Term,
         /// The base.
         base: ReplicaRef,
+    },
+    // Version 6
+    /// Lets the primary of one partition publish writes that no follower has whole. Rejected unless the term
+    /// and the incarnation are unchanged, and a copy is absent.
+    #[doc(hidden)]
+    PublishAlone {
+        /// The primary.
+        primary: PrimaryRef,
+        /// Cluster time in seconds since 1970; `None`: no client gets an acknowledgement of these writes.
+        acknowledges_since_s: Option<u64>,
     },
 }
 

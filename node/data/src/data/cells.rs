@@ -551,6 +551,12 @@ impl Cells {
         all_partitions().filter(|partition| self.with_role(*partition, |role| is_serving(role))).collect()
     }
 
+    pub(super) fn is_recovering(self: &Arc<Self>) -> bool {
+        all_partitions().any(|it| {
+            self.with_role(it, |role| matches!(role, Role::Primary(primary) if primary.lacks_tail()))
+        })
+    }
+
     /// Drops the data of partitions in which this node has held no role for `grace_ms`.
     pub(super) fn drop_released(self: &Arc<Self>, grace_ms: u64) {
         let now = self.shared.host.monotonic_ms();

@@ -4,15 +4,10 @@
 //! node knows no newer committed state than the one in which the copy is in-sync.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use caskade_engine::options::SyncPolicy;
-use tokio::sync::Mutex;
 
 use super::front_ends::FrontEnds;
-use super::shared::Shared;
 use crate::id::NodeId;
 use crate::kv::parse_integer;
 
@@ -31,47 +26,12 @@ pub struct Durability {
     pub is_complete: bool,
 }
 
-/// The syncs of this node that clients have asked for.
-#[derive(Debug, Default)]
-pub(super) struct Syncs {
-    /// Number of those that have begun.
-    begun: AtomicU64,
-    /// Number of the last one that has succeeded. Locked during a sync, so that waiting clients share one.
-    succeeded: Mutex<u64>,
-}
-
-impl Syncs {
-    /// Makes the earlier appends of this node durable. Returns whether they are.
-    async fn sync(&self, shared: &Arc<Shared>) -> bool {
-        if shared.engine.sync_policy() == SyncPolicy::Always {
-            return true;
-        }
-        let earlier = self.begun.load(Ordering::SeqCst);
-        let mut succeeded = self.succeeded.lock().await;
-        if *succeeded <= earlier {
-            let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
-            let syncing = Arc::clone(shared);
-            if matches!(shared.host.compute(move || syncing.engine.sync()).await, Ok(Ok(()))) {
-                *succeeded = number;
-            }
-        }
-        *succeeded > earlier
-    }
-}
-
 impl FrontEnds {
     /// Returns this node's answer to [`SYNC`].
     pub(super) async fn answer_sync(&self) -> Vec<Bytes> {
-        let shared = Arc::clone(&self.shared);
-        let syncs = Arc::clone(&self.syncs);
-        let (sender, synced) = tokio::sync::oneshot::channel();
-        // A client that times out must not release the lock while the disk still works.
-        self.shared.host.spawn(async move {
-            let _ = sender.send(syncs.sync(&shared).await);
-        });
-        match synced.await {
-            Ok(true) => vec![self.shared.state().epoch.to_string().into()],
-            _ => vec![FAILED.into()],
+        match self.shared.sync_store().await {
+            true => vec![self.shared.state().epoch.to_string().into()],
+            false => vec![FAILED.into()],
         }
     }
 

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
 
-use super::durability::Syncs;
 use super::message::{Answer, Request};
 use super::shared::Shared;
 use super::uses::USED;
@@ -23,13 +22,12 @@ type Answering = dyn Fn(&[Bytes]) -> Vec<Bytes> + Send + Sync;
 /// The front ends of the other nodes, and the one of this node that answers them.
 pub struct FrontEnds {
     pub(super) shared: Arc<Shared>,
-    pub(super) syncs: Arc<Syncs>,
     own: Mutex<Option<Arc<Answering>>>,
 }
 
 impl FrontEnds {
     pub(super) fn new(shared: &Arc<Shared>) -> Self {
-        Self { shared: Arc::clone(shared), syncs: Arc::default(), own: Mutex::default() }
+        Self { shared: Arc::clone(shared), own: Mutex::default() }
     }
 
     /// Sets what answers the other nodes. Until then they get no words.

@@ -26,7 +26,6 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
 use self::returned::{Returned, as_registered, registration_between};
-use super::bugs::DataBug;
 use super::numbers::{self, read_metadata};
 use super::shared::Shared;
 use crate::api::{KeyHistory, KeyVersion};
@@ -36,6 +35,7 @@ use crate::host::blocking;
 use crate::id::{Epoch, NodeId, Partition};
 use crate::kv::Failure;
 use crate::mutation::{Mutation, planted};
+use crate::partition::DataBug;
 
 /// Name of the engine's metadata entry with the periods.
 const NAME: &str = "history";

@@ -83,6 +83,7 @@ impl Maintenance {
         let mut slow_nodes = self.shared.probations.lock().slow_nodes(&state);
         slow_nodes.retain(|_| own_wait_ms < replica_timeout_ms / 3);
         let renewed_at = self.shared.renewed_at.load(Ordering::Relaxed);
+        let followers_min = self.shared.redundancy.followers_min();
         let (mut lagging, mut timed_out) = (BTreeSet::new(), BTreeSet::new());
         for partition in all_partitions() {
             let stuck = self.cells.with_role(partition, |role| {
@@ -90,6 +91,7 @@ impl Maintenance {
                 lagging.extend(primary.lagging(now_ms, lag_ms).map(Follower::node));
                 timed_out.extend(primary.lagging(now_ms, timeout_ms).map(Follower::node));
                 primary.suspend_slow(now_ms, timeout_ms);
+                primary.set_followers_min(followers_min);
                 primary.repeat_request_to_write_alone();
                 self.shared.redundancy.confirm(partition, primary.confirmed());
                 // A recovery may need records that only the slow node has (R5).

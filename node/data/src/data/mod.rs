@@ -18,7 +18,6 @@
 mod ask;
 mod authorize;
 mod backlogs;
-mod bugs;
 mod capacity;
 mod cells;
 mod clean;
@@ -65,7 +64,7 @@ mod uses;
 mod walk;
 
 #[doc(hidden)]
-pub use bugs::DataBug;
+pub use crate::partition::DataBug;
 #[doc(hidden)]
 pub use capacity::Capacity;
 #[doc(hidden)]

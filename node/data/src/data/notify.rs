@@ -11,13 +11,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::bugs::DataBug;
 use super::publishers::Publishers;
 use super::shared::Shared;
 use crate::channels::Message;
 use crate::cluster::state::ClusterState;
 use crate::id::NodeId;
 use crate::kv::{EventClasses, KeyEvent};
+use crate::partition::DataBug;
 
 /// The events that clients are notified of, for the keys that this node is primary of.
 #[derive(Debug, Default)]

@@ -70,6 +70,7 @@ impl Cells {
                 }
                 PrimaryAction::Suspend(name) => self.propose_suspension(partition, primary.term(), name),
                 PrimaryAction::WriteAlone => self.propose_to_write_alone(),
+                PrimaryAction::PublishAlone => self.propose_to_publish_alone(partition, primary.term()),
                 PrimaryAction::Recover(step) => self.start_recovery_step(partition, primary.term(), step),
                 PrimaryAction::HandOver => self.propose_hand_over(partition, primary.term()),
                 PrimaryAction::Empty { receipts_until_ms } => {
@@ -183,6 +184,15 @@ impl Cells {
         let Some(incarnation) = self.shared.view.load().takes_part else { return };
         let time_s = self.shared.time.now_ms() / 1000;
         self.shared.propose(Change::WriteAlone { node: self.shared.node, incarnation, time_s });
+    }
+
+    /// Proposes the same for the writes of one partition that no client will be told of.
+    fn propose_to_publish_alone(&self, partition: Partition, term: Term) {
+        if !self.shared.state().uses_protocol_6() {
+            self.propose_to_write_alone();
+        } else if let Some(primary) = self.primary_ref(partition, term) {
+            self.shared.propose(Change::PublishAlone { primary, acknowledges_since_s: None });
+        }
     }
 
     /// Returns the name of this node as the primary of a term, for proposals.

@@ -291,6 +291,12 @@ impl Plane {
         !self.store_failed() && matches!(self.shared.disks.own_state(), DiskState::Ok | DiskState::Low)
     }
 
+    /// Returns whether this node is the primary of a partition whose last writes it has yet to collect.
+    #[doc(hidden)]
+    pub fn is_recovering(&self) -> bool {
+        self.cells.is_recovering()
+    }
+
     /// Returns the partitions that this node serves now.
     pub fn serving(&self) -> Vec<Partition> {
         self.cells.serving()

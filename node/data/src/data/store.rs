@@ -6,12 +6,12 @@ use caskade_engine::replicated::{Appended, position_of};
 use caskade_engine::slots::partition_of;
 use caskade_engine::{AppendError, Record};
 
-use super::bugs::DataBug;
 use super::cells::{Cells, Completion, REPLICA_ACTIONS, ReplicaState, Role};
 use crate::cluster::events::Severity;
 use crate::id::{Partition, Term};
 use crate::mutation::{Mutation, planted};
 use crate::net::Responder;
+use crate::partition::DataBug;
 use crate::partition::{Rejection, ReplicaAction, ReplicaEvent, is_reversal, records_bytes};
 
 impl Cells {
@@ -47,13 +47,25 @@ impl Cells {
             ReplicaAction::Reply(reply, result) => {
                 reply.send(self.replication_answer(result.map(|()| None)));
             }
-            ReplicaAction::Digest(reply) => {
-                let digest = self.shared.engine.partition_stats(partition).digest;
-                reply.send(self.replication_answer(Ok(Some(digest))));
-            }
+            ReplicaAction::Digest(reply) => self.answer_digest(partition, reply),
             ReplicaAction::MarkClean { up_to } => self.shared.engine.mark_clean(partition, up_to),
             ReplicaAction::NoteFenced(from) => self.shared.count_fenced(from, Rejection::Stale),
         }
+    }
+
+    /// Replies with the present digest. An equal one makes this copy in-sync, and others may then be
+    /// released, so its records are synced first.
+    fn answer_digest(self: &Arc<Self>, partition: Partition, reply: Responder) {
+        let digest = self.shared.engine.partition_stats(partition).digest;
+        if !self.shared.syncs_late() || DataBug::InSyncBeforeSync.is_planted() {
+            return reply.send(self.replication_answer(Ok(Some(digest))));
+        }
+        let cells = Arc::clone(self);
+        self.shared.host.spawn(async move {
+            let answer =
+                if cells.shared.sync_store().await { Ok(Some(digest)) } else { Err(Rejection::Failed) };
+            reply.send(cells.replication_answer(answer));
+        });
     }
 
     /// Appends a write of the primary; its end enters the inbox of the partition.

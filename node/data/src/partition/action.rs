@@ -51,6 +51,8 @@ pub(crate) enum PrimaryAction<A, W, D> {
     Suspend(ReplicaRef),
     /// Propose that this node may acknowledge writes without a follower (R30).
     WriteAlone,
+    /// Propose that this primary may publish writes without a follower, and acknowledges none of them (R30).
+    PublishAlone,
     /// Begin this step of the recovery; its end is an event.
     Recover(RecoveryStep),
     /// Propose to hand the partition over: this primary serves nothing, and nothing is pending (R3).

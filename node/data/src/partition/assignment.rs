@@ -42,6 +42,8 @@ pub(crate) enum Assignment {
 pub(crate) enum Alone {
     /// It publishes the write.
     Publishes,
+    /// It publishes the write, unless a client would get an acknowledgement of it.
+    PublishesUnacknowledged,
     /// It asks the coordinator for that right.
     Asks,
     /// It asks only after a pause, because a node that seemed slow may be registering a new start.
@@ -51,8 +53,10 @@ pub(crate) enum Alone {
 impl Alone {
     fn of(state: &ClusterState, entry: &PartitionState, absence: Option<&Absence>) -> Self {
         let is_suspended = |it: &Replica| it.role == ReplicaRole::Away && state.is_up(it.node);
-        if absence.is_none_or(|absence| absence.writes_alone) || planted(Mutation::AloneUnrecorded) {
+        if absence.is_none_or(Absence::acknowledges_alone) || planted(Mutation::AloneUnrecorded) {
             Self::Publishes
+        } else if absence.is_some_and(|absence| absence.writes_alone) {
+            Self::PublishesUnacknowledged
         } else if entry.replicas.iter().any(is_suspended) && state.data_members() > 2 {
             Self::Waits
         } else {
@@ -103,7 +107,7 @@ fn followers(state: &ClusterState, primary: NodeId, partition: Partition) -> Vec
 }
 
 /// Returns the nodes from which the primary must fetch the end of its log: all that were syncing before it
-/// registered, if it was the last in-sync replica then and does not sync every write (R5).
+/// registered, if it was the last in-sync replica then and may have lost unsynced writes (R5).
 fn tails(state: &ClusterState, primary: NodeId, partition: Partition) -> Vec<NodeId> {
     let (Some(member), Some(entry)) = (state.member(primary), state.partition(partition)) else {
         return Vec::new();

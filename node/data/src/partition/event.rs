@@ -59,6 +59,9 @@ pub(crate) enum PrimaryEvent<A> {
     Recovered(RecoveryStep),
     /// A step of the recovery failed.
     RecoveryFailed { step: RecoveryStep, failure: StepFailure, now_ms: u64 },
+    /// Writes may build on the last ones of the former primary. `is_shared`: a follower has these; otherwise
+    /// the committed state shows that none needs to.
+    TailSettled { is_shared: bool },
     /// The committed state names another node as the next primary.
     HandOverDue { now_ms: u64 },
     /// A time that [`PrimaryAction::Wake`](super::PrimaryAction::Wake) named is reached.

@@ -24,7 +24,7 @@ use super::version::{SEQUENCE_MAX, version};
 use crate::kv::collection::InnerPages;
 use crate::kv::{
     Action, At, Condition, Effect, Entry, Event, EventClasses, ExpiryPolicy, Failure, Functions, KeyEvent,
-    Operation, Outcome, Stamped, Step, Transaction, TwoPhase, evaluate, events, paged,
+    Operation, Outcome, Purpose, Stamped, Step, Transaction, TwoPhase, evaluate, events, paged,
 };
 use crate::mutation::{Mutation, planted};
 
@@ -294,9 +294,15 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         reply: R,
     ) -> Executed<R, N::Damage> {
         let Operation { key, action } = operation;
+        self.set_followers_min(node.followers_min());
         let decided = match self.decide_any(node, now, operation) {
             Ok(decided) => decided,
-            Err(stopped) => return stopped.into_executed(reply),
+            Err(stopped) => {
+                if matches!(stopped, Stopped::Locked) {
+                    self.note_reader();
+                }
+                return stopped.into_executed(reply);
+            }
         };
         let Decided { result, records, saw_pending, events, time_ms } = decided;
         let (waiter, time_ms) = (Waiter { result, reply, events }, time_ms.or(self.next_time_ms(now)));
@@ -314,7 +320,10 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
                 _ => self.wait_for_newest(key, waiter),
             };
             return match waits {
-                Ok(()) => Executed::Ordered,
+                Ok(()) => {
+                    self.note_reader();
+                    Executed::Ordered
+                }
                 Err(Waiter { result, reply, .. }) => Executed::Done(result, reply),
             };
         }
@@ -362,7 +371,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             return self.admit_write((node, now), action, &decided.records).map(|()| decided);
         }
         self.check_locks(operation)?;
-        let decided = match action {
+        let mut decided = match action {
             Action::Transaction(transaction) => {
                 self.decide_transaction(node, now, *partition, transaction)?
             }
@@ -370,6 +379,11 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             _ if is_internal(key) => return Err(Stopped::Failed(reserved())),
             action => self.decide(node, now, key, action)?,
         };
+        if self.pauses_upkeep() && !action.writes() {
+            // Cluster time has passed the expiry for every later primary, too.
+            decided.records.clear();
+            decided.events.clear();
+        }
         self.admit_write((node, now), action, &decided.records)?;
         // A read writes a tombstone if it finds its key expired.
         if self.may_write(&decided.records) { Ok(decided) } else { Err(Stopped::Locked) }
@@ -386,7 +400,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         }
         if action.writes() {
             node.check_in_flight(action)?;
-            if self.followers().len() < node.followers_min() && self.is_new_write(action) {
+            if self.lacks_followers() && self.is_new_write(action) {
                 return Err(Failure::no_replicas());
             }
         }
@@ -402,6 +416,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
     /// Returns whether an action that writes begins a change of a client, rather than ending one.
     fn is_new_write(&self, action: &Action) -> bool {
         match action {
+            Action::Once(once) if once.purpose == Purpose::Expire => self.pauses_upkeep(),
             Action::Once(once) => once.transaction().is_some_and(Transaction::writes),
             Action::TwoPhase(
                 id,
@@ -410,7 +425,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
                 | TwoPhase::PrepareAt { share, .. }
                 | TwoPhase::Commit { share, .. }
                 | TwoPhase::CommitAt { share, .. },
-            ) => self.locks.is_locked(*id) && !share.writes.is_empty(),
+            ) => self.locks.is_locked(*id) && (!share.writes.is_empty() || self.pauses_upkeep()),
             Action::TwoPhase(..) => false,
             _ => true,
         }
@@ -448,6 +463,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             Ok((effect, outcome)) => (effect, Ok(outcome)),
             Err(error) => (Effect::Nothing, Err(Failure::Action(error))),
         };
+        let expired = expired && (action.writes() || !self.pauses_upkeep());
         if expired && effect == Effect::Nothing && !planted(Mutation::HideExpired) {
             // Only the primary expires a key, and answers "absent" after the tombstone is published (rule
             // R13).
@@ -607,6 +623,15 @@ pub(crate) fn record(key: Bytes, effect: Effect) -> Record {
 pub(super) fn reserved() -> Failure {
     Failure::Refused(
         "keys that begin with \\0caskade: are reserved for the nodes; nothing was done; use another key"
+            .to_owned(),
+    )
+}
+
+/// Returns the answer about an earlier write that may have fewer copies than the setting demands.
+pub(super) fn unconfirmed() -> Failure {
+    Failure::Unknown(
+        "fewer nodes have this write than min_replicas_to_write demands; it may or may not have been \
+         applied; read the key to find out"
             .to_owned(),
     )
 }

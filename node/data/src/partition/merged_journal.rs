@@ -1,8 +1,7 @@
 //! The journal of transactions in a merge by value. Pure.
 //!
-//! A vote may be an acknowledged write, and the journals that would prove that may be lost or not merged yet.
-//! So a vote is merged key by key, like the records of any write of unknown outcome. The two journals are
-//! then united, because other partitions still ask for their votes, notes and decisions.
+//! A merge judges the writes of a vote key by key, like any other records. The two journals are united,
+//! because other partitions still ask for their votes, notes and decisions.
 //!
 //! A share has only the pages that it changes. On another state of its collection it would leave a head whose
 //! other pages do not fit. So a share stays in a journal only while its keys are as they were.
@@ -102,6 +101,48 @@ pub(crate) fn without_writes(journal: &mut Record, is_stale: impl Fn(&Bytes) -> 
         journal.value = locks.journal(partition_of(&journal.key), Urgency::Now).value;
     }
     removed
+}
+
+/// One vote of a journal.
+pub(crate) struct Vote {
+    held: Held,
+    /// The journal's record.
+    journal: Record,
+}
+
+/// Returns the votes of a journal.
+pub(crate) fn votes_in(journal: &Record) -> Vec<Vote> {
+    let held = locks_in(journal).map_or_else(Vec::new, |locks| locks.held);
+    let votes = held.into_iter().filter(|held| held.stage.is_of_votes() && held.stage.share().is_some());
+    votes.map(|held| Vote { held, journal: journal.clone() }).collect()
+}
+
+impl Vote {
+    /// Returns its writes, pages included, as records of the journal's version.
+    pub(crate) fn records(&self) -> Vec<Record> {
+        let records = self.held.stage.share().into_iter().flat_map(records_of);
+        records.map(|record| Record { version: self.journal.version, ..record }).collect()
+    }
+
+    /// Returns whether a journal has its transaction, at any stage.
+    pub(crate) fn is_in(&self, journal: &Record) -> bool {
+        locks_in(journal).is_some_and(|locks| locks.stage(self.held.id).is_some())
+    }
+
+    /// Returns a journal that has only this vote, with these records as its writes.
+    pub(crate) fn journal_with(&self, records: Vec<Record>) -> Record {
+        let effect = |Record { key, value, user_flags, expiry_ms, .. }| {
+            (key, value.map_or(Effect::Remove, |value| Effect::Write { value, user_flags, expiry_ms }))
+        };
+        let mut held = self.held.clone();
+        if let Some(share) = share_of(&mut held.stage) {
+            *share = Share { writes: records.into_iter().map(effect).collect(), events: Vec::new() };
+        }
+        let mut locks = Locks::default();
+        locks.held.push(held);
+        let value = locks.journal(partition_of(&self.journal.key), Urgency::Now).value;
+        Record { value, ..self.journal.clone() }
+    }
 }
 
 /// Takes the writes out of a journal's votes, pages included. Returns them as records of the journal's

@@ -23,6 +23,7 @@
 
 mod action;
 mod assignment;
+mod bugs;
 mod capacity;
 mod cut;
 mod doubt;
@@ -58,6 +59,7 @@ mod waiters;
 
 pub(crate) use action::{PrimaryAction, ReplicaAction, Writes};
 pub(crate) use assignment::Assignment;
+pub use bugs::DataBug;
 pub(crate) use capacity::{
     Census, Denial, Evicted, Gate, OLDEST, RANKS, READ, Rank, Threshold, Unseen, Victim, WRITTEN, Wanted,
     shifted,
@@ -77,8 +79,8 @@ pub(crate) use look::{Look, Looks, Seen};
 #[cfg(test)]
 pub(crate) use merged_journal::journal_with_vote;
 pub(crate) use merged_journal::{
-    keys_of_paged_shares, keys_of_shares, keys_of_staged_shares, locked_keys, open_transactions, take_paged,
-    take_voted, united, without_writes,
+    Vote, keys_of_paged_shares, keys_of_shares, keys_of_staged_shares, locked_keys, open_transactions,
+    take_paged, take_voted, united, votes_in, without_writes,
 };
 pub(crate) use need::{KeptRoom, Need};
 pub(crate) use origin::{Origin, position_of_share};

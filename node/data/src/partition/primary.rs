@@ -18,6 +18,7 @@ use caskade_engine::replicated::prefetch_to_write;
 use caskade_engine::spaces::{Space, space_of};
 use smallvec::smallvec;
 
+use self::alone::CopyRule;
 use super::action::{self, PrimaryAction, Writes};
 use super::assignment::Alone;
 use super::capacity::Usage;
@@ -67,9 +68,7 @@ pub(crate) struct Primary<A, W, D> {
     /// Replicas whose own writes are not merged yet. A write sent to one would replace the only copy of an
     /// acknowledged write there, while this node may still lose the new one.
     unmerged: Vec<AssignedFollower>,
-    alone: Alone,
-    /// Number of the rounds of maintenance that have found a write waiting for a first follower.
-    rounds_alone: u8,
+    rule: CopyRule,
     /// The sequence that was published at the last clean mark.
     marked: u64,
     pending: VecDeque<Pending<A, W>>,
@@ -108,14 +107,13 @@ impl<A, W, D> Primary<A, W, D> {
         Self {
             term,
             phase: if recovery.is_some() { Phase::Recovering } else { Phase::Serving },
+            rule: CopyRule::new(recovery.as_ref().is_some_and(Recovery::awaits_start)),
             recovery,
             hand_over_ms: None,
             empties: None,
             settled: false,
             followers: Vec::new(),
             unmerged: Vec::new(),
-            alone: Alone::Publishes,
-            rounds_alone: 0,
             marked: 0,
             pending: VecDeque::new(),
             filter: None,
@@ -442,6 +440,7 @@ impl<A, W, D> Primary<A, W, D> {
             PrimaryEvent::RecoveryFailed { step, failure, now_ms } => {
                 self.on_recovery_failed(step, failure, now_ms);
             }
+            PrimaryEvent::TailSettled { is_shared } => self.on_tail_settled(is_shared),
             PrimaryEvent::HandOverDue { now_ms } => self.hand_over(now_ms),
             PrimaryEvent::Tick { now_ms } => self.on_tick(now_ms),
         }
@@ -507,6 +506,7 @@ impl<A, W, D> Primary<A, W, D> {
     /// to be merged.
     fn assign(&mut self, copies: Vec<AssignedFollower>) {
         let mut former = std::mem::take(&mut self.followers);
+        let former_count = former.len();
         self.unmerged.clear();
         for copy in copies {
             match former.iter_mut().position(|follower| follower.stays(&copy)) {
@@ -517,6 +517,7 @@ impl<A, W, D> Primary<A, W, D> {
                 None => self.follow(copy),
             }
         }
+        self.follow_count(former_count);
     }
 
     /// Adds a follower. Its session starts at the last published write: the copy brings it all earlier
@@ -651,6 +652,7 @@ impl<A, W, D> Primary<A, W, D> {
             && let Some(pending) = self.pending.pop_front()
         {
             self.published = pending.last;
+            self.note_published();
             if let Some(usage) = &mut self.usage {
                 usage.note_published(&pending.records);
             }

@@ -10,7 +10,7 @@ use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{is_internal, is_receipt};
 use serde::{Deserialize, Serialize};
 
-use super::execute::{Conditions, Decided, Stopped, Surroundings, Waiter, record, reserved};
+use super::execute::{Conditions, Decided, Stopped, Surroundings, Waiter, record, reserved, unconfirmed};
 use super::primary::Primary;
 use super::transaction::{BATCH_BYTES_MAX, SENT_BYTES_MAX, TOO_MUCH, batch_bytes, refused};
 use crate::id::Partition;
@@ -145,6 +145,9 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             Purpose::Expire => return nothing(Outcome::Unmet),
             _ if is_taken => return nothing(Outcome::Unmet),
             Purpose::Execute { .. } if stored.number == once.number && !planted(Mutation::IgnoreReceipt) => {
+                if !self.confirms_earlier_writes() {
+                    return Err(unconfirmed().into());
+                }
                 return nothing(stored.outcome.unwrap_or(Outcome::Unmet));
             }
             Purpose::Execute { .. } if now.cluster_ms > once.until_ms => return nothing(Outcome::Unmet),

@@ -81,6 +81,11 @@ impl Recovery {
         !self.tails.is_empty() || self.awaits_start
     }
 
+    /// Returns whether the start of the term is still to be committed.
+    pub(super) fn awaits_start(&self) -> bool {
+        self.awaits_start
+    }
+
     /// Returns whether appends of this node's former roles are pending.
     pub(super) fn is_appending(&self) -> bool {
         self.appending

@@ -115,7 +115,13 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         partition: Partition,
     ) -> Option<()> {
         let has_place = self.pending_len() < now.pending_max && self.last() + RECORDS_MAX < SEQUENCE_MAX;
-        if self.phase() != Phase::Serving || !now.leased || now.is_paused || !has_place {
+        self.set_followers_min(node.followers_min());
+        if self.phase() != Phase::Serving
+            || !now.leased
+            || now.is_paused
+            || !has_place
+            || self.pauses_upkeep()
+        {
             return None;
         }
         // The write frees more than it adds, so a disk below its minimum takes it.

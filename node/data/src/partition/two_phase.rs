@@ -15,7 +15,7 @@ use caskade_engine::Record;
 use caskade_engine::replicated::Urgency;
 use caskade_engine::spaces::is_internal;
 
-use super::execute::{Conditions, Decided, Stopped, Surroundings, Unknown, Waiter, record};
+use super::execute::{Conditions, Decided, Stopped, Surroundings, Unknown, Waiter, record, unconfirmed};
 use super::locks::{Held, Stage, UNFINISHED_MS, journal_key};
 use super::pending::Records;
 use super::primary::{Phase, Primary};
@@ -109,6 +109,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         (id, message): (TransactionId, &TwoPhase),
     ) -> Result<Decided, Stopped<N::Damage>> {
         match message {
+            _ if self.withholds_outcome(id, message) => Err(unconfirmed().into()),
             TwoPhase::Lock { .. } | TwoPhase::Acquire { .. } | TwoPhase::Hide { .. } => {
                 self.lock(node, now, id, message)
             }
@@ -162,12 +163,26 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             TwoPhase::Finish { committed: false } => Ok(self.unlock(partition, id)),
             TwoPhase::Poll => Ok(self.poll(partition, id)),
             TwoPhase::Resolve { .. } if matches!(self.locks.stage(id), Some(Stage::Deciding { .. })) => {
+                self.note_reader();
                 Ok(Decided::of(Outcome::Absent, Vec::new()))
             }
             TwoPhase::Resolve { keys } => self.resolve(node, partition, id, keys),
             TwoPhase::Abort => self.resolve(node, partition, id, &self.keys_in_doubt(id)),
             TwoPhase::Forget => Ok(self.forget(id, now.now_ms)),
         }
+    }
+
+    /// Returns whether an entry node asks for an outcome that its client must not get, for lack of copies.
+    fn withholds_outcome(&self, id: TransactionId, message: &TwoPhase) -> bool {
+        if !matches!(message, TwoPhase::Abort | TwoPhase::Resolve { .. }) {
+            return false;
+        }
+        let is_abort = matches!(message, TwoPhase::Abort);
+        let is_of_entry_node = match self.locks.stage(id) {
+            Some(Stage::Committed { participants, .. }) => is_abort || participants.is_empty(),
+            _ => is_abort && self.lacks_followers(),
+        };
+        is_of_entry_node && !self.confirms_earlier_writes()
     }
 
     fn forget(&mut self, id: TransactionId, now_ms: u64) -> Decided {
@@ -315,7 +330,13 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             return Some(Err(damaged));
         }
         Some(match self.read_locks(node, now, partition) {
-            Ok(()) | Err(Stopped::Locked) => Ok(self.locks.await_shares()),
+            Ok(()) | Err(Stopped::Locked) => {
+                let open = self.locks.await_shares();
+                if !open.is_empty() {
+                    self.note_reader();
+                }
+                Ok(open)
+            }
             Err(Stopped::Damaged(_, damage)) => Err(Unknown::Damaged(damage)),
             Err(Stopped::Cold(_)) => Err(Unknown::Cold),
             Err(Stopped::Failed(failure)) => Err(Unknown::Lost(failure)),
@@ -330,7 +351,11 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         now: &Conditions,
         partition: Partition,
     ) -> Vec<(TransactionId, Unfinished)> {
-        if self.phase() != Phase::Serving || !now.leased || !self.has_transactions() {
+        if self.phase() != Phase::Serving
+            || !now.leased
+            || !self.has_transactions()
+            || self.pauses_transactions()
+        {
             return Vec::new();
         }
         // A damaged journal is restored when the next operation needs it.

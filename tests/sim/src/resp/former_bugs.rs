@@ -1,4 +1,4 @@
-//! A scene for each bug that a random seed has found.
+//! A scene for each bug that a random seed or a trial has found.
 //!
 //! A seed meets its bug by chance, and stops doing so when the node's timing changes. A scene causes each
 //! fault at the state that it needs, so any seed plays it. Each bug can be planted again, and its scene must
@@ -6,11 +6,15 @@
 
 mod cluster;
 mod history;
+mod lone_writes;
+mod recoveries;
 mod replication;
 mod requests;
 mod standby;
 
+use caskade_node::cluster::bugs::ClusterBug;
 use caskade_node::data::DataBug;
+use caskade_node::member::MemberBug;
 use caskade_node::mutation::Mutation;
 use caskade_transfer::bugs::TransferBug;
 use futures::future::LocalBoxFuture;
@@ -57,7 +61,16 @@ pub const FORMER_BUGS: &[FormerBug] = former_bugs! {
     DataBug::ListsWithoutState => requests::new_node_lists_another_database,
     DataBug::DatesByGuess => requests::rebooted_node_with_a_wrong_clock_dies_at_a_pop,
     DataBug::NewMemberMissesSilently => requests::node_publishes_before_it_knows_a_new_member,
+    DataBug::ConfirmsLoneWrite => lone_writes::follower_dies_before_scripts,
+    DataBug::UpkeepWritesAlone => lone_writes::upkeep_is_due_while_the_follower_is_away,
+    DataBug::ReadersAwaitFollower => lone_writes::follower_dies_amid_transactions,
+    DataBug::InSyncBeforeSync => recoveries::new_copy_loses_power_while_its_source_is_away,
+    MemberBug::WeakStoreIsSuspect => recoveries::weak_disk_is_lost_while_a_node_is_away,
+    DataBug::MergeAppliesVotes => recoveries::refused_vote_meets_a_give_up,
+    ClusterBug::FormerPrimaryStays => recoveries::leaving_node_dies_before_its_hand_overs,
+    MemberBug::CopyTakesPlace => recoveries::copy_starts_while_its_original_is_down,
     TransferBug::FinishPastHeldWriters => standby::move_holds_the_writers_during_finish,
+    TransferBug::PushesIdleTombstones => standby::database_moves_and_returns_between_two_pulls,
     TransferBug::NewPasswordAtRetry => standby::answer_to_the_creation_of_the_user_is_lost,
 };
 

@@ -30,6 +30,7 @@ fn copies_of_running_nodes_stop_and_become_a_separate_cluster_with_their_own_sec
     with_cluster(Builder::new(3), LIMIT, async |cluster| {
         let copied = Written::first(cluster).await?;
         let mut staging = clone_of(cluster).await?;
+        let mut unseen = clone_of(cluster).await?;
         let mut written = Written(copied.0.clone());
         written.change(cluster).await?;
         for index in 0..3 {
@@ -43,6 +44,14 @@ fn copies_of_running_nodes_stop_and_become_a_separate_cluster_with_their_own_sec
         cluster.node_mut(2)?.stop().await?;
         staging.node_mut(2)?.spawn()?;
         let reason = staging.node_mut(2)?.wait_end(SOON).await?.refusal()?;
+        ensure!(reason.contains("has found the original node") && reason.contains("copy.kept"), "{reason}");
+        // These copies have never met their originals, and their list names only each other.
+        unseen.nodes_mut().iter_mut().try_for_each(|node| node.spawn())?;
+        let reason = unseen.node_mut(2)?.wait_end(SOON).await?.refusal()?;
+        ensure!(reason.contains("knows a newer directory") && reason.contains("--bootstrap"), "{reason}");
+        unseen.node_mut(2)?.set_bootstrap(None);
+        unseen.node_mut(2)?.spawn()?;
+        let reason = unseen.node_mut(2)?.wait_end(SOON).await?.refusal()?;
         ensure!(reason.contains("knows a newer directory"), "{reason}");
 
         std::fs::write(staging.secret_file(), "the secret of the staging cluster")?;

@@ -50,6 +50,7 @@ pub(super) async fn write_all(
     for written in each_partition(addr, "restore", routers, write).await? {
         all.add(written.keys, written.keys + written.left_out);
     }
+    crate::durable::sync_cluster(addr).await?;
     Ok(all)
 }
 

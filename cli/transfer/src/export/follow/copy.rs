@@ -22,6 +22,7 @@ use caskade_kv::collection::{Source, name_of};
 use parking_lot::Mutex;
 
 use self::former::Formers;
+use crate::bugs::TransferBug;
 use crate::client::info::Size;
 use crate::clock::ServerClock;
 use crate::collections::names::{Key, number_of};
@@ -297,6 +298,11 @@ impl Mirror for LocalCopy {
             self.keep_former(&record.key, Some(record))?;
             // Pages need no note: each change of a collection rewrites its head.
             let Some(key) = Key::of(&self.databases, &record.key) else { continue };
+            // The target never had this key. After a move, its tombstone may be in another database.
+            let removes_nothing = record.value.is_none() && !self.store.is_live(&record.key);
+            if removes_nothing && !TransferBug::PushesIdleTombstones.is_planted() {
+                continue;
+            }
             let mut noted = self.noted.lock();
             noted.changes.note(key.database, &key.name);
             if let Some(clock) = noted.watch_clock.filter(|_| noted.awaits_write(key.database))

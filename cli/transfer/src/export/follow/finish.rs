@@ -192,6 +192,9 @@ impl Standby {
         ensure!(is_same, "{target} has restarted or was replaced, and may have lost keys; repeat --finish");
         let mut notes = self.copy_functions(moment).await?;
         let is_cluster = self.state.target.is_cluster();
+        if is_cluster {
+            crate::durable::sync_cluster(target).await?;
+        }
         self.state.phase = Phase::Promote;
         self.directory.save(&self.state)?;
         if self.state.password.is_some() {

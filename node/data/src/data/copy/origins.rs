@@ -266,7 +266,7 @@ impl Origins {
                 .chain(next.is_none().then(|| last.clone()));
             let tombstones = Vec::from_iter(keys.map(|key| record(key, Effect::Remove)));
             let order = |primary: &mut PrimaryState| {
-                if expects_copy(&shared.state(), partition, None) {
+                if expects_copy(&shared.state(), partition, None) || primary.pauses_upkeep() {
                     return Err(CopyError::Void);
                 }
                 self.transfers.order(primary, tombstones.clone());

@@ -14,9 +14,11 @@
 //! A key that the replica lacks is deleted if the replica has dropped its tombstone ([`super::forgotten`]).
 //!
 //! A collection is judged by its head, and taken with all its pages or not at all ([`super::restage`]). The
-//! votes in the replica's journal count as writes, and its transactions are added to this node's journal.
+//! transactions in the replica's journal are added to this node's; for their votes see [`votes`].
 //!
 //! The merge can be repeated from any point: a record ordered before is found equal, or is the newest one.
+
+mod votes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,7 +36,7 @@ use super::journals::OwnJournal;
 use super::listing::{Stretch, scattered};
 use super::open_pops::OpenPops;
 use super::origins::Origins;
-use super::restage::{has_same_content, head_of, records_for};
+use super::restage::{Staged, has_same_content, head_of, records_for};
 use super::transfer::{CopyError, POSITIONS_PER_ASK, Transfer, Transfers};
 use crate::cluster::events::Severity;
 use crate::cluster::state::{ClusterState, OlderGeneration};
@@ -48,7 +50,7 @@ use crate::id::{NodeId, Partition, Term};
 use crate::mutation::{Mutation, planted};
 use crate::partition::{
     Doubt, Origin, PrimaryEvent, SEQUENCE_MAX, is_journal, is_slot, journal_key, keys_of_paged_shares,
-    keys_of_shares, keys_of_staged_shares, locked_keys, record, take_voted, united, version, without_writes,
+    keys_of_shares, keys_of_staged_shares, locked_keys, record, united, version, without_writes,
 };
 
 /// Upper bound of the keys in conflict that the event names.
@@ -67,6 +69,8 @@ struct Rejoined {
     deleted: u64,
     conflicts: u64,
     named: Vec<String>,
+    /// The keys that a takeover has given the writes of undecided votes.
+    undecided: votes::UndecidedKeys,
     /// Number of the collections of which the node lacks pages.
     incomplete: u64,
     /// The node returns from another branch of the log. Versions of two branches do not show every conflict.
@@ -223,6 +227,7 @@ impl Rejoiner {
         if !planted(Mutation::ReconcileOlderGeneration) {
             let _turn = self.turns[usize::from(partition)].lock().await;
             self.merge_unseen(transfer, &unmerged).await?;
+            self.transfers.sync_taken().await?;
         }
         let merged = PrimaryEvent::Merged { node };
         self.cells.with_primary(partition, term, |primary| primary.on_event(merged)).ok_or(CopyError::Void)
@@ -486,10 +491,17 @@ impl Rejoiner {
                 let (records, done) = self.transfers.records(merge.transfer, left).await?;
                 for mut record in records {
                     if is_journal(&record.key) {
+                        if self.has_outlived(merge, &record).await? {
+                            continue;
+                        }
                         record = self.transfers.whole_journal(merge.transfer, record).await?;
-                        voted = self.merge_votes(merge, &mut record).await?;
-                        // The shares that are left are newer than the replica's records of their keys.
-                        prepared = keys_of_shares(&record, |_| true);
+                        if self.is_takeover(merge) {
+                            voted = self.decide_votes(merge, &mut record).await?;
+                        } else {
+                            prepared = self.keep_votes(merge, &mut record).await?;
+                        }
+                        // The shares that stay are newer than the replica's records of their keys.
+                        prepared.extend(keys_of_shares(&record, |_| true));
                         for key in &prepared {
                             merge.open.remove(key);
                         }
@@ -519,18 +531,27 @@ impl Rejoiner {
         Ok(voted)
     }
 
-    /// Takes the writes out of the votes in the replica's journal, and merges them. Returns the keys whose
-    /// records they supersede.
-    async fn merge_votes(&self, merge: &Merge, journal: &mut Record) -> Result<BTreeSet<Bytes>, CopyError> {
-        let (pages, writes): (Vec<_>, Vec<_>) =
-            take_voted(journal).into_iter().partition(|record| is_internal(&record.key));
-        let mut voted = BTreeSet::new();
-        for write in writes {
-            if self.merge_record(merge, &write, &pages).await? != Verdict::Incomplete {
-                voted.insert(write.key);
-            }
+    /// Copies the pages of a head that is to be merged. `voted`: the pages in the replica's votes. Returns
+    /// the verdict instead if the record is a head with pages, and is not taken.
+    async fn stage(
+        &self,
+        merge: &Merge,
+        theirs: &Record,
+        voted: &[Record],
+    ) -> Result<Result<Option<Staged>, Verdict>, CopyError> {
+        let transfer = merge.transfer;
+        self.transfers.warm(std::slice::from_ref(&theirs.key)).await;
+        let head = head_of(theirs).filter(|_| !planted(Mutation::MergePages));
+        let Some((head, paging)) = head.as_ref().and_then(|head| Some((head, head.paging.as_ref()?))) else {
+            return Ok(Ok(None));
+        };
+        let verdict =
+            self.transfers.when_room(transfer, 1, |primary| self.decide(merge, primary, theirs)).await?;
+        if verdict != Verdict::Write {
+            return Ok(Err(verdict));
         }
-        Ok(voted)
+        let staged = self.transfers.restage(transfer, &theirs.key, (head, paging), voted).await?;
+        Ok(staged.map(Some).ok_or(Verdict::Incomplete))
     }
 
     /// Merges one record. `voted`: the pages in the replica's votes.
@@ -540,28 +561,17 @@ impl Rejoiner {
         theirs: &Record,
         voted: &[Record],
     ) -> Result<Verdict, CopyError> {
-        let transfer = merge.transfer;
-        self.transfers.warm(std::slice::from_ref(&theirs.key)).await;
         let note = |verdict| {
             self.note_merged(merge, verdict, &theirs.key, theirs.value.is_some());
             verdict
         };
-        let decide = |primary: &mut PrimaryState| self.decide(merge, primary, theirs);
-        let mut staged = None;
-        if let Some(head) = head_of(theirs).filter(|_| !planted(Mutation::MergePages))
-            && let Some(paging) = &head.paging
-        {
-            let verdict = self.transfers.when_room(transfer, 1, decide).await?;
-            if verdict == Verdict::Write {
-                staged = self.transfers.restage(transfer, &theirs.key, (&head, paging), voted).await?;
-            }
-            if staged.is_none() {
-                return Ok(note(if verdict == Verdict::Write { Verdict::Incomplete } else { verdict }));
-            }
-        }
+        let staged = match self.stage(merge, theirs, voted).await? {
+            Ok(staged) => staged,
+            Err(verdict) => return Ok(note(verdict)),
+        };
         // Decided again: a client may have written the key while its pages were copied.
         let write = |primary: &mut PrimaryState| {
-            let verdict = decide(primary)?;
+            let verdict = self.decide(merge, primary, theirs)?;
             if verdict != Verdict::Write {
                 return Ok(verdict);
             }
@@ -571,7 +581,7 @@ impl Rejoiner {
             self.order(merge, primary, records, theirs)?;
             Ok(verdict)
         };
-        self.transfers.when_room(transfer, KEY_RECORDS, write).await.map(note)
+        self.transfers.when_room(merge.transfer, KEY_RECORDS, write).await.map(note)
     }
 
     /// Adds the transactions of the replica's journal to this node's, without the writes of changed keys.
@@ -637,7 +647,8 @@ impl Rejoiner {
         let done: Vec<(NodeId, Rejoined)> =
             self.merged.lock().extract_if(.., |node, _| !waits(*node)).collect();
         for (node, merged) in done {
-            let Rejoined { written, deleted, conflicts, named, incomplete, of_branch, .. } = merged;
+            let Rejoined { written, deleted, conflicts, named, undecided, incomplete, of_branch, .. } =
+                merged;
             let (source, at_least, kept) = if of_branch {
                 ("another branch of the topology log", "at least ", "surviving branch")
             } else {
@@ -662,7 +673,7 @@ impl Rejoiner {
                      them (their keys are in this node's log); another returned node may have them whole"
                 ));
             }
-            self.shared.report(Severity::Warning, node, message);
+            self.shared.report(Severity::Warning, node, message + &undecided.text());
         }
     }
 }

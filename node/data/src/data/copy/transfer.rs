@@ -199,6 +199,14 @@ impl Transfers {
         await_digest(digest).await.map(drop)
     }
 
+    /// Makes the records that this node has taken from other copies durable, whatever its `sync` is.
+    pub(crate) async fn sync_taken(&self) -> Result<(), CopyError> {
+        match self.shared.sync_store().await {
+            true => Ok(()),
+            false => Err(CopyError::Refused("this store failed to sync".to_owned())),
+        }
+    }
+
     /// Fetches the replica's records at the first of these positions; also returns the number of those
     /// positions.
     pub(crate) async fn records(

@@ -10,10 +10,10 @@ use caskade_engine::slots::partition_of;
 use caskade_engine::{AppendError, Record};
 
 use super::{AT_ONCE, LookBack, Period, known_ms};
-use crate::data::bugs::DataBug;
 use crate::data::message::{BulkAnswer, InheritStep};
 use crate::id::Partition;
 use crate::net::{Responder, wire};
+use crate::partition::DataBug;
 use crate::partition::records_bytes;
 
 /// Time after [`InheritStep::Doubt`] within which the primary orders its write: it waits no longer for the

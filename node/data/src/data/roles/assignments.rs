@@ -163,7 +163,7 @@ impl Roles {
 
     /// Returns the standing of this node's copies by a state, and by the store where that is ahead.
     pub(crate) fn standing_in(&self, state: &ClusterState) -> Option<Standing> {
-        let mut standing = state.standing(self.shared.node)?;
+        let mut standing = state.standing(self.shared.node)?.under(self.shared.engine.sync_policy());
         for (partition, assigned) in (0..).zip(self.assignments.epochs.lock().iter()) {
             standing.add_newer(
                 partition,

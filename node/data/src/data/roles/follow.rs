@@ -107,7 +107,9 @@ impl Roles {
             all_partitions().collect()
         };
         let absences = state.absences();
-        let writes_alone = |of: &Absences, partition: Partition| of.of(partition).map(|it| it.writes_alone);
+        let writes_alone = |of: &Absences, partition: Partition| {
+            of.of(partition).map(|it| (it.writes_alone, it.acknowledges_alone()))
+        };
         changed.extend(
             all_partitions().filter(|it| writes_alone(&absences, *it) != writes_alone(&former.absences, *it)),
         );
@@ -158,11 +160,7 @@ impl Roles {
             };
             if let Role::Primary(primary) = role {
                 self.shared.redundancy.confirm(partition, primary.confirmed());
-                if let Assignment::Primary { followers, .. } = &assignment
-                    && followers.len() < self.shared.redundancy.followers_min().min(primary.followers().len())
-                {
-                    primary.abandon_waiters();
-                }
+                primary.set_followers_min(self.shared.redundancy.followers_min());
             }
             let sessions = || self.cells.session_range();
             let Some(mut former) = role.assign(assignment, copy, sessions) else { return };
@@ -170,6 +168,7 @@ impl Roles {
             self.shared.listeners.report_partition(partition);
             self.cells.perform(partition, &mut former);
             if let Role::Primary(primary) = role {
+                primary.set_followers_min(self.shared.redundancy.followers_min());
                 self.shared.damage.begin_term(partition, primary.term());
             }
         });

@@ -64,6 +64,9 @@ impl Roles {
     }
 
     fn is_settled(&self, partition: Partition, term: Term) -> bool {
-        self.cells.with_primary(partition, term, |primary| primary.pending_len()).unwrap_or(0) == 0
+        // Writes that wait for a follower have no client any more.
+        self.cells
+            .with_primary(partition, term, |it| it.pending_len() == 0 || it.pauses_upkeep())
+            .unwrap_or(true)
     }
 }

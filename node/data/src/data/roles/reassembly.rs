@@ -135,6 +135,7 @@ impl Roles {
             return Ok(Attempt::Costly);
         }
         newer.store_in_batches(reversals).await?;
-        newer.take_all().await.map(|()| Attempt::Complete)
+        newer.take_all().await?;
+        self.reconciler.transfers.sync_taken().await.map(|()| Attempt::Complete)
     }
 }

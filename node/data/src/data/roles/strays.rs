@@ -14,10 +14,10 @@ use super::fetch::Newer;
 use super::follow::Roles;
 use crate::cluster::absence::TermStart;
 use crate::cluster::state::Tail;
-use crate::data::bugs::DataBug;
 use crate::data::copy::CopyError;
 use crate::id::Partition;
 use crate::mutation::{Mutation, planted};
+use crate::partition::DataBug;
 use crate::partition::{first_reversal, reversal_version};
 
 /// Returns the index of the start that makes a version a stray.

@@ -2,7 +2,9 @@
 //!
 //! The new primary may be the only node with the last writes of the former one. Clients will read them, and
 //! get their receipts, so it first sends this *tail* to a follower. Then it commits with which records the
-//! term begins. Invariant: a primary that has not committed this has served nothing in its term.
+//! term begins. Invariants: a primary that has not committed this has served nothing in its term. It
+//! publishes no write until the committed state names a follower with the tail, or shows that it writes
+//! alone.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,14 +17,14 @@ use super::fetch::Newer;
 use super::follow::Roles;
 use super::tail::TailOfCollections;
 use crate::cluster::absence::Absence;
-use crate::cluster::state::{Change, PartitionState, Replica, ReplicaRef, Tail};
+use crate::cluster::state::{Change, PartitionState, PrimaryRef, Replica, ReplicaRef, Tail};
 use crate::data::copy::{CopyError, Transfer};
 use crate::id::{NodeId, Partition, Term};
 use crate::mutation::{Mutation, planted};
 use crate::partition::{Phase, PrimaryEvent, RecoveryStep};
 
 /// Time for which the clients wait for the tail to reach a follower. Then it is sent while the primary
-/// serves.
+/// serves reads.
 const TAIL_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Pause before the second attempt, and the longest one. A follower may not have followed the state yet.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
@@ -54,23 +56,23 @@ impl Roles {
         let mut sharing = start.share(tail).boxed();
         let shared =
             if start.expects_follower() { timeout(TAIL_WAIT_MAX, &mut sharing).await.ok() } else { None };
-        start.commit(tail, shared.flatten(), Absence::awaits_start).await;
+        start
+            .commit(
+                |primary| Change::BeginTerm { primary, tail, holder: shared.flatten() },
+                Absence::awaits_start,
+            )
+            .await;
         let recovered = PrimaryEvent::Recovered(RecoveryStep::BeginTerm);
         if self.cells.with_primary(partition, term, |primary| primary.on_event(recovered)).is_none() {
             return;
         }
         self.end_fetches(partition);
         let recording = async {
-            if shared.is_none()
-                && let Some(holder) = sharing.await
-            {
-                let deadline = Instant::now() + FETCH_PATIENCE;
-                let lacks_holder = |absence: &Absence, _: &PartitionState| {
-                    Instant::now() < deadline
-                        && absence.starts.last().is_some_and(|it| !it.holders.contains(&holder.node))
-                };
-                start.commit(tail, Some(holder), lacks_holder).await;
-            }
+            let holder = match shared {
+                Some(holder) => holder,
+                None => sharing.await,
+            };
+            start.release_writes(tail, holder).await;
         };
         join(recording, join_all(stand_ins.into_iter().map(|node| start.supersede_strays(node, tail)))).await;
     }
@@ -86,6 +88,15 @@ impl Start<'_> {
 
     fn is_primary(&self) -> bool {
         self.roles.cells.is_primary_in(self.partition, self.term)
+    }
+
+    /// Returns whether a write has waited for as long as a follower may delay it.
+    fn has_overdue_write(&self) -> bool {
+        let shared = &self.roles.shared;
+        let now_ms = shared.host.monotonic_ms();
+        let waited_ms =
+            self.roles.cells.with_primary(self.partition, self.term, |it| it.oldest_write_ms(now_ms));
+        waited_ms.is_some_and(|waited_ms| waited_ms >= shared.limits.replica_timeout_ms)
     }
 
     /// Returns whether the tail has no second copy, and a node could take one.
@@ -184,7 +195,7 @@ impl Start<'_> {
         newer.take_whole_keys(TailOfCollections::after_give_up(reversals)).await
     }
 
-    /// Returns a follower once it has the tail; `None` if that is not needed, or no longer.
+    /// Returns a follower once it has the tail; `None` if that is not needed, or not possible.
     async fn share(&self, tail: Tail) -> Option<ReplicaRef> {
         let Self { roles, partition, term } = *self;
         let mut pause = PAUSE_MIN;
@@ -219,6 +230,9 @@ impl Start<'_> {
                 match select_ok(sendings).await {
                     Ok((name, _)) => return Some(name),
                     Err(CopyError::TooMuch | CopyError::Damaged(_)) => return None,
+                    // A follower whose disk is low refuses copies, and must still get the deletions of
+                    // clients.
+                    Err(_) if self.has_overdue_write() => return None,
                     Err(error) => tracing::debug!(partition, %error, "cannot send the newest records yet"),
                 }
             }
@@ -232,11 +246,40 @@ impl Start<'_> {
         None
     }
 
-    /// Proposes the start for as long as `is_due` holds.
+    /// Lets the primary publish writes, once the committed state shows where their tail is.
+    async fn release_writes(&self, tail: Tail, holder: Option<ReplicaRef>) {
+        let Self { roles, partition, term } = *self;
+        let needs_holder = tail.after < tail.highest;
+        if let Some(named) = holder {
+            // The change is void if that follower has restarted. It has the tail all the same.
+            let deadline = Instant::now() + FETCH_PATIENCE;
+            let lacks_holder = |absence: &Absence, entry: &PartitionState| {
+                Instant::now() < deadline
+                    && !entry.is_in_sync(named.node)
+                    && absence.starts.last().is_some_and(|it| !it.holders.contains(&named.node))
+            };
+            self.commit(|primary| Change::BeginTerm { primary, tail, holder }, lacks_holder).await;
+        } else if needs_holder
+            && roles.shared.state().uses_protocol_6()
+            && !roles.shared.damage.is_in(partition)
+        {
+            let acknowledges_since_s = Some(roles.shared.time.now_ms() / 1000);
+            let is_unrecorded = |absence: &Absence, entry: &PartitionState| {
+                absence.alone_since_s.is_none() && entry.in_sync().count() == 1
+            };
+            self.commit(|primary| Change::PublishAlone { primary, acknowledges_since_s }, is_unrecorded)
+                .await;
+        }
+        let is_shared = holder.is_some() || !needs_holder;
+        roles.cells.with_primary(partition, term, |primary| {
+            primary.on_event(PrimaryEvent::TailSettled { is_shared })
+        });
+    }
+
+    /// Proposes a change for as long as `is_due` holds.
     async fn commit(
         &self,
-        tail: Tail,
-        holder: Option<ReplicaRef>,
+        change: impl Fn(PrimaryRef) -> Change,
         is_due: impl Fn(&Absence, &PartitionState) -> bool,
     ) {
         let Self { roles, partition, term } = *self;
@@ -244,7 +287,7 @@ impl Start<'_> {
             && self.is_primary()
             && let Some(primary) = roles.cells.primary_ref(partition, term)
         {
-            roles.shared.propose(Change::BeginTerm { primary, tail, holder });
+            roles.shared.propose(change(primary));
             roles.shared.progress.wait_until(COMMIT_TIMEOUT, || !self.holds(&is_due)).await;
         }
     }

@@ -8,10 +8,10 @@ use parking_lot::Mutex;
 
 use super::Shared;
 use crate::cluster::time::{ClusterClock, TimeRecord, TimeReport};
-use crate::data::bugs::DataBug;
 use crate::data::numbers::read_metadata;
 use crate::host::{Host, blocking};
 use crate::kv::Failure;
+use crate::partition::DataBug;
 
 /// Name of the engine's metadata entry with the record.
 const NAME: &str = "cluster-time";

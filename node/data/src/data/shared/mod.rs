@@ -22,6 +22,7 @@ mod progress;
 mod readers;
 mod redundancy;
 mod rolled_back;
+mod syncs;
 mod view;
 
 use std::collections::BTreeMap;
@@ -176,6 +177,7 @@ pub(crate) struct Shared {
     /// The lookup of the commands that are pure functions.
     pub(crate) functions: OnceLock<Functions>,
     proposals: Proposals,
+    syncs: syncs::Syncs,
 }
 
 impl Shared {
@@ -200,6 +202,7 @@ impl Shared {
             probations: Mutex::default(),
             damage: Damage::load(node, &engine, damage, &notices),
             redundancy: Redundancy::new(),
+            syncs: syncs::Syncs::default(),
             standing: load_standing(&engine),
             pause: Pause::default(),
             functions: OnceLock::new(),

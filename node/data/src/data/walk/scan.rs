@@ -14,11 +14,11 @@ use futures::stream::FuturesOrdered;
 
 use super::walker::{Reach, Walker};
 use crate::data::ask::damaged;
-use crate::data::bugs::DataBug;
 use crate::data::message::{Answer, Listing, Request};
 use crate::id::Partition;
 use crate::kv::collection::Kind;
 use crate::kv::{CURSOR_MAX, Failure, ScanPage};
+use crate::partition::DataBug;
 
 /// Bits of a SCAN cursor that hold the position within a partition. With the bits of the partition they are
 /// 53, the precision of a double: clients in JavaScript and PHP read cursors as doubles.

@@ -134,6 +134,7 @@ pub(super) fn show_action<W: Display>(
         PrimaryAction::HandOver => "hand-over".to_owned(),
         PrimaryAction::Recover(RecoveryStep::BeginTerm) => "begin-term".to_owned(),
         PrimaryAction::WriteAlone => "write-alone".to_owned(),
+        PrimaryAction::PublishAlone => "publish-alone".to_owned(),
         PrimaryAction::NoteProgress => "note-progress".to_owned(),
         PrimaryAction::Suspend(name) => format!("suspend {}", name_of(name.node)),
         PrimaryAction::MarkClean { up_to } => format!("mark-clean {}", show_version(*up_to)),
@@ -188,6 +189,7 @@ pub(super) fn event(name: &str, args: &mut ArgumentConsumer<'_>) -> Fallible<Pri
         "tail-fetched" => {
             PrimaryEvent::Recovered(RecoveryStep::FetchTail(node(&positional(args, "the node")?)?))
         }
+        "tail-shared" => PrimaryEvent::TailSettled { is_shared: true },
         "term-begun" => PrimaryEvent::Recovered(RecoveryStep::BeginTerm),
         "reconciled" => {
             PrimaryEvent::Recovered(RecoveryStep::Reconcile(node(&positional(args, "the node")?)?))

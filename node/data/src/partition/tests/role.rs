@@ -50,6 +50,10 @@ impl Runner for Trace {
                 let (key, value) = args.next_key().ok_or("a pair is missing")?;
                 primary.order(vec![record(key, value)], 0, None, waiter);
             }
+            ("demand", Role::Primary(primary)) => {
+                primary.set_followers_min(number(&mut args, "followers")?.try_into()?)
+            }
+            ("read", Role::Primary(primary)) => primary.note_reader(),
             ("stop", Role::Primary(primary)) => primary.stop(),
             (name, Role::Primary(primary)) => primary.on_event(event(name, &mut args)?),
             (name, _) => return Err(format!("{name} needs a primary").into()),

@@ -23,6 +23,8 @@ use crate::kv::Failure;
 use crate::kv::refusals::Refused;
 use crate::mutation::{Mutation, planted};
 
+/// Maximum of the requests to sync before one switch.
+const SYNC_ROUNDS_MAX: u32 = 2;
 /// Longest search for changes before a switch. All clients wait for the last one.
 pub(super) const CHECK_MAX: Duration = Duration::from_millis(1_500);
 /// Partitions that it reads one after the other. Such groups are read concurrently.
@@ -120,6 +122,10 @@ impl Step {
                 if !former.is_paused {
                     return Err(unchanged("the pause of the database has ended").into());
                 }
+                // The copy replaces durable keys. Under the hold, the next check finds it unchanged.
+                if !former.is_held {
+                    sync_copies(keyspace).await?;
+                }
                 let copies = [moving.database, moving.spare].map(|number| before.stored(number));
                 check_unchanged(keyspace, copies, versions).await?;
                 after.switch_move(keyspace.cluster_ms());
@@ -134,6 +140,18 @@ impl Step {
         }
         Ok(())
     }
+}
+
+/// Makes all acknowledged writes durable, whatever the setting `sync` is.
+async fn sync_copies(keyspace: &dyn Keyspace) -> Result<(), Failure> {
+    let Some(front_ends) = keyspace.front_ends() else { return Ok(()) };
+    // A round also fails if this node has yet to follow the newest state.
+    for _ in 0..SYNC_ROUNDS_MAX {
+        if front_ends.make_durable().await.is_none_or(|found| found.is_complete) {
+            return Ok(());
+        }
+    }
+    Err(unchanged("a node has not confirmed its sync"))
 }
 
 /// Checks that a move may begin with this spare database.

@@ -25,6 +25,9 @@ use crate::world::{Shape, Trace, World};
 /// Time within which a scene must reach each of its states.
 const STEP_MAX: Duration = Duration::from_secs(60);
 
+/// Pause between the syncs of a store with a weak `sync`. It outlasts a scene.
+const UNSYNCED_PAUSE: Duration = Duration::from_secs(3_600);
+
 /// The traces of the clusters of one scene.
 #[derive(Default)]
 pub(super) struct Traces(RefCell<Vec<Arc<Trace>>>);
@@ -62,8 +65,8 @@ impl SceneCluster {
             replicas: settings.replicas,
             formed: true,
             rebuild_delay_ms: 300_000,
-            sync_pause: Shape::SYNC_PAUSE,
-            sync: SyncPolicy::Always,
+            sync_pause: if settings.sync == SyncPolicy::Always { Shape::SYNC_PAUSE } else { UNSYNCED_PAUSE },
+            sync: settings.sync,
             takeovers: false,
             is_old: false,
         };
@@ -116,6 +119,29 @@ impl SceneCluster {
     pub(super) fn join(&self) -> usize {
         self.apply(&[Fault::Join]);
         self.world().nodes.len() - 1
+    }
+
+    /// Stops a node as planned, and waits until the cluster has committed that.
+    pub(super) async fn stop(&self, node: usize) -> Result<(), String> {
+        let id = self.id(node);
+        self.apply(&[Fault::PlannedStop(node)]);
+        self.until_committed(&format!("node {node} has stopped"), |state| !state.is_up(id)).await?;
+        sleep_ms(1_000).await;
+        self.apply(&[Fault::Kill(node)]);
+        Ok(())
+    }
+
+    /// Ends a node for good.
+    pub(super) fn lose_disk(&self, node: usize) {
+        self.apply(&[Fault::PowerLoss(node)]);
+        self.world().nodes[node].is_lost = true;
+    }
+
+    /// Waits until every partition has a primary that runs, without an operator.
+    pub(super) async fn until_served_without(&self, lost: usize) -> Result<(), String> {
+        let lost = self.id(lost);
+        let is_served = |state: &ClusterState| !state.is_up(lost) && state.unavailable() == 0;
+        self.until_committed("the remaining nodes serve all partitions", is_served).await
     }
 
     /// Keeps newer committed states from a node, or lets them pass again.

@@ -35,16 +35,24 @@ struct TwoClusters {
 
 impl TwoClusters {
     async fn form(rng: &mut StdRng, traces: &Traces) -> Result<Self, String> {
+        Self::with_target(rng, traces, Settings::default()).await
+    }
+
+    async fn with_target(rng: &mut StdRng, traces: &Traces, settings: Settings) -> Result<Self, String> {
         // At one time, because the clocks of a cluster count from its founding.
         let other_rng = &mut StdRng::from_rng(rng);
-        let form = |rng| SceneCluster::form(rng, traces, 3, Settings::default());
-        let (source, target) = futures::future::try_join(form(rng), form(other_rng)).await?;
+        let source = SceneCluster::form(rng, traces, 3, Settings::default());
+        let (source, target) =
+            futures::future::try_join(source, SceneCluster::form(other_rng, traces, 3, settings)).await?;
         source.ask(0, "SET key 1").await?;
         Ok(Self { source, target, directory: tempfile::tempdir().map_err(|error| error.to_string())? })
     }
 
     async fn export(&self, to: Target, finish: bool) -> Result<Exit, String> {
-        let args = StandbyArgs { every_ms: 2_000, finish, ..StandbyArgs::default() };
+        self.export_with(to, StandbyArgs { every_ms: 2_000, finish, ..StandbyArgs::default() }).await
+    }
+
+    async fn export_with(&self, to: Target, args: StandbyArgs) -> Result<Exit, String> {
         let servers = (self.source.site.target(0), Addr::of(to).await);
         let ended =
             Box::pin(follow(self.directory.path(), servers, None, &args, &mut Output::unseen())).await;
@@ -94,6 +102,43 @@ pub(super) async fn move_holds_the_writers_during_finish(
         () = writing => Err("a write fails".to_owned()),
     };
     demand(ended == Ok(Exit::No), || format!("beside a writer, --finish ends with {ended:?}"))
+}
+
+pub(super) async fn database_moves_and_returns_between_two_pulls(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let mut settings = Settings::default();
+    settings.databases = 1;
+    let both = TwoClusters::with_target(rng, traces, settings).await?;
+    let TwoClusters { source, target, .. } = &both;
+    let arrives = async |key: &str| {
+        for _ in 0..100 {
+            if target.ask(0, &format!("EXISTS {key}")).await == Ok(Reply::Int(1)) {
+                return Ok(());
+            }
+            sleep_ms(500).await;
+        }
+        Err(format!("the target does not get {key}"))
+    };
+    let moving = async {
+        arrives("key").await?;
+        // At its primary, so that no receipt changes the partition. The next pull then skips the tombstone.
+        source.ask(source.site.copies_of("{gone}").1[0], "SET {gone} 1; DEL {gone}").await?;
+        source.site.run_mover(0, 0, true).await?;
+        source.site.run_mover(0, 0, false).await?;
+        for key in ["elsewhere", "{gone}beside"] {
+            source.ask(0, &format!("SET {key} 1")).await?;
+            arrives(key).await?;
+        }
+        Ok(())
+    };
+    let args = StandbyArgs { every_ms: 10_000, ..StandbyArgs::default() };
+    tokio::select! {
+        biased;
+        ended = both.export_with(target.site.target(0), args) => Err(format!("the follower ends: {ended:?}")),
+        moved = moving => moved,
+    }
 }
 
 pub(super) async fn answer_to_the_creation_of_the_user_is_lost(

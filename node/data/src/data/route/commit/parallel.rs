@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 
 use super::committer::Committer;
 use super::rounds::{WAVE_KEYS, answers, is_settled, settle, settle_all};
-use super::two_phase::{Firsts, Shares, Terms, in_doubt};
+use super::two_phase::{DecisionQuestion, Firsts, Shares, Terms, in_doubt};
 use crate::exchange::Ticket;
 use crate::id::Partition;
 use crate::kv::{Failure, Outcome, Share, TransactionId, TwoPhase};
@@ -92,16 +92,14 @@ impl Committer {
         let began = Instant::now();
         let began_ms = self.shared.host.monotonic_ms();
         let mut tickets = self.start_waves((id, terms.keys), votes);
+        let abort = DecisionQuestion { decider, message: TwoPhase::Abort, is_alone: all.len() == 1 };
         if let Some((patience, late)) = terms.patience.take().filter(|_| !planted(Mutation::PatientVotes)) {
             let patience = patience + Duration::from_micros(bytes / SLOWEST_BYTES_PER_US);
             *late = late_voters(&mut tickets, all, decider, patience).await;
             // The keys of the other partitions are hidden meanwhile.
             if !late.is_empty() {
                 self.mark_primaries_of(late);
-                return Ok(self
-                    .ask_decider(id, decider, TwoPhase::Abort, began_ms)
-                    .await?
-                    .map(|_| Awaits::Shares));
+                return Ok(self.ask_decider(id, abort, began_ms).await?.map(|_| Awaits::Shares));
             }
             self.contention.note_round(began.elapsed());
         }
@@ -121,7 +119,7 @@ impl Committer {
         if planted(Mutation::AbortAlone) {
             return Ok(None);
         }
-        Ok(self.ask_decider(id, decider, TwoPhase::Abort, began_ms).await?.map(|_| Awaits::Shares))
+        Ok(self.ask_decider(id, abort, began_ms).await?.map(|_| Awaits::Shares))
     }
 
     /// Marks all partitions of these partitions' primaries as stalled, because they share a disk.

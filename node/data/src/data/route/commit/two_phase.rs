@@ -67,6 +67,8 @@ pub(crate) struct Terms<'a> {
     pub(crate) remembers: bool,
     /// Whether the caller needs the versions of the written records.
     pub(crate) shows_versions: bool,
+    /// Whether all its steps are reads, so that its writes only remove what has expired.
+    pub(crate) only_reads: bool,
     /// The transaction's messages.
     pub(crate) messages: &'a [Message],
     /// Their place among those of other transactions: see `Request::Announce`.
@@ -77,6 +79,14 @@ pub(crate) struct Terms<'a> {
     pub(crate) patience: Option<(Duration, &'a mut Vec<Partition>)>,
     /// If present, a commit of one partition may end when it is ordered. This then gets its fate.
     pub(crate) fate: Option<&'a mut Option<oneshot::Receiver<Fate>>>,
+}
+
+/// The message by which an entry node learns the outcome of a commit whose answer it has missed.
+pub(super) struct DecisionQuestion {
+    pub(super) decider: Partition,
+    pub(super) message: TwoPhase,
+    /// Whether the transaction has no other partition.
+    pub(super) is_alone: bool,
 }
 
 /// Returns the failure of a transaction whose decider has not answered.
@@ -195,6 +205,7 @@ impl Committer {
             return Ok(None);
         }
         self.counters.votes.add(shares.len());
+        let readers = terms.only_reads.then(|| Vec::from_iter(shares.keys().copied()));
         let committed = if self.can_vote(&shares, &terms) {
             self.commit_in_parallel(id, shares, terms).await
         } else if let Some(fate) = terms.fate.take().filter(|_| shares.len() == 1 && self.is_primary(decider))
@@ -204,6 +215,12 @@ impl Committer {
         } else {
             self.commit_serially(id, decider, &shares, terms).await
         };
+        if let Some(readers) = readers
+            && committed.as_ref().is_err_and(Failure::is_no_replicas)
+        {
+            // The expired keys stay until there are enough copies for their tombstones.
+            return Ok(self.unlock(id, &readers).await.then_some(evaluated.outcome));
+        }
         if !matches!(committed, Ok(Some(_)) | Err(Failure::Unknown(_))) {
             self.release(id, keys);
         }
@@ -272,7 +289,9 @@ impl Committer {
         let participants = others().map(|(partition, _)| *partition).collect();
         let began_ms = self.shared.host.monotonic_ms();
         let ticket = self.start_apart(id, decider, TwoPhase::Commit { participants, share }.at(time_ms));
-        self.await_decision(id, decider, ticket, keys, began_ms).await
+        let question =
+            DecisionQuestion { decider, message: TwoPhase::Resolve { keys }, is_alone: shares.len() == 1 };
+        self.await_decision(id, ticket, question, began_ms).await
     }
 
     /// Commits the only share, and returns as soon as this node has ordered it.
@@ -291,7 +310,8 @@ impl Committer {
         let is_ordered = matches!(ticket, Ticket::Waiting { ordered: true, .. });
         let node = Arc::clone(self);
         let decided = async move {
-            let version = node.await_decision(id, decider, ticket, keys, began_ms).await?;
+            let question = DecisionQuestion { decider, message: TwoPhase::Resolve { keys }, is_alone: true };
+            let version = node.await_decision(id, ticket, question, began_ms).await?;
             Ok(version.map(|_| {
                 drop(node.start_apart(id, decider, TwoPhase::Forget));
                 Firsts::new()
@@ -310,21 +330,18 @@ impl Committer {
         Ok(Some(Firsts::new()))
     }
 
-    /// Waits for the answer to a commit of these keys, with the results of [`Self::commit`].
+    /// Waits for the answer to a commit, with the results of [`Self::commit`].
     async fn await_decision(
         self: &Arc<Self>,
         id: TransactionId,
-        decider: Partition,
         ticket: Ticket,
-        keys: Vec<Bytes>,
+        question: DecisionQuestion,
         began_ms: u64,
     ) -> Result<Option<u64>, Failure> {
         match ticket.wait().await {
             Ok(Outcome::Set { version, .. }) => Ok(version),
             Ok(_) => Ok(None),
-            Err(Failure::Unknown(_)) => {
-                self.ask_decider(id, decider, TwoPhase::Resolve { keys }, began_ms).await
-            }
+            Err(Failure::Unknown(_)) => self.ask_decider(id, question, began_ms).await,
             Err(failure) => Err(failure),
         }
     }
@@ -333,18 +350,26 @@ impl Committer {
     pub(super) async fn ask_decider(
         self: &Arc<Self>,
         id: TransactionId,
-        decider: Partition,
-        question: TwoPhase,
+        question: DecisionQuestion,
         began_ms: u64,
     ) -> Result<Option<u64>, Failure> {
+        let DecisionQuestion { decider, message: question, is_alone } = question;
         let end_ms = self.shared.host.monotonic_ms() + self.shared.live.request_timeout_ms();
         let mut answer = self.send_to(id, decider, question.clone()).await;
         while is_early_denial(&answer) && self.shared.host.monotonic_ms() < end_ms {
             tokio::time::sleep(EARLY_PAUSE).await;
             answer = self.send_to(id, decider, question.clone()).await;
         }
+        // A decider vouches only for the number of its own copies.
+        let is_vouched = is_alone || self.shared.redundancy.followers_min() == 0;
         match answer {
-            Ok(Outcome::Set { version, .. }) => Ok(version),
+            Ok(Outcome::Set { version, .. }) => {
+                if is_vouched {
+                    Ok(version)
+                } else {
+                    Err(in_doubt())
+                }
+            }
             Ok(_) if self.shared.host.monotonic_ms() < began_ms + DECISION_KNOWN_MS => Ok(None),
             _ => Err(in_doubt()),
         }

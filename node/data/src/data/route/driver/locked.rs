@@ -145,8 +145,14 @@ impl Attempt<'_> {
         }
         let messages = messages_of(&results);
         let mut receivers = Vec::new();
-        let terms =
-            Terms { remembers, messages: &messages, receivers: Some(&mut receivers), ..Terms::default() };
+        let only_reads = !self.workspace.lock().has_writing_step;
+        let terms = Terms {
+            remembers,
+            only_reads,
+            messages: &messages,
+            receivers: Some(&mut receivers),
+            ..Terms::default()
+        };
         let concluded = Concluded { effects, events, outcome: Outcome::Transaction(Some(outcomes)) };
         let outcomes = self.commit_locked(hold, concluded, terms, &mut results).await?;
         Ok(self.conclude(results, counts, outcomes, receivers).await)

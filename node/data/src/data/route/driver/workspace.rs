@@ -59,6 +59,8 @@ pub struct Workspace {
     pub(super) messages: Vec<Message>,
     pub(super) aborted: Option<Abort>,
     pub(super) has_calls: bool,
+    /// Whether a step that may write was evaluated, in any run.
+    pub(super) has_writing_step: bool,
     /// The last reply of TIME in this evaluation, in microseconds.
     pub(super) shown_us: Option<u64>,
     /// The stored databases that the parts so far have emptied; `None` stands for all.
@@ -86,6 +88,7 @@ impl Workspace {
             messages: Vec::new(),
             aborted: None,
             has_calls: false,
+            has_writing_step: false,
             shown_us: None,
             flushed: Vec::new(),
             saved: 0,
@@ -199,6 +202,7 @@ impl Workspace {
         let is_shared = self.is_shared() && self.inputs.mode == Mode::Thread;
         let budget_of_thread = if is_shared { SHORT_COST_MAX } else { u64::MAX };
         self.draft.set_budget(if shares_thread { TASK_COST } else { budget_of_thread });
+        self.has_writing_step |= step.writes();
         let result = self.draft.step(step, |key| self.inputs.read(key));
         if !shares_thread && self.draft.spent() > TASK_COST {
             self.long_cost = self.long_cost.saturating_add(self.draft.spent());

@@ -14,12 +14,12 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::data::bugs::DataBug;
 use crate::data::cells::{Cells, Reply};
 use crate::data::execute::Executed;
 use crate::id::Partition;
 use crate::kv::{Action, Operation, Outcome, TransactionId, TwoPhase};
 use crate::mutation::{Mutation, planted};
+use crate::partition::DataBug;
 
 /// Upper bound of the parked commands of one partition, and of its parked requests for locks.
 const PARKED_MAX: usize = 256;

@@ -30,5 +30,15 @@ caskade_engine::planted_bugs! {
         DatesByGuess,
         /// A publisher reports no gap to a member that it did not know yet.
         NewMemberMissesSilently,
+        /// R30: a primary reports the success of a write that has fewer copies than the setting demands.
+        ConfirmsLoneWrite,
+        /// R30: a primary that must not write alone does so to expire a key.
+        UpkeepWritesAlone,
+        /// R30: readers wait for a held write until a follower returns.
+        ReadersAwaitFollower,
+        /// R5: a copy becomes in-sync before its records are synced.
+        InSyncBeforeSync,
+        /// R17: a merge applies the writes of votes, whatever their outcome.
+        MergeAppliesVotes,
     }
 }

@@ -1,0 +1,12 @@
+//! The planted bugs that this crate declares. [`crate::mutation`] has further ones, and the rules.
+
+caskade_engine::planted_bugs! {
+    /// A planted bug of a member.
+    #[doc(hidden)]
+    pub enum MemberBug {
+        /// R5: a store with a weak `sync` counts as incomplete, although its machine has not restarted.
+        WeakStoreIsSuspect,
+        /// R17: an older copy of a directory registers at another address while its original is down.
+        CopyTakesPlace,
+    }
+}

@@ -1,0 +1,88 @@
+//! Lets the coordinator judge a member that starts at another address, before that start is registered.
+//!
+//! A directory that is older than the cluster's knowledge of its node is a restore or a copy. At another
+//! address it joins only if its bootstrap list names a running member, which shows the operator's intent. The
+//! search for the [original](super::original) asks the same, but reaches nobody while the cluster is down.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::Member;
+use super::bugs::MemberBug;
+use super::original::{Relocation, older_directory};
+use crate::api::Event;
+use crate::cluster::starts::Mark;
+use crate::control::{ControlAnswer, ControlRequest, Moved};
+use crate::id::NodeId;
+
+/// Time in which a bootstrap peer may answer, before the list counts as naming no member; in milliseconds.
+const LISTED_WAIT_MS: u64 = 2_000;
+/// Time limit for the coordinator's verdict.
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum of the characters of a peer's address in an event.
+const ADDR_CHARS_MAX: usize = 256;
+
+impl Member {
+    /// Checks that this process may ask the coordinator for its registration, and ends it if it is a copy.
+    ///
+    /// # Errors
+    /// The reason why it must not ask now.
+    pub(super) async fn check_relocation(&self, coordinator: NodeId) -> Result<(), String> {
+        let Relocation { is_admitted, began_ms, .. } = &self.relocation;
+        if is_admitted.load(Ordering::Acquire) || MemberBug::CopyTakesPlace.is_planted() {
+            return Ok(());
+        }
+        // An older coordinator does not know the question.
+        if coordinator != self.id && self.topology.state().uses_protocol_5() {
+            let now_ms = self.host.monotonic_ms();
+            if !self.settings.bootstrap.is_empty()
+                && now_ms < *began_ms.get_or_init(|| now_ms) + LISTED_WAIT_MS
+            {
+                return Err("it has a new address, and no bootstrap peer has answered yet".to_owned());
+            }
+            let mark =
+                Mark { incarnation: self.incarnation(), count: self.marks.found().unwrap_or(u64::MAX) };
+            let addr = self.addresses.own().first().cloned().unwrap_or_default();
+            let question = ControlRequest::Moved(Moved { node: self.id, addr, apart: Some(mark) });
+            match self.control.ask(coordinator, question, VERDICT_TIMEOUT).await? {
+                ControlAnswer::LastMark(_) => {}
+                ControlAnswer::Refused(reason) => {
+                    self.lifecycle.refuse(older_directory("the coordinator", &self.name_of(self.id)));
+                    return Err(reason);
+                }
+                other => return Err(format!("the coordinator has not judged its new address: {other:?}")),
+            }
+        }
+        is_admitted.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    /// Answers [`ControlRequest::Moved`], and reports a copy as an event.
+    pub(crate) fn answer_moved(&self, Moved { node, addr, apart }: &Moved) -> ControlAnswer {
+        let state = self.topology.state();
+        let reported = self.marks.reported(*node);
+        let is_older = |mark: Mark| {
+            reported.is_some_and(|it| it.count > mark.count || it.incarnation >= mark.incarnation)
+                || state.starts(*node).last().is_some_and(|start| start.saved > mark.count)
+        };
+        // The snapshots from which a whole cluster starts elsewhere are of different moments.
+        let moves_along = self.relocation.has_moved && !self.marks.has_heard(*node);
+        if *node != self.id && (moves_along || !apart.is_some_and(is_older)) {
+            return ControlAnswer::LastMark(reported);
+        }
+        let message = format!(
+            "a copy of the data directory of node {} was started at {addr:.ADDR_CHARS_MAX$}, and has stopped \
+             without any effect; give the copies their own cluster secret",
+            state.name_of(*node)
+        );
+        self.events.add(Event {
+            time_ms: self.host.wall_ms(),
+            epoch: state.epoch,
+            severity: "warning".to_owned(),
+            kind: "member".to_owned(),
+            node: node.to_string(),
+            message: message.clone(),
+        });
+        ControlAnswer::Refused(message)
+    }
+}
