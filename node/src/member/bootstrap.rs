@@ -124,7 +124,12 @@ impl Member {
         place.dial(network, &self.host, if serving { RECHECK_SERVING } else { RECHECK }).await;
         let Some((peer, _)) = place.led_to.filter(|(node, _)| *node != self.id) else { return };
         // The peer may in the meantime know of further members that this node must reach.
-        let pause = if serving { RECHECK } else { PAUSE_MAX };
+        let pause = match serving {
+            true => RECHECK,
+            // The verdict on its new address waits only briefly for a peer that knows a coordinator.
+            false if self.relocation.is_open() => PAUSE_MIN,
+            false => PAUSE_MAX,
+        };
         if place.met_ms.is_none_or(|met_ms| is_over(&self.host, met_ms, pause)) {
             place.met_ms = self.meet(peer, place.addr).await.then(|| self.host.monotonic_ms());
             place.pause = if place.met_ms.is_some() { PAUSE_MIN } else { (2 * place.pause).min(PAUSE_MAX) };

@@ -6,6 +6,7 @@
 //! [relocation](super::relocation). Copies with another cluster secret reach nobody, and so become a cluster
 //! of their own.
 
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -34,7 +35,7 @@ const ASKED_MAX: usize = 4;
 const COPY_NOTE: &str = "copy";
 
 /// Returns whether a member announces other addresses than those with which it is registered.
-fn has_moved(state: &ClusterState, node: NodeId, addrs: &[String]) -> bool {
+pub(super) fn has_moved(state: &ClusterState, node: NodeId, addrs: &[String]) -> bool {
     state.member(node).is_some_and(|member| member.announcement.peer_addrs != addrs)
 }
 
@@ -52,6 +53,11 @@ impl Relocation {
     pub(super) fn new(state: &ClusterState, node: NodeId, addrs: &[String]) -> Self {
         let has_moved = has_moved(state, node, addrs);
         Self { has_moved, is_admitted: AtomicBool::new(!has_moved), began_ms: OnceLock::new() }
+    }
+
+    /// Returns whether the node still needs the coordinator's verdict.
+    pub(super) fn is_open(&self) -> bool {
+        !self.is_admitted.load(Ordering::Acquire)
     }
 
     /// Notes that a member has introduced itself at a bootstrap address.
@@ -81,7 +87,7 @@ impl StartingDirectory<'_> {
     pub(crate) async fn check(&self) -> anyhow::Result<()> {
         let node = self.identity.node;
         let note = self.engine.read_metadata(COPY_NOTE)?;
-        if note.as_ref().is_some_and(|note| *note == self.copy_note()) {
+        if note.as_ref().is_some_and(|note| *note == copy_note(self.secret)) {
             return Err(self.known_copy().into());
         }
         if has_moved(self.state, node, self.addrs) || note.is_some() {
@@ -103,7 +109,7 @@ impl StartingDirectory<'_> {
         let running = running_at(network, state, registered_addrs(state, node)).await;
         let mut moved = Moved { node, addr: self.addrs.first().cloned().unwrap_or_default(), apart: None };
         if let Some((_, addr)) = running.iter().find(|(peer, _)| *peer == node) {
-            if let Err(error) = self.engine.write_metadata(COPY_NOTE, &self.copy_note()) {
+            if let Err(error) = self.engine.write_metadata(COPY_NOTE, &copy_note(self.secret)) {
                 tracing::error!(%error, "cannot record that this directory is a copy; do not start it again");
             }
             // Only for its event: a node of an older release does not know the request.
@@ -129,13 +135,6 @@ impl StartingDirectory<'_> {
         Ok(())
     }
 
-    /// Returns the note of a copy with the present secret. It has too few bits to reveal the secret.
-    fn copy_note(&self) -> Vec<u8> {
-        let checksum = xxh3_64(self.secret.map_or(&[], ClusterSecret::expose)) as u32;
-        format!("this directory is a copy; checksum of the secret of its original: {checksum:08x}\n")
-            .into_bytes()
-    }
-
     fn known_copy(&self) -> Refusal {
         let name = self.state.name_of(self.identity.node);
         refusal(&format!(
@@ -143,6 +142,18 @@ impl StartingDirectory<'_> {
              good, and this copy should take its place, delete {STORE_FOLDER}/{COPY_NOTE}.kept here)"
         ))
     }
+}
+
+/// Returns the note of a copy with this secret. It has too few bits to reveal the secret.
+fn copy_note(secret: Option<&ClusterSecret>) -> Vec<u8> {
+    let checksum = xxh3_64(secret.map_or(&[], ClusterSecret::expose)) as u32;
+    format!("this directory is a copy; checksum of the secret of its original: {checksum:08x}\n").into_bytes()
+}
+
+/// Returns the path of the note that forbids a start with this secret, without opening the store. Blocks.
+pub(crate) fn forbidding_note(data_dir: &Path, secret: Option<&ClusterSecret>) -> Option<PathBuf> {
+    let path = data_dir.join(STORE_FOLDER).join(format!("{COPY_NOTE}.kept"));
+    (std::fs::read(&path).ok()? == copy_note(secret)).then_some(path)
 }
 
 /// Returns the addresses of a member, and those of some others.

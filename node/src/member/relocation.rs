@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::Member;
 use super::bugs::MemberBug;
-use super::original::{Relocation, older_directory};
+use super::original::{Relocation, has_moved, older_directory};
 use crate::api::Event;
 use crate::cluster::starts::Mark;
 use crate::control::{ControlAnswer, ControlRequest, Moved};
@@ -29,7 +29,7 @@ impl Member {
     /// The reason why it must not ask now.
     pub(super) async fn check_relocation(&self, coordinator: NodeId) -> Result<(), String> {
         let Relocation { is_admitted, began_ms, .. } = &self.relocation;
-        if is_admitted.load(Ordering::Acquire) || MemberBug::CopyTakesPlace.is_planted() {
+        if !self.relocation.is_open() || MemberBug::CopyTakesPlace.is_planted() {
             return Ok(());
         }
         // An older coordinator does not know the question.
@@ -46,6 +46,8 @@ impl Member {
             let question = ControlRequest::Moved(Moved { node: self.id, addr, apart: Some(mark) });
             match self.control.ask(coordinator, question, VERDICT_TIMEOUT).await? {
                 ControlAnswer::LastMark(_) => {}
+                // Release 0.4.0 registers a node from its reports, and then compares it with its own start.
+                ControlAnswer::Refused(_) if self.is_registered_here() => {}
                 ControlAnswer::Refused(reason) => {
                     self.lifecycle.refuse(older_directory("the coordinator", &self.name_of(self.id)));
                     return Err(reason);
@@ -55,6 +57,12 @@ impl Member {
         }
         is_admitted.store(true, Ordering::Release);
         Ok(())
+    }
+
+    /// Returns whether the cluster has registered this process with its present addresses.
+    fn is_registered_here(&self) -> bool {
+        let state = self.topology.state();
+        self.is_registered(&state, self.incarnation()) && !has_moved(&state, self.id, self.addresses.own())
     }
 
     /// Answers [`ControlRequest::Moved`], and reports a copy as an event.

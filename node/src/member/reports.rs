@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Member;
+use super::original::has_moved;
 use crate::api::NodeRow;
 use crate::api::pacer::load_of;
 use crate::cluster::report::{HomeSize, NodeReport, REPORT_BYTES_MAX};
@@ -223,7 +224,9 @@ impl Member {
         let of_this = report.row.epoch == 0 || report.row.epoch >> 32 == state.epoch >> 32;
         if of_this && known.is_none_or(|known| known < announced.incarnation) {
             self.addresses.note(announced);
-            if self.control.is_coordinator() && !self.lifecycle.is_stopping() {
+            // A member at a new address may be a copy: it asks for its registration after the verdict.
+            let may_be_copy = has_moved(&state, from, &announced.peer_addrs);
+            if self.control.is_coordinator() && !self.lifecycle.is_stopping() && !may_be_copy {
                 self.coordinator.register_heard(announced);
             }
         }

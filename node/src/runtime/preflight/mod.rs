@@ -21,10 +21,22 @@ use self::obstacle::{Fix, Obstacle};
 use self::proposal::Proposal;
 use crate::config::{CommandLine, Problem, Settings};
 use crate::identity::ClusterSecret;
+use crate::member::original::forbidding_note;
 
 /// Returns the obstacles that this machine shows, without a connection to any node.
 pub(super) fn local_findings(settings: &Settings) -> Vec<Finding> {
-    let local = Preflight::begin(settings).examine_files(settings);
+    let mut local = Preflight::begin(settings).examine_files(settings);
+    // A start finds this out later, when it can name the original.
+    if let Ok(secret) = &local.secret
+        && let Some(note) = forbidding_note(&settings.data_dir, secret.as_ref())
+    {
+        let cause = "the data directory is a copy that has found its original node running".to_owned();
+        let remedy = format!(
+            "give all copies a new cluster secret; if the original is lost for good, delete {}",
+            note.display()
+        );
+        local.obstacles.push(Obstacle::error("data-dir", cause, &remedy, Fix::ByHand));
+    }
     local.obstacles.into_iter().map(|obstacle| obstacle.finding).collect()
 }
 

@@ -1,8 +1,10 @@
 //! Copied directories and empty nodes never displace the real cluster.
 
+use std::process::Command;
+
 use anyhow::{Result, ensure};
 
-use caskade_tests::{Builder, Cluster, run, tools, with_cluster};
+use caskade_tests::{Builder, Cluster, binary, run, tools, with_cluster};
 use redis::cmd;
 
 use super::{LIMIT, SOON, Written, caskctl, list_all, lose_disk, running, start};
@@ -45,6 +47,10 @@ fn copies_of_running_nodes_stop_and_become_a_separate_cluster_with_their_own_sec
         staging.node_mut(2)?.spawn()?;
         let reason = staging.node_mut(2)?.wait_end(SOON).await?.refusal()?;
         ensure!(reason.contains("has found the original node") && reason.contains("copy.kept"), "{reason}");
+        let mut check = Command::new(binary("caskd")?);
+        check.args(staging.node(2)?.command_line()).arg("check");
+        let checked = run(check).await?;
+        ensure!(checked.code == Some(1) && checked.stdout.contains("copy.kept"), "{checked:?}");
         // These copies have never met their originals, and their list names only each other.
         unseen.nodes_mut().iter_mut().try_for_each(|node| node.spawn())?;
         let reason = unseen.node_mut(2)?.wait_end(SOON).await?.refusal()?;

@@ -157,12 +157,16 @@ pub(super) async fn copy_starts_while_its_original_is_down(
     // Its supervisor has started the copy often, so its incarnation is the higher one.
     let original = std::mem::replace(&mut cluster.world().nodes[node].disk, copy);
     cluster.world().nodes[node].place = 99;
+    // While it waits for this peer, the coordinator hears its reports.
+    cluster.world().settings.bootstrap = vec!["/sim/98".to_owned()];
+    let id = cluster.id(node);
+    let registered = || cluster.world().log.state().member(id).map(|member| member.announcement.clone());
+    let before = registered();
     cluster.apply(&[Fault::Restart(node)]);
     sleep_ms(10_000).await;
     let is_refused =
         cluster.world().nodes[node].process.as_ref().is_some_and(|it| it.node.lifecycle.is_ending());
-    let id = cluster.id(node);
-    let has_joined = cluster.world().log.state().is_up(id);
+    let has_joined = registered() != before;
     demand(is_refused && !has_joined, || "the copy has taken the place of its original".to_owned())?;
 
     // The original may move, because it is not older.
