@@ -266,8 +266,13 @@ fn cluster_is_upgraded_node_by_node_from_the_older_protocol_to_the_newer() {
         ensure!(joined.is_err(), "a node of the older build cannot join any more");
         let mut older = cluster.take_node(3)?;
         let reason = older.wait_end(SOON).await?.refusal()?;
-        ensure!(reason.contains("supports versions 1 to 5 of the peer protocol"), "{reason}");
-        ensure!(reason.contains("uses version 6, and its members have 1 to 6 in common"), "{reason}");
+        let newer = PROTOCOL_MAX + 1;
+        for part in [
+            format!("supports versions 1 to {PROTOCOL_MAX} of the peer protocol"),
+            format!("uses version {newer}, and its members have 1 to {newer} in common"),
+        ] {
+            ensure!(reason.contains(&part), "{reason}");
+        }
         older.set_variable(NEWER_BUILD.0, Some(NEWER_BUILD.1));
         older.restart().await?;
         cluster.put_node(older);
