@@ -185,6 +185,8 @@ pub(super) struct Locks {
     applied: Vec<Applied>,
     /// Monotonic time since which the stored journal has entries that are finished.
     pub(super) outdated_ms: Option<u64>,
+    /// Last monotonic time at which no attempt to finish a transaction was allowed.
+    pub(super) paused_ms: u64,
     /// The slots that the journal names, and whose entries are not in `held`. A primary has none.
     pub(super) unread: Vec<Slot>,
     /// The set of the slots whose records the next write of the journal removes.

@@ -351,11 +351,11 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         now: &Conditions,
         partition: Partition,
     ) -> Vec<(TransactionId, Unfinished)> {
-        if self.phase() != Phase::Serving
-            || !now.leased
-            || !self.has_transactions()
-            || self.pauses_transactions()
-        {
+        if self.phase() != Phase::Serving || !now.leased || !self.has_transactions() {
+            return Vec::new();
+        }
+        if self.pauses_transactions() {
+            self.locks.paused_ms = now.now_ms;
             return Vec::new();
         }
         // A damaged journal is restored when the next operation needs it.
@@ -368,14 +368,15 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             let records = self.locks.write(partition, Records::new(), Urgency::Now);
             self.order_decided(records, now.now_ms, self.next_time_ms(now), None);
         }
-        let published = self.published();
+        let (published, paused_ms) = (self.published(), self.locks.paused_ms);
         let is_due = |held: &&mut Held| {
             let holds = match held.stage {
                 Stage::Committed { last, .. } | Stage::Deciding { last, .. } => last <= published,
                 _ => true,
             };
-            // The pause doubles, because another partition may be unavailable for long.
-            let pause_ms = UNFINISHED_MS.max(held.looked_ms - held.since_ms);
+            // The pause doubles, because another partition may be unavailable for long. Time without attempts
+            // does not count: the keys would stay locked as long again.
+            let pause_ms = UNFINISHED_MS.max(held.looked_ms.saturating_sub(held.since_ms.max(paused_ms)));
             // That must not double the time for which a decision is kept.
             let has_ended = (held.looked_ms + 1..=now.now_ms).contains(&(held.since_ms + DECISION_KEPT_MS));
             held.is_in_journal() && holds && (has_ended || held.looked_ms + pause_ms <= now.now_ms)

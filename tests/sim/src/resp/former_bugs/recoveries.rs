@@ -99,6 +99,8 @@ pub(super) async fn refused_vote_meets_a_give_up(rng: &mut StdRng, traces: &Trac
     cluster.apply(&[Fault::Restart(base)]);
     let [holder, base_id] = [lost, base].map(|node| cluster.id(node));
     cluster.until_committed("the base is up", |state| state.is_up(base_id) && !state.is_up(holder)).await?;
+    // The operator may ask any node, so the base must know the coordinator.
+    sleep_ms(500).await;
     let term = cluster.world().log.state().partitions[usize::from(partition)].term;
     cluster.world().operate("the partition is to be given up", |incarnation_of| {
         Change::GiveUp(vec![Loss {
