@@ -5,11 +5,13 @@ use redis::cmd;
 
 use crate::client::{Addr, Client, ClientError};
 use crate::faults::patiently;
+use crate::warning::warn;
 
 /// Time for which the nodes get one request to sync, in milliseconds.
 const ROUND_MS: u64 = 2_000;
 
-/// Lets the nodes of a cluster sync their stores, whatever their setting `sync` is.
+/// Lets the nodes of a cluster sync their stores, whatever their setting `sync` is. Warns if they cannot
+/// confirm it, because the asked node shows only its own setting.
 ///
 /// # Errors
 /// A node with a weak `sync` does not confirm it.
@@ -17,10 +19,12 @@ pub(crate) async fn sync_cluster(addr: &Addr) -> anyhow::Result<()> {
     let sync = async || {
         let mut client = Client::connect(addr).await?;
         match client.ask::<(u8, u64)>(cmd("WAITAOF").arg(1).arg(0).arg(ROUND_MS)).await {
-            Ok((1, _)) => return Ok(()),
+            Ok((1, _)) => return Ok(None),
             Ok(_) => {}
             // An older release, or a user without this command, has no way to ask.
-            Err(error @ ClientError::Refused { .. }) if !error.may_pass() => return Ok(()),
+            Err(error @ ClientError::Refused { .. }) if !error.may_pass() => {
+                return Ok(Some("the node refuses WAITAOF"));
+            }
             Err(error) => return Err(error.into()),
         }
         // A partition that this command did not write may be without a primary.
@@ -29,7 +33,14 @@ pub(crate) async fn sync_cluster(addr: &Addr) -> anyhow::Result<()> {
             let answer = "TRYAGAIN a node has not confirmed its sync".to_owned();
             bail!(ClientError::Refused { addr: addr.clone(), answer, hint: "" });
         }
-        Ok(())
+        Ok(Some("a node or a partition does not answer"))
     };
-    patiently("the keys are written, but may not survive a power failure; send SAVE", sync).await
+    let outcome = "the keys are written, but may not survive a power failure";
+    if let Some(reason) = patiently(&format!("{outcome}; send SAVE"), sync).await? {
+        warn(&format!(
+            "no sync is confirmed, because {reason}; {outcome} if a node has another `sync` than `always`; \
+             send SAVE before you delete their source"
+        ));
+    }
+    Ok(())
 }

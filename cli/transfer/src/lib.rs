@@ -35,5 +35,6 @@ pub mod router;
 pub mod store;
 pub mod task;
 pub mod undo;
+mod warning;
 pub mod watch;
 mod write;

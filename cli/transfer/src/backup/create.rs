@@ -16,7 +16,6 @@ use serde_json::{Map, Value, json};
 use super::description::{Description, FORMAT, FORMAT_WITH_TYPES, PartitionState};
 use super::setup;
 use super::trees::Broken;
-use super::warning::warn;
 use crate::client::{Addr, Client, ClientError};
 use crate::clock::now_ms;
 use crate::collections::names::are_alike;
@@ -25,6 +24,7 @@ use crate::exit::Exit;
 use crate::members;
 use crate::mirror::{Copied, Updated};
 use crate::output::{Output, count};
+use crate::warning::warn;
 
 /// The cluster at the begin of a backup.
 pub(super) struct Begun {

@@ -17,13 +17,13 @@ use super::newest::Newest;
 use super::purge::{self, purge};
 use super::restore::{self, Opened};
 use super::trees::Broken;
-use super::warning::warn;
 use crate::args::{BackupCommand, CreateArgs, RestoreArgs};
 use crate::client::Addr;
 use crate::clock::block_in_place;
 use crate::compressed::file_system;
 use crate::exit::Exit;
 use crate::output::Output;
+use crate::warning::warn;
 
 /// Runs one command on the backups in a directory.
 pub(super) async fn run(

@@ -27,8 +27,8 @@ use super::contents;
 use super::description::{Description, is_sealed, sort_by_time};
 use super::owner::{Owner, PENDING_NAME, is_real_folder, is_taken, read_document, write_document};
 use super::sums::Sums;
-use super::warning::warn;
 use crate::compressed::file_system;
+use crate::warning::warn;
 
 /// A directory with backups.
 pub(super) struct Folder {

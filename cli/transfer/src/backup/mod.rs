@@ -16,7 +16,6 @@ mod restore;
 pub(super) mod setup;
 mod sums;
 mod trees;
-mod warning;
 
 use caskade_client::target::TargetArgs;
 

@@ -15,9 +15,9 @@ use super::description::Description;
 use super::folder::{Folder, check, files_of};
 use super::owner::{Owner, PENDING_NAME, give_up, is_real_folder, is_taken, remove_files};
 use super::sums::Sums;
-use super::warning::warn;
 use crate::compressed::file_system;
 use crate::read_only;
+use crate::warning::warn;
 
 /// Removes all backups that are older than the newest `keep` whole ones, and incomplete ones. Returns their
 /// numbers. Reports on standard error each one that has to stay. The folder must be locked.

@@ -43,7 +43,6 @@ use self::verify::Verified;
 use super::bucket::Bucket;
 use super::create::{self, Begun};
 use super::folder::Folder;
-use super::warning::warn;
 use super::{listing, restore};
 use crate::args::{BackupCommand, BucketUrl, CreateArgs, RestoreArgs, TransferArgs};
 use crate::client::Addr;
@@ -53,6 +52,7 @@ use crate::exit::Exit;
 use crate::mirror;
 use crate::mirror::continuity::runs;
 use crate::output::Output;
+use crate::warning::warn;
 
 /// Runs one command on the backups in an object store.
 pub(super) async fn run(

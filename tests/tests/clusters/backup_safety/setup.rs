@@ -62,3 +62,22 @@ fn users_functions_and_shared_settings_come_back_although_the_users_lock_the_res
         desk.refused("get a", "NOAUTH").await
     });
 }
+
+#[test]
+fn restore_asks_for_a_sync_and_warns_if_its_user_may_not() {
+    with_cluster(Builder::new(1), LIMIT, async |cluster| {
+        let desk = Desk::at(cluster)?;
+        let mut client = cluster.node_mut(0)?.client().await?;
+        client.set("a", "1").await?;
+        desk.backup("create b", 0).await?;
+        for (right, warns) in [("+waitaof", false), ("-waitaof", true)] {
+            call(&mut client, &format!("ACL SETUSER mover on >pw ~* +@all {right}")).await?;
+            call(&mut client, "DEL a").await?;
+            let restored = desk.run("--user mover --pass pw backup restore b").await?;
+            ensure!(restored.stderr.contains("no sync is confirmed") == warns, "{}", restored.stderr);
+            restored.success()?;
+            ensure!(client.get("a").await?.is_some());
+        }
+        Ok(())
+    });
+}

@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 
 /// Prints a warning on standard error.
-pub(super) fn warn(text: &str) {
+pub(crate) fn warn(text: &str) {
     // A closed standard error does not change the result.
     let _ = writeln!(io::stderr(), "caskctl: {text}");
 }
